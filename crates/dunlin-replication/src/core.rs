@@ -194,7 +194,7 @@ impl ReplicationCore {
         let started = self.runtime.mono();
         let response = self.transport.call(peer.address, lane, body, timeout).await;
         let now = self.runtime.mono();
-        peer.record_call(now, now.since(started), response.is_ok());
+        peer.health.record_call(now, now.since(started), response.is_ok());
         decode_response(response)
     }
 }

@@ -1,14 +1,35 @@
-//! The Paxos table of a table: the conditions under which its state may be used.
+//! The Paxos table of a table: the call to its acceptors, and the conditions under which its state may be used.
 //!
 //! Paxos state consists of ordinary records, so transfer, handover, repair and resynchronisation move it like any
 //! other data (`docs/decisions/paxos.md`).
 
 use crate::core::ReplicationCore;
-use crate::message::ReplicaRejection;
+use crate::message::paxos::{PaxosRequest, PaxosResponse};
 use crate::message::repair::RepairRequest;
+use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::replica::store::StoreError;
+use crate::view::View;
+use bytes::Bytes;
 use dunlin_ring::{Fence, FenceMismatch};
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange};
+use std::future::Ready;
+
+impl Call for PaxosRequest {
+    type Reply = PaxosResponse;
+    /// Unused: a proposer stores its own vote before it sends the request (invariant P3).
+    type Local = Ready<CallResult<PaxosResponse>>;
+
+    const MEASURES: Measures = Measures::Recovery;
+
+    fn encode(&self, view: &View) -> Bytes {
+        view.encode(ReplicaRequest::Paxos(Box::new(self.clone())))
+    }
+
+    fn decode(response: ReplicaResponse) -> Option<PaxosResponse> {
+        if let ReplicaResponse::Paxos(response) = response { Some(*response) } else { None }
+    }
+}
 
 /// Checks that the local replica may act as an acceptor for a token.
 ///

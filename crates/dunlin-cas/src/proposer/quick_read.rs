@@ -1,18 +1,19 @@
 //! Serial reads of a partition on which no change is in progress: one round from any node, and no write.
 
 use super::Proposer;
-use super::round::{AcceptorCalls, decode_vote, send_paxos};
+use super::round::vote_in;
 use super::voters::PartitionVoters;
 use crate::acceptor::begin_step;
 use crate::request::SerialRead;
 use dunlin_paxos::is_quiescent;
 use dunlin_replication::core::count;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosResponse, PaxosVote};
+use dunlin_replication::quorum::fanout::Fanout;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_types::partition::Slice;
 use dunlin_types::record::row::{Row, sibling_rows};
 use dunlin_types::runtime::timeout;
-use dunlin_types::{Micros, MonoTime, Record, TableDef};
+use dunlin_types::{Micros, MonoTime, Record, ReplicaOutcome, TableDef};
 use smallvec::SmallVec;
 
 impl Proposer {
@@ -54,30 +55,28 @@ impl Proposer {
         let (core, target) = (&*self.core, &voters.target);
         let request =
             voters.request(PaxosAction::Read, PaxosReads { rows: [slice].into(), receipts: Vec::new() });
-        let mut calls = AcceptorCalls::new();
-        send_paxos(core, voters, voters.members, &request, deadline, &mut calls);
+        let mut fanout = Fanout::new(&self.core, target, deadline);
+        fanout.send(voters.members, &request, core.runtime.mono());
         let local = async {
             let own = voters.own_index(voters.members)?;
             let step = begin_step(core, (core.me(), target.view.fence), &request, deadline).await.ok()?;
             Some((own, step.finish().await.ok()?))
         };
         let (mut local, mut is_local_done) = (std::pin::pin!(local), false);
-        let (mut tally, mut votes) = (target.tally(), Vec::new());
-        while tally.progress() != QuorumProgress::Enough {
+        let mut votes = Vec::new();
+        while fanout.responses.progress() != QuorumProgress::Enough {
             let response = tokio::select! {
                 biased;
                 response = &mut local, if !is_local_done => {
                     is_local_done = true;
                     response
                 }
-                Some((index, response)) = calls.next() => {
-                    decode_vote(core, target, index, response).ok().map(|response| (index, response))
-                }
+                Some(response) = fanout.next() => vote_in(core, target, response),
                 else => return None,
             };
             let Some((index, response)) = response else { continue };
             let PaxosResponse::Granted(vote) = response else { return None };
-            tally.add_success(index);
+            fanout.responses.record(index, ReplicaOutcome::Ok);
             votes.push(vote);
         }
         Some(votes)

@@ -6,40 +6,34 @@
 use super::Proposer;
 use super::voters::PartitionVoters;
 use crate::acceptor::{AcceptorStep, begin_step};
-use bytes::Bytes;
 use dunlin_paxos::{Ballot, ChangeSet, Phase, Preempted};
-use dunlin_replication::core::{CallError, ReplicationCore, count, decode_response};
+use dunlin_replication::core::{ReplicationCore, count};
 use dunlin_replication::hints::HintStore;
-use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
-use dunlin_replication::message::{
-    Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
-};
+use dunlin_replication::message::{MergeReason, MergeRequest, ReplicaRejection};
 use dunlin_replication::paxos_table::check_may_vote;
-use dunlin_replication::quorum::calls::ReplicaCalls;
-use dunlin_replication::quorum::errors::{ReplicaOutcomes, not_applied, outcome_of};
-use dunlin_replication::quorum::levels::Mask;
+use dunlin_replication::quorum::calls::ReplicaError;
+use dunlin_replication::quorum::errors::{not_applied, outcome_of};
+use dunlin_replication::quorum::failure::Cause;
+use dunlin_replication::quorum::fanout::{Fanout, Response};
+use dunlin_replication::quorum::levels::{Mask, indexes};
 use dunlin_replication::quorum::target::RequestTarget;
-use dunlin_replication::quorum::tracker::{QuorumProgress, QuorumTally};
+use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::replica::checks::store_rejection;
-use dunlin_transport::{Lane, TransportError};
-use dunlin_types::runtime::Tagged;
+use dunlin_replication::write::stragglers::BackgroundCalls;
+use dunlin_types::error::WriteApplied;
 use dunlin_types::{
     ClusterError, Durability, ErrorCode, HostId, KeyAddress, Micros, MonoTime, RecordBytes, ReplicaOutcome,
 };
 use futures::FutureExt;
 use smallvec::SmallVec;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Number of running proposers from which a node is busy, and saves work rather than latency.
 const BUSY_PROPOSERS: usize = 8;
 /// Time after which a request that only a quorum got is sent to the other voters.
 const SPARE_VOTERS_DELAY: Duration = Duration::from_millis(25);
-
-/// Calls to other replicas, tagged with their indexes.
-pub(super) type AcceptorCalls = ReplicaCalls<Tagged<usize, Result<Bytes, TransportError>>>;
 
 /// Reason why a ballot ends before it is closed.
 pub(super) enum BallotError {
@@ -65,13 +59,11 @@ pub(super) struct PaxosRound<'a> {
     proposer: &'a Proposer,
     voters: &'a PartitionVoters,
     request: &'a PaxosRequest,
-    deadline: MonoTime,
     /// Time from which the age of hints counts.
     started: Micros,
     own: usize,
     phase: Phase<usize, PaxosVote>,
-    tally: QuorumTally,
-    outcomes: ReplicaOutcomes,
+    fanout: Fanout<'a, PaxosRequest>,
 }
 
 impl<'a> PaxosRound<'a> {
@@ -87,27 +79,20 @@ impl<'a> PaxosRound<'a> {
             let message = "the ring is changing, and the proposer does not own the partition: retry later";
             return Err(not_applied(ErrorCode::NotReady, message, target.level).into());
         };
-        let (mut tally, mut outcomes) =
-            (target.tally(), SmallVec::from_elem(None, target.replicas.hosts.len()));
-        for index in (0..target.replicas.hosts.len()).filter(|index| target.replicas.alive & 1 << index == 0)
-        {
-            tally.add_failure(index);
-            outcomes[index] = Some(ReplicaOutcome::Down);
-        }
-        if tally.progress() == QuorumProgress::Impossible {
-            return Err(target.failure(&tally, &outcomes).unavailable(None).into());
+        let mut fanout = Fanout::new(&proposer.core, target, deadline);
+        fanout.responses.record_missing(!target.replicas.alive, ReplicaOutcome::Down);
+        if fanout.responses.progress() == QuorumProgress::Impossible {
+            return Err(fanout.failure(Cause::Unavailable).into_write_error(WriteApplied::No).into());
         }
         count(&proposer.stats.rounds);
         Ok(PaxosRound {
             proposer,
             voters,
             request,
-            deadline,
             started: proposer.core.runtime.wall(),
             own,
             phase: Phase::new(own),
-            tally,
-            outcomes,
+            fanout,
         })
     }
 
@@ -117,9 +102,8 @@ impl<'a> PaxosRound<'a> {
         let (core, voters) = (&*self.proposer.core, self.voters);
         let resyncs = core.ranges.resyncs();
         let own_vote = self.vote_locally().await?;
-        let mut calls = AcceptorCalls::new();
-        self.collect_votes(own_vote, &mut calls).await;
-        self.finish_in_background(calls, committed);
+        self.collect_votes(own_vote).await;
+        self.finish_in_background(committed);
         if let Err(error) = check_may_vote(core, voters.register.table, voters.register.token) {
             return Err(self.own_rejection(store_rejection(core, error)));
         }
@@ -136,9 +120,8 @@ impl<'a> PaxosRound<'a> {
     /// Sends a request whose votes decide nothing to the given replicas, without waiting.
     pub async fn notify(mut self, replicas: Mask) -> Result<(), BallotError> {
         drop(self.vote_locally().await?);
-        let mut calls = AcceptorCalls::new();
-        self.send_to(replicas, &mut calls);
-        self.finish_in_background(calls, None);
+        self.send_to(replicas);
+        self.finish_in_background(None);
         Ok(())
     }
 
@@ -147,13 +130,13 @@ impl<'a> PaxosRound<'a> {
     async fn vote_locally(&mut self) -> Result<AcceptorStep<'a>, BallotError> {
         let core = &*self.proposer.core;
         let sender = (core.me(), self.voters.target.view.fence);
-        let step = begin_step(core, sender, self.request, self.deadline).await;
+        let step = begin_step(core, sender, self.request, self.fanout.deadline).await;
         let step = step.map_err(|rejection| self.own_rejection(rejection))?;
         step.preempted_by().map_or(Ok(step), |ballot| Err(BallotError::Outdated(ballot)))
     }
 
-    fn send_to(&self, replicas: Mask, calls: &mut AcceptorCalls) {
-        send_paxos(&self.proposer.core, self.voters, replicas, self.request, self.deadline, calls);
+    fn send_to(&mut self, replicas: Mask) {
+        self.fanout.send(replicas, self.request, self.proposer.core.runtime.mono());
     }
 
     /// Returns the live voters that get the request only if the others do not grant it soon.
@@ -173,62 +156,67 @@ impl<'a> PaxosRound<'a> {
         self.voters.members & self.voters.target.replicas.alive & !self.voters.fastest_quorum()
     }
 
-    async fn collect_votes(&mut self, own_vote: AcceptorStep<'_>, calls: &mut AcceptorCalls) {
+    async fn collect_votes(&mut self, own_vote: AcceptorStep<'_>) {
         let core = &*self.proposer.core;
         let mut own_vote = std::pin::pin!(own_vote.finish().fuse());
         let mut spare = self.spare_voters();
-        self.send_to(self.voters.members & !spare, calls);
-        let mut timer =
-            core.runtime.sleep(if spare == 0 { core.remaining(self.deadline) } else { SPARE_VOTERS_DELAY });
+        self.send_to(self.voters.members & !spare);
+        let mut timer = core.runtime.sleep(if spare == 0 {
+            core.remaining(self.fanout.deadline)
+        } else {
+            SPARE_VOTERS_DELAY
+        });
         // One preemption ends the round: the remaining voters may be down.
         while !self.phase.has_succeeded(self.voters)
             && self.phase.preempted_by().is_none()
-            && self.tally.progress() != QuorumProgress::Impossible
-            && self.tally.failed() & 1 << self.own == 0
+            && self.fanout.responses.progress() != QuorumProgress::Impossible
+            && self.fanout.responses.tally().failed() & 1 << self.own == 0
         {
             let needs_spare = tokio::select! {
                 biased;
                 vote = &mut own_vote => {
-                    self.record(self.own, vote.map_err(|rejection| outcome_of(&rejection)));
+                    match vote {
+                        Ok(vote) => self.record_vote(self.own, vote),
+                        Err(rejection) => self.fanout.responses.record(self.own, outcome_of(&rejection)),
+                    }
                     false
                 }
-                Some((index, response)) = calls.next() => {
-                    let vote = decode_vote(core, &self.voters.target, index, response);
-                    let has_failed = vote.is_err();
-                    if !has_failed && spare == 0 {
-                        self.note_if_early(index);
+                Some(response) = self.fanout.next() => {
+                    let vote = vote_in(core, &self.voters.target, response);
+                    let has_failed = vote.is_none();
+                    if let Some((index, vote)) = vote {
+                        if spare == 0 {
+                            self.note_if_early(index);
+                        }
+                        self.record_vote(index, vote);
                     }
-                    self.record(index, vote);
                     has_failed
                 }
                 () = &mut timer => if spare == 0 { return } else { true },
             };
             if needs_spare && spare != 0 {
-                self.send_to(std::mem::take(&mut spare), calls);
-                timer = core.runtime.sleep(core.remaining(self.deadline));
+                self.send_to(std::mem::take(&mut spare));
+                timer = core.runtime.sleep(core.remaining(self.fanout.deadline));
             }
         }
     }
 
-    /// Prefers a voter in later rounds if this one still needs its response.
+    /// Prefers a voter in later rounds if this one still needed its response.
     fn note_if_early(&self, index: usize) {
-        let RequestTarget { view, replicas, .. } = &self.voters.target;
-        if !self.tally.possible_with(self.tally.done() | 1 << self.own)
-            && let Some(peer) = view.peers.get(&replicas.hosts[index])
-        {
-            peer.liveness.record_early_vote(self.proposer.core.runtime.mono());
+        let tally = self.fanout.responses.tally();
+        if !tally.possible_with(tally.done() & !(1 << index) | 1 << self.own) {
+            let now = self.proposer.core.runtime.mono();
+            self.voters.target.peers(1 << index).for_each(|peer| peer.health.record_early_vote(now));
         }
     }
 
-    fn record(&mut self, index: usize, response: Result<PaxosResponse, ReplicaOutcome>) {
-        let vote = response.and_then(|response| match response {
-            PaxosResponse::Granted(vote) if vote.rows.len() == self.request.reads.rows.len() => Ok(Ok(vote)),
-            PaxosResponse::Granted(_) => Err(ReplicaOutcome::Failed),
-            PaxosResponse::Preempted(ballot) => Ok(Err(Preempted(ballot))),
-        });
-        self.outcomes[index] = Some(*vote.as_ref().err().unwrap_or(&ReplicaOutcome::Ok));
-        let Ok(vote) = vote else { return self.tally.add_failure(index) };
-        self.tally.add_success(index);
+    fn record_vote(&mut self, index: usize, response: PaxosResponse) {
+        let vote = match response {
+            PaxosResponse::Granted(vote) if vote.rows.len() == self.request.reads.rows.len() => Ok(vote),
+            PaxosResponse::Granted(_) => return self.fanout.responses.record(index, ReplicaOutcome::Failed),
+            PaxosResponse::Preempted(ballot) => Err(Preempted(ballot)),
+        };
+        self.fanout.responses.record(index, ReplicaOutcome::Ok);
         self.phase.record(index, vote);
     }
 
@@ -237,9 +225,8 @@ impl<'a> PaxosRound<'a> {
     }
 
     fn own_rejection(&mut self, rejection: ReplicaRejection) -> BallotError {
-        self.outcomes.iter_mut().for_each(|outcome| _ = outcome.get_or_insert(ReplicaOutcome::NotAsked));
-        self.tally.reopen(self.own);
-        self.record(self.own, Err(outcome_of(&rejection)));
+        self.fanout.responses.record_missing(Mask::MAX, ReplicaOutcome::NotAsked);
+        self.fanout.responses.record(self.own, outcome_of(&rejection));
         self.error()
     }
 
@@ -247,49 +234,35 @@ impl<'a> PaxosRound<'a> {
         match self.phase.preempted_by() {
             _ if self.is_layout_stale() => BallotError::LayoutChanged,
             Some(ballot) => BallotError::Preempted(ballot),
-            None => self.voters.target.failure(&self.tally, &self.outcomes).failed(KeyAccess::Write).into(),
+            None => self.fanout.failure(Cause::TooFewReplies).into_write_error(WriteApplied::Maybe).into(),
         }
     }
 
-    fn finish_in_background(&self, mut calls: AcceptorCalls, committed: Option<&RecordBytes>) {
-        let (worker, target) = (&self.proposer.coordinator.background_calls, &self.voters.target);
-        let commit = committed.map(|rows| CommittedRows {
+    fn finish_in_background(&mut self, committed: Option<&RecordBytes>) {
+        let worker = &self.proposer.coordinator.background_calls;
+        let target = &self.voters.target;
+        let Some(rows) = committed else { return worker.finish(&mut self.fanout, |_, _, _| {}) };
+        let commit = CommittedRows {
             at: self.request.at.clone(),
             rows: rows.clone(),
             started: self.started,
             hosts: target.replicas.hosts.clone(),
-        });
-        if let Some(commit) = &commit {
-            let (core, missed) = (&worker.core, self.tally.failed() & !(1 << self.own));
-            let body = || {
-                let request = ReplicaRequest::Merge(commit.as_write());
-                Envelope { from: core.me(), fence: target.view.fence, request }.encode()
-            };
-            send(core, target, !self.voters.members, body, self.deadline, &mut calls);
-            for index in (0..commit.hosts.len()).filter(|index| missed & 1 << index != 0) {
-                commit.store_hint(&worker.hints, index);
-            }
+        };
+        let non_voters = target.replicas.alive & !self.voters.members;
+        if non_voters != 0 {
+            let mut writes = Fanout::new(&self.proposer.core, target, self.fanout.deadline);
+            writes.send(non_voters, &commit.as_write(), self.proposer.core.runtime.mono());
+            worker.finish(&mut writes, commit.clone().into_hint_on_failure());
         }
-        if calls.is_empty() {
-            return;
+        for index in indexes(self.fanout.responses.tally().failed() & !(1 << self.own)) {
+            commit.store_hint(&worker.hints, index);
         }
-        let shared = Arc::clone(worker);
-        worker.add(Box::pin(async move {
-            while let Some((index, response)) = calls.next().await {
-                if let Some(commit) = &commit
-                    && !matches!(
-                        decode_response(response),
-                        Ok(ReplicaResponse::Paxos(_) | ReplicaResponse::Merged { .. })
-                    )
-                {
-                    commit.store_hint(&shared.hints, index);
-                }
-            }
-        }));
+        worker.finish(&mut self.fanout, commit.into_hint_on_failure());
     }
 }
 
 /// Decided rows, and all replicas that must get them.
+#[derive(Clone)]
 struct CommittedRows {
     at: KeyAddress,
     rows: RecordBytes,
@@ -309,6 +282,14 @@ impl CommittedRows {
         }
     }
 
+    fn into_hint_on_failure(self) -> impl FnMut(&BackgroundCalls, usize, ReplicaOutcome) {
+        move |worker, index, outcome| {
+            if outcome != ReplicaOutcome::Ok {
+                self.store_hint(&worker.hints, index);
+            }
+        }
+    }
+
     fn store_hint(&self, hints: &HintStore, index: usize) {
         if let Ok(record) = self.rows.decode() {
             hints.add(self.hosts[index], Hint { created: self.started, at: self.at.clone(), record });
@@ -316,61 +297,18 @@ impl CommittedRows {
     }
 }
 
-/// Sends a request to the acceptors of those of `replicas` that are up, except this node.
-pub(super) fn send_paxos(
+/// Returns the index and vote of another acceptor, if it has voted. If it has a newer ring layout, has the server
+/// fetch that.
+pub(super) fn vote_in(
     core: &ReplicationCore,
-    PartitionVoters { target, .. }: &PartitionVoters,
-    replicas: Mask,
-    request: &PaxosRequest,
-    deadline: MonoTime,
-    calls: &mut AcceptorCalls,
-) {
-    let body = || {
-        let request = ReplicaRequest::Paxos(Box::new(request.clone()));
-        Envelope { from: core.me(), fence: target.view.fence, request }.encode()
-    };
-    send(core, target, replicas, body, deadline, calls);
-}
-
-fn send(
-    core: &ReplicationCore,
-    RequestTarget { view, replicas, .. }: &RequestTarget,
-    to: Mask,
-    encode: impl Fn() -> Bytes,
-    deadline: MonoTime,
-    calls: &mut AcceptorCalls,
-) {
-    let mut encoded = None;
-    for (index, host) in replicas.hosts.iter().enumerate() {
-        if to & replicas.alive & 1 << index != 0
-            && *host != view.me
-            && let Some(peer) = view.peers.get(host)
-        {
-            let (body, timeout) = encoded.get_or_insert_with(|| (encode(), core.remaining(deadline))).clone();
-            calls.push(Tagged::new(index, core.transport.call(peer.address, Lane::Request, body, timeout)));
-        }
+    target: &RequestTarget,
+    Response { index, result, .. }: Response<PaxosResponse>,
+) -> Option<(usize, PaxosResponse)> {
+    if let Err(ReplicaError::Rejected(
+        ReplicaRejection::StaleLayout(stamp) | ReplicaRejection::NotOwner(stamp),
+    )) = result
+    {
+        core.views.report(target.replicas.hosts[index], stamp);
     }
-}
-
-/// Decodes the response of another acceptor. If that has a newer ring layout, has the server fetch it.
-pub(super) fn decode_vote(
-    core: &ReplicationCore,
-    RequestTarget { view, replicas, .. }: &RequestTarget,
-    index: usize,
-    response: Result<Bytes, TransportError>,
-) -> Result<PaxosResponse, ReplicaOutcome> {
-    let (host, response) = (replicas.hosts[index], decode_response(response).map_err(CallError::outcome)?);
-    if let Some(peer) = view.peers.get(&host).filter(|peer| peer.liveness.is_unresponsive()) {
-        peer.liveness.record_response(core.runtime.mono());
-    }
-    match response {
-        ReplicaResponse::Paxos(response) => Ok(*response),
-        ReplicaResponse::Rejected(rejection) => {
-            if let ReplicaRejection::StaleLayout(stamp) | ReplicaRejection::NotOwner(stamp) = rejection {
-                core.views.report(host, stamp);
-            }
-            Err(outcome_of(&rejection))
-        }
-        _ => Err(ReplicaOutcome::Failed),
-    }
+    Some((index, result.ok()?))
 }

@@ -7,7 +7,7 @@ use super::Proposer;
 use super::voters::PartitionVoters;
 use dunlin_replication::core::{CallError, count, decode_response};
 use dunlin_replication::message::propose::{ProposeRequest, ProposeResult};
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::quorum::calls::ReplicaCalls;
 use dunlin_replication::quorum::errors::{not_applied, rejection_error};
 use dunlin_replication::quorum::target::RequestTarget;
@@ -56,7 +56,7 @@ impl Proposer {
             proposer: self,
             request,
             deadline,
-            calls: ReplicaCalls::new(),
+            calls: ReplicaCalls::default(),
             running: SmallVec::new(),
             failed: Vec::new(),
             last_error: None,
@@ -96,7 +96,7 @@ impl Proposer {
     ) -> Option<HostId> {
         let RequestTarget { view, replicas, .. } = &voters.target;
         let mut order = replicas.live_by(|index, host| {
-            let is_silent = view.peers.get(&host).is_some_and(|peer| peer.liveness.is_unresponsive());
+            let is_silent = view.peers.get(&host).is_some_and(|peer| peer.health.is_unresponsive());
             if is_silent {
                 self.core.probe_in_background(view, host);
             }
@@ -115,12 +115,12 @@ impl Proposer {
         request: Arc<ProposeRequest>,
         deadline: MonoTime,
     ) -> ProposeResult {
-        let (core, fence) = (&self.core, self.core.views.peek().fence);
-        let body = Envelope { from: core.me(), fence, request: ReplicaRequest::Propose(request) }.encode();
+        let core = &self.core;
+        let body = core.views.peek().encode(ReplicaRequest::Propose(request));
         // Not a sample of the peer's latency, because it includes several rounds.
         let response = core.transport.call(peer.address, Lane::Request, body, core.remaining(deadline)).await;
         if response.is_ok() {
-            peer.liveness.record_response(core.runtime.mono());
+            peer.health.record_response(core.runtime.mono());
         }
         let (what, applied) = match decode_response(response) {
             Ok(ReplicaResponse::Proposed(result)) => return result,
@@ -175,7 +175,7 @@ impl ProposalAttempts<'_> {
                 },
                 () = core.runtime.sleep(if next.is_some() { delay } else { pause }) => if let Some(host) = next {
                     if let Some(peer) = voters.target.view.peers.get(&host).filter(|_| host != core.me()) {
-                        peer.liveness.record_timeout(core.runtime.mono());
+                        peer.health.record_timeout(core.runtime.mono());
                     }
                     delay = delay.saturating_mul(2);
                 },

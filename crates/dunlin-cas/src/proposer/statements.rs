@@ -154,7 +154,8 @@ impl Proposer {
     ) -> Result<PartitionVoters, Box<ClusterError>> {
         ensure_paxos_table(&self.core, table, deadline).await?;
         let voters = PartitionVoters::at_level(self.core.views.load(), table, partition, serial)?;
-        voters.target.check_reachable(&self.core, Some(WriteApplied::No)).map_err(|mut error| {
+        voters.target.check_reachable(&self.core).map_err(|failure| {
+            let mut error = failure.into_write_error(WriteApplied::No);
             if voters.table().has_counters() {
                 error.message.push_str("; counter updates need a majority at every consistency level");
             }

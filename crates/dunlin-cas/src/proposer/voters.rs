@@ -107,7 +107,7 @@ impl PartitionVoters {
     /// Returns a smallest quorum of this node and the live voters that were most recently the first to respond.
     pub fn fastest_quorum(&self) -> Mask {
         let RequestTarget { view, replicas, .. } = &self.target;
-        let last_early_vote = |host| view.peers.get(&host).map(|peer| peer.liveness.last_early_vote());
+        let last_early_vote = |host| view.peers.get(&host).map(|peer| peer.health.last_early_vote());
         self.target
             .tally()
             .choose(replicas.live_by(|_, host| (host != view.me, Reverse(last_early_vote(host)))))

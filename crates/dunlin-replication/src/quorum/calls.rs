@@ -1,20 +1,212 @@
-//! Outstanding replica calls of one request.
+//! Calls to replicas: how a request is executed on this node or sent to another, and how it can end.
 
+use super::errors::{outcome_of, rejection_of};
+use crate::core::{ReplicationCore, decode_response};
+use crate::message::{ReplicaRejection, ReplicaResponse};
+use crate::replica::store::StoreError;
+use crate::view::View;
+use bytes::Bytes;
+use dunlin_transport::{Lane, TransportError};
+use dunlin_types::runtime::BoxFuture;
+use dunlin_types::{HostId, MonoTime, ReplicaOutcome};
 use smallvec::SmallVec;
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// A kind of request that a coordinator sends to replicas.
+pub trait Call {
+    /// What a replica that succeeds returns.
+    type Reply;
+    /// Execution on this node. It is stored unboxed, so a call that needs no waiting allocates nothing.
+    type Local: Future<Output = CallResult<Self::Reply>> + Unpin;
+
+    /// What the responses tell about the health of their senders.
+    const MEASURES: Measures = Measures::Nothing;
+
+    /// Encodes the request for other nodes, with the ring layouts of `view`.
+    fn encode(&self, view: &View) -> Bytes;
+
+    /// Returns the reply in a response; `None` if the response is of another kind or malformed.
+    fn decode(response: ReplicaResponse) -> Option<Self::Reply>;
+
+    /// Starts the request on this node. Returns `None` if the caller does that itself.
+    fn local(&self, _core: &Arc<ReplicationCore>) -> Option<Self::Local> {
+        None
+    }
+
+    /// Returns the outcome that errors report for a replica with this reply.
+    fn outcome(_reply: &Self::Reply) -> ReplicaOutcome {
+        ReplicaOutcome::Ok
+    }
+}
+
+/// What the responses to a [`Call`] add to the [health](crate::view::peer::PeerHealth) of their senders.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Measures {
+    /// Nothing, which saves reading the clock.
+    Nothing,
+    /// That a peer which had timed out is responding again.
+    Recovery,
+    /// The peer's latency, and that it is up.
+    Latency,
+}
+
+/// Reason why a replica returned no reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ReplicaError {
+    /// The replica rejected the request.
+    Rejected(ReplicaRejection),
+    /// There was no valid response.
+    Failed(ReplicaOutcome),
+}
+
+/// Result of a call to one replica.
+pub type CallResult<T> = Result<T, ReplicaError>;
+
+impl ReplicaError {
+    /// Returns the outcome that errors report for the replica.
+    pub fn outcome(&self) -> ReplicaOutcome {
+        match self {
+            ReplicaError::Rejected(rejection) => outcome_of(rejection),
+            ReplicaError::Failed(outcome) => *outcome,
+        }
+    }
+}
+
+impl From<StoreError> for ReplicaError {
+    fn from(error: StoreError) -> ReplicaError {
+        ReplicaError::Failed(outcome_of(&rejection_of(error, 0)))
+    }
+}
+
+/// A call that has not ended. The I/O traits already box their futures, so this adds no allocation.
+pub(crate) struct PendingCall<C: Call> {
+    /// Number by which the caller knows the call.
+    tag: u32,
+    started: MonoTime,
+    has_waited: bool,
+    execution: Execution<C::Local>,
+}
+
+enum Execution<L> {
+    Local(L),
+    Remote(BoxFuture<'static, Result<Bytes, TransportError>>),
+}
+
+/// A call that has ended.
+pub(crate) struct EndedCall<C: Call> {
+    pub tag: usize,
+    pub result: CallResult<C::Reply>,
+    /// Start of the call; `None` if this node executed it without waiting.
+    started: Option<MonoTime>,
+    /// For a call to another node, whether a response arrived.
+    has_responded: Option<bool>,
+}
+
+impl<C: Call> PendingCall<C> {
+    /// Wraps an execution that was started on this node.
+    pub fn local(tag: usize, now: MonoTime, local: C::Local) -> PendingCall<C> {
+        PendingCall::new(tag, now, Execution::Local(local))
+    }
+
+    /// Sends an encoded request to another node.
+    pub fn remote(
+        core: &ReplicationCore,
+        view: &View,
+        (tag, host): (usize, HostId),
+        body: Bytes,
+        now: MonoTime,
+        deadline: MonoTime,
+    ) -> PendingCall<C> {
+        let response = match view.peers.get(&host) {
+            Some(peer) => core.transport.call(peer.address, Lane::Request, body, deadline.since(now)),
+            None => Box::pin(std::future::ready(Err(TransportError::Unreachable("not a member".into())))),
+        };
+        PendingCall::new(tag, now, Execution::Remote(response))
+    }
+
+    fn new(tag: usize, started: MonoTime, execution: Execution<C::Local>) -> PendingCall<C> {
+        let tag = u32::try_from(tag).expect("a request makes a bounded number of calls");
+        PendingCall { tag, started, has_waited: false, execution }
+    }
+}
+
+impl<C: Call> Future for PendingCall<C> {
+    type Output = EndedCall<C>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<EndedCall<C>> {
+        let call = self.get_mut();
+        let tag = call.tag as usize;
+        let has_waited = std::mem::replace(&mut call.has_waited, true);
+        match &mut call.execution {
+            Execution::Local(local) => Pin::new(local).poll(context).map(|result| EndedCall {
+                tag,
+                result,
+                started: has_waited.then_some(call.started),
+                has_responded: None,
+            }),
+            Execution::Remote(response) => response.as_mut().poll(context).map(|response| EndedCall {
+                tag,
+                started: Some(call.started),
+                has_responded: Some(response.is_ok()),
+                result: decode_reply::<C>(response),
+            }),
+        }
+    }
+}
+
+/// Decodes the result of a transport call as the reply to a request of kind `C`.
+fn decode_reply<C: Call>(response: Result<Bytes, TransportError>) -> CallResult<C::Reply> {
+    match decode_response(response) {
+        Ok(ReplicaResponse::Rejected(rejection)) => Err(ReplicaError::Rejected(rejection)),
+        Ok(response) => C::decode(response).ok_or(ReplicaError::Failed(ReplicaOutcome::Failed)),
+        Err(error) => Err(ReplicaError::Failed(error.outcome())),
+    }
+}
+
+impl<C: Call> EndedCall<C> {
+    /// Returns the outcome that errors report for the replica.
+    pub fn outcome(&self) -> ReplicaOutcome {
+        self.result.as_ref().map_or_else(ReplicaError::outcome, C::outcome)
+    }
+
+    /// Updates the health of the called node. Returns the call's duration, if it was measured.
+    pub fn measure(&self, core: &ReplicationCore, view: &View, host: HostId) -> Option<Duration> {
+        let peer = || self.has_responded.zip(view.peers.get(&host));
+        match C::MEASURES {
+            Measures::Nothing => None,
+            Measures::Recovery => {
+                if let Some((true, peer)) = peer().filter(|(_, peer)| peer.health.is_unresponsive()) {
+                    peer.health.record_response(core.runtime.mono());
+                }
+                None
+            }
+            Measures::Latency => {
+                let started = self.started?;
+                let now = core.runtime.mono();
+                if let Some((has_responded, peer)) = peer() {
+                    peer.health.record_call(now, now.since(started), has_responded);
+                }
+                Some(now.since(started))
+            }
+        }
+    }
+}
 
 /// Small set of futures that are awaited together. Every wake-up polls all of them: with only one future per
 /// replica, that is cheaper than tracking which one is ready.
 pub struct ReplicaCalls<F>(SmallVec<[F; 3]>);
 
-impl<F: Future + Unpin> ReplicaCalls<F> {
-    /// Creates an empty set.
-    pub fn new() -> ReplicaCalls<F> {
+impl<F> Default for ReplicaCalls<F> {
+    fn default() -> ReplicaCalls<F> {
         ReplicaCalls(SmallVec::new())
     }
+}
 
+impl<F: Future + Unpin> ReplicaCalls<F> {
     /// Adds a call.
     pub fn push(&mut self, call: F) {
         self.0.push(call);
@@ -30,7 +222,7 @@ impl<F: Future + Unpin> ReplicaCalls<F> {
         poll_fn(|context| self.poll_next(context)).await
     }
 
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<F::Output>> {
+    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<F::Output>> {
         if self.0.is_empty() {
             return Poll::Ready(None);
         }
@@ -44,24 +236,6 @@ impl<F: Future + Unpin> ReplicaCalls<F> {
     }
 }
 
-impl<F> Default for ReplicaCalls<F> {
-    fn default() -> Self {
-        ReplicaCalls(SmallVec::new())
-    }
-}
-
-impl<F> Extend<F> for ReplicaCalls<F> {
-    fn extend<I: IntoIterator<Item = F>>(&mut self, calls: I) {
-        self.0.extend(calls);
-    }
-}
-
-impl<F> FromIterator<F> for ReplicaCalls<F> {
-    fn from_iter<I: IntoIterator<Item = F>>(calls: I) -> ReplicaCalls<F> {
-        ReplicaCalls(calls.into_iter().collect())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -71,7 +245,8 @@ mod tests {
     #[test]
     fn each_response_is_returned_once_in_arrival_order() {
         let (senders, receivers): (Vec<_>, Vec<_>) = (0..4).map(|_| oneshot::channel::<u32>()).unzip();
-        let mut calls: ReplicaCalls<_> = receivers.into_iter().collect();
+        let mut calls = ReplicaCalls::default();
+        receivers.into_iter().for_each(|receiver| calls.push(receiver));
         let mut senders: Vec<_> = senders.into_iter().map(Some).collect();
         assert_eq!(calls.next().now_or_never(), None);
         for at in [2, 0, 3, 1] {

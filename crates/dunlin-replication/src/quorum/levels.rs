@@ -10,6 +10,15 @@ use smallvec::SmallVec;
 /// Bit set of a request's replicas, by their index in its replica list.
 pub type Mask = u128;
 
+/// Returns the indexes of the replicas in a bit set, in ascending order.
+pub fn indexes(mut replicas: Mask) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let lowest = (replicas != 0).then(|| replicas.trailing_zeros() as usize)?;
+        replicas &= replicas - 1;
+        Some(lowest)
+    })
+}
+
 /// Maximum number of replicas of one request, over all active ring layouts and data centres.
 pub const REPLICAS_MAX: usize = Mask::BITS as usize;
 

@@ -6,7 +6,7 @@
 //! background until it responds.
 
 use crate::core::ReplicationCore;
-use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::view::peer::PeerNode;
 use crate::view::{ReplicaSet, View};
 use dunlin_transport::Lane;
@@ -44,8 +44,8 @@ impl ReplicationCore {
 
     /// Pings an unresponsive peer in the background, at a limited rate.
     pub fn probe_in_background(self: &Arc<Self>, view: &Arc<View>, host: HostId) {
-        let Some(peer) = view.peers.get(&host).filter(|peer| peer.liveness.is_unresponsive()) else { return };
-        if peer.liveness.try_start_probe(self.runtime.mono()) {
+        let Some(peer) = view.peers.get(&host).filter(|peer| peer.health.is_unresponsive()) else { return };
+        if peer.health.try_start_probe(self.runtime.mono()) {
             let (core, view, peer) = (Arc::clone(self), Arc::clone(view), Arc::clone(peer));
             let probe = async move { _ = core.ping(&view, &peer).await };
             drop(self.runtime.spawn("liveness", Box::pin(probe)));
@@ -57,20 +57,20 @@ impl ReplicationCore {
             return host == self.me();
         };
         let now = self.runtime.mono();
-        if peer.liveness.is_fresh(now) {
+        if peer.health.is_fresh(now) {
             return true;
         }
-        !peer.liveness.is_unresponsive() && self.ping(view, peer).await
+        !peer.health.is_unresponsive() && self.ping(view, peer).await
     }
 
     async fn ping(&self, view: &View, peer: &PeerNode) -> bool {
-        let wait = Duration::from_nanos(peer.latency.nanos().saturating_mul(PING_TIMEOUT_FACTOR));
-        let body = Envelope { from: self.me(), fence: view.fence, request: ReplicaRequest::Ping }.encode();
+        let wait = Duration::from_nanos(peer.health.latency.nanos().saturating_mul(PING_TIMEOUT_FACTOR));
+        let body = view.encode(ReplicaRequest::Ping);
         match self.call(peer, Lane::Request, body, wait.clamp(PING_TIMEOUT_MIN, PING_TIMEOUT_MAX)).await {
             Ok(ReplicaResponse::Rejected(ReplicaRejection::NotServing(_))) => false,
             Ok(_) => true,
             Err(_) => {
-                peer.liveness.record_timeout(self.runtime.mono());
+                peer.health.record_timeout(self.runtime.mono());
                 self.runtime.event("replica_ping_failed", peer.host.short(), 0);
                 false
             }

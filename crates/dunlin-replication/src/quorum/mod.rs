@@ -1,12 +1,16 @@
 //! Quorums: which replicas a request is sent to, and when their responses meet its consistency level.
 //!
-//! [`levels`] defines the requirements of each level, and the I/O-free [`tracker`] evaluates responses.
+//! [`levels`] defines the requirements of each level (R and W in the Dynamo paper), and a [`target`] applies them to
+//! the preference list of a key. A [`fanout`] makes the [`calls`], and counts their [`responses`] with the I/O-free
+//! [`tracker`]. A [`failure`] is retried if the ring layout or schema was outdated ([`stale_layout`]).
 
 pub mod calls;
 pub mod errors;
-pub(crate) mod fallback_replicas;
+pub mod failure;
+pub mod fanout;
 pub mod levels;
 pub(crate) mod liveness;
+pub mod responses;
 pub mod speculative_retry;
 pub mod stale_layout;
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Routing of a request under one cluster view, computed once: replicas, quorum requirements and fallback
 //! replicas.
 
-use super::fallback_replicas::FallbackReplicas;
+use super::levels::{Mask, QuorumRequirements, indexes, is_strong};
 use super::tracker::QuorumTally;
 use crate::core::ReplicationCore;
-use crate::quorum::levels::{Mask, QuorumRequirements, is_strong};
+use crate::view::peer::PeerNode;
 use crate::view::{CountedLayouts, ReplicaSet, TableView, View};
-use dunlin_types::{Consistency, HostId, KeyAddress, TableId, Token};
+use dunlin_types::{Consistency, HostId, KeyAddress, MonoTime, TableId, Token};
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// Replicas, quorum requirements and fallback replicas of a request under one cluster view.
@@ -108,16 +109,78 @@ impl RequestTarget {
     /// Returns the replicas that count towards the consistency level.
     pub fn counted_hosts(&self) -> impl Iterator<Item = HostId> {
         let counted = self.needs.iter().fold(0, |all: Mask, need| all | need.members);
-        self.replicas
-            .hosts
-            .iter()
-            .enumerate()
-            .filter(move |(i, _)| counted & 1 << i != 0)
-            .map(|(_, host)| *host)
+        self.hosts(counted)
+    }
+
+    /// Returns the host ids of the replicas in a bit set.
+    pub fn hosts(&self, replicas: Mask) -> impl Iterator<Item = HostId> {
+        indexes(replicas).map(|index| self.replicas.hosts[index])
+    }
+
+    /// Returns the replicas in a bit set, other than this node.
+    pub fn peers(&self, replicas: Mask) -> impl Iterator<Item = &PeerNode> {
+        let others = self.hosts(replicas).filter(|host| *host != self.view.me);
+        others.filter_map(|host| self.view.peers.get(&host).map(|peer| &**peer))
+    }
+
+    /// Returns the live replicas in the order in which they are read. Preference goes to owners in the ring layout
+    /// that serves reads, then responsive replicas, then this node, then the local data centre and the lowest latency.
+    pub(crate) fn read_order(&self, core: &ReplicationCore, now: MonoTime) -> SmallVec<[usize; 6]> {
+        let RequestTarget { view, replicas, .. } = self;
+        let me = core.me();
+        let mut order = replicas.live_by(|index, host| {
+            let peer = view.peers.get(&host).filter(|_| host != me);
+            let is_silent = peer.is_some_and(|peer| peer.health.should_avoid(now));
+            let (is_far, latency) = view.distance(host);
+            (replicas.read_mask() & 1 << index == 0, is_silent, host != me, is_far, latency)
+        });
+        if core.runtime.buggify("read_order_reversed") {
+            order.reverse();
+        }
+        order
     }
 
     /// Returns whether the selected replicas meet the consistency level.
     pub fn is_met_by(&self, is_selected: impl Fn(HostId) -> bool) -> bool {
         self.is_met_by_indexes(|index| is_selected(self.replicas.hosts[*index]))
+    }
+}
+
+/// Fallback replicas of one write, each with the index of the replica it substitutes for. Empty without
+/// sloppy quorums.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FallbackReplicas(Vec<(usize, HostId)>);
+
+impl FallbackReplicas {
+    /// Chooses a live fallback for each down replica, as long as candidates remain.
+    fn choose(view: &View, table: &TableView, replicas: &ReplicaSet, token: Token) -> FallbackReplicas {
+        let mut chosen = FallbackReplicas::default();
+        let mut down: SmallVec<[usize; 2]> = indexes(replicas.all() & !replicas.alive).collect();
+        let Some(layout) = view.newest_layout().filter(|_| table.keyspace.def.sloppy_quorum) else {
+            return chosen;
+        };
+        let center = |host: &HostId| view.peers.get(host).map(|peer| peer.data_center.as_str());
+        let mut walk =
+            layout.walk(token).filter(|host| view.is_alive(*host) && replicas.index_of(*host).is_none());
+        while !down.is_empty()
+            && let Some(host) = walk.next()
+        {
+            let same_center = |index: &usize| center(&replicas.hosts[*index]) == center(&host);
+            // Each node substitutes for at most one replica, so it counts only once towards the quorum.
+            if let Some(place) = down.iter().position(same_center) {
+                chosen.0.push((down.remove(place), host));
+            }
+        }
+        chosen
+    }
+
+    /// Returns the down replicas for which a fallback replica was chosen, as a bit set of replica indexes.
+    pub(crate) fn mask(&self) -> Mask {
+        self.0.iter().fold(0, |mask, (index, _)| mask | 1 << index)
+    }
+
+    /// Returns each down replica that has a fallback, by its index, with that fallback.
+    pub(crate) fn all(&self) -> &[(usize, HostId)] {
+        &self.0
     }
 }

@@ -134,45 +134,31 @@ pub enum ReadStep {
 }
 
 /// Collects and compares the replies of one read.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ReadTracker {
-    tally: QuorumTally,
     replies: SmallVec<[(usize, ReadReply); 3]>,
 }
 
 impl ReadTracker {
-    /// Creates a read tracker for the quorum requirements `needs`, with no replies yet.
-    pub fn new(needs: QuorumRequirements) -> ReadTracker {
-        ReadTracker { tally: QuorumTally::new(needs), replies: SmallVec::new() }
-    }
-
-    /// Returns the tally of successes and failures.
-    pub fn tally(&self) -> &QuorumTally {
-        &self.tally
-    }
-
     /// Records a replica's reply, replacing any earlier reply from it.
     pub fn add_reply(&mut self, index: usize, reply: ReadReply) {
-        self.replies.retain(|r| r.0 != index);
+        self.discard(index);
         self.replies.push((index, reply));
-        self.tally.add_success(index);
     }
 
-    /// Records a replica's failure, discarding any earlier reply from it.
-    pub fn add_failure(&mut self, index: usize) {
-        self.refetch(index);
-        self.tally.add_failure(index);
-    }
-
-    /// Discards a replica's reply, because its full record is being requested.
-    pub fn refetch(&mut self, index: usize) {
+    /// Discards a replica's reply, because it has failed since or its full record is being requested.
+    pub fn discard(&mut self, index: usize) {
         self.replies.retain(|r| r.0 != index);
-        self.tally.reopen(index);
     }
 
-    /// Returns the next action of the read.
-    pub fn step(&self) -> ReadStep {
-        match self.tally.progress() {
+    /// Returns the next action of the read. The successes in `tally` must be the replicas that have a reply here.
+    pub fn step(&self, tally: &QuorumTally) -> ReadStep {
+        debug_assert_eq!(
+            self.replies.iter().fold(0, |mask: Mask, r| mask | 1 << r.0),
+            tally.done(),
+            "invariant L1: exactly the replicas whose replies are merged count towards the level"
+        );
+        match tally.progress() {
             QuorumProgress::Pending => return ReadStep::Wait,
             QuorumProgress::Impossible => return ReadStep::Impossible,
             QuorumProgress::Enough => {}
@@ -189,7 +175,8 @@ impl ReadTracker {
         if fetch == 0 { ReadStep::Differ } else { ReadStep::Fetch(fetch) }
     }
 
-    fn all_same(&self) -> bool {
+    /// Returns whether all replies stand for the same record.
+    pub(crate) fn all_same(&self) -> bool {
         let Some(((_, first), rest)) = self.replies.split_first() else { return true };
         if rest.is_empty() {
             return true;

@@ -1,6 +1,6 @@
 //! Exhaustive tests of the read tracker against a reference implementation, for up to five replicas.
 
-use super::tracker::{ReadReply, ReadStep, ReadTracker};
+use super::tracker::{QuorumTally, ReadReply, ReadStep, ReadTracker};
 use crate::quorum::levels::{CandidateReplicas, Mask, QuorumRequirements};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Replication;
@@ -88,11 +88,15 @@ fn read_tracker_matches_the_reference_implementation() {
 }
 
 fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], pattern: &[usize]) {
-    let mut tracker = ReadTracker::new(needs.clone());
+    let mut tracker = ReadTracker::default();
+    let mut tally = QuorumTally::new(needs.clone());
     for (i, state) in pattern.iter().enumerate() {
+        if *state >= 2 {
+            tally.add_success(i);
+        }
         match state {
             0 => {}
-            1 => tracker.add_failure(i),
+            1 => tally.add_failure(i),
             2..5 => tracker.add_reply(i, ReadReply::Digest(held(*state).as_ref().map(Record::digest))),
             _ => tracker.add_reply(i, ReadReply::Record(held(*state).as_ref().map(RecordBytes::from_record))),
         }
@@ -116,7 +120,7 @@ fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], patter
         () if digests.is_empty() => ReadStep::Differ,
         () => ReadStep::Fetch(mask(&digests)),
     };
-    assert_eq!(tracker.step(), expected, "{pattern:?} of {slow:?}");
+    assert_eq!(tracker.step(&tally), expected, "{pattern:?} of {slow:?}");
     let newest = whole.iter().filter_map(|i| held(pattern[*i])).max_by_key(|r| r.written_max());
     assert_eq!(tracker.merged(), Ok(newest.as_ref().map(RecordBytes::from_record)));
     if expected == ReadStep::Differ {
@@ -129,22 +133,25 @@ fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], patter
 
 #[test]
 fn refetch_discards_the_earlier_reply() {
-    let mut tracker = ReadTracker::new(needs(Consistency::Quorum, &[vec![0, 1, 2]], 3, 3));
-    tracker.add_reply(0, ReadReply::Record(None));
-    tracker.add_reply(1, ReadReply::Digest(None));
-    tracker.add_failure(2);
-    assert_eq!((tracker.step(), tracker.tally().failed()), (ReadStep::Agreed, 0b100));
-    tracker.refetch(1);
-    tracker.refetch(2);
-    assert_eq!(
-        (tracker.step(), tracker.tally().done(), tracker.tally().failed()),
-        (ReadStep::Wait, 0b001, 0)
-    );
+    let mut tracker = ReadTracker::default();
+    let mut tally = QuorumTally::new(needs(Consistency::Quorum, &[vec![0, 1, 2]], 3, 3));
+    for (index, reply) in [ReadReply::Record(None), ReadReply::Digest(None)].into_iter().enumerate() {
+        tracker.add_reply(index, reply);
+        tally.add_success(index);
+    }
+    tally.add_failure(2);
+    assert_eq!((tracker.step(&tally), tally.failed()), (ReadStep::Agreed, 0b100));
+    for index in [1, 2] {
+        tracker.discard(index);
+        tally.reopen(index);
+    }
+    assert_eq!((tracker.step(&tally), tally.done(), tally.failed()), (ReadStep::Wait, 0b001, 0));
+    assert_eq!(tracker.digest_only(), 0);
 }
 
 #[test]
 fn choose_skips_responded_and_non_member_replicas() {
-    let mut tracker = ReadTracker::new(needs(Consistency::Quorum, &[vec![1, 2, 3]], 3, 4));
-    tracker.add_reply(1, ReadReply::Record(None));
-    assert_eq!(tracker.tally().choose(0..4), 0b0100);
+    let mut tally = QuorumTally::new(needs(Consistency::Quorum, &[vec![1, 2, 3]], 3, 4));
+    tally.add_success(1);
+    assert_eq!(tally.choose(0..4), 0b0100);
 }

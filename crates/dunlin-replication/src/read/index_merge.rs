@@ -3,12 +3,11 @@
 //! One replica's result is used for a partition only if all replicas have listed the same rows of it with the same
 //! digests. Otherwise the rows that any of them has listed are read by key, which merges and repairs them.
 
-use super::scan_merge::corrupt;
-use super::scan_quorums::ScanFailure;
 use crate::coordinator::{Coordinator, GetRequest, IndexScanRequest};
 use crate::core::count;
 use crate::message::index::{CandidateOutput, IndexCandidate, IndexStepReply};
 use crate::message::scan::ScanBatch;
+use crate::quorum::failure::{Failure, corrupt};
 use crate::replica::scan_step::last_row;
 use crate::replica::store::ScannedRecord;
 use dunlin_types::partition::key::{self, END, STATICS};
@@ -23,7 +22,7 @@ use std::sync::Arc;
 const READS_MAX: usize = 16;
 
 /// A replica's response, with the tokens that it was asked for.
-pub(crate) struct ReplicaCandidates {
+pub(super) struct ReplicaCandidates {
     pub tokens: TokenRanges,
     pub reply: IndexStepReply,
 }
@@ -33,7 +32,7 @@ type ListedPartition<'a> = &'a [&'a IndexCandidate];
 
 /// Combines the responses to one step.
 #[derive(Clone, Copy)]
-pub(crate) struct CandidateMerge<'a> {
+pub(super) struct CandidateMerge<'a> {
     pub coordinator: &'a Coordinator,
     pub request: &'a IndexScanRequest,
     pub deadline: MonoTime,
@@ -62,7 +61,7 @@ impl CandidateMerge<'_> {
             if is_agreed {
                 add_agreed(rows, &mut batch);
             } else if let Some(merged) = reads.next().await {
-                let merged = merged.map_err(|failure| failure.0)?;
+                let merged = merged.map_err(|failure| failure.into_read_error())?;
                 bytes += merged.bytes();
                 batch.append(merged);
                 batch.more |= bytes > core.config.scan_page_bytes as usize
@@ -83,7 +82,7 @@ impl CandidateMerge<'_> {
         self,
         rows: ListedPartition<'_>,
         end: Option<&(Token, Key)>,
-    ) -> Result<ScanBatch, ScanFailure> {
+    ) -> Result<ScanBatch, Box<Failure>> {
         let (core, table) = (self.coordinator.core(), &self.request.table);
         let (token, prefix) = (rows[0].token, self.split(&rows[0].key).0);
         count(&core.stats.index_mismatches);
@@ -100,7 +99,7 @@ impl CandidateMerge<'_> {
         };
         let whole = key_of(if table.is_clustered() { &[END] } else { &[] })?;
         let mut batch = ScanBatch { last: Some((token, whole)), ..ScanBatch::default() };
-        match self.coordinator.get(&get).await? {
+        match self.coordinator.read_key(&get).await? {
             Some(found) if table.is_clustered() => {
                 let RawBundle { members, cut, .. } = RawBundle::parse(found.as_slice()).map_err(corrupt)?;
                 for (suffix, record) in members {

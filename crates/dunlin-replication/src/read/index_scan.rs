@@ -3,16 +3,20 @@
 //! One round of calls collects the candidates of all token ranges. `index_merge` then compares them.
 
 use super::index_merge::{CandidateMerge, ReplicaCandidates};
-use super::scan_quorums::{MALFORMED, ScanAssignment, ScanFailure, call_replica, gather};
+use super::scan_quorums::{Assignment, gather};
 use crate::coordinator::{Coordinator, IndexScanRequest, read_at_any_error};
-use crate::core::count;
-use crate::message::index::IndexStepRequest;
+use crate::core::{ReplicationCore, count};
+use crate::message::index::{IndexStepReply, IndexStepRequest};
 use crate::message::scan::{ScanBatch, ScanSource, ScanStepRequest};
 use crate::message::{ReplicaRequest, ReplicaResponse};
+use crate::quorum::calls::{Call, CallResult, Measures};
+use crate::quorum::failure::Failure;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::view::View;
-use dunlin_types::{ClusterError, Consistency, HostId, MonoTime, TokenRange, TokenRanges};
+use bytes::Bytes;
+use dunlin_types::runtime::{BoxFuture, boxed};
+use dunlin_types::{ClusterError, Consistency, MonoTime, TableDef, TokenRange, TokenRanges};
 use std::sync::Arc;
 
 /// Number of candidates that a node is asked for beyond its share of a step. The step ends where the first node
@@ -41,8 +45,8 @@ impl Coordinator {
             match self.read_candidates(&view, request, deadline).await {
                 Ok(Some(replies)) => break replies,
                 Ok(None) => view = core.views.load(),
-                Err(ScanFailure(error, reasons)) => {
-                    view = layout_retry.next(&view, &reasons).await.ok_or(error)?
+                Err(failure) => {
+                    view = layout_retry.after(&view, failure).await.map_err(|last| last.into_read_error())?;
                 }
             }
         };
@@ -57,8 +61,9 @@ impl Coordinator {
         view: &Arc<View>,
         request: &IndexScanRequest,
         deadline: MonoTime,
-    ) -> Result<Option<Vec<ReplicaCandidates>>, ScanFailure> {
-        let (core, table) = (&*self.core, &self.table_view(view, &request.table)?);
+    ) -> Result<Option<Vec<ReplicaCandidates>>, Box<Failure>> {
+        let core = &self.core;
+        let table = &self.table_view(view, &request.table)?;
         let mut range = request.source.tokens();
         if let ScanSource::Tokens { after: Some((token, _)), .. } = request.source {
             range.first = token.max(range.first).min(range.last);
@@ -71,37 +76,55 @@ impl Coordinator {
         let max = if core.runtime.buggify("scan_short_step") { 2 } else { IndexStepRequest::CANDIDATES_MAX };
         let (limit, bytes) =
             (request.limit.clamp(1, max), core.config.scan_page_bytes.min(ScanStepRequest::BYTES_MAX));
-        let call = |host: HostId, assigned: &[ScanAssignment]| {
-            let ranges = |one: &ScanAssignment| groups[one.target].iter().copied();
-            let tokens: TokenRanges = assigned.iter().flat_map(ranges).collect();
-            let step = IndexStepRequest {
+        let tokens_of =
+            |targets: &[usize]| targets.iter().flat_map(|at| groups[*at].iter().copied()).collect();
+        let call = |assignment: &Assignment| {
+            let tokens: TokenRanges = tokens_of(&assignment.targets);
+            let request = IndexStepRequest {
                 table: table.def.id,
                 source: request.source.clone(),
-                tokens: tokens.clone(),
-                data_tokens: assigned.iter().filter(|one| one.needs_data).flat_map(ranges).collect(),
+                data_tokens: tokens_of(&assignment.with_data),
                 predicate: request.predicate.clone(),
                 filter: Arc::clone(&request.filter),
                 candidates: limit.min(share_of(limit, &tokens, range) + EXTRA_CANDIDATES),
                 bytes: share_of(bytes, &tokens, range),
+                tokens,
             };
-            async move {
-                if host == core.me() {
-                    let reply = core.local.index_step(Arc::clone(&table.def), step).await?;
-                    return Ok(ReplicaCandidates { tokens, reply });
-                }
-                match call_replica(core, view, host, ReplicaRequest::IndexStep(Box::new(step)), deadline)
-                    .await?
-                {
-                    ReplicaResponse::IndexStep(reply) if reply.is_well_formed() => {
-                        Ok(ReplicaCandidates { tokens, reply: *reply })
-                    }
-                    _ => Err(MALFORMED),
-                }
-            }
+            IndexCall { table: Arc::clone(&table.def), request }
         };
-        let replies = gather(core, &targets, deadline, call).await?;
+        let replies = gather(core, &targets, deadline, call).await?.into_iter();
+        let replies =
+            replies.map(|(_, targets, reply)| ReplicaCandidates { tokens: tokens_of(&targets), reply });
         let is_stale = targets.first().is_some_and(|target| target.is_read_stale(core));
-        Ok((!is_stale).then(|| replies.into_iter().map(|(_, reply)| reply).collect()))
+        Ok((!is_stale).then(|| replies.collect()))
+    }
+}
+
+struct IndexCall {
+    table: Arc<TableDef>,
+    request: IndexStepRequest,
+}
+
+impl Call for IndexCall {
+    type Reply = IndexStepReply;
+    type Local = BoxFuture<'static, CallResult<IndexStepReply>>;
+
+    const MEASURES: Measures = Measures::Latency;
+
+    fn encode(&self, view: &View) -> Bytes {
+        view.encode(ReplicaRequest::IndexStep(Box::new(self.request.clone())))
+    }
+
+    fn decode(response: ReplicaResponse) -> Option<IndexStepReply> {
+        let ReplicaResponse::IndexStep(reply) = response else { return None };
+        reply.is_well_formed().then_some(*reply)
+    }
+
+    fn local(&self, core: &Arc<ReplicationCore>) -> Option<Self::Local> {
+        let core = Arc::clone(core);
+        let table = Arc::clone(&self.table);
+        let request = self.request.clone();
+        Some(boxed(async move { Ok(core.local.index_step(table, request).await?) }))
     }
 }
 

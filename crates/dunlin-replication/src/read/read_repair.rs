@@ -1,134 +1,153 @@
-//! Read repair: writes the merged record back to stale replicas.
+//! Read repair: merges the records that replicas have returned for a key, and writes the result back to the stale
+//! ones. Reads, scans and watches all repair here.
 
-use super::get::ReadExecutor;
-use crate::message::{MergeReason, MergeRequest, RequestRef};
-use crate::quorum::calls::ReplicaCalls;
+use super::obsolete_tombstones::without_obsolete;
+use crate::coordinator::Coordinator;
+use crate::core::count;
+use crate::message::{MergeReason, MergeRequest};
+use crate::quorum::failure::{Cause, Failure, RetryReasons, corrupt};
+use crate::quorum::fanout::{Event, Fanout};
 use crate::quorum::levels::{Mask, is_strong};
-use crate::quorum::tracker::{QuorumProgress, QuorumTally};
-use crate::write::write_call::{WriteCall, WriteResponseSummary};
-use bytes::Bytes;
-use dunlin_transport::Lane;
-use dunlin_types::{Durability, RecordBytes, ReplicaOutcome};
+use crate::quorum::responses::Responses;
+use crate::quorum::target::RequestTarget;
+use crate::quorum::tracker::{QuorumProgress, ReadReply, ReadTracker};
+use dunlin_types::{Durability, HostId, Key, Micros, MonoTime, RecordBytes, ReplicaOutcome};
 
-impl ReadExecutor<'_> {
-    /// Sends the replicas that returned stale data what they are `missing` of the merged record.
-    ///
-    /// At monotonic levels such as QUORUM, returns `true` once as many replicas store it as the level reads,
-    /// or `false` if that is not achieved in time. Replicas that were not read replace those that fail or are
-    /// slow. Remaining repairs finish in the background.
-    pub(crate) async fn repair(&mut self, merged: &RecordBytes, missing: &[(usize, RecordBytes)]) -> bool {
-        let mut tally = self.target.tally();
-        let mut sent = self.tracker.tally().done();
-        let holders = missing.iter().fold(sent, |mask, (index, _)| mask & !(1 << index));
-        (0..self.target.replicas.hosts.len())
-            .filter(|i| holders & 1 << i != 0)
-            .for_each(|i| tally.add_success(i));
-        let mut calls = ReplicaCalls::new();
-        self.send_repairs(missing.iter().map(|(index, part)| (*index, part)), &mut calls);
-        let enough = !is_strong(self.target.level)
-            || self.await_repairs(merged, &mut tally, &mut sent, &mut calls).await;
-        self.coordinator.finish_in_background(calls);
-        enough
+/// Read repair of one key, or of rows of one partition.
+pub struct ReadRepair<'a> {
+    coordinator: &'a Coordinator,
+    target: &'a RequestTarget,
+    key: &'a Key,
+    deadline: MonoTime,
+    /// Whether to copy old tombstones that delete nothing on the replicas that were read. Initially `false`.
+    pub includes_obsolete_tombstones: bool,
+}
+
+impl<'a> ReadRepair<'a> {
+    /// Prepares the repair of `key`, which must have the token of `target`.
+    pub fn new(
+        coordinator: &'a Coordinator,
+        target: &'a RequestTarget,
+        key: &'a Key,
+        deadline: MonoTime,
+    ) -> Self {
+        ReadRepair { coordinator, target, key, deadline, includes_obsolete_tombstones: false }
     }
 
-    async fn await_repairs(
-        &mut self,
-        record: &RecordBytes,
-        tally: &mut QuorumTally,
-        sent: &mut Mask,
-        calls: &mut ReplicaCalls<WriteCall>,
-    ) -> bool {
-        // Repairs are writes, so the table's read latency percentile does not apply.
-        let delay = self.core.config.speculative_after.min(self.core.remaining(self.deadline));
-        let mut timer = self.core.runtime.sleep(delay);
-        let mut first_wait = true;
-        loop {
-            match tally.progress() {
-                QuorumProgress::Enough => return true,
-                QuorumProgress::Impossible => return false,
-                QuorumProgress::Pending => {}
+    /// Merges the `copies` that replicas have returned, and repairs those that are stale. At monotonic levels such as
+    /// QUORUM, returns the result only once enough replicas store it for later reads at that level to see it.
+    /// Copies of nodes that are not replicas are ignored.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a copy is corrupt, or too few replicas acknowledge the repair in time.
+    pub async fn reconcile(
+        self,
+        copies: Vec<(HostId, Option<RecordBytes>)>,
+    ) -> Result<Option<RecordBytes>, Box<Failure>> {
+        let mut read = Responses::new(self.target);
+        let mut tracker = ReadTracker::default();
+        for (host, record) in copies {
+            if let Some(index) = self.target.replicas.index_of(host) {
+                tracker.add_reply(index, ReadReply::Record(record));
+                read.record(index, ReplicaOutcome::Ok);
             }
-            let mut widen = false;
-            tokio::select! {
-                biased;
-                response = calls.next() => match response {
-                    Some((index, response)) => {
-                        let WriteResponseSummary { outcome, rejection, .. } = response.summarize();
-                        if let Some(rejection) = rejection {
-                            self.record_rejection(index, &rejection);
-                        }
-                        if outcome == ReplicaOutcome::Ok {
-                            tally.add_success(index);
-                        } else {
-                            self.outcomes[index] = Some(outcome);
-                            tally.add_failure(index);
-                            widen = true;
-                        }
-                    }
-                    None => return false,
+        }
+        let merged = tracker.merged().map_err(|_| corrupt("the replicas' records cannot be merged"))?;
+        if tracker.all_same() {
+            return Ok(merged);
+        }
+        self.run(&tracker, merged, &mut read, &mut RetryReasons::default()).await
+    }
+
+    /// Like [`ReadRepair::reconcile`], for replies that are already `merged`. Failed repairs are added to the
+    /// outcomes and retry reasons of the read, which an error reports.
+    pub(crate) async fn run(
+        self,
+        replies: &ReadTracker,
+        merged: Option<RecordBytes>,
+        read: &mut Responses<'_>,
+        retry: &mut RetryReasons,
+    ) -> Result<Option<RecordBytes>, Box<Failure>> {
+        debug_assert_eq!(replies.digest_only(), 0, "a digest does not show what its replica lacks");
+        let core = &self.coordinator.core;
+        let before = match self.includes_obsolete_tombstones {
+            true => Micros(0),
+            false => self.coordinator.purgeable_before(&self.target.table.def),
+        };
+        let needed = merged.as_ref().and_then(|all| without_obsolete(all, replies.records(), before));
+        let Some(needed) = needed else { return Ok(merged) };
+        let missing = replies.missing(&needed);
+        // Slices can differ in nothing but obsolete tombstones, or where they were cut.
+        if missing.is_empty() {
+            return Ok(merged);
+        }
+        count(&core.stats.read_repairs);
+        core.runtime.event("read_repair", self.target.token.0, read.tally().done().count_ones().into());
+        let mut fanout = Fanout::new(core, self.target, self.deadline);
+        fanout.retry = *retry;
+        let stale = missing.iter().fold(0, |mask: Mask, (index, _)| mask | 1 << index);
+        fanout.responses.record_missing(read.tally().done() & !stale, ReplicaOutcome::Ok);
+        // Stale replicas mostly lack the same, which is then encoded once.
+        for alike in missing.chunk_by(|a, b| a.1 == b.1) {
+            let replicas = alike.iter().fold(0, |mask: Mask, (index, _)| mask | 1 << index);
+            self.send(&mut fanout, replicas, alike[0].1.clone());
+        }
+        let is_stored = !is_strong(self.target.level) || self.await_quorum(&mut fanout, &needed, read).await;
+        *retry = fanout.retry;
+        self.coordinator.background_calls.finish(&mut fanout, |_, _, _| {});
+        if is_stored {
+            return Ok(merged);
+        }
+        count(&core.stats.timeouts);
+        Err(read.failure(Cause::RepairFailed).with_retry(*retry))
+    }
+
+    /// Returns whether as many replicas store `record` in time as the level reads. Replicas that were not read
+    /// replace those that fail or are slow.
+    async fn await_quorum(
+        &self,
+        fanout: &mut Fanout<'_, MergeRequest>,
+        record: &RecordBytes,
+        read: &mut Responses<'_>,
+    ) -> bool {
+        let core = &self.coordinator.core;
+        // Repairs are writes, so the table's read latency percentile does not apply.
+        let mut timer = core.runtime.sleep(core.config.speculative_after.min(core.remaining(self.deadline)));
+        let mut is_first_wait = true;
+        while fanout.responses.progress() == QuorumProgress::Pending {
+            match fanout.next_or(&mut timer).await {
+                Event::Response(response) => match response.result {
+                    Ok(_) => continue,
+                    Err(error) => read.outcomes[response.index] = Some(error.outcome()),
                 },
-                () = &mut timer => {
-                    let left = self.core.remaining(self.deadline);
-                    if left.is_zero() || !first_wait {
-                        return false;
-                    }
-                    (first_wait, widen) = (false, true);
-                    timer = self.core.runtime.sleep(left);
+                Event::Timer if is_first_wait && !core.remaining(self.deadline).is_zero() => {
+                    is_first_wait = false;
+                    timer = core.runtime.sleep(core.remaining(self.deadline));
                 }
+                Event::Timer | Event::Idle => return false,
             }
             // After a failure or a delay, send the record to all remaining live replicas: any of them can
             // complete the quorum.
-            if widen {
-                let others = self.order().iter().fold(0, |mask: Mask, i| mask | 1 << i) & !*sent;
-                *sent |= others;
-                if others != 0
-                    && let Some(whole) = record.missing_from(None)
-                {
-                    let indexes = (0..self.target.replicas.hosts.len()).filter(|i| others & 1 << i != 0);
-                    self.send_repairs(indexes.map(|index| (index, &whole)), calls);
-                }
+            let others = fanout.responses.uncalled() & self.target.replicas.alive;
+            if others != 0
+                && let Some(whole) = record.missing_from(None)
+            {
+                self.send(fanout, others, whole);
             }
         }
+        fanout.responses.progress() == QuorumProgress::Enough
     }
 
-    fn send_repairs<'a>(
-        &self,
-        repairs: impl Iterator<Item = (usize, &'a RecordBytes)>,
-        calls: &mut ReplicaCalls<WriteCall>,
-    ) {
-        // Stale replicas mostly lack the same, which is then encoded once.
-        let mut encoded: Option<(&RecordBytes, Bytes)> = None;
-        for (index, record) in repairs {
-            let host = self.target.replicas.hosts[index];
-            if host == self.core.me() {
-                let at = self.target.address(self.key.as_bytes());
-                let done = self.core.local.merge(at, record, Durability::Synced);
-                calls.push(WriteCall::local(index, done));
-            } else if let Some(peer) = self.target.view.peers.get(&host) {
-                encoded.take_if(|(previous, _)| *previous != record);
-                let body = encoded.get_or_insert_with(|| (record, self.repair_body(record))).1.clone();
-                calls.push(WriteCall::remote(
-                    index,
-                    self.core.transport.call(
-                        peer.address,
-                        Lane::Request,
-                        body,
-                        self.core.remaining(self.deadline),
-                    ),
-                ));
-            }
-        }
-    }
-
-    fn repair_body(&self, record: &RecordBytes) -> Bytes {
+    fn send(&self, fanout: &mut Fanout<'_, MergeRequest>, replicas: Mask, record: RecordBytes) {
         let request = MergeRequest {
             at: self.target.address(self.key.clone()),
-            record: record.clone(),
-            // Always fsynced: a crash must not undo a value that a read has already returned.
+            record,
+            // Invariant D1: a crash must not undo a value that a read has already returned.
             durability: Durability::Synced,
             reason: MergeReason::Repair,
             idempotent: None,
         };
-        RequestRef::Merge(&request).encode(self.core.me(), self.target.view.fence)
+        fanout.send(replicas, &request, self.coordinator.core.runtime.mono());
     }
 }

@@ -5,15 +5,15 @@
 //! is the replica filtering protection. Otherwise the records are read unfiltered, merged and repaired.
 
 use super::scan_calls::ScanExecutor;
-use super::scan_quorums::ScanFailure;
 use crate::coordinator::{Coordinator, ScanRequest, read_at_any_error};
 use crate::core::count;
 use crate::message::ScanReplicaRequest;
 use crate::message::scan::{ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepRequest};
+use crate::quorum::failure::{Cause, Failure};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::view::{ReplicaSet, View};
-use dunlin_types::{ClusterError, Consistency, ErrorCode, TableDef, Token, TokenRange};
+use dunlin_types::{ClusterError, Consistency, TableDef, Token, TokenRange};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -67,8 +67,11 @@ impl Coordinator {
             for (ScanSubRange { range, .. }, step) in sub_ranges.iter().zip(steps) {
                 match step {
                     Ok(step) => batch.append(step),
-                    Err(ScanFailure(error, retry_reasons)) => {
-                        view = layout_retry.next(&view, &retry_reasons).await.ok_or(error)?;
+                    Err(failure) => {
+                        view = layout_retry
+                            .after(&view, failure)
+                            .await
+                            .map_err(|last| last.into_read_error())?;
                         break;
                     }
                 }
@@ -113,13 +116,11 @@ impl Coordinator {
                 Ok(Some(batch))
             }
             // The read of a slice is retried under the next ring layout.
-            Err(ScanFailure(_, reasons)) if reasons.has_newer_layout() || reasons.has_lagging_replica() => {
+            Err(failure) if failure.retry.has_newer_layout() || failure.retry.has_lagging_replica() => {
                 Ok(None)
             }
-            Err(ScanFailure(error, _))
-                if matches!(error.code, ErrorCode::ReadTimeout | ErrorCode::Unavailable) =>
-            {
-                Err(error)
+            Err(failure) if failure.is_timeout() || matches!(failure.cause, Cause::Unavailable) => {
+                Err(failure.into_read_error())
             }
             _ => Ok(None),
         }
@@ -155,7 +156,7 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn count_records(&self, batch: &ScanBatch) {
+    pub(super) fn count_records(&self, batch: &ScanBatch) {
         let stats = &self.core.stats;
         stats.scan_records_examined.fetch_add(batch.examined.into(), Ordering::Relaxed);
         stats.scan_records_returned.fetch_add(batch.entries.len() as u64, Ordering::Relaxed);
@@ -168,7 +169,7 @@ impl ScanExecutor<'_> {
         self,
         page: ScanReplicaRequest,
         filter: Option<&Arc<ScanFilter>>,
-    ) -> Result<ScanBatch, ScanFailure> {
+    ) -> Result<ScanBatch, Box<Failure>> {
         let source = ScanSource::Tokens { range: page.range, after: page.after.clone() };
         match self.compare(source, page.limit, page.bytes, filter).await? {
             Some(batch) => Ok(batch),
@@ -183,7 +184,7 @@ impl ScanExecutor<'_> {
         records: u32,
         bytes: u32,
         filter: Option<&Arc<ScanFilter>>,
-    ) -> Result<Option<ScanBatch>, ScanFailure> {
+    ) -> Result<Option<ScanBatch>, Box<Failure>> {
         let core = self.coordinator.core();
         if core.runtime.buggify("scan_unfiltered") {
             return Ok(None);
@@ -198,12 +199,13 @@ impl ScanExecutor<'_> {
             output: filter.cloned().map_or(ScanOutput::All, ScanOutput::Filtered),
         };
         let replies = self.read_steps(&request).await?;
-        if replies.windows(2).any(|pair| pair[0].1.digest != pair[1].1.digest) {
+        // Invariant F1: one replica's filter result is used only if all that were read have the same records.
+        if replies.windows(2).any(|pair| pair[0].digest != pair[1].digest) {
             count(&core.stats.scan_digest_mismatches);
             core.runtime.event("scan_digest_mismatch", self.target.token.0, 0);
             return Ok(None);
         }
-        Ok(replies.into_iter().find_map(|(_, reply)| reply.batch))
+        Ok(replies.into_iter().find_map(|reply| reply.batch))
     }
 }
 

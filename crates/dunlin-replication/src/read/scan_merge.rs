@@ -1,17 +1,15 @@
 //! A step of a scan on which replicas differ: their unfiltered pages are merged, and each partition that
 //! differs is repaired like the result of a read of that partition.
 
-use super::get::{ReadExecutor, ReadPurpose};
+use super::read_repair::ReadRepair;
 use super::scan_calls::ScanExecutor;
-use super::scan_quorums::ScanFailure;
 use crate::message::ScanReplicaRequest;
 use crate::message::scan::ScanBatch;
-use crate::quorum::stale_layout::RetryReasons;
+use crate::quorum::failure::{Failure, corrupt};
 use crate::quorum::target::RequestTarget;
-use crate::quorum::tracker::ReadReply;
 use crate::replica::store::{RecordPage, ScannedRecord};
 use dunlin_types::record::{BundleWriter, RawBundle};
-use dunlin_types::{ClusterError, ErrorCode, HostId, Key, Record, RecordBytes, ReplicaOutcome, Token};
+use dunlin_types::{HostId, Key, Record, RecordBytes, Token};
 use futures::stream::{self, StreamExt};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -24,7 +22,7 @@ type PartitionCopies<'a> = SmallVec<[(HostId, &'a [ScannedRecord]); 3]>;
 
 impl ScanExecutor<'_> {
     /// Reads, merges and repairs one page.
-    pub(crate) async fn merge(self, request: ScanReplicaRequest) -> Result<ScanBatch, ScanFailure> {
+    pub(super) async fn merge(self, request: ScanReplicaRequest) -> Result<ScanBatch, Box<Failure>> {
         let pages = self.read_pages(&request).await?;
         let (last, more) = common_end(&pages);
         let end = last.as_ref().map(|(token, key)| (*token, key));
@@ -74,29 +72,20 @@ impl ScanExecutor<'_> {
         token: Token,
         prefix: &[u8],
         copies: PartitionCopies<'_>,
-    ) -> Result<Vec<ScannedRecord>, ScanFailure> {
-        let (runtime, RequestTarget { view, table, level, .. }) =
-            (&self.coordinator.core.runtime, self.target);
-        let (key, is_clustered) = (Key::new(prefix.to_vec()).map_err(corrupt)?, table.def.is_clustered());
+    ) -> Result<Vec<ScannedRecord>, Box<Failure>> {
+        let RequestTarget { view, table, level, .. } = self.target;
+        let key = Key::new(prefix.to_vec()).map_err(corrupt)?;
+        let is_clustered = table.def.is_clustered();
         let target = RequestTarget::of_read(Arc::clone(view), table.clone(), token, *level);
-        let mut read = ReadExecutor::new(
-            self.coordinator,
-            target,
-            &key,
-            ReadPurpose::Client,
-            runtime.mono()..self.deadline,
-        );
-        for (host, records) in copies {
-            let index =
-                read.target.replicas.index_of(host).ok_or_else(|| corrupt("token outside the range"))?;
-            let record = records
-                .first()
-                .map(|first| if is_clustered { bundle(prefix, records) } else { first.record.clone() });
-            read.tracker.add_reply(index, ReadReply::Record(record));
-            read.outcomes[index] = Some(ReplicaOutcome::Ok);
+        let mut records = Vec::with_capacity(copies.len());
+        for (host, copy) in copies {
+            target.replicas.index_of(host).ok_or_else(|| corrupt("token outside the range"))?;
+            let whole = |first: &ScannedRecord| {
+                if is_clustered { bundle(prefix, copy) } else { first.record.clone() }
+            };
+            records.push((host, copy.first().map(whole)));
         }
-        let merged = read.tracker.merged().map_err(|_| corrupt("the replicas' records cannot be merged"))?;
-        match read.reconcile(merged).await.map_err(|error| ScanFailure(error, read.retry_reasons))? {
+        match ReadRepair::new(self.coordinator, &target, &key, self.deadline).reconcile(records).await? {
             Some(bundle) if is_clustered => unbundle(token, prefix, &bundle),
             merged => {
                 Ok(Vec::from_iter(merged.map(|record| ScannedRecord { token, key: key.clone(), record })))
@@ -124,20 +113,13 @@ fn bundle(prefix: &[u8], records: &[ScannedRecord]) -> RecordBytes {
     RecordBytes::new(bundle.finish(None))
 }
 
-fn unbundle(token: Token, prefix: &[u8], bundle: &RecordBytes) -> Result<Vec<ScannedRecord>, ScanFailure> {
+fn unbundle(token: Token, prefix: &[u8], bundle: &RecordBytes) -> Result<Vec<ScannedRecord>, Box<Failure>> {
     let members = RawBundle::parse(bundle.as_slice()).map_err(corrupt)?.members;
     let entries = members.into_iter().map(|(suffix, record)| {
         let key = Key::new([prefix, suffix].concat()).map_err(corrupt)?;
         Ok(ScannedRecord { token, key, record: RecordBytes::new(bundle.bytes().slice_ref(record)) })
     });
     entries.collect()
-}
-
-/// Returns the failure of a read that has received undecodable data.
-pub fn corrupt(reason: impl std::fmt::Display) -> ScanFailure {
-    let message =
-        format!("a replica returned a corrupt record ({reason}): run nodetool scrub on the replicas");
-    ScanFailure(Box::new(ClusterError::new(ErrorCode::ReadFailure, message)), RetryReasons::default())
 }
 
 #[cfg(test)]

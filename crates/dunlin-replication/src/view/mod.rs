@@ -15,11 +15,12 @@ pub mod unknown_tables;
 // versions.
 use arc_swap::{ArcSwap, Guard};
 
-use crate::message::REVISION;
+use crate::message::{Envelope, REVISION, ReplicaRequest};
 use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
 use crate::quorum::speculative_retry::SpeculativeRetry;
 use crate::view::peer::PeerNode;
 pub use crate::view::replica_set::ReplicaSet;
+use bytes::Bytes;
 use dunlin_ring::{Fence, Layout, LayoutStamp, Placement};
 use dunlin_types::schema::{Replication, Schema};
 use dunlin_types::{
@@ -157,18 +158,14 @@ impl View {
         let mut peers = BTreeMap::new();
         // Layouts are visited oldest first, so a member's entry in the newest layout wins.
         for member in layouts.iter().flat_map(|l| l.members.iter()) {
-            let (latency, liveness) = previous
-                .and_then(|p| p.peers.get(&member.host))
-                .map(|p| (p.latency.clone(), p.liveness.clone()))
-                .unwrap_or_default();
+            let old = previous.and_then(|p| p.peers.get(&member.host));
             let peer = PeerNode {
                 host: member.host,
                 name: member.name.clone(),
                 address: addresses.get(&member.host).copied().unwrap_or(member.internode),
                 data_center: member.data_center.clone(),
                 rack: member.rack.clone(),
-                latency,
-                liveness,
+                health: old.map(|old| Arc::clone(&old.health)).unwrap_or_default(),
             };
             peers.insert(member.host, Arc::new(peer));
         }
@@ -209,9 +206,8 @@ impl View {
         };
         let peer = |peer: &Arc<PeerNode>| {
             let old = previous.and_then(|p| p.peers.get(&peer.host));
-            let (latency, liveness) =
-                old.map(|p| (p.latency.clone(), p.liveness.clone())).unwrap_or_default();
-            (peer.host, Arc::new(PeerNode { latency, liveness, ..PeerNode::clone(peer) }))
+            let health = old.map(|old| Arc::clone(&old.health)).unwrap_or_default();
+            (peer.host, Arc::new(PeerNode { health, ..PeerNode::clone(peer) }))
         };
         let keyspaces: BTreeMap<String, Arc<KeyspaceView>> =
             self.keyspaces.iter().map(|(name, k)| (name.clone(), Arc::new(KeyspaceView::clone(k)))).collect();
@@ -231,6 +227,11 @@ impl View {
             keyspaces,
             original: Some(Arc::clone(self)),
         }
+    }
+
+    /// Encodes a request from this node, with the ring layouts of this view.
+    pub fn encode(&self, request: ReplicaRequest) -> Bytes {
+        Envelope { from: self.me, fence: self.fence, request }.encode()
     }
 
     /// Returns the table with the given id.
@@ -285,7 +286,9 @@ impl View {
     /// latency in nanoseconds.
     pub fn distance(&self, host: HostId) -> (bool, u64) {
         let peer = self.peers.get(&host);
-        peer.map_or((true, u64::MAX), |peer| (peer.data_center != self.data_center, peer.latency.nanos()))
+        peer.map_or((true, u64::MAX), |peer| {
+            (peer.data_center != self.data_center, peer.health.latency.nanos())
+        })
     }
 
     /// Returns a node's name, or its host id if it is not a member.

@@ -11,6 +11,10 @@ const FRESH: Duration = Duration::from_millis(10);
 /// Time for which an unresponsive peer is avoided, unless it responds sooner. Also the minimum interval
 /// between background pings.
 const AVOID_FOR: Duration = Duration::from_secs(1);
+/// A missing response is recorded as this multiple of the peer's usual latency, which about doubles that.
+const SLOW_PENALTY: u32 = 8;
+/// Maximum latency sample for a missing response.
+const SLOW_SAMPLE_MAX: Duration = Duration::from_millis(200);
 
 /// A cluster member (possibly this node) as seen by the request path.
 #[derive(Clone, Debug)]
@@ -25,20 +29,8 @@ pub struct PeerNode {
     pub data_center: String,
     /// Rack of the node.
     pub rack: String,
-    /// Smoothed response latency of the node; preserved when the cluster view is rebuilt.
-    pub latency: Arc<Latency>,
-    /// Times of the node's last response and last timeout; preserved when the cluster view is rebuilt.
-    pub liveness: Arc<PeerLiveness>,
-}
-
-impl PeerNode {
-    /// Records a completed call to this peer: its duration, and whether a response arrived.
-    pub(crate) fn record_call(&self, now: MonoTime, took: Duration, responded: bool) {
-        self.latency.observe(took);
-        if responded {
-            self.liveness.record_response(now);
-        }
-    }
+    /// How the node has responded so far; preserved when the cluster view is rebuilt.
+    pub health: Arc<PeerHealth>,
 }
 
 /// Exponentially smoothed response latency of a peer.
@@ -62,18 +54,34 @@ impl Latency {
     }
 }
 
-/// Times of a peer's last response and last timeout. Concurrent updates may be lost, which affects only
-/// latency, never correctness.
+/// The one record of how fast and how recently a peer has responded to this worker, by which replicas are
+/// chosen. Concurrent updates may be lost, which affects only latency, never correctness.
 #[derive(Debug, Default)]
-#[repr(align(128))]
-pub struct PeerLiveness {
+pub struct PeerHealth {
+    /// Smoothed duration of calls.
+    pub latency: Latency,
     last_response: AtomicU64,
     last_timeout: AtomicU64,
     last_probe: AtomicU64,
     last_early_vote: AtomicU64,
 }
 
-impl PeerLiveness {
+impl PeerHealth {
+    /// Records a completed call: its duration, and whether a response arrived.
+    pub(crate) fn record_call(&self, now: MonoTime, took: Duration, responded: bool) {
+        self.latency.observe(took);
+        if responded {
+            self.record_response(now);
+        }
+    }
+
+    /// Records that a read has waited for the peer in vain, so that later reads prefer others.
+    pub(crate) fn record_slow(&self, waited: Duration) {
+        // `waited` alone may be below the latency of other peers, whose samples include forwarded writes.
+        let usual = Duration::from_nanos(self.latency.nanos());
+        self.latency.observe(waited.max(usual * SLOW_PENALTY).min(SLOW_SAMPLE_MAX));
+    }
+
     /// Records that the peer responded.
     pub fn record_response(&self, now: MonoTime) {
         self.last_response.store(now.0, Ordering::Relaxed);
@@ -129,17 +137,17 @@ mod tests {
 
     #[test]
     fn timed_out_peer_is_avoided_until_it_responds() {
-        let liveness = PeerLiveness::default();
+        let health = PeerHealth::default();
         let at = |ms: u64| MonoTime(ms * 1_000_000);
         assert!(
-            !liveness.is_fresh(at(5)) && !liveness.should_avoid(at(5)),
+            !health.is_fresh(at(5)) && !health.should_avoid(at(5)),
             "no response or timeout is recorded yet"
         );
-        liveness.record_response(at(100));
-        assert!(liveness.is_fresh(at(109)) && !liveness.is_fresh(at(110)));
-        liveness.record_timeout(at(200));
-        assert!(liveness.should_avoid(at(1199)) && !liveness.should_avoid(at(1200)));
-        liveness.record_response(at(300));
-        assert!(!liveness.should_avoid(at(301)));
+        health.record_response(at(100));
+        assert!(health.is_fresh(at(109)) && !health.is_fresh(at(110)));
+        health.record_timeout(at(200));
+        assert!(health.should_avoid(at(1199)) && !health.should_avoid(at(1200)));
+        health.record_response(at(300));
+        assert!(!health.should_avoid(at(301)));
     }
 }

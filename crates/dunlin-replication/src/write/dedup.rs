@@ -8,23 +8,21 @@
 //! their responses, they report it again to the coordinator of the retry.
 
 use crate::coordinator::Coordinator;
-use crate::core::decode_response;
 use crate::message::{
-    Envelope, KnownWrite, Lookup, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WriteMark,
+    KnownWrite, Lookup, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WriteMark,
 };
-use crate::quorum::calls::ReplicaCalls;
-use crate::quorum::errors::not_applied;
-use crate::quorum::levels::Mask;
+use crate::quorum::calls::{Call, CallResult, ReplicaError};
+use crate::quorum::errors::overloaded;
+use crate::quorum::fanout::{Event, Fanout, Response};
+use crate::quorum::levels::{Mask, indexes};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::StoreError;
-use crate::view::peer::PeerNode;
+use crate::view::View;
 use bytes::Bytes;
-use dunlin_transport::Lane;
 use dunlin_types::record::Bundle;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{ClusterError, ErrorCode, Key, KeyRef, MonoTime, Record};
-use futures::FutureExt;
-use smallvec::SmallVec;
+use dunlin_types::{ClusterError, Key, KeyRef, MonoTime, Record};
+use std::future::Ready;
 use std::time::Duration;
 
 /// Maximum wait for responses to a request id lookup. A quarter of the remaining time is used if that is
@@ -97,14 +95,12 @@ impl Coordinator {
         }
         let is_elsewhere = lookup.found.is_none();
         if !lookup.is_conclusive() {
-            self.query_peers(target, ReplicaRequest::LookupRequestId(request), &mut lookup, deadline).await;
+            self.query_peers(target, &request, &mut lookup, deadline).await;
         }
         if let (None, Some(retry_after_ms)) = (&lookup.found, lookup.busy) {
             let message = "a replica is too busy to check whether this request was already applied: retry later \
                            with the same request id";
-            let mut error = not_applied(ErrorCode::Overloaded, message, target.level);
-            error.retry_after_ms = Some(retry_after_ms);
-            return Err(error);
+            return Err(overloaded(message, target.level, retry_after_ms));
         }
         // If the write was superseded on some replica and cannot have met its level on the rest, it must be
         // applied again.
@@ -163,41 +159,47 @@ impl Coordinator {
     async fn query_peers(
         &self,
         target: &RequestTarget,
-        request: ReplicaRequest,
+        request: &RequestIdLookup,
         lookup: &mut LookupResponses,
         deadline: MonoTime,
     ) {
-        let (core, RequestTarget { view, replicas, .. }) = (&self.core, target);
-        let wait = (core.remaining(deadline) / 4).min(WAIT_MAX);
-        let body = Envelope { from: core.me(), fence: view.fence, request }.encode();
-        let live = replicas.hosts.iter().enumerate().filter(|(i, _)| replicas.alive & 1 << i != 0);
-        let others = live.filter(|(_, host)| **host != core.me());
-        let peers = others.filter_map(|(index, host)| Some((index, &**view.peers.get(host)?)));
-        // Skip peers that were unresponsive a moment ago.
+        let core = &self.core;
         let now = core.runtime.mono();
-        let mut pending: SmallVec<[(usize, &PeerNode); 6]> =
-            peers.filter(|(_, peer)| !peer.liveness.should_avoid(now)).collect();
-        let query = |&(index, peer): &(usize, &PeerNode)| {
-            let response = core.transport.call(peer.address, Lane::Request, body.clone(), wait);
-            response.map(move |response| (index, response))
-        };
-        let mut calls: ReplicaCalls<_> = pending.iter().map(query).collect();
-        let collect = async {
-            while !lookup.is_conclusive()
-                && let Some((index, response)) = calls.next().await
-            {
-                if response.is_ok() {
-                    pending.retain(|(other, _)| *other != index);
-                }
-                if let Ok(ReplicaResponse::Lookup(response)) = decode_response(response) {
-                    lookup.record(index, response);
-                }
+        let wait = (deadline.since(now) / 4).min(WAIT_MAX);
+        // Skip peers that were unresponsive a moment ago.
+        let is_responsive =
+            |index: &usize| target.peers(1 << index).any(|peer| !peer.health.should_avoid(now));
+        let mut silent =
+            indexes(target.replicas.alive).filter(is_responsive).fold(0, |all: Mask, i| all | 1 << i);
+        let mut fanout = Fanout::new(core, target, now.after(wait));
+        fanout.send(silent, request, now);
+        let mut timer = core.runtime.sleep(wait);
+        while let Event::Response(Response { index, result, .. }) = fanout.next_or(&mut timer).await {
+            match result {
+                Ok(response) => lookup.record(index, response),
+                Err(ReplicaError::Rejected(_)) => {}
+                Err(ReplicaError::Failed(_)) => continue,
             }
-        };
-        timeout(&*core.runtime, wait, collect).await;
-        // After a conclusive response the wait ends early, so the pending peers have not actually timed out.
-        if !lookup.is_conclusive() {
-            pending.iter().for_each(|(_, peer)| peer.liveness.record_timeout(core.runtime.mono()));
+            silent &= !(1 << index);
+            // The other peers have not timed out if the wait ends early.
+            if lookup.is_conclusive() {
+                return;
+            }
         }
+        target.peers(silent).for_each(|peer| peer.health.record_timeout(core.runtime.mono()));
+    }
+}
+
+impl Call for RequestIdLookup {
+    type Reply = Lookup;
+    /// Unused: this node is asked first, whether or not it is a replica.
+    type Local = Ready<CallResult<Lookup>>;
+
+    fn encode(&self, view: &View) -> Bytes {
+        view.encode(ReplicaRequest::LookupRequestId(self.clone()))
+    }
+
+    fn decode(response: ReplicaResponse) -> Option<Lookup> {
+        if let ReplicaResponse::Lookup(found) = response { Some(found) } else { None }
     }
 }

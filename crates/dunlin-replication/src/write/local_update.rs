@@ -175,7 +175,9 @@ impl Coordinator {
             return Err(CoordinateError::Rejected(ReplicaRejection::NotOwner(target.view.fence.newest)));
         }
         // Check availability before writing locally, so that UNAVAILABLE can report `applied=no`.
-        target.check_reachable(core, Some(WriteApplied::No)).map_err(CoordinateError::Failed)?;
+        target
+            .check_reachable(core)
+            .map_err(|failure| CoordinateError::Failed(failure.into_write_error(WriteApplied::No)))?;
         let has_value = write.request.rows.iter().any(|row| row.value.is_some());
         let kind = if has_value { ClientWrite::Value } else { ClientWrite::Deletion };
         core.local.store.check_client_write(kind).map_err(|error| self.update_error(error, level))

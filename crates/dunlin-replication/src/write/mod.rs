@@ -33,11 +33,10 @@ pub(crate) mod range_delete;
 pub(crate) mod read_before_write;
 pub(crate) mod replicate;
 pub(crate) mod sibling_write;
-pub(crate) mod sloppy_quorum;
 pub mod stragglers;
 pub mod update_queue;
 pub(crate) mod version;
-pub(crate) mod write_call;
+pub mod write_call;
 
 // `idempotency_cache` imports these names from here, so that `tests/interleavings.rs` can substitute model-
 // checked versions.

@@ -2,6 +2,7 @@
 
 use crate::coordinator::{Coordinator, PutRequest};
 use crate::quorum::errors::not_applied;
+use crate::quorum::failure::Failure;
 use crate::quorum::target::RequestTarget;
 use crate::view::View;
 use bytes::Bytes;
@@ -148,17 +149,16 @@ impl Coordinator {
         key: &Key,
         level: Consistency,
     ) -> Result<Arc<RequestTarget>, Box<ClusterError>> {
-        let table = self.table_view(&view, def).map_err(never_applied)?;
+        let table = self.table_view(&view, def).map_err(|error| never_applied(error.into()))?;
         let Some(token) = view.newest_layout().map(|layout| layout.token(def, key)) else {
             return Err(not_applied(ErrorCode::NotReady, "this node does not know the ring yet", level));
         };
         let target = RequestTarget::of_write(view, table, token, level);
-        target.check_reachable(&self.core, Some(WriteApplied::No))?;
+        target.check_reachable(&self.core).map_err(never_applied)?;
         Ok(Arc::new(target))
     }
 }
 
-fn never_applied(mut error: Box<ClusterError>) -> Box<ClusterError> {
-    error.applied = Some(WriteApplied::No);
-    error
+fn never_applied(failure: Box<Failure>) -> Box<ClusterError> {
+    failure.into_write_error(WriteApplied::No)
 }

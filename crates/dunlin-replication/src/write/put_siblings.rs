@@ -4,9 +4,11 @@ use super::local_update::{CoordinateError, CoordinatedWrite};
 use crate::coordinator::Coordinator;
 use crate::core::{CallError, count};
 use crate::message::{ReplicaRejection, ReplicaResponse, RequestRef, SiblingWrite};
-use crate::quorum::errors::{ReplicaOutcomes, outcome_of, rejection_error};
+use crate::quorum::errors::{outcome_of, rejection_error};
+use crate::quorum::failure::{Cause, RetryReasons};
 use crate::quorum::levels::is_strong;
-use crate::quorum::stale_layout::{LayoutRetry, RetryReasons};
+use crate::quorum::responses::Responses;
+use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
@@ -58,7 +60,7 @@ impl Coordinator {
         deadline: MonoTime,
     ) -> Attempt {
         let RequestTarget { view, replicas, .. } = &**target;
-        let mut outcomes: ReplicaOutcomes = SmallVec::from_elem(None, replicas.hosts.len());
+        let mut responses = Responses::new(target);
         let mut reasons = RetryReasons::default();
         let mut last: Option<ReplicaRejection> = None;
         let mut unavailable: Option<Box<ClusterError>> = None;
@@ -71,16 +73,16 @@ impl Coordinator {
                 match self.forward(target, host, request, deadline).await {
                     Ok(result) => result,
                     Err(CallError::NotSent(outcome)) => {
-                        outcomes[index] = Some(outcome);
+                        responses.record(index, outcome);
                         continue;
                     }
                     // Invariant V13: the replica may have assigned a version already. Trying another could apply
                     // the write twice.
                     Err(CallError::Unknown(outcome)) => {
-                        outcomes[index] = Some(outcome);
+                        responses.record(index, outcome);
                         count(&self.core.stats.timeouts);
-                        let error = target.failure(&target.tally(), &outcomes).outcome_unknown(host);
-                        return Attempt::Done(Err(error));
+                        let failure = responses.failure(Cause::ForwardingFailed(view.name_of(host)));
+                        return Attempt::Done(Err(failure.into_write_error(WriteApplied::Maybe)));
                     }
                 }
             };
@@ -99,7 +101,7 @@ impl Coordinator {
                     if reasons.has_newer_layout() || layout_retry.needs_schema_sync(&reasons) {
                         return Attempt::Rejected(rejection, reasons);
                     }
-                    outcomes[index] = Some(outcome_of(&rejection));
+                    responses.record(index, outcome_of(&rejection));
                     last = Some(rejection);
                 }
             }
@@ -118,33 +120,32 @@ impl Coordinator {
             }
             _ => {}
         }
-        Attempt::Done(Err(self.not_coordinated_error(target, &outcomes, unavailable, last)))
+        Attempt::Done(Err(self.not_coordinated_error(&responses, unavailable, last)))
     }
 
     /// Builds the error for a write that no replica applied, preferring an error or rejection reported by a
     /// replica.
     fn not_coordinated_error(
         &self,
-        target: &RequestTarget,
-        outcomes: &ReplicaOutcomes,
+        responses: &Responses<'_>,
         unavailable: Option<Box<ClusterError>>,
         rejection: Option<ReplicaRejection>,
     ) -> Box<ClusterError> {
-        let tally = target.tally();
-        let failure = target.failure(&tally, outcomes);
-        match (unavailable, rejection) {
-            (Some(error), _) => error,
-            (None, Some(rejection)) => failure.rejected(&rejection, self.retry_after_ms()),
+        let retry_after_ms = self.retry_after_ms();
+        let cause = match (unavailable, rejection) {
+            (Some(error), _) => return error,
+            (None, Some(rejection)) => {
+                Cause::Other(rejection_error(&rejection, responses.target.level, retry_after_ms))
+            }
             (None, None) => {
                 count(&self.core.stats.unavailable);
-                let mut error = failure.unavailable(Some(WriteApplied::No));
-                if outcomes.contains(&Some(ReplicaOutcome::Overloaded)) {
-                    error.code = ErrorCode::Overloaded;
-                    error.retry_after_ms = Some(self.retry_after_ms());
+                match responses.outcomes.contains(&Some(ReplicaOutcome::Overloaded)) {
+                    true => Cause::TooManyCalls { retry_after_ms },
+                    false => Cause::Unavailable,
                 }
-                error
             }
-        }
+        };
+        responses.failure(cause).into_write_error(WriteApplied::No)
     }
 
     async fn forward(

@@ -12,19 +12,17 @@ use crate::coordinator::{Coordinator, GetRequest, PutRequest};
 use crate::message::rows::RowWrite;
 use crate::message::{ReplicaReadKind, SiblingWrite};
 use crate::quorum::errors::not_applied;
+use crate::quorum::failure::{Cause, Failure};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::read::get::{ReadExecutor, ReadPurpose};
 use crate::replica::store::check_rows_read;
 use dunlin_types::codec::DecodeError;
-use dunlin_types::error::WriteApplied;
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::record::row::Row;
 use dunlin_types::runtime::boxed;
-use dunlin_types::{
-    ClusterError, Consistency, Context, ErrorCode, HostId, Key, MonoTime, Record, RecordBytes,
-};
+use dunlin_types::{ClusterError, Consistency, Context, HostId, Key, MonoTime, Record, RecordBytes};
 use futures::future::try_join_all;
 use std::sync::Arc;
 
@@ -242,7 +240,7 @@ impl Coordinator {
         write: &PutRequest,
         read: &GetRequest,
     ) -> Result<Option<Record>, Box<ClusterError>> {
-        let found = self.get(read).await.map_err(|error| as_write_error(error, write.consistency))?;
+        let found = self.read_key(read).await.map_err(|failure| failure.into_read_before_write_error(write.consistency))?;
         found.map(|found| found.decode()).transpose().map_err(|error| corrupt(write, &error))
     }
 
@@ -253,42 +251,39 @@ impl Coordinator {
         target: &RequestTarget,
         deadline: MonoTime,
     ) -> Result<PriorState, Box<ClusterError>> {
-        let (core, level) = (&*self.core, target.level);
+        let core = &*self.core;
+        let level = target.level;
+        let write_error = |failure: Box<Failure>| failure.into_read_before_write_error(level);
         let mut layout_retry = LayoutRetry::new(core, deadline);
         let mut view = Arc::clone(&target.view);
         loop {
-            let table = self.table_view(&view, &target.table.def).map_err(|e| as_write_error(e, level))?;
+            let table =
+                self.table_view(&view, &target.table.def).map_err(|error| write_error(error.into()))?;
             let target =
                 RequestTarget::of_read_before_write(Arc::clone(&view), table, target.token, read.level);
             let purpose = ReadPurpose::BeforeWrite(read.wanted());
             let mut executor =
-                ReadExecutor::new(self, target, &write.key, purpose, self.core.runtime.mono()..deadline);
+                ReadExecutor::new(self, &target, &write.key, purpose, core.runtime.mono()..deadline);
             let result = match executor.run(read.covering).await {
-                // No replica has the versions that the context names: they were purged, or lost before an
-                // fsync.
-                Err(error) if error.code == ErrorCode::Stale && executor.all_replicas_responded() => {
-                    executor.tracker.merged().map_err(|_| error)
+                // If no replica has the versions that the context names, they were purged, or lost before an fsync.
+                Err(failure) if matches!(failure.cause, Cause::ContextNotCovered) => {
+                    executor.merged_from_all().ok_or(failure)
                 }
                 result => result,
             };
-            let error = match result {
-                Ok(found) if !executor.target.is_layout_stale(core) => match observed(found, read) {
+            let failure = match result {
+                Ok(found) if !target.is_layout_stale(core) => match observed(found, read) {
                     // The write seemed complete only because this node has not heard of an added column.
-                    PriorState::Versions(set)
-                        if write.omits_added_cells(&set, &executor.target.table.def) =>
-                    {
+                    PriorState::Versions(set) if write.omits_added_cells(&set, &target.table.def) => {
                         read.needs_rows = true;
                         continue;
                     }
                     prior => return Ok(prior),
                 },
-                Ok(_) => executor.layout_changed(),
-                Err(error) => error,
+                Ok(_) => executor.failure(Cause::LayoutChanged),
+                Err(failure) => failure,
             };
-            let Some(next) = layout_retry.next(&view, &executor.retry_reasons).await else {
-                return Err(as_write_error(error, level));
-            };
-            view = next;
+            view = layout_retry.after(&view, failure).await.map_err(write_error)?;
         }
     }
 }
@@ -307,25 +302,4 @@ fn observed(found: Option<RecordBytes>, read: PriorRead<'_>) -> PriorState {
         Some(Ok(Record::Siblings(set))) => PriorState::Versions(set),
         _ => PriorState::Nothing,
     }
-}
-
-/// Converts the error of the read that precedes a write into a write error with `applied=no`.
-fn as_write_error(mut error: Box<ClusterError>, level: Consistency) -> Box<ClusterError> {
-    match error.code {
-        ErrorCode::Stale => {
-            error.message =
-                "the write sets only some cells, and no reachable replica holds the row that its context \
-                             was read from; retry, or read the row again"
-                    .to_owned();
-        }
-        ErrorCode::ReadTimeout | ErrorCode::ReadFailure => {
-            let timed_out = error.code == ErrorCode::ReadTimeout;
-            error.code = if timed_out { ErrorCode::WriteTimeout } else { ErrorCode::WriteFailure };
-            error.message.insert_str(0, "the read before the write failed: ");
-        }
-        _ => {}
-    }
-    error.consistency = Some(level);
-    error.applied = Some(WriteApplied::No);
-    error
 }

@@ -2,33 +2,31 @@
 //! acknowledgements that the consistency level requires. Merging a record is idempotent, so the fanout is
 //! repeated if the layout changes during the write.
 
-use super::sloppy_quorum;
-use super::write_call::{LocalWriteFuture, ReplicaWriteResult, WriteCall, WriteResponseSummary};
+use super::write_call::{Acknowledgement, LocalWriteFuture, PendingWrite, store_on_fallback};
 use crate::batch::peers::has_enough_copies;
 use crate::coordinator::Coordinator;
-use crate::core::{ReplicationCore, count};
+use crate::core::count;
 use crate::hints::{HintDurability, HintStore};
-use crate::load::hot_keys::KeyAccess;
 use crate::message::hints::Hint;
-use crate::message::{MergeReason, MergeRequest, ReplicaRejection, RequestRef};
-use crate::quorum::calls::ReplicaCalls;
-use crate::quorum::errors::{ReplicaOutcomes, row_too_large};
-use crate::quorum::stale_layout::{LayoutRetry, RetryReasons};
+use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
+use crate::quorum::calls::ReplicaError;
+use crate::quorum::errors::row_too_large;
+use crate::quorum::failure::Cause;
+use crate::quorum::fanout::{Event, Fanout};
+use crate::quorum::levels::indexes;
+use crate::quorum::responses::is_success;
+use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
-use crate::quorum::tracker::{QuorumProgress, QuorumTally};
+use crate::quorum::tracker::QuorumProgress;
 use crate::replica::store::StoreError;
-use crate::view::{ReplicaSet, View};
-use bytes::Bytes;
-use dunlin_transport::Lane;
+use crate::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{
     ClusterError, Consistency, Durability, ErrorCode, Hlc, HostId, Key, Micros, MonoTime, Record,
     RecordBytes, ReplicaOutcome,
 };
-use smallvec::SmallVec;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Replication of one record to its replicas.
@@ -55,13 +53,9 @@ pub(crate) struct WriteFanout<'a> {
 
 /// State of one attempt to send a write to all its replicas. A write may take several such rounds, for
 /// example if the ring layout changes.
-struct WriteRound {
-    tally: QuorumTally,
-    outcomes: ReplicaOutcomes,
-    calls: ReplicaCalls<WriteCall>,
-    retry_reasons: RetryReasons,
-    /// Latest timestamp that a replica reported in this round as superseding a `last_write_wins` write
-    /// ([`WriteResponseSummary::superseded_by`]).
+struct WriteRound<'a> {
+    fanout: Fanout<'a, MergeRequest>,
+    /// Latest timestamp that a replica reported in this round as superseding a `last_write_wins` write.
     superseded_by: Option<Hlc>,
     /// Number of replicas at which the row is too large for the write.
     too_large: u32,
@@ -109,10 +103,11 @@ impl<'a> WriteFanout<'a> {
     pub async fn run(&mut self) -> Result<Option<Hlc>, Box<ClusterError>> {
         let core = &*self.coordinator.core;
         let mut layout_retry = LayoutRetry::new(core, self.deadline);
-        let (mut acked, mut superseded_by) = (Vec::new(), None);
-        let mut left = core.remaining(self.deadline);
+        let mut acked = Vec::new();
+        let mut superseded_by = None;
+        let mut now = core.runtime.mono();
         // One timer serves all rounds, so that a layout change does not extend the client's timeout.
-        let mut timer = core.runtime.sleep(left);
+        let mut timer = core.runtime.sleep(self.deadline.since(now));
         // A record that is already stored locally, or is being repaired, can never be reported as
         // `applied=no`.
         self.maybe_applied |= self.durable.is_some() || self.write.reason == MergeReason::Repair;
@@ -121,37 +116,35 @@ impl<'a> WriteFanout<'a> {
             self.retarget(core.views.load())?;
         }
         loop {
-            let mut round = self.start_round(&acked, left);
-            let mut progress = self.wait(&mut round, &mut timer).await;
+            let durable = self.durable.take();
+            // A later round signals nothing: it carries over acknowledgements of fallback replicas, which are no copies.
+            let copied = self.copied.take();
+            let mut round = self.start_round(&acked, durable, now);
+            let is_met = round.wait(&mut timer).await;
             superseded_by = superseded_by.max(round.superseded_by);
-            // A write must not be acknowledged under a layout known to be superseded, or for a table that may
-            // have been dropped. If the level was missed, a rejecting replica may simply have newer layout
-            // information.
-            if progress != QuorumProgress::Enough
-                || round.retry_reasons.has_newer_layout()
-                || layout_retry.needs_schema_sync(&round.retry_reasons)
-                || self.target.is_layout_stale(core)
+            // Invariant L2: a write is not acknowledged under a layout known to be superseded, or for a table that
+            // may have been dropped.
+            let retry = &round.fanout.retry;
+            if is_met
+                && !retry.has_newer_layout()
+                && !layout_retry.needs_schema_sync(retry)
+                && !self.target.is_layout_stale(core)
             {
-                if let Some(view) = boxed(layout_retry.next(&self.target.view, &round.retry_reasons)).await {
-                    // Acknowledgements carry over by host id, because replica indexes differ between views.
-                    // They include those of fallback replicas, which are no copies.
-                    self.copied = None;
-                    acked.extend(hosts(&self.target.replicas, round.tally.done()));
-                    // Outstanding calls finish in the background; the next round resends to their replicas.
-                    self.coordinator.finish_in_background(round.calls);
-                    self.maybe_applied = true;
-                    self.retarget(view)?;
-                    left = core.remaining(self.deadline);
-                    continue;
-                }
-                // No retry is possible. The write fails even if enough replicas acknowledged it.
-                progress = QuorumProgress::Pending;
+                self.finish(&mut round.fanout, copied);
+                return Ok(superseded_by);
             }
-            match progress {
-                QuorumProgress::Enough => self.finish(round),
-                _ => boxed(self.handle_failure(round)).await?,
-            }
-            return Ok(superseded_by);
+            let Some(view) = boxed(layout_retry.next(&self.target.view, retry)).await else {
+                // The write fails even if enough replicas acknowledged it.
+                return self.give_up(round).await.map(|()| superseded_by);
+            };
+            // Acknowledgements carry over by host id, because replica indexes differ between views.
+            acked.extend(self.target.hosts(round.fanout.responses.tally().done()));
+            // The next round resends to the replicas whose calls are outstanding, so these need no hints.
+            self.coordinator.background_calls.finish(&mut round.fanout, |_, _, _| {});
+            drop(round);
+            self.maybe_applied = true;
+            self.retarget(view)?;
+            now = core.runtime.mono();
         }
     }
 
@@ -159,61 +152,49 @@ impl<'a> WriteFanout<'a> {
     fn retarget(&mut self, view: Arc<View>) -> Result<(), Box<ClusterError>> {
         let Some(target) = self.target.with_view(view) else {
             // The write may have been read from the table before it was dropped.
-            let mut error =
+            let error =
                 ClusterError::new(ErrorCode::Invalid, "the table was dropped while the write was running");
-            error.applied = Some(WriteApplied::Maybe);
-            return Err(Box::new(error));
+            return Err(Box::new(ClusterError { applied: Some(WriteApplied::Maybe), ..error }));
         };
         self.target = Arc::new(target);
         Ok(())
     }
 
-    fn start_round(&mut self, acked: &[HostId], timeout: Duration) -> WriteRound {
-        let (core, RequestTarget { view, replicas, fallbacks, .. }) = (&self.coordinator.core, &*self.target);
-        let mut tally = self.target.tally();
-        let mut outcomes: ReplicaOutcomes = SmallVec::from_elem(None, replicas.hosts.len());
-        let mut calls = ReplicaCalls::new();
-        // All replicas get the same request, so it is encoded once, and only if one of them is remote.
-        let mut body: Option<Bytes> = None;
-        let mut local_index = None;
-        for (index, &host) in replicas.hosts.iter().enumerate() {
-            if acked.contains(&host) {
-                tally.add_success(index);
-                outcomes[index] = Some(ReplicaOutcome::Ok);
-            } else if host == core.me() {
-                local_index = Some(index);
-            } else if let Some(fallback) = fallbacks.of(index)
+    /// Sends the write to all replicas but the `acked` ones. `durable` is the local write, if it has begun.
+    fn start_round(
+        &self,
+        acked: &[HostId],
+        durable: Option<LocalWriteFuture>,
+        now: MonoTime,
+    ) -> WriteRound<'_> {
+        let RequestTarget { view, replicas, fallbacks, .. } = &*self.target;
+        let mut fanout = Fanout::new(&self.coordinator.core, &self.target, self.deadline);
+        for index in acked.iter().filter_map(|host| replicas.index_of(*host)) {
+            fanout.responses.record(index, ReplicaOutcome::Ok);
+        }
+        for &(index, fallback) in fallbacks.all() {
+            let host = replicas.hosts[index];
+            if !acked.contains(&host)
                 && let Some(hint) = self.hint_source().to_hint()
             {
-                calls.push(WriteCall::fallback(
+                let timeout = self.deadline.since(now);
+                fanout.add(
                     index,
-                    sloppy_quorum::store_hint(self.coordinator, view, fallback, host, hint, timeout),
-                ));
-            } else if replicas.alive & 1 << index == 0 {
-                tally.add_failure(index);
-                outcomes[index] = Some(ReplicaOutcome::Down);
-            } else if let Some(peer) = view.peers.get(&host) {
-                let body =
-                    body.get_or_insert_with(|| RequestRef::Merge(&self.write).encode(core.me(), view.fence));
-                calls.push(WriteCall::remote(
-                    index,
-                    core.transport.call(peer.address, Lane::Request, body.clone(), timeout),
-                ));
+                    store_on_fallback(self.coordinator, view, fallback, host, hint, timeout),
+                    now,
+                );
             }
         }
+        let unsent = fanout.responses.uncalled();
+        fanout.responses.record_missing(unsent & !replicas.alive, ReplicaOutcome::Down);
+        let own = replicas.index_of(view.me).filter(|own| unsent & 1 << own != 0);
+        fanout.send(own.map_or(unsent, |own| unsent & !(1 << own)), &self.write, now);
         // Write locally last, so that the remote calls are in flight during the local fsync.
-        let durable = self.durable.take();
-        if let Some(index) = local_index {
-            calls.push(WriteCall::local(index, durable.unwrap_or_else(|| self.merge_locally())));
+        if let Some(own) = own {
+            fanout.add(own, PendingWrite::Local(durable.unwrap_or_else(|| self.merge_locally())), now);
         }
-        WriteRound {
-            tally,
-            outcomes,
-            calls,
-            retry_reasons: RetryReasons::default(),
-            superseded_by: None,
-            too_large: 0,
-        }
+        debug_assert_eq!(fanout.responses.uncalled(), 0, "invariant L2: a write goes to every live replica");
+        WriteRound { fanout, superseded_by: None, too_large: 0 }
     }
 
     /// Merges the record into the local replica, unless the disk is too full or the row too large for it.
@@ -243,103 +224,101 @@ impl<'a> WriteFanout<'a> {
         }
     }
 
-    async fn wait(&mut self, round: &mut WriteRound, timer: &mut BoxFuture<'static, ()>) -> QuorumProgress {
-        loop {
-            match round.tally.progress() {
-                QuorumProgress::Enough => return QuorumProgress::Enough,
-                // Even if the level can no longer be met, outstanding calls may reveal a newer layout or
-                // improve the error.
-                QuorumProgress::Pending | QuorumProgress::Impossible => {}
-            }
-            // The write must be resent under the newer layout, so do not wait for slow replicas.
-            if round.retry_reasons.has_newer_layout() {
-                return QuorumProgress::Pending;
-            }
-            tokio::select! {
-                biased;
-                response = round.calls.next() => match response {
-                    Some((index, response)) => round.handle_response(&self.target, index, response),
-                    None => return round.tally.progress(),
-                },
-                () = &mut *timer => return QuorumProgress::Pending,
-            }
+    /// Hinted handoff: stores hints for replicas that have failed, and in the background for those that fail later.
+    /// The transport's timeouts bound that wait.
+    fn finish(&self, fanout: &mut Fanout<'_, MergeRequest>, signal: Option<oneshot::Sender<()>>) {
+        let Coordinator { hints, background_calls, .. } = self.coordinator;
+        for index in indexes(fanout.responses.tally().failed()) {
+            self.hint_source().store(hints, index);
         }
-    }
-
-    /// Stores hints for replicas that have failed, and in the background for those that fail later. The
-    /// transport's timeouts bound that wait.
-    fn finish(&mut self, round: WriteRound) {
-        let Coordinator { core, hints, background_calls, .. } = self.coordinator;
-        for (index, outcome) in round.outcomes.iter().enumerate() {
-            if outcome.is_some_and(|outcome| !is_acknowledged(outcome)) {
-                self.hint_source().store(core, hints, index);
-            }
-        }
-        let mut copies = CopyCounter {
-            stored: 0,
-            alive: self.target.replicas.alive.count_ones(),
-            signal: self.copied.take(),
-        };
-        round.outcomes.iter().flatten().for_each(|outcome| copies.add(*outcome));
-        let mut calls = round.calls;
-        if calls.is_empty() {
+        let mut copies = CopyCounter { stored: 0, alive: self.target.replicas.alive.count_ones(), signal };
+        fanout.responses.outcomes.iter().flatten().for_each(|outcome| copies.add(*outcome));
+        if fanout.calls.is_empty() {
             return;
         }
-        let (source, worker) = (self.hint_source(), Arc::clone(background_calls));
-        let linger = async move {
-            let (core, hints) = (&worker.core, &worker.hints);
-            if core.runtime.buggify("spread_linger_delay") {
-                core.runtime.sleep(Duration::from_micros(core.runtime.below(20_000))).await;
+        let source = self.hint_source();
+        background_calls.finish(fanout, move |worker, index, outcome| {
+            copies.add(outcome);
+            if !is_success(outcome) {
+                source.store(&worker.hints, index);
             }
-            while let Some((index, response)) = calls.next().await {
-                let outcome = response.summarize().outcome;
-                copies.add(outcome);
-                if !is_acknowledged(outcome) {
-                    source.store(core, hints, index);
-                }
-            }
-        };
-        background_calls.add(Box::pin(linger));
+        });
     }
 
-    /// Ends a write that got too few acknowledgements: stores hints, unless the write was rejected everywhere
-    /// as overloaded, and returns the client's error. At level ANY, an fsynced hint makes the write succeed
-    /// instead.
-    async fn handle_failure(&mut self, round: WriteRound) -> Result<(), Box<ClusterError>> {
+    /// Ends a write that was not acknowledged. At level ANY, an fsynced hint makes it succeed instead.
+    fn give_up(&self, round: WriteRound<'_>) -> BoxFuture<'a, Result<(), Box<ClusterError>>> {
+        let coordinator = self.coordinator;
         let RequestTarget { replicas, level, .. } = &*self.target;
-        if round.too_large > 0 {
-            // No hints: they would bypass the limit.
-            let mut error = row_too_large(&self.target.table.def, *level);
-            if self.maybe_applied
-                || round.too_large < (replicas.alive | self.target.fallbacks.mask()).count_ones()
-            {
-                error.applied = Some(WriteApplied::Maybe);
+        if round.too_large > 0 || *level != Consistency::Any {
+            return boxed(std::future::ready(Err(self.fail(round))));
+        }
+        let error = round.fanout.failure(Cause::TooFewReplies).into_write_error(WriteApplied::Maybe);
+        let missing: Vec<_> =
+            self.target.hosts(replicas.all() & !round.fanout.responses.tally().done()).collect();
+        let hint = self.hint_source().to_hint();
+        boxed(async move {
+            match hint {
+                Some(hint)
+                    if coordinator.hints.add_synced(&missing, &hint).await == HintDurability::Durable =>
+                {
+                    Ok(())
+                }
+                _ => Err(error),
             }
-            return Err(error);
+        })
+    }
+
+    /// Returns the client's error, and stores hints unless replicas have declined the write.
+    fn fail(&self, WriteRound { mut fanout, too_large, .. }: WriteRound<'_>) -> Box<ClusterError> {
+        let RequestTarget { replicas, fallbacks, table, level, .. } = &*self.target;
+        if too_large > 0 {
+            // No hints: they would bypass the limit.
+            let is_declined =
+                !self.maybe_applied && too_large >= (replicas.alive | fallbacks.mask()).count_ones();
+            let applied = if is_declined { WriteApplied::No } else { WriteApplied::Maybe };
+            return Box::new(ClusterError { applied: Some(applied), ..*row_too_large(&table.def, *level) });
         }
-        let error = self.target.failure(&round.tally, &round.outcomes).failed(KeyAccess::Write);
-        if *level == Consistency::Any {
-            let missing: Vec<HostId> = hosts(replicas, replicas.all() & !round.tally.done()).collect();
-            let Some(hint) = self.hint_source().to_hint() else {
-                return Err(error);
-            };
-            let stored = self.coordinator.hints.add_synced(&missing, &hint).await;
-            return if stored == HintDurability::Durable { Ok(()) } else { Err(error) };
-        }
-        let failure = self.target.failure(&round.tally, &round.outcomes);
-        if let Some(error) =
-            failure.overloaded(self.coordinator.retry_after_ms()).filter(|_| !self.maybe_applied)
+        let outcomes = &fanout.responses.outcomes;
+        let is_declined =
+            |outcome| matches!(outcome, Some(ReplicaOutcome::Overloaded | ReplicaOutcome::Down));
+        if !self.maybe_applied
+            && outcomes.contains(&Some(ReplicaOutcome::Overloaded))
+            && outcomes.iter().copied().all(is_declined)
         {
+            debug_assert!(fanout.calls.is_empty(), "a write reported as not applied is in flight nowhere");
             // No hints: they would apply the write later.
-            return Err(error);
+            let cause = Cause::Overloaded { retry_after_ms: self.coordinator.retry_after_ms() };
+            return fanout.failure(cause).into_write_error(WriteApplied::No);
         }
-        if error.code == ErrorCode::WriteTimeout {
+        let failure = fanout.failure(Cause::TooFewReplies);
+        if failure.is_timeout() {
             count(&self.coordinator.core.stats.timeouts);
         }
         // The write failed but may be partly applied; hints make the replicas converge.
-        self.copied = None;
-        self.finish(round);
-        Err(error)
+        self.finish(&mut fanout, None);
+        failure.into_write_error(WriteApplied::Maybe)
+    }
+}
+
+impl WriteRound<'_> {
+    /// Waits for acknowledgements, and returns whether they meet the consistency level. Even if they no longer
+    /// can, outstanding calls may reveal a newer layout or improve the error.
+    async fn wait(&mut self, timer: &mut BoxFuture<'static, ()>) -> bool {
+        while self.fanout.responses.progress() != QuorumProgress::Enough {
+            // The write must be resent under the newer layout, so do not wait for slow replicas.
+            if self.fanout.retry.has_newer_layout() {
+                return false;
+            }
+            let Event::Response(response) = self.fanout.next_or(timer).await else { return false };
+            match response.result {
+                Ok(Acknowledgement::Merged { superseded_by }) => {
+                    self.superseded_by = self.superseded_by.max(superseded_by);
+                }
+                Err(ReplicaError::Rejected(ReplicaRejection::RowTooLarge)) => self.too_large += 1,
+                Ok(Acknowledgement::Hinted) | Err(_) => {}
+            }
+        }
+        true
     }
 }
 
@@ -379,46 +358,12 @@ impl HintSource {
     }
 
     /// Stores a hint for replica `index`, unless that is this node.
-    fn store(&self, core: &ReplicationCore, hints: &HintStore, index: usize) {
+    fn store(&self, hints: &HintStore, index: usize) {
         let host = self.target.replicas.hosts[index];
-        if host != core.me()
+        if host != self.target.view.me
             && let Some(hint) = self.to_hint()
         {
             hints.add(host, hint);
         }
     }
-}
-
-impl Coordinator {
-    /// Lets calls whose responses are no longer needed finish in the background.
-    pub(crate) fn finish_in_background(&self, mut calls: ReplicaCalls<WriteCall>) {
-        if !calls.is_empty() {
-            self.background_calls.add(Box::pin(async move { while calls.next().await.is_some() {} }));
-        }
-    }
-}
-
-fn hosts(replicas: &ReplicaSet, mask: crate::quorum::levels::Mask) -> impl Iterator<Item = HostId> + '_ {
-    replicas.hosts.iter().enumerate().filter(move |(i, _)| mask & 1 << i != 0).map(|(_, host)| *host)
-}
-
-impl WriteRound {
-    fn handle_response(&mut self, target: &RequestTarget, index: usize, response: ReplicaWriteResult) {
-        let WriteResponseSummary { outcome, rejection, superseded_by } = response.summarize();
-        self.superseded_by = self.superseded_by.max(superseded_by);
-        if let Some(rejection) = rejection {
-            self.too_large += u32::from(rejection == ReplicaRejection::RowTooLarge);
-            self.retry_reasons.record(&target.view, target.replicas.hosts[index], &rejection);
-        }
-        self.outcomes[index] = Some(outcome);
-        match is_acknowledged(outcome) {
-            true => self.tally.add_success(index),
-            false => self.tally.add_failure(index),
-        }
-    }
-}
-
-/// Returns whether the replica stored the write, or a fallback replica stored a hint for it.
-fn is_acknowledged(outcome: ReplicaOutcome) -> bool {
-    matches!(outcome, ReplicaOutcome::Ok | ReplicaOutcome::Hinted)
 }

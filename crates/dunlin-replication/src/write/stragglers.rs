@@ -3,12 +3,16 @@
 
 use crate::core::ReplicationCore;
 use crate::hints::HintStore;
+use crate::quorum::calls::Call;
+use crate::quorum::fanout::Fanout;
+use dunlin_types::ReplicaOutcome;
 use dunlin_types::runtime::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 /// Drives straggler calls to completion in one shared task. Most writes leave a straggler, and a task for
 /// each would cost more than the call. The transport bounds their number and duration.
@@ -37,8 +41,33 @@ impl BackgroundCalls {
         BackgroundCalls { core, hints, state: Mutex::default() }
     }
 
+    /// Lets the outstanding calls of a fanout finish in the background. `on_end` gets the index and outcome of each
+    /// replica.
+    pub fn finish<C>(
+        self: &Arc<Self>,
+        fanout: &mut Fanout<'_, C>,
+        mut on_end: impl FnMut(&BackgroundCalls, usize, ReplicaOutcome) + Send + 'static,
+    ) where
+        C: Call<Local: Send, Reply: Send> + 'static,
+    {
+        if fanout.calls.is_empty() {
+            return;
+        }
+        let mut calls = std::mem::take(&mut fanout.calls);
+        let worker = Arc::clone(self);
+        self.add(Box::pin(async move {
+            let runtime = &worker.core.runtime;
+            if runtime.buggify("spread_linger_delay") {
+                runtime.sleep(Duration::from_micros(runtime.below(20_000))).await;
+            }
+            while let Some(ended) = calls.next().await {
+                on_end(&worker, ended.tag, ended.outcome());
+            }
+        }));
+    }
+
     /// Runs a future in the background, spawning the shared task if necessary.
-    pub fn add(self: &Arc<Self>, call: BoxFuture<'static, ()>) {
+    pub(crate) fn add(self: &Arc<Self>, call: BoxFuture<'static, ()>) {
         let mut state = self.state.lock();
         state.added.push(call);
         let (was_running, waker) = (std::mem::replace(&mut state.is_running, true), state.waker.take());

@@ -1,120 +1,117 @@
-//! A write to one replica (local, remote or fallback), and its result.
+//! The call that merges a record into one replica: local, remote, or a fallback replica of a sloppy quorum.
+//!
+//! In keyspaces with `sloppy_quorum = true`, the fallback for a replica that is down when a write starts is the
+//! next live non-replica on the ring in the same data centre. It stores an fsynced hint, counts towards the quorum
+//! in the replica's place, and delivers the hint when the replica is back. Reads do not query fallback replicas, so
+//! W + R > RF no longer guarantees that a read sees every write.
 
-use crate::core::decode_response;
-use crate::message::{ReplicaRejection, ReplicaResponse};
-use crate::quorum::errors::{outcome_of, rejection_of};
+use crate::coordinator::Coordinator;
+use crate::core::{ReplicationCore, decode_response};
+use crate::hints::{HintDurability, HintOrigin};
+use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
+use crate::message::{MergeReason, MergeRequest, ReplicaRequest, ReplicaResponse, RequestRef};
+use crate::quorum::calls::{Call, CallResult, ReplicaError};
+use crate::quorum::errors::rejection_of;
 use crate::replica::store::StoreError;
+use crate::view::View;
 use bytes::Bytes;
-use dunlin_transport::TransportError;
+use dunlin_transport::Lane;
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Hlc, ReplicaOutcome};
-use std::future::Future;
+use dunlin_types::{Hlc, HostId, ReplicaOutcome};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 /// Future that completes when the write is durable on the coordinator's local replica.
 pub(crate) type LocalWriteFuture = BoxFuture<'static, Result<(), StoreError>>;
 
-/// Raw result of sending a record to one replica.
-pub(crate) enum ReplicaWriteResult {
-    Local(Result<(), StoreError>),
-    Remote(Result<Bytes, TransportError>),
-    /// Result of storing a hint on the fallback replica that stands in for a down replica (sloppy quorum).
-    Fallback(ReplicaOutcome),
+/// Acknowledgement of a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Acknowledgement {
+    /// The replica has merged it.
+    Merged {
+        /// Timestamp that the replica already had, if the record is `last_write_wins` and not newer than it.
+        superseded_by: Option<Hlc>,
+    },
+    /// A fallback replica has stored a hint.
+    Hinted,
 }
 
-/// Decoded result of sending a record to one replica.
-pub(crate) struct WriteResponseSummary {
-    pub outcome: ReplicaOutcome,
-    /// The replica's reason, if it rejected the write.
-    pub rejection: Option<ReplicaRejection>,
-    /// Timestamp that the replica already had, if the record is `last_write_wins` and not newer than it.
-    pub superseded_by: Option<Hlc>,
+/// A write that is not a `Merge` request to the replica.
+pub enum PendingWrite {
+    /// A write to the local replica.
+    Local(BoxFuture<'static, Result<(), StoreError>>),
+    /// A hint for the replica, on its fallback.
+    Fallback(BoxFuture<'static, Result<(), ReplicaOutcome>>),
 }
 
-impl From<ReplicaOutcome> for WriteResponseSummary {
-    fn from(outcome: ReplicaOutcome) -> WriteResponseSummary {
-        WriteResponseSummary { outcome, rejection: None, superseded_by: None }
-    }
-}
+impl Future for PendingWrite {
+    type Output = CallResult<Acknowledgement>;
 
-impl From<ReplicaRejection> for WriteResponseSummary {
-    fn from(rejection: ReplicaRejection) -> WriteResponseSummary {
-        WriteResponseSummary {
-            outcome: outcome_of(&rejection),
-            rejection: Some(rejection),
-            superseded_by: None,
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.get_mut() {
+            PendingWrite::Local(durable) => (durable.as_mut().poll(context))
+                .map_ok(|()| Acknowledgement::Merged { superseded_by: None })
+                .map_err(|error| ReplicaError::Rejected(rejection_of(error, 0))),
+            PendingWrite::Fallback(stored) => stored
+                .as_mut()
+                .poll(context)
+                .map_ok(|()| Acknowledgement::Hinted)
+                .map_err(ReplicaError::Failed),
         }
     }
 }
 
-impl ReplicaWriteResult {
-    pub(crate) fn summarize(self) -> WriteResponseSummary {
-        let outcome = match self {
-            ReplicaWriteResult::Fallback(outcome) => outcome,
-            ReplicaWriteResult::Local(Ok(())) => ReplicaOutcome::Ok,
-            ReplicaWriteResult::Local(Err(error)) => return rejection_of(error, 0).into(),
-            ReplicaWriteResult::Remote(response) => match decode_response(response) {
-                Ok(ReplicaResponse::Merged { superseded_by }) => {
-                    return WriteResponseSummary { superseded_by, ..ReplicaOutcome::Ok.into() };
-                }
-                Ok(ReplicaResponse::Rejected(rejection)) => return rejection.into(),
-                Ok(_) => ReplicaOutcome::Failed,
-                Err(error) => error.outcome(),
-            },
-        };
-        outcome.into()
+impl Call for MergeRequest {
+    type Reply = Acknowledgement;
+    type Local = PendingWrite;
+
+    fn encode(&self, view: &View) -> Bytes {
+        RequestRef::Merge(self).encode(view.me, view.fence)
+    }
+
+    fn decode(response: ReplicaResponse) -> Option<Acknowledgement> {
+        let ReplicaResponse::Merged { superseded_by } = response else { return None };
+        Some(Acknowledgement::Merged { superseded_by })
+    }
+
+    /// A client's write is subject to limits and may be applied here already, so `replicate` starts that.
+    fn local(&self, core: &Arc<ReplicationCore>) -> Option<PendingWrite> {
+        let merge = || core.local.merge(self.at.borrowed(), &self.record, self.durability);
+        (self.reason == MergeReason::Repair).then(merge).map(PendingWrite::Local)
+    }
+
+    fn outcome(reply: &Acknowledgement) -> ReplicaOutcome {
+        if *reply == Acknowledgement::Hinted { ReplicaOutcome::Hinted } else { ReplicaOutcome::Ok }
     }
 }
 
-enum WriteCallKind {
-    Local(LocalWriteFuture),
-    Remote(BoxFuture<'static, Result<Bytes, TransportError>>),
-    Fallback(BoxFuture<'static, ReplicaWriteResult>),
-}
-
-/// Outstanding write call to one replica. The I/O traits already box their futures, so this adds no
-/// allocation.
-pub(crate) struct WriteCall {
-    index: usize,
-    kind: WriteCallKind,
-}
-
-impl WriteCall {
-    /// Wraps a write to the local replica.
-    pub(crate) fn local(index: usize, durable: LocalWriteFuture) -> WriteCall {
-        WriteCall { index, kind: WriteCallKind::Local(durable) }
+/// Stores a hint for `target` on its fallback replica. Nothing is sent until the future is polled.
+pub(crate) fn store_on_fallback(
+    coordinator: &Coordinator,
+    view: &View,
+    fallback: HostId,
+    target: HostId,
+    hint: Hint,
+    timeout: Duration,
+) -> PendingWrite {
+    if fallback == view.me {
+        let hints = Arc::clone(&coordinator.hints);
+        return PendingWrite::Fallback(Box::pin(async move {
+            let stored = hints.store_synced(target, vec![hint], HintOrigin::Write).await;
+            if stored == [HintDurability::Durable] { Ok(()) } else { Err(ReplicaOutcome::Failed) }
+        }));
     }
-
-    /// Wraps a call to a remote replica.
-    pub(crate) fn remote(
-        index: usize,
-        response: BoxFuture<'static, Result<Bytes, TransportError>>,
-    ) -> WriteCall {
-        WriteCall { index, kind: WriteCallKind::Remote(response) }
-    }
-
-    /// Wraps a call to the fallback replica that substitutes for replica `index`.
-    pub(crate) fn fallback(index: usize, response: BoxFuture<'static, ReplicaWriteResult>) -> WriteCall {
-        WriteCall { index, kind: WriteCallKind::Fallback(response) }
-    }
-}
-
-impl Future for WriteCall {
-    type Output = (usize, ReplicaWriteResult);
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let index = self.index;
-        match &mut self.kind {
-            WriteCallKind::Local(durable) => {
-                durable.as_mut().poll(context).map(|r| (index, ReplicaWriteResult::Local(r)))
-            }
-            WriteCallKind::Fallback(response) => {
-                response.as_mut().poll(context).map(|response| (index, response))
-            }
-            WriteCallKind::Remote(response) => {
-                response.as_mut().poll(context).map(|r| (index, ReplicaWriteResult::Remote(r)))
-            }
+    let core = Arc::clone(&coordinator.core);
+    let request = HintsRequest { purpose: HintsPurpose::Fallback(target), hints: vec![hint] };
+    let body = view.encode(ReplicaRequest::Hints(request));
+    let address = view.peers.get(&fallback).map(|peer| peer.address).ok_or(ReplicaOutcome::Down);
+    PendingWrite::Fallback(Box::pin(async move {
+        match decode_response(core.transport.call(address?, Lane::Request, body, timeout).await) {
+            Ok(ReplicaResponse::Hints(response)) if response.outcomes == [HintOutcome::Accepted] => Ok(()),
+            Ok(_) => Err(ReplicaOutcome::Failed),
+            Err(error) => Err(error.outcome()),
         }
-    }
+    }))
 }

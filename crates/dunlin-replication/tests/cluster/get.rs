@@ -214,7 +214,7 @@ fn unresponsive_replica_delays_few_reads_and_causes_no_timeout() {
 fn dead_replica_with_the_lowest_latency_is_soon_deprioritized() {
     let cluster = RequestTestCluster::new(3, 3);
     let view = cluster.nodes[0].core.views.load();
-    let latency = |node: usize| &view.peers[&cluster.nodes[node].host].latency;
+    let latency = |node: usize| &view.peers[&cluster.nodes[node].host].health.latency;
     cluster.sim.run(async {
         for _ in 0..200 {
             cluster.values(0, &key("k"), Consistency::Quorum).await;

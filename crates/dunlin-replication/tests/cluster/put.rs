@@ -158,7 +158,7 @@ fn writes_do_not_wait_for_a_timed_out_replica_and_its_recovery_is_detected() {
         let cluster = RequestTestCluster::new(5, 3);
         let key = cluster.key_at(&cluster.layout, 3, &[1, 2, 3]);
         let liveness =
-            Arc::clone(&cluster.nodes[0].core.views.load().peers[&cluster.nodes[silent].host].liveness);
+            Arc::clone(&cluster.nodes[0].core.views.load().peers[&cluster.nodes[silent].host].health);
         cluster.link(silent, LinkState::RequestLost);
         cluster.sim.run(async {
             let mut waits = 0;
@@ -169,7 +169,7 @@ fn writes_do_not_wait_for_a_timed_out_replica_and_its_recovery_is_detected() {
                 // Make the other replicas look slow, so that the unresponsive one is preferred by latency.
                 for other in (1..4).filter(|other| *other != silent) {
                     let view = cluster.nodes[0].core.views.load();
-                    view.peers[&cluster.nodes[other].host].latency.observe(Duration::from_secs(10));
+                    view.peers[&cluster.nodes[other].host].health.latency.observe(Duration::from_secs(10));
                 }
                 let began = cluster.sim.now_ms();
                 cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap();

@@ -4,10 +4,9 @@ use super::owners::WatchRound;
 use crate::progress::DeletedRanges;
 use crate::request::{PAGE_BYTES, WatchEvent};
 use bytes::Bytes;
-use dunlin_replication::read::scan_merge::corrupt;
-use dunlin_replication::read::scan_quorums::ScanFailure;
 use dunlin_types::partition::{Cut, KeyRange, Slice};
 use dunlin_types::record::RawBundle;
+use dunlin_replication::quorum::failure::{Failure, corrupt};
 use dunlin_types::{Key, RecordBytes};
 
 /// The events of a page, and the room that is left in it.
@@ -40,7 +39,7 @@ impl PageEvents {
         &mut self,
         deleted: &DeletedRanges,
         rows: Option<&RecordBytes>,
-    ) -> Result<Option<DeletedRanges>, ScanFailure> {
+    ) -> Result<Option<DeletedRanges>, Box<Failure>> {
         let bundle = rows.map(|rows| RawBundle::parse(rows.as_slice())).transpose().map_err(corrupt)?;
         let RawBundle { members, cut } = bundle.unwrap_or_default();
         let mut end = if let Some(Cut::Before(end)) = cut { end } else { KeyRange::partition().end };
@@ -85,7 +84,7 @@ impl WatchRound<'_> {
         &self,
         deleted: &DeletedRanges,
         limit: u32,
-    ) -> Result<Option<RecordBytes>, ScanFailure> {
+    ) -> Result<Option<RecordBytes>, Box<Failure>> {
         let ranges = deleted.ranges.iter().take(limit as usize);
         let ranges = ranges.filter_map(|range| range.intersection(&KeyRange::rows())).collect();
         let slice = Slice { rows: limit.min(Slice::ROWS_MAX), ..Slice::new(ranges) };

@@ -7,10 +7,9 @@ use super::owners::{OwnerCalls, ScopeOwners, WatchRound};
 use crate::progress::WatchProgress;
 use crate::request::{PAGE_BYTES, PAGE_ROWS_MAX};
 use dunlin_replication::message::watch::{WatchAction, WatchReply};
+use dunlin_replication::quorum::failure::{Failure, corrupt};
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::read::obsolete_tombstones::is_purgeable;
-use dunlin_replication::read::scan_merge::corrupt;
-use dunlin_replication::read::scan_quorums::ScanFailure;
 use dunlin_types::watch::{ChangedRecord, ChangesPage, RecordPositions};
 use dunlin_types::{HostId, Key, Micros, Record, RecordBytes, Token, TokenRange};
 use smallvec::SmallVec;
@@ -42,7 +41,7 @@ impl ReportedChange {
         self.stored.iter().any(|(known, _)| *known == host)
     }
 
-    fn add(&mut self, host: HostId, mut found: PositionedRecord) -> Result<(), ScanFailure> {
+    fn add(&mut self, host: HostId, mut found: PositionedRecord) -> Result<(), Box<Failure>> {
         if let Some((record, changed)) = found.as_ref().filter(|(record, _)| *record != self.record) {
             let mut merged = self.record.clone();
             merged.join(record).map_err(corrupt)?;
@@ -93,7 +92,7 @@ pub(super) struct JoinedPages {
 impl WatchRound<'_> {
     /// Takes the entries of the pages in turn, beginning with page number `first`. Any prefix of the result thus
     /// covers a prefix of each page, and no replica is starved.
-    pub fn join(&self, pages: &ReplicaPages, first: usize) -> Result<JoinedPages, ScanFailure> {
+    pub fn join(&self, pages: &ReplicaPages, first: usize) -> Result<JoinedPages, Box<Failure>> {
         let (mut changes, mut indexes) = (Vec::new(), vec![Vec::new(); pages.len()]);
         let mut by_key = BTreeMap::new();
         let mut turns: Vec<_> = pages.iter().zip(&mut indexes).collect();
@@ -130,8 +129,8 @@ impl WatchRound<'_> {
         (owners, range): (&ScopeOwners, TokenRange),
         pages: &ReplicaPages,
         changes: &mut Vec<ReportedChange>,
-    ) -> Result<(), ScanFailure> {
-        let mut calls = OwnerCalls::new(self, |reply| match reply {
+    ) -> Result<(), Box<Failure>> {
+        let mut calls = OwnerCalls::new(self, owners, |reply| match reply {
             WatchReply::Lookup(found) if !found.records.is_empty() => Some(found),
             _ => None,
         });
@@ -150,8 +149,7 @@ impl WatchRound<'_> {
             let keys: Vec<_> = asked.map(|change| (change.token, change.key.clone())).collect();
             if keys.is_empty() {
                 calls
-                    .replies
-                    .insert(*host, RecordPositions { epoch: pages[host].next.epoch, records: Vec::new() });
+                    .add_reply(*host, RecordPositions { epoch: pages[host].next.epoch, records: Vec::new() });
             } else {
                 calls.send(*host, WatchAction::Lookup { table, range, keys, bytes });
             }
@@ -161,7 +159,7 @@ impl WatchRound<'_> {
         let is_old = |index: &usize| is_purgeable(changes[*index].record.as_slice(), purgeable);
         let wanted = missing.iter().filter(|(_, indexes)| indexes.iter().any(is_old));
         let wanted = Vec::from_iter(wanted.map(|(host, _)| *host));
-        calls.gather(owners, &wanted).await?;
+        calls.gather(&wanted).await?;
         let mut complete = changes.len();
         for (host, RecordPositions { epoch, records }) in calls.replies {
             // After a restart, the positions may belong to another history than the cursor.

@@ -1,19 +1,19 @@
 //! The owners of a watched token range, and calls that need a quorum of them for every token.
 
 use super::WatchCoordinator;
-use dunlin_replication::core::decode_response;
-use dunlin_replication::load::hot_keys::KeyAccess;
+use bytes::Bytes;
+use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::quorum::errors::{ReplicaOutcomes, outcome_of};
-use dunlin_replication::quorum::stale_layout::RetryReasons;
+use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
+use dunlin_replication::quorum::calls::{Call, CallResult, ReplicaError};
+use dunlin_replication::quorum::failure::Failure;
+use dunlin_replication::quorum::fanout::{RangeFanout, RangeResponse};
+use dunlin_replication::quorum::responses::Responses;
 use dunlin_replication::quorum::target::RequestTarget;
-use dunlin_replication::read::scan_quorums::ScanFailure;
+use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::view::{TableView, View};
-use dunlin_transport::Lane;
 use dunlin_types::runtime::{self, BoxFuture, boxed};
-use dunlin_types::{ClusterError, Consistency, HostId, MonoTime, ReplicaOutcome, Token, TokenRange};
-use futures::stream::{FuturesUnordered, StreamExt};
+use dunlin_types::{Consistency, HostId, MonoTime, ReplicaOutcome, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,14 +40,14 @@ impl WatchRound<'_> {
     }
 
     /// Returns the owners of a range. Fails with UNAVAILABLE if a token has too few that are up.
-    pub fn owners(&self, range: TokenRange) -> Result<ScopeOwners, Box<ClusterError>> {
+    pub fn owners(&self, range: TokenRange) -> Result<ScopeOwners, Box<Failure>> {
         let targets: Vec<_> = if range.first >= range.last {
             vec![self.target(range.first)]
         } else {
             let groups = self.table.keyspace.replica_groups().iter().filter(|group| group.overlaps(range));
             groups.map(|group| self.target(group[0].first)).collect()
         };
-        targets.iter().try_for_each(|target| target.check_reachable(&self.watch.core, None))?;
+        targets.iter().try_for_each(|target| target.check_reachable(&self.watch.core))?;
         Ok(ScopeOwners { hosts: targets.iter().flat_map(RequestTarget::counted_hosts).collect(), targets })
     }
 }
@@ -78,92 +78,96 @@ impl ScopeOwners {
     }
 }
 
-/// A reply or a rejection, or the reason why there is neither.
-type WatchCallResult = Result<Result<WatchReply, ReplicaRejection>, ReplicaOutcome>;
+/// A request to one owner.
+struct WatchCall<'a> {
+    round: &'a WatchRound<'a>,
+    message: WatchMessage,
+}
 
-/// Calls to the owners of a range, whose replies are of type `T`.
+impl Call for WatchCall<'_> {
+    type Reply = WatchReply;
+    type Local = BoxFuture<'static, CallResult<WatchReply>>;
+
+    fn encode(&self, view: &View) -> Bytes {
+        view.encode(ReplicaRequest::Watch(Box::new(self.message.clone())))
+    }
+
+    fn decode(response: ReplicaResponse) -> Option<WatchReply> {
+        if let ReplicaResponse::Watch(reply) = response { Some(*reply) } else { None }
+    }
+
+    fn local(&self, core: &Arc<ReplicationCore>) -> Option<Self::Local> {
+        let replica = Arc::clone(&self.round.watch.replica);
+        let sender = (core.me(), self.round.view.fence);
+        let message = self.message.clone();
+        let timeout = core.remaining(self.round.deadline);
+        Some(boxed(async move {
+            replica.serve(sender, message, true, timeout).await.map_err(ReplicaError::Rejected)
+        }))
+    }
+}
+
+/// Calls to the owners of a range, at most one to each, whose replies are of type `T`.
 pub(super) struct OwnerCalls<'a, T> {
     round: &'a WatchRound<'a>,
     /// Validates a reply and returns its contents.
     extract: fn(WatchReply) -> Option<T>,
-    calls: FuturesUnordered<BoxFuture<'static, (HostId, WatchCallResult)>>,
-    outstanding: BTreeSet<HostId>,
-    failures: BTreeMap<HostId, ReplicaOutcome>,
-    retry_reasons: RetryReasons,
+    fanout: RangeFanout<'a, WatchCall<'a>>,
     pub replies: BTreeMap<HostId, T>,
 }
 
 impl<'a, T: Send> OwnerCalls<'a, T> {
-    pub fn new(round: &'a WatchRound<'a>, extract: fn(WatchReply) -> Option<T>) -> Self {
-        let (calls, outstanding, failures, retry_reasons, replies) = Default::default();
-        OwnerCalls { round, extract, calls, outstanding, failures, retry_reasons, replies }
+    pub fn new(
+        round: &'a WatchRound<'a>,
+        owners: &'a ScopeOwners,
+        extract: fn(WatchReply) -> Option<T>,
+    ) -> Self {
+        let fanout = RangeFanout::new(&round.watch.core, &round.view, &owners.targets, round.deadline);
+        OwnerCalls { round, extract, fanout, replies: BTreeMap::new() }
     }
 
     /// Calls a replica, unless it is down.
     pub fn send(&mut self, to: HostId, action: WatchAction) {
-        let (core, view) = (&self.round.watch.core, &self.round.view);
-        let Some(peer) = view.peers.get(&to).filter(|_| view.is_alive(to)) else { return };
-        let (call, fence, timeout) =
-            (WatchMessage { to, action }, view.fence, core.remaining(self.round.deadline));
-        let result = if to == core.me() {
-            let replica = Arc::clone(&self.round.watch.replica);
-            boxed(async move { Ok(replica.serve((to, fence), call, true, timeout).await) })
-        } else {
-            let body = Envelope { from: core.me(), fence, request: ReplicaRequest::Watch(Box::new(call)) };
-            let response = core.transport.call(peer.address, Lane::Request, body.encode(), timeout);
-            boxed(async move {
-                match decode_response(response.await) {
-                    Ok(ReplicaResponse::Watch(reply)) => Ok(Ok(*reply)),
-                    Ok(ReplicaResponse::Rejected(rejection)) => Ok(Err(rejection)),
-                    Ok(_) => Err(ReplicaOutcome::Failed),
-                    Err(error) => Err(error.outcome()),
-                }
-            })
-        };
-        self.outstanding.insert(to);
-        self.calls.push(boxed(async move { (to, result.await) }));
+        let call = WatchCall { round: self.round, message: WatchMessage { to, action } };
+        self.fanout.send(to, self.fanout.targets_of(to), &call);
+    }
+
+    /// Counts a reply that is known without a call.
+    pub fn add_reply(&mut self, from: HostId, reply: T) {
+        self.fanout.record(from, &self.fanout.targets_of(from), ReplicaOutcome::Ok);
+        self.replies.insert(from, reply);
     }
 
     /// Waits for the next call to end, and returns its replica; `None` if there is no call. Cancel-safe.
     pub async fn receive(&mut self) -> Option<HostId> {
-        let (host, result) = self.calls.next().await?;
-        self.outstanding.remove(&host);
-        let reply = result.and_then(|response| match response {
-            Ok(reply) => (self.extract)(reply).ok_or(ReplicaOutcome::Failed),
-            Err(rejection) => {
-                self.retry_reasons.record(&self.round.view, host, &rejection);
-                Err(outcome_of(&rejection))
-            }
-        });
-        match reply {
-            Ok(reply) => self.replies.extend([(host, reply)]),
-            Err(outcome) => self.failures.extend([(host, outcome)]),
+        let RangeResponse { host, targets, reply } = self.fanout.next().await?;
+        match reply.map(self.extract) {
+            Some(Some(reply)) => self.replies.extend([(host, reply)]),
+            Some(None) => self.fanout.record(host, &targets, ReplicaOutcome::Failed),
+            None => {}
         }
         Some(host)
     }
 
     /// Returns whether a call to any of these replicas has not ended.
     pub fn awaits_any(&self, hosts: &[HostId]) -> bool {
-        hosts.iter().any(|host| self.outstanding.contains(host))
+        self.fanout.awaited().any(|host| hosts.contains(&host))
     }
 
     /// Waits for a quorum, and briefly for the other replicas; longer for those that are `wanted`.
-    pub async fn gather(&mut self, owners: &ScopeOwners, wanted: &[HostId]) -> Result<(), ScanFailure> {
+    pub async fn gather(&mut self, wanted: &[HostId]) -> Result<(), Box<Failure>> {
         let core = &*self.round.watch.core;
         let started = core.runtime.mono();
-        for target in &owners.targets {
-            while !target.is_met_by(|host| self.replies.contains_key(&host)) {
-                if !target
-                    .is_met_by(|host| self.replies.contains_key(&host) || self.outstanding.contains(&host))
-                {
-                    return Err(self.failure(target));
-                }
-                self.receive().await;
+        let is_unmet = |responses: &&Responses<'_>| responses.progress() != QuorumProgress::Enough;
+        while let Some(unmet) = self.fanout.responses().iter().find(is_unmet) {
+            if !unmet.tally().possible_with(unmet.tally().done() | unmet.awaited()) {
+                return Err(self.fanout.failure(unmet));
             }
+            self.receive().await;
         }
-        let (met, limit) =
-            (core.runtime.mono(), STRAGGLER_WAIT_MAX.min(core.remaining(self.round.deadline) / 4));
-        while !self.outstanding.is_empty() {
+        let met = core.runtime.mono();
+        let limit = STRAGGLER_WAIT_MAX.min(core.remaining(self.round.deadline) / 4);
+        while self.fanout.awaited().next().is_some() {
             let is_wanted = self.awaits_any(wanted);
             let wait = if is_wanted { limit } else { met.since(started).max(STRAGGLER_WAIT_MIN).min(limit) };
             if runtime::timeout(&*core.runtime, core.remaining(met.after(wait)), self.receive())
@@ -174,18 +178,5 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
             }
         }
         Ok(())
-    }
-
-    fn failure(&self, target: &RequestTarget) -> ScanFailure {
-        let (mut tally, mut outcomes) = (target.tally(), ReplicaOutcomes::new());
-        for (index, host) in target.replicas.hosts.iter().enumerate() {
-            if self.replies.contains_key(host) {
-                tally.add_success(index);
-                outcomes.push(Some(ReplicaOutcome::Ok));
-            } else {
-                outcomes.push(self.failures.get(host).copied());
-            }
-        }
-        ScanFailure(target.failure(&tally, &outcomes).failed(KeyAccess::Read), self.retry_reasons)
     }
 }

@@ -6,10 +6,9 @@ use super::owners::{ScopeOwners, WatchRound};
 use crate::progress::{DeletedRanges, WatchProgress};
 use crate::request::{PAGE_BYTES, WatchEvent, WatchRequest};
 use dunlin_replication::core::count;
-use dunlin_replication::read::scan_merge::corrupt;
-use dunlin_replication::read::scan_quorums::ScanFailure;
 use dunlin_types::partition::{KeyRange, Slice, key};
 use dunlin_types::record::{BundleWriter, RangeTombstones, RawBundle};
+use dunlin_replication::quorum::failure::{Failure, corrupt};
 use dunlin_types::runtime::boxed;
 use dunlin_types::{Key, Micros, RecordBytes};
 use futures::stream::{self, StreamExt};
@@ -46,7 +45,7 @@ impl<'a> WatchPageBuilder<'a> {
     }
 
     /// Builds a page from the rest of a range deletion.
-    pub async fn resume(mut self, deleted: &DeletedRanges) -> Result<RoundResult, ScanFailure> {
+    pub async fn resume(mut self, deleted: &DeletedRanges) -> Result<RoundResult, Box<Failure>> {
         let rows = self.round.read_survivors(deleted, self.request.limit).await?;
         self.progress.pending = self.page.clear(deleted, rows.as_ref())?;
         Ok(RoundResult { events: self.page.events, progress: self.progress, is_caught_up: false })
@@ -58,7 +57,7 @@ impl<'a> WatchPageBuilder<'a> {
         owners: &ScopeOwners,
         pages: &ReplicaPages,
         started: Micros,
-    ) -> Result<RoundResult, ScanFailure> {
+    ) -> Result<RoundResult, Box<Failure>> {
         debug_assert!(
             owners.is_quorum(|host| pages.contains_key(&host)),
             "invariant W2: a page is built from a quorum"
@@ -138,7 +137,7 @@ impl<'a> WatchPageBuilder<'a> {
     }
 
     /// Has a quorum store the selected changes, and adds those of rows. Returns the indexes of the others.
-    async fn add_rows(&mut self, changes: &[ReportedChange]) -> Result<Vec<usize>, ScanFailure> {
+    async fn add_rows(&mut self, changes: &[ReportedChange]) -> Result<Vec<usize>, Box<Failure>> {
         let (round, selected, mut deletions) = (self.round, self.select(changes), Vec::new());
         let differing = selected.iter().filter(|(_, is_agreed)| !is_agreed);
         let repairs: Vec<_> = differing.map(|(index, _)| boxed(repair(round, &changes[*index]))).collect();
@@ -168,7 +167,7 @@ impl<'a> WatchPageBuilder<'a> {
         &mut self,
         changes: &[ReportedChange],
         indexes: Vec<usize>,
-    ) -> Result<(), ScanFailure> {
+    ) -> Result<(), Box<Failure>> {
         let mut by_partition = BTreeMap::<_, Vec<usize>>::new();
         for index in indexes {
             by_partition
@@ -211,7 +210,10 @@ impl<'a> WatchPageBuilder<'a> {
 }
 
 /// Writes a change to a quorum. Returns the state of its row; `None` if a range tombstone covers that.
-async fn repair(round: &WatchRound<'_>, change: &ReportedChange) -> Result<Option<RecordBytes>, ScanFailure> {
+async fn repair(
+    round: &WatchRound<'_>,
+    change: &ReportedChange,
+) -> Result<Option<RecordBytes>, Box<Failure>> {
     let core = &round.watch.core;
     count(&round.watch.stats.quorum_reads);
     core.runtime.event("watch_quorum_read", change.token.0, 0);
@@ -238,7 +240,7 @@ async fn repair(round: &WatchRound<'_>, change: &ReportedChange) -> Result<Optio
 }
 
 /// Splits a storage key into the prefix of its partition and its suffix.
-fn split(key: &Key) -> Result<(Key, &[u8]), ScanFailure> {
+fn split(key: &Key) -> Result<(Key, &[u8]), Box<Failure>> {
     let (prefix, suffix) = key::split(key.as_bytes()).ok_or_else(|| corrupt("malformed key"))?;
     Ok((Key::new(key.bytes().slice_ref(prefix)).map_err(corrupt)?, suffix))
 }

@@ -12,8 +12,8 @@ use crate::subscriptions::RegisteredPoll;
 use crate::token::WatchTokens;
 use dunlin_replication::core::count;
 use dunlin_replication::message::watch::{WatchAction, WatchReply};
+use dunlin_replication::quorum::failure::Failure;
 use dunlin_replication::quorum::stale_layout::LayoutRetry;
-use dunlin_replication::read::scan_quorums::ScanFailure;
 use dunlin_replication::view::View;
 use dunlin_types::runtime::{self, boxed};
 use dunlin_types::watch::{ChangeGap, ChangesPage, ChangesRequest};
@@ -36,7 +36,7 @@ type ChangesCalls<'a> = OwnerCalls<'a, (ChangesPage, bool)>;
 /// Reason why a poll has no page.
 enum PollFailure {
     Reset(WatchResetReason),
-    Read(ScanFailure),
+    Read(Box<Failure>),
 }
 
 impl From<WatchResetReason> for PollFailure {
@@ -45,8 +45,8 @@ impl From<WatchResetReason> for PollFailure {
     }
 }
 
-impl From<ScanFailure> for PollFailure {
-    fn from(failure: ScanFailure) -> PollFailure {
+impl From<Box<Failure>> for PollFailure {
+    fn from(failure: Box<Failure>) -> PollFailure {
         PollFailure::Read(failure)
     }
 }
@@ -105,7 +105,7 @@ impl WatchCoordinator {
                 core.runtime.event(reason.event(), table.id.0, 0);
                 Ok(WatchPage { events: Vec::new(), token: tokens.seal(None), is_caught_up: false })
             }
-            Err(PollFailure::Read(failure)) => Err(failure.0),
+            Err(PollFailure::Read(failure)) => Err(failure.into_read_error()),
         }
     }
 }
@@ -148,12 +148,10 @@ impl<'a> WatchPoll<'a> {
                 let table = watch.coordinator.table_view(&view, &request.table)?;
                 let round = WatchRound { watch, view, table, level: request.consistency, deadline };
                 match self.run_round(&round).await {
-                    Err(PollFailure::Read(ScanFailure(error, reasons))) => {
-                        let Some(next) = retry.next(&round.view, &reasons).await else {
-                            return unfinished.ok_or(error.into());
-                        };
-                        view = next;
-                    }
+                    Err(PollFailure::Read(failure)) => match retry.after(&round.view, failure).await {
+                        Ok(next) => view = next,
+                        Err(failure) => return unfinished.ok_or(failure.into()),
+                    },
                     result => break result?,
                 }
             };
@@ -186,7 +184,7 @@ impl<'a> WatchPoll<'a> {
             .copied()
             .filter(|host| self.is_first || self.progress.needs_response(*host, started))
             .collect();
-        calls.gather(&owners, &wanted).await?;
+        calls.gather(&wanted).await?;
         if calls.awaits_any(&wanted) {
             self.progress.long_wait_failed_at = started;
         }
@@ -204,15 +202,19 @@ impl<'a> WatchPoll<'a> {
     }
 
     /// Waits until this worker may hold the records of another round.
-    async fn admit(&self, round: &WatchRound<'_>) -> Result<SemaphorePermit<'a>, ScanFailure> {
+    async fn admit(&self, round: &WatchRound<'_>) -> Result<SemaphorePermit<'a>, Box<Failure>> {
         let WatchCoordinator { core, rounds, .. } = self.watch;
         let permit = runtime::timeout(&*core.runtime, core.remaining(round.deadline), rounds.acquire());
         permit.await.and_then(Result::ok).ok_or_else(|| round.timed_out())
     }
 
-    fn request_changes<'r>(&mut self, round: &'r WatchRound<'r>, owners: &ScopeOwners) -> ChangesCalls<'r> {
+    fn request_changes<'r>(
+        &mut self,
+        round: &'r WatchRound<'r>,
+        owners: &'r ScopeOwners,
+    ) -> ChangesCalls<'r> {
         let core = &self.watch.core;
-        let mut calls = OwnerCalls::new(round, |reply| match reply {
+        let mut calls = OwnerCalls::new(round, owners, |reply| match reply {
             WatchReply::Changes { page, is_subscribed } => Some((page, is_subscribed)),
             _ => None,
         });

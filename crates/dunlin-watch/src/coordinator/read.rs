@@ -3,7 +3,8 @@
 
 use super::owners::{OwnerCalls, WatchRound};
 use dunlin_replication::message::watch::{WatchAction, WatchReply};
-use dunlin_replication::read::scan_quorums::ScanFailure;
+use dunlin_replication::quorum::failure::Failure;
+use dunlin_replication::read::read_repair::ReadRepair;
 use dunlin_types::partition::Slice;
 use dunlin_types::{
     ClusterError, ErrorCode, HostId, Key, KeyAddress, Micros, RecordBytes, Token, TokenRange,
@@ -21,15 +22,15 @@ impl WatchRound<'_> {
         token: Token,
         partition: &Key,
         slice: Slice,
-    ) -> Result<Option<RecordBytes>, ScanFailure> {
+    ) -> Result<Option<RecordBytes>, Box<Failure>> {
         let owners = self.owners(TokenRange { first: token, last: token })?;
-        let mut calls = OwnerCalls::new(self, |reply| match reply {
+        let mut calls = OwnerCalls::new(self, &owners, |reply| match reply {
             WatchReply::Rows(rows) if rows.iter().all(|rows| rows.check().is_ok()) => Some(rows),
             _ => None,
         });
         let at = KeyAddress { table: self.table.def.id, token, key: partition.clone() };
         owners.hosts.iter().for_each(|host| calls.send(*host, WatchAction::Rows(at.clone(), slice.clone())));
-        calls.gather(&owners, &[]).await?;
+        calls.gather(&[]).await?;
         self.reconcile(token, partition, calls.replies.into_iter().collect()).await
     }
 
@@ -39,13 +40,21 @@ impl WatchRound<'_> {
         token: Token,
         key: &Key,
         records: Vec<(HostId, Option<RecordBytes>)>,
-    ) -> Result<Option<RecordBytes>, ScanFailure> {
-        let merged = self.watch.coordinator.reconcile_copies(self.target(token), key, records, self.deadline);
-        merged.await?.ok_or_else(|| self.timed_out())
+    ) -> Result<Option<RecordBytes>, Box<Failure>> {
+        let target = self.target(token);
+        let is_stored = records.windows(2).all(|pair| pair[0].1 == pair[1].1)
+            && target.is_met_by(|host| records.iter().any(|(other, _)| *other == host));
+        if !is_stored && self.watch.core.remaining(self.deadline).is_zero() {
+            return Err(self.timed_out());
+        }
+        let mut repair = ReadRepair::new(&self.watch.coordinator, &target, key, self.deadline);
+        // An owner that has not responded may still have the deleted data, and report it to the watcher later.
+        repair.includes_obsolete_tombstones = records.len() != target.counted_hosts().count();
+        repair.reconcile(records).await
     }
 
     /// Returns the error of a round that cannot be finished.
-    pub fn timed_out(&self) -> ScanFailure {
+    pub fn timed_out(&self) -> Box<Failure> {
         let message = "the changes could not be read in time: poll again with the same token";
         let error = ClusterError::new(ErrorCode::ReadTimeout, message);
         Box::new(ClusterError { consistency: Some(self.level), ..error }).into()

@@ -316,7 +316,7 @@ fn cluster(node: &Node, all: &mut Vec<MetricSample>) {
     for peer in view.peers.values().filter(|peer| peer.host != node.host()) {
         let help = "Smoothed response time of a replica, as measured by this node";
         // Each worker has its own estimate; those that have not called the peer have none.
-        let of_worker = |w: &Worker| Some(w.clients.view().peers.get(&peer.host)?.latency.nanos());
+        let of_worker = |w: &Worker| Some(w.clients.view().peers.get(&peer.host)?.health.latency.nanos());
         let known: Vec<u64> = node.workers.iter().filter_map(of_worker).filter(|nanos| *nanos > 0).collect();
         let seconds = known.iter().sum::<u64>() as f64 / known.len().max(1) as f64 / 1e9;
         all.push(MetricSample::gauge("peer_latency_seconds", help, seconds).with("peer", peer.name.clone()));

@@ -1,0 +1,263 @@
+//! The failure of a request to replicas, and its conversion into the client's error.
+//!
+//! The same failure is worded differently for a read, a write, and the read that precedes a write. It is therefore
+//! passed on as a [`Failure`], and converted once, when the request gives up.
+
+use crate::message::ReplicaRejection;
+use crate::view::View;
+use dunlin_ring::LayoutStamp;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, ReplicaOutcome};
+
+/// Failure of one attempt of a request. It is boxed in results, which keeps successful ones small.
+#[derive(Debug)]
+pub struct Failure {
+    /// What went wrong.
+    pub cause: Cause,
+    /// What the replicas did.
+    pub(super) replicas: ReplicaReport,
+    /// Rejections that another attempt may not get.
+    pub retry: RetryReasons,
+}
+
+/// Reason for a [`Failure`].
+#[derive(Debug)]
+pub enum Cause {
+    /// Too few replicas are up, so nothing was sent.
+    Unavailable,
+    /// Like [`Cause::Unavailable`], because too many calls to a replica are in flight.
+    TooManyCalls {
+        /// Suggested delay before a retry, in milliseconds.
+        retry_after_ms: u32,
+    },
+    /// Too few replicas succeeded before the deadline.
+    TooFewReplies,
+    /// Every live replica rejected a write for overload.
+    Overloaded {
+        /// Suggested delay before a retry, in milliseconds.
+        retry_after_ms: u32,
+    },
+    /// The node with this name, to which a write was forwarded, did not respond.
+    ForwardingFailed(String),
+    /// Replicas differ, and too few stored the merged record.
+    RepairFailed,
+    /// No replica that responded has the versions of the client's causal context.
+    ContextNotCovered,
+    /// The ring layouts under which a read succeeded were replaced while it ran.
+    LayoutChanged,
+    /// Any other reason, with the code and message for the client.
+    Other(Box<ClusterError>),
+}
+
+/// What the replicas of a failed request did.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaReport {
+    pub level: Option<Consistency>,
+    /// Number of replicas required from the set that is furthest from meeting the level.
+    pub required: u32,
+    /// Number of those that succeeded; if nothing was sent, of those that are up.
+    pub available: u32,
+    pub alive: u32,
+    /// Node name and outcome of each replica.
+    pub outcomes: Vec<(String, ReplicaOutcome)>,
+    pub is_timeout: bool,
+    /// Whether the level applies to several sets of owners.
+    pub is_topology_changing: bool,
+}
+
+/// Replica rejections of one request that a retry with a newer ring layout or schema may resolve.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RetryReasons {
+    /// Replica that reported a ring layout unknown to this node, and that layout's version and digest.
+    pub(super) newer: Option<(HostId, LayoutStamp)>,
+    /// Whether a replica has an older ring layout or schema than this node.
+    pub(super) behind: bool,
+    /// Replica that does not know the table.
+    pub(super) unknown: Option<HostId>,
+}
+
+impl RetryReasons {
+    /// Records the rejection by `host` of a request sent under `view`.
+    pub fn record(&mut self, view: &View, host: HostId, rejection: &ReplicaRejection) {
+        match rejection {
+            ReplicaRejection::StaleLayout(stamp) | ReplicaRejection::NotOwner(stamp)
+                if stamp.version >= view.fence.newest.version =>
+            {
+                // Of two layouts with the same version, the replica may have the older one. With the same
+                // layout, the nodes must differ in their schema.
+                match view.is_ahead_of(*stamp) || *stamp == view.fence.newest {
+                    true => self.behind = true,
+                    false => self.newer = Some((host, *stamp)),
+                }
+            }
+            ReplicaRejection::Behind(_) => self.behind = true,
+            ReplicaRejection::UnknownTable => self.unknown = Some(host),
+            _ => {}
+        }
+    }
+
+    /// Returns whether a replica reported a newer ring layout, in which case waiting for other responses is
+    /// pointless.
+    pub fn has_newer_layout(&self) -> bool {
+        self.newer.is_some()
+    }
+
+    /// Returns whether a replica has an older ring layout or schema than this node.
+    pub fn has_lagging_replica(&self) -> bool {
+        self.behind
+    }
+}
+
+impl From<Box<ClusterError>> for Box<Failure> {
+    fn from(mut error: Box<ClusterError>) -> Box<Failure> {
+        let replicas = ReplicaReport {
+            level: error.consistency,
+            required: error.required,
+            available: error.received,
+            alive: error.alive,
+            outcomes: std::mem::take(&mut error.replicas),
+            ..ReplicaReport::default()
+        };
+        Box::new(Failure { cause: Cause::Other(error), replicas, retry: RetryReasons::default() })
+    }
+}
+
+/// Returns the failure of a read that has received undecodable data.
+pub fn corrupt(reason: impl std::fmt::Display) -> Box<Failure> {
+    let message =
+        format!("a replica returned a corrupt record ({reason}): run nodetool scrub on the replicas");
+    Box::new(ClusterError::new(ErrorCode::ReadFailure, message)).into()
+}
+
+impl Cause {
+    pub(super) fn is_unsent(&self) -> bool {
+        matches!(self, Cause::Unavailable | Cause::TooManyCalls { .. })
+    }
+}
+
+impl Failure {
+    /// Sets the reasons for a retry.
+    pub(crate) fn with_retry(mut self: Box<Self>, retry: RetryReasons) -> Box<Failure> {
+        self.retry = retry;
+        self
+    }
+
+    /// Returns whether a replica that did not respond in time may have been the reason.
+    pub fn is_timeout(&self) -> bool {
+        self.replicas.is_timeout
+    }
+
+    /// Returns the client's error for a read.
+    pub fn into_read_error(self) -> Box<ClusterError> {
+        let code = if self.is_timeout() { ErrorCode::ReadTimeout } else { ErrorCode::ReadFailure };
+        Box::new(self.into_error(code, "responded"))
+    }
+
+    /// Returns the client's error for a write.
+    pub fn into_write_error(self, applied: WriteApplied) -> Box<ClusterError> {
+        debug_assert!(
+            applied == WriteApplied::Maybe || !matches!(self.cause, Cause::ForwardingFailed(_)),
+            "invariant V13: a write whose coordinator did not respond may have been applied"
+        );
+        let code = if self.is_timeout() { ErrorCode::WriteTimeout } else { ErrorCode::WriteFailure };
+        Box::new(ClusterError { applied: Some(applied), ..self.into_error(code, "acknowledged") })
+    }
+
+    /// Returns the client's error for a write at `level`, if this is the failure of a read that had to precede it.
+    pub fn into_read_before_write_error(self, level: Consistency) -> Box<ClusterError> {
+        let read = *self.into_read_error();
+        let failed = |code| (code, format!("the read before the write failed: {}", read.message));
+        let (code, message) = match read.code {
+            ErrorCode::Stale => {
+                let message = "the write sets only some cells, and no reachable replica holds the row that its \
+                               context was read from; retry, or read the row again";
+                (ErrorCode::Stale, message.to_owned())
+            }
+            ErrorCode::ReadTimeout => failed(ErrorCode::WriteTimeout),
+            ErrorCode::ReadFailure => failed(ErrorCode::WriteFailure),
+            code => (code, read.message.clone()),
+        };
+        Box::new(ClusterError {
+            code,
+            message,
+            consistency: Some(level),
+            applied: Some(WriteApplied::No),
+            ..read
+        })
+    }
+
+    /// `missed` is the code for too few replies, and `verb` says what the replicas that succeeded did.
+    fn into_error(self, missed: ErrorCode, verb: &str) -> ClusterError {
+        let Failure { cause, replicas, .. } = self;
+        let received = if cause.is_unsent() { 0 } else { replicas.available };
+        let overloaded = |message: &str, retry_after_ms| ClusterError {
+            retry_after_ms: Some(retry_after_ms),
+            ..ClusterError::new(ErrorCode::Overloaded, message)
+        };
+        let error = match cause {
+            Cause::Unavailable => ClusterError::new(ErrorCode::Unavailable, replicas.too_few_up()),
+            Cause::TooManyCalls { retry_after_ms } => overloaded(&replicas.too_few_up(), retry_after_ms),
+            Cause::TooFewReplies => ClusterError::new(missed, replicas.too_few_replies(verb)),
+            Cause::Overloaded { retry_after_ms } => overloaded(
+                "every live replica is overloaded: retry later, and check `nodetool status` for a compaction backlog",
+                retry_after_ms,
+            ),
+            Cause::ForwardingFailed(name) => ClusterError::new(
+                missed,
+                format!("no response from {name}, to which the write was forwarded for coordination"),
+            ),
+            Cause::RepairFailed => ClusterError::new(
+                missed,
+                "read repair failed: replicas differ and too few could be repaired in time",
+            ),
+            Cause::ContextNotCovered => ClusterError::new(
+                ErrorCode::Stale,
+                "no responding replica has the versions named by the AFTER token yet",
+            ),
+            Cause::LayoutChanged => ClusterError::new(
+                ErrorCode::ReadTimeout,
+                "the ring topology changed during the read, and the read timed out before it could be retried",
+            ),
+            Cause::Other(error) => *error,
+        };
+        let ReplicaReport { level, required, alive, outcomes, .. } = replicas;
+        ClusterError { consistency: level, required, received, alive, replicas: outcomes, ..error }
+    }
+}
+
+impl ReplicaReport {
+    fn too_few_up(&self) -> String {
+        format!(
+            "{} live replicas, but only {} are available{}",
+            self.needs(),
+            self.available,
+            self.topology_note()
+        )
+    }
+
+    fn too_few_replies(&self, verb: &str) -> String {
+        let when = if self.is_timeout { " in time" } else { "" };
+        let mut message =
+            format!("{} replicas, {} {verb}{when}{}", self.needs(), self.available, self.topology_note());
+        let corrupt = self.outcomes.iter().filter(|(_, outcome)| *outcome == ReplicaOutcome::Corrupt);
+        let names = corrupt.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
+        if !names.is_empty() {
+            message += &format!(
+                "; data is being resynchronised or is corrupt on {names}: run `nodetool status` there"
+            );
+        }
+        message
+    }
+
+    fn needs(&self) -> String {
+        format!("{} needs {}", self.level.map(|level| level.to_string()).unwrap_or_default(), self.required)
+    }
+
+    /// The counts in an error are those of one set of owners, which is confusing if there are several.
+    fn topology_note(&self) -> &'static str {
+        match self.is_topology_changing {
+            true => "; during a topology change, both the old and the new owners must meet the level",
+            false => "",
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! The calls of one request to its replicas. Every read, write, scan, Paxos round and poll makes them here.
+//!
+//! A [`Fanout`] serves one key, and a [`RangeFanout`] token ranges with different replicas. Both send requests,
+//! decode and count the responses, collect the reasons for a retry and update the health of the peers. The caller
+//! decides whom to call, and how long to wait.
+
+use super::calls::{Call, CallResult, EndedCall, PendingCall, ReplicaCalls, ReplicaError};
+use super::failure::{Cause, Failure, RetryReasons};
+use super::levels::{Mask, indexes};
+use super::responses::Responses;
+use super::target::RequestTarget;
+use crate::core::ReplicationCore;
+use crate::view::View;
+use dunlin_types::runtime::BoxFuture;
+use dunlin_types::{HostId, MonoTime, ReplicaOutcome};
+use smallvec::SmallVec;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// Calls of kind `C` to the replicas of one key. Dropping it discards the responses that are outstanding.
+pub struct Fanout<'a, C: Call> {
+    core: &'a Arc<ReplicationCore>,
+    /// Time at which calls to other nodes time out.
+    pub deadline: MonoTime,
+    /// What the replicas have done so far.
+    pub responses: Responses<'a>,
+    /// Rejections so far that a retry may not get.
+    pub retry: RetryReasons,
+    pub(crate) calls: ReplicaCalls<PendingCall<C>>,
+}
+
+/// The end of one call of a [`Fanout`], which has already counted it.
+pub struct Response<T> {
+    /// Index of the replica.
+    pub index: usize,
+    /// Its reply, or the reason why there is none.
+    pub result: CallResult<T>,
+    /// Duration of a call that [measures latency](super::calls::Measures::Latency), unless it needed no waiting.
+    pub took: Option<Duration>,
+}
+
+/// Reason why a wait with a timer has ended.
+pub enum Event<T> {
+    /// A call has ended.
+    Response(T),
+    /// No call is outstanding.
+    Idle,
+    /// The timer has expired. It must be replaced before the next wait.
+    Timer,
+}
+
+impl<'a, C: Call> Fanout<'a, C> {
+    /// Prepares calls to the replicas of `target`.
+    pub fn new(core: &'a Arc<ReplicationCore>, target: &'a RequestTarget, deadline: MonoTime) -> Self {
+        let responses = Responses::new(target);
+        Fanout { core, deadline, responses, retry: RetryReasons::default(), calls: ReplicaCalls::default() }
+    }
+
+    /// Calls those of `replicas` that are up. `now` is passed in because reading the clock is not free.
+    pub fn send(&mut self, replicas: Mask, call: &C, now: MonoTime) {
+        let RequestTarget { view, replicas: set, .. } = self.responses.target;
+        let mut own_index = None;
+        // The request is encoded once, and only if a replica is remote.
+        let mut encoded = None;
+        for index in indexes(replicas & set.alive) {
+            let host = set.hosts[index];
+            if host == self.core.me() {
+                own_index = Some(index);
+                continue;
+            }
+            let body = encoded.get_or_insert_with(|| call.encode(view)).clone();
+            self.responses.record_call(index);
+            self.calls.push(PendingCall::remote(self.core, view, (index, host), body, now, self.deadline));
+        }
+        // This node is last, so that the other calls are in flight while it works.
+        if let Some(index) = own_index
+            && let Some(local) = call.local(self.core)
+        {
+            self.add(index, local, now);
+        }
+    }
+
+    /// Adds work that was started in another way, and counts as the call to replica `index`.
+    pub fn add(&mut self, index: usize, work: C::Local, now: MonoTime) {
+        self.responses.record_call(index);
+        self.calls.push(PendingCall::local(index, now, work));
+    }
+
+    /// Waits for the next call to end; `None` if there is no call. Cancel-safe.
+    pub fn next(&mut self) -> impl Future<Output = Option<Response<C::Reply>>> {
+        poll_fn(|context| self.poll_next(context))
+    }
+
+    /// Waits for the next call to end, or for `timer`. Cancel-safe.
+    pub fn next_or(
+        &mut self,
+        timer: &mut BoxFuture<'static, ()>,
+    ) -> impl Future<Output = Event<Response<C::Reply>>> {
+        poll_fn(|context| or_timer(self.poll_next(context), timer, context))
+    }
+
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Response<C::Reply>>> {
+        self.calls.poll_next(context).map(|ended| {
+            let ended = ended?;
+            let RequestTarget { view, replicas, .. } = self.responses.target;
+            let took = observe(self.core, view, replicas.hosts[ended.tag], &ended, &mut self.retry);
+            self.responses.record(ended.tag, ended.outcome());
+            Some(Response { index: ended.tag, result: ended.result, took })
+        })
+    }
+
+    /// Records that the replicas which have not responded after `waited` are slow.
+    pub fn record_slow(&self, waited: Duration) {
+        let target = self.responses.target;
+        target.peers(self.responses.awaited()).for_each(|peer| peer.health.record_slow(waited));
+    }
+
+    /// Returns the failure of the request in its present state.
+    pub fn failure(&self, cause: Cause) -> Box<Failure> {
+        self.responses.failure(cause).with_retry(self.retry)
+    }
+}
+
+/// Positions among the targets of a [`RangeFanout`].
+pub type TargetPositions = SmallVec<[usize; 2]>;
+
+/// Calls of kind `C` for a request that must meet its level in each of several targets. One call to a node can
+/// count for many of them.
+pub struct RangeFanout<'a, C: Call> {
+    core: &'a Arc<ReplicationCore>,
+    view: &'a View,
+    deadline: MonoTime,
+    responses: Vec<Responses<'a>>,
+    retry: RetryReasons,
+    calls: ReplicaCalls<PendingCall<C>>,
+    /// Node and targets of each call that was sent; `None` once it has ended.
+    sent: Vec<Option<(HostId, TargetPositions)>>,
+}
+
+/// The end of one call of a [`RangeFanout`], which has already counted it.
+pub struct RangeResponse<T> {
+    /// The node that was called.
+    pub host: HostId,
+    /// The targets for which it was called.
+    pub targets: TargetPositions,
+    /// Its reply, if it succeeded.
+    pub reply: Option<T>,
+}
+
+impl<'a, C: Call> RangeFanout<'a, C> {
+    /// Prepares calls to the replicas of `targets`, which must have been computed from `view`.
+    pub fn new(
+        core: &'a Arc<ReplicationCore>,
+        view: &'a View,
+        targets: &'a [RequestTarget],
+        deadline: MonoTime,
+    ) -> Self {
+        debug_assert!(
+            targets.iter().all(|target| target.view.fence == view.fence),
+            "invariant L2: replicas check the layouts by which they were chosen"
+        );
+        let responses = targets.iter().map(Responses::new).collect();
+        let (retry, calls, sent) = Default::default();
+        RangeFanout { core, view, deadline, responses, retry, calls, sent }
+    }
+
+    /// Returns what the replicas of each target have done so far.
+    pub fn responses(&self) -> &[Responses<'a>] {
+        &self.responses
+    }
+
+    /// Returns the targets of which `host` is a replica.
+    pub fn targets_of(&self, host: HostId) -> TargetPositions {
+        let is_replica = |at: &usize| self.responses[*at].target.replicas.index_of(host).is_some();
+        (0..self.responses.len()).filter(is_replica).collect()
+    }
+
+    /// Calls a node for some of the targets of which it is a replica, unless it is down.
+    pub fn send(&mut self, host: HostId, targets: TargetPositions, call: &C) {
+        if !self.view.is_alive(host) {
+            return;
+        }
+        let tag = self.sent.len();
+        let now = self.core.runtime.mono();
+        self.calls.push(if host == self.core.me() {
+            let Some(local) = call.local(self.core) else { return };
+            PendingCall::local(tag, now, local)
+        } else {
+            PendingCall::remote(self.core, self.view, (tag, host), call.encode(self.view), now, self.deadline)
+        });
+        self.update(host, &targets, Responses::record_call);
+        self.sent.push(Some((host, targets)));
+    }
+
+    /// Records the outcome at a node for some targets, in place of any earlier one.
+    pub fn record(&mut self, host: HostId, targets: &[usize], outcome: ReplicaOutcome) {
+        self.update(host, targets, |responses, index| responses.record(index, outcome));
+    }
+
+    fn update(&mut self, host: HostId, targets: &[usize], change: impl Fn(&mut Responses<'a>, usize)) {
+        for at in targets {
+            let responses = &mut self.responses[*at];
+            let index = responses.target.replicas.index_of(host);
+            change(responses, index.expect("a node is called only for targets of which it is a replica"));
+        }
+    }
+
+    /// Returns the nodes whose calls have not ended.
+    pub fn awaited(&self) -> impl Iterator<Item = HostId> {
+        self.sent.iter().flatten().map(|(host, _)| *host)
+    }
+
+    /// Waits for the next call to end; `None` if there is no call. Cancel-safe.
+    pub fn next(&mut self) -> impl Future<Output = Option<RangeResponse<C::Reply>>> {
+        poll_fn(|context| self.poll_next(context))
+    }
+
+    /// Waits for the next call to end, or for `timer`. Cancel-safe.
+    pub fn next_or(
+        &mut self,
+        timer: &mut BoxFuture<'static, ()>,
+    ) -> impl Future<Output = Event<RangeResponse<C::Reply>>> {
+        poll_fn(|context| or_timer(self.poll_next(context), timer, context))
+    }
+
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<RangeResponse<C::Reply>>> {
+        self.calls.poll_next(context).map(|ended| {
+            let ended = ended?;
+            let (host, targets) = self.sent[ended.tag].take().expect("a call ends once");
+            observe(self.core, self.view, host, &ended, &mut self.retry);
+            self.record(host, &targets, ended.outcome());
+            Some(RangeResponse { host, targets, reply: ended.result.ok() })
+        })
+    }
+
+    /// Records that the nodes which have not responded after `waited` are slow.
+    pub fn record_slow(&self, waited: Duration) {
+        let peers = self.awaited().filter_map(|host| self.view.peers.get(&host));
+        peers.for_each(|peer| peer.health.record_slow(waited));
+    }
+
+    /// Returns the failure of a request that has too few replies for one of its targets.
+    pub fn failure(&self, unmet: &Responses<'_>) -> Box<Failure> {
+        unmet.failure(Cause::TooFewReplies).with_retry(self.retry)
+    }
+}
+
+/// Records what the end of a call says about `host`. Returns the call's duration, if it was measured.
+fn observe<C: Call>(
+    core: &ReplicationCore,
+    view: &View,
+    host: HostId,
+    ended: &EndedCall<C>,
+    retry: &mut RetryReasons,
+) -> Option<Duration> {
+    if let Err(ReplicaError::Rejected(rejection)) = &ended.result {
+        retry.record(view, host, rejection);
+    }
+    ended.measure(core, view, host)
+}
+
+/// Polls `timer` unless a call has ended.
+fn or_timer<T>(
+    next: Poll<Option<T>>,
+    timer: &mut BoxFuture<'static, ()>,
+    context: &mut Context<'_>,
+) -> Poll<Event<T>> {
+    match next {
+        Poll::Ready(response) => Poll::Ready(response.map_or(Event::Idle, Event::Response)),
+        Poll::Pending => timer.as_mut().poll(context).map(|()| Event::Timer),
+    }
+}

@@ -1,0 +1,134 @@
+//! What each replica of a request has done so far. Free of I/O.
+
+use super::failure::{Cause, Failure, ReplicaReport, RetryReasons};
+use super::levels::{Mask, indexes};
+use super::target::RequestTarget;
+use super::tracker::{QuorumProgress, QuorumTally};
+use crate::core::{ReplicationCore, count};
+use dunlin_types::{Consistency, ReplicaOutcome};
+use smallvec::SmallVec;
+
+/// The outcomes at the replicas of one target, counted against its consistency level.
+pub struct Responses<'a> {
+    /// Replicas and requirements of the request.
+    pub target: &'a RequestTarget,
+    tally: QuorumTally,
+    /// Last outcome by replica index; `None` until there is one.
+    pub(crate) outcomes: SmallVec<[Option<ReplicaOutcome>; 6]>,
+    /// Replicas that were called, or have an outcome without a call.
+    called: Mask,
+}
+
+impl<'a> Responses<'a> {
+    /// Creates the state of a request that has not been sent.
+    pub fn new(target: &'a RequestTarget) -> Responses<'a> {
+        let outcomes = SmallVec::from_elem(None, target.replicas.hosts.len());
+        Responses { target, tally: target.tally(), outcomes, called: 0 }
+    }
+
+    /// Returns the successes and failures.
+    pub fn tally(&self) -> &QuorumTally {
+        &self.tally
+    }
+
+    /// Returns whether the level is met, still pending or no longer achievable.
+    pub fn progress(&self) -> QuorumProgress {
+        self.tally.progress()
+    }
+
+    /// Records that a replica is called. An earlier result of it no longer counts.
+    pub(super) fn record_call(&mut self, index: usize) {
+        self.called |= 1 << index;
+        self.tally.reopen(index);
+    }
+
+    /// Records the outcome at a replica, in place of any earlier one.
+    pub fn record(&mut self, index: usize, outcome: ReplicaOutcome) {
+        self.record_call(index);
+        self.outcomes[index] = Some(outcome);
+        match is_success(outcome) {
+            true => self.tally.add_success(index),
+            false => self.tally.add_failure(index),
+        }
+    }
+
+    /// Records an outcome for those of `replicas` that have none.
+    pub fn record_missing(&mut self, replicas: Mask, outcome: ReplicaOutcome) {
+        for index in indexes(replicas & self.target.replicas.all()) {
+            if self.outcomes[index].is_none() {
+                self.record(index, outcome);
+            }
+        }
+    }
+
+    /// Returns the replicas that have been neither called nor given an outcome.
+    pub fn uncalled(&self) -> Mask {
+        self.target.replicas.all() & !self.called
+    }
+
+    /// Returns the first replica in `order` that has not been called.
+    pub fn next_spare(&self, order: &[usize]) -> Option<usize> {
+        order.iter().copied().find(|index| self.called & 1 << index == 0)
+    }
+
+    /// Returns the replicas whose first call has not ended.
+    pub fn awaited(&self) -> Mask {
+        indexes(self.called).filter(|index| self.outcomes[*index].is_none()).fold(0, |all, i| all | 1 << i)
+    }
+
+    /// Returns the failure of the request in its present state, without reasons for a retry.
+    pub fn failure(&self, cause: Cause) -> Box<Failure> {
+        let RequestTarget { view, replicas, needs, level, .. } = self.target;
+        let is_timeout = match cause {
+            Cause::ForwardingFailed(_) => true,
+            Cause::Unavailable | Cause::TooManyCalls { .. } | Cause::Overloaded { .. } | Cause::Other(_) => {
+                false
+            }
+            // Corruption is reported as a failure even if other replicas also timed out.
+            _ if self.outcomes.contains(&Some(ReplicaOutcome::Corrupt)) => false,
+            _ => self.outcomes.iter().any(|outcome| matches!(outcome, None | Some(ReplicaOutcome::Timeout))),
+        };
+        let outcome = |index: usize| match self.outcomes[index] {
+            Some(outcome) => outcome,
+            None if replicas.alive & 1 << index == 0 => ReplicaOutcome::Down,
+            None if is_timeout => ReplicaOutcome::Timeout,
+            None => ReplicaOutcome::NotAsked,
+        };
+        let counted = if cause.is_unsent() { replicas.alive } else { self.tally.done() };
+        let (required, available) = self.tally.shortfall(counted);
+        let hosts = replicas.hosts.iter().enumerate();
+        let report = ReplicaReport {
+            level: Some(*level),
+            required,
+            available,
+            alive: replicas.alive.count_ones(),
+            outcomes: hosts.map(|(index, host)| (view.name_of(*host), outcome(index))).collect(),
+            is_timeout,
+            is_topology_changing: needs.len() > 1
+                && replicas.layouts.iter().any(|owners| *owners != replicas.read_mask()),
+        };
+        Box::new(Failure { cause, replicas: report, retry: RetryReasons::default() })
+    }
+}
+
+/// Returns whether an outcome counts towards a consistency level.
+pub fn is_success(outcome: ReplicaOutcome) -> bool {
+    matches!(outcome, ReplicaOutcome::Ok | ReplicaOutcome::Hinted)
+}
+
+impl RequestTarget {
+    /// Checks, before anything is sent, that enough replicas are up for the consistency level.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Cause::Unavailable`] otherwise.
+    pub fn check_reachable(&self, core: &ReplicationCore) -> Result<(), Box<Failure>> {
+        let available = self.replicas.alive | self.fallbacks.mask();
+        // Level ANY needs no live replica: a hint on this node is enough.
+        if self.level == Consistency::Any || self.tally().possible_with(available) {
+            return Ok(());
+        }
+        count(&core.stats.unavailable);
+        Err(Responses::new(self).failure(Cause::Unavailable))
+    }
+}
