@@ -1,6 +1,7 @@
-//! Replication and repair settings, supplied by the server.
+//! Replication and repair settings, supplied by the server. Some can be changed while the node is running.
 
-use crate::reloadable::Reloadable;
+use std::marker::PhantomData;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Settings for coordinating and serving requests.
@@ -23,6 +24,13 @@ pub struct ReplicationConfig {
     pub fold_elements_min: usize,
     /// Repair and range transfer settings.
     pub repair: RepairConfig,
+}
+
+impl ReplicationConfig {
+    /// Returns [`ReplicationConfig::retry_after`] in milliseconds, as errors report it.
+    pub fn retry_after_ms(&self) -> u32 {
+        u32::try_from(self.retry_after.as_millis()).unwrap_or(u32::MAX)
+    }
 }
 
 impl Default for ReplicationConfig {
@@ -80,5 +88,73 @@ impl Default for RepairConfig {
             purge_margin: Duration::from_secs(240),
             verify_interval: Duration::from_secs(7 * 24 * 3600),
         }
+    }
+}
+
+/// A setting that can be changed at run time and is read without a lock. A clone copies the current value and
+/// does not see later changes.
+#[derive(Debug)]
+pub struct Reloadable<T>(AtomicU64, PhantomData<T>);
+
+/// A value that can be stored in a 64-bit atomic.
+pub trait AtomicValue {
+    /// Encodes the value as 64 bits.
+    fn pack(self) -> u64;
+    /// Decodes a value produced by `pack`.
+    fn unpack(bits: u64) -> Self;
+}
+
+impl<T: AtomicValue> Reloadable<T> {
+    /// Returns the current value.
+    pub fn get(&self) -> T {
+        T::unpack(self.0.load(Ordering::Relaxed))
+    }
+
+    /// Replaces the value.
+    pub fn set(&self, value: T) {
+        self.0.store(value.pack(), Ordering::Relaxed);
+    }
+}
+
+impl<T: AtomicValue> From<T> for Reloadable<T> {
+    fn from(value: T) -> Reloadable<T> {
+        Reloadable(AtomicU64::new(value.pack()), PhantomData)
+    }
+}
+
+impl<T: AtomicValue> Clone for Reloadable<T> {
+    fn clone(&self) -> Reloadable<T> {
+        self.get().into()
+    }
+}
+
+impl AtomicValue for u64 {
+    fn pack(self) -> u64 {
+        self
+    }
+
+    fn unpack(bits: u64) -> u64 {
+        bits
+    }
+}
+
+/// Stored as nanoseconds; saturates at about 584 years.
+impl AtomicValue for Duration {
+    fn pack(self) -> u64 {
+        u64::try_from(self.as_nanos()).unwrap_or(u64::MAX)
+    }
+
+    fn unpack(bits: u64) -> Duration {
+        Duration::from_nanos(bits)
+    }
+}
+
+impl AtomicValue for f64 {
+    fn pack(self) -> u64 {
+        self.to_bits()
+    }
+
+    fn unpack(bits: u64) -> f64 {
+        f64::from_bits(bits)
     }
 }

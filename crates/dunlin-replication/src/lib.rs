@@ -1,9 +1,30 @@
-//! Dynamo-style replication: coordinator, replica, hinted handoff, batch log, read repair, and the state
-//! of ranges.
+//! Dynamo-style replication: quorum reads and writes, read repair and hinted handoff.
 //!
-//! Each node has one [`core::ReplicationCore`] (its runtime, transport, store and settings). A
+//! Each worker of a node has a [`core::ReplicationCore`] (its runtime, transport, store and settings). A
 //! [`coordinator::Coordinator`] serves clients on top of it, and a [`replica::Replica`] serves other nodes.
-//! Cluster state is supplied as an immutable [`view::View`].
+//!
+//! The directories follow DeCandia et al. 2007, "Dynamo: Amazon's Highly Available Key-value Store":
+//!
+//! | section | term | code |
+//! |---|---|---|
+//! | 4.1 | `get()` and `put()` | `read/get`, `write/put` |
+//! | 4.1 | context | `write/context_token` |
+//! | 4.2, 4.3 | partitioning, preference list | [`view`], from the layouts of `dunlin-ring` |
+//! | 4.4 | vector clocks, here dotted version vectors | assigned in [`mod@write`], defined in `dunlin-types` |
+//! | 4.5 | coordinator; N, R and W | [`coordinator`]; `quorum/levels` |
+//! | 4.5 | calling N replicas, and waiting for R or W | `quorum/fanout`; for a write, `write/replicate` |
+//! | 4.5 | a replica's side of a request | [`replica`], with the messages in [`message`] |
+//! | 4.6 | sloppy quorum | `quorum/target`, `write/write_call` |
+//! | 4.6 | hinted handoff | [`hints`] |
+//! | 4.7 | anti-entropy with Merkle trees | `dunlin-repair` |
+//! | 4.8 | membership and failure detection | `dunlin-cluster`, `dunlin-gossip`; for requests, `quorum/liveness` |
+//! | 5 | read repair | `read/read_repair` |
+//! | 6.5 | balancing background and foreground tasks | [`load`] |
+//!
+//! Scans and index queries ([`read`]), logged batches ([`batch`]), the state of [`ranges`] and tracing ([`trace`]) are
+//! not in the paper.
+//!
+//! `dunlin-repair`, `dunlin-cas` and `dunlin-watch` build on this crate.
 //!
 //! `ARCHITECTURE.md` follows each kind of request through the modules.
 
@@ -19,7 +40,6 @@ pub mod quorum;
 pub mod ranges;
 pub mod read;
 pub mod readiness;
-pub mod reloadable;
 pub mod replica;
 pub mod trace;
 pub mod unfinished_registers;

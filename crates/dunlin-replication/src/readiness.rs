@@ -1,4 +1,5 @@
-//! Node readiness: the single list of reasons why this node is not serving, consulted by every component.
+//! Node readiness: the single list of reasons why this node is not serving, consulted by every component
+//! (invariant L8).
 
 use dunlin_types::NotReadyReason;
 use parking_lot::Mutex;

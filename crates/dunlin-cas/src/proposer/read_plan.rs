@@ -3,7 +3,7 @@
 use super::rows::{MergedRows, union_of};
 use dunlin_replication::message::paxos::{PaxosReads, PaxosVote};
 use dunlin_replication::message::propose::{ProposedOperation, ProposedWrite};
-use dunlin_replication::read::obsolete_tombstones::without_obsolete;
+use dunlin_replication::read::read_repair::without_obsolete;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX};
 use dunlin_types::partition::{Cut, KeyRange, KeyRanges, Slice};

@@ -114,6 +114,11 @@ impl<'a> PaxosRound<'a> {
         if self.is_layout_stale() || !self.phase.has_succeeded(voters) {
             return Err(self.error());
         }
+        debug_assert!(
+            self.fanout.responses.progress() == QuorumProgress::Enough
+                && self.fanout.responses.tally().done() & 1 << self.own != 0,
+            "invariant P3: a round needs this node's vote and a majority in every active layout"
+        );
         Ok(self.phase.into_granted().into_iter().map(|(_, vote)| vote).collect())
     }
 

@@ -10,6 +10,7 @@ use dunlin_replication::message::propose::{ProposeRequest, ProposeResult};
 use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::quorum::calls::ReplicaCalls;
 use dunlin_replication::quorum::errors::{not_applied, rejection_error};
+use dunlin_replication::quorum::liveness::probe_in_background;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::view::peer::PeerNode;
 use dunlin_transport::Lane;
@@ -98,7 +99,7 @@ impl Proposer {
         let mut order = replicas.live_by(|index, host| {
             let is_silent = view.peers.get(&host).is_some_and(|peer| peer.health.is_unresponsive());
             if is_silent {
-                self.core.probe_in_background(view, host);
+                probe_in_background(&self.core, view, host);
             }
             (view.not_serving.contains_key(&host), is_silent, index)
         });

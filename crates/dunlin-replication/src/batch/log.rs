@@ -130,6 +130,7 @@ impl BatchLog {
         state.last_counter += 1;
         let id = BatchId { actor: actor.batch_actor(), counter: state.last_counter };
         state.unfinished.insert(id);
+        // Invariant V5: a version vector entry of the batch actor may cover only finished batches.
         OpenBatch { log: Arc::clone(self), id, finished: state.unfinished.first().unwrap_or(&id).counter - 1 }
     }
 
@@ -145,9 +146,7 @@ impl BatchLog {
         core.local.store.check_client_write(kind).map_err(|_| ReplicaRejection::DiskFull)?;
         let (bytes, mut state) = (batch.size(), self.state.lock());
         if state.bytes >= BYTES_MAX {
-            return Err(ReplicaRejection::Overloaded {
-                retry_after_ms: u32::try_from(core.config.retry_after.as_millis()).unwrap_or(u32::MAX),
-            });
+            return Err(ReplicaRejection::Overloaded { retry_after_ms: core.config.retry_after_ms() });
         }
         state.insert(batch, bytes, due);
         drop(state);
@@ -168,6 +167,10 @@ impl BatchLog {
         if state.is_closed {
             return false;
         }
+        debug_assert!(
+            state.unsynced.iter().all(|id| state.entries.contains_key(id)),
+            "invariant V5: every batch that waits to become durable is written"
+        );
         let batch_of = |entry: &LogEntry| Arc::clone(&entry.batch);
         let batches: Vec<_> = match open {
             Some(_) => state.unsynced.iter().filter_map(|id| state.entries.get(id)).map(batch_of).collect(),
@@ -213,6 +216,11 @@ impl BatchLog {
         let mut state = self.state.lock();
         state.bytes -= state.entries.remove(&id).map_or(0, |entry| entry.bytes);
         state.unsynced.remove(&id);
+        debug_assert_eq!(
+            state.entries.is_empty(),
+            state.bytes == 0,
+            "the size limit counts exactly the logged batches"
+        );
     }
 
     /// Executes a request from another node.

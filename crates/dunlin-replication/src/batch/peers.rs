@@ -2,7 +2,7 @@
 
 use crate::core::{ReplicationCore, decode_response};
 use crate::message::batch::{BatchId, BatchLogRequest, LoggedBatch};
-use crate::message::{Envelope, ReplicaRequest, ReplicaResponse};
+use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use crate::view::peer::PeerNode;
 use dunlin_transport::Lane;
@@ -66,8 +66,7 @@ impl BatchPeers {
         request: BatchLogRequest,
         timeout: Duration,
     ) -> impl Stream<Item = bool> + Send + use<> {
-        let (fence, request) = (core.views.peek().fence, ReplicaRequest::BatchLog(request));
-        let body = Envelope { from: core.me(), fence, request }.encode();
+        let body = core.views.peek().encode(ReplicaRequest::BatchLog(request));
         let calls =
             self.0.iter().map(|peer| core.transport.call(peer.address, Lane::Request, body.clone(), timeout));
         calls

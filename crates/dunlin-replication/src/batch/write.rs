@@ -11,7 +11,7 @@ use crate::core::count;
 use crate::load::hot_keys::KeyAccess;
 use crate::message::batch::LoggedBatch;
 use crate::message::hints::Hint;
-use crate::quorum::errors::{not_applied, not_started_error, rejection_error};
+use crate::quorum::errors::{not_started_error, rejection_error, write_error};
 use crate::write::version::VersionedWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
@@ -138,6 +138,7 @@ impl Coordinator {
                 self.core.runtime.yield_now().await;
             }
         }
+        // Invariant V5: the batch has its final versions, and is logged, before any replica sees a part of it.
         let peers = self.log(Arc::new(logged), first.request, end).await.map_err(|error| BatchError {
             index: None,
             is_logged: false,
@@ -168,10 +169,9 @@ impl Coordinator {
             return Err(not_started_error(level));
         }
         log.add(core, Arc::clone(&batch), None).map_err(|rejection| {
-            let mut error = rejection_error(&rejection, level, self.retry_after_ms());
-            error.message =
+            let message =
                 "this node has no space for another logged batch: check `nodetool status`".to_owned();
-            error
+            Box::new(ClusterError { message, ..*rejection_error(&rejection, level, self.retry_after_ms()) })
         })?;
         count(&log.stats.coordinated);
         let peers = BatchPeers::choose(&core.views.load(), batch.id);
@@ -185,9 +185,8 @@ impl Coordinator {
             Some(false) => (ErrorCode::WriteFailure, "this node cannot write its batch log: see its log"),
             None => (ErrorCode::WriteTimeout, "this node did not write its batch log in time"),
         };
-        let mut error = not_applied(code, message, level);
-        error.applied = Some(WriteApplied::Maybe);
-        Err(error)
+        // The batch may be in a log, and be replayed from there.
+        Err(write_error(code, message, level, WriteApplied::Maybe))
     }
 
     async fn send_part(

@@ -164,15 +164,14 @@ impl Coordinator {
 
     /// Returns the delay in milliseconds that errors suggest before a retry.
     pub fn retry_after_ms(&self) -> u32 {
-        u32::try_from(self.core.config.retry_after.as_millis()).unwrap_or(u32::MAX)
+        self.core.config.retry_after_ms()
     }
 
     /// Looks up a table in `view`. Fails if this node has not joined a cluster yet or the table was dropped.
     pub fn table_view(&self, view: &View, def: &TableDef) -> Result<TableView, Box<ClusterError>> {
         if view.layouts.is_empty() {
-            let mut error = ClusterError::new(ErrorCode::NotReady, "this node has not joined a cluster yet");
-            error.retry_after_ms = Some(self.retry_after_ms());
-            return Err(Box::new(error));
+            let error = ClusterError::new(ErrorCode::NotReady, "this node has not joined a cluster yet");
+            return Err(Box::new(ClusterError { retry_after_ms: Some(self.retry_after_ms()), ..error }));
         }
         view.table(def.id).cloned().ok_or_else(|| {
             Box::new(ClusterError::new(

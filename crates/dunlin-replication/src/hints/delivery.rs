@@ -4,17 +4,17 @@ use super::HintStore;
 use super::intake::{apply_locally, is_too_old};
 use super::pending::{HintKey, hint_key, weight};
 use super::queue::{self, HintDeliveryProgress};
-use super::route::{HintRoute, route};
-use crate::core::{CallError, ReplicationCore};
+use crate::core::ReplicationCore;
 use crate::message::hints::{
     HINTS_BYTES_MAX, HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse,
 };
-use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::view::View;
+use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::view::{LayoutPlacement, TableView, View};
 use dunlin_transport::Lane;
-use dunlin_types::{Backoff, Durability, HostId, MonoTime};
+use dunlin_types::{Backoff, Durability, HostId, MonoTime, Record};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +100,7 @@ fn merge_by_key(
         } else if is_too_old(core, &view, &hint) {
             merged.gc_grace += 1;
         } else if let Some(whole) = &mut merged.hint {
+            debug_assert!(!matches!(hint.record, Record::Bundle(_)), "invariant V2: bundles are not merged");
             // Keep the earlier time, so that merging cannot extend the life of the older hint.
             whole.created = whole.created.min(hint.created);
             whole.record.merge(&hint.record);
@@ -132,6 +133,34 @@ fn take_batch(merged: &mut BTreeMap<HintKey, MergedHints>) -> Vec<(HintKey, Merg
         batch.push(entry.remove_entry());
     }
     batch
+}
+
+/// Destination of a hint.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum HintRoute {
+    /// Deliver to the original target only.
+    Direct,
+    /// Deliver to the live owners, listed per active ring layout. At least one host of each list must accept
+    /// the hint.
+    Owners(Vec<SmallVec<[HostId; 6]>>),
+}
+
+/// Returns the destination of a hint that was stored for `target`: that node if it is up and owns the token in every
+/// active ring layout, and otherwise the owners in each layout.
+///
+/// A hint may be the only record of a write (level ANY), so it counts as delivered only when every active layout has
+/// it (invariant L1). Delivering it only to an owner that is about to lose the token would not be enough.
+fn route(view: &View, table: &TableView, hint: &Hint, target: HostId) -> HintRoute {
+    let placed = &table.keyspace.placements;
+    let is_owner = |placed: &LayoutPlacement| placed.replicas(hint.at.token).contains(&target);
+    if view.is_alive(target) && placed.iter().all(is_owner) {
+        return HintRoute::Direct;
+    }
+    let owners = placed.iter().map(|placed| {
+        let alive = placed.replicas(hint.at.token).iter().filter(|host| view.is_alive(**host));
+        alive.copied().collect()
+    });
+    HintRoute::Owners(owners.collect())
 }
 
 /// Result of a fully processed batch of hints.
@@ -169,6 +198,10 @@ impl HintStore {
                 }
                 let mut batch = take_batch(&mut merged);
                 drop_old(core, &mut batch);
+                debug_assert!(
+                    batch.first().is_some_and(|(first, _)| progress.done.as_ref() < Some(first)),
+                    "progress is one position, so batches must be in the order of their keys"
+                );
                 let started = core.runtime.mono();
                 let Some(sent) = self.send(core, host, &batch).await else { return (host, false) };
                 for ((_, merged), moved) in batch.iter().zip(sent.moved) {
@@ -247,7 +280,7 @@ impl HintStore {
         core: &ReplicationCore,
         view: &View,
         hint: &Hint,
-        owners: &[smallvec::SmallVec<[HostId; 6]>],
+        owners: &[SmallVec<[HostId; 6]>],
     ) -> Option<()> {
         let hosts: BTreeSet<HostId> = owners.iter().flatten().copied().collect();
         let mut accepted: BTreeSet<HostId> = BTreeSet::new();
@@ -257,8 +290,7 @@ impl HintStore {
                 accepted.insert(host);
             }
         }
-        let enough =
-            |owners: &smallvec::SmallVec<[HostId; 6]>| owners.iter().any(|host| accepted.contains(host));
+        let enough = |owners: &SmallVec<[HostId; 6]>| owners.iter().any(|host| accepted.contains(host));
         owners.iter().all(enough).then_some(())
     }
 
@@ -294,13 +326,13 @@ impl HintStore {
         hints: Vec<Hint>,
     ) -> Option<HintsResponse> {
         let count = hints.len();
+        debug_assert!(count <= HINTS_MAX, "the receiver would reject this batch every time");
         if host == core.me() {
             let outcomes = apply_locally(core, host, view.fence, hints).await.ok()?;
             return Some(HintsResponse { outcomes, rate_bytes: self.config.rate_bytes.get() });
         }
         let peer = view.peers.get(&host)?;
-        let request = ReplicaRequest::Hints(HintsRequest { purpose, hints });
-        let body = Envelope { from: core.me(), fence: view.fence, request }.encode();
+        let body = view.encode(ReplicaRequest::Hints(HintsRequest { purpose, hints }));
         let periods = u32::try_from(body.len() / BYTES_PER_TIMEOUT + 1).unwrap_or(u32::MAX);
         match core.call(peer, Lane::Bulk, body, self.config.timeout.saturating_mul(periods)).await {
             Ok(ReplicaResponse::Hints(response)) if response.outcomes.len() == count => Some(response),
@@ -318,10 +350,10 @@ impl HintStore {
                 );
                 None
             }
-            Err(CallError::NotSent(outcome) | CallError::Unknown(outcome)) => {
+            Err(error) => {
                 tracing::debug!(
                     node = peer.name,
-                    outcome = outcome.name(),
+                    outcome = error.outcome().name(),
                     "hint delivery failed: no valid response from the receiver"
                 );
                 None

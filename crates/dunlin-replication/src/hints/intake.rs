@@ -99,6 +99,7 @@ pub(super) async fn apply_locally(
         }
     });
     let outcomes = join_all(joins).await;
+    // Invariant S3: the layouts are checked again after the store was written.
     let now = core.views.load();
     if now.fence.newest != view.fence.newest {
         core.views.check(&now, (from, fence), Fence::check_write)?;

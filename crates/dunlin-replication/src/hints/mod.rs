@@ -16,15 +16,14 @@ mod intake;
 mod pending;
 mod queue;
 mod rate_grants;
-mod route;
 pub mod segment;
 mod stats;
 
 pub use stats::{HintStats, HintsDropped};
 
 use crate::batch::log::BatchLog;
+use crate::config::Reloadable;
 use crate::message::hints::Hint;
-use crate::reloadable::Reloadable;
 use dunlin_storage::fs::Fs;
 use dunlin_types::runtime::{SharedRuntime, blocking};
 use dunlin_types::{Durability, HostId, MonoTime};
@@ -275,7 +274,7 @@ impl HintStore {
         is_due
     }
 
-    /// Runs `work`, which may wait for the disk, on another thread. Returns `None` if the process is shutting
+    /// Runs `work`, which may wait for the disk, on another thread (invariant E2). Returns `None` if the process is shutting
     /// down.
     async fn off_worker<T: Send + 'static>(
         self: &Arc<Self>,

@@ -44,6 +44,10 @@ impl PendingHints {
                 true
             }
             Entry::Occupied(mut entry) => {
+                debug_assert!(
+                    !matches!(hint.record, Record::Bundle(_)),
+                    "invariant V2: bundles are not merged"
+                );
                 let key_weight = weight_of_key(&hint.at.key);
                 let (created, record) = entry.get_mut();
                 let before = key_weight + weight_of_record(record);

@@ -61,6 +61,11 @@ impl<'a, C: Call> Fanout<'a, C> {
     /// Calls those of `replicas` that are up. `now` is passed in because reading the clock is not free.
     pub fn send(&mut self, replicas: Mask, call: &C, now: MonoTime) {
         let RequestTarget { view, replicas: set, .. } = self.responses.target;
+        debug_assert_eq!(
+            replicas & self.responses.awaited(),
+            0,
+            "a replica counts once, so it gets one call at a time"
+        );
         let mut own_index = None;
         // The request is encoded once, and only if a replica is remote.
         let mut encoded = None;

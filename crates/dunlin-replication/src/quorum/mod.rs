@@ -9,7 +9,7 @@ pub mod errors;
 pub mod failure;
 pub mod fanout;
 pub mod levels;
-pub(crate) mod liveness;
+pub mod liveness;
 pub mod responses;
 pub mod speculative_retry;
 pub mod stale_layout;

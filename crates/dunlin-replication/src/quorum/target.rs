@@ -34,6 +34,10 @@ impl RequestTarget {
     pub fn of_write(view: Arc<View>, table: TableView, token: Token, level: Consistency) -> RequestTarget {
         let replicas = view.replicas(&table, token);
         let needs = view.needs(&table, &replicas, CountedLayouts::All, level);
+        debug_assert!(
+            needs.len() >= replicas.layouts.len(),
+            "invariant L1: a write counts in every active layout"
+        );
         let fallbacks = FallbackReplicas::choose(&view, &table, &replicas, token);
         RequestTarget { view, table, token, level, replicas, needs, fallbacks }
     }
@@ -45,6 +49,10 @@ impl RequestTarget {
         let replicas = view.replicas(&table, token);
         let counted = if is_strong(level) { CountedLayouts::All } else { CountedLayouts::Read };
         let needs = view.needs(&table, &replicas, counted, level);
+        debug_assert!(
+            is_strong(level) || needs.iter().all(|need| need.members & !replicas.read_mask() == 0),
+            "invariant L1: a single replica that is read has finished streaming"
+        );
         RequestTarget { view, table, token, level, replicas, needs, fallbacks: FallbackReplicas::default() }
     }
 
@@ -72,7 +80,8 @@ impl RequestTarget {
         Some(RequestTarget::of_write(view, table, self.token, self.level))
     }
 
-    /// Returns whether this node's newest ring layout has changed since the request's replicas were chosen.
+    /// Returns whether this node's newest ring layout has changed since the request's replicas were chosen
+    /// (invariant L2).
     pub fn is_layout_stale(&self, core: &ReplicationCore) -> bool {
         core.views.peek().fence.newest != self.view.fence.newest
     }

@@ -42,6 +42,7 @@ impl CandidateMerge<'_> {
     /// Returns the result up to the position at which the first replica has stopped. It ends earlier if the rows
     /// that were read by key fill the step, or have taken a quarter of its time.
     pub async fn run(self, replicas: &[ReplicaCandidates]) -> Result<ScanBatch, Box<ClusterError>> {
+        // Invariant F3: beyond the position at which the first replica has stopped, its candidates are unknown.
         let end = replicas.iter().filter_map(|replica| replica.reply.end.as_ref()).min();
         let mut listed: Vec<_> = replicas.iter().flat_map(|replica| &replica.reply.candidates).collect();
         listed.retain(|row| end.is_none_or(|(token, key)| row.position() <= (*token, key)));

@@ -3,20 +3,16 @@
 //! One round of calls collects the candidates of all token ranges. `index_merge` then compares them.
 
 use super::index_merge::{CandidateMerge, ReplicaCandidates};
-use super::scan_quorums::{Assignment, gather};
+use super::scan_calls::{Assignment, StepCall, gather};
 use crate::coordinator::{Coordinator, IndexScanRequest, read_at_any_error};
-use crate::core::{ReplicationCore, count};
-use crate::message::index::{IndexStepReply, IndexStepRequest};
+use crate::core::count;
+use crate::message::index::IndexStepRequest;
 use crate::message::scan::{ScanBatch, ScanSource, ScanStepRequest};
-use crate::message::{ReplicaRequest, ReplicaResponse};
-use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::quorum::failure::Failure;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::view::View;
-use bytes::Bytes;
-use dunlin_types::runtime::{BoxFuture, boxed};
-use dunlin_types::{ClusterError, Consistency, MonoTime, TableDef, TokenRange, TokenRanges};
+use dunlin_types::{ClusterError, Consistency, MonoTime, TokenRange, TokenRanges};
 use std::sync::Arc;
 
 /// Number of candidates that a node is asked for beyond its share of a step. The step ends where the first node
@@ -90,41 +86,13 @@ impl Coordinator {
                 bytes: share_of(bytes, &tokens, range),
                 tokens,
             };
-            IndexCall { table: Arc::clone(&table.def), request }
+            StepCall { table: Arc::clone(&table.def), request }
         };
         let replies = gather(core, &targets, deadline, call).await?.into_iter();
         let replies =
             replies.map(|(_, targets, reply)| ReplicaCandidates { tokens: tokens_of(&targets), reply });
         let is_stale = targets.first().is_some_and(|target| target.is_read_stale(core));
         Ok((!is_stale).then(|| replies.collect()))
-    }
-}
-
-struct IndexCall {
-    table: Arc<TableDef>,
-    request: IndexStepRequest,
-}
-
-impl Call for IndexCall {
-    type Reply = IndexStepReply;
-    type Local = BoxFuture<'static, CallResult<IndexStepReply>>;
-
-    const MEASURES: Measures = Measures::Latency;
-
-    fn encode(&self, view: &View) -> Bytes {
-        view.encode(ReplicaRequest::IndexStep(Box::new(self.request.clone())))
-    }
-
-    fn decode(response: ReplicaResponse) -> Option<IndexStepReply> {
-        let ReplicaResponse::IndexStep(reply) = response else { return None };
-        reply.is_well_formed().then_some(*reply)
-    }
-
-    fn local(&self, core: &Arc<ReplicationCore>) -> Option<Self::Local> {
-        let core = Arc::clone(core);
-        let table = Arc::clone(&self.table);
-        let request = self.request.clone();
-        Some(boxed(async move { Ok(core.local.index_step(table, request).await?) }))
     }
 }
 

@@ -3,7 +3,7 @@
 
 use crate::coordinator::Coordinator;
 use crate::message::trace::{TraceId, TraceSession};
-use crate::message::{Envelope, ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
+use crate::message::{ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use dunlin_transport::Lane;
 use dunlin_types::partition::Slice;
@@ -40,8 +40,7 @@ impl Coordinator {
             return core.traces.get(id);
         }
         let peer = view.peers.values().find(|peer| recorded_it(peer.host) && view.is_alive(peer.host))?;
-        let body = Envelope { from: core.me(), fence: view.fence, request: ReplicaRequest::TraceSession(id) }
-            .encode();
+        let body = view.encode(ReplicaRequest::TraceSession(id));
         match core.call(peer, Lane::Request, body, timeout).await {
             Ok(ReplicaResponse::TraceSession(session)) => session,
             _ => None,
@@ -63,7 +62,7 @@ impl Coordinator {
             let peer = view.peers.get(&host).filter(|_| view.is_alive(host));
             let peer = peer.ok_or(ReplicaOutcome::Down.name())?;
             let request = ReplicaRequest::Read(request);
-            let body = Envelope { from: core.me(), fence: view.fence, request }.encode();
+            let body = view.encode(request);
             match core.call(peer, Lane::Request, body, timeout).await {
                 Ok(ReplicaResponse::Record(record)) => record,
                 Ok(ReplicaResponse::Rejected(rejection)) => return Err(rejection.to_string()),

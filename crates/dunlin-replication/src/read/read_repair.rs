@@ -1,7 +1,6 @@
 //! Read repair: merges the records that replicas have returned for a key, and writes the result back to the stale
 //! ones. Reads, scans and watches all repair here.
 
-use super::obsolete_tombstones::without_obsolete;
 use crate::coordinator::Coordinator;
 use crate::core::count;
 use crate::message::{MergeReason, MergeRequest};
@@ -11,7 +10,11 @@ use crate::quorum::levels::{Mask, is_strong};
 use crate::quorum::responses::Responses;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::{QuorumProgress, ReadReply, ReadTracker};
-use dunlin_types::{Durability, HostId, Key, Micros, MonoTime, RecordBytes, ReplicaOutcome};
+use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::{BundleWriter, RangeTombstones, RawBundle};
+use dunlin_types::{
+    Durability, HostId, Key, Micros, MonoTime, Record, RecordBytes, ReplicaOutcome, TableDef,
+};
 
 /// Read repair of one key, or of rows of one partition.
 pub struct ReadRepair<'a> {
@@ -87,6 +90,11 @@ impl<'a> ReadRepair<'a> {
         let mut fanout = Fanout::new(core, self.target, self.deadline);
         fanout.retry = *retry;
         let stale = missing.iter().fold(0, |mask: Mask, (index, _)| mask | 1 << index);
+        debug_assert_eq!(
+            stale & !self.target.replicas.alive,
+            0,
+            "a replica that was read is up, and is repaired"
+        );
         fanout.responses.record_missing(read.tally().done() & !stale, ReplicaOutcome::Ok);
         // Stale replicas mostly lack the same, which is then encoded once.
         for alike in missing.chunk_by(|a, b| a.1 == b.1) {
@@ -150,4 +158,62 @@ impl<'a> ReadRepair<'a> {
         };
         fanout.send(replicas, &request, self.coordinator.core.runtime.mono());
     }
+}
+
+impl Coordinator {
+    /// Returns the time before which deletions may have been purged. Half of the purge margin allows for clock errors.
+    pub fn purgeable_before(&self, table: &TableDef) -> Micros {
+        table.grace_start(self.core.config.repair.purge_margin / 2, self.core.runtime.wall())
+    }
+}
+
+/// Returns whether everything in an encoded record was deleted or had expired before the given time.
+pub fn is_purgeable(record: &[u8], before: Micros) -> bool {
+    RecordView::parse(record).is_ok_and(|view| view.purgeable_at().is_some_and(|at| at < before))
+}
+
+/// Returns `merged`, the merge of the replicas' `copies`, without the records that were dead before `before` and
+/// delete nothing else in any copy. Returns `None` if nothing remains.
+///
+/// Replicas purge at different times. If reads copied a tombstone back to a replica that has purged it, the tombstones
+/// of a partition that is read often would never be gone from all replicas (`docs/decisions/purge.md`).
+pub fn without_obsolete<'a>(
+    merged: &RecordBytes,
+    mut copies: impl Iterator<Item = &'a RecordBytes>,
+    before: Micros,
+) -> Option<RecordBytes> {
+    let Ok(bundle) = RawBundle::parse(merged.as_slice()) else {
+        return copies.any(|copy| !is_purgeable(copy.as_slice(), before)).then(|| merged.clone());
+    };
+    let copies: Vec<_> = copies.filter_map(|copy| RawBundle::parse(copy.as_slice()).ok()).collect();
+    let stale = stale_writes(&copies, &bundle, before);
+    let deletes_rows = |record: &[u8]| {
+        Record::is_range_tombstones(record)
+            && RangeTombstones::decode(record).is_ok_and(|ranges| {
+                stale.iter().any(|(suffix, written)| ranges.deleted_at(suffix) >= Some(*written))
+            })
+    };
+    let mut needed = BundleWriter::new(false);
+    for (suffix, record) in bundle.members {
+        let mut versions = copies.iter().filter_map(|copy| copy.get(suffix));
+        if versions.any(|version| !is_purgeable(version, before)) || deletes_rows(record) {
+            needed.push(suffix, record);
+        }
+    }
+    (!needed.is_empty()).then(|| RecordBytes::new(needed.finish(None)))
+}
+
+/// Returns the suffix and earliest write time of each row in `copies` that differs from `merged` and is not purgeable.
+fn stale_writes<'a>(
+    copies: &[RawBundle<'a>],
+    merged: &RawBundle<'_>,
+    before: Micros,
+) -> Vec<(&'a [u8], Micros)> {
+    let members = copies.iter().flat_map(|copy| copy.members.iter().copied());
+    let stale = members.filter(|&(suffix, record)| {
+        merged.get(suffix) != Some(record)
+            && !Record::is_range_tombstones(record)
+            && !is_purgeable(record, before)
+    });
+    stale.filter_map(|(suffix, record)| Some((suffix, RecordView::parse(record).ok()?.written_min))).collect()
 }

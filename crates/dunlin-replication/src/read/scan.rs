@@ -58,6 +58,7 @@ impl Coordinator {
                 ScanExecutor { coordinator: self, target, deadline }.step(page, request.filter.as_ref())
             });
             let steps = futures::future::join_all(steps).await;
+            // Invariant L2: results count only under the layouts that are still in effect.
             if sub_ranges.iter().any(|sub_range| sub_range.target.is_read_stale(core)) {
                 view = core.views.load();
                 continue;
@@ -65,6 +66,7 @@ impl Coordinator {
             // Results are consumed in ring order and discarded after the first failure, so that the batch has
             // no holes.
             for (ScanSubRange { range, .. }, step) in sub_ranges.iter().zip(steps) {
+                debug_assert_eq!(range.first, start, "a batch of a scan has no holes");
                 match step {
                     Ok(step) => batch.append(step),
                     Err(failure) => {

@@ -1,18 +1,23 @@
-//! The calls of one step of a scan, to as many replicas as its consistency level requires.
+//! The calls of one step of a scan or an index query, which must meet its consistency level in each of several sets
+//! of tokens. A node gets one call for all the sets for which it is chosen at the same time.
 
-use super::scan_quorums::gather;
 use crate::coordinator::Coordinator;
 use crate::core::ReplicationCore;
+use crate::message::index::{IndexStepReply, IndexStepRequest};
 use crate::message::scan::{ScanBatch, ScanOutput, ScanStepReply, ScanStepRequest};
 use crate::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
 use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::quorum::failure::Failure;
+use crate::quorum::fanout::{Event, RangeFanout, RangeResponse, TargetPositions};
 use crate::quorum::target::RequestTarget;
+use crate::quorum::tracker::QuorumProgress;
 use crate::replica::store::{RecordPage, all_decodable};
 use crate::view::View;
 use bytes::Bytes;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{HostId, MonoTime, TableDef};
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// One attempt to scan tokens that all have the replicas of `target`.
@@ -48,12 +53,134 @@ impl ScanExecutor<'_> {
     }
 }
 
-struct StepCall {
-    table: Arc<TableDef>,
-    request: ScanStepRequest,
+/// The targets for which a node is called.
+#[derive(Default)]
+pub(super) struct Assignment {
+    pub targets: TargetPositions,
+    /// Those for which it is the preferred replica, or replaces a failed or slow one. For the others, digests suffice.
+    pub with_data: TargetPositions,
 }
 
-impl Call for StepCall {
+/// Calls that are about to be sent.
+#[derive(Default)]
+struct Assignments(BTreeMap<HostId, Assignment>);
+
+impl Assignments {
+    /// Chooses as many replicas of each target, in its order, as the level requires.
+    fn first(targets: &[RequestTarget], orders: &[SmallVec<[usize; 6]>]) -> Assignments {
+        let mut all = Assignments::default();
+        for (at, (target, order)) in targets.iter().zip(orders).enumerate() {
+            let chosen = target.tally().choose(order.iter().copied());
+            for (rank, index) in order.iter().filter(|index| chosen & 1 << **index != 0).enumerate() {
+                all.add(target.replicas.hosts[*index], at, rank == 0);
+            }
+        }
+        all
+    }
+
+    fn add(&mut self, host: HostId, target: usize, needs_data: bool) {
+        let assignment = self.0.entry(host).or_default();
+        assignment.targets.push(target);
+        assignment.with_data.extend(needs_data.then_some(target));
+    }
+}
+
+/// Calls replicas until their replies meet the consistency level of every target, and returns each reply with its
+/// node and the targets for which that was called. The targets must be of one table and view.
+pub(super) async fn gather<C: Call>(
+    core: &Arc<ReplicationCore>,
+    targets: &[RequestTarget],
+    deadline: MonoTime,
+    request: impl Fn(&Assignment) -> C,
+) -> Result<Vec<(HostId, TargetPositions, C::Reply)>, Box<Failure>> {
+    let Some(RequestTarget { view, table, .. }) = targets.first() else { return Ok(Vec::new()) };
+    targets.iter().try_for_each(|target| target.check_reachable(core))?;
+    let orders: Vec<_> = targets.iter().map(|target| target.read_order(core, core.runtime.mono())).collect();
+    let mut unsent = Assignments::first(targets, &orders);
+    let mut fanout = RangeFanout::new(core, view, targets, deadline);
+    let mut replies = Vec::new();
+    let delay = table.speculative_retry.scan_delay(core.config.speculative_after);
+    let mut timer = core.runtime.sleep(delay.min(core.remaining(deadline)));
+    loop {
+        let all = fanout.responses();
+        let find = |progress| all.iter().position(|responses| responses.progress() == progress);
+        let failed = find(QuorumProgress::Impossible);
+        let Some(unmet) = failed.or_else(|| find(QuorumProgress::Pending)) else { break };
+        let is_exhausted = fanout.awaited().next().is_none()
+            && unsent.0.is_empty()
+            && all[unmet].next_spare(&orders[unmet]).is_none();
+        // The deadline is checked first, because the local replica would respond even after it has passed.
+        if failed.is_some() || is_exhausted || core.remaining(deadline).is_zero() {
+            return Err(fanout.failure(&all[unmet]));
+        }
+        while let Some((host, assignment)) = unsent.0.pop_first() {
+            let call = request(&assignment);
+            fanout.send(host, assignment.targets, &call);
+        }
+        let short_of_replicas = match fanout.next_or(&mut timer).await {
+            Event::Response(RangeResponse { host, targets, reply: Some(reply) }) => {
+                replies.push((host, targets, reply));
+                continue;
+            }
+            Event::Response(failed) => failed.targets,
+            // A replacement owns the tokens in only one ring layout.
+            Event::Idle => (0..targets.len()).collect(),
+            Event::Timer => {
+                // Without a latency sample, every further step would wait for the same replica.
+                fanout.record_slow(delay.min(core.config.speculative_after));
+                let wait = delay.max(core.config.speculative_after).saturating_mul(4);
+                timer = core.runtime.sleep(wait.min(core.remaining(deadline)));
+                (0..targets.len()).collect()
+            }
+        };
+        for at in short_of_replicas {
+            let responses = &fanout.responses()[at];
+            if responses.progress() == QuorumProgress::Pending
+                && let Some(spare) = responses.next_spare(&orders[at])
+            {
+                unsent.add(targets[at].replicas.hosts[spare], at, true);
+            }
+        }
+    }
+    let has_replied =
+        |at, host| replies.iter().any(|(from, targets, _)| *from == host && targets.contains(&at));
+    debug_assert!(
+        targets.iter().enumerate().all(|(at, target)| target.is_met_by(|host| has_replied(at, host))),
+        "invariant F1: the replies that are compared meet the level for every token"
+    );
+    Ok(replies)
+}
+
+/// A request for a step, with the definition of the table that the local replica needs.
+pub(super) struct StepCall<R> {
+    pub table: Arc<TableDef>,
+    pub request: R,
+}
+
+impl Call for StepCall<IndexStepRequest> {
+    type Reply = IndexStepReply;
+    type Local = BoxFuture<'static, CallResult<IndexStepReply>>;
+
+    const MEASURES: Measures = Measures::Latency;
+
+    fn encode(&self, view: &View) -> Bytes {
+        view.encode(ReplicaRequest::IndexStep(Box::new(self.request.clone())))
+    }
+
+    fn decode(response: ReplicaResponse) -> Option<IndexStepReply> {
+        let ReplicaResponse::IndexStep(reply) = response else { return None };
+        reply.is_well_formed().then_some(*reply)
+    }
+
+    fn local(&self, core: &Arc<ReplicationCore>) -> Option<Self::Local> {
+        let core = Arc::clone(core);
+        let table = Arc::clone(&self.table);
+        let request = self.request.clone();
+        Some(boxed(async move { Ok(core.local.index_step(table, request).await?) }))
+    }
+}
+
+impl Call for StepCall<ScanStepRequest> {
     type Reply = ScanStepReply;
     type Local = BoxFuture<'static, CallResult<ScanStepReply>>;
 

@@ -1,4 +1,4 @@
-//! The checks by which a replica admits or rejects a read or a write.
+//! The checks by which a replica admits or rejects a read or a write. They uphold invariant L2 on its side.
 
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
@@ -53,6 +53,5 @@ pub fn check_read(
 
 /// Converts an error of the local store into the response to a request.
 pub fn store_rejection(core: &ReplicationCore, error: StoreError) -> ReplicaRejection {
-    let retry_after_ms = u32::try_from(core.config.retry_after.as_millis()).unwrap_or(u32::MAX);
-    rejection_of(error, retry_after_ms)
+    rejection_of(error, core.config.retry_after_ms())
 }

@@ -52,7 +52,8 @@ impl LocalReplica {
         }
         self.runtime.preemption_point("local_read");
         let read = || self.store.read(at, slice);
-        // Checked again after the read: a range is marked as lost before any of its data is dropped.
+        // Invariants R2 and S3: checked again after the read, because a range is marked as lost before any of
+        // its data is dropped.
         match local_span("storage read", read) {
             MaybeReady::Ready(found) => {
                 MaybeReady::ready(self.store.check_readable(table, range).and(found.into_inner()))

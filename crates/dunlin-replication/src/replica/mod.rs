@@ -330,7 +330,7 @@ impl Replica {
         let superseded_by = superseded_by.map_err(|error| {
             ReplicaRejection::Failed(format!("cannot check the write against the stored timestamp: {error}"))
         })?;
-        // A newer layout may have arrived during the merge, and its new owners may already have streamed from
+        // Invariant S3: a newer layout may have arrived during the merge, and its new owners may already have streamed from
         // this replica. Acknowledging now would count a write that they lack (see `transfer`).
         let now = self.core.views.peek();
         if now.fence.newest != checked {
@@ -368,7 +368,7 @@ impl Replica {
     }
 
     /// Checks, after reading for a sender that reads from the ring layout with version `layout`, that this
-    /// node has not moved on to a later one. It may otherwise have deleted the range before the read.
+    /// node has not moved on to a later one. It may otherwise have deleted the range before the read (invariant S3).
     fn finish_read(&self, layout: u64) -> Result<(), ReplicaRejection> {
         let mine = self.core.views.peek().fence;
         if layout < mine.read { Err(ReplicaRejection::StaleLayout(mine.newest)) } else { Ok(()) }

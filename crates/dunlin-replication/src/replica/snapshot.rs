@@ -1,7 +1,7 @@
 //! Cluster-wide snapshot: every member snapshots its tables under the same name.
 
 use crate::core::{ReplicationCore, decode_response};
-use crate::message::{Envelope, ReplicaRequest, ReplicaResponse};
+use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::replica::store::{ReplicaStore, SnapshotRequest, StoreError};
 use dunlin_transport::Lane;
 use dunlin_types::HostId;
@@ -34,10 +34,8 @@ async fn snapshot_remote(
 ) -> Result<(), String> {
     let view = core.views.load();
     let peer = view.peers.get(&host).filter(|_| view.is_alive(host)).ok_or("the node is down")?;
-    let envelope = Envelope { from: view.me, fence: view.fence, request: ReplicaRequest::Snapshot(request) };
-    match decode_response(
-        core.transport.call(peer.address, Lane::Bulk, envelope.encode(), SNAPSHOT_TIMEOUT).await,
-    ) {
+    let body = view.encode(ReplicaRequest::Snapshot(request));
+    match decode_response(core.transport.call(peer.address, Lane::Bulk, body, SNAPSHOT_TIMEOUT).await) {
         Ok(ReplicaResponse::Snapshot(done)) => done,
         Ok(ReplicaResponse::Rejected(rejection)) => Err(rejection.to_string()),
         Ok(_) => Err(

@@ -7,17 +7,17 @@
 //! centred within the call's span, so clocks need not be synchronised.
 
 mod calls;
-mod sessions;
 
 pub use crate::message::trace::{Span, SpanKind};
 pub(crate) use calls::TracingTransport;
 pub use calls::serve;
-pub use sessions::TraceSessions;
 
+use crate::message::trace::{TraceId, TraceSession};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::{HostId, MonoTime};
 use parking_lot::Mutex;
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -138,6 +138,34 @@ fn attach_remote_spans(spans: &mut Vec<Span>, call: usize, remote: Vec<Span>) {
             end_us: span.end_us.map(to_local_us),
             ..span
         });
+    }
+}
+
+/// The most recent traces of statements that this node coordinated. They are kept in memory only.
+#[derive(Default)]
+pub struct TraceSessions(Mutex<VecDeque<Arc<TraceSession>>>);
+
+impl TraceSessions {
+    /// Maximum number of stored traces.
+    pub const CAPACITY: usize = 64;
+
+    /// Stores a trace, evicting the oldest if the store is full.
+    pub fn insert(&self, session: TraceSession) {
+        let mut sessions = self.0.lock();
+        if sessions.len() == TraceSessions::CAPACITY {
+            sessions.pop_front();
+        }
+        sessions.push_back(Arc::new(session));
+    }
+
+    /// Returns all stored traces, oldest first.
+    pub fn all(&self) -> Vec<Arc<TraceSession>> {
+        self.0.lock().iter().cloned().collect()
+    }
+
+    /// Returns the trace with this id, if it is still stored.
+    pub fn get(&self, id: TraceId) -> Option<Arc<TraceSession>> {
+        self.0.lock().iter().find(|session| session.id == id).cloned()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The current cluster view of a node, which all of its workers read.
 //!
-//! A node has one current [`View`], so that no worker acts on an older one than another worker has seen. Each
+//! A node has one current [`View`] (invariant S2), so that no worker acts on an older one than another has seen. Each
 //! worker but the first uses an equal copy of it, so that requests on different workers update no common
 //! reference count. Every read compares the copy with the current view, and renews it if that has changed.
 

@@ -39,6 +39,11 @@ impl ReplicaSet {
         }
         let alive = set.hosts.iter().enumerate().filter(|(_, host)| is_alive(**host));
         set.alive = alive.fold(0, |mask, (index, _)| mask | 1 << index);
+        debug_assert_eq!(
+            set.all().count_ones() as usize,
+            set.hosts.len(),
+            "every replica counts in some layout"
+        );
         set
     }
 

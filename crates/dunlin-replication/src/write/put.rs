@@ -4,8 +4,8 @@ use super::replicate::WriteFanout;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::load::hot_keys::KeyAccess;
 use crate::message::MergeReason;
-use crate::quorum::responses::Responses;
 use crate::quorum::failure::Cause;
+use crate::quorum::responses::Responses;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;
@@ -87,7 +87,9 @@ impl Coordinator {
         // Fallback replicas cannot help: their hints would be dropped, since restored values are usually
         // older than `gc_grace_seconds`.
         if target.fallbacks.mask() != 0 {
-            return Err(Responses::new(&target).failure(Cause::Unavailable).into_write_error(WriteApplied::No));
+            return Err(Responses::new(&target)
+                .failure(Cause::Unavailable)
+                .into_write_error(WriteApplied::No));
         }
         let deadline = core.runtime.mono().after(timeout);
         let mut fanout = WriteFanout::new(self, target, (&key, &record), Durability::Synced, deadline);

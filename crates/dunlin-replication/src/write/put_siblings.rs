@@ -7,6 +7,7 @@ use crate::message::{ReplicaRejection, ReplicaResponse, RequestRef, SiblingWrite
 use crate::quorum::errors::{outcome_of, rejection_error};
 use crate::quorum::failure::{Cause, RetryReasons};
 use crate::quorum::levels::is_strong;
+use crate::quorum::liveness::order_by_liveness;
 use crate::quorum::responses::Responses;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
@@ -191,7 +192,7 @@ impl Coordinator {
         if level.is_local() {
             order.retain(|index| !view.distance(replicas.hosts[*index]).0);
         }
-        self.core.order_by_liveness(view, replicas, order).await
+        order_by_liveness(&self.core, view, replicas, order).await
     }
 }
 

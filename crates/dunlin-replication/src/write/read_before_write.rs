@@ -22,7 +22,9 @@ use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::record::row::Row;
 use dunlin_types::runtime::boxed;
-use dunlin_types::{ClusterError, Consistency, Context, HostId, Key, MonoTime, Record, RecordBytes};
+use dunlin_types::{
+    ClusterError, Consistency, Context, ErrorCode, HostId, Key, MonoTime, Record, RecordBytes,
+};
 use futures::future::try_join_all;
 use std::sync::Arc;
 
@@ -240,7 +242,10 @@ impl Coordinator {
         write: &PutRequest,
         read: &GetRequest,
     ) -> Result<Option<Record>, Box<ClusterError>> {
-        let found = self.read_key(read).await.map_err(|failure| failure.into_read_before_write_error(write.consistency))?;
+        let found = self
+            .read_key(read)
+            .await
+            .map_err(|failure| failure.into_read_before_write_error(write.consistency))?;
         found.map(|found| found.decode()).transpose().map_err(|error| corrupt(write, &error))
     }
 

@@ -130,6 +130,14 @@ impl<'a> WriteFanout<'a> {
                 && !layout_retry.needs_schema_sync(retry)
                 && !self.target.is_layout_stale(core)
             {
+                debug_assert!(
+                    self.target.needs.iter().all(|need| {
+                        let stored =
+                            indexes(need.members).filter_map(|at| round.fanout.responses.outcomes[at]);
+                        stored.filter(|outcome| is_success(*outcome)).count() >= need.required as usize
+                    }),
+                    "invariant L1: an acknowledged write has met its level in every active layout"
+                );
                 self.finish(&mut round.fanout, copied);
                 return Ok(superseded_by);
             }

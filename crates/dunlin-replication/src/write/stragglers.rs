@@ -91,6 +91,7 @@ impl BackgroundCalls {
         running.extend(self.state.lock().added.drain(..));
         while let Poll::Ready(Some(())) = running.poll_next_unpin(context) {}
         let mut state = self.state.lock();
+        debug_assert!(state.is_running, "invariant E5: one task completes the calls of a worker");
         // Futures may have been added while the lock was released for polling.
         if !state.added.is_empty() {
             context.waker().wake_by_ref();

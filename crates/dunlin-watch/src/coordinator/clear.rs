@@ -4,9 +4,9 @@ use super::owners::WatchRound;
 use crate::progress::DeletedRanges;
 use crate::request::{PAGE_BYTES, WatchEvent};
 use bytes::Bytes;
+use dunlin_replication::quorum::failure::{Failure, corrupt};
 use dunlin_types::partition::{Cut, KeyRange, Slice};
 use dunlin_types::record::RawBundle;
-use dunlin_replication::quorum::failure::{Failure, corrupt};
 use dunlin_types::{Key, RecordBytes};
 
 /// The events of a page, and the room that is left in it.

@@ -9,7 +9,7 @@ use crate::request::{PAGE_BYTES, PAGE_ROWS_MAX};
 use dunlin_replication::message::watch::{WatchAction, WatchReply};
 use dunlin_replication::quorum::failure::{Failure, corrupt};
 use dunlin_replication::quorum::target::RequestTarget;
-use dunlin_replication::read::obsolete_tombstones::is_purgeable;
+use dunlin_replication::read::read_repair::is_purgeable;
 use dunlin_types::watch::{ChangedRecord, ChangesPage, RecordPositions};
 use dunlin_types::{HostId, Key, Micros, Record, RecordBytes, Token, TokenRange};
 use smallvec::SmallVec;
