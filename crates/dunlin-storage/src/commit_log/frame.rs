@@ -6,7 +6,7 @@
 //! a field rather than the checksum seed, so that a frame after a corrupt one can still be verified.
 
 use crate::checksum::{checksum, u32_at, u64_at};
-use dunlin_types::codec::{DecodeError, put_bytes};
+use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
 use dunlin_types::{TableId, Token};
 use std::ops::Range;
 
@@ -203,11 +203,10 @@ impl PayloadWriter {
 
 /// Sequential decoder for the records in a frame payload.
 pub(crate) struct LogRecordReader<'a> {
-    payload: &'a [u8],
-    at: usize,
+    payload: ByteReader<'a>,
     left: u32,
-    /// Log position of the payload's first byte.
-    position: u64,
+    /// Log position of the end of the payload.
+    end: u64,
     previous: PreviousLogRecord,
     /// Buffer for a record reassembled from a shared prefix and its suffix.
     reassembled: Vec<u8>,
@@ -216,12 +215,10 @@ pub(crate) struct LogRecordReader<'a> {
 impl<'a> LogRecordReader<'a> {
     pub(crate) fn new(file: &'a [u8], frame: &LogFrame) -> LogRecordReader<'a> {
         let payload = file.get(frame.payload.clone()).unwrap_or_default();
-        let position = frame.header.position + FRAME_HEADER_BYTES as u64;
         LogRecordReader {
-            payload,
-            at: 0,
+            payload: ByteReader::from_slice(payload),
             left: frame.header.records,
-            position,
+            end: frame.header.position + (FRAME_HEADER_BYTES + payload.len()) as u64,
             previous: PreviousLogRecord::NONE,
             reassembled: Vec::new(),
         }
@@ -245,59 +242,25 @@ impl<'a> LogRecordReader<'a> {
             record = &self.reassembled;
         }
         self.previous.remember(table, record);
-        Some(Ok(LogRecordRef { position: self.position + self.at as u64, table, token, key, record }))
+        let position = self.end - self.payload.remaining() as u64;
+        Some(Ok(LogRecordRef { position, table, token, key, record }))
     }
 
     /// Decodes the next entry as (table, token, key, record suffix, length of the prefix shared with the
     /// previous record).
     fn read(&mut self) -> Result<(TableId, Token, &'a [u8], &'a [u8], usize), DecodeError> {
-        let same = self.byte("record tag")?;
+        let same = self.payload.u8("record tag")?;
         let (table, shared) = match (same, self.previous.table) {
-            (0, _) => (TableId(self.read_u64("table id")?), 0),
+            (0, _) => (TableId(u64::from_le_bytes(self.payload.array("table id")?)), 0),
             (same, Some(table)) if usize::from(same) <= self.previous.bytes + 1 => {
                 (table, usize::from(same) - 1)
             }
-            _ => return Err(self.error("shared record prefix length")),
+            _ => return Err(self.payload.error("shared record prefix length")),
         };
-        let token = Token(self.read_u64("token")?);
-        let key = self.bytes("key")?;
-        let rest = self.bytes("record")?;
+        let token = Token(u64::from_le_bytes(self.payload.array("token")?));
+        let key = self.payload.slice("key")?;
+        let rest = self.payload.slice("record")?;
         Ok((table, token, key, rest, shared))
-    }
-
-    fn error(&self, what: &'static str) -> DecodeError {
-        DecodeError { what, offset: self.at }
-    }
-
-    fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
-        let byte = *self.payload.get(self.at).ok_or(self.error(what))?;
-        self.at += 1;
-        Ok(byte)
-    }
-
-    fn read_u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
-        let value = u64_at(self.payload, self.at).ok_or(self.error(what))?;
-        self.at += 8;
-        Ok(value)
-    }
-
-    fn bytes(&mut self, what: &'static str) -> Result<&'a [u8], DecodeError> {
-        let (mut length, mut shift) = (0usize, 0);
-        loop {
-            let byte = self.byte(what)?;
-            length |= ((byte & 0x7f) as usize) << shift;
-            shift += 7;
-            if byte & 0x80 == 0 {
-                break;
-            }
-            if shift > 35 {
-                return Err(self.error(what));
-            }
-        }
-        let end = self.at.checked_add(length).ok_or(self.error(what))?;
-        let bytes = self.payload.get(self.at..end).ok_or(self.error(what))?;
-        self.at = end;
-        Ok(bytes)
     }
 }
 
