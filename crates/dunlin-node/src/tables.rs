@@ -6,7 +6,7 @@ use dunlin_cluster::SchemaSink;
 use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineOptions, OpenError, TableOptions, rebuild_catalog};
-use dunlin_store::{LocalStore, StoreHandle, table_directory, table_options, term_extractors};
+use dunlin_store::{StoreHandle, table_directory, table_options, term_extractors};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::{PAXOS_TABLE_SUFFIX, Schema};
 use dunlin_types::{TableDef, TableId};

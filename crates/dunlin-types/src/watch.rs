@@ -4,7 +4,7 @@
 //! therefore orders them by their position in its own commit log.
 
 use crate::ids::TableId;
-use crate::key::{Key, Token, TokenRange};
+use crate::key::{Key, Position, Token, TokenRange};
 use crate::partition::{KeyRange, KeyRanges, key};
 use crate::record::{RangeTombstones, Record, RecordBytes};
 use serde::{Deserialize, Serialize};
@@ -91,7 +91,7 @@ pub struct ChangeScan {
     /// Position at which the scan began, and from which the cursor continues after it.
     pub until: u64,
     /// Last token and key that were examined.
-    pub after: (Token, Key),
+    pub after: Position,
 }
 
 /// Request for one page of a replica's changes.

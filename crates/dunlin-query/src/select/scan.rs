@@ -16,7 +16,7 @@ use dunlin_replication::message::scan::{ScanBatch, ScanSource};
 use dunlin_ring::Layout;
 use dunlin_types::partition::Cut;
 use dunlin_types::partition::key::{self, END};
-use dunlin_types::{Key, TableDef, Token};
+use dunlin_types::{Key, Position, TableDef, Token};
 
 /// Fills the page from a token range. Returns where it stopped, unless at the end.
 pub(super) async fn read(
@@ -119,10 +119,7 @@ fn prefix_of(table: &TableDef, key: &Key) -> Result<Key, QueryError> {
 }
 
 /// Returns the position after all records of a partition.
-fn end_of(
-    table: &TableDef,
-    ReadPosition { token, key, .. }: ReadPosition,
-) -> Result<(Token, Key), QueryError> {
+fn end_of(table: &TableDef, ReadPosition { token, key, .. }: ReadPosition) -> Result<Position, QueryError> {
     let suffix: &[u8] = if table.is_clustered() { &[END] } else { &[] };
     let end = Bytes::from([key.as_bytes(), suffix].concat());
     Ok((token, Key::new(end).map_err(|_| invalid_page_token())?))

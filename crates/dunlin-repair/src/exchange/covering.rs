@@ -4,12 +4,12 @@
 //! still has what they delete. For a range tombstone, that is a row under another key. No replica shows what its
 //! own range tombstones cover, so such a row always differs, and each side checks the other's differing rows.
 
-use crate::merkle::read::{RepairReader, TokenKeyPosition};
+use crate::merkle::read::RepairReader;
 use dunlin_replication::message::repair::{KeySlice, OldRow, TokenTail};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::partition::key;
 use dunlin_types::record::RangeTombstones;
-use dunlin_types::{Hlc, Key, Micros, Record, TableId, Token};
+use dunlin_types::{Hlc, Key, Micros, Position, Record, TableId, Token};
 use std::collections::BTreeSet;
 
 /// Returns the local records of range tombstones that delete part of any of `rows`: the latest for each row.
@@ -18,7 +18,7 @@ pub(super) async fn covering(
     reader: &RepairReader,
     table: TableId,
     rows: &[OldRow],
-) -> Result<BTreeSet<TokenKeyPosition>, StoreError> {
+) -> Result<BTreeSet<Position>, StoreError> {
     let mut found = BTreeSet::new();
     for rows in rows.chunk_by(|a, b| partition_of(a) == partition_of(b)) {
         let Some((token, prefix)) = partition_of(&rows[0]) else { continue };

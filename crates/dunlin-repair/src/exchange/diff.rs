@@ -1,11 +1,10 @@
 //! The difference between two replicas' lists of record summaries.
 
-use crate::merkle::read::TokenKeyPosition;
 use crate::merkle::tree::key_hash;
 use dunlin_replication::message::repair::{
     KEYS_BYTES_MAX, KeySummary, LISTED_MAX, OldRow, RecordSummary, RepairDigest, RepairPurpose, RepairRequest,
 };
-use dunlin_types::{Hlc, Key, TableId, Token};
+use dunlin_types::{Hlc, Key, Position, TableId, Token};
 use std::collections::BTreeMap;
 
 /// How the messages of an exchange identify a record among those of its token.
@@ -40,7 +39,7 @@ impl RecordName {
     }
 
     /// Returns whether the record may be at or before `position`.
-    pub(crate) fn is_upto(&self, position: &TokenKeyPosition) -> bool {
+    pub(crate) fn is_upto(&self, position: &Position) -> bool {
         match self {
             RecordName::Hashed(token, _) => *token <= position.0,
             RecordName::Keyed(token, key) => (*token, key) <= (position.0, &position.1),

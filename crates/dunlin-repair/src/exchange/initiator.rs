@@ -3,7 +3,7 @@
 use super::covering::covering;
 use super::diff::{RecordListDiff, RecordName, RecordNaming, fetch_request};
 use super::respond::{entry_bytes, merge_all};
-use crate::merkle::read::{RepairReader, TokenKeyPosition};
+use crate::merkle::read::RepairReader;
 use crate::merkle::tree::RecordHasher;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
@@ -12,7 +12,7 @@ use dunlin_replication::message::repair::{
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, Micros, MonoTime, TableId, Token, TokenRange};
+use dunlin_types::{Key, Micros, MonoTime, Position, TableId, Token, TokenRange};
 use futures::future::join;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -117,7 +117,7 @@ pub trait LackingHandler: Sync {
     /// # Errors
     ///
     /// An error ends the exchange.
-    fn handle(&self, positions: Vec<TokenKeyPosition>) -> BoxFuture<'_, Result<(), RepairError>>;
+    fn handle(&self, positions: Vec<Position>) -> BoxFuture<'_, Result<(), RepairError>>;
 }
 
 /// Result of comparing one range with a peer.

@@ -4,13 +4,13 @@
 use super::diff::{PeerSummary, RecordListDiff, RecordNaming};
 use super::initiator::{Exchange, RangeDiff, RangeDiffBatch, RepairError};
 use crate::merkle::chunk_scan::ChunkScan;
-use crate::merkle::read::{ListBudget, TokenKeyPosition};
+use crate::merkle::read::ListBudget;
 use crate::merkle::tree::{HashSum, MerkleTree};
 use dunlin_replication::message::repair::{
     ChunkSummary, KeySlice, LEVELS_MAX, PARENTS_MAX, RangeSlice, RepairRequest, RepairResponse, SLICES_MAX,
     TokenTail,
 };
-use dunlin_types::{Key, Micros, Token, TokenRange, TokenRanges};
+use dunlin_types::{Key, Micros, Position, Token, TokenRange, TokenRanges};
 use std::collections::VecDeque;
 
 /// Parts of a table that may differ, and have yet to be compared.
@@ -43,7 +43,7 @@ impl PendingSlices {
     }
 
     /// Puts back the part of a slice that follows `cut`, which lies in a wide partition if `is_wide` is set.
-    fn resume(&mut self, slice: KeySlice, (token, key): TokenKeyPosition, is_wide: bool) {
+    fn resume(&mut self, slice: KeySlice, (token, key): Position, is_wide: bool) {
         let KeySlice { tokens, horizon, .. } = slice;
         if !is_wide {
             let tokens = TokenRange { first: token, ..tokens };
@@ -212,7 +212,7 @@ impl Exchange<'_> {
     async fn peer_lists(
         &self,
         slices: &VecDeque<KeySlice>,
-    ) -> Result<(Vec<Vec<PeerSummary>>, Option<TokenKeyPosition>), RepairError> {
+    ) -> Result<(Vec<Vec<PeerSummary>>, Option<Position>), RepairError> {
         let (table, purpose, mut budget) = (self.table, self.purpose, ListBudget::MESSAGE);
         let fits = |slice: &&KeySlice| {
             slice.after.iter().chain(&slice.upto).for_each(|(_, key)| budget.spend(Some(key)));

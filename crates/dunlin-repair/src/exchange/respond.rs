@@ -2,7 +2,7 @@
 
 use super::covering::covering;
 use crate::merkle::chunk_scan::ChunkScan;
-use crate::merkle::read::{ListBudget, RepairReader, TokenKeyPosition};
+use crate::merkle::read::{ListBudget, RepairReader};
 use crate::merkle::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
@@ -10,14 +10,13 @@ use dunlin_replication::message::repair::{
     ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary, RepairDigest, RepairPurpose, RepairRequest,
     RepairResponse, SLICES_MAX, TokenTail,
 };
-use dunlin_replication::ranges::RangeEvent;
-use dunlin_replication::ranges::Ranges;
 use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
+use dunlin_replication::ranges::{RangeEvent, Ranges};
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::{
-    Durability, HostId, KeyRef, Micros, NotReadyReason, PartitionerKey, TableId, Token, TokenRange,
+    Durability, HostId, KeyRef, Micros, NotReadyReason, PartitionerKey, Position, TableId, Token, TokenRange,
 };
 use futures::future::{join, join_all};
 use std::sync::Arc;
@@ -289,7 +288,7 @@ impl Responder {
         table: TableId,
         purpose: RepairPurpose,
         slices: Vec<KeySlice>,
-    ) -> Result<(Vec<Vec<KeySummary>>, Option<TokenKeyPosition>), ReplicaRejection> {
+    ) -> Result<(Vec<Vec<KeySummary>>, Option<Position>), ReplicaRejection> {
         ensure(slices.len() <= SLICES_MAX && slices.iter().all(|s| s.tokens.first <= s.tokens.last))?;
         slices.iter().try_for_each(|slice| self.check_source(table, purpose, slice.tokens))?;
         let (mut lists, mut budget) = (Vec::new(), ListBudget::MESSAGE);

@@ -7,12 +7,11 @@
 use super::initiator::{RESPONSE_AGE_MAX, RangeDiff, RepairError, RepairOutcome};
 use super::repairer::{ExchangeParams, Repairer};
 use super::respond::{entry_bytes, merge_all};
-use crate::merkle::read::TokenKeyPosition;
 use crate::merkle::tree::RecordHasher;
 use dunlin_replication::message::repair::RepairPurpose;
 use dunlin_replication::message::{ReplicaRequest, ScanReplicaRequest};
 use dunlin_replication::replica::store::{RecordPage, all_decodable};
-use dunlin_types::TokenRange;
+use dunlin_types::{Position, TokenRange};
 use futures::future::join;
 
 /// Streaming threshold: a range is streamed if the peer's tree has at least `2^LARGER_LOG2` times as many
@@ -65,7 +64,7 @@ impl Repairer {
         &self,
         params: ExchangeParams,
         range: TokenRange,
-        after: Option<TokenKeyPosition>,
+        after: Option<Position>,
     ) -> Result<RecordPage, RepairError> {
         let (runtime, (records, bytes)) = (&self.core.runtime, self.reader.page_size());
         let records = if runtime.buggify("stream_by_record") { 1 } else { records };

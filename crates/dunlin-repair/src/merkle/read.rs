@@ -10,13 +10,10 @@ use dunlin_replication::message::repair::{
 use dunlin_replication::replica::store::{RecordPage, ReplicaStore, ScannedRecord, StoreError};
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
-use dunlin_types::{Key, Record, TableId, Token, TokenRange};
+use dunlin_types::{Key, Position, Record, TableId, Token, TokenRange};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-
-/// A position in (token, key) order.
-pub type TokenKeyPosition = (Token, Key);
 
 /// Fixed cost of one scan call, expressed as a number of records.
 const SCAN_RECORDS: usize = 8;
@@ -82,7 +79,7 @@ impl RepairReader {
         table: TableId,
         slice: KeySlice,
         budget: &mut ListBudget,
-    ) -> Result<(Vec<KeySummary>, Option<TokenKeyPosition>), StoreError> {
+    ) -> Result<(Vec<KeySummary>, Option<Position>), StoreError> {
         let mut listed = Vec::new();
         let horizon = slice.horizon;
         let mut pages = self.pages(table, slice);
@@ -132,7 +129,7 @@ impl RepairReader {
     pub(crate) fn find_keys(
         &self,
         table: TableId,
-        keys: impl Iterator<Item = TokenKeyPosition>,
+        keys: impl Iterator<Item = Position>,
     ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
         let (records, bytes) = self.batch_size();
         let wanted = keys.take(records).map(|(token, key)| (token, Some(key)));
@@ -155,7 +152,7 @@ impl RepairReader {
         &self,
         table: TableId,
         range: TokenRange,
-        after: Option<TokenKeyPosition>,
+        after: Option<Position>,
         limit: usize,
     ) -> Result<RecordPage, StoreError> {
         let (records, bytes) = self.page_size();

@@ -18,18 +18,19 @@
 
 use super::purged::redelete;
 use crate::exchange::diff::fetch_request;
-use crate::exchange::initiator::RangeRepairResult;
-use crate::exchange::initiator::{ExchangePeer, LackingHandler, RepairError, RepairOutcome};
+use crate::exchange::initiator::{
+    ExchangePeer, LackingHandler, RangeRepairResult, RepairError, RepairOutcome,
+};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
-use crate::merkle::read::TokenKeyPosition;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
 use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::replica::store::{ScannedRecord, StoreError};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{
-    Dot, Durability, HostId, KeyRef, Micros, Record, RecordBytes, TableId, Token, TokenRange, TokenRanges,
+    Dot, Durability, HostId, KeyRef, Micros, Position, Record, RecordBytes, TableId, Token, TokenRange,
+    TokenRanges,
 };
 use futures::future::try_join_all;
 use std::collections::BTreeMap;
@@ -151,7 +152,7 @@ struct DeletionCheck<'a> {
 }
 
 impl LackingHandler for DeletionCheck<'_> {
-    fn handle(&self, positions: Vec<TokenKeyPosition>) -> BoxFuture<'_, Result<(), RepairError>> {
+    fn handle(&self, positions: Vec<Position>) -> BoxFuture<'_, Result<(), RepairError>> {
         Box::pin(async move {
             let mut rest = &positions[..];
             while !rest.is_empty() {
@@ -192,9 +193,9 @@ impl DeletionCheck<'_> {
     /// is at least one, and the merged records.
     async fn fetch_merged(
         &self,
-        positions: &[TokenKeyPosition],
-    ) -> Result<(usize, BTreeMap<TokenKeyPosition, Record>), RepairError> {
-        let mut merged: BTreeMap<TokenKeyPosition, Record> = BTreeMap::new();
+        positions: &[Position],
+    ) -> Result<(usize, BTreeMap<Position, Record>), RepairError> {
+        let mut merged: BTreeMap<Position, Record> = BTreeMap::new();
         let naming = self.repairer.naming(self.table);
         let mut names: Vec<_> = positions.iter().map(|(token, key)| naming.name(*token, key)).collect();
         for owner in self.evidence.intact_owners.keys() {

@@ -15,7 +15,8 @@ use dunlin_types::filter::IndexPredicate;
 use dunlin_types::mutation::Mutation;
 use dunlin_types::partition::Slice;
 use dunlin_types::{
-    ClusterError, Consistency, Context, Durability, ErrorCode, Hlc, Key, Micros, TableDef, Token, TokenRange,
+    ClusterError, Consistency, Context, Durability, ErrorCode, Hlc, Key, Micros, Position, TableDef,
+    TokenRange,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,7 +93,7 @@ pub struct ScanRequest {
     pub range: TokenRange,
     /// Exclusive start position, for paging. Unless it is between two partitions, the first partition lacks
     /// its static row, and range tombstones apply only to the rows of their own replica.
-    pub after: Option<(Token, Key)>,
+    pub after: Option<Position>,
     /// Approximate number of records to examine, including tombstones.
     pub limit: u32,
     /// Conditions by which replicas may leave out rows.

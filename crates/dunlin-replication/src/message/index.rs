@@ -2,7 +2,7 @@
 
 use super::scan::{ScanFilter, ScanSource, ScanStepRequest};
 use dunlin_types::filter::IndexPredicate;
-use dunlin_types::{Key, RecordBytes, TableId, Token, TokenRanges};
+use dunlin_types::{Key, Position, RecordBytes, TableId, Token, TokenRanges};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub struct IndexStepReply {
     pub candidates: Vec<IndexCandidate>,
     /// Last position that the step covers, unless it covers the whole source. After a whole partition with
     /// clustering columns, the key has the suffix [`END`](dunlin_types::partition::key::END).
-    pub end: Option<(Token, Key)>,
+    pub end: Option<Position>,
     /// Whether the replica has the index for all its data. Otherwise it has scanned some.
     pub is_built: bool,
 }

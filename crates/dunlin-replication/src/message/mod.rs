@@ -23,8 +23,8 @@ use dunlin_ring::Fence;
 use dunlin_transport::codec::{self, CodecError};
 use dunlin_types::partition::Slice;
 use dunlin_types::{
-    ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Record, RecordBytes,
-    TableId, Token, TokenRange,
+    ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Position, Record,
+    RecordBytes, TableId, Token, TokenRange,
 };
 use hints::{HintsRequest, HintsResponse};
 use repair::{RepairRequest, RepairResponse};
@@ -240,7 +240,7 @@ pub struct ScanReplicaRequest {
     /// Token range to scan.
     pub range: TokenRange,
     /// Exclusive start position, for paging.
-    pub after: Option<(Token, Key)>,
+    pub after: Option<Position>,
     /// Maximum number of records in the page.
     pub limit: u32,
     /// Approximate maximum size of the page in bytes.

@@ -2,7 +2,7 @@
 
 use super::rejection::ReplicaRejection;
 use crate::replica::store::ScannedRecord;
-use dunlin_types::{Hlc, Key, Micros, TableId, Token, TokenRange};
+use dunlin_types::{Hlc, Key, Micros, Position, TableId, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 
 /// Digest of a Merkle tree node, key or record: BLAKE3 truncated to 16 bytes.
@@ -120,9 +120,9 @@ pub struct KeySlice {
     /// Tokens of the records.
     pub tokens: TokenRange,
     /// Exclusive lower bound within `tokens`.
-    pub after: Option<(Token, Key)>,
+    pub after: Option<Position>,
     /// Inclusive upper bound within `tokens`.
-    pub upto: Option<(Token, Key)>,
+    pub upto: Option<Position>,
     /// Purge horizon of the enclosing [`DifferingRange`].
     pub horizon: Micros,
 }
@@ -237,7 +237,7 @@ pub enum RepairRequest {
         /// Slices to list, from any ranges; at most [`SLICES_MAX`].
         slices: Vec<RangeSlice>,
         /// Exclusive start position within the first slice.
-        after: Option<(Token, Key)>,
+        after: Option<Position>,
     },
     /// Fetches full records. Response: `Records`.
     Fetch {
@@ -281,7 +281,7 @@ pub enum RepairRequest {
         /// Purpose of the exchange.
         purpose: RepairPurpose,
         /// Token and key of each record; at most [`RECORDS_MAX`].
-        wanted: Vec<(Token, Key)>,
+        wanted: Vec<Position>,
     },
     /// Lists the chunks of a wide partition. Response: `Chunks`.
     Chunks {
@@ -326,7 +326,7 @@ pub enum RepairResponse {
         /// Record summaries of each slice, sorted by token.
         lists: Vec<Vec<RecordSummary>>,
         /// If set, the last list is truncated after this position.
-        cut: Option<(Token, Key)>,
+        cut: Option<Position>,
     },
     /// Fetched records; those that no longer exist are omitted.
     Records {
@@ -352,10 +352,10 @@ pub enum RepairResponse {
         /// Summaries of each slice, sorted by token and key.
         lists: Vec<Vec<KeySummary>>,
         /// If set, the last list is truncated after this position.
-        cut: Option<(Token, Key)>,
+        cut: Option<Position>,
     },
     /// Consecutive chunks: at least one, and at most [`LISTED_MAX`].
     Chunks(Vec<ChunkSummary>),
     /// Positions of records of range tombstones: at most one for each row of the request.
-    Covering(Vec<(Token, Key)>),
+    Covering(Vec<Position>),
 }

@@ -4,7 +4,7 @@ use crate::replica::record_page::ScannedRecord;
 use dunlin_transport::codec;
 use dunlin_types::filter::ColumnFilter;
 use dunlin_types::partition::{KeyRanges, Slice, key};
-use dunlin_types::{Key, Micros, TableDef, TableId, Token, TokenRange};
+use dunlin_types::{Key, Micros, Position, TableDef, TableId, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub enum ScanSource {
         /// Token range to scan.
         range: TokenRange,
         /// Exclusive start position, which must be between two partitions.
-        after: Option<(Token, Key)>,
+        after: Option<Position>,
     },
     /// The static row and rows of one partition.
     Partition {
@@ -92,7 +92,7 @@ pub struct ScanBatch {
     /// Number of records examined.
     pub examined: u32,
     /// Last position examined. Never `None` if `more` is set. Its suffix may be [`key::END`] if `ends_partition` is.
-    pub last: Option<(Token, Key)>,
+    pub last: Option<Position>,
     /// Whether more records may follow `last`.
     pub more: bool,
     /// Whether `last` is known to be the last record of its partition.

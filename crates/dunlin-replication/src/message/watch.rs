@@ -2,7 +2,7 @@
 
 use dunlin_types::partition::Slice;
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions};
-use dunlin_types::{HostId, Key, KeyAddress, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{HostId, KeyAddress, Position, RecordBytes, TableId, TokenRange};
 use serde::{Deserialize, Serialize};
 
 /// A request on behalf of a poll.
@@ -35,7 +35,7 @@ pub enum WatchAction {
         /// Token range that contains the keys.
         range: TokenRange,
         /// Storage keys, with their tokens.
-        keys: Vec<(Token, Key)>,
+        keys: Vec<Position>,
         /// Size of the records, in bytes, after which the remaining keys are left out.
         bytes: u32,
     },

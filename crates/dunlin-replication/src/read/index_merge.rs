@@ -14,7 +14,7 @@ use dunlin_types::partition::key::{self, END, STATICS};
 use dunlin_types::partition::{KeyRange, KeyRanges, Slice};
 use dunlin_types::record::RawBundle;
 use dunlin_types::schema::ColumnKind;
-use dunlin_types::{ClusterError, Key, MonoTime, RecordBytes, Token, TokenRange, TokenRanges};
+use dunlin_types::{ClusterError, Key, MonoTime, Position, RecordBytes, TokenRange, TokenRanges};
 use futures::stream::{self, StreamExt};
 use std::sync::Arc;
 
@@ -82,7 +82,7 @@ impl CandidateMerge<'_> {
     async fn read_by_key(
         self,
         rows: ListedPartition<'_>,
-        end: Option<&(Token, Key)>,
+        end: Option<&Position>,
     ) -> Result<ScanBatch, Box<Failure>> {
         let (core, table) = (self.coordinator.core(), &self.request.table);
         let (token, prefix) = (rows[0].token, self.split(&rows[0].key).0);

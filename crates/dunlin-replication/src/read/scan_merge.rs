@@ -9,7 +9,7 @@ use crate::quorum::failure::{Failure, corrupt};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::{RecordPage, ScannedRecord};
 use dunlin_types::record::{BundleWriter, RawBundle};
-use dunlin_types::{HostId, Key, Record, RecordBytes, Token};
+use dunlin_types::{HostId, Key, Position, Record, RecordBytes, Token};
 use futures::stream::{self, StreamExt};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -96,7 +96,7 @@ impl ScanExecutor<'_> {
 
 /// Returns the last position for which all pages are complete, and whether more records may follow. A truncated
 /// page says nothing about later keys.
-fn common_end(pages: &[(HostId, RecordPage)]) -> (Option<(Token, Key)>, bool) {
+fn common_end(pages: &[(HostId, RecordPage)]) -> (Option<Position>, bool) {
     let pages = pages.iter().map(|(_, page)| page);
     match pages.clone().filter(|page| page.more).filter_map(RecordPage::last_position).min() {
         Some(end) => (Some(end), true),

@@ -1,6 +1,6 @@
 //! Records in (token, key) order, as a replica reads and sends them.
 
-use dunlin_types::{Key, RecordBytes, Token};
+use dunlin_types::{Key, Position, RecordBytes, Token};
 
 /// A record with its token and key, as returned by scans.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
@@ -27,12 +27,12 @@ pub struct RecordPage {
     pub more: bool,
     /// Last position examined, if that is beyond the last entry because range tombstones cover the rows in
     /// between. The page may then have no entries.
-    pub resume: Option<(Token, Key)>,
+    pub resume: Option<Position>,
 }
 
 impl RecordPage {
     /// Returns the position after which the next page starts.
-    pub fn last_position(&self) -> Option<(Token, Key)> {
+    pub fn last_position(&self) -> Option<Position> {
         self.resume.clone().or_else(|| self.entries.last().map(|last| (last.token, last.key.clone())))
     }
 }

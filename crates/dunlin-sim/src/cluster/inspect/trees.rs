@@ -8,7 +8,7 @@ use dunlin_repair::merkle::tree::{RecordHasher, slice};
 use dunlin_repair::merkle::tree_cache::TreeReadPlan;
 use dunlin_replication::replica::store::ScannedRecord;
 use dunlin_storage::{Engine, ReadMode};
-use dunlin_types::{Key, Token, TokenRange};
+use dunlin_types::{Position, TokenRange};
 
 impl SimCluster {
     /// Checks the trees of the nodes that have started since the last call.
@@ -65,7 +65,7 @@ fn read_leaf(
     tokens: TokenRange,
     hasher: &RecordHasher,
 ) -> Option<LeafRead> {
-    let (mut read, mut last) = (LeafRead::default(), None::<(Token, Key)>);
+    let (mut read, mut last) = (LeafRead::default(), None::<Position>);
     loop {
         let after = last.as_ref().map(|(token, key)| (*token, key));
         let page = engine.scan(plan.table, tokens, after, 512, 1 << 20, ReadMode::Background).ok()?;
