@@ -101,23 +101,34 @@ impl SnapshotMetadata {
     ///
     /// # Errors
     ///
-    /// Fails if range ownership has changed since the snapshot. The message names the command that restores
-    /// every row.
-    pub fn check_ring(&self, name: &str, layout_version: u64, ownership: &str) -> Result<(), String> {
+    /// Fails if range ownership has changed since the snapshot.
+    pub fn check_ring(&self, name: &str, layout_version: u64, ownership: &str) -> Result<(), RingChanged> {
         if self.ownership.as_ref().is_none_or(|then| then == ownership) {
             return Ok(());
         }
         let members: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();
-        Err(format!(
-            "the ring has changed since snapshot {name} was taken (layout {} then, {layout_version} now), \
-             so restoring it node by node would lose rows; nothing was changed. Copy the snapshots/ \
-             directories of {} to DIR/NODE/ on one machine, and with the cluster running: `dunlin backup \
-             restore {name} --from DIR` (TRUNCATE the tables first, or add --merge to keep what was written \
-             since)",
-            self.layout_version,
-            members.join(", ")
-        ))
+        Err(RingChanged {
+            name: name.to_owned(),
+            then: self.layout_version,
+            now: layout_version,
+            members: members.join(", "),
+        })
     }
+}
+
+/// The ring has changed since a snapshot was taken. The message names the command that restores every row.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the ring has changed since snapshot {name} was taken (layout {then} then, {now} now), so restoring it node by \
+     node would lose rows; nothing was changed. Copy the snapshots/ directories of {members} to DIR/NODE/ on one \
+     machine, and with the cluster running: `dunlin backup restore {name} --from DIR` (TRUNCATE the tables first, \
+     or add --merge to keep what was written since)"
+)]
+pub struct RingChanged {
+    name: String,
+    then: u64,
+    now: u64,
+    members: String,
 }
 
 /// A cluster member, as recorded in snapshot metadata.

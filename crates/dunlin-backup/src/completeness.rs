@@ -116,7 +116,8 @@ pub struct Assessment {
     pub problems: Vec<Problem>,
 }
 
-/// Checks whether a backup is complete, including that the store has all of its SSTables.
+/// Checks whether a backup is complete, including that the store has all of its SSTables. Every command decides
+/// that here (invariant D5).
 ///
 /// # Errors
 ///
@@ -160,6 +161,10 @@ impl Assessment {
                 problems.extend(undefined_tables(&parts));
             }
         }
+        debug_assert!(
+            !parts.is_empty() || !problems.is_empty(),
+            "invariant D5: an empty backup is not complete"
+        );
         Assessment { parts, problems }
     }
 

@@ -9,7 +9,8 @@
 //! | `restoring/` | checkpoints of unfinished restores, and their commit logs sorted into SSTables |
 //! | `probe/` | short-lived test files: [`crate::probe`] |
 //!
-//! A `TAG` is random, so no two writes of a part or an SSTable use the same name, and nothing needs a lock.
+//! A `TAG` is random, so no two writes of a part or an SSTable use the same name, and nothing needs a lock
+//! (invariant D5).
 
 use crate::object_storage::ObjectStorage;
 use anyhow::{Context, bail};

@@ -128,7 +128,7 @@ fn check_ring(fs: &OsFs, metadata: &SnapshotMetadata, name: &str) -> anyhow::Res
     // Use the read layout: an incomplete change can still be aborted, and if it continues, it streams the
     // restored data.
     let layout = chain.read_layout(metadata.host_id.parse().map_err(anyhow::Error::msg)?);
-    metadata.check_ring(name, layout.version, &layout.ownership_digest()).map_err(anyhow::Error::msg)
+    Ok(metadata.check_ring(name, layout.version, &layout.ownership_digest())?)
 }
 
 /// Recovers a data directory with missing or corrupt files, so that its node can start again.

@@ -8,8 +8,6 @@
 
 mod advertised;
 mod check;
-mod huge_pages;
-mod notify;
 mod otlp;
 mod resolve;
 mod sighup;
@@ -27,8 +25,7 @@ use dunlin_cluster::{JoinMode, identity};
 use dunlin_frontend::native::NativeServices;
 use dunlin_frontend::{ClientListener, Protocol, descriptors};
 use dunlin_node::config::Config;
-use dunlin_node::settings;
-use dunlin_node::{Node, NodeParts};
+use dunlin_node::{Node, NodeParts, settings};
 use dunlin_query::{ClientServices, FileSecret};
 use dunlin_storage::fs::OsFs;
 use dunlin_store::StoreMode;
@@ -36,6 +33,7 @@ use dunlin_types::runtime::{Runtime as _, TaskHandle, TaskObserver};
 use futures::future::join_all;
 use sighup::SighupHandler;
 use std::net::SocketAddr;
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +62,7 @@ pub fn serve(file: &Path, until_input_ends: bool, entry: JoinMode) -> anyhow::Re
     let config = crate::config::load(file)?;
     log::start(&config.log)?;
     abort_on_panic();
-    huge_pages::allow(config.node.huge_pages);
+    allow_huge_pages(config.node.huge_pages);
     let tokio = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -103,10 +101,11 @@ async fn run(file: &Path, mut config: Config, until_input_ends: bool, entry: Joi
     let Some(config) = stop.unless_stopped(resolve::addresses(config)).await else { return Ok(()) };
     let server = Server::start(config?, entry)?;
     let hangup = tokio::spawn(hangup.serve(server.node.clone(), server.guard.clone()));
-    notify::send(notify::READY);
+    // The ports are open. The node may not be serving yet, since that can depend on other nodes.
+    notify("READY=1");
     let stop_requested = async {
         stop.wait().await;
-        notify::send(notify::STOPPING);
+        notify("STOPPING=1");
     };
     server.serve_until(stop_requested).await;
     hangup.abort();
@@ -295,6 +294,32 @@ fn superuser(config: &Config) -> anyhow::Result<Option<FileSecret>> {
 
 fn parse(key: &str, address: &str) -> anyhow::Result<SocketAddr> {
     address.parse().with_context(|| format!("{key} = {address:?}"))
+}
+
+/// Allows or disables transparent huge pages for all threads of the process. Logs a warning if the kernel
+/// rejects the request.
+///
+/// mimalloc requests such pages, of which a partly used one is resident in full. Its `no_thp` feature only omits
+/// that request, so it has no effect where the system's setting is `always`.
+#[cfg(target_os = "linux")]
+fn allow_huge_pages(allowed: bool) {
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(!allowed) {
+        tracing::warn!(%error, "cannot apply node.huge_pages; the system's setting applies");
+    }
+}
+
+/// Does nothing: only Linux has transparent huge pages.
+#[cfg(not(target_os = "linux"))]
+fn allow_huge_pages(_allowed: bool) {}
+
+/// Sends a notification to the service manager (systemd's `Type=notify`), if `NOTIFY_SOCKET` names one; see
+/// sd_notify(3).
+fn notify(state: &str) {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let sent = UnixDatagram::unbound().and_then(|from| from.send_to(state.as_bytes(), &socket));
+    if let Err(error) = sent {
+        tracing::warn!(%error, state, "failed to notify the service manager at {}", socket.display());
+    }
 }
 
 #[cfg(test)]

@@ -192,8 +192,8 @@ async fn create_table(
     // Another client may have created one of the types meanwhile.
     check_types(&view.schema, &requested)?;
     let present = view.schema.shared_table(&requested.keyspace, &requested.name);
-    let present = present
-        .ok_or_else(|| AdminError::Conflict("the table was dropped right after it was created".to_owned()))?;
+    let present =
+        present.ok_or_else(|| AdminError::conflict("the table was dropped right after it was created"))?;
     if !can_hold(present, &requested) {
         let mut differs = describe::table_differences(present, &requested).join("; ");
         if differs.is_empty() {

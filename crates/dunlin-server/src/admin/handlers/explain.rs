@@ -2,6 +2,7 @@
 //! Read-only.
 
 use super::status::named_key;
+use super::work::age_s;
 use crate::admin::AdminError;
 use dunlin_admin::{ExplainResponse, KeyParams, KeyReplica, PeerReachability};
 use dunlin_cql::ReplyCell;
@@ -22,8 +23,7 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
     let (def, KeyArgument { key, slice, literals }, token) = named_key(node, params, TableDef::primary_key)?;
     let view = node.view();
     let found = view.table(def.id).and_then(|table| KeyRoute::for_key(&view, table, &key));
-    let route = found
-        .ok_or_else(|| AdminError::Conflict("the table is not yet available on this node".to_owned()))?;
+    let route = found.ok_or_else(|| AdminError::conflict("the table is not yet available on this node"))?;
     let mut replicas: Vec<KeyReplica> = Vec::new();
     let mut hosts: Vec<HostId> = Vec::new();
     // List the replicas of the read layout first.
@@ -93,7 +93,7 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
 fn replica(node: &Node, view: &View, route: &KeyRoute, table: TableId, owner: &RouteReplica) -> KeyReplica {
     let host = owner.host;
     let equal = node.ranges.repaired_at(table, route.range, &[host].into()).ok();
-    let since = |at: Micros| node.runtime.wall().0.saturating_sub(at.0) / 1_000_000;
+    let since = |at: Micros| age_s(node, at);
     KeyReplica {
         name: view.name_of(host),
         host_id: host.to_string(),

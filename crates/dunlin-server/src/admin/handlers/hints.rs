@@ -1,6 +1,6 @@
 //! The `hints` endpoint: shows and controls the hints that this node stores for other nodes.
 
-use super::work;
+use super::work::{self, age_s};
 use crate::admin::AdminError;
 use dunlin_admin::{HintAction, HintParams, HintStatusResponse, HintTarget};
 use dunlin_node::Node;
@@ -55,7 +55,7 @@ fn target(node: &Node, h: &HintStats) -> HintTarget {
 }
 
 fn oldest_s(node: &Node, h: &HintStats) -> Option<u64> {
-    h.oldest.map(|at| node.runtime.wall().0.saturating_sub(at.0) / 1_000_000)
+    h.oldest.map(|at| age_s(node, at))
 }
 
 /// Pauses, resumes or truncates hints, for all targets or for one.

@@ -1,22 +1,18 @@
 //! Admin API endpoints: the queries and operations that a node offers to operators.
 //!
-//! [`status`] reports on the cluster, [`stats`] on counters, [`work`] holds the slower operations, and
-//! [`storage`] those on local data, which run as [`tasks`] if they may take hours.
+//! [`status`] reports on the cluster, [`stats`] and [`metrics`] on counters, and [`storage`] has the operations
+//! on local data, which run as [`tasks`] if they may take hours. [`AdminRoutes`] gives each endpoint its handler.
 
-mod archive;
 mod builds;
 mod changes;
 mod config;
 mod define;
 mod explain;
 mod hints;
-mod indexes;
-mod load;
-mod partitions;
+mod metrics;
 mod paxos;
 mod plan;
 mod reachability;
-mod read_pool;
 mod repairs;
 mod restore;
 mod stats;
@@ -27,9 +23,7 @@ mod tombstones;
 mod topology;
 mod traffic;
 mod warnings;
-mod watch;
 mod work;
-mod workers;
 
 pub use work::AdminError;
 
@@ -98,12 +92,7 @@ impl AdminApi {
 
     /// Returns the node's metrics as OpenMetrics text. May wait for the disk.
     pub fn metrics(&self) -> String {
-        let mut samples = stats::samples(&self.node, &self.transports);
-        samples.extend(paxos::samples(&self.node));
-        samples.extend(indexes::samples(&self.node));
-        samples.extend(watch::samples(&self.node));
-        samples.extend(stats::steps(&self.runtimes));
-        samples.extend(workers::samples(&self.node, &self.runtimes));
+        let samples = metrics::samples(&self.node, &self.runtimes, &self.transports);
         self.node.metrics.render(samples, crate::observability::process_metrics::samples())
     }
 
@@ -202,6 +191,7 @@ impl AdminRoutes {
             Box::pin(async move { started?.await.map(|response| json!(response)) })
         };
         let routes = if E::IS_POST { &mut self.operations } else { &mut self.async_queries };
+        assert!(routes.iter().all(|(path, _)| *path != E::PATH), "{} has two handlers", E::PATH);
         routes.push((E::PATH, Box::new(handle)));
         self
     }
@@ -229,7 +219,7 @@ impl AdminRoutes {
             .query(api::CompactionStats, |a, ()| Ok(stats::compactions(&a.node, &a.tasks)))
             .query(api::TableStats, |a, scope| Ok(stats::tables(&a.node, &work::tables(&a.node, &scope)?)))
             .query(api::Tombstones, |a, scope| tombstones::tombstones(&a.node, &scope))
-            .query(api::Indexes, |a, ()| Ok(indexes::list(&a.node)))
+            .query(api::Indexes, |a, ()| Ok(stats::indexes(&a.node)))
             .query(api::ClientStats, |a, ()| Ok(traffic::clients(&a.node)))
             .query(api::HotPartitions, |a, top| traffic::top_partitions(&a.node, &top))
             .query(api::PaxosStats, |a, top| paxos::stats(&a.node, &top))
@@ -296,7 +286,7 @@ impl AdminRoutes {
                 api::Define,
                 |a, options, body| async move { define::define(&a.node, &options, &body).await },
             )
-            .run(api::Load, |a, table, body| async move { load::load(&a.node, &table, &body).await })
+            .run(api::Load, |a, table, body| async move { restore::load(&a.node, &table, &body).await })
             .run(api::LoadRole, |a, (), body| async move { define::role(&a.node, &body).await })
     }
 }

@@ -1,6 +1,7 @@
 //! Statistics of conditional statements, counters and serial reads, for `nodetool paxosstats` and `/metrics`.
 
 use super::traffic;
+use super::work::age_s;
 use crate::admin::AdminError;
 use dunlin_admin::{PaxosStatsResponse, StalledPartition, TopParams};
 use dunlin_cas::PaxosStats;
@@ -64,7 +65,7 @@ pub(super) fn stats(node: &Node, params: &TopParams) -> Result<PaxosStatsRespons
         Some(StalledPartition {
             table: view.name_of_table(table),
             key: partition_text(view.schema.table_by_id(table)?, partition.as_bytes())?,
-            age_s: node.runtime.wall().0.saturating_sub(oldest_change.0) / 1_000_000,
+            age_s: age_s(node, oldest_change),
         })
     };
     let (contended, over_s) = traffic::most_frequent(node, params, KeyAccess::Contended)?;

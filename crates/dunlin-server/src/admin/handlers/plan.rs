@@ -52,7 +52,7 @@ pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, Adm
 }
 
 fn chain(node: &Node) -> Result<LayoutChain, AdminError> {
-    let none = || AdminError::Conflict("this node is not part of a cluster yet".to_owned());
+    let none = || AdminError::conflict("this node is not part of a cluster yet");
     node.membership.chain().ok_or_else(none)
 }
 

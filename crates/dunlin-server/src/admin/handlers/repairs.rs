@@ -122,9 +122,7 @@ impl Repairs {
         let (id, first) = {
             let mut states = self.states.lock();
             if states.values().filter(|s| s.status.running).count() >= RUNNING_MAX {
-                return Err(AdminError::Conflict(
-                    "too many repairs are running; wait for one to finish".to_owned(),
-                ));
+                return Err(AdminError::conflict("too many repairs are running; wait for one to finish"));
             }
             while states.len() >= REPAIRS_MAX {
                 let Some(oldest) = states.iter().find(|(_, s)| !s.status.running).map(|(id, _)| *id) else {

@@ -1,4 +1,4 @@
-//! Online restore of one table from a snapshot, typically after an accidental DROP or TRUNCATE.
+//! Online restore of one table: from a local snapshot, typically after a DROP or TRUNCATE, or from a backup.
 //!
 //! The rows are merged into the table as if they came from another replica, so later writes are preserved. If
 //! the table no longer exists, it is recreated from the definition in the snapshot.
@@ -7,16 +7,20 @@ use super::define;
 use super::tasks::{OperatorTasks, TaskBody};
 use super::work::{failed, reason};
 use crate::admin::AdminError;
+use bytes::Bytes;
 use dunlin_admin::{
-    RestoreParams, RestoreResult, SnapshotMember, SnapshotMetadata, TaskStatus, endpoint as api,
+    LoadParams, LoadResponse, RestoreParams, RestoreResult, SnapshotMember, SnapshotMetadata, TaskStatus,
+    endpoint as api,
 };
 use dunlin_node::Node;
 use dunlin_node::maintenance::auto_snapshot;
 use dunlin_node::maintenance::snapshot_metadata::members_only;
+use dunlin_query::yield_budget::KeyYieldBudget;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::Layout;
 use dunlin_storage::{Engine, EngineError, EngineProgress};
 use dunlin_store::table_of_directory;
+use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::{ConflictMode, Key, KeyRef, Record, TableDef, TableId, Token};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::{Arc, OnceLock, Weak};
@@ -228,7 +232,7 @@ fn decode_row(
     let malformed = |what| EngineError::Malformed { what, offset: 0 };
     let key = Key::new(key.to_vec()).map_err(|_| malformed("a key in the snapshot"))?;
     let record = Record::decode_slice(record).map_err(|e| malformed(e.what))?;
-    Ok((key, convert_record(table, from, record).map_err(EngineError::Rejected)?))
+    Ok((key, convert_record(table, from, record).map_err(|e| EngineError::Rejected(e.to_string()))?))
 }
 
 fn merge_row(
@@ -247,9 +251,14 @@ fn merge_row(
     Err(EngineError::Rejected("this node is overloaded and rejects writes: try again later".to_owned()))
 }
 
+/// A restored record cannot be stored in a table with this conflict mode.
+#[derive(Debug, thiserror::Error)]
+#[error("the restored rows are incompatible with a table that has conflicts = '{}'", .0.name())]
+struct IncompatibleRecord(ConflictMode);
+
 /// Converts a record that was written to table `from` into a record of `table`. Fails if one table keeps
 /// siblings and the other is last-write-wins.
-pub(super) fn convert_record(table: &TableDef, from: TableId, record: Record) -> Result<Record, String> {
+fn convert_record(table: &TableDef, from: TableId, record: Record) -> Result<Record, IncompatibleRecord> {
     match (record, table.conflicts) {
         (Record::Siblings(set), ConflictMode::Siblings) if from != table.id => {
             Ok(Record::Siblings(set.restored_from(from)))
@@ -259,10 +268,7 @@ pub(super) fn convert_record(table: &TableDef, from: TableId, record: Record) ->
         (record @ Record::RangeTombstones(_), ConflictMode::LastWriteWins) if table.is_clustered() => {
             Ok(record)
         }
-        (_, mode) => Err(format!(
-            "the restored rows are incompatible with a table that has conflicts = '{}'",
-            mode.name()
-        )),
+        (_, mode) => Err(IncompatibleRecord(mode)),
     }
 }
 
@@ -304,7 +310,7 @@ fn check_same_ring(node: &Node, name: &str, origin: &SnapshotMetadata) -> Result
     if origin.cluster_id == ours {
         let check =
             |layout: &Arc<Layout>| origin.check_ring(name, layout.version, &layout.ownership_digest());
-        return node.view().layouts.iter().try_for_each(check).map_err(AdminError::Conflict);
+        return node.view().layouts.iter().try_for_each(check).map_err(AdminError::conflict);
     }
     Err(AdminError::Conflict(format!(
         "snapshot {name} belongs to another cluster ({:?}, node {}): put the snapshots of all its nodes \
@@ -312,4 +318,42 @@ fn check_same_ring(node: &Node, name: &str, origin: &SnapshotMetadata) -> Result
          this cluster",
         origin.cluster_name, origin.node
     )))
+}
+
+/// Maximum number of records written concurrently.
+const LOAD_CONCURRENCY: usize = 256;
+
+/// Handles `load`: writes the records of a backup to their current owners.
+/// The request is idempotent; after an error, some records may have been written.
+pub(super) async fn load(
+    node: &Arc<Node>,
+    params: &LoadParams,
+    body: &Bytes,
+) -> Result<LoadResponse, AdminError> {
+    let LoadParams { table: name, of } = params;
+    let of = u64::from_str_radix(of, 16)
+        .map_err(|_| AdminError::BadRequest(format!("parameter of={of} is not a table id")))?;
+    let view = node.view();
+    let table = name.split_once('.').and_then(|(keyspace, name)| view.schema.shared_table(keyspace, name));
+    let table = table.cloned().ok_or_else(|| AdminError::BadRequest(format!("unknown table {name}")))?;
+    let (mut reader, mut records) = (ByteReader::new(body), Vec::new());
+    let malformed = |e: DecodeError| AdminError::BadRequest(format!("malformed request body: {e}"));
+    while reader.remaining() > 0 {
+        let key = reader.bytes("key").map_err(malformed)?;
+        records.push((key, reader.bytes("record").map_err(malformed)?));
+    }
+    let (count, yield_budget) = (records.len(), KeyYieldBudget::default());
+    let put = |(key, record): (Bytes, Bytes)| {
+        let (table, yield_budget) = (&table, &yield_budget);
+        async move {
+            yield_budget.consume(&*node.runtime).await;
+            let key = Key::new(key).map_err(|e| AdminError::BadRequest(e.to_string()))?;
+            let record = Record::decode(&record).map_err(malformed)?;
+            let record = convert_record(table, TableId(of), record).map_err(AdminError::conflict)?;
+            let done = node.coordinator().restore_record(table, key, record, FORWARD_TIMEOUT).await;
+            done.map_err(|error| AdminError::Conflict(error.message))
+        }
+    };
+    stream::iter(records).map(put).buffer_unordered(LOAD_CONCURRENCY).try_collect::<()>().await?;
+    Ok(LoadResponse { records: count })
 }

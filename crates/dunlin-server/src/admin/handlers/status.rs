@@ -271,9 +271,8 @@ pub(super) fn named_key(
 ) -> Result<(TableDef, KeyArgument, Token), AdminError> {
     let def = named_table(node, &params.keyspace, &params.table)?;
     let view = node.view();
-    let layout = view
-        .read_layout()
-        .ok_or_else(|| AdminError::Conflict("this node is not part of a cluster yet".to_owned()))?;
+    let layout =
+        view.read_layout().ok_or_else(|| AdminError::conflict("this node is not part of a cluster yet"))?;
     let key = KeyArgument::parse(&def, columns(&def), &params.key).map_err(AdminError::BadRequest)?;
     let token = layout.token(&def, &key.key);
     Ok((def, key, token))
@@ -296,9 +295,8 @@ pub(super) fn sstables_of(node: &Node, params: &KeyParams) -> Result<SstablesRes
 pub(super) fn endpoints(node: &Node, params: &KeyParams) -> Result<EndpointsResponse, AdminError> {
     let (def, _, token) = named_key(node, params, TableDef::partition_key)?;
     let view = node.view();
-    let layout = view
-        .read_layout()
-        .ok_or_else(|| AdminError::Conflict("this node is not part of a cluster yet".to_owned()))?;
+    let layout =
+        view.read_layout().ok_or_else(|| AdminError::conflict("this node is not part of a cluster yet"))?;
     let keyspace = view.schema.keyspace(&def.keyspace);
     let replication = keyspace.map_or(&Replication::Simple(1), |k| layout.replication_of(k));
     let placement = Placement::new(layout, replication);

@@ -1,7 +1,7 @@
 //! Maintenance operations on this node's data: flush, drain, compact, verify, scrub, cleanup and snapshots.
 
 use super::tasks::{OperatorTasks, Sizes, TaskBody};
-use super::work;
+use super::work::{self, age_s};
 use crate::admin::AdminError;
 use dunlin_admin::{
     CleanupResult, ClearSnapshotParams, ClusterSnapshot, CompactResult, CorruptRegionInfo, DrainResponse,
@@ -166,7 +166,7 @@ pub(super) async fn cleanup(
     if node.membership.chain().is_none_or(|chain| chain.in_transition()) {
         let message =
             "a topology change is in progress: run cleanup when `nodetool layout` shows in_transition false";
-        return Err(AdminError::Conflict(message.to_owned()));
+        return Err(AdminError::conflict(message));
     }
     let (view, mut removals) = (node.view(), Vec::new());
     for (table, name) in &tables {
@@ -276,7 +276,7 @@ fn summarize(node: &Node, snapshot: &EngineSnapshot) -> SnapshotSummary {
         .collect();
     SnapshotSummary {
         name: snapshot.name.clone(),
-        age_s: node.runtime.wall().0.saturating_sub(snapshot.created.0) / 1_000_000,
+        age_s: age_s(node, snapshot.created),
         files: snapshot.tables.iter().map(|t| t.sstables.len()).sum(),
         size_bytes: snapshot.tables.iter().map(|t| t.bytes()).sum(),
         tables,

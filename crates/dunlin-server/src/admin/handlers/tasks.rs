@@ -124,7 +124,7 @@ impl OperatorTasks {
         let mut states = self.states.lock();
         if states.values().filter(|s| s.running).count() >= RUNNING_MAX {
             let message = "too many tasks are queued; wait for one to finish (nodetool tasks lists them)";
-            return Err(AdminError::Conflict(message.to_owned()));
+            return Err(AdminError::conflict(message));
         }
         while states.len() >= TASKS_MAX {
             let Some(oldest) = states.iter().find(|(_, s)| !s.running).map(|(id, _)| *id) else { break };
@@ -132,7 +132,11 @@ impl OperatorTasks {
         }
         let id = self.next_id();
         let task = TaskStatus { id, verb: operation.to_owned(), running: true, ..TaskStatus::default() };
-        states.insert(id, task.clone());
+        let replaced = states.insert(id, task.clone());
+        debug_assert!(
+            replaced.is_none() && states.len() <= TASKS_MAX,
+            "ids are unique, and old tasks are evicted"
+        );
         Ok(task)
     }
 

@@ -13,7 +13,7 @@ use dunlin_types::HostId;
 /// Handles `join`: makes this node request membership, even if an earlier request was aborted.
 /// `accept_data_loss=` lists the keyspaces for which the join may proceed although it would lose data.
 pub(super) async fn join(node: &Node, params: &ChangeParams) -> Result<StagedResponse, AdminError> {
-    node.membership.topology().retry_join().map_err(|why| AdminError::Conflict(why.to_owned()))?;
+    node.membership.topology().retry_join().map_err(AdminError::conflict)?;
     let done = match accepted(params).as_slice() {
         [] => Ok(()),
         keyspaces => node.membership.topology().accept_data_loss(keyspaces).await,

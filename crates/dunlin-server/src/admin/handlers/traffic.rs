@@ -1,8 +1,8 @@
 //! Client traffic endpoints: connections (`clientstats`), hot keys (`toppartitions`) and latencies
-//! (`proxyhistograms`, `tablehistograms`).
+//! (`proxyhistograms`, `tablehistograms`), and the statistics of `WATCH`.
 
 use super::status::named_table;
-use super::{watch, work};
+use super::work;
 use crate::admin::AdminError;
 use dunlin_admin::{
     ClientGroup, ClientStatsResponse, PartitionCount, Percentiles, ProxyHistograms, TableHistograms,
@@ -10,14 +10,17 @@ use dunlin_admin::{
 };
 use dunlin_node::Node;
 use dunlin_node::observability::keys::partition_text;
+use dunlin_node::observability::metrics::MetricSample;
 use dunlin_replication::load::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::load::latencies::LatencyBuckets;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::record::Origin;
 use dunlin_types::record::row::Row;
 use dunlin_types::{Record, RecordValue, TableId, Token, TokenRange};
+use dunlin_watch::{WatchResetReason, WatchStats};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// Default number of keys listed by `toppartitions`.
 const TOP: usize = 10;
@@ -49,8 +52,8 @@ pub(super) fn clients(node: &Node) -> ClientStatsResponse {
     ClientStatsResponse {
         connections: clients.iter().map(|kind| kind.connections).sum(),
         clients,
-        watch_polls_waiting: watch::polls_waiting(node),
-        watch_resets: watch::resets(node).map(|(reason, count)| (reason.to_owned(), count)).collect(),
+        watch_polls_waiting: polls_waiting(node),
+        watch_resets: watch_resets(node).map(|(reason, count)| (reason.to_owned(), count)).collect(),
     }
 }
 
@@ -211,4 +214,48 @@ fn percentiles_of(mut values: Vec<u64>) -> Percentiles {
     values.sort_unstable();
     let at = |share: f64| (values.len().saturating_sub(1) as f64 * share).round() as usize;
     Percentiles::new(values.len() as u64, |share| values.get(at(share)).copied())
+}
+
+fn watch_total(node: &Node, counter: impl Fn(&WatchStats) -> &AtomicU64) -> u64 {
+    node.total(|worker| counter(&worker.clients.watch.stats))
+}
+
+/// Returns the number of statements that are waiting for a change.
+fn polls_waiting(node: &Node) -> u64 {
+    watch_total(node, |stats| &stats.polls_waiting)
+}
+
+/// Returns the name of each reason for a reset, with its count.
+fn watch_resets(node: &Node) -> impl Iterator<Item = (&'static str, u64)> {
+    let reasons = WatchResetReason::ALL.into_iter().enumerate();
+    reasons.map(|(at, reason)| (reason.name(), watch_total(node, |stats| &stats.resets[at])))
+}
+
+/// Returns the metrics of `WATCH`.
+pub(super) fn watch_samples(node: &Node) -> impl Iterator<Item = MetricSample> {
+    let help = "Times that a watcher had to start again with all rows";
+    let resets = watch_resets(node)
+        .map(|(reason, count)| MetricSample::counter("watch_resets", help, count).with("reason", reason));
+    resets.chain([
+        MetricSample::gauge(
+            "watch_polls_waiting",
+            "WATCH statements that are waiting for a change",
+            polls_waiting(node),
+        ),
+        MetricSample::counter(
+            "watch_rows_delivered",
+            "Rows that WATCH returned, including deleted ones",
+            watch_total(node, |stats| &stats.rows_delivered),
+        ),
+        MetricSample::counter(
+            "watch_duplicates_skipped",
+            "Changes that WATCH skipped because it had delivered them from another replica",
+            watch_total(node, |stats| &stats.duplicates_skipped),
+        ),
+        MetricSample::counter(
+            "watch_quorum_reads",
+            "Changes that WATCH had to repair because no quorum had the same record",
+            watch_total(node, |stats| &stats.quorum_reads),
+        ),
+    ])
 }

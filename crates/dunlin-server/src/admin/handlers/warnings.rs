@@ -1,12 +1,14 @@
 //! Warnings for operators, one line each, shown by `nodetool status` and the status page.
 
 use super::changes;
+use super::work::age_s;
 use dunlin_cluster::schema::too_few_nodes;
 use dunlin_gossip::key;
 use dunlin_node::Node;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
+use dunlin_storage::ReadMode;
 use dunlin_store::corruption;
-use dunlin_types::NotReadyReason;
+use dunlin_types::{NotReadyReason, TableDef};
 use std::collections::BTreeSet;
 
 /// Maximum number of keys with large sibling sets that are listed by name.
@@ -27,12 +29,12 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         corrupt_or_lost_data,
         backlog,
         orphaned_tables,
-        super::archive::warnings,
+        archive,
         hints,
         schema,
         clocks,
         siblings,
-        super::partitions::warnings,
+        large_partitions,
     ];
     topics.into_iter().flat_map(|topic| topic(node)).collect()
 }
@@ -249,4 +251,44 @@ fn siblings(node: &Node) -> Vec<String> {
         )
     });
     named.chain((more > 0).then(|| format!("{more} more keys have many or large siblings"))).collect()
+}
+
+/// Archive lag in seconds above which a warning is shown; several rounds of `dunlin backup archive`.
+const ARCHIVE_LAG_MAX_S: u64 = 300;
+
+pub(super) fn archive_lag_s(node: &Node) -> u64 {
+    let Some(stats) = node.store.engine().archive_stats() else { return 0 };
+    stats.oldest.map_or(node.uptime().as_secs(), |oldest| age_s(node, oldest))
+}
+
+fn archive(node: &Node) -> Vec<String> {
+    let line = |lag| {
+        format!(
+            "the archived commit log has not been fetched for {lag} s: check that `dunlin backup archive` \
+             is running on this node"
+        )
+    };
+    Some(archive_lag_s(node)).filter(|lag| *lag > ARCHIVE_LAG_MAX_S).map(line).into_iter().collect()
+}
+
+/// Uncompressed size from which a partition is reported in a warning.
+const LARGE_PARTITION_BYTES: u64 = 1 << 30;
+
+/// Warns about each table with a very large partition, based on the SSTables whose indexes are in memory.
+fn large_partitions(node: &Node) -> Vec<String> {
+    let warning = |table: &TableDef| {
+        let largest = node.store.engine().largest_partitions(table.id, 1, ReadMode::Memory).ok()?.pop()?;
+        let (keyspace, name, mib) = (&table.keyspace, &table.name, largest.bytes >> 20);
+        (largest.bytes >= LARGE_PARTITION_BYTES).then(|| {
+            format!(
+                "{keyspace}.{name} has a partition of {mib} MiB, which more nodes cannot share: see `nodetool \
+                 tablestats {keyspace} {name}`, and consider another column in the partition key"
+            )
+        })
+    };
+    let view = node.view();
+    view.tables()
+        .filter(|table| table.def.is_clustered() && table.base.is_none())
+        .filter_map(|table| warning(&table.def))
+        .collect()
 }

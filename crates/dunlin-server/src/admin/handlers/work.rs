@@ -5,7 +5,7 @@ use dunlin_admin::params::ParamError;
 use dunlin_node::Node;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::runtime::blocking;
-use dunlin_types::{HostId, TableId};
+use dunlin_types::{HostId, Micros, TableId};
 use std::sync::Arc;
 
 /// Error returned by an admin endpoint; each variant maps to an HTTP status.
@@ -26,9 +26,14 @@ pub enum AdminError {
 }
 
 impl AdminError {
+    /// Returns the error for a request that `reason` prevents.
+    pub(crate) fn conflict(reason: impl ToString) -> AdminError {
+        AdminError::Conflict(reason.to_string())
+    }
+
     /// Returns the error for work that was not done because the process is exiting.
     pub(crate) fn stopping() -> AdminError {
-        AdminError::Conflict("the node is shutting down".to_owned())
+        AdminError::conflict("the node is shutting down")
     }
 }
 
@@ -88,4 +93,9 @@ pub(super) async fn off_worker<T: Send + 'static>(
 /// Resolves a node's name or host id.
 pub(super) fn host(node: &Node, name: &str) -> Result<HostId, AdminError> {
     node.membership.status().host_of(name).map_err(AdminError::BadRequest)
+}
+
+/// Returns the whole seconds since `at`; 0 if it is in the future.
+pub(super) fn age_s(node: &Node, at: Micros) -> u64 {
+    node.runtime.wall().0.saturating_sub(at.0) / 1_000_000
 }
