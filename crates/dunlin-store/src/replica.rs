@@ -72,7 +72,6 @@ impl ReplicaStore for StoreHandle {
                 limit.min(PAGE_ENTRIES_MAX),
                 bytes.min(PAGE_BYTES_MAX),
                 mode,
-                ReadMode::Blocking,
             )?;
             let entry = |(token, key, record)| ScannedRecord { token, key, record };
             let entries = found.entries.into_iter().map(entry).collect();

@@ -5,7 +5,7 @@
 
 use crate::support::{key, latest};
 use dunlin_storage::fs::{Fs, OpenMode, OsFs, create_dirs, parent, read_file};
-use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions};
+use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::SiblingSet;
