@@ -1,12 +1,12 @@
-//! Test doubles and conformance suites for a node's I/O traits.
+//! Test doubles and conformance suites for a node's I/O traits: an [`executor`] with virtual time, a [`network`],
+//! [`fs::MemFs`] and [`InstantRuntime`].
 //!
 //! Product crates use this crate only as a dev-dependency; the simulator and the fuzz targets depend on it
-//! directly. The doubles are an [`executor`] with virtual time, a [`network`], [`fs::MemFs`], [`MemoryStore`] and
-//! [`InstantRuntime`].
+//! directly. It does not depend on `dunlin-replication`, so a change there does not compile it again.
 //!
 //! A crate's unit tests are compiled against a second copy of that crate, whose traits the types here do not
-//! implement. The unit tests of `dunlin-storage` therefore include the source of [`fs`] with `#[path]`, and
-//! those of `dunlin-replication` the source of [`MemoryStore`]. These sources must not refer to `crate::`.
+//! implement. The unit tests of `dunlin-storage` therefore include the source of [`fs`] with `#[path]`, and that
+//! source must not refer to `crate::`.
 //!
 //! `loom_sync.rs` is no module of this crate. The loom tests include it with `#[path]`, so that the simulator
 //! does not depend on loom.
@@ -20,8 +20,6 @@ mod instant_runtime;
 pub mod network;
 pub mod partition;
 mod ports;
-mod store;
 
 pub use instant_runtime::{InstantRuntime, run};
 pub use ports::reserve_ports;
-pub use store::MemoryStore;

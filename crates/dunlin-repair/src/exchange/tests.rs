@@ -21,7 +21,8 @@ use dunlin_replication::ranges::observer::RangeObserver;
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_ring::LayoutStamp;
-use dunlin_testkit::{InstantRuntime, MemoryStore, run};
+use dunlin_testcluster::FaultyStore;
+use dunlin_testkit::{InstantRuntime, run};
 use dunlin_transport::codec;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
@@ -66,7 +67,7 @@ const NOT_OWNED: Token = Token(u64::MAX);
 
 struct RepairTestNode {
     runtime: Arc<InstantRuntime>,
-    store: Arc<MemoryStore>,
+    store: Arc<FaultyStore>,
     reader: RepairReader,
     local: LocalReplica,
     responder: Responder,
@@ -82,7 +83,7 @@ impl RepairTestNode {
     fn new(page_records: usize) -> RepairTestNode {
         let instant = Arc::new(InstantRuntime::default());
         let runtime: SharedRuntime = instant.clone();
-        let store = Arc::new(MemoryStore::new(runtime.clone()));
+        let store = Arc::new(FaultyStore::new(runtime.clone()));
         let local = LocalReplica::new(store.clone(), runtime.clone(), Arc::new(HlcClock::default()));
         let trees = Arc::new(TreeCache::new(1 << 16));
         store.observe_tables(trees.clone());

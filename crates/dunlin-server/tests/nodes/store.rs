@@ -5,9 +5,9 @@ use dunlin_node::runtime::TokioRuntime;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_store::{Disk, StoreHandle, StoreMode, ThreadOptions, table_options};
+use dunlin_testcluster::{FaultyStore, conformance};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
-use dunlin_testkit::{MemoryStore, conformance};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::{MaybeReady, SharedRuntime};
 use dunlin_types::schema::{Compression, ConflictMode};
@@ -57,12 +57,12 @@ fn all_stores_pass_the_conformance_suite() {
         });
         let threaded =
             StoreHandle::start_threaded(one, Arc::default(), disk(&fs[0]), &runtime, options()).unwrap();
-        conformance::store::run(&*threaded, TableId(1), TableId(2)).await;
+        conformance::run(&*threaded, TableId(1), TableId(2)).await;
         threaded.close().await.unwrap();
         let inline = StoreHandle::start_inline(other, Arc::default(), disk(&fs[1]), &runtime);
-        conformance::store::run(&*inline, TableId(1), TableId(2)).await;
+        conformance::run(&*inline, TableId(1), TableId(2)).await;
         inline.close().await.unwrap();
-        conformance::store::run(&MemoryStore::new(runtime), TableId(1), TableId(2)).await;
+        conformance::run(&FaultyStore::new(runtime), TableId(1), TableId(2)).await;
     });
 }
 

@@ -2,6 +2,5 @@
 
 pub mod fs;
 pub mod runtime;
-pub mod store;
 pub mod terminal;
 pub mod transport;

@@ -28,7 +28,8 @@ impl Default for NetworkConditions {
 }
 
 impl NetworkConditions {
-    /// Returns the conditions under which every message takes `delay`, and a microsecond for each 100 bytes.
+    /// Returns the conditions under which every message takes `delay` whatever its size, so that none overtakes
+    /// another.
     pub fn constant(delay: Nanos) -> NetworkConditions {
         NetworkConditions { delay_min: delay, delay_max: delay, duplication: 0.0 }
     }
@@ -64,7 +65,9 @@ impl SimLink {
     /// Draws the delay of a message of `bytes` bytes; `None` if the message is lost permanently.
     pub fn delay(&self, conditions: &NetworkConditions, bytes: usize, rng: &mut SeededRng) -> Option<Nanos> {
         let mut delay = rng.heavy_tail(conditions.delay_min, conditions.delay_max) + self.extra_delay;
-        delay += bytes as u64 / BYTES_PER_MICROSECOND * MICROSECOND;
+        if conditions.delay_min < conditions.delay_max {
+            delay += bytes as u64 / BYTES_PER_MICROSECOND * MICROSECOND;
+        }
         if self.loss > 0.0 {
             // Each lost transmission costs one retransmission timeout, with exponential backoff.
             let mut wait = 3 * (conditions.delay_min + self.extra_delay) + 5 * MILLISECOND;

@@ -23,7 +23,7 @@ const LAYERS: &[&[&str]] = &[
     &["dunlin-repair"],
     &["dunlin-cluster", "dunlin-testkit"],
     &["dunlin-query"],
-    &["dunlin-frontend"],
+    &["dunlin-frontend", "dunlin-testcluster"],
     &["dunlin-node"],
     &["dunlin-server", "dunlin-client"],
     &["dunlin-check", "dunlin-backup", "dunlin-migrate"],
@@ -34,7 +34,8 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// Crates that exist only for testing and are never part of a product binary.
-const TEST_ONLY: &[&str] = &["dunlin-testkit", "dunlin-linearizability", "dunlin-sim", "dunlin-tests"];
+const TEST_ONLY: &[&str] =
+    &["dunlin-testkit", "dunlin-testcluster", "dunlin-linearizability", "dunlin-sim", "dunlin-tests"];
 
 /// Third-party crates, each with the only workspace crates that may depend on it. Unlisted crates are
 /// unrestricted.

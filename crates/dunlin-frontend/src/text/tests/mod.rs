@@ -1,4 +1,4 @@
-//! Tests of sessions and connections on a single node, with a real coordinator and an in-memory store.
+//! Tests of sessions and connections on a single node, with a real coordinator and store.
 #![allow(clippy::disallowed_methods)] // this file implements the tests' I/O traits: clock, timers, tasks
 
 mod admission;
@@ -30,7 +30,7 @@ use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
-use dunlin_testkit::MemoryStore;
+use dunlin_testcluster::FaultyStore;
 use dunlin_testkit::fs::MemFs;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskControl, TaskHandle};
@@ -225,7 +225,7 @@ impl PeerSync for Backend {
 /// A single test node, with access to its internals.
 pub struct TestNode {
     pub services: Arc<ClientServices>,
-    pub store: Arc<MemoryStore>,
+    pub store: Arc<FaultyStore>,
     backend: Arc<Backend>,
     runtime: Arc<TestRuntime>,
 }
@@ -262,7 +262,7 @@ impl TestNode {
             addresses: BTreeMap::new(),
         };
         let views = Arc::new(Views::new(View::build(empty, None)));
-        let store = Arc::new(MemoryStore::new(Arc::clone(&shared)));
+        let store = Arc::new(FaultyStore::new(Arc::clone(&shared)));
         store.hold("slow");
         let hints =
             HintStore::open(Arc::new(MemFs::new()), Arc::clone(&shared), HintConfig::default()).unwrap();

@@ -1,0 +1,157 @@
+//! Conditional statements and serial reads without faults.
+
+use crate::statement::CasCluster;
+use crate::statement::NumberStatement::{Increment, Insert, Reset};
+use dunlin_cas::{CasOutcome, CasRequest};
+use dunlin_testcluster::RequestTestCluster;
+use dunlin_testcluster::wide_table::{MODES, set};
+use dunlin_types::error::WriteApplied;
+use dunlin_types::mutation::Change;
+use dunlin_types::partition::{KeyRange, Slice};
+use dunlin_types::{ErrorCode, Record, SerialConsistency};
+use futures::future::join_all;
+
+fn in_both_modes(test: impl AsyncFn(&CasCluster)) {
+    for mode in MODES {
+        let cluster = CasCluster::new(RequestTestCluster::new(3, 3), mode);
+        cluster.sim.run(test(&cluster));
+    }
+}
+
+fn rejected(value: &'static str) -> CasOutcome {
+    CasOutcome::NotApplied { result: value.into() }
+}
+
+#[test]
+fn one_of_concurrent_inserts_is_applied() {
+    in_both_modes(async |cluster| {
+        let outcomes = join_all((0..9).map(|client| cluster.decide(client % 3, Insert(0)))).await;
+        assert_eq!(outcomes.iter().filter(|outcome| **outcome == rejected("1")).count(), 8);
+        assert_eq!(cluster.partition_texts("p").await, ["1"]);
+    });
+}
+
+#[test]
+fn lone_write_takes_three_round_trips_and_leaves_no_changes() {
+    in_both_modes(async |cluster| {
+        let [proposer] = cluster.proposer_order();
+        cluster.decide(proposer, Insert(0)).await;
+        assert_eq!(cluster.sim.now_ms(), 6);
+        cluster.pause(10).await;
+        assert_eq!(cluster.net.calls.lock().unwrap().len(), 2 * 4);
+        assert!(cluster.nodes.iter().all(|node| node.core.unfinished.count() == 0));
+    });
+}
+
+#[test]
+fn contention_is_batched_across_nodes_workers_and_serial_levels() {
+    in_both_modes(async |cluster| {
+        let workers = cluster.nodes.iter().zip(&cluster.proposers).flat_map(|(node, proposer)| {
+            [proposer.clone(), proposer.for_worker(node.coordinator.for_worker(node.core.clone()))]
+        });
+        let workers: Vec<_> = workers.collect();
+        let increments = (0..600).map(|client| {
+            let serial =
+                if client % 5 == 0 { SerialConsistency::LocalSerial } else { SerialConsistency::Serial };
+            workers[client % 6].compare_and_set(CasRequest { serial, ..cluster.conditional(Increment(0)) })
+        });
+        assert!(join_all(increments).await.iter().all(Result::is_ok));
+        assert_eq!(cluster.partition_texts("p").await, ["600"]);
+        assert_eq!(cluster.paxos_total(|stats| &stats.preemptions), 0);
+        assert!(cluster.paxos_total(|stats| &stats.rounds) < 10);
+        let stored = cluster.nodes[0].store.contents(cluster.rows.id);
+        assert!(stored.values().all(|row| row.approximate_size() < 100), "the row has not grown");
+    });
+}
+
+#[test]
+fn retry_gets_the_first_result_whatever_has_changed() {
+    in_both_modes(async |cluster| {
+        cluster.put(0, cluster.mutate("p", [set(1, 1, "x")])).await.unwrap();
+        let with_id =
+            |id, statement| CasRequest { request_id: Some([id; 16]), ..cluster.conditional(statement) };
+        let all = |node| {
+            join_all(
+                [with_id(0, Increment(0)), with_id(1, Insert(1)), with_id(2, Increment(1))]
+                    .map(|request| cluster.cas(node, request)),
+            )
+        };
+        let (first, concurrent) = futures::join!(all(0), all(0));
+        assert!(matches!(
+            first[..],
+            [Ok(CasOutcome::Applied { .. }), Ok(CasOutcome::NotApplied { .. }), Err(_)]
+        ));
+        assert_eq!(concurrent, first);
+        cluster.decide(0, Reset(7)).await;
+        assert_eq!(all(1).await, first);
+        let error = cluster.cas(2, with_id(0, Insert(3))).await.unwrap_err();
+        assert_eq!((error.code, error.applied), (ErrorCode::Invalid, Some(WriteApplied::No)));
+        assert_eq!(cluster.partition_texts("p").await, ["1"]);
+    });
+}
+
+#[test]
+fn plain_and_conditional_writes_supersede_each_other_whatever_the_clocks() {
+    in_both_modes(async |cluster| {
+        cluster.put_ahead_of_first(cluster.mutate("p", [set(0, 1, "5"), set(0, 2, "b")])).await;
+        cluster.decide(0, Increment(0)).await;
+        assert_eq!(cluster.partition_texts("p").await, ["6b"]);
+        cluster.put(0, cluster.mutate("p", [set(0, 1, "2")])).await.unwrap();
+        assert_eq!(cluster.decide(2, Insert(0)).await, rejected("2"));
+    });
+}
+
+#[test]
+fn deletion_of_several_pages_spares_the_rows_of_its_batch() {
+    in_both_modes(async |cluster| {
+        cluster.put(0, cluster.mutate("p", (1..700).map(|row| set(row, 2, "old")))).await.unwrap();
+        join_all([Insert(800), Reset(600), Increment(600)].map(|statement| cluster.decide(0, statement)))
+            .await;
+        cluster.pause(10).await;
+        let last = Slice { reversed: true, ..Slice::new([KeyRange::rows()].into()) };
+        assert_eq!(cluster.texts(&cluster.serial_slice(0, last).await.unwrap()), ["2"]);
+        assert!(!cluster.serial_texts(0).await.contains(&"old".to_owned()));
+    });
+}
+
+#[test]
+fn statement_that_reads_too_much_fails_alone() {
+    let cluster = CasCluster::new(RequestTestCluster::new(1, 1), MODES[0]);
+    cluster.sim.run(async {
+        for rows in [0..6000, 6000..12_000] {
+            cluster.put(0, cluster.mutate("p", rows.map(|row| set(row, 1, "7")))).await.unwrap();
+        }
+        let (large, small) =
+            futures::join!(cluster.cas(0, cluster.conditional(Reset(0))), cluster.decide(0, Insert(11_999)));
+        assert_eq!((large.unwrap_err().code, small), (ErrorCode::TooLarge, rejected("7")));
+    });
+}
+
+#[test]
+fn serial_read_needs_a_proposer_only_if_a_cell_expires() {
+    in_both_modes(async |cluster| {
+        join_all([Insert(0), Insert(1)].map(|statement| cluster.decide(0, statement))).await;
+        cluster.pause(10).await;
+        assert_eq!(cluster.serial_texts(1).await, ["1", "1"]);
+        assert_eq!(cluster.paxos_total(|stats| &stats.quick_reads), 1);
+        cluster.put(0, cluster.mutate("p", [Change { ttl_s: 9, ..set(1, 2, "b") }])).await.unwrap();
+        cluster.pause(10).await;
+        let last = Slice { reversed: true, rows: 1, ..Slice::new([KeyRange::rows()].into()) };
+        let found = cluster.serial_slice(1, last).await.unwrap();
+        assert_eq!(cluster.texts(&found), ["1b"]);
+        assert!(matches!(found, Record::Bundle(rows) if rows.cut().is_some()));
+        assert_eq!(cluster.paxos_total(|stats| &stats.quick_reads), 1);
+    });
+}
+
+#[test]
+fn full_queue_rejects_without_applying() {
+    let cluster = CasCluster::new(RequestTestCluster::new(1, 1), MODES[0]);
+    cluster.sim.run(async {
+        let results = join_all((0..4100).map(|_| cluster.cas(0, cluster.conditional(Increment(0))))).await;
+        let errors: Vec<_> =
+            results.into_iter().filter_map(Result::err).map(|e| (e.code, e.applied)).collect();
+        assert_eq!(errors, [(ErrorCode::Overloaded, Some(WriteApplied::No)); 4]);
+        assert_eq!(cluster.partition_texts("p").await, ["4096"]);
+    });
+}

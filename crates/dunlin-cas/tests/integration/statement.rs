@@ -1,0 +1,173 @@
+//! A minimal language of conditional statements on the wide table.
+
+use dunlin_cas::{CasDecision, CasEvaluator, CasInput, CasOutcome, CasReads, CasRequest};
+use dunlin_cas::{PaxosStats, Proposer, acceptor};
+use dunlin_replication::coordinator::GetRequest;
+use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
+use dunlin_testcluster::wide_table::{delete, set, suffix};
+use dunlin_testcluster::{RequestTestCluster, TestClusterNode, key};
+use dunlin_transport::codec;
+use dunlin_types::partition::key::prefix;
+use dunlin_types::partition::{KeyRange, Slice};
+use dunlin_types::{
+    ClusterError, ConflictMode, Consistency, ErrorCode, Record, SerialConsistency, TableDef, TableId,
+};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// A statement on column 1 in the partition `p`.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum NumberStatement {
+    /// Sets a row to 1 if it has no value. Otherwise the result is that value.
+    Insert(u16),
+    /// Adds 1 to a row. Fails unless it is a number or absent.
+    Increment(u16),
+    /// Deletes all rows, and sets one to 1.
+    Reset(u16),
+}
+
+struct NumberEvaluator;
+
+impl CasEvaluator for NumberEvaluator {
+    fn evaluate(&self, input: CasInput<'_>) -> Result<CasDecision, Box<ClusterError>> {
+        let value = |row| {
+            let Some(Record::Bundle(rows)) = input.current else { return None };
+            let row = rows.get(&suffix(row))?.combined_row(input.now).unwrap();
+            row.cell(1, input.now)?.data.clone()
+        };
+        let changes = match codec::decode(input.statement).unwrap() {
+            NumberStatement::Insert(row) => match value(row) {
+                Some(value) => return Ok(CasDecision::Reject(value)),
+                None => vec![set(row, 1, "1")],
+            },
+            NumberStatement::Increment(row) => {
+                let old = value(row).map_or(Ok(0), |text| str::from_utf8(&text).unwrap().parse::<u32>());
+                let old = old.map_err(|_| ClusterError::new(ErrorCode::Invalid, "not a number"))?;
+                vec![set(row, 1, &(old + 1).to_string())]
+            }
+            NumberStatement::Reset(row) => vec![delete(0..u16::MAX), set(row, 1, "1")],
+        };
+        Ok(CasDecision::Apply(changes.into()))
+    }
+}
+
+/// A cluster whose nodes are proposers and acceptors.
+pub struct CasCluster {
+    inner: RequestTestCluster,
+    pub proposers: Vec<Arc<Proposer>>,
+}
+
+impl std::ops::Deref for CasCluster {
+    type Target = RequestTestCluster;
+
+    fn deref(&self) -> &RequestTestCluster {
+        &self.inner
+    }
+}
+
+impl std::ops::DerefMut for CasCluster {
+    fn deref_mut(&mut self) -> &mut RequestTestCluster {
+        &mut self.inner
+    }
+}
+
+/// Makes a node serve Paxos requests, and returns its proposer.
+pub fn add_proposer(node: &TestClusterNode) -> Arc<Proposer> {
+    let proposer = Proposer::new(node.coordinator.clone(), Arc::new(NumberEvaluator));
+    let served = proposer.clone();
+    node.serve(move |replica, Envelope { from, fence, request }, timeout| {
+        let proposer = served.clone();
+        async move {
+            replica.check_serving()?;
+            let core = replica.coordinator().core();
+            Ok(match request {
+                ReplicaRequest::Paxos(request) => {
+                    let vote =
+                        acceptor::serve(core, (from, fence), &request, core.runtime.mono().after(timeout));
+                    ReplicaResponse::Paxos(Box::new(vote.await?))
+                }
+                ReplicaRequest::Propose(request) => {
+                    let deadline = replica.forwarded_deadline(timeout);
+                    ReplicaResponse::Proposed(proposer.serve(request, (from, fence), deadline).await?)
+                }
+                other => panic!("{other:?}"),
+            })
+        }
+    });
+    proposer
+}
+
+impl CasCluster {
+    /// Adds the wide table with its Paxos table.
+    pub fn new(cluster: RequestTestCluster, conflicts: ConflictMode) -> CasCluster {
+        let mut cluster = cluster.with_wide_table(conflicts);
+        let table = TableDef {
+            has_paxos_table: true,
+            name: "numbers".into(),
+            id: TableId(10),
+            ..TableDef::clone(&cluster.rows)
+        };
+        cluster.publish_rows_table(table, 0..cluster.nodes.len());
+        CasCluster { proposers: cluster.nodes.iter().map(add_proposer).collect(), inner: cluster }
+    }
+
+    /// Returns the replicas of the partition in the order in which they are asked to propose.
+    pub fn proposer_order<const N: usize>(&self) -> [usize; N] {
+        self.proposers_of(b"p")
+    }
+
+    pub fn proposers_of<const N: usize>(&self, partition: &[u8]) -> [usize; N] {
+        let (view, token) =
+            (self.nodes[0].views.load(), self.layout.token(&self.rows, &prefix(partition).unwrap()));
+        let hosts = view.replicas(view.table(self.rows.id).unwrap(), token).hosts;
+        std::array::from_fn(|at| self.nodes.iter().position(|node| node.host == hosts[at]).unwrap())
+    }
+
+    pub fn conditional(&self, statement: NumberStatement) -> CasRequest {
+        let rows = match statement {
+            NumberStatement::Insert(row) | NumberStatement::Increment(row) => KeyRange::single(&suffix(row)),
+            NumberStatement::Reset(_) => KeyRange::rows(),
+        };
+        let statement = codec::encode(&statement);
+        CasRequest {
+            table: Arc::clone(&self.rows),
+            partition: key("p"),
+            reads: CasReads { rows: [rows].into(), any_row: false },
+            fingerprint: xxhash_rust::xxh3::xxh3_128(&statement).to_le_bytes(),
+            statement,
+            request_id: None,
+            serial: SerialConsistency::Serial,
+            consistency: Consistency::Quorum,
+            timeout: Duration::from_secs(2),
+        }
+    }
+
+    pub async fn cas(&self, node: usize, request: CasRequest) -> Result<CasOutcome, Box<ClusterError>> {
+        Box::pin(self.proposers[node].compare_and_set(request)).await
+    }
+
+    /// Executes a statement that must not fail.
+    pub async fn decide(&self, node: usize, statement: NumberStatement) -> CasOutcome {
+        self.cas(node, self.conditional(statement)).await.unwrap()
+    }
+
+    /// Reads a slice of the partition at SERIAL.
+    pub async fn serial_slice(&self, node: usize, slice: Slice) -> Option<Record> {
+        let read = self.read(&prefix(b"p").unwrap(), Consistency::Quorum);
+        let read = GetRequest { table: Arc::clone(&self.rows), slice: Some(slice), ..read };
+        let found = Box::pin(self.proposers[node].get_serial(&read, SerialConsistency::Serial)).await;
+        found.unwrap().record.map(|record| record.decode().unwrap())
+    }
+
+    pub async fn serial_texts(&self, node: usize) -> Vec<String> {
+        let found = self.serial_slice(node, Slice::new([KeyRange::rows()].into())).await;
+        found.iter().flat_map(|record| self.texts(record)).collect()
+    }
+
+    /// Returns the sum of a counter over all nodes.
+    pub fn paxos_total(&self, counter: impl Fn(&PaxosStats) -> &AtomicU64) -> u64 {
+        self.proposers.iter().map(|proposer| counter(&proposer.stats).load(Ordering::Relaxed)).sum()
+    }
+}

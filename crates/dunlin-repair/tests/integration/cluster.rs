@@ -1,0 +1,223 @@
+//! Test cluster with real views, layouts and messages; a message takes no time.
+
+use bytes::Bytes;
+use dunlin_repair::Repairer;
+use dunlin_repair::Responder;
+use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
+use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::message::{Envelope, ReplicaRequest};
+use dunlin_replication::view::current::Views;
+use dunlin_replication::view::{View, ViewParts};
+use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
+use dunlin_testcluster::{FaultyStore, RecordingNetwork, ReplicaHandler, TestClusterNode, VirtualTime};
+use dunlin_testkit::network::LinkState;
+use dunlin_types::ids::{ClusterId, Generation};
+use dunlin_types::record::LwwRecord;
+use dunlin_types::schema::{Replication, Schema};
+use dunlin_types::{
+    ConflictMode, HostId, Key, KeyRef, KeyspaceDef, Micros, PartitionerKey, Record, RecordValue, TableDef,
+    TableId, Token,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+pub const TABLE: TableId = TableId(7);
+
+pub type RecordPosition = (Token, Key);
+
+pub struct RepairClusterNode {
+    pub store: Arc<FaultyStore>,
+    pub views: Arc<Views>,
+    pub repairer: Arc<Repairer>,
+    pub core: Arc<ReplicationCore>,
+    pub handler: Arc<ReplicaHandler>,
+}
+
+pub struct RepairTestCluster {
+    pub sim: VirtualTime,
+    pub net: Arc<RecordingNetwork>,
+    pub nodes: Vec<RepairClusterNode>,
+    pub layouts: Vec<Arc<Layout>>,
+    pub schema: Arc<Schema>,
+}
+
+pub fn host(i: usize) -> HostId {
+    HostId::from_words(i as u64 + 1, 0)
+}
+
+pub fn address(i: usize) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 7000 + i as u16))
+}
+
+pub fn member(i: usize) -> Member {
+    Member {
+        host: host(i),
+        name: format!("n{i}"),
+        rack: format!("r{i}"),
+        data_center: "dc1".to_owned(),
+        weight: 1,
+        internode: address(i),
+        client: address(i),
+        admin: address(i),
+    }
+}
+
+pub fn schema(tables: &[TableId]) -> Arc<Schema> {
+    let stamp = (Micros(1), host(0));
+    let mut schema = Schema::default();
+    let keyspace = KeyspaceDef {
+        name: "ks".to_owned(),
+        replication: Replication::Simple(3),
+        sloppy_quorum: false,
+        durable_writes: true,
+        id: 0,
+    };
+    schema.set_keyspace("ks", stamp, Some(keyspace));
+    for id in tables {
+        let name = format!("t{id}");
+        let table =
+            TableDef { gc_grace_s: 0, ..TableDef::key_value(*id, "ks", &name, ConflictMode::LastWriteWins) };
+        schema.set_table("ks", &name, stamp, Some(table));
+    }
+    Arc::new(schema)
+}
+
+/// Returns a table with a text key, for computing tokens.
+pub fn text_table() -> TableDef {
+    TableDef::key_value(TABLE, "ks", "t", ConflictMode::LastWriteWins)
+}
+
+impl RepairTestCluster {
+    /// Creates `count` in-memory nodes, of which the first `members` are in the first layout.
+    pub fn new(count: usize, members: usize) -> RepairTestCluster {
+        let sim = VirtualTime::default();
+        let vnodes = VnodeCount::try_from(16).unwrap();
+        let initial =
+            Layout::bootstrap(ClusterId([9; 16]), "test", PartitionerKey([3; 16]), vnodes, member(0));
+        let layouts = vec![Arc::new(initial.next(2, (0..members).map(member).collect(), vec![]))];
+        let net = RecordingNetwork::new(&sim, 0);
+        let schema = schema(&[TABLE]);
+        let nodes = (0..count).map(|i| node(i, &net, view(i, &layouts, &schema, count))).collect();
+        RepairTestCluster { sim, net, nodes, layouts, schema }
+    }
+
+    /// Adds a second layout with all nodes, and publishes it only to the nodes in `informed`.
+    pub fn grow(&mut self, informed: &[usize]) {
+        let all = (0..self.nodes.len()).map(member).collect();
+        self.layouts.push(Arc::new(self.layouts[0].next(3, all, vec![])));
+        for &i in informed {
+            self.refresh_view(i);
+        }
+    }
+
+    /// Adds a competing layout with the same version as the second one, but without the last node.
+    pub fn propose_again(&mut self) {
+        let others = (0..self.nodes.len() - 1).map(member).collect();
+        let other = Arc::new(self.layouts[0].next(self.layouts[1].version, others, vec![]));
+        self.layouts.push(other);
+        let mut seen = self.layouts.clone();
+        seen[1..].sort_by_key(|layout| layout.digest());
+        for i in 0..self.nodes.len() {
+            self.nodes[i].views.set(view(i, &seen, &self.schema, self.nodes.len()));
+        }
+    }
+
+    pub fn refresh_view(&self, i: usize) {
+        self.nodes[i].views.set(view(i, &self.layouts, &self.schema, self.nodes.len()));
+    }
+
+    pub fn put(&self, i: usize, key: u32, written: u64) {
+        let value =
+            RecordValue { written: Micros(written), expires: None, data: Some(Bytes::from_static(b"value")) };
+        let record = Record::Latest(LwwRecord::new(host(0), value));
+        let key = Key::new(key.to_be_bytes().to_vec()).unwrap();
+        let token = self.layouts[0].token(&text_table(), &key);
+        self.nodes[i].store.load(KeyRef::new(TABLE, token, &key), &record);
+    }
+
+    pub fn contents(&self, i: usize) -> BTreeMap<RecordPosition, Record> {
+        self.nodes[i].store.contents(TABLE)
+    }
+
+    pub fn set_down(&self, i: usize) {
+        self.net.set(address(i), LinkState::Unreachable);
+    }
+
+    pub fn set_all_up(&self) {
+        (0..self.nodes.len()).for_each(|i| self.net.set(address(i), LinkState::Up));
+    }
+
+    /// Returns the number of calls so far.
+    pub fn calls(&self) -> usize {
+        self.net.calls.lock().unwrap().len()
+    }
+
+    pub fn owners(&self, layout: usize, token: Token) -> Vec<HostId> {
+        self.layouts[layout].replicas(token, &Replication::Simple(3))
+    }
+
+    /// Writes each key to two of its three owners, varying which two.
+    pub fn write_at_majorities(&self, keys: u32) {
+        for k in 0..keys {
+            let key = Key::new(k.to_be_bytes().to_vec()).unwrap();
+            let owners = self.owners(0, self.layouts[0].token(&text_table(), &key));
+            for (n, owner) in owners.iter().enumerate() {
+                if n != k as usize % 3 {
+                    let i = (0..self.nodes.len()).find(|&i| host(i) == *owner).unwrap();
+                    self.put(i, k, 1);
+                }
+            }
+        }
+    }
+
+    /// Streams the ranges that node `i` gained in the second layout.
+    pub fn sync(&self, i: usize) -> Result<TransferProgress, TransferError> {
+        let wanted = LayoutStamp::of(&self.layouts[1]);
+        self.sim.run(transfer::sync_layout(&self.nodes[i].repairer, wanted, &BTreeSet::new(), &|_| {}))
+    }
+
+    /// Asserts that node `i` has every key of the ranges it gained, and no others.
+    pub fn assert_complete(&self, i: usize, keys: u32) {
+        let held = self.contents(i);
+        let mut gained = 0;
+        for k in 0..keys {
+            let key = Key::new(k.to_be_bytes().to_vec()).unwrap();
+            let token = self.layouts[0].token(&text_table(), &key);
+            if self.owners(1, token).contains(&host(i)) {
+                assert!(held.contains_key(&(token, key)), "key {k} is missing");
+                gained += 1;
+            }
+        }
+        assert!(gained > 0);
+        assert_eq!(held.len(), gained, "only keys of gained ranges are fetched");
+    }
+}
+
+pub fn view(i: usize, layouts: &[Arc<Layout>], schema: &Arc<Schema>, count: usize) -> View {
+    let parts = ViewParts {
+        me: host(i),
+        data_center: "dc1".to_owned(),
+        layouts: layouts.to_vec(),
+        read_version: 2,
+        schema: Arc::clone(schema),
+        alive: (0..count).map(host).collect(),
+        not_serving: BTreeMap::new(),
+        addresses: BTreeMap::new(),
+    };
+    View::build(parts, None)
+}
+
+fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
+    let node = TestClusterNode::start(net, address(i), view, Arc::default(), Generation(1));
+    let repairer = Repairer::new(Arc::clone(&node.core), Arc::default());
+    node.store.observe_tables(repairer.trees().clone());
+    let responder = Arc::new(Responder::of(&repairer));
+    node.serve(move |replica, Envelope { from, fence, request }, _| {
+        let ReplicaRequest::Repair(request) = request else { panic!("{request:?}") };
+        let responder = responder.clone();
+        async move { responder.serve(replica.coordinator().core(), (from, fence), request).await }
+    });
+    let TestClusterNode { store, views, core, handler, .. } = node;
+    RepairClusterNode { store, views, repairer, core, handler }
+}

@@ -1,0 +1,550 @@
+//! Integration tests of repair and range transfer between complete replicas.
+
+#![allow(clippy::unwrap_used)] // Test helper functions may unwrap too.
+
+mod cluster;
+mod partitions;
+
+use cluster::{RepairTestCluster, TABLE, address, host, schema, text_table, view};
+use dunlin_repair::RepairScope;
+use dunlin_repair::streaming::resync::ResyncOutcome;
+use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
+use dunlin_replication::message::{
+    Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
+};
+use dunlin_replication::ranges::RangeEvent;
+use dunlin_ring::LayoutStamp;
+use dunlin_testkit::network::LinkState;
+use dunlin_types::record::LwwRecord;
+use dunlin_types::runtime::timeout;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
+use dunlin_types::{
+    Durability, Key, KeyAddress, Micros, Record, RecordBytes, RecordValue, TableId, Token, TokenRange,
+};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Time for which a transfer has to wait, and to retry many times.
+const OUTAGE: Nanos = 20 * SECOND;
+
+#[test]
+fn repair_converges_replicas_and_then_costs_two_messages_per_peer() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.write_at_majorities(3000);
+    let report = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
+    assert!(report.is_complete());
+    cluster.sim.run(cluster.nodes[1].repairer.run_once(&RepairScope::default(), &|_| {}));
+    cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
+    assert_eq!(cluster.contents(0).len(), 3000);
+    assert!(cluster.contents(0) == cluster.contents(1) && cluster.contents(1) == cluster.contents(2));
+
+    let (calls, bytes) = (cluster.calls(), cluster.net.bytes.load(Ordering::Relaxed));
+    let report = cluster.sim.run(cluster.nodes[2].repairer.run_once(&RepairScope::default(), &|_| {}));
+    assert_eq!((report.total().ranges, report.total().ranges_differing), (32, 0));
+    assert_eq!(cluster.calls() - calls, 4);
+    let bytes = cluster.net.bytes.load(Ordering::Relaxed) - bytes;
+    assert!(bytes < 2 * (16 * (40 + 20) + 400), "{bytes} bytes");
+}
+
+#[test]
+fn both_sides_of_an_exchange_record_the_repair_time() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.write_at_majorities(100);
+    let scope = RepairScope { peer: Some(host(1)), ..RepairScope::default() };
+    assert!(cluster.sim.run(cluster.nodes[0].repairer.run_once(&scope, &|_| {})).is_complete());
+    let at = |node: usize, peers: &[usize]| {
+        let ranges = cluster.nodes[node].core.ranges.clone();
+        let peers = peers.iter().map(|p| host(*p)).collect();
+        let vnodes = cluster.layouts[0].vnodes.iter().map(|v| cluster.layouts[0].range_of(v));
+        vnodes.map(|range| ranges.repaired_at(TABLE, range, &peers)).collect::<Vec<_>>()
+    };
+    assert!(at(0, &[1]).iter().chain(&at(1, &[0])).all(Result::is_ok));
+    assert!(at(0, &[1, 2]).iter().all(|at| *at == Err(host(2))));
+    assert!(at(2, &[0]).iter().all(Result::is_err));
+}
+
+#[test]
+fn failed_exchange_records_no_repair_time() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.write_at_majorities(100);
+    cluster.set_down(1);
+    cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
+    let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
+    let ranges = cluster.nodes[0].core.ranges.clone();
+    assert_eq!(ranges.repaired_at(TABLE, range, &[host(1)].into()), Err(host(1)));
+    assert!(ranges.repaired_at(TABLE, range, &[host(2)].into()).is_ok());
+}
+
+/// Sets a node's purge horizon, as if tombstones written before `before` had been purged.
+fn purged(cluster: &RepairTestCluster, node: usize, before: u64) {
+    let layout = &cluster.layouts[0];
+    for range in layout.vnodes.iter().map(|vnode| layout.range_of(vnode)) {
+        cluster.nodes[node]
+            .repairer
+            .core()
+            .ranges
+            .apply(TABLE, RangeEvent::HorizonInherited(range, Micros(before)));
+    }
+}
+
+fn resync(cluster: &RepairTestCluster, node: usize) -> ResyncOutcome {
+    cluster.sim.run(dunlin_repair::streaming::resync::resync(
+        &cluster.nodes[node].repairer,
+        TABLE,
+        &TokenRange::ALL.into(),
+    ))
+    .unwrap()
+}
+
+#[test]
+fn replica_that_lost_data_is_not_a_repair_source() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.put(0, 1, 5);
+    cluster.put(1, 2, 5);
+    cluster.nodes[0].store.needs_resync.store(true, Ordering::Relaxed);
+    for initiator in [1, 0, 2] {
+        let total = cluster
+            .sim
+            .run(cluster.nodes[initiator].repairer.run_once(&RepairScope::default(), &|_| {}))
+            .total();
+        assert!(total.ranges_needing_resync >= 16, "{initiator}: {total:?}");
+    }
+    assert_eq!((cluster.contents(0).len(), cluster.contents(1).len(), cluster.contents(2).len()), (1, 1, 1));
+    let ranges = cluster.nodes[0].core.ranges.clone();
+    let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
+    assert!(
+        ranges.repaired_at(TABLE, range, &[host(1)].into()).is_err(),
+        "a skipped range gets no repair time"
+    );
+}
+
+#[test]
+fn resync_does_not_resurrect_data_whose_tombstone_was_purged() {
+    // The stale replica has three keys: one purged elsewhere, one newer than the purge horizon, and one that
+    // another owner has.
+    for second_is_stale in [false, true] {
+        let cluster = RepairTestCluster::new(3, 3);
+        let stale = if second_is_stale { &[0, 1][..] } else { &[0] };
+        cluster.put(0, 1, 5);
+        cluster.put(0, 2, 50);
+        cluster.put(0, 3, 5);
+        cluster.put(2, 3, 5);
+        cluster.put(1, 4, 5);
+        purged(&cluster, 2, 10);
+        for i in stale {
+            cluster.nodes[*i].store.needs_resync.store(true, Ordering::Relaxed);
+        }
+        for i in stale {
+            let done = resync(&cluster, *i);
+            assert_eq!(done.peers, 2);
+        }
+        for i in stale {
+            cluster.nodes[*i].store.needs_resync.store(false, Ordering::Relaxed);
+        }
+        for node in &cluster.nodes {
+            assert!(cluster.sim.run(node.repairer.run_once(&RepairScope::default(), &|_| {})).is_complete());
+        }
+        // Key 4 is old and exists only on the second node, so it survives only if that node has not lost
+        // data.
+        let expected = if second_is_stale { &[2, 3][..] } else { &[2, 3, 4] };
+        for i in 0..3 {
+            let live = cluster.contents(i).into_iter().filter(|(_, record)| !record.is_tombstone());
+            let keys: BTreeSet<u8> = live.map(|((_, key), _)| key.as_bytes()[3]).collect();
+            assert_eq!(keys.into_iter().collect::<Vec<_>>(), expected, "node {i}, {second_is_stale}");
+        }
+        assert_eq!(
+            cluster.contents(2).len(),
+            expected.len(),
+            "the re-created tombstones are not sent to other replicas"
+        );
+    }
+}
+
+#[test]
+fn resynchronised_replica_inherits_the_purge_horizon() {
+    let cluster = RepairTestCluster::new(2, 2);
+    purged(&cluster, 1, 10);
+    let resync_stale = |node: usize| {
+        cluster.nodes[node].store.needs_resync.store(true, Ordering::Relaxed);
+        let deleted = resync(&cluster, node).deleted;
+        cluster.nodes[node].store.needs_resync.store(false, Ordering::Relaxed);
+        deleted
+    };
+    resync_stale(0);
+    // The node that purged is now rolled back too, and has a deleted row again.
+    cluster.put(1, 1, 5);
+    assert_eq!(resync_stale(1), 1);
+}
+
+#[test]
+fn resync_keeps_all_data_if_every_replica_lost_data() {
+    let cluster = RepairTestCluster::new(3, 3);
+    for i in 0..3 {
+        cluster.put(i, i as u32, 5);
+        purged(&cluster, i, 10);
+        cluster.nodes[i].store.needs_resync.store(true, Ordering::Relaxed);
+    }
+    for i in 0..3 {
+        assert_eq!(resync(&cluster, i).deleted, 0);
+        cluster.nodes[i].store.needs_resync.store(false, Ordering::Relaxed);
+    }
+    for node in &cluster.nodes {
+        cluster.sim.run(node.repairer.run_once(&RepairScope::default(), &|_| {}));
+    }
+    assert_eq!(cluster.contents(0).len(), 3);
+    assert!(cluster.contents(0) == cluster.contents(1) && cluster.contents(1) == cluster.contents(2));
+}
+
+#[test]
+fn resync_deletes_nothing_if_the_other_owner_loses_data_during_its_last_read() {
+    let [counted, cluster] = [(); 2].map(|()| {
+        let cluster = RepairTestCluster::new(2, 2);
+        cluster.put(0, 1, 5);
+        purged(&cluster, 1, 10);
+        cluster.nodes[1].store.scan_ms.store(100, Ordering::Relaxed);
+        cluster
+    });
+    assert_eq!(resync(&counted, 0).deleted, 1);
+    let store = cluster.nodes[1].store.clone();
+    let lose_data = Box::new(move || store.needs_resync.store(true, Ordering::Relaxed));
+    cluster.sim.after(counted.sim.now() - 50 * MILLISECOND, lose_data);
+    assert!(
+        cluster.sim.run(dunlin_repair::streaming::resync::resync(
+            &cluster.nodes[0].repairer,
+            TABLE,
+            &TokenRange::ALL.into()
+        ))
+        .is_err()
+    );
+    assert!(cluster.contents(0).values().all(|record| !record.is_tombstone()));
+}
+
+#[test]
+fn resync_fails_if_an_owner_is_unreachable() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.set_down(2);
+    assert!(
+        cluster.sim.run(dunlin_repair::streaming::resync::resync(
+            &cluster.nodes[0].repairer,
+            TABLE,
+            &TokenRange::ALL.into()
+        ))
+        .is_err()
+    );
+}
+
+#[test]
+fn resync_skips_an_owner_whose_removal_waits_for_the_current_change() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.set_down(2);
+    let mut view = view(0, &cluster.layouts, &schema(&[TABLE]), 3);
+    view.excused.insert(host(2));
+    cluster.nodes[0].views.set(view);
+    assert_eq!(resync(&cluster, 0).peers, 1);
+}
+
+#[test]
+fn replica_that_lost_data_accepts_a_handover() {
+    // The first node loses ranges, and all their new owners need resynchronisation.
+    let mut cluster = RepairTestCluster::new(4, 3);
+    (0..600).for_each(|k| cluster.put(0, k, 1));
+    cluster.grow(&[0, 1, 2, 3]);
+    cluster.nodes[1..].iter().for_each(|node| node.store.needs_resync.store(true, Ordering::Relaxed));
+    let progress = cluster.sync(0).unwrap();
+    assert!(progress.waiting_for.is_empty(), "{progress:?}");
+}
+
+#[test]
+fn repair_sends_only_what_differs() {
+    let cluster = RepairTestCluster::new(3, 3);
+    for k in 0..2000 {
+        cluster.put(0, k, 1);
+        cluster.put(1, k, 1);
+    }
+    for k in 0..10 {
+        cluster.put(0, k * 100, 2);
+        cluster.put(1, k * 100 + 1, 2);
+    }
+    let scope = RepairScope { peer: Some(host(1)), ..RepairScope::default() };
+    let total = cluster.sim.run(cluster.nodes[0].repairer.run_once(&scope, &|_| {})).total();
+    // 20 records differ. Digests do not show which side is older, so the initiator fetches all of them and
+    // sends back those that still differ after merging.
+    assert_eq!((total.outcome.records_sent, total.outcome.records_received), (10, 20));
+    assert!(cluster.contents(0) == cluster.contents(1));
+}
+
+#[test]
+fn a_peer_that_cannot_be_reached_is_reported() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.set_down(2);
+    let report = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
+    assert!(!report.is_complete());
+    assert_eq!(report.pairs.iter().filter(|p| matches!(p.result, Some(Ok(_)))).count(), 1);
+    let scope = RepairScope { keyspace: Some("other".to_owned()), ..RepairScope::default() };
+    assert!(cluster.sim.run(cluster.nodes[0].repairer.run_once(&scope, &|_| {})).pairs.is_empty());
+}
+
+#[test]
+fn a_new_owner_inherits_the_purge_horizon_even_of_empty_ranges() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    (0..3).for_each(|node| purged(&cluster, node, 10));
+    cluster.grow(&[0, 1, 2, 3]);
+    let gained = cluster.sync(3).unwrap().ranges;
+    let records = cluster.nodes[3]
+        .repairer
+        .core()
+        .ranges
+        .read(|states| states.records())
+        .remove(&TABLE)
+        .unwrap_or_default();
+    assert!(gained > 0);
+    assert_eq!(records.iter().filter(|record| record.horizon == Micros(10)).count() as u64, gained);
+}
+
+#[test]
+fn a_new_node_gets_every_write_that_a_majority_has() {
+    let mut cluster = RepairTestCluster::new(5, 4);
+    cluster.write_at_majorities(2000);
+    cluster.grow(&[0, 1, 2, 3, 4]);
+    let progress = cluster.sync(4).unwrap();
+    assert!(progress.ranges > 0 && progress.ranges == progress.ranges_done);
+    cluster.assert_complete(4, 2000);
+    // Repeating the transfer finds nothing to fetch.
+    assert_eq!(cluster.sync(4).unwrap().outcome.records_received, 0);
+    // A node that gained nothing finishes immediately.
+    assert_eq!(cluster.sync(0).map(|p| p.outcome.records_received), Ok(0));
+}
+
+#[test]
+fn interrupted_transfer_resumes_with_the_remaining_records() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    for key in 0..2000 {
+        (0..3).for_each(|node| cluster.put(node, key, 10));
+    }
+    cluster.grow(&[0, 1, 2, 3]);
+    // All owners become unreachable after a third of the ranges, and the transfer is dropped while it waits
+    // for them.
+    let cut_off = |progress: &TransferProgress| {
+        if progress.ranges > 0 && progress.ranges_copied * 3 >= progress.ranges {
+            (0..3).for_each(|node| cluster.set_down(node));
+        }
+    };
+    // Owners of equal speed would finish all their ranges at the same time.
+    (0..3).for_each(|node| cluster.net.set(address(node), LinkState::Slow(1 + 50 * node as u64)));
+    let (layout, lost) = (LayoutStamp::of(&cluster.layouts[1]), BTreeSet::new());
+    let transfer = transfer::sync_layout(&cluster.nodes[3].repairer, layout, &lost, &cut_off);
+    assert!(
+        cluster.sim.run(timeout(&*cluster.nodes[3].core.runtime, Duration::from_secs(5), transfer)).is_none()
+    );
+    let first = cluster.contents(3).len() as u64;
+    cluster.set_all_up();
+    let rest = cluster.sync(3).unwrap().outcome.records_received;
+    assert!(first > 0 && rest > 0 && first + rest == cluster.contents(3).len() as u64, "{first} and {rest}");
+}
+
+#[test]
+fn large_ranges_are_streamed_in_pages() {
+    const KEYS: u32 = 16_000;
+    let mut cluster = RepairTestCluster::new(4, 3);
+    // Make the owners cache their trees while the table is empty.
+    cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
+    for key in 0..KEYS {
+        (0..3).for_each(|node| cluster.put(node, key, 10));
+    }
+    cluster.grow(&[0, 1, 2, 3]);
+    let received = cluster.sync(3).unwrap().outcome.records_received;
+    let mut expected = cluster.contents(0);
+    expected.retain(|(token, _), _| cluster.owners(1, *token).contains(&host(3)));
+    assert!(cluster.contents(3) == expected);
+    assert_eq!(received, expected.len() as u64, "each record is received once");
+    let request_bytes = cluster.net.bytes.load(Ordering::Relaxed);
+    assert!(request_bytes < received, "{request_bytes} bytes of requests for {received} records");
+    assert_eq!(cluster.sync(3).unwrap().outcome.records_received, 0, "a repeated transfer receives nothing");
+}
+
+#[test]
+fn both_sides_of_a_transfer_throttle_under_client_load() {
+    // Counts the calls and milliseconds of a transfer while the given nodes have client load.
+    let cost = |serving: &[usize]| {
+        let mut cluster = RepairTestCluster::new(4, 3);
+        for key in 0..16_000 {
+            (0..3).for_each(|node| cluster.put(node, key, 10));
+        }
+        for node in serving {
+            let core = cluster.nodes[*node].core.clone();
+            cluster.sim.spawn_on_driver("clients", async move {
+                loop {
+                    core.foreground.record_latency(core.runtime.mono(), Duration::from_millis(1));
+                    core.runtime.sleep(Duration::from_millis(100)).await;
+                }
+            });
+        }
+        cluster.grow(&[0, 1, 2, 3]);
+        cluster.sim.run(cluster.sim.sleep(0));
+        cluster.sync(3).unwrap();
+        cluster.assert_complete(3, 16_000);
+        (cluster.calls(), cluster.sim.now_ms())
+    };
+    let (calls, ms) = cost(&[]);
+    for serving in [&[0, 1, 2][..], &[3]] {
+        let (more_calls, more_ms) = cost(serving);
+        assert!(more_calls > calls, "{serving:?}: pages are smaller");
+        assert!(
+            more_ms >= ms + 100,
+            "{serving:?}: the transfer pauses, but took {more_ms} ms instead of {ms}"
+        );
+    }
+}
+
+#[test]
+fn transfer_completes_with_one_of_three_owners_down() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    cluster.write_at_majorities(600);
+    cluster.grow(&[0, 1, 2, 3]);
+    cluster.set_down(1);
+    cluster.sync(3).unwrap();
+    cluster.assert_complete(3, 600);
+}
+
+#[test]
+fn transfer_waits_while_two_of_three_owners_are_down() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    cluster.write_at_majorities(600);
+    cluster.grow(&[0, 1, 2, 3]);
+    cluster.set_down(1);
+    cluster.set_down(2);
+    let net = Arc::clone(&cluster.net);
+    let back = move || {
+        net.set(address(2), LinkState::Up);
+    };
+    cluster.sim.after(OUTAGE, Box::new(back));
+    cluster.sync(3).unwrap();
+    assert!(cluster.sim.now() >= OUTAGE);
+    cluster.assert_complete(3, 600);
+}
+
+#[test]
+fn transfer_waits_for_an_owner_that_lacks_the_layout() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    cluster.write_at_majorities(600);
+    cluster.grow(&[0, 3]);
+    let late = Arc::clone(&cluster.nodes[1].views);
+    let newer = view(1, &cluster.layouts, &cluster.schema, 4);
+    cluster.sim.after(OUTAGE, Box::new(move || late.set(newer)));
+    let progress = cluster.sync(3).unwrap();
+    assert!(cluster.sim.now() >= OUTAGE);
+    assert!(progress.waiting_for.is_empty());
+    cluster.assert_complete(3, 600);
+}
+
+#[test]
+fn transfer_waits_for_a_table_known_only_to_the_owners() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    cluster.grow(&[3]);
+    cluster.write_at_majorities(100);
+    cluster.schema = schema(&[TABLE, TableId(8)]);
+    for i in 0..3 {
+        cluster.refresh_view(i);
+    }
+    let mine = Arc::clone(&cluster.nodes[3].views);
+    let newer = view(3, &cluster.layouts, &cluster.schema, 4);
+    cluster.sim.after(OUTAGE, Box::new(move || mine.set(newer)));
+    cluster.sync(3).unwrap();
+    assert!(cluster.sim.now() >= OUTAGE);
+}
+
+#[test]
+fn transfer_syncs_the_requested_one_of_two_layouts_with_the_same_version() {
+    // The member count determines which of the two layouts has the higher digest.
+    for nodes in 5..9 {
+        let mut cluster = RepairTestCluster::new(nodes, 3);
+        cluster.write_at_majorities(600);
+        cluster.grow(&[]);
+        cluster.propose_again();
+        cluster.sync(nodes - 1).unwrap();
+        cluster.assert_complete(nodes - 1, 600);
+    }
+}
+
+#[test]
+fn data_stored_only_on_the_losing_node_is_handed_over() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    // Simulates writes at ONE made while the other owners were unreachable.
+    (0..600).for_each(|k| cluster.put(0, k, 1));
+    cluster.grow(&[0, 1, 2, 3]);
+    cluster.set_down(0);
+    cluster.sync(3).unwrap();
+    assert!(cluster.contents(3).is_empty());
+    cluster.set_all_up();
+    cluster.sync(0).unwrap();
+    let mut lost = 0;
+    for (position, _) in cluster.contents(0) {
+        let owners = cluster.owners(1, position.0);
+        if !owners.contains(&host(0)) {
+            let held = (1..4).filter(|i| cluster.contents(*i).contains_key(&position));
+            assert!(held.map(host).any(|holder| owners.contains(&holder)), "{position:?}");
+            lost += 1;
+        }
+    }
+    assert!(lost > 50, "{lost}");
+    // A repeated handover sends no records.
+    let bytes = cluster.net.bytes.load(Ordering::Relaxed);
+    cluster.sync(0).unwrap();
+    assert!(cluster.net.bytes.load(Ordering::Relaxed) - bytes < 2000);
+}
+
+#[test]
+fn transfer_of_an_inactive_layout_fails() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    cluster.grow(&[]);
+    assert_eq!(cluster.sync(3), Err(TransferError::Superseded(3)));
+}
+
+#[test]
+fn scheduled_repair_converges_all_replicas() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.write_at_majorities(500);
+    for pass in 1..=2 {
+        for node in &cluster.nodes {
+            let schedule = timeout(
+                &*node.core.runtime,
+                2 * node.core.config.repair.interval.get(),
+                Arc::clone(&node.repairer).run(),
+            );
+            assert!(cluster.sim.run(schedule).is_none(), "pass {pass}");
+        }
+    }
+    assert_eq!(cluster.contents(0).len(), 500);
+    assert!(cluster.contents(0) == cluster.contents(1) && cluster.contents(1) == cluster.contents(2));
+}
+
+#[test]
+fn write_is_not_acknowledged_if_the_layout_changes_during_the_merge() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    let key = Key::new("k").unwrap();
+    let token = cluster.layouts[0].token(&text_table(), &key);
+    let value = RecordValue { written: Micros(5), expires: None, data: None };
+    let merge = MergeRequest {
+        at: KeyAddress { table: TABLE, token, key },
+        record: RecordBytes::from_record(&Record::Latest(LwwRecord::new(host(0), value))),
+        durability: Durability::Synced,
+        reason: MergeReason::Write,
+        idempotent: None,
+    };
+    let envelope = Envelope {
+        from: host(0),
+        fence: cluster.nodes[0].views.peek().fence,
+        request: ReplicaRequest::Merge(merge),
+    };
+    let replica = cluster.nodes[1].handler.clone();
+    let response = cluster.sim.run(replica.dispatch(envelope.clone(), Duration::from_secs(1)));
+    assert_eq!(response, ReplicaResponse::Merged { superseded_by: None });
+    cluster.grow(&[]);
+    let views = Arc::clone(&cluster.nodes[1].views);
+    let newer = view(1, &cluster.layouts, &cluster.schema, 4);
+    *cluster.nodes[1].store.after_merge.lock() = Some(Box::new(move || views.set(newer)));
+    let response = cluster.sim.run(replica.dispatch(envelope, Duration::from_secs(1)));
+    assert!(matches!(response, ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(_))), "{response:?}");
+}

@@ -1,0 +1,252 @@
+//! Hint storage tests: hints are stored for replicas that missed a write, survive a restart, and are
+//! delivered once the replica is up.
+
+use dunlin_replication::hints::{HintConfig, HintStore, delivery};
+use dunlin_replication::message::hints::Hint;
+use dunlin_storage::fs::{Fs as _, OpenMode};
+use dunlin_testcluster::{RequestTestCluster, host, key, text_table};
+use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::network::LinkState;
+use dunlin_types::schema::ConflictMode;
+use dunlin_types::{Consistency, Durability, KeyAddress};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Starts hint delivery on a node, for the lifetime of the cluster.
+pub fn start_delivery(cluster: &RequestTestCluster, node: usize) {
+    let node = &cluster.nodes[node];
+    let run = delivery::run(Arc::clone(&node.core), Arc::clone(&node.hints));
+    drop(node.core.runtime.spawn("hint-delivery", Box::pin(run)));
+}
+
+#[test]
+fn a_down_replica_gets_what_it_missed() {
+    let cluster = RequestTestCluster::new(3, 3);
+    start_delivery(&cluster, 0);
+    cluster.sim.run(async {
+        cluster.mark_down(0, &[2]);
+        for i in 0..100 {
+            cluster.put(0, cluster.write(&key(&format!("k{i}")), "v", Consistency::Quorum)).await.unwrap();
+        }
+        assert_eq!(cluster.nodes[0].hints.count(), 100);
+        assert!(!cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(1)).await);
+        assert!(cluster.stored_values(2, &key("k0")).is_empty());
+        cluster.mark_down(0, &[]);
+        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        (0..100).for_each(|i| assert_eq!(cluster.stored_values(2, &key(&format!("k{i}"))), ["v"]));
+        let stats = cluster.nodes[0].hints.stats();
+        assert_eq!(
+            (stats[0].target, stats[0].count, stats[0].bytes, stats[0].delivered),
+            (host(2), 0, 0, 100)
+        );
+    });
+}
+
+#[test]
+fn unresponsive_replica_gets_one_hint_and_delivery_is_retried() {
+    let cluster = RequestTestCluster::new(3, 3);
+    start_delivery(&cluster, 0);
+    cluster.link(2, LinkState::RequestLost);
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::Quorum)).await.unwrap();
+        cluster.pause(600).await;
+        assert_eq!(cluster.nodes[0].hints.count(), 1);
+        cluster.pause(20_000).await;
+        assert_eq!(cluster.nodes[0].hints.count(), 1);
+        cluster.link(2, LinkState::Up);
+        cluster.pause(60_000).await;
+        assert_eq!(cluster.nodes[0].hints.count(), 0);
+        assert_eq!(cluster.stored_values(2, &key("k")), ["v"]);
+    });
+}
+
+#[test]
+fn hints_survive_a_restart_and_a_crash_after_sync() {
+    let fs = Arc::new(MemFs::new());
+    let cluster = RequestTestCluster::new(3, 3);
+    let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
+    let record = cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
+        cluster.nodes[0].store.peek(&key("k")).unwrap()
+    });
+    let token = cluster.layout.token(&text_table(), &key("k"));
+    let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
+    for name in ["a", "b", "c"] {
+        let at = KeyAddress { table: cluster.siblings.id, token, key: key(name) };
+        assert!(hints.add(host(1), Hint { created: cluster.wall(), at, record: record.clone() }));
+    }
+    hints.flush(Durability::Synced);
+    let before = hints.stats();
+    drop(hints);
+    let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
+    let after = hints.stats();
+    assert_eq!((after[0].count, after[0].oldest), (3, before[0].oldest));
+    assert!(after[0].is_accounted_for());
+    hints.truncate(None);
+    assert!(hints.stats()[0].is_accounted_for());
+    assert_eq!(HintStore::open(fs, runtime, HintConfig::default()).unwrap().count(), 0);
+}
+
+#[test]
+fn crash_loses_no_fsynced_hint_and_creates_no_invalid_one() {
+    let cluster = RequestTestCluster::new(3, 3);
+    let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
+    let record = cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
+        cluster.nodes[0].store.peek(&key("k")).unwrap()
+    });
+    let token = cluster.layout.token(&text_table(), &key("k"));
+    for seed in 0..50 {
+        let fs = Arc::new(MemFs::new());
+        let config = HintConfig { segment_bytes: 400, ..HintConfig::default() };
+        let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), config.clone()).unwrap();
+        let add = |k: u32| {
+            let at = KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{k}")) };
+            assert!(hints.add(host(1), Hint { created: cluster.wall(), at, record: record.clone() }));
+        };
+        for k in 0..20 {
+            add(k);
+            hints.flush(Durability::Buffered);
+        }
+        hints.flush(Durability::Synced);
+        for k in 20..30 {
+            add(k);
+            hints.flush(Durability::Buffered);
+        }
+        fs.crash(seed);
+        let found = HintStore::open(fs, Arc::clone(&runtime), config).unwrap().count();
+        assert!((20..=30).contains(&found), "seed {seed}: {found} hints");
+    }
+}
+
+#[test]
+fn hint_window_and_size_limit_are_enforced() {
+    let cluster = RequestTestCluster::new(3, 3);
+    let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
+    let record = cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
+        cluster.nodes[0].store.peek(&key("k")).unwrap()
+    });
+    let token = cluster.layout.token(&text_table(), &key("k"));
+    let config = HintConfig { target_bytes_max: 300.into(), ..HintConfig::default() };
+    let hints = HintStore::open(Arc::new(MemFs::new()), Arc::clone(&runtime), config).unwrap();
+    let mut keys = 0;
+    let mut add = |to: usize| {
+        keys += 1;
+        let at = KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{keys}")) };
+        hints.add(host(to), Hint { created: cluster.wall(), at, record: record.clone() })
+    };
+    assert!(add(1));
+    assert!((0..100).any(|_| !add(1)));
+    assert_eq!(hints.stats()[0].dropped.bytes, 1);
+    assert!(add(2));
+    cluster.sim.run(cluster.pause(3 * 3600 * 1000 + 1));
+    assert!(!add(2));
+    assert_eq!(hints.stats()[1].dropped.window, 1);
+}
+
+#[test]
+fn total_size_limit_applies_to_the_first_hint_for_another_host() {
+    let cluster = RequestTestCluster::new(3, 3);
+    let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
+    let record = cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
+        cluster.nodes[0].store.peek(&key("k")).unwrap()
+    });
+    let token = cluster.layout.token(&text_table(), &key("k"));
+    let config = HintConfig { total_bytes_max: 1, ..HintConfig::default() };
+    let hints = HintStore::open(Arc::new(MemFs::new()), runtime, config).unwrap();
+    let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
+    let hint = Hint { created: cluster.wall(), at, record };
+    assert!(hints.add(host(1), hint.clone()));
+    assert!(!hints.add(host(2), hint));
+    assert_eq!((hints.count(), hints.stats()[1].dropped.bytes), (1, 1));
+}
+
+#[test]
+fn hints_are_dropped_while_the_write_buffer_is_full() {
+    let cluster = RequestTestCluster::new(3, 3);
+    let (fs, runtime) = (Arc::new(MemFs::new()), Arc::clone(&cluster.nodes[0].core.runtime));
+    let hints = HintStore::open(fs.clone(), runtime, HintConfig::default()).unwrap();
+    let data = Some(vec![0; 1 << 20].into());
+    let value = dunlin_types::RecordValue { written: dunlin_types::Micros(1), expires: None, data };
+    let record = dunlin_types::Record::Latest(dunlin_types::record::LwwRecord::new(host(0), value));
+    let add = |k: usize| {
+        let (table, key) = (cluster.siblings.id, key(&format!("k{k}")));
+        let at = KeyAddress { table, token: dunlin_types::Token(1), key };
+        hints.add(host(1 + k % 2), Hint { created: cluster.wall(), at, record: record.clone() })
+    };
+    assert_eq!((0..100).filter(|k| add(*k)).count(), 64);
+    assert!(fs.files().is_empty(), "adding a hint must not touch the disk");
+    assert_eq!(hints.stats().iter().map(|stats| stats.dropped.disk).sum::<u64>(), 36);
+    hints.flush(Durability::Buffered);
+    assert!(add(100));
+    hints.close();
+    let files = fs.files();
+    hints.truncate(None);
+    assert_eq!(fs.files(), files, "a closed store must not change its files");
+}
+
+#[test]
+fn hints_for_a_former_owner_go_to_the_current_owners() {
+    let cluster = RequestTestCluster::new(3, 3);
+    start_delivery(&cluster, 0);
+    cluster.sim.run(async {
+        cluster.mark_down(0, &[1, 2]);
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::One)).await.unwrap();
+        let record = cluster.nodes[0].store.peek(&key("k")).unwrap();
+        cluster.nodes[0].hints.truncate(None);
+        let token = cluster.layout.token(&text_table(), &key("k"));
+        cluster.mark_down(0, &[]);
+        let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
+        cluster.nodes[0].hints.add(host(12), Hint { created: cluster.wall(), at, record: record.clone() });
+        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert_eq!(cluster.stored_values(1, &key("k")), ["v"]);
+        assert_eq!(cluster.stored_values(2, &key("k")), ["v"]);
+        // A hint for a dropped table is discarded.
+        let gone = dunlin_testcluster::table(77, ConflictMode::Siblings);
+        let at = KeyAddress { table: gone.id, token, key: key("k") };
+        cluster.nodes[0].hints.add(host(1), Hint { created: cluster.wall(), at, record: record.clone() });
+        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert_eq!(cluster.nodes[0].hints.stats()[0].dropped.table, 1);
+    });
+}
+
+#[test]
+fn a_deleted_segment_does_not_block_delivery() {
+    let mut cluster = RequestTestCluster::new(3, 3);
+    let fs = Arc::new(MemFs::new());
+    cluster.nodes[0] = cluster.make_node(0, fs.clone());
+    cluster.mark_down(0, &[2]);
+    start_delivery(&cluster, 0);
+    cluster.sim.run(async {
+        let hints = &cluster.nodes[0].hints;
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::Quorum)).await.unwrap();
+        hints.flush(Durability::Synced);
+        fs.remove(&fs.files()[0].0).unwrap();
+        cluster.mark_down(0, &[]);
+        assert!(hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert_eq!(hints.stats()[0].dropped.corrupt, 1);
+    });
+}
+
+#[test]
+fn hints_are_stored_again_once_disk_space_is_freed() {
+    let mut cluster = RequestTestCluster::new(3, 3);
+    let fs = Arc::new(MemFs::new());
+    fs.set_capacity(Some(100_000));
+    let file = fs.open("other", OpenMode::CreateNew).unwrap();
+    file.write_at(0, &[0; 95_000]).unwrap();
+    cluster.nodes[0] = cluster.make_node(0, fs.clone());
+    cluster.mark_down(0, &[2]);
+    start_delivery(&cluster, 0);
+    cluster.sim.run(async {
+        cluster.pause(1000).await;
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::Quorum)).await.unwrap();
+        assert_eq!(cluster.nodes[0].hints.count(), 0, "the disk is full");
+        fs.remove("other").unwrap();
+        cluster.pause(1000).await;
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::Quorum)).await.unwrap();
+        assert_eq!(cluster.nodes[0].hints.count(), 1);
+    });
+}

@@ -1,0 +1,242 @@
+//! Tests of requests during layout changes: every active layout counts, and requests with a stale layout are
+//! rejected.
+
+use dunlin_ring::{Layout, LayoutStamp};
+use dunlin_testcluster::{RequestTestCluster, host, member, text_table};
+use dunlin_testkit::network::LinkState;
+use dunlin_types::schema::Replication;
+use dunlin_types::{Consistency, ErrorCode, Key};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Sets up members 0..3 with node 3 joining. Returns the cluster, the next layout and a key that node 3
+/// gains.
+fn joining() -> (RequestTestCluster, Arc<Layout>, Key) {
+    let cluster = RequestTestCluster::with_joiners(3, 4, 3);
+    let next = Arc::new(cluster.layout.next(3, (0..4).map(member).collect(), Vec::new()));
+    let keys = (0..1000).map(|i| dunlin_testcluster::key(&format!("k{i}")));
+    let gained =
+        |key: &Key| next.replicas(next.token(&text_table(), key), &Replication::Simple(3)).contains(&host(3));
+    let key = keys.into_iter().find(gained).expect("node 3 gains some key");
+    (cluster, next, key)
+}
+
+fn activate_both(cluster: &RequestTestCluster, next: &Arc<Layout>, nodes: &[usize]) {
+    nodes.iter().for_each(|node| cluster.set_layouts(*node, &[&cluster.layout, next], 2));
+}
+
+#[test]
+fn writes_go_to_every_active_layout_and_need_the_level_in_each() {
+    let (cluster, next, key) = joining();
+    activate_both(&cluster, &next, &[0, 1, 2, 3]);
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
+        assert_eq!(cluster.stored_values(3, &key), ["v"]);
+        cluster.link(3, LinkState::RequestLost);
+        let error = cluster.put(0, cluster.write(&key, "w", Consistency::All)).await.unwrap_err();
+        assert_eq!(error.code, ErrorCode::WriteTimeout);
+        assert_eq!((error.required, error.received), (3, 2));
+        assert_eq!(error.replicas.len(), 4);
+    });
+}
+
+#[test]
+fn strong_reads_repair_their_result_into_every_active_layout() {
+    let (cluster, next, key) = joining();
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
+        activate_both(&cluster, &next, &[0, 1, 2, 3]);
+        assert_eq!(cluster.values(0, &key, Consistency::One).await, ["v"]);
+        assert!(cluster.stored_values(3, &key).is_empty());
+        assert_eq!(cluster.values(0, &key, Consistency::All).await, ["v"]);
+        assert_eq!(cluster.stored_values(3, &key), ["v"]);
+    });
+}
+
+/// While three nodes join three others, a key has one continuing owner and two new ones. If the continuing
+/// owner fails, a quorum needs two more responses, one for each layout.
+#[test]
+fn failed_replica_is_replaced_in_every_layout() {
+    let cluster = RequestTestCluster::with_joiners(3, 6, 3);
+    let next = Arc::new(cluster.layout.next(3, (0..6).map(member).collect(), Vec::new()));
+    let stays = |key: &Key| {
+        let owners = next.replicas(next.token(&text_table(), key), &Replication::Simple(3));
+        let mut old = (0..3).filter(|node| owners.contains(&host(*node)));
+        old.next().filter(|_| old.next().is_none())
+    };
+    let keys = (0..1000).map(|i| dunlin_testcluster::key(&format!("k{i}")));
+    let (key, node) = keys.into_iter().find_map(|key| stays(&key).map(|node| (key, node))).unwrap();
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
+        activate_both(&cluster, &next, &[0, 1, 2, 3, 4, 5]);
+        cluster.nodes[node].store.corrupt.store(true, Ordering::SeqCst);
+        for reader in (0..6).filter(|reader| *reader != node) {
+            assert_eq!(cluster.values(reader, &key, Consistency::Quorum).await, ["v"], "read by {reader}");
+        }
+    });
+}
+
+#[test]
+fn coordinator_with_a_stale_layout_is_rejected_catches_up_and_retries() {
+    let (cluster, next, key) = joining();
+    activate_both(&cluster, &next, &[1, 2, 3]);
+    cluster.sim.run(async {
+        let runtime = &cluster.nodes[0].core.runtime;
+        let learn = async {
+            runtime.sleep(std::time::Duration::from_millis(100)).await;
+            activate_both(&cluster, &next, &[0]);
+        };
+        let write = cluster.put(0, cluster.write(&key, "v", Consistency::All));
+        let (outcome, ()) = futures::join!(write, learn);
+        outcome.unwrap();
+        let stamps: Vec<_> = cluster.nodes[0].peer_sync.layouts.lock().unwrap().iter().map(|n| n.1).collect();
+        assert!(stamps.contains(&LayoutStamp::of(&next)));
+    });
+    for node in (0..4).filter(|n| {
+        next.replicas(next.token(&text_table(), &key), &Replication::Simple(3)).contains(&host(*n))
+    }) {
+        assert_eq!(cluster.stored_values(node, &key), ["v"], "node {node}");
+    }
+}
+
+#[test]
+fn coordinator_that_never_catches_up_fails_the_write() {
+    let (cluster, next, key) = joining();
+    activate_both(&cluster, &next, &[1, 2, 3]);
+    cluster.sim.run(async {
+        let error = cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap_err();
+        assert!(matches!(error.code, ErrorCode::WriteFailure | ErrorCode::WriteTimeout), "{error}");
+    });
+}
+
+#[test]
+fn read_under_a_retired_layout_is_rejected() {
+    let (cluster, next, key) = joining();
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
+        [1, 2, 3].iter().for_each(|node| cluster.set_layouts(*node, &[&next], 3));
+        let error = cluster.get(0, cluster.read(&key, Consistency::Quorum)).await.unwrap_err();
+        assert!(matches!(error.code, ErrorCode::ReadTimeout | ErrorCode::ReadFailure), "{error}");
+        // A coordinator that is ahead of its replicas waits for them to catch up.
+        activate_both(&cluster, &next, &[0]);
+    });
+}
+
+#[test]
+fn a_reader_ahead_of_its_replicas_waits_for_them() {
+    let (cluster, next, key) = joining();
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
+        activate_both(&cluster, &next, &[0]);
+        let learn = async {
+            cluster.pause(200).await;
+            activate_both(&cluster, &next, &[1, 2, 3]);
+        };
+        let read = cluster.get(0, cluster.read(&key, Consistency::All));
+        let (found, ()) = futures::join!(read, learn);
+        assert_eq!(dunlin_testcluster::visible_values(found.unwrap()), ["v"]);
+    });
+}
+
+#[test]
+fn coordinator_using_a_retired_layout_catches_up_and_retries() {
+    let (cluster, next, _) = joining();
+    // A key that one old member no longer owns.
+    let lost = |key: &Key| {
+        let owners = next.replicas(next.token(&text_table(), key), &Replication::Simple(3));
+        (1..3).any(|n| !owners.contains(&host(n)))
+    };
+    let key =
+        (0..1000).map(|i| dunlin_testcluster::key(&format!("k{i}"))).find(lost).expect("some key moved");
+    cluster.set_layouts(0, &[&cluster.layout, &next], 3);
+    [1, 2, 3].iter().for_each(|node| cluster.set_layouts(*node, &[&next], 3));
+    cluster.sim.run(async {
+        let learn = async {
+            cluster.pause(50).await;
+            cluster.set_layouts(0, &[&next], 3);
+        };
+        let (outcome, ()) = futures::join!(cluster.put(0, cluster.write(&key, "v", Consistency::All)), learn);
+        outcome.unwrap();
+    });
+}
+
+#[test]
+fn write_with_a_stale_layout_does_not_wait_for_an_unresponsive_replica() {
+    let (cluster, next, key) = joining();
+    activate_both(&cluster, &next, &[1, 3]);
+    cluster.link(2, LinkState::RequestLost);
+    cluster.sim.run(async {
+        let learn = async {
+            cluster.pause(100).await;
+            activate_both(&cluster, &next, &[0]);
+        };
+        let write = cluster.put(0, cluster.write(&key, "v", Consistency::Quorum));
+        let (outcome, ()) = futures::join!(write, learn);
+        outcome.unwrap();
+    });
+}
+
+/// Simulates two proposers after a network partition: returns two layouts with the same version, the second
+/// with the higher digest.
+fn proposed_twice() -> (RequestTestCluster, [Arc<Layout>; 2]) {
+    let cluster = RequestTestCluster::with_joiners(3, 5, 3);
+    let joined = |joiner| {
+        let members = [0, 1, 2, joiner].into_iter().map(member).collect();
+        Arc::new(cluster.layout.next(3, members, Vec::new()))
+    };
+    let mut proposed = [joined(3), joined(4)];
+    proposed.sort_by_key(|layout| layout.digest());
+    (cluster, proposed)
+}
+
+#[test]
+fn write_waits_for_a_replica_that_has_only_one_of_two_proposals() {
+    for table in 0..2 {
+        let (cluster, [lower, higher]) = proposed_twice();
+        let all = [&cluster.layout, &lower, &higher];
+        cluster.set_layouts(0, &all, 2);
+        [1, 2, 3, 4].iter().for_each(|node| cluster.set_layouts(*node, &[&cluster.layout, &lower], 2));
+        cluster.sim.run(async {
+            let learn = async {
+                cluster.pause(100).await;
+                (1..5).for_each(|node| cluster.set_layouts(node, &all, 2));
+            };
+            let mut write = cluster.write(&dunlin_testcluster::key("k"), "v", Consistency::Quorum);
+            if table == 1 {
+                write.table = Arc::clone(&cluster.latest);
+            }
+            let (outcome, ()) = futures::join!(cluster.put(0, write), learn);
+            outcome.unwrap();
+        });
+    }
+}
+
+#[test]
+fn replica_with_only_one_of_two_proposals_does_not_invalidate_a_quorum() {
+    let (cluster, [lower, higher]) = proposed_twice();
+    let all = [&cluster.layout, &lower, &higher];
+    (0..5).for_each(|node| cluster.set_layouts(node, &all, 2));
+    let key = cluster.key_at(&higher, 3, &[0, 1, 2]);
+    cluster.set_layouts(1, &[&cluster.layout, &lower], 2);
+    cluster.link(2, LinkState::Slow(20));
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap();
+    });
+}
+
+#[test]
+fn a_scan_ahead_of_its_replicas_waits_for_them() {
+    let (cluster, next, key) = joining();
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
+        // The coordinator already reads from the new layout; replicas that do not know it yet may lack data.
+        cluster.set_layouts(0, &[&next], 3);
+        let learn = async {
+            cluster.pause(200).await;
+            [1, 2, 3].iter().for_each(|node| cluster.set_layouts(*node, &[&next], 3));
+        };
+        let scan = crate::scan::scan_all(&cluster, 0, Consistency::Two, 10);
+        let (found, ()) = futures::join!(scan, learn);
+        assert_eq!(found, std::slice::from_ref(&key));
+    });
+}

@@ -1,0 +1,23 @@
+//! Tests of coordinator and replica on a few nodes, in virtual time.
+
+#![allow(clippy::unwrap_used, reason = "test code may unwrap")]
+
+mod alter;
+mod batch_log;
+mod cold_records;
+mod dedup;
+mod fold;
+mod get;
+mod handoff;
+mod hints;
+mod index_scan;
+mod layouts;
+mod lists;
+mod mutations;
+mod overload;
+mod preemption;
+mod put;
+mod scan;
+mod serving;
+mod sloppy;
+mod without_context;

@@ -1,0 +1,214 @@
+//! Sloppy quorum tests: fallback replicas store durable hints for replicas that are down, and deliver them
+//! later.
+
+use crate::hints::start_delivery;
+use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::hints::{HintConfig, HintStore};
+use dunlin_testcluster::{EditWrite, RequestTestCluster, host, text_table};
+use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::network::LinkState;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::schema::{ConflictMode, Replication};
+use dunlin_types::{Consistency, ErrorCode, Key, ReplicaOutcome};
+use std::sync::Arc;
+use std::time::Duration;
+
+const MODES: [ConflictMode; 2] = [ConflictMode::Siblings, ConflictMode::LastWriteWins];
+
+fn write(
+    cluster: &RequestTestCluster,
+    mode: ConflictMode,
+    key: &Key,
+    value: &str,
+    level: Consistency,
+) -> PutRequest {
+    let mut write = cluster.write(key, value, level);
+    if mode == ConflictMode::LastWriteWins {
+        write.table = Arc::clone(&cluster.latest);
+    }
+    write
+}
+
+/// Marks the given nodes as down on every node, and makes them unreachable.
+fn take_down(cluster: &RequestTestCluster, down: &[usize]) {
+    for node in 0..cluster.nodes.len() {
+        cluster.mark_down(node, down);
+        cluster.link(node, if down.contains(&node) { LinkState::Unreachable } else { LinkState::Up });
+    }
+}
+
+/// Returns each node that stores hints, with the nodes that the hints are for.
+fn hints(cluster: &RequestTestCluster) -> Vec<(usize, Vec<usize>)> {
+    let at = |node: usize| {
+        let stats = cluster.nodes[node].hints.stats().into_iter().filter(|s| s.count > 0);
+        let targets = stats.map(|s| (0..16).find(|i| host(*i) == s.target).unwrap());
+        (node, targets.collect::<Vec<usize>>())
+    };
+    (0..cluster.nodes.len()).map(at).filter(|(_, targets)| !targets.is_empty()).collect()
+}
+
+async fn hand_off(cluster: &RequestTestCluster) {
+    take_down(cluster, &[]);
+    for node in 0..cluster.nodes.len() {
+        start_delivery(cluster, node);
+        assert!(cluster.nodes[node].hints.wait_delivered(None, Duration::from_secs(10)).await);
+    }
+}
+
+#[test]
+fn fallback_replicas_meet_the_level_and_deliver_their_hints() {
+    for mode in MODES {
+        let cluster = RequestTestCluster::sloppy(6, 3);
+        let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+        cluster.sim.run(async {
+            take_down(&cluster, &[1, 2]);
+            let all = write(&cluster, mode, &key, "v", Consistency::All);
+            cluster.put(4, all).await.unwrap();
+            let stored = hints(&cluster);
+            assert_eq!(stored.iter().map(|(_, targets)| targets.len()).sum::<usize>(), 2, "{stored:?}");
+            let next =
+                cluster.layout.fallbacks(cluster.layout.token(&text_table(), &key), &Replication::Simple(3));
+            assert!(
+                stored.iter().all(|(node, _)| next[..2].contains(&host(*node))),
+                "the next two nodes on the ring are the fallbacks: {stored:?}"
+            );
+            assert_eq!(stored.iter().flat_map(|(_, targets)| targets).sum::<usize>(), 1 + 2);
+            // A QUORUM read is unavailable, because reads do not query fallback replicas.
+            let mut read = cluster.read(&key, Consistency::Quorum);
+            read.table = write(&cluster, mode, &key, "", Consistency::One).table;
+            assert_eq!(cluster.get(4, read).await.unwrap_err().code, ErrorCode::Unavailable);
+            hand_off(&cluster).await;
+            (0..3).for_each(|node| assert_eq!(cluster.stored_values(node, &key), ["v"]));
+            (3..6).for_each(|node| assert!(cluster.stored_values(node, &key).is_empty()));
+        });
+    }
+}
+
+#[test]
+fn fallback_replicas_store_the_write_when_all_owners_are_down() {
+    for mode in MODES {
+        let cluster = RequestTestCluster::sloppy(6, 3);
+        let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+        cluster.sim.run(async {
+            take_down(&cluster, &[0, 1, 2]);
+            for (node, value) in [(3, "a"), (4, "b")] {
+                cluster.put(node, write(&cluster, mode, &key, value, Consistency::Quorum)).await.unwrap();
+            }
+            hand_off(&cluster).await;
+            // The writes are concurrent: a siblings table keeps both, and a last_write_wins table keeps the
+            // later.
+            let expected: &[&str] = if mode == ConflictMode::Siblings { &["a", "b"] } else { &["b"] };
+            (0..3).for_each(|node| assert_eq!(cluster.stored_values(node, &key), expected));
+        });
+    }
+}
+
+#[test]
+fn a_write_with_no_owner_up_returns_a_context_that_supersedes_it() {
+    let cluster = RequestTestCluster::sloppy(6, 3);
+    let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+    cluster.sim.run(async {
+        take_down(&cluster, &[0, 1, 2]);
+        let first = cluster.put(3, cluster.write(&key, "a", Consistency::Quorum)).await.unwrap();
+        let mut second = cluster.write(&key, "b", Consistency::Quorum);
+        second.change().context = first.context;
+        cluster.put(5, second).await.unwrap();
+        hand_off(&cluster).await;
+        (0..3).for_each(|node| assert_eq!(cluster.stored_values(node, &key), ["b"]));
+    });
+}
+
+#[test]
+fn hint_acknowledged_by_a_fallback_survives_its_crash() {
+    let mut cluster = RequestTestCluster::sloppy(4, 3);
+    let fs = Arc::new(MemFs::new());
+    cluster.nodes[3] = cluster.make_node(3, fs.clone());
+    let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+    cluster.sim.run(async {
+        take_down(&cluster, &[2]);
+        cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
+    });
+    fs.crash(1);
+    let runtime = Arc::clone(&cluster.nodes[3].core.runtime);
+    let found = HintStore::open(fs, runtime, HintConfig::default()).unwrap().stats();
+    assert_eq!(found.iter().map(|s| (s.target, s.count)).collect::<Vec<_>>(), [(host(2), 1)]);
+}
+
+#[test]
+fn write_is_unavailable_with_too_few_fallbacks() {
+    for mode in MODES {
+        let cluster = RequestTestCluster::sloppy(4, 3);
+        let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+        cluster.sim.run(async {
+            take_down(&cluster, &[1, 2]);
+            let error = cluster.put(0, write(&cluster, mode, &key, "v", Consistency::All)).await.unwrap_err();
+            assert_eq!((error.code, error.applied), (ErrorCode::Unavailable, Some(WriteApplied::No)));
+            assert!(hints(&cluster).is_empty());
+            // One fallback is available, which is enough for a quorum.
+            cluster.put(0, write(&cluster, mode, &key, "v", Consistency::Quorum)).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn fallback_that_cannot_store_the_hint_does_not_count() {
+    let mut cluster = RequestTestCluster::sloppy(4, 3);
+    let fs = Arc::new(MemFs::new());
+    fs.set_capacity(Some(1_000));
+    cluster.nodes[3] = cluster.make_node(3, fs.clone());
+    dunlin_storage::fs::Fs::open(&*fs, "other", dunlin_storage::fs::OpenMode::CreateNew)
+        .unwrap()
+        .write_at(0, &[0; 950])
+        .unwrap();
+    let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+    cluster.sim.run(async {
+        take_down(&cluster, &[2]);
+        let error = cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap_err();
+        assert_eq!(error.applied, Some(WriteApplied::Maybe));
+        assert!(error.replicas.contains(&("n2".into(), ReplicaOutcome::Failed)), "{:?}", error.replicas);
+        assert_eq!(error.received, 2);
+        // The coordinator then stores a hint itself, as for any replica that is down.
+        assert_eq!(hints(&cluster), [(0, vec![2])]);
+    });
+}
+
+#[test]
+fn error_lists_replicas_covered_by_a_fallback_as_hinted() {
+    let cluster = RequestTestCluster::sloppy(4, 3);
+    let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+    cluster.sim.run(async {
+        take_down(&cluster, &[2]);
+        cluster.link(1, LinkState::RequestLost);
+        let error = cluster.put(0, cluster.blind_write(&key, "v", Consistency::All)).await.unwrap_err();
+        assert_eq!((error.code, error.required, error.received), (ErrorCode::WriteTimeout, 3, 2));
+        assert!(error.replicas.contains(&("n2".into(), ReplicaOutcome::Hinted)), "{:?}", error.replicas);
+    });
+}
+
+#[test]
+fn fallback_is_in_the_same_data_center_as_the_replica() {
+    let cluster = RequestTestCluster::over_centers(&["a", "a", "a", "b", "b"], 1, true);
+    let key = cluster.key_owned_by(3);
+    cluster.sim.run(async {
+        take_down(&cluster, &[3]);
+        cluster.put(0, cluster.write(&key, "v", Consistency::EachQuorum)).await.unwrap();
+        assert_eq!(hints(&cluster), [(4, vec![3])]);
+        // All of data centre b is down; live non-replicas in a cannot be fallbacks for it.
+        take_down(&cluster, &[3, 4]);
+        let error = cluster.put(0, cluster.write(&key, "w", Consistency::EachQuorum)).await.unwrap_err();
+        assert_eq!((error.code, error.applied), (ErrorCode::Unavailable, Some(WriteApplied::No)));
+        cluster.put(0, cluster.write(&key, "w", Consistency::LocalQuorum)).await.unwrap();
+    });
+}
+
+#[test]
+fn strict_keyspaces_use_no_fallbacks() {
+    let cluster = RequestTestCluster::new(6, 3);
+    let key = cluster.key_at(&cluster.layout, 3, &[0, 1, 2]);
+    cluster.sim.run(async {
+        take_down(&cluster, &[1, 2]);
+        let error = cluster.put(4, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap_err();
+        assert_eq!(error.code, ErrorCode::Unavailable);
+    });
+    assert!(hints(&cluster).is_empty());
+}
