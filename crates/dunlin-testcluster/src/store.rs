@@ -16,8 +16,8 @@ use dunlin_types::partition::{Slice, key};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    ConflictMode, Durability, Hlc, Key, KeyAddress, KeyRef, Micros, Position, Record,
-    RecordBytes, TableDef, TableId, Token, TokenRange,
+    ConflictMode, Durability, Hlc, Key, KeyAddress, KeyRef, Micros, Position, Record, RecordBytes, TableDef,
+    TableId, Token, TokenRange,
 };
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -118,7 +118,12 @@ impl FaultyStore {
         let own_runtime: SharedRuntime = SimRuntime::start(&world);
         FaultyStore {
             faults: StoreFaults::default(),
-            inner: StoreHandle::start_inline(engine, Arc::default(), Disk::open(fs, Arc::default(), 0), &own_runtime),
+            inner: StoreHandle::start_inline(
+                engine,
+                Arc::default(),
+                Disk::open(fs, Arc::default(), 0),
+                &own_runtime,
+            ),
             observer,
             world,
             runtime,
@@ -245,10 +250,7 @@ impl FaultyStore {
         self.after(ms, self.readable().and_then(|()| self.complete(read)))
     }
 
-    fn read_from_disk<T: Send + 'static>(
-        &self,
-        result: StoreResult<T>,
-    ) -> StoreFuture<T> {
+    fn read_from_disk<T: Send + 'static>(&self, result: StoreResult<T>) -> StoreFuture<T> {
         self.disk_reads.fetch_add(1, SeqCst);
         let is_overloaded = self.reads_overloaded.load(SeqCst);
         self.after(&self.read_ms, if is_overloaded { Err(StoreError::Overloaded) } else { result })
@@ -441,19 +443,11 @@ impl ReplicaStore for FaultyStore {
         })
     }
 
-    fn scan_step(
-        &self,
-        table: Arc<TableDef>,
-        request: ScanStepRequest,
-    ) -> StoreFuture<ScanStepReply> {
+    fn scan_step(&self, table: Arc<TableDef>, request: ScanStepRequest) -> StoreFuture<ScanStepReply> {
         self.finish_read(&self.scan_ms, self.with(table.id).scan_step(table, request))
     }
 
-    fn index_step(
-        &self,
-        table: Arc<TableDef>,
-        request: IndexStepRequest,
-    ) -> StoreFuture<IndexStepReply> {
+    fn index_step(&self, table: Arc<TableDef>, request: IndexStepRequest) -> StoreFuture<IndexStepReply> {
         self.finish_read(&self.scan_ms, self.with(table.id).index_step(table, request))
     }
 

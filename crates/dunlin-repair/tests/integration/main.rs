@@ -90,12 +90,14 @@ fn purged(cluster: &RepairTestCluster, node: usize, before: u64) {
 }
 
 fn resync(cluster: &RepairTestCluster, node: usize) -> ResyncOutcome {
-    cluster.sim.run(dunlin_repair::streaming::resync::resync(
-        &cluster.nodes[node].repairer,
-        TABLE,
-        &TokenRange::ALL.into(),
-    ))
-    .unwrap()
+    cluster
+        .sim
+        .run(dunlin_repair::streaming::resync::resync(
+            &cluster.nodes[node].repairer,
+            TABLE,
+            &TokenRange::ALL.into(),
+        ))
+        .unwrap()
 }
 
 #[test]
@@ -211,12 +213,14 @@ fn resync_deletes_nothing_if_the_other_owner_loses_data_during_its_last_read() {
     let lose_data = Box::new(move || store.needs_resync.store(true, Ordering::Relaxed));
     cluster.sim.after(counted.sim.now() - 50 * MILLISECOND, lose_data);
     assert!(
-        cluster.sim.run(dunlin_repair::streaming::resync::resync(
-            &cluster.nodes[0].repairer,
-            TABLE,
-            &TokenRange::ALL.into()
-        ))
-        .is_err()
+        cluster
+            .sim
+            .run(dunlin_repair::streaming::resync::resync(
+                &cluster.nodes[0].repairer,
+                TABLE,
+                &TokenRange::ALL.into()
+            ))
+            .is_err()
     );
     assert!(cluster.contents(0).values().all(|record| !record.is_tombstone()));
 }
@@ -226,12 +230,14 @@ fn resync_fails_if_an_owner_is_unreachable() {
     let cluster = RepairTestCluster::new(3, 3);
     cluster.set_down(2);
     assert!(
-        cluster.sim.run(dunlin_repair::streaming::resync::resync(
-            &cluster.nodes[0].repairer,
-            TABLE,
-            &TokenRange::ALL.into()
-        ))
-        .is_err()
+        cluster
+            .sim
+            .run(dunlin_repair::streaming::resync::resync(
+                &cluster.nodes[0].repairer,
+                TABLE,
+                &TokenRange::ALL.into()
+            ))
+            .is_err()
     );
 }
 

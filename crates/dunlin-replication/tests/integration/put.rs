@@ -475,7 +475,8 @@ fn earlier_incarnations_are_closed_after_repair_with_all_owners() {
         };
         let range = cluster.layout.range_of(cluster.layout.vnode_of(token));
         let mark_repaired = |peer: usize| {
-            let exchange = ExchangeId { peer: dunlin_testcluster::host(peer), side: ExchangeRole::Initiator, number: 1 };
+            let exchange =
+                ExchangeId { peer: dunlin_testcluster::host(peer), side: ExchangeRole::Initiator, number: 1 };
             node.core
                 .ranges
                 .apply(table, RangeEvent::ExchangeStarted(range, exchange, node.core.local.now()));
@@ -547,7 +548,8 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
         node.core.ranges.apply(table, RangeEvent::Deleting(&[range]));
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor.non_replica_actor());
         for peer in [1, 2] {
-            let exchange = ExchangeId { peer: dunlin_testcluster::host(peer), side: ExchangeRole::Initiator, number: 1 };
+            let exchange =
+                ExchangeId { peer: dunlin_testcluster::host(peer), side: ExchangeRole::Initiator, number: 1 };
             node.core.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, Micros(5)));
             node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
         }

@@ -2,7 +2,8 @@
 //! of the writes and deletions.
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{Hub, address, config, is_converged, ok, run, start, until};
+use crate::hub::{Hub, run};
+use crate::support::{address, config, is_converged, ok, start, until};
 use dunlin_cql::Body;
 use dunlin_node::Node;
 use dunlin_testkit::fs::MemFs;

@@ -1,8 +1,7 @@
 //! Integration tests of a cluster bootstrapped with Cassandra's Murmur3 partitioner.
 
-use crate::support::{
-    Hub, config, is_converged, ok, run, start, stop, try_start, until, wait_until_unlocked,
-};
+use crate::hub::{Hub, run};
+use crate::support::{config, is_converged, ok, start, stop, try_start, until, wait_until_unlocked};
 use dunlin_node::config::Config;
 use dunlin_ring::Partitioner;
 use dunlin_testkit::fs::MemFs;

@@ -3,7 +3,8 @@
 
 mod indexes;
 
-use crate::support::{Hub, address, config, is_converged, ok, run, start, until};
+use crate::hub::{Hub, run, run_in_real_time};
+use crate::support::{address, config, is_converged, ok, start, until};
 use dunlin_cql::Body;
 use dunlin_node::Node;
 use dunlin_testkit::fs::MemFs;
@@ -158,7 +159,7 @@ fn vector_search_ranks_merged_rows_and_transfers_few() {
 
 #[test]
 fn replicas_filter_and_count_wide_partitions() {
-    run(async {
+    run_in_real_time(async {
         let cluster = FilterCluster::start("last_write_wins").await;
         for (k, rows) in [(0, 2000), (1, 5), (2, 0)] {
             cluster.fill(k, rows).await;

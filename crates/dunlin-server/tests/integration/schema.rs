@@ -1,6 +1,7 @@
 //! Integration tests of concurrent schema changes, and of schema changes during a network partition.
 
-use crate::support::{Hub, address, config, is_converged, ok, run, start, until, wait_until_unlocked};
+use crate::hub::{Hub, run};
+use crate::support::{address, config, is_converged, ok, start, until, wait_until_unlocked};
 use dunlin_cql::CqlReply;
 use dunlin_node::Node;
 use dunlin_testkit::fs::MemFs;

@@ -1,6 +1,7 @@
 //! Integration tests of a node with several workers: what they share, and what operators see of them.
 
-use crate::support::{Hub, config, is_converged, ok, run, start_with_workers, stop, until};
+use crate::hub::{Hub, run};
+use crate::support::{config, is_converged, ok, start_with_workers, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_server::AdminApi;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! Integration tests of the folding of collections, and of the limit on the size of a row.
 
-use crate::support::{Hub, config, is_converged, ok, run, start, stop, until};
+use crate::hub::{Hub, run, run_in_real_time};
+use crate::support::{config, is_converged, now, ok, sleep, start, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_server::AdminApi;
@@ -8,7 +9,7 @@ use dunlin_storage::ReadMode;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{ErrorCode, TableId, TokenRange};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const MODES: [&str; 2] = ["last_write_wins", "siblings"];
 
@@ -83,11 +84,11 @@ fn compact_removes_the_elements_of_a_dropped_column() {
             let table = create(&nodes, mode, "k int PRIMARY KEY, v int, s set<int>").await;
             ok(node, &format!("UPDATE dunlin.{mode} SET v = 1, s = {} WHERE k = 1", set_of(0..500))).await;
             ok(node, &format!("ALTER TABLE dunlin.{mode} DROP s")).await;
-            let started = Instant::now();
+            let started = now();
             while stored_bytes(node, table) > 200 {
-                assert!(started.elapsed() < Duration::from_secs(30), "not folded within 30 s");
+                assert!(now().since(started) < Duration::from_secs(30), "not folded within 30 s");
                 api.execute("compact".to_owned(), Params::new()).await.expect("the task starts");
-                tokio::time::sleep(Duration::from_millis(300)).await;
+                sleep(Duration::from_millis(300)).await;
             }
         }
         drop(api);
@@ -97,7 +98,7 @@ fn compact_removes_the_elements_of_a_dropped_column() {
 
 #[test]
 fn full_row_rejects_only_additions() {
-    run(async {
+    run_in_real_time(async {
         let (nodes, value) = (cluster(0).await, "x".repeat(4 << 20));
         for mode in MODES {
             create(&nodes, mode, "k int PRIMARY KEY, v int, m map<int, text>").await;
@@ -127,7 +128,7 @@ fn full_row_rejects_only_additions() {
 
 #[test]
 fn removals_cannot_grow_a_row_without_bound() {
-    run(async {
+    run_in_real_time(async {
         let (nodes, element) = (cluster(0).await, "x".repeat(11 << 20));
         for mode in MODES {
             create(&nodes, mode, "k int PRIMARY KEY, s set<text>").await;

@@ -1,6 +1,7 @@
 //! Integration tests for a node whose data is corrupt or older than the writes it acknowledged.
 
-use crate::support::{Hub, address, config, is_converged, ok, run, start, stop, until};
+use crate::hub::{Hub, run};
+use crate::support::{address, config, is_converged, ok, start, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_replication::replica::store::ReplicaStore;

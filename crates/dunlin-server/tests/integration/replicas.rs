@@ -1,7 +1,8 @@
 //! Integration tests that rows stay readable while `ALTER KEYSPACE` raises or lowers the replication factor.
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{Hub, address, config, is_converged, ok, run, start, until};
+use crate::hub::{Hub, run};
+use crate::support::{address, config, is_converged, ok, start, until};
 use dunlin_node::Node;
 use dunlin_testkit::fs::MemFs;
 use futures::future::join_all;

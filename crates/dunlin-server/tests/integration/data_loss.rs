@@ -2,7 +2,8 @@
 //! waits for the new owners.
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{Hub, address, config, is_converged, ok, run, start, start_to_replace, stop, until};
+use crate::hub::{Hub, run};
+use crate::support::{address, config, is_converged, ok, start, start_to_replace, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_admin::{PlanResponse, StatusResponse};
 use dunlin_node::Node;

@@ -1,6 +1,7 @@
 //! Integration test that roles created on one node apply on all nodes, including one that was unreachable.
 
-use crate::support::{Hub, address, config, is_converged, run, start, until};
+use crate::hub::{Hub, run};
+use crate::support::{address, config, is_converged, start, until};
 use dunlin_frontend::text::TextSession;
 use dunlin_node::Node;
 use dunlin_query::FileSecret;

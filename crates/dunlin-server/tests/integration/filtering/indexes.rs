@@ -1,7 +1,8 @@
 //! Tests of index queries on replicas that agree, differ, or lack the index.
 
 use super::{DIVERGENCES, FilterCluster};
-use crate::support::{ok, run, until};
+use crate::hub::{run, run_in_real_time};
+use crate::support::{ok, until};
 use dunlin_replication::coordinator::IndexScanRequest;
 use dunlin_replication::message::scan::{ScanFilter, ScanSource};
 use dunlin_types::filter::{ColumnFilter, Comparison, IndexPredicate, ValueTest};
@@ -104,7 +105,7 @@ fn work_is_proportional_to_the_result_and_limits_count_merged_rows() {
 
 #[test]
 fn replica_scans_for_an_unknown_index_and_expires_rows_by_the_coordinators_clock() {
-    run(async {
+    run_in_real_time(async {
         let cluster = FilterCluster::with_indexes("last_write_wins").await;
         cluster.fill(0, 200).await;
         cluster.write_to_all("UPDATE t USING TTL 1000 SET a = 7 WHERE k = 1 AND c = 0").await;

@@ -1,6 +1,7 @@
 //! Integration tests for replacing a dead node, including interrupted and aborted replacements.
 
-use crate::support::{Hub, config, is_converged, ok, run, start, start_to_replace, until};
+use crate::hub::{Hub, run};
+use crate::support::{config, is_converged, ok, start, start_to_replace, until};
 use dunlin_node::Node;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{HostId, NotReadyReason};

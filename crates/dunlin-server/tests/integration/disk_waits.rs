@@ -1,14 +1,15 @@
 //! Integration test that a node with the production store never uses the disk on its worker. The simulator checks
 //! the same under faults, but with the inline store.
 
-use crate::support::{Hub, config, is_converged, ok, run, start, stop, until};
+use crate::hub::{Hub, run_in_real_time};
+use crate::support::{config, is_converged, ok, start, stop, until};
 use dunlin_testkit::fs::{FsOperation, MemFs};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
 #[test]
 fn worker_does_not_use_the_disk_after_the_start() {
-    run(async {
+    run_in_real_time(async {
         let (hub, on_worker) = (Arc::new(Hub::default()), Arc::new(Mutex::new(Vec::new())));
         let worker = std::thread::current().id();
         let start_watched = |i| {

@@ -1,6 +1,7 @@
 //! Integration test that a node automatically removes data it no longer owns.
 
-use crate::support::{Hub, config, is_converged, ok, run, start, until};
+use crate::hub::{Hub, run};
+use crate::support::{config, is_converged, ok, start, until};
 use dunlin_node::Node;
 use dunlin_node::config::Config;
 use dunlin_replication::replica::store::ReplicaStore;

@@ -1,7 +1,8 @@
 //! Integration tests of whole nodes: standalone, in a three-node cluster, and across restarts.
 
+use crate::hub::{Hub, run};
 use crate::support::{
-    Hub, address, config, is_converged, ok, run, start, start_to_bootstrap, stop, try_start, until,
+    address, config, is_converged, ok, sleep, start, start_to_bootstrap, stop, try_start, until,
     wait_until_unlocked,
 };
 use dunlin_admin::params::Params;
@@ -100,7 +101,7 @@ impl NameResolver for SlowResolver {
     fn addresses(&self, name: &str) -> BoxFuture<'static, Result<Vec<SocketAddr>, String>> {
         assert_eq!(name, "db:7000");
         Box::pin(async {
-            tokio::time::sleep(Duration::from_millis(300)).await;
+            sleep(Duration::from_millis(300)).await;
             Ok(vec![address(1)])
         })
     }
@@ -440,7 +441,7 @@ fn a_host_id_belongs_to_one_certificate() {
         until("two nodes in one layout", || is_converged(&nodes, 2)).await;
         let copy = disks[0].fork();
         let impostor = start(&hub, &copy, config(3, 2), 3);
-        tokio::time::sleep(Duration::from_millis(600)).await;
+        sleep(Duration::from_millis(600)).await;
         for node in &nodes {
             let view = node.view();
             assert_eq!(view.name_of(nodes[0].host()), "n1");

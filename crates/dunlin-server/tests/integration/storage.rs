@@ -1,6 +1,7 @@
 //! Integration tests of nodes with missing files, a compaction backlog, or keys with a large sibling set.
 
-use crate::support::{Hub, config, is_converged, ok, run, start, stop, try_start, until};
+use crate::hub::{Hub, run, run_in_real_time};
+use crate::support::{config, is_converged, ok, start, stop, try_start, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_node::config::Size;
@@ -94,7 +95,7 @@ fn a_missing_sstable_is_resynchronised_from_the_other_replicas() {
 
 #[test]
 fn a_backlog_rejects_writes_and_shows_in_the_status_of_every_node() {
-    run(async {
+    run_in_real_time(async {
         let hub = Arc::new(Hub::default());
         let small = |i| {
             let mut config = config(i, 2);
@@ -139,7 +140,7 @@ fn a_backlog_rejects_writes_and_shows_in_the_status_of_every_node() {
 
 #[test]
 fn large_sibling_set_created_by_merges_is_reported() {
-    run(async {
+    run_in_real_time(async {
         let (_hub, _, nodes) = cluster(1).await;
         let (node, key) = (&nodes[0], Key::new("large").expect("a key"));
         let def = node.view().schema.table("dunlin", "kv").expect("the table").clone();

@@ -1,6 +1,6 @@
-//! Integration tests of whole nodes. They share one binary, so that the harness is compiled once.
+//! Integration tests of whole nodes. They run in virtual time, unless they need real threads, sockets or files.
 
-// These tests use real clocks and threads.
+// Some of these tests use real clocks and threads.
 #![allow(clippy::disallowed_methods)]
 
 mod cleanup;
@@ -9,6 +9,7 @@ mod data_loss;
 mod disk_waits;
 mod filtering;
 mod full_disk;
+mod hub;
 mod large_collections;
 mod lifecycle;
 mod operate;

@@ -2,7 +2,8 @@
 //! monitored and aborted.
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{Hub, address, config, is_converged, ok, run, start, until};
+use crate::hub::{Hub, run, run_in_real_time};
+use crate::support::{address, config, is_converged, ok, start, until};
 use dunlin_admin::params::Params;
 use dunlin_admin::{
     EndpointsResponse, ExplainResponse, PlanResponse, ProxyHistograms, StagedResponse, StatusResponse,
@@ -268,7 +269,7 @@ fn rejected_changes_name_their_subject_and_cause() {
 
 #[test]
 fn node_states_and_pending_changes_of_a_status_agree() {
-    run(async {
+    run_in_real_time(async {
         let (hub, nodes) = cluster(3).await;
         // No change completes while n2 is down.
         hub.cut(address(2), true);
@@ -388,7 +389,7 @@ fn hot_keys_and_latency_histograms_are_reported() {
 
 #[test]
 fn cancelled_task_does_nothing_and_the_next_one_runs() {
-    run(async {
+    run_in_real_time(async {
         let node = start(&Arc::new(Hub::default()), &MemFs::new(), config(1, 1), 1);
         until("one node", || is_converged(std::slice::from_ref(&node), 1)).await;
         for key in ["a", "b"] {

@@ -1,6 +1,7 @@
 //! Integration tests that Merkle trees survive a restart and are verified against the data.
 
-use crate::support::{Hub, config, is_converged, ok, run, start, stop, until};
+use crate::hub::{Hub, run};
+use crate::support::{config, is_converged, ok, start, stop, until};
 use dunlin_node::Node;
 use dunlin_node::config::Config;
 use dunlin_repair::RepairScope;

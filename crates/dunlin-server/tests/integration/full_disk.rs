@@ -1,7 +1,8 @@
 //! Integration tests for a full disk: the condition is reported, the cluster keeps serving, and the node
 //! recovers once space is freed.
 
-use crate::support::{Hub, config, is_converged, ok, run, start, start_on, until};
+use crate::hub::{Hub, run, run_in_real_time};
+use crate::support::{config, is_converged, ok, start, start_on, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_replication::replica::store::{ClientWrite, ReplicaStore};
@@ -97,7 +98,7 @@ fn node_recovers_after_a_real_disk_fills_and_is_cleared() {
         println!("skipped: only root may mount a tmpfs");
         return;
     };
-    run(async {
+    run_in_real_time(async {
         let fs = Arc::new(OsFs::new(disk.path().join("data")).expect("the data directory is created"));
         let node = start_on(&Arc::new(Hub::default()), fs.clone(), config(1, 1), 1);
         until("one node", || is_converged(std::slice::from_ref(&node), 1)).await;

@@ -1,7 +1,8 @@
 //! Integration tests of nodes with real I/O: QUIC between nodes, TCP for clients and operators, and files on
 //! disk.
 
-use crate::support::{is_converged, ok, run, until};
+use crate::hub::run_in_real_time;
+use crate::support::{is_converged, ok, until};
 use bytes::Bytes;
 use dunlin_admin::http::{HttpConnection, read_body};
 use dunlin_cluster::JoinMode;
@@ -74,7 +75,7 @@ async fn json(addr: SocketAddr, path: &str) -> serde_json::Value {
 
 #[test]
 fn three_nodes_over_quic_serve_clients_and_operators() {
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let seeds = free_addresses(3);
         let mut nodes = Vec::new();
@@ -171,7 +172,7 @@ fn three_nodes_over_quic_serve_clients_and_operators() {
 /// used.
 #[test]
 fn expiring_certificate_is_reported_and_reloaded_without_a_restart() {
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let config = config(dir.path(), 1, &free_addresses(1));
         let (certs, now, day) = (dir.path().join("certs"), SystemTime::now(), Duration::from_secs(24 * 3600));
@@ -223,7 +224,7 @@ fn expiring_certificate_is_reported_and_reloaded_without_a_restart() {
 
 #[test]
 fn clientstats_lists_connections_and_stopdaemon_stops_the_node() {
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let config = config(dir.path(), 1, &free_addresses(1));
         let server = Server::start(config, JoinMode::Bootstrap).expect("the node starts");
@@ -270,7 +271,7 @@ fn clientstats_lists_connections_and_stopdaemon_stops_the_node() {
 /// The certificates were just created, and the other seed is never started.
 #[test]
 fn first_seed_of_a_new_cluster_bootstraps_after_a_timeout() {
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut seeds = free_addresses(2);
         seeds.sort();
@@ -291,7 +292,7 @@ fn first_seed_of_a_new_cluster_bootstraps_after_a_timeout() {
 
 #[test]
 fn startup_errors_name_the_cause() {
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let seeds = free_addresses(1);
         let good = config(dir.path(), 1, &seeds);
@@ -335,7 +336,7 @@ fn undocumented_samples(metrics: &str) -> Vec<&str> {
 
 #[test]
 fn metrics_use_the_format_in_the_accept_header() {
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let server = Server::start(config(dir.path(), 1, &free_addresses(1)), JoinMode::Discover)
             .expect("the node starts");
@@ -400,7 +401,7 @@ fn promtool(text: &str) {
 
 #[test]
 fn admin_port_rejects_cross_site_requests_and_missing_tokens() {
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let token = dir.path().join("token");
         std::fs::write(&token, "0123456789abcdef\n").expect("written");
@@ -446,7 +447,7 @@ fn in_a_browser(admin: SocketAddr, profile: &Path) -> Option<String> {
 
 #[test]
 fn status_page_shows_the_cluster_and_escapes_names() {
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut config = config(dir.path(), 1, &free_addresses(1));
         config.cluster.default_replication_factor = 1;
@@ -497,7 +498,7 @@ async fn execute(client: SocketAddr, statement: &str) -> String {
 #[test]
 fn no_statement_blocks_the_main_thread_for_long() {
     const WORK_MAX_MS: f64 = 100.0;
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut config = config(dir.path(), 1, &free_addresses(1));
         config.cluster.default_replication_factor = 1;
@@ -559,7 +560,7 @@ fn protocol_doc_transcripts_match_server_responses() {
         })
         .collect();
     assert!(all.len() > 10);
-    run(async {
+    run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut config = config(dir.path(), 1, &free_addresses(1));
         config.cluster.default_replication_factor = 1;

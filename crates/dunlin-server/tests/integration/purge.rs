@@ -1,7 +1,8 @@
 //! Integration tests that tombstones are purged once every replica has them, and that deleted data is not
 //! resurrected.
 
-use crate::support::{Hub, address, config, is_converged, ok, run, start, stop, until};
+use crate::hub::{Hub, run, run_in_real_time};
+use crate::support::{address, config, is_converged, now, ok, sleep, start, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_node::config::Config;
@@ -13,7 +14,7 @@ use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{TableId, TokenRange};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const KEYS: usize = 40;
 
@@ -56,15 +57,15 @@ async fn write(node: &Node, statement: impl Fn(usize) -> String) {
 /// Waits until no node stores any entry of the table. Shadowed data may be in a separate small SSTable that
 /// is not due for compaction, so this forces a major compaction as `nodetool compact` does.
 async fn wait_until_purged(nodes: &[Arc<Node>], table: TableId) {
-    let started = Instant::now();
+    let started = now();
     while nodes.iter().any(|node| entries(node, table) > 0) {
-        assert!(started.elapsed() < Duration::from_secs(30), "entries were not purged within 30 s");
+        assert!(now().since(started) < Duration::from_secs(30), "entries were not purged within 30 s");
         for node in nodes {
             node.flush().await.expect("SSTables");
             let compact = Box::new(move |engine: &Engine| engine.compact(Some(table)));
             node.store.run_long(compact).await.expect("one SSTable");
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -105,7 +106,7 @@ fn replica_that_was_down_does_not_resurrect_deleted_data() {
             node.flush().await.expect("SSTables");
         }
         // Wait well past the purge margin; repair of other vnodes continues.
-        tokio::time::sleep(Duration::from_secs(4)).await;
+        sleep(Duration::from_secs(4)).await;
         for node in &nodes[..2] {
             assert_eq!(
                 entries(node, table),
@@ -295,7 +296,7 @@ fn expired_values_are_purged() {
 
 #[test]
 fn table_restore_after_a_join_is_complete_or_rejected() {
-    run(async {
+    run_in_real_time(async {
         let hub = Arc::new(Hub::default());
         let mut nodes = vec![start(&hub, &MemFs::new(), config(1, 1), 1)];
         until("one node", || is_converged(&nodes, 1)).await;

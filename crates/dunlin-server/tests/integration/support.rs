@@ -1,0 +1,160 @@
+//! Test harness that runs whole nodes in one process, with in-memory disks.
+
+use crate::hub::{Hub, environment};
+use dunlin_cluster::{JoinMode, NameResolver, NoNameResolver};
+use dunlin_node::config::{Config, Size};
+use dunlin_node::{Node, NodeParts};
+use dunlin_storage::fs::Fs;
+use dunlin_testkit::fs::MemFs;
+use dunlin_types::MonoTime;
+use dunlin_types::runtime::BoxFuture;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Returns the internode address of node `i`.
+pub fn address(i: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 7000 + i))
+}
+
+/// Returns the configuration of node `i`, with nodes 1 to `seeds` as its seeds.
+pub fn config(i: u16, seeds: u16) -> Config {
+    let mut config = Config::default();
+    config.cluster.name = "test".into();
+    config.cluster.seeds = (1..=seeds).map(|s| address(s).to_string()).collect();
+    config.cluster.default_replication_factor = u32::from(seeds.clamp(1, 3));
+    config.cluster.vnodes = 64;
+    // Keep segments small: each node preallocates them, here in memory.
+    config.storage.log_segment_size = Size::mib(1);
+    config.node.name = format!("n{i}");
+    config
+}
+
+/// Starts node `i`. Node 1 bootstraps the cluster if it discovers none.
+pub fn start(hub: &Arc<Hub>, fs: &MemFs, config: Config, i: u16) -> Arc<Node> {
+    try_start(hub, fs, config, i).expect("the node starts")
+}
+
+/// Starts node `i` on any file system implementation.
+pub fn start_on(hub: &Arc<Hub>, fs: Arc<dyn Fs>, config: Config, i: u16) -> Arc<Node> {
+    start_node(hub, fs, config, i, default_join_mode(i), Arc::new(NoNameResolver)).expect("the node starts")
+}
+
+/// Starts node `i` with a forced bootstrap, as `--bootstrap` does.
+pub fn start_to_bootstrap(hub: &Arc<Hub>, config: Config, i: u16, names: Arc<dyn NameResolver>) -> Arc<Node> {
+    start_node(hub, Arc::new(MemFs::new()), config, i, JoinMode::Bootstrap, names).expect("the node starts")
+}
+
+/// Starts node `i` without panicking on failure.
+///
+/// # Errors
+///
+/// Returns the node's startup error.
+pub fn try_start(
+    hub: &Arc<Hub>,
+    fs: &MemFs,
+    config: Config,
+    i: u16,
+) -> Result<Arc<Node>, dunlin_node::StartError> {
+    start_node(hub, Arc::new(fs.clone()), config, i, default_join_mode(i), Arc::new(NoNameResolver))
+}
+
+/// Starts node `i` as the replacement of the dead member `dead`.
+pub fn start_to_replace(hub: &Arc<Hub>, fs: &MemFs, config: Config, i: u16, dead: &str) -> Arc<Node> {
+    let join_mode = JoinMode::Replace(dead.to_owned());
+    start_node(hub, Arc::new(fs.clone()), config, i, join_mode, Arc::new(NoNameResolver))
+        .expect("the node starts")
+}
+
+/// Starts node 1 with `count` workers, which all run on the test's thread.
+pub fn start_with_workers(hub: &Arc<Hub>, config: Config, count: usize) -> Arc<Node> {
+    let parts = NodeParts {
+        workers: hub.add_machine(&config.node.name, address(1), count),
+        config,
+        fs: Arc::new(MemFs::new()),
+        store_mode: environment().store_mode,
+        certificates: Arc::default(),
+        names: Arc::new(NoNameResolver),
+        entry: JoinMode::Bootstrap,
+    };
+    Node::start(parts).expect("the node starts")
+}
+
+fn default_join_mode(i: u16) -> JoinMode {
+    if i == 1 { JoinMode::Bootstrap } else { JoinMode::Discover }
+}
+
+/// Stops a node gracefully and waits until its disk is released. The wait is needed because aborted tasks
+/// release the store only when they are next scheduled.
+pub async fn stop(node: Arc<Node>) {
+    node.stop().await;
+    let engine = Arc::downgrade(node.store.engine());
+    drop(node);
+    until("the store is released", || engine.strong_count() == 0).await;
+}
+
+fn start_node(
+    hub: &Arc<Hub>,
+    fs: Arc<dyn Fs>,
+    config: Config,
+    i: u16,
+    join_mode: JoinMode,
+    names: Arc<dyn NameResolver>,
+) -> Result<Arc<Node>, dunlin_node::StartError> {
+    let node = Node::start(NodeParts {
+        workers: hub.add_machine(&config.node.name, address(i), 1),
+        config,
+        fs,
+        store_mode: environment().store_mode,
+        certificates: Arc::default(),
+        names,
+        entry: join_mode,
+    })?;
+    hub.count_bulk_bytes(address(i));
+    Ok(node)
+}
+
+/// Waits for `duration` of the test's time.
+pub fn sleep(duration: Duration) -> BoxFuture<'static, ()> {
+    environment().runtime.sleep(duration)
+}
+
+/// Returns the test's time.
+pub fn now() -> MonoTime {
+    environment().runtime.mono()
+}
+
+/// Polls until the condition holds, and returns the elapsed time. Panics after 30 s.
+pub async fn until(what: &str, mut holds: impl FnMut() -> bool) -> Duration {
+    let started = now();
+    while !holds() {
+        assert!(now().since(started) < Duration::from_secs(30), "timed out after 30 s waiting for: {what}");
+        sleep(Duration::from_millis(5)).await;
+    }
+    now().since(started)
+}
+
+/// Waits until stopped and dropped nodes have released the locks on these disks.
+pub async fn wait_until_unlocked(disks: &[MemFs]) {
+    let is_unlocked = |disk: &MemFs| disk.lock("engine.lock").is_ok();
+    until("the stores are released", || disks.iter().all(is_unlocked)).await;
+}
+
+/// Returns whether every node is ready and sees a single layout with `count` members, all up.
+pub fn is_converged(nodes: &[Arc<Node>], count: usize) -> bool {
+    nodes.iter().all(|node| {
+        let view = node.view();
+        node.readiness.not_ready_reason().is_none()
+            && view.layouts.len() == 1
+            && view.layouts[0].members.len() == count
+            && view.alive.len() == count
+    })
+}
+
+/// Executes a statement that must succeed, and returns the reply as text.
+pub async fn ok(node: &Node, statement: &str) -> String {
+    let reply = node.session().execute(statement).await;
+    let text = String::from_utf8_lossy(&reply.to_bytes()).into_owned();
+    assert!(reply.code().is_none(), "{statement}: {text}");
+    text
+}
