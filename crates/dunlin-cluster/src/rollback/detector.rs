@@ -9,7 +9,7 @@
 use crate::membership::peers::PeerClient;
 use crate::membership::shared::MembershipCore;
 use crate::message::{HistoryMessage, MembershipMessage};
-use crate::rollback::runs::{self, RunProgress};
+use crate::rollback::runs::{RunProgress};
 use dunlin_gossip::key;
 use dunlin_types::{Generation, HostId, runtime};
 use std::net::SocketAddr;

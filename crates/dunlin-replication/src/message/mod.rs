@@ -24,7 +24,7 @@ use dunlin_transport::codec::{self, CodecError};
 use dunlin_types::partition::Slice;
 use dunlin_types::{
     ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Position, Record,
-    RecordBytes, TableId, Token, TokenRange,
+    RecordBytes, TableId, TokenRange,
 };
 use hints::{HintsRequest, HintsResponse};
 use repair::{RepairRequest, RepairResponse};
