@@ -127,10 +127,6 @@ pub fn apply(
             return change_table(next, &def, if_needed, stamp, emptied);
         }
     }
-    debug_assert!(
-        user_types::has_current_copies(&next) || !user_types::has_current_copies(schema),
-        "invariant L7: a table gets the latest definitions of its user types"
-    );
     Ok(SchemaOutcome::Changed(next))
 }
 
@@ -147,6 +143,14 @@ fn create_table(
         return already_exists(table_label(&def), describe::table_differences(present, &def), if_needed);
     }
     let def = user_types::refresh_table(&schema, def).map_err(|message| (ErrorCode::Invalid, message))?;
+    debug_assert!(
+        def.columns()
+            .iter()
+            .flat_map(|column| column.ty.user_types())
+            .all(|copy| schema.user_type(&copy.keyspace, &copy.name) == Some(copy))
+            || !user_types::has_current_copies(&schema),
+        "invariant L7: a new table gets the latest definitions of its user types"
+    );
     let def = TableDef { has_paxos_table: def.has_counters(), ..def };
     let def = indexes::assign_ids_and_names(&schema, def, stamp);
     schema.set_table(&def.keyspace.clone(), &def.name.clone(), stamp, Some(def));

@@ -1,9 +1,9 @@
 //! Execution of statements that change keyspaces, tables, indexes and roles.
 
+use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
 use crate::result::QueryResult;
-use crate::result::StatementDiagnostics;
 use crate::services::ClientServices;
 use dunlin_cluster::schema::{expand_replication, too_few_nodes};
 use dunlin_cql::operation::{RoleChange, SchemaChange, SetRole};

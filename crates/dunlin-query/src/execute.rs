@@ -2,9 +2,9 @@
 
 use crate::admission::{AdmissionPermit, AdmissionRejection};
 use crate::connected::ConnectedClient;
+use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
-use crate::result::StatementDiagnostics;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;

@@ -1,11 +1,11 @@
 //! Execution of `INSERT`, `UPDATE`, `DELETE` and batches.
 
+use crate::diagnostics::StatementDiagnostics;
 use crate::error::{BatchLogState, BatchProgress, QueryError};
 use crate::result::QueryResult;
-use crate::result::StatementDiagnostics;
 use crate::services::ClientServices;
 use crate::yield_budget::KeyYieldBudget;
-use crate::{cas, list_editor};
+use crate::{cas, lists};
 use dunlin_cql::operation::{BatchOperation, WriteOperation, WriteOrigin};
 use dunlin_replication::batch::BatchError;
 use dunlin_replication::coordinator::PutRequest;
@@ -32,7 +32,7 @@ pub(crate) async fn put(
     let tokens = services.tokens().ok_or_else(QueryError::no_cluster)?;
     let mut request = to_request(services, write)?;
     if !write.lists.is_empty() {
-        boxed(list_editor::resolve(services, &mut request, &write.lists, &AtomicUsize::new(0))).await?;
+        boxed(lists::resolve(services, &mut request, &write.lists, &AtomicUsize::new(0))).await?;
     }
     let outcome = services.coordinator.put(&request).await;
     let outcome = outcome.map_err(|error| write_error(services, &request, *error))?;
@@ -109,7 +109,7 @@ async fn to_requests(
         if !write.lists.is_empty() {
             yield_budget.consume(&**services.runtime()).await;
             running.push(boxed(async move {
-                list_editor::resolve(services, request, &write.lists, searched)
+                lists::resolve(services, request, &write.lists, searched)
                     .await
                     .map_err(|error| failed(index, error))
             }));

@@ -5,13 +5,14 @@ mod accepted;
 mod changes;
 
 use crate::altered::{AlteredKeyspaces, ReplicationOverride};
-use crate::data_loss::{DataLoss, describe_losses};
+use crate::data_loss::{DataLoss, LossCause, describe_losses};
 use crate::layout::{Layout, LayoutSpec};
 use crate::member::{Member, MemberConflict, read_text};
 use accepted::AcceptedLoss;
 use changes::{Changes, Ranked};
 use dunlin_types::HostId;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
+use dunlin_types::schema::KeyspaceDef;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -250,6 +251,36 @@ impl Staging {
     /// Cancels the replication change staged for a keyspace.
     pub(crate) fn cancel_keyspace(&mut self, name: &str) {
         self.keyspaces.cancel(name);
+    }
+
+    /// Records that the change staged for `host` is allowed to lose data in the keyspace for the given cause.
+    pub(crate) fn accept(&mut self, by: HostId, host: HostId, def: &KeyspaceDef, cause: LossCause) {
+        self.accepted.set(by, AcceptedLoss::new(host, def, cause), def.id);
+    }
+
+    /// Returns whether an operator has accepted losing, for `cause`, a range of keyspace `def` whose replicas
+    /// under `layout` are `holders`.
+    ///
+    /// A missing source is accepted only with the removal of one of those holders: accepting the loss of one
+    /// node's data says nothing about another node's.
+    pub(crate) fn accepts(
+        &self,
+        layout: &Layout,
+        def: &KeyspaceDef,
+        cause: LossCause,
+        holders: &[HostId],
+    ) -> bool {
+        let mut hosts = self.pending(layout).map(|(host, _)| host);
+        hosts.any(|host| {
+            (cause == LossCause::NoOwner || holders.contains(&host))
+                && self.accepted.get(&AcceptedLoss::new(host, def, cause)) == Some(&def.id)
+        })
+    }
+
+    /// Withdraws the operator's permission to lose data (`--accept-data-loss`) for every host that matches
+    /// `is_over`.
+    pub(crate) fn drop_acceptances(&mut self, is_over: impl Fn(HostId) -> bool) {
+        self.accepted.cancel_where(|loss| is_over(loss.host));
     }
 
     /// Merges a peer's staged changes and returns whether anything changed. Commutative, associative and

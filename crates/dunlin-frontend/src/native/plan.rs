@@ -201,7 +201,7 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
     }
 }
 
-/// Hashes a change for a request id. Writes that earlier builds support are hashed as those builds do.
+/// Hashes a change for a request id.
 fn hash_change(hasher: &mut blake3::Hasher, change: &ChangeKind) {
     match change {
         ChangeKind::DeleteRow { row } => hasher.update(&[0]).update(row),

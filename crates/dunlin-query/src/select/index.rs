@@ -3,7 +3,7 @@
 //! There are no statistics. A page begins with the planner's first predicate, and changes to the next whenever the
 //! other conditions reject most candidates. Steps share only their position, so each can use any index.
 
-use crate::result::StatementDiagnostics;
+use crate::diagnostics::StatementDiagnostics;
 use crate::services::ClientServices;
 use dunlin_cql::operation::SelectOperation;
 use dunlin_replication::message::scan::ScanBatch;

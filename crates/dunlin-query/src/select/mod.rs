@@ -26,9 +26,9 @@ pub(crate) use partition_scan::split;
 pub(crate) use scan::token_of;
 pub(crate) use step::RECORDS_PER_YIELD;
 
+use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
 use crate::result::QueryRows;
-use crate::result::StatementDiagnostics;
 use crate::services::ClientServices;
 use cursor::{PageCursor, invalid_page_token};
 use dunlin_cql::operation::{Partitions, SelectOperation};

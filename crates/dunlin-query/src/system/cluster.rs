@@ -1,7 +1,7 @@
 //! `system.local`, `system.peers` and `system.peers_v2`: cluster members and their tokens.
 
 use super::cells::{INET, INT, SystemCell, TEXT, UUID, inet, int, text, texts};
-use super::definition::{NodeState, SystemTable};
+use super::definition::{SystemSource, SystemTable};
 use super::schema::version;
 use dunlin_ring::{Layout, Member, Partitioner};
 use dunlin_types::HostId;
@@ -91,7 +91,7 @@ pub(super) fn definitions() -> Vec<SystemTable> {
     ]
 }
 
-fn local(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn local(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let view = &source.view;
     let Some((layout, me)) = view.newest_layout().and_then(|layout| Some((layout, layout.member(view.me)?)))
     else {
@@ -124,14 +124,14 @@ fn local(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
 }
 
 /// Returns the other members that serve the native protocol, with their addresses.
-fn others<'a>(source: &'a NodeState<'_>) -> impl Iterator<Item = (&'a Layout, &'a Member, SocketAddr)> {
+fn others<'a>(source: &'a SystemSource<'_>) -> impl Iterator<Item = (&'a Layout, &'a Member, SocketAddr)> {
     source.view.newest_layout().into_iter().flat_map(move |layout| {
         let others = layout.members.iter().filter(|member| member.host != source.view.me);
         others.filter_map(move |member| Some((&**layout, member, source.address(member)?)))
     })
 }
 
-fn peers(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn peers(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let row = |(layout, member, at): (&Layout, &Member, SocketAddr)| {
         vec![
             // `peer` must equal `rpc_address`: drivers use the former to find the row of the node at the
@@ -150,7 +150,7 @@ fn peers(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
     others(source).map(row).collect()
 }
 
-fn peers_v2(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn peers_v2(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let row = |(layout, member, at): (&Layout, &Member, SocketAddr)| {
         vec![
             inet(at.ip()),
@@ -170,7 +170,7 @@ fn peers_v2(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
     others(source).map(row).collect()
 }
 
-impl NodeState<'_> {
+impl SystemSource<'_> {
     /// Returns a member's native protocol address, if it has one.
     fn address(&self, member: &Member) -> Option<SocketAddr> {
         self.services.backend.native_address(member.host)

@@ -13,7 +13,7 @@ use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, Columns, ConflictM
 use std::sync::Arc;
 
 /// Node state from which the rows of system tables are generated.
-pub(super) struct NodeState<'a> {
+pub(super) struct SystemSource<'a> {
     pub services: &'a ClientServices,
     /// The traces that a read of `system_traces` has fetched.
     pub traces: &'a [Arc<TraceSession>],
@@ -34,7 +34,7 @@ pub struct SystemTable {
     pub(super) key_columns: usize,
     pub(super) columns: Vec<(&'static str, ColumnType)>,
     /// Generates all rows, each with one cell per column.
-    pub(super) rows: fn(&NodeState<'_>) -> Vec<Vec<SystemCell>>,
+    pub(super) rows: fn(&SystemSource<'_>) -> Vec<Vec<SystemCell>>,
 }
 
 impl SystemTable {

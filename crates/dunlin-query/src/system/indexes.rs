@@ -1,7 +1,7 @@
 //! `system_schema.indexes`, and `system."IndexInfo"`, which lists the indexes that this node has built.
 
 use super::cells::{SystemCell, TEXT, text, text_map, text_map_type};
-use super::definition::{NodeState, SystemTable};
+use super::definition::{SystemSource, SystemTable};
 use dunlin_cql::schema::describe::index_target;
 use dunlin_types::schema::ColumnType;
 use dunlin_types::schema::IndexKind;
@@ -32,7 +32,7 @@ pub(super) fn definitions() -> Vec<SystemTable> {
     ]
 }
 
-fn defined(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn defined(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     sorted(source.view.schema.indexes().map(|(table, index)| {
         let mut options = index.options.clone();
         options.insert("target".to_owned(), index_target(table, index));
@@ -42,7 +42,7 @@ fn defined(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
     }))
 }
 
-fn built(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn built(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let backend = &source.services.backend;
     let built = source.view.schema.indexes().filter(|(table, index)| backend.is_index_built(table.id, index));
     sorted(built.map(|(table, index)| vec![text(&table.keyspace), text(&index.name), None]))

@@ -21,7 +21,7 @@ use crate::logins::AuthenticatedUser;
 use crate::result::QueryRows;
 use crate::services::ClientServices;
 use bytes::Bytes;
-use definition::NodeState;
+use definition::SystemSource;
 use dunlin_cql::syntax::statement::SelectStatement;
 use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, ReplyCell, SessionState};
 use dunlin_replication::message::trace::TraceSession;
@@ -90,7 +90,7 @@ impl SystemRead {
         traces: &[Arc<TraceSession>],
     ) -> Result<Vec<Vec<ReplyCell>>, QueryError> {
         let tables = tables(ClientProtocol::Native);
-        let rows = (self.table.rows)(&NodeState { services, traces, view: services.view(), tables, user });
+        let rows = (self.table.rows)(&SystemSource { services, traces, view: services.view(), tables, user });
         debug_assert!(
             rows.iter().all(|row| row.len() == self.table.columns.len()),
             "a row of {} does not have one cell for each column",

@@ -3,7 +3,7 @@
 use super::cells::{
     BOOLEAN, DOUBLE, INT, SystemCell, TEXT, UUID, boolean, double, int, text, text_map, text_map_type, texts,
 };
-use super::definition::{NodeState, SystemTable};
+use super::definition::{SystemSource, SystemTable};
 use dunlin_cql::schema::describe::cassandra_options;
 use dunlin_cql::syntax::type_name::TypeName;
 use dunlin_types::schema::{ColumnKind, ColumnType, KeptOption, Replication, Schema, UserType};
@@ -215,7 +215,7 @@ pub fn version(schema: &Schema) -> [u8; 16] {
     uuid::Builder::from_custom_bytes(bytes).into_uuid().into_bytes()
 }
 
-fn keyspaces(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn keyspaces(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let row = |def: &dunlin_types::KeyspaceDef| {
         let replication = match &def.replication {
             Replication::Simple(factor) => text_map(&[
@@ -240,7 +240,7 @@ fn keyspaces(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
 }
 
 /// Returns the user's tables and then the system tables.
-fn all_tables<'a>(source: &'a NodeState<'_>) -> impl Iterator<Item = &'a TableDef> {
+fn all_tables<'a>(source: &'a SystemSource<'_>) -> impl Iterator<Item = &'a TableDef> {
     static SYSTEM: OnceLock<Vec<TableDef>> = OnceLock::new();
     let system = SYSTEM.get_or_init(|| {
         let listed = source.tables.iter().filter(|table| LISTED_KEYSPACES.contains(&table.keyspace));
@@ -251,7 +251,7 @@ fn all_tables<'a>(source: &'a NodeState<'_>) -> impl Iterator<Item = &'a TableDe
     source.view.schema.tables().chain(system)
 }
 
-fn tables(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn tables(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let columns = table_columns();
     let row = |def: &TableDef| {
         let options = cassandra_options(def);
@@ -286,7 +286,7 @@ fn option_cell(value: &KeptOption, ty: &ColumnType) -> SystemCell {
     }
 }
 
-fn types(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn types(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let row = |def: &Arc<UserType>| {
         let names = def.fields.iter().map(|field| field.name.clone());
         let types = def.fields.iter().map(|field| TypeName::of(&field.ty, field.is_multi_cell).to_string());
@@ -300,7 +300,7 @@ fn as_tuple(def: UserType) -> ColumnType {
     ColumnType::Tuple(Arc::new(def.fields.into_iter().map(|field| field.ty).collect()))
 }
 
-fn dropped_columns(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn dropped_columns(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let mut rows = Vec::new();
     for def in source.view.schema.tables() {
         rows.extend(def.dropped_columns.iter().map(|(column, dropped)| {
@@ -318,7 +318,7 @@ fn dropped_columns(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
     rows
 }
 
-fn columns(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn columns(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     all_tables(source).flat_map(columns_of).collect()
 }
 

@@ -1,7 +1,7 @@
 //! The `system` keyspace of the text protocol. All its columns have the type `text`.
 
 use super::cells::{SystemCell, TEXT, text};
-use super::definition::{NodeState, SystemTable};
+use super::definition::{SystemSource, SystemTable};
 use dunlin_cql::schema::describe;
 use dunlin_cql::system::KEYSPACE;
 use dunlin_cql::text::column_list;
@@ -76,7 +76,7 @@ pub(super) fn definitions() -> Vec<SystemTable> {
     ]
 }
 
-fn keyspaces(NodeState { view, .. }: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn keyspaces(SystemSource { view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let rows = view.schema.keyspaces().map(|def| {
         vec![
             text(&def.name),
@@ -88,7 +88,7 @@ fn keyspaces(NodeState { view, .. }: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
     rows.collect()
 }
 
-fn indexes(NodeState { services, view, .. }: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn indexes(SystemSource { services, view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let rows = view.schema.indexes().map(|(table, index)| {
         vec![
             text(&table.keyspace),
@@ -101,7 +101,7 @@ fn indexes(NodeState { services, view, .. }: &NodeState<'_>) -> Vec<Vec<SystemCe
     rows.collect()
 }
 
-fn local(NodeState { services, view, .. }: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn local(SystemSource { services, view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let Some(layout) = view.newest_layout() else { return Vec::new() };
     let member = layout.member(view.me);
     let of_member = |field: fn(&dunlin_ring::Member) -> String| member.and_then(|m| text(field(m)));
@@ -138,7 +138,7 @@ fn schema_digest(view: &View) -> String {
     hasher.finalize().to_hex()[..16].to_owned()
 }
 
-fn peers(NodeState { view, .. }: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn peers(SystemSource { view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let Some(layout) = view.newest_layout() else { return Vec::new() };
     layout
         .members
@@ -160,7 +160,7 @@ fn peers(NodeState { view, .. }: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
         .collect()
 }
 
-fn tables(NodeState { view, .. }: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn tables(SystemSource { view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     view.schema
         .tables()
         .map(|def| {

@@ -1,7 +1,7 @@
 //! `system_traces`: sessions and events of the statements that native protocol clients trace.
 
 use super::cells::{INET, INT, SystemCell, TEXT, UUID, inet, int, text, text_map, text_map_type};
-use super::definition::{NodeState, SystemTable};
+use super::definition::{SystemSource, SystemTable};
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::operation::authorization::AuthRequirement;
@@ -109,14 +109,14 @@ fn micros(n: u64) -> SystemCell {
 }
 
 /// Returns a node's native protocol address and port as cells.
-fn address_and_port(source: &NodeState<'_>, host: HostId) -> (SystemCell, SystemCell) {
+fn address_and_port(source: &SystemSource<'_>, host: HostId) -> (SystemCell, SystemCell) {
     let at = source.services.backend.native_address(host);
     (at.and_then(|at| inet(at.ip())), at.and_then(|at| int(at.port().into())))
 }
 
 /// Maps each trace that the requesting user may see. Statements contain data values, so superusers see all
 /// traces and other users only their own.
-fn traces<T>(source: &NodeState<'_>, of: impl FnMut(&TraceSession) -> T) -> Vec<T> {
+fn traces<T>(source: &SystemSource<'_>, of: impl FnMut(&TraceSession) -> T) -> Vec<T> {
     let sees_all = source.services.authorize(source.user, || vec![AuthRequirement::Superuser]).is_ok();
     let name = source.user.map(|user| user.name.as_str());
     source
@@ -128,7 +128,7 @@ fn traces<T>(source: &NodeState<'_>, of: impl FnMut(&TraceSession) -> T) -> Vec<
         .collect()
 }
 
-fn sessions(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn sessions(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let row = |traced: &TraceSession| {
         let (address, port) = address_and_port(source, traced.coordinator);
         vec![
@@ -146,7 +146,7 @@ fn sessions(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
     traces(source, row)
 }
 
-fn events(source: &NodeState<'_>) -> Vec<Vec<SystemCell>> {
+fn events(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let rows = |traced: &TraceSession| -> Vec<Vec<SystemCell>> {
         let row = |(sequence, line): (u16, &TraceSessionEvent)| {
             let at = Micros(traced.started.0.saturating_add(line.micros));

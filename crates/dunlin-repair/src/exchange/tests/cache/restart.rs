@@ -283,7 +283,7 @@ fn lost_files_restores_and_rollbacks_invalidate_the_checkpoint() {
     }
 }
 
-/// Removes the marker of a restore, as a run of an earlier build would.
+/// Removes the marker of a restore.
 fn forget_marker(fs: &MemFs) {
     fs.remove(RESTORED).unwrap();
 }
