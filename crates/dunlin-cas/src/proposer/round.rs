@@ -15,7 +15,7 @@ use dunlin_replication::message::{MergeReason, MergeRequest, ReplicaRejection};
 use dunlin_replication::paxos_table::check_may_vote;
 use dunlin_replication::quorum::calls::ReplicaError;
 use dunlin_replication::quorum::errors::{not_applied, outcome_of};
-use dunlin_replication::quorum::failure::Cause;
+use dunlin_replication::quorum::failure::FailureCause;
 use dunlin_replication::quorum::fanout::{Fanout, Response};
 use dunlin_replication::quorum::levels::{Mask, indexes};
 use dunlin_replication::quorum::target::RequestTarget;
@@ -82,7 +82,7 @@ impl<'a> PaxosRound<'a> {
         let mut fanout = Fanout::new(&proposer.core, target, deadline);
         fanout.responses.record_missing(!target.replicas.alive, ReplicaOutcome::Down);
         if fanout.responses.progress() == QuorumProgress::Impossible {
-            return Err(fanout.failure(Cause::Unavailable).into_write_error(WriteApplied::No).into());
+            return Err(fanout.failure(FailureCause::Unavailable).into_write_error(WriteApplied::No).into());
         }
         count(&proposer.stats.rounds);
         Ok(PaxosRound {
@@ -239,7 +239,9 @@ impl<'a> PaxosRound<'a> {
         match self.phase.preempted_by() {
             _ if self.is_layout_stale() => BallotError::LayoutChanged,
             Some(ballot) => BallotError::Preempted(ballot),
-            None => self.fanout.failure(Cause::TooFewReplies).into_write_error(WriteApplied::Maybe).into(),
+            None => {
+                self.fanout.failure(FailureCause::TooFewReplies).into_write_error(WriteApplied::Maybe).into()
+            }
         }
     }
 

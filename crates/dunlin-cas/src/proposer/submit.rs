@@ -8,7 +8,7 @@ use dunlin_replication::core::count;
 use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::propose::{ProposeRequest, ProposeResult, ProposedOperation};
-use dunlin_replication::quorum::errors::not_applied;
+use dunlin_replication::quorum::errors::{not_applied, overloaded};
 use dunlin_replication::trace;
 use dunlin_replication::view::unknown_tables::sync_schema_with;
 use dunlin_ring::Fence;
@@ -90,9 +90,7 @@ impl Proposer {
             }
             Enqueued::Full => {
                 let message = format!("{QUEUED_MAX} statements are waiting for this partition: retry later");
-                let mut error = not_applied(ErrorCode::Overloaded, message, level);
-                error.retry_after_ms = Some(self.coordinator.retry_after_ms());
-                return Err(error);
+                return Err(overloaded(message, level, self.coordinator.retry_after_ms()));
             }
         }
         Ok(())

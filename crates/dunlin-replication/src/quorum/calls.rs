@@ -18,12 +18,12 @@ use std::time::Duration;
 
 /// A kind of request that a coordinator sends to replicas.
 pub trait Call {
-    /// What a replica that succeeds returns.
+    /// Result of a replica that succeeds.
     type Reply;
     /// Execution on this node. It is stored unboxed, so a call that needs no waiting allocates nothing.
     type Local: Future<Output = CallResult<Self::Reply>> + Unpin;
 
-    /// What the responses tell about the health of their senders.
+    /// Measurements that the responses add to the health of their senders.
     const MEASURES: Measures = Measures::Nothing;
 
     /// Encodes the request for other nodes, with the ring layouts of `view`.
@@ -43,7 +43,7 @@ pub trait Call {
     }
 }
 
-/// What the responses to a [`Call`] add to the [health](crate::view::peer::PeerHealth) of their senders.
+/// Measurements that the responses to a [`Call`] add to the [health](crate::view::peer::PeerHealth) of their senders.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Measures {
     /// Nothing, which saves reading the clock.
@@ -83,7 +83,7 @@ impl From<StoreError> for ReplicaError {
 }
 
 /// A call that has not ended. The I/O traits already box their futures, so this adds no allocation.
-pub(crate) struct PendingCall<C: Call> {
+pub(crate) struct OutstandingCall<C: Call> {
     /// Number by which the caller knows the call.
     tag: u32,
     started: MonoTime,
@@ -106,10 +106,10 @@ pub(crate) struct EndedCall<C: Call> {
     has_responded: Option<bool>,
 }
 
-impl<C: Call> PendingCall<C> {
+impl<C: Call> OutstandingCall<C> {
     /// Wraps an execution that was started on this node.
-    pub fn local(tag: usize, now: MonoTime, local: C::Local) -> PendingCall<C> {
-        PendingCall::new(tag, now, Execution::Local(local))
+    pub fn local(tag: usize, now: MonoTime, local: C::Local) -> OutstandingCall<C> {
+        OutstandingCall::new(tag, now, Execution::Local(local))
     }
 
     /// Sends an encoded request to another node.
@@ -120,21 +120,21 @@ impl<C: Call> PendingCall<C> {
         body: Bytes,
         now: MonoTime,
         deadline: MonoTime,
-    ) -> PendingCall<C> {
+    ) -> OutstandingCall<C> {
         let response = match view.peers.get(&host) {
             Some(peer) => core.transport.call(peer.address, Lane::Request, body, deadline.since(now)),
             None => Box::pin(std::future::ready(Err(TransportError::Unreachable("not a member".into())))),
         };
-        PendingCall::new(tag, now, Execution::Remote(response))
+        OutstandingCall::new(tag, now, Execution::Remote(response))
     }
 
-    fn new(tag: usize, started: MonoTime, execution: Execution<C::Local>) -> PendingCall<C> {
+    fn new(tag: usize, started: MonoTime, execution: Execution<C::Local>) -> OutstandingCall<C> {
         let tag = u32::try_from(tag).expect("a request makes a bounded number of calls");
-        PendingCall { tag, started, has_waited: false, execution }
+        OutstandingCall { tag, started, has_waited: false, execution }
     }
 }
 
-impl<C: Call> Future for PendingCall<C> {
+impl<C: Call> Future for OutstandingCall<C> {
     type Output = EndedCall<C>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<EndedCall<C>> {

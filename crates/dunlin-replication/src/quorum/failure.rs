@@ -12,9 +12,9 @@ use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, ReplicaOutcome}
 /// Failure of one attempt of a request. It is boxed in results, which keeps successful ones small.
 #[derive(Debug)]
 pub struct Failure {
-    /// What went wrong.
-    pub cause: Cause,
-    /// What the replicas did.
+    /// Reason for the failure.
+    pub cause: FailureCause,
+    /// Counts and outcomes of the replicas.
     pub(super) replicas: ReplicaReport,
     /// Rejections that another attempt may not get.
     pub retry: RetryReasons,
@@ -22,10 +22,10 @@ pub struct Failure {
 
 /// Reason for a [`Failure`].
 #[derive(Debug)]
-pub enum Cause {
+pub enum FailureCause {
     /// Too few replicas are up, so nothing was sent.
     Unavailable,
-    /// Like [`Cause::Unavailable`], because too many calls to a replica are in flight.
+    /// Like [`FailureCause::Unavailable`], because too many calls to a replica are in flight.
     TooManyCalls {
         /// Suggested delay before a retry, in milliseconds.
         retry_after_ms: u32,
@@ -49,7 +49,7 @@ pub enum Cause {
     Other(Box<ClusterError>),
 }
 
-/// What the replicas of a failed request did.
+/// Counts and outcomes of the replicas of a failed request.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaReport {
     pub level: Option<Consistency>,
@@ -118,7 +118,7 @@ impl From<Box<ClusterError>> for Box<Failure> {
             outcomes: std::mem::take(&mut error.replicas),
             ..ReplicaReport::default()
         };
-        Box::new(Failure { cause: Cause::Other(error), replicas, retry: RetryReasons::default() })
+        Box::new(Failure { cause: FailureCause::Other(error), replicas, retry: RetryReasons::default() })
     }
 }
 
@@ -129,9 +129,9 @@ pub fn corrupt(reason: impl std::fmt::Display) -> Box<Failure> {
     Box::new(ClusterError::new(ErrorCode::ReadFailure, message)).into()
 }
 
-impl Cause {
+impl FailureCause {
     pub(super) fn is_unsent(&self) -> bool {
-        matches!(self, Cause::Unavailable | Cause::TooManyCalls { .. })
+        matches!(self, FailureCause::Unavailable | FailureCause::TooManyCalls { .. })
     }
 }
 
@@ -156,7 +156,7 @@ impl Failure {
     /// Returns the client's error for a write.
     pub fn into_write_error(self, applied: WriteApplied) -> Box<ClusterError> {
         debug_assert!(
-            applied == WriteApplied::Maybe || !matches!(self.cause, Cause::ForwardingFailed(_)),
+            applied == WriteApplied::Maybe || !matches!(self.cause, FailureCause::ForwardingFailed(_)),
             "invariant V13: a write whose coordinator did not respond may have been applied"
         );
         let code = if self.is_timeout() { ErrorCode::WriteTimeout } else { ErrorCode::WriteFailure };
@@ -195,30 +195,32 @@ impl Failure {
             ..ClusterError::new(ErrorCode::Overloaded, message)
         };
         let error = match cause {
-            Cause::Unavailable => ClusterError::new(ErrorCode::Unavailable, replicas.too_few_up()),
-            Cause::TooManyCalls { retry_after_ms } => overloaded(&replicas.too_few_up(), retry_after_ms),
-            Cause::TooFewReplies => ClusterError::new(missed, replicas.too_few_replies(verb)),
-            Cause::Overloaded { retry_after_ms } => overloaded(
+            FailureCause::Unavailable => ClusterError::new(ErrorCode::Unavailable, replicas.too_few_up()),
+            FailureCause::TooManyCalls { retry_after_ms } => {
+                overloaded(&replicas.too_few_up(), retry_after_ms)
+            }
+            FailureCause::TooFewReplies => ClusterError::new(missed, replicas.too_few_replies(verb)),
+            FailureCause::Overloaded { retry_after_ms } => overloaded(
                 "every live replica is overloaded: retry later, and check `nodetool status` for a compaction backlog",
                 retry_after_ms,
             ),
-            Cause::ForwardingFailed(name) => ClusterError::new(
+            FailureCause::ForwardingFailed(name) => ClusterError::new(
                 missed,
                 format!("no response from {name}, to which the write was forwarded for coordination"),
             ),
-            Cause::RepairFailed => ClusterError::new(
+            FailureCause::RepairFailed => ClusterError::new(
                 missed,
                 "read repair failed: replicas differ and too few could be repaired in time",
             ),
-            Cause::ContextNotCovered => ClusterError::new(
+            FailureCause::ContextNotCovered => ClusterError::new(
                 ErrorCode::Stale,
                 "no responding replica has the versions named by the AFTER token yet",
             ),
-            Cause::LayoutChanged => ClusterError::new(
+            FailureCause::LayoutChanged => ClusterError::new(
                 ErrorCode::ReadTimeout,
                 "the ring topology changed during the read, and the read timed out before it could be retried",
             ),
-            Cause::Other(error) => *error,
+            FailureCause::Other(error) => *error,
         };
         let ReplicaReport { level, required, alive, outcomes, .. } = replicas;
         ClusterError { consistency: level, required, received, alive, replicas: outcomes, ..error }

@@ -4,8 +4,8 @@
 //! decode and count the responses, collect the reasons for a retry and update the health of the peers. The caller
 //! decides whom to call, and how long to wait.
 
-use super::calls::{Call, CallResult, EndedCall, PendingCall, ReplicaCalls, ReplicaError};
-use super::failure::{Cause, Failure, RetryReasons};
+use super::calls::{Call, CallResult, EndedCall, OutstandingCall, ReplicaCalls, ReplicaError};
+use super::failure::{Failure, FailureCause, RetryReasons};
 use super::levels::{Mask, indexes};
 use super::responses::Responses;
 use super::target::RequestTarget;
@@ -24,11 +24,11 @@ pub struct Fanout<'a, C: Call> {
     core: &'a Arc<ReplicationCore>,
     /// Time at which calls to other nodes time out.
     pub deadline: MonoTime,
-    /// What the replicas have done so far.
+    /// Outcomes at the replicas so far.
     pub responses: Responses<'a>,
     /// Rejections so far that a retry may not get.
     pub retry: RetryReasons,
-    pub(crate) calls: ReplicaCalls<PendingCall<C>>,
+    pub(crate) calls: ReplicaCalls<OutstandingCall<C>>,
 }
 
 /// The end of one call of a [`Fanout`], which has already counted it.
@@ -77,7 +77,14 @@ impl<'a, C: Call> Fanout<'a, C> {
             }
             let body = encoded.get_or_insert_with(|| call.encode(view)).clone();
             self.responses.record_call(index);
-            self.calls.push(PendingCall::remote(self.core, view, (index, host), body, now, self.deadline));
+            self.calls.push(OutstandingCall::remote(
+                self.core,
+                view,
+                (index, host),
+                body,
+                now,
+                self.deadline,
+            ));
         }
         // This node is last, so that the other calls are in flight while it works.
         if let Some(index) = own_index
@@ -90,7 +97,7 @@ impl<'a, C: Call> Fanout<'a, C> {
     /// Adds work that was started in another way, and counts as the call to replica `index`.
     pub fn add(&mut self, index: usize, work: C::Local, now: MonoTime) {
         self.responses.record_call(index);
-        self.calls.push(PendingCall::local(index, now, work));
+        self.calls.push(OutstandingCall::local(index, now, work));
     }
 
     /// Waits for the next call to end; `None` if there is no call. Cancel-safe.
@@ -123,7 +130,7 @@ impl<'a, C: Call> Fanout<'a, C> {
     }
 
     /// Returns the failure of the request in its present state.
-    pub fn failure(&self, cause: Cause) -> Box<Failure> {
+    pub fn failure(&self, cause: FailureCause) -> Box<Failure> {
         self.responses.failure(cause).with_retry(self.retry)
     }
 }
@@ -139,7 +146,7 @@ pub struct RangeFanout<'a, C: Call> {
     deadline: MonoTime,
     responses: Vec<Responses<'a>>,
     retry: RetryReasons,
-    calls: ReplicaCalls<PendingCall<C>>,
+    calls: ReplicaCalls<OutstandingCall<C>>,
     /// Node and targets of each call that was sent; `None` once it has ended.
     sent: Vec<Option<(HostId, TargetPositions)>>,
 }
@@ -171,7 +178,7 @@ impl<'a, C: Call> RangeFanout<'a, C> {
         RangeFanout { core, view, deadline, responses, retry, calls, sent }
     }
 
-    /// Returns what the replicas of each target have done so far.
+    /// Returns the outcomes so far, for each target.
     pub fn responses(&self) -> &[Responses<'a>] {
         &self.responses
     }
@@ -191,9 +198,16 @@ impl<'a, C: Call> RangeFanout<'a, C> {
         let now = self.core.runtime.mono();
         self.calls.push(if host == self.core.me() {
             let Some(local) = call.local(self.core) else { return };
-            PendingCall::local(tag, now, local)
+            OutstandingCall::local(tag, now, local)
         } else {
-            PendingCall::remote(self.core, self.view, (tag, host), call.encode(self.view), now, self.deadline)
+            OutstandingCall::remote(
+                self.core,
+                self.view,
+                (tag, host),
+                call.encode(self.view),
+                now,
+                self.deadline,
+            )
         });
         self.update(host, &targets, Responses::record_call);
         self.sent.push(Some((host, targets)));
@@ -248,7 +262,7 @@ impl<'a, C: Call> RangeFanout<'a, C> {
 
     /// Returns the failure of a request that has too few replies for one of its targets.
     pub fn failure(&self, unmet: &Responses<'_>) -> Box<Failure> {
-        unmet.failure(Cause::TooFewReplies).with_retry(self.retry)
+        unmet.failure(FailureCause::TooFewReplies).with_retry(self.retry)
     }
 }
 

@@ -1,6 +1,6 @@
-//! What each replica of a request has done so far. Free of I/O.
+//! The outcome of a request at each of its replicas. Free of I/O.
 
-use super::failure::{Cause, Failure, ReplicaReport, RetryReasons};
+use super::failure::{Failure, FailureCause, ReplicaReport, RetryReasons};
 use super::levels::{Mask, indexes};
 use super::target::RequestTarget;
 use super::tracker::{QuorumProgress, QuorumTally};
@@ -77,13 +77,14 @@ impl<'a> Responses<'a> {
     }
 
     /// Returns the failure of the request in its present state, without reasons for a retry.
-    pub fn failure(&self, cause: Cause) -> Box<Failure> {
+    pub fn failure(&self, cause: FailureCause) -> Box<Failure> {
         let RequestTarget { view, replicas, needs, level, .. } = self.target;
         let is_timeout = match cause {
-            Cause::ForwardingFailed(_) => true,
-            Cause::Unavailable | Cause::TooManyCalls { .. } | Cause::Overloaded { .. } | Cause::Other(_) => {
-                false
-            }
+            FailureCause::ForwardingFailed(_) => true,
+            FailureCause::Unavailable
+            | FailureCause::TooManyCalls { .. }
+            | FailureCause::Overloaded { .. }
+            | FailureCause::Other(_) => false,
             // Corruption is reported as a failure even if other replicas also timed out.
             _ if self.outcomes.contains(&Some(ReplicaOutcome::Corrupt)) => false,
             _ => self.outcomes.iter().any(|outcome| matches!(outcome, None | Some(ReplicaOutcome::Timeout))),
@@ -121,7 +122,7 @@ impl RequestTarget {
     ///
     /// # Errors
     ///
-    /// Fails with [`Cause::Unavailable`] otherwise.
+    /// Fails with [`FailureCause::Unavailable`] otherwise.
     pub fn check_reachable(&self, core: &ReplicationCore) -> Result<(), Box<Failure>> {
         let available = self.replicas.alive | self.fallbacks.mask();
         // Level ANY needs no live replica: a hint on this node is enough.
@@ -129,6 +130,6 @@ impl RequestTarget {
             return Ok(());
         }
         count(&core.stats.unavailable);
-        Err(Responses::new(self).failure(Cause::Unavailable))
+        Err(Responses::new(self).failure(FailureCause::Unavailable))
     }
 }

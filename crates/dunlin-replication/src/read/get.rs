@@ -8,7 +8,7 @@ use crate::core::{ReplicationCore, count};
 use crate::load::hot_keys::KeyAccess;
 use crate::message::{ReplicaReadKind, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, Measures};
-use crate::quorum::failure::{Cause, Failure};
+use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::fanout::{Event, Fanout, Response};
 use crate::quorum::levels::{Mask, indexes, is_strong};
 use crate::quorum::stale_layout::LayoutRetry;
@@ -76,9 +76,9 @@ impl Coordinator {
                 // Invariant L2: the result may rely on layouts that this node has since acknowledged to be outdated.
                 Ok(_) if target.is_read_stale(core) => {
                     core.runtime.event("read_stale_layout", target.view.fence.newest.version, target.token.0);
-                    read.fanout.responses.failure(Cause::LayoutChanged)
+                    read.fanout.responses.failure(FailureCause::LayoutChanged)
                 }
-                Err(failure) if !matches!(failure.cause, Cause::ContextNotCovered) => failure,
+                Err(failure) if !matches!(failure.cause, FailureCause::ContextNotCovered) => failure,
                 result => return result,
             };
             view = layout_retry.after(&target.view, failure).await?;
@@ -280,7 +280,7 @@ impl<'a> ReadExecutor<'a> {
                 }
             }
         }
-        Err(self.failure(Cause::TooFewReplies))
+        Err(self.failure(FailureCause::TooFewReplies))
     }
 
     /// Speculative retry: queries one more replica, unless it `is_early` and the budget for that is used up.
@@ -340,7 +340,7 @@ impl<'a> ReadExecutor<'a> {
                 }
             }
             let Event::Response(response) = self.fanout.next_or(&mut timer).await else {
-                return Err(self.failure(Cause::ContextNotCovered));
+                return Err(self.failure(FailureCause::ContextNotCovered));
             };
             self.handle_response(response);
         }
@@ -411,7 +411,7 @@ impl<'a> ReadExecutor<'a> {
     }
 
     /// Returns the failure of the read in its present state.
-    pub fn failure(&self, cause: Cause) -> Box<Failure> {
+    pub fn failure(&self, cause: FailureCause) -> Box<Failure> {
         self.fanout.failure(cause)
     }
 

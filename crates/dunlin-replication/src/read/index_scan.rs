@@ -3,7 +3,7 @@
 //! One round of calls collects the candidates of all token ranges. `index_merge` then compares them.
 
 use super::index_merge::{CandidateMerge, ReplicaCandidates};
-use super::scan_calls::{Assignment, StepCall, gather};
+use super::scan_calls::{ScanAssignment, StepCall, gather};
 use crate::coordinator::{Coordinator, IndexScanRequest, read_at_any_error};
 use crate::core::count;
 use crate::message::index::IndexStepRequest;
@@ -74,7 +74,7 @@ impl Coordinator {
             (request.limit.clamp(1, max), core.config.scan_page_bytes.min(ScanStepRequest::BYTES_MAX));
         let tokens_of =
             |targets: &[usize]| targets.iter().flat_map(|at| groups[*at].iter().copied()).collect();
-        let call = |assignment: &Assignment| {
+        let call = |assignment: &ScanAssignment| {
             let tokens: TokenRanges = tokens_of(&assignment.targets);
             let request = IndexStepRequest {
                 table: table.def.id,

@@ -4,7 +4,7 @@
 use crate::coordinator::Coordinator;
 use crate::core::count;
 use crate::message::{MergeReason, MergeRequest};
-use crate::quorum::failure::{Cause, Failure, RetryReasons, corrupt};
+use crate::quorum::failure::{Failure, FailureCause, RetryReasons, corrupt};
 use crate::quorum::fanout::{Event, Fanout};
 use crate::quorum::levels::{Mask, is_strong};
 use crate::quorum::responses::Responses;
@@ -108,7 +108,7 @@ impl<'a> ReadRepair<'a> {
             return Ok(merged);
         }
         count(&core.stats.timeouts);
-        Err(read.failure(Cause::RepairFailed).with_retry(*retry))
+        Err(read.failure(FailureCause::RepairFailed).with_retry(*retry))
     }
 
     /// Returns whether as many replicas store `record` in time as the level reads. Replicas that were not read

@@ -9,7 +9,7 @@ use crate::coordinator::{Coordinator, ScanRequest, read_at_any_error};
 use crate::core::count;
 use crate::message::ScanReplicaRequest;
 use crate::message::scan::{ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepRequest};
-use crate::quorum::failure::{Cause, Failure};
+use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::view::{ReplicaSet, View};
@@ -121,7 +121,7 @@ impl Coordinator {
             Err(failure) if failure.retry.has_newer_layout() || failure.retry.has_lagging_replica() => {
                 Ok(None)
             }
-            Err(failure) if failure.is_timeout() || matches!(failure.cause, Cause::Unavailable) => {
+            Err(failure) if failure.is_timeout() || matches!(failure.cause, FailureCause::Unavailable) => {
                 Err(failure.into_read_error())
             }
             _ => Ok(None),

@@ -55,7 +55,7 @@ impl ScanExecutor<'_> {
 
 /// The targets for which a node is called.
 #[derive(Default)]
-pub(super) struct Assignment {
+pub(super) struct ScanAssignment {
     pub targets: TargetPositions,
     /// Those for which it is the preferred replica, or replaces a failed or slow one. For the others, digests suffice.
     pub with_data: TargetPositions,
@@ -63,12 +63,12 @@ pub(super) struct Assignment {
 
 /// Calls that are about to be sent.
 #[derive(Default)]
-struct Assignments(BTreeMap<HostId, Assignment>);
+struct UnsentCalls(BTreeMap<HostId, ScanAssignment>);
 
-impl Assignments {
+impl UnsentCalls {
     /// Chooses as many replicas of each target, in its order, as the level requires.
-    fn first(targets: &[RequestTarget], orders: &[SmallVec<[usize; 6]>]) -> Assignments {
-        let mut all = Assignments::default();
+    fn first(targets: &[RequestTarget], orders: &[SmallVec<[usize; 6]>]) -> UnsentCalls {
+        let mut all = UnsentCalls::default();
         for (at, (target, order)) in targets.iter().zip(orders).enumerate() {
             let chosen = target.tally().choose(order.iter().copied());
             for (rank, index) in order.iter().filter(|index| chosen & 1 << **index != 0).enumerate() {
@@ -91,12 +91,12 @@ pub(super) async fn gather<C: Call>(
     core: &Arc<ReplicationCore>,
     targets: &[RequestTarget],
     deadline: MonoTime,
-    request: impl Fn(&Assignment) -> C,
+    request: impl Fn(&ScanAssignment) -> C,
 ) -> Result<Vec<(HostId, TargetPositions, C::Reply)>, Box<Failure>> {
     let Some(RequestTarget { view, table, .. }) = targets.first() else { return Ok(Vec::new()) };
     targets.iter().try_for_each(|target| target.check_reachable(core))?;
     let orders: Vec<_> = targets.iter().map(|target| target.read_order(core, core.runtime.mono())).collect();
-    let mut unsent = Assignments::first(targets, &orders);
+    let mut unsent = UnsentCalls::first(targets, &orders);
     let mut fanout = RangeFanout::new(core, view, targets, deadline);
     let mut replies = Vec::new();
     let delay = table.speculative_retry.scan_delay(core.config.speculative_after);

@@ -4,7 +4,7 @@ use super::replicate::WriteFanout;
 use crate::coordinator::{Coordinator, PutOutcome, PutRequest, WriteTime};
 use crate::load::hot_keys::KeyAccess;
 use crate::message::MergeReason;
-use crate::quorum::failure::Cause;
+use crate::quorum::failure::FailureCause;
 use crate::quorum::responses::Responses;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::boxed;
@@ -88,7 +88,7 @@ impl Coordinator {
         // older than `gc_grace_seconds`.
         if target.fallbacks.mask() != 0 {
             return Err(Responses::new(&target)
-                .failure(Cause::Unavailable)
+                .failure(FailureCause::Unavailable)
                 .into_write_error(WriteApplied::No));
         }
         let deadline = core.runtime.mono().after(timeout);

@@ -5,7 +5,7 @@ use crate::coordinator::Coordinator;
 use crate::core::{CallError, count};
 use crate::message::{ReplicaRejection, ReplicaResponse, RequestRef, SiblingWrite};
 use crate::quorum::errors::{outcome_of, rejection_error};
-use crate::quorum::failure::{Cause, RetryReasons};
+use crate::quorum::failure::{FailureCause, RetryReasons};
 use crate::quorum::levels::is_strong;
 use crate::quorum::liveness::order_by_liveness;
 use crate::quorum::responses::Responses;
@@ -82,7 +82,7 @@ impl Coordinator {
                     Err(CallError::Unknown(outcome)) => {
                         responses.record(index, outcome);
                         count(&self.core.stats.timeouts);
-                        let failure = responses.failure(Cause::ForwardingFailed(view.name_of(host)));
+                        let failure = responses.failure(FailureCause::ForwardingFailed(view.name_of(host)));
                         return Attempt::Done(Err(failure.into_write_error(WriteApplied::Maybe)));
                     }
                 }
@@ -136,13 +136,13 @@ impl Coordinator {
         let cause = match (unavailable, rejection) {
             (Some(error), _) => return error,
             (None, Some(rejection)) => {
-                Cause::Other(rejection_error(&rejection, responses.target.level, retry_after_ms))
+                FailureCause::Other(rejection_error(&rejection, responses.target.level, retry_after_ms))
             }
             (None, None) => {
                 count(&self.core.stats.unavailable);
                 match responses.outcomes.contains(&Some(ReplicaOutcome::Overloaded)) {
-                    true => Cause::TooManyCalls { retry_after_ms },
-                    false => Cause::Unavailable,
+                    true => FailureCause::TooManyCalls { retry_after_ms },
+                    false => FailureCause::Unavailable,
                 }
             }
         };

@@ -12,7 +12,7 @@ use crate::coordinator::{Coordinator, GetRequest, PutRequest};
 use crate::message::rows::RowWrite;
 use crate::message::{ReplicaReadKind, SiblingWrite};
 use crate::quorum::errors::not_applied;
-use crate::quorum::failure::{Cause, Failure};
+use crate::quorum::failure::{Failure, FailureCause};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::read::get::{ReadExecutor, ReadPurpose};
@@ -271,7 +271,7 @@ impl Coordinator {
                 ReadExecutor::new(self, &target, &write.key, purpose, core.runtime.mono()..deadline);
             let result = match executor.run(read.covering).await {
                 // If no replica has the versions that the context names, they were purged, or lost before an fsync.
-                Err(failure) if matches!(failure.cause, Cause::ContextNotCovered) => {
+                Err(failure) if matches!(failure.cause, FailureCause::ContextNotCovered) => {
                     executor.merged_from_all().ok_or(failure)
                 }
                 result => result,
@@ -285,7 +285,7 @@ impl Coordinator {
                     }
                     prior => return Ok(prior),
                 },
-                Ok(_) => executor.failure(Cause::LayoutChanged),
+                Ok(_) => executor.failure(FailureCause::LayoutChanged),
                 Err(failure) => failure,
             };
             view = layout_retry.after(&view, failure).await.map_err(write_error)?;

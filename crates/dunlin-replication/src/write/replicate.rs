@@ -11,7 +11,7 @@ use crate::message::hints::Hint;
 use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
 use crate::quorum::calls::ReplicaError;
 use crate::quorum::errors::row_too_large;
-use crate::quorum::failure::Cause;
+use crate::quorum::failure::FailureCause;
 use crate::quorum::fanout::{Event, Fanout};
 use crate::quorum::levels::indexes;
 use crate::quorum::responses::is_success;
@@ -260,7 +260,7 @@ impl<'a> WriteFanout<'a> {
         if round.too_large > 0 || *level != Consistency::Any {
             return boxed(std::future::ready(Err(self.fail(round))));
         }
-        let error = round.fanout.failure(Cause::TooFewReplies).into_write_error(WriteApplied::Maybe);
+        let error = round.fanout.failure(FailureCause::TooFewReplies).into_write_error(WriteApplied::Maybe);
         let missing: Vec<_> =
             self.target.hosts(replicas.all() & !round.fanout.responses.tally().done()).collect();
         let hint = self.hint_source().to_hint();
@@ -295,10 +295,10 @@ impl<'a> WriteFanout<'a> {
         {
             debug_assert!(fanout.calls.is_empty(), "a write reported as not applied is in flight nowhere");
             // No hints: they would apply the write later.
-            let cause = Cause::Overloaded { retry_after_ms: self.coordinator.retry_after_ms() };
+            let cause = FailureCause::Overloaded { retry_after_ms: self.coordinator.retry_after_ms() };
             return fanout.failure(cause).into_write_error(WriteApplied::No);
         }
-        let failure = fanout.failure(Cause::TooFewReplies);
+        let failure = fanout.failure(FailureCause::TooFewReplies);
         if failure.is_timeout() {
             count(&self.coordinator.core.stats.timeouts);
         }

@@ -23,7 +23,7 @@ const STRAGGLER_WAIT_MIN: Duration = Duration::from_millis(3);
 /// Maximum of that time, which a replica also gets if its response is needed to keep up with it.
 const STRAGGLER_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// What all steps of one round share.
+/// State that all steps of one round share.
 pub(super) struct WatchRound<'a> {
     pub watch: &'a WatchCoordinator,
     pub view: Arc<View>,
@@ -79,12 +79,12 @@ impl ScopeOwners {
 }
 
 /// A request to one owner.
-struct WatchCall<'a> {
+struct OwnerCall<'a> {
     round: &'a WatchRound<'a>,
     message: WatchMessage,
 }
 
-impl Call for WatchCall<'_> {
+impl Call for OwnerCall<'_> {
     type Reply = WatchReply;
     type Local = BoxFuture<'static, CallResult<WatchReply>>;
 
@@ -112,7 +112,7 @@ pub(super) struct OwnerCalls<'a, T> {
     round: &'a WatchRound<'a>,
     /// Validates a reply and returns its contents.
     extract: fn(WatchReply) -> Option<T>,
-    fanout: RangeFanout<'a, WatchCall<'a>>,
+    fanout: RangeFanout<'a, OwnerCall<'a>>,
     pub replies: BTreeMap<HostId, T>,
 }
 
@@ -128,7 +128,7 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
 
     /// Calls a replica, unless it is down.
     pub fn send(&mut self, to: HostId, action: WatchAction) {
-        let call = WatchCall { round: self.round, message: WatchMessage { to, action } };
+        let call = OwnerCall { round: self.round, message: WatchMessage { to, action } };
         self.fanout.send(to, self.fanout.targets_of(to), &call);
     }
 
