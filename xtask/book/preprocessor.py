@@ -14,7 +14,7 @@ def prose(comment):
 
 def configuration():
     """Takes keys, types and descriptions from the structs, and defaults from conf/dunlin.toml (a test keeps them in sync)."""
-    code = "".join(file.read_text() for file in Path("crates/dunlin-server/src/config").rglob("*.rs"))
+    code = "".join(file.read_text() for file in Path("crates/dunlin-node/src/config").rglob("*.rs"))
     for section, example in re.findall(r"^\[(\w+)\]\n(.*?)(?=^\[|\Z)", Path("conf/dunlin.toml").read_text(), re.M | re.S):
         struct = re.search(rf"pub {section}: (\w+Section),", code)[1]
         fields = re.search(rf"pub struct {struct} \{{\n(.*?)^\}}", code, re.M | re.S)[1]
@@ -28,8 +28,9 @@ def configuration():
 
 
 def included(match):
-    """Returns the included document without its title."""
-    return Path(match[1]).read_text().split("\n", 1)[1].replace("](docs/", "](")
+    """Returns the included document without its title, and without links to source files, which the book lacks."""
+    text = Path(match[1]).read_text().split("\n", 1)[1].replace("](docs/", "](")
+    return re.sub(r"\[([^]]*)\]\(crates/[^)]*\)", r"\1", text)
 
 
 def process(items):
