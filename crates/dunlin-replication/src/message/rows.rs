@@ -50,6 +50,8 @@ impl RowWrite {
     pub(crate) fn replaces_row(&self, set: &SiblingSet, table: &TableDef) -> bool {
         self.value.as_deref().is_some_and(is_single_cell)
             && !table.is_clustered()
+            // A write to a column that was dropped since may have inherited the first one.
+            && usize::from(table.columns.last_id()) == table.columns().len()
             && !self.omits_columns(table)
             && !self.omits_added_cells(set, table)
     }

@@ -497,7 +497,7 @@ fn too_many_siblings(set: &SiblingSet) -> Box<ClusterError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_types::schema::ConflictMode;
+    use dunlin_types::schema::{ColumnKind, ColumnType, Columns, ConflictMode, MARKER};
     use dunlin_types::{Consistency, Durability, Key, TableId};
 
     /// Stub replica state with a fixed completeness flag.
@@ -581,5 +581,50 @@ mod tests {
             assert_eq!(set.values().len() == 2, kept, "complete: {complete}");
             assert!(set.values().iter().any(|(dot, _)| *dot == made));
         }
+    }
+
+    #[test]
+    fn deleted_cell_stays_deleted_after_the_other_columns_are_dropped() {
+        let columns = Columns::new([
+            ("key", ColumnType::Text, ColumnKind::PartitionKey),
+            ("a", ColumnType::Text, ColumnKind::Regular),
+            ("b", ColumnType::Text, ColumnKind::Regular),
+        ]);
+        let columns = columns.expect("valid columns").with_dropped(["b"]).expect("a regular column");
+        let table = TableDef::new(TableId(1), "ks", "t", columns, ConflictMode::Siblings);
+        let actor = Actor { host: HostId::from_words(1, 2), generation: Generation(7) };
+        let dot = |counter| Dot { actor, counter };
+        let insert = |data: &'static str| [(MARKER, Some(Bytes::new())), (1, Some(Bytes::from(data)))];
+
+        // An update of `b` has inherited `a`, and is concurrent with a deletion of the row.
+        let origin = Origin::Node(actor.host);
+        let mut update = Row::from_cells(origin, Micros(5), None, &[(2, Some(Bytes::from("b")))]);
+        update.fill_from(Row::from_cells(origin, Micros(1), None, &insert("deleted")));
+        let mut set = SiblingSet::detached(&Context::new(), dot(1), RecordValue::tombstone(Micros(3)));
+        let context = set.seen().clone();
+        set.merge(&SiblingSet::detached(&Context::new(), dot(2), update.to_value(Micros(5), origin)));
+
+        let versioner = Versioner {
+            table: &table,
+            actor,
+            dots: &AtomicU64::new(2),
+            backdated_after: Duration::MAX,
+            tombstone_period_bits: key::PERIOD_BITS,
+            large_siblings: &LargeSiblingSets::default(),
+            folded_rows: &FoldedRows::default(),
+        };
+        let put = RowWrite {
+            key: Key::new("k").expect("a key"),
+            value: encode_cells(Micros(0), None, &insert("new")).data,
+            is_partial: false,
+            expires: None,
+            context: Some(context.clone()),
+        };
+        let value = versioner.complete_row(&put, &set, &context, (dot(3), Micros(6)), None);
+        set.write(&context, actor, 3, value);
+
+        let rows = sibling_rows(&set, Micros(9));
+        let shown: Vec<Bytes> = rows.iter().filter_map(|row| row.cell(1, Micros(9))?.data.clone()).collect();
+        assert_eq!(shown, [Bytes::from("new")]);
     }
 }
