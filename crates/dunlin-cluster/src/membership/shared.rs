@@ -14,10 +14,9 @@ use crate::membership::parts::{MembershipParts, MembershipSettings};
 use crate::membership::state::StartupSync;
 use crate::membership::state::join_request::JoinRequest;
 use crate::membership::state::loss_check::LossCheck;
-use crate::membership::state::rollback::RollbackState;
 use crate::membership::state::{MembershipState, schema_digest};
+use crate::rollback::state::{RollbackState, VerifiedPeers};
 use crate::schema::acceptor::SchemaAcceptor;
-use arc_swap::ArcSwap;
 use dunlin_gossip::{Gossip, key};
 use dunlin_paxos::Ballot;
 use dunlin_replication::readiness::Readiness;
@@ -32,7 +31,6 @@ use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, Generation, HlcClock, HostId, NotReadyReason};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{Notify, oneshot};
 
@@ -45,23 +43,6 @@ const DEFAULT_DATA_CENTER: &str = "datacenter1";
 pub(crate) struct CommittedSchema {
     pub(crate) ballot: Ballot,
     pub(crate) schema: Arc<Schema>,
-}
-
-/// Cache of the peers whose data directory is known not to have been replaced by an older copy, so that
-/// requests need not take the membership state lock. It changes only under that lock.
-#[derive(Default)]
-pub(crate) struct VerifiedPeers {
-    pub(crate) addresses: ArcSwap<BTreeSet<SocketAddr>>,
-    pub(crate) names: ArcSwap<BTreeSet<Arc<str>>>,
-}
-
-impl VerifiedPeers {
-    /// Clears the cache of verified peers. Called when their addresses, names or reported commit log
-    /// positions change.
-    pub(crate) fn clear(&self) {
-        self.addresses.store(Arc::default());
-        self.names.store(Arc::default());
-    }
 }
 
 /// Starts and stops the task that streams data during a topology change. It is called directly rather than
@@ -147,7 +128,7 @@ impl MembershipCore {
             readiness: readiness.clone(),
             not_ready: None,
             startup_sync: StartupSync::new(acceptor.undecided_vote().is_some()),
-            detector: RollbackState::new(parts.runs, parts.engine),
+            rollback: RollbackState::new(parts.runs, parts.engine),
             ranges: parts.ranges,
             seeds: seeds.clone(),
             contacts: contacts.clone(),

@@ -1,4 +1,4 @@
-//! Rollback detection: detects that this node's data directory was replaced by an older copy.
+//! The exchange of commit log positions, by which a node finds out that it was rolled back.
 //!
 //! Nodes report their durable commit log position to the peers they gossip with, and the peers store the
 //! reports ([`crate::rollback::runs`]). After startup a node performs a handshake with each peer, in which both check
@@ -8,8 +8,9 @@
 
 use crate::membership::peers::PeerClient;
 use crate::membership::shared::MembershipCore;
+use crate::membership::state::MembershipState;
 use crate::message::{HistoryMessage, MembershipMessage};
-use crate::rollback::runs::{RunProgress};
+use crate::rollback::runs::RunProgress;
 use dunlin_gossip::key;
 use dunlin_types::{Generation, HostId, runtime};
 use std::net::SocketAddr;
@@ -20,8 +21,7 @@ use tokio::sync::Notify;
 /// Minimum interval between two writes of the peers' reported commit log positions to disk.
 const SAVE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Detects that a data directory was replaced by an older copy: exchanges durable commit log positions with
-/// peers, and persists theirs.
+/// Detects rollbacks: exchanges durable commit log positions with peers, and persists theirs.
 pub struct RollbackDetector {
     core: Arc<MembershipCore>,
     peers: Arc<PeerClient>,
@@ -38,16 +38,15 @@ impl RollbackDetector {
         })
     }
 
-    /// Checks with a peer that neither node's data directory was replaced by an older copy. Returns the
-    /// peer's host id if it passed the check.
+    /// Checks with a peer that neither node was rolled back. Returns the peer's host id if it passed the check.
     pub(crate) async fn handshake(&self, host: HostId, address: SocketAddr) -> Option<HostId> {
         let request = {
             let mut state = self.core.state.lock();
-            if state.is_verified(host) {
+            if state.rollback.is_verified(host) {
                 return Some(host);
             }
             state.gossip.state(host)?;
-            MembershipMessage::History(state.history_message(host))
+            history_message(&mut state, host)
         };
         let MembershipMessage::History(response) = self.peers.send_request(address, &request).await? else {
             return None;
@@ -60,8 +59,8 @@ impl RollbackDetector {
         // not verified.
         (response.from == host).then_some(())?;
         self.core.update_state(|state| {
-            state.detector.histories.insert(host, response.history);
-            state.is_verified(host).then_some(host)
+            state.rollback.histories.insert(host, response.history);
+            state.rollback.is_verified(host).then_some(host)
         })
     }
 
@@ -74,12 +73,11 @@ impl RollbackDetector {
     ) -> Result<MembershipMessage, String> {
         self.core.state.lock().admit(request.from, name, None)?;
         self.check_history(request)?;
-        Ok(MembershipMessage::History(self.core.state.lock().history_message(request.from)))
+        Ok(history_message(&mut self.core.state.lock(), request.from))
     }
 
-    /// Stores the commit log positions in a peer's message, and exits the process if the peer remembers a
-    /// position of this node that the data directory lacks, which proves that it was replaced by an older
-    /// copy.
+    /// Stores the commit log positions in a peer's message, and exits the process if the peer remembers a position
+    /// of this node that the data directory lacks, which proves a rollback.
     fn check_history(&self, message: &HistoryMessage) -> Result<(), String> {
         let mut state = self.core.state.lock();
         if message.cluster.is_none() || message.cluster != state.gossip.cluster() {
@@ -89,14 +87,14 @@ impl RollbackDetector {
         let mut missed = None;
         for (host, reports) in message.reports.iter().take(key::NODES_MAX) {
             if *host == me {
-                let history = state.detector.history();
+                let history = state.rollback.history();
                 missed = reports.iter().filter(|report| !history.covers(report)).max();
             } else if state.status(*host) != "left" {
-                reports.iter().for_each(|report| state.detector.record(*host, *report));
+                reports.iter().for_each(|report| state.rollback.record(*host, *report));
             }
         }
         if let Some(current) = message.history.current() {
-            state.detector.record(message.from, current);
+            state.rollback.record(message.from, current);
         }
         let peer = state.name(message.from);
         self.core.verified.clear();
@@ -125,9 +123,9 @@ impl RollbackDetector {
     ) -> Result<MembershipMessage, String> {
         let mut state = self.core.state.lock();
         state.admit(from, name, None)?;
-        state.detector.record(from, report);
+        state.rollback.record(from, report);
         self.runs_changed.notify_one();
-        let current = state.detector.history().current();
+        let current = state.rollback.history().current();
         Ok(current
             .map_or(MembershipMessage::Done, |current| MembershipMessage::Progress(state.me(), current)))
     }
@@ -136,8 +134,8 @@ impl RollbackDetector {
     /// completed its handshake.
     fn progress_for(&self, peer: HostId) -> Option<RunProgress> {
         let mut state = self.core.state.lock();
-        let accepts = state.detector.histories.contains_key(&peer);
-        accepts.then(|| state.detector.history().current())?
+        let accepts = state.rollback.histories.contains_key(&peer);
+        accepts.then(|| state.rollback.history().current())?
     }
 
     /// Exchanges durable commit log positions with a peer. Returns `false` only if this node's position was
@@ -145,10 +143,10 @@ impl RollbackDetector {
     pub(crate) async fn exchange_progress(&self, peer: HostId) -> bool {
         let address = self.core.state.lock().address(peer);
         let (Some(address), Some(report)) = (address, self.progress_for(peer)) else { return true };
-        let sent = self.core.state.lock().detector.sent.insert(peer, report.position);
+        let sent = self.core.state.lock().rollback.sent.insert(peer, report.position);
         let response =
             self.peers.send_request(address, &MembershipMessage::Progress(self.core.me(), report)).await;
-        let detector = &mut self.core.state.lock().detector;
+        let detector = &mut self.core.state.lock().rollback;
         match response {
             Some(MembershipMessage::Progress(from, theirs)) if from == peer => {
                 detector.record(peer, theirs);
@@ -181,16 +179,16 @@ impl RollbackDetector {
     pub async fn save_runs(&self) -> Result<(), String> {
         let (log, changes) = {
             let state = self.core.state.lock();
-            if state.detector.changes == state.detector.saved {
+            if state.rollback.changes == state.rollback.saved {
                 return Ok(());
             }
-            let mut log = state.detector.log.clone();
+            let mut log = state.rollback.log.clone();
             log.retain(|host| state.status(host) != "left");
-            (log, state.detector.changes)
+            (log, state.rollback.changes)
         };
         let fs = self.core.fs.clone();
         self.core.run_blocking(move || log.save(&*fs).map_err(|e| e.to_string())).await?;
-        let detector = &mut self.core.state.lock().detector;
+        let detector = &mut self.core.state.lock().rollback;
         detector.saved = detector.saved.max(changes);
         Ok(())
     }
@@ -210,4 +208,13 @@ impl RollbackDetector {
             self.core.runtime.sleep(SAVE_PAUSE).await;
         }
     }
+}
+
+fn history_message(state: &mut MembershipState, peer: HostId) -> MembershipMessage {
+    MembershipMessage::History(HistoryMessage {
+        from: state.me(),
+        cluster: state.gossip.cluster(),
+        history: state.rollback.history().clone(),
+        reports: state.rollback.log.reports_for(peer),
+    })
 }

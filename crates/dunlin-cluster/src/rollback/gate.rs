@@ -6,10 +6,10 @@
 //! third node is involved.
 
 use super::detector::RollbackDetector;
+use super::state::VerifiedPeers;
 use crate::membership::peers::PeerClient;
-use crate::membership::shared::{MembershipCore, VerifiedPeers};
+use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
-use crate::membership::state::rollback::RollbackState;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use dunlin_gossip::{PeerView, key};
@@ -25,12 +25,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// A running check that a peer's data directory was not replaced by an older copy; resolves to the peer's
-/// host id if it passed.
+/// A running check that a peer was not rolled back; resolves to the peer's host id if it passed.
 type PendingHandshake = Shared<oneshot::Receiver<Option<HostId>>>;
 
-/// Blocks replica traffic with a peer until a handshake has shown that neither node's data directory was
-/// replaced by an older copy.
+/// Blocks replica traffic with a peer until a handshake has shown that neither node was rolled back.
 pub struct TrafficGate {
     core: Arc<MembershipCore>,
     peers: Arc<PeerClient>,
@@ -53,20 +51,21 @@ impl TrafficGate {
         })
     }
 
-    /// Wraps the replication transport so that requests to a peer wait until both nodes have checked that
-    /// neither data directory was replaced by an older copy.
+    /// Wraps the replication transport so that requests to a peer wait until both nodes have checked that neither
+    /// was rolled back.
     pub fn gated(self: &Arc<Self>, inner: Arc<dyn Transport>) -> Arc<dyn Transport> {
         Arc::new(GatedTransport { inner, gate: Arc::downgrade(self), verified: self.core.verified.clone() })
     }
 
-    /// Returns whether the peer named `name` has already passed the check for a rolled-back data directory,
-    /// so that its requests may be served. If not, call [`TrafficGate::verify_sender`].
+    /// Returns whether the peer named `name` has already passed the handshake, so that its requests may be served.
+    /// If not, call [`TrafficGate::verify_sender`].
     pub fn is_sender_verified(&self, name: &Arc<str>) -> bool {
         if self.core.verified.names.load().contains(name) {
             return true;
         }
         let state = self.core.state.lock();
-        let is_verified = peer_by_name(&state, name).is_some_and(|peer| state.is_verified(peer.host));
+        let is_verified =
+            peer_by_name(&state, name).is_some_and(|peer| state.rollback.is_verified(peer.host));
         if is_verified {
             // Cache it while holding the state lock. `update_state` clears the cache under that lock, so an
             // outdated entry cannot be added after the clearing.
@@ -75,8 +74,8 @@ impl TrafficGate {
         is_verified || state.chain.is_none()
     }
 
-    /// Checks with the sender of a request that neither node's data directory was replaced by an older copy.
-    /// Returns whether the request may be served.
+    /// Checks with the sender of a request that neither node was rolled back. Returns whether the request may be
+    /// served.
     pub async fn verify_sender(self: &Arc<Self>, incoming: &Incoming) -> bool {
         let name = &incoming.peer_name;
         let address = {
@@ -98,15 +97,14 @@ impl TrafficGate {
     fn is_address_verified(&self, address: SocketAddr) -> bool {
         let state = self.core.state.lock();
         let peer = state.find_peer(|peer| peer.address == Some(address));
-        let is_verified = peer.is_some_and(|peer| state.is_verified(peer.host));
+        let is_verified = peer.is_some_and(|peer| state.rollback.is_verified(peer.host));
         if is_verified {
             insert(&self.core.verified.addresses, address);
         }
         is_verified
     }
 
-    /// Starts the check for rolled-back data directories with the node at `address`, or returns the one in
-    /// progress.
+    /// Starts the handshake with the node at `address`, or returns the one in progress.
     fn start_handshake(self: &Arc<Self>, address: SocketAddr) -> PendingHandshake {
         let (done, result) = oneshot::channel();
         let result = result.shared();
@@ -129,8 +127,8 @@ impl TrafficGate {
         result
     }
 
-    /// Performs the check for rolled-back data directories with the node at `address`, after a gossip
-    /// exchange if its host id is unknown. Returns its host id if it passed.
+    /// Performs the handshake with the node at `address`, after a gossip exchange if its host id is unknown.
+    /// Returns its host id if it passed.
     async fn identify_and_handshake(&self, address: SocketAddr) -> Option<HostId> {
         let known = {
             let state = self.core.state.lock();
@@ -152,18 +150,17 @@ impl TrafficGate {
         self.rollback.handshake(host, address).await
     }
 
-    /// Follows up a gossip exchange: starts the check for rolled-back data directories if the peer has not
-    /// passed it, or else reports this node's commit log position if that has advanced.
+    /// Follows up a gossip exchange: starts the handshake if the peer has not passed it, or else reports this
+    /// node's commit log position if that has advanced.
     pub(crate) fn report_progress(self: &Arc<Self>, peer: HostId) {
         let state = self.core.state.lock();
         let Some(address) = state.address(peer).filter(|_| !state.stopping) else { return };
-        let RollbackState { engine, sent, histories, .. } = &state.detector;
-        let is_current = !histories.contains_key(&peer) || sent.get(&peer) == Some(&engine.durable().0);
-        let is_verified = state.is_verified(peer);
+        let is_report_due = state.rollback.is_report_due(peer);
+        let is_verified = state.rollback.is_verified(peer);
         drop(state);
         if !is_verified {
             drop(self.start_handshake(address));
-        } else if !is_current {
+        } else if is_report_due {
             let this = Arc::clone(self);
             let task = async move { _ = this.rollback.exchange_progress(peer).await };
             drop(self.core.runtime.spawn("progress", Box::pin(task)));

@@ -1,10 +1,9 @@
 //! Run log, stored in `system/runs`: the commit log position that each node reached in each run of its
 //! process.
 //!
-//! A node reports only durable log positions, and only for a run that is recorded on its disk. After any
-//! crash its own [`ProcessHistory`] therefore covers every [`RunProgress`] that it ever reported, and an
-//! uncovered report proves that the data directory was replaced by an older copy. See
-//! `docs/decisions/rollback.md`.
+//! A node reports only durable log positions, and only for a run that is recorded on its disk. After any crash its
+//! own [`ProcessHistory`] therefore covers every [`RunProgress`] that it ever reported, and an uncovered report
+//! proves a rollback. See `docs/decisions/rollback.md`.
 
 use dunlin_storage::fs::Fs;
 use dunlin_storage::state_file::StateFile;
@@ -29,7 +28,7 @@ const RELAYED_RUNS_MAX: usize = 3;
 pub struct RunProgress {
     /// Generation (start counter) of the node during this process run.
     pub generation: u64,
-    /// Random id of the process run, needed because an older copy of a data directory may reuse a generation.
+    /// Random id of the process run, needed because a node that was rolled back may reuse a generation.
     pub nonce: u64,
     /// Offset in bytes from the start of the commit log.
     pub position: u64,
@@ -52,8 +51,8 @@ pub struct ProcessHistory {
 }
 
 impl ProcessHistory {
-    /// Returns whether the data directory contains everything that the node had when it reported the commit
-    /// log position in `report`. If not, the directory was replaced by an older copy.
+    /// Returns whether the data directory contains everything that the node had when it reported the commit log
+    /// position in `report`. If not, the node was rolled back.
     pub(crate) fn covers(&self, report: &RunProgress) -> bool {
         report.generation < self.floor
             || self.runs.iter().any(|run| run.is_same_run(report) && run.position >= report.position)
@@ -65,8 +64,7 @@ impl ProcessHistory {
     }
 }
 
-/// Commit log positions that this node and its peers reached in each process run, used to detect a data
-/// directory replaced by an older copy.
+/// Commit log positions that this node and its peers reached in each process run, used to detect a rollback.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RunLog {
     own: ProcessHistory,

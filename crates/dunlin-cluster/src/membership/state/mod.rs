@@ -12,11 +12,11 @@ pub(crate) mod loss_check;
 mod readiness;
 mod reconcile;
 mod resync;
-pub(crate) mod rollback;
 
 use crate::discovery::contacts::Contacts;
 use crate::discovery::seeds::Seeds;
 use crate::message::common_revision;
+use crate::rollback::state::RollbackState;
 use bytes::Bytes;
 use down_log::DownPeer;
 use dunlin_gossip::{Gossip, PeerView, key};
@@ -30,7 +30,6 @@ use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{HostId, MonoTime, NotReadyReason};
 use join_request::JoinRequest;
 use loss_check::LossCheck;
-use rollback::RollbackState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -65,7 +64,7 @@ pub(crate) struct MembershipState {
     /// Whether this node is not ready because it is starting, is joining or has left.
     pub(crate) not_ready: Option<NotReadyReason>,
     pub(crate) startup_sync: StartupSync,
-    pub(crate) detector: RollbackState,
+    pub(crate) rollback: RollbackState,
     /// Token ranges in which this node lost data that it must still refetch from other replicas.
     pub(crate) ranges: Arc<Ranges>,
     pub(crate) seeds: Arc<Seeds>,

@@ -241,7 +241,7 @@ impl MembershipState {
     fn has_synced_with(&self, host: HostId) -> bool {
         self.startup_sync.layouts.contains(&host)
             && self.startup_sync.schema.contains(&host)
-            && self.is_verified(host)
+            && self.rollback.is_verified(host)
     }
 
     /// Returns whether this node is starting and must still exchange ring layouts and schema with `host`,
