@@ -321,11 +321,10 @@ impl Node {
             if let Err(error) = requests::save(&*fs, &coordinator) {
                 tracing::warn!(%error, "failed to save request ids: a write retried after the restart may be applied twice");
             }
-            // The clean flag is written last.
-            match if ranges.read(RangeStates::is_intact) { identity.record_clean_shutdown() } else { Ok(()) }
-            {
-                Ok(()) => tracing::info!("node stopped"),
-                Err(error) => tracing::warn!(
+            // The clean flag is written last. After a loss or a cleanup, the next start counts as a crash recovery.
+            match ranges.read(RangeStates::is_intact).then(|| identity.record_clean_shutdown()) {
+                None | Some(Ok(())) => tracing::info!("node stopped"),
+                Some(Err(error)) => tracing::warn!(
                     %error,
                     "failed to record the clean shutdown: the next start will be treated as a crash recovery"
                 ),

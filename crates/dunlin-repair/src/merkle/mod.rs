@@ -10,7 +10,6 @@ pub(crate) mod chunk_scan;
 pub mod leaf;
 pub(crate) mod leaf_scan;
 pub(crate) mod read;
-pub mod summary;
 pub mod tree;
 pub mod tree_cache;
 

@@ -1,7 +1,7 @@
 //! Paged and throttled reads of the local replica for repair.
 
 use super::chunk_cache;
-use super::summary::trimmed_digest;
+use super::leaf::trimmed_digest;
 use super::tree_cache::TreeCache;
 use dunlin_replication::load::foreground::ForegroundLoad;
 use dunlin_replication::message::repair::{
