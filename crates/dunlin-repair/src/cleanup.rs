@@ -10,7 +10,7 @@
 
 use crate::maintenance::{Maintenance, POLL_INTERVAL};
 use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::ranges::{RangeEvent, RangeStates};
+use dunlin_replication::ranges::{RangeEffects, RangeEvent, RangeStates};
 use dunlin_replication::view::current::Views;
 use dunlin_replication::view::{TableView, View};
 use dunlin_ring::Layout;
@@ -89,6 +89,7 @@ impl Cleanup {
             .filter(|id| view.table(**id).is_none())
             .for_each(|id| ranges.apply(*id, RangeEvent::Dropped));
         let mut by_keyspace: BTreeMap<&str, Arc<TokenRanges>> = BTreeMap::new();
+        let mut changed = Vec::new();
         for table in view.tables() {
             let id = table.def.id;
             let before = held.get(&id);
@@ -100,15 +101,22 @@ impl Cleanup {
             if before.is_some_and(|before| Arc::ptr_eq(before, owned)) {
                 continue;
             }
-            let contents = self.node.store.engine().contents(id).ok();
-            let may_have_data =
-                |range| contents.as_ref().is_some_and(|contents| contents.may_have_records(range));
-            let unverified =
-                ranges.update(|states| states.apply(id, RangeEvent::Owned(owned, &may_have_data)));
-            if let Some(contents) = contents.filter(|_| !unverified.is_empty()) {
-                self.gained.lock().push(GainedRanges::new(id, unverified, contents));
-            }
+            changed.push((id, Arc::clone(owned), self.node.store.engine().contents(id).ok()));
         }
+        let mut gained = Vec::new();
+        // One step for all tables, because each step publishes the untrusted ranges of every table.
+        ranges.update(|states| {
+            for (id, owned, contents) in changed {
+                let may_have_data =
+                    |range| contents.as_ref().is_some_and(|contents| contents.may_have_records(range));
+                let unverified = states.apply(id, RangeEvent::Owned(&owned, &may_have_data)).unverified;
+                if let Some(contents) = contents.filter(|_| !unverified.is_empty()) {
+                    gained.push(GainedRanges::new(id, unverified, contents));
+                }
+            }
+            RangeEffects { has_trust_changed: !gained.is_empty(), ..RangeEffects::default() }
+        });
+        self.gained.lock().extend(gained);
     }
 
     /// Runs the task until the future is dropped.

@@ -8,7 +8,7 @@ use super::trust::{IncompleteRanges, UntrustedRanges};
 use super::{Mutex, RwLock};
 use arc_swap::ArcSwap;
 use dunlin_storage::fs::Fs;
-use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange, TokenRanges};
+use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -81,11 +81,11 @@ impl Ranges {
         self.update(|states| states.apply(table, event));
     }
 
-    /// Takes a step of the machine and carries out its effects. Returns [`RangeEffects::unverified`].
-    pub fn update(&self, step: impl FnOnce(&mut RangeStates) -> RangeEffects) -> TokenRanges {
+    /// Takes a step of the machine and carries out its effects.
+    pub fn update(&self, step: impl FnOnce(&mut RangeStates) -> RangeEffects) {
         let mut states = self.states.lock();
         let late_before = states.late_before();
-        let RangeEffects { limits, has_trust_changed, has_resynced, unverified } = step(&mut states);
+        let RangeEffects { limits, has_trust_changed, has_resynced, .. } = step(&mut states);
         let published = &self.published;
         if states.late_before() > late_before {
             published.late_before.store(states.late_before().0, Ordering::Relaxed);
@@ -107,7 +107,6 @@ impl Ranges {
         if let Some(receiver) = self.receiver.get() {
             limits.into_iter().for_each(|(table, limits)| receiver(table, limits));
         }
-        unverified
     }
 
     /// Applies [`RangeEvent::Tombstone`]. Takes no lock unless the tombstone may be late.

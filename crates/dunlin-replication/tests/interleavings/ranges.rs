@@ -121,11 +121,7 @@ fn regain(ranges: &Ranges) {
 
 #[test]
 fn restored_node_serves_nothing_while_its_tables_are_marked() {
-    check_stays_lost(
-        LastRun::RolledBack,
-        |_| {},
-        |ranges| drop(ranges.update(|states| states.catch_up(&[TABLE]))),
-    );
+    check_stays_lost(LastRun::RolledBack, |_| {}, |ranges| ranges.update(|states| states.catch_up(&[TABLE])));
 }
 
 #[test]

@@ -36,7 +36,8 @@ impl Engine {
     /// old or the new SSTables.
     ///
     /// `on_loss` receives [`SstScrubReport::lost`], which may be empty, before any read or restart can see the new
-    /// SSTables. It may run on a compaction thread and must not call the engine.
+    /// SSTables. It may run on a compaction thread and must not call the engine, except
+    /// [`Engine::set_purge_rule`].
     ///
     /// # Errors
     ///
