@@ -165,8 +165,8 @@ impl ReplicationServices {
         });
         let repairer = Repairer::new(core.clone(), local.trees.clone());
         // A checkpoint may have restored Merkle trees from before a range was lost.
-        for (table, ranges) in &core.ranges.untrusted().ranges {
-            repairer.invalidate(*table, ranges);
+        for (table, ranges) in core.ranges.untrusted() {
+            repairer.invalidate(table, &ranges);
         }
         let coordinator = Coordinator::new(core.clone(), hints.clone());
         if identity.clean_predecessor().is_some() {
