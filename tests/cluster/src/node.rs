@@ -52,9 +52,8 @@ impl TestClusterNode {
         let host = view.me;
         let store = Arc::new(FaultyStore::new(runtime.clone()));
         let hints = HintStore::open(fs, runtime.clone(), HintConfig::default()).unwrap();
-        let views = Arc::new(Views::new(view));
         let peer_sync = Arc::new(RecordingPeerSync::default());
-        views.set_peer_sync(peer_sync.clone());
+        let views = Arc::new(Views::with_peer_sync(view, peer_sync.clone()));
         let core = ReplicationCore::new(CoreParts {
             ranges: Arc::default(),
             runtime,

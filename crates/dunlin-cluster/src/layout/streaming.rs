@@ -1,7 +1,7 @@
 //! Streaming of the token ranges that this node gains in a topology change.
 
 use crate::layout::store::LayoutStore;
-use crate::membership::shared::{MembershipCore, SyncControl};
+use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
 use crate::membership::status::ClusterStatus;
 use crate::schema::keyspaces_with_tables;
@@ -224,10 +224,9 @@ impl RangeStreamer {
     pub(crate) fn set_repairer(&self, repairer: Arc<Repairer>) {
         let _ = self.repairer.set(repairer);
     }
-}
 
-impl SyncControl for RangeStreamer {
-    fn change_sync(self: Arc<Self>, state: &mut MembershipState, wanted: Option<Arc<Layout>>) {
+    /// Implements [`SyncControl::change_sync`](crate::membership::shared::SyncControl::change_sync).
+    pub(crate) fn change_sync(self: &Arc<Self>, state: &mut MembershipState, wanted: Option<Arc<Layout>>) {
         if let Some((_, task)) = state.syncing.take() {
             task.abort();
         }
@@ -236,7 +235,7 @@ impl SyncControl for RangeStreamer {
         let started = self.core.runtime.mono();
         *self.progress.lock() = Some(SyncProgress { version: layout.version, started, transfer: None });
         let digest = layout.digest();
-        let task = self.core.runtime.spawn("transfer", Box::pin(Arc::clone(&self).sync(layout)));
+        let task = self.core.runtime.spawn("transfer", Box::pin(Arc::clone(self).sync(layout)));
         state.syncing = Some((digest, task));
     }
 }

@@ -1,7 +1,6 @@
 //! The membership service: composes the components that keep this node's gossip state, ring layouts and
 //! schema in sync with the cluster, and starts and stops their tasks.
 
-pub(crate) mod callbacks;
 pub(crate) mod fetcher;
 pub(crate) mod gossip;
 pub(crate) mod handler;
@@ -26,26 +25,25 @@ use crate::rollback::gate::TrafficGate;
 use crate::schema::changes::SchemaChanges;
 use crate::schema::distributor::SchemaDistributor;
 use crate::schema::proposer::SchemaProposer;
-use callbacks::MembershipCallbacks;
 use dunlin_repair::Repairer;
 use dunlin_repair::maintenance::ClusterState;
 use dunlin_replication::view::View;
-use dunlin_replication::view::current::Views;
-use dunlin_ring::LayoutChain;
+use dunlin_replication::view::current::{PeerSync, Views};
+use dunlin_ring::{Layout, LayoutChain, LayoutStamp};
 use dunlin_transport::{Incoming, Lane};
-use dunlin_types::HostId;
 use dunlin_types::runtime::{BoxFuture, TaskHandle};
-use dunlin_types::{TableId, TokenRanges};
+use dunlin_types::{ClusterError, HostId, TableId, TokenRanges};
 use fetcher::MetadataFetcher;
 use gossip::Gossiper;
 use handler::MessageHandler;
 use parking_lot::Mutex;
 use parts::MembershipParts;
 use peers::PeerClient;
-use shared::MembershipCore;
+use shared::{MembershipCore, SyncControl};
+use state::MembershipState;
 use state::join_request::JoinMode;
 use status::ClusterStatus;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Membership service of a node: maintains gossip, the token ring and the schema, and publishes snapshots of
@@ -79,8 +77,16 @@ impl Membership {
     /// Fails if the files in `system/` are unreadable or contradict `node.toml` or the configuration, or if
     /// `node.toml` or the schema's tables cannot be written.
     pub fn new(parts: MembershipParts) -> Result<Arc<Membership>, MembershipError> {
-        let StoredState { chain, acceptor, dropped } = StoredState::open(&parts)?;
-        let core = MembershipCore::new(parts, chain, &acceptor);
+        let stored = StoredState::open(&parts)?;
+        Ok(Arc::new_cyclic(|membership| {
+            Membership::assemble(parts, stored, MembershipCallbacks(membership.clone()))
+        }))
+    }
+
+    fn assemble(parts: MembershipParts, stored: StoredState, callbacks: MembershipCallbacks) -> Membership {
+        let StoredState { chain, acceptor, dropped } = stored;
+        let callbacks = Arc::new(callbacks);
+        let core = MembershipCore::new(parts, chain, &acceptor, callbacks.clone(), callbacks);
         let (status, peers) = (ClusterStatus::new(&core), PeerClient::new(&core));
         let discovery = Discovery::new(&core.seeds);
         let layout_store = LayoutStore::new(&core);
@@ -93,8 +99,7 @@ impl Membership {
         let fetcher = MetadataFetcher::new(&core, &peers, &layout_exchange, &distributor, &gate);
         let bootstrap = Bootstrap::new(&core, &peers, &discovery, &layout_exchange, &distributor, &fetcher);
         let streamer = RangeStreamer::new(&core, &layout_store, &proposer, &status);
-        core.set_streamer(Arc::<RangeStreamer>::downgrade(&streamer));
-        Ok(Arc::new(Membership {
+        Membership {
             topology: Topology::new(&core, &layout_store, &status),
             schema: SchemaChanges::new(&core, &proposer, &layout_store),
             gossiper: Gossiper::new(&core, &peers, &fetcher, &status),
@@ -121,18 +126,12 @@ impl Membership {
             fetcher,
             bootstrap,
             tasks: Mutex::default(),
-        }))
+        }
     }
 
     /// Starts gossip and the other background tasks. `repairer` streams data during topology changes.
     pub fn start(&self, repairer: Arc<Repairer>) {
         self.streamer.set_repairer(repairer);
-        self.core.views.set_peer_sync(Arc::new(MembershipCallbacks {
-            fetcher: Arc::downgrade(&self.fetcher),
-            distributor: Arc::downgrade(&self.distributor),
-            rollback: Arc::downgrade(&self.rollback),
-            schema: Arc::downgrade(&self.schema),
-        }));
         let mut tasks = self.tasks.lock();
         let mut spawn = |name, task: BoxFuture<'static, ()>| tasks.push(self.core.runtime.spawn(name, task));
         spawn("gossip", Box::pin(self.gossiper.clone().gossip_loop()));
@@ -278,5 +277,49 @@ impl ClusterState for Membership {
 
     fn save_runs(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(self.rollback().save_runs())
+    }
+}
+
+/// Callbacks from the replication layer and from [`MembershipCore`] into the components above them. The reference
+/// is weak, because those components own both.
+struct MembershipCallbacks(Weak<Membership>);
+
+impl SyncControl for MembershipCallbacks {
+    fn change_sync(&self, state: &mut MembershipState, wanted: Option<Arc<Layout>>) {
+        if let Some(membership) = self.0.upgrade() {
+            membership.streamer.change_sync(state, wanted);
+        }
+    }
+}
+
+impl PeerSync for MembershipCallbacks {
+    fn on_newer_layout(&self, peer: HostId, _stamp: LayoutStamp) {
+        if let Some(membership) = self.0.upgrade() {
+            membership.fetcher.fetch_from(peer);
+        }
+    }
+
+    fn compare_schema(&self, peer: HostId) -> BoxFuture<'static, bool> {
+        let distributor = self.0.upgrade().map(|membership| membership.distributor.clone());
+        Box::pin(async move {
+            let Some(distributor) = distributor else { return false };
+            distributor.exchange_schema_with(peer).await
+        })
+    }
+
+    fn create_paxos_table(&self, base: TableId) -> BoxFuture<'static, Result<(), Box<ClusterError>>> {
+        let schema = self.0.upgrade().map(|membership| membership.schema.clone());
+        Box::pin(async move {
+            let Some(schema) = schema else { return Ok(()) };
+            schema.create_paxos_table(base).await
+        })
+    }
+
+    fn exchange_progress(&self, peer: HostId) -> BoxFuture<'static, bool> {
+        let rollback = self.0.upgrade().map(|membership| membership.rollback.clone());
+        Box::pin(async move {
+            let Some(rollback) = rollback else { return false };
+            rollback.exchange_progress(peer).await
+        })
     }
 }

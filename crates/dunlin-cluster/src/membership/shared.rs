@@ -20,7 +20,7 @@ use crate::schema::acceptor::SchemaAcceptor;
 use dunlin_gossip::{Gossip, key};
 use dunlin_paxos::Ballot;
 use dunlin_replication::readiness::Readiness;
-use dunlin_replication::view::current::Views;
+use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutChain, Member};
 use dunlin_storage::fs::{Fs, replace_file};
@@ -31,7 +31,7 @@ use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, Generation, HlcClock, HostId, NotReadyReason};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, oneshot};
 
 /// Data centre of a node whose configuration names none. It is Cassandra's default, because applications name it
@@ -50,7 +50,7 @@ pub(crate) struct CommittedSchema {
 pub(crate) trait SyncControl: Send + Sync {
     /// Stops any running streaming task, and starts one for the ring layout `wanted`, if given. Called under
     /// the membership state lock.
-    fn change_sync(self: Arc<Self>, state: &mut MembershipState, wanted: Option<Arc<Layout>>);
+    fn change_sync(&self, state: &mut MembershipState, wanted: Option<Arc<Layout>>);
 }
 
 /// Callback that is given each view before it is published. It runs under the membership state lock.
@@ -81,8 +81,8 @@ pub(crate) struct MembershipCore {
     /// Held while this node stores the cluster that it has created or discovered; see
     /// [`MembershipCore::enter_cluster`].
     entering: Arc<tokio::sync::Mutex<()>>,
-    /// Component that streams data during a topology change. Weak, because it holds this struct.
-    streamer: OnceLock<Weak<dyn SyncControl>>,
+    /// Component that streams data during a topology change.
+    streamer: Arc<dyn SyncControl>,
     view_observer: OnceLock<ViewObserver>,
 }
 
@@ -93,15 +93,12 @@ impl MembershipCore {
         parts: MembershipParts,
         chain: Option<LayoutChain>,
         acceptor: &SchemaAcceptor,
+        peer_sync: Arc<dyn PeerSync>,
+        streamer: Arc<dyn SyncControl>,
     ) -> Arc<MembershipCore> {
         let MembershipParts { runtime, transport, identity, mut member, settings, readiness, .. } = parts;
         if member.data_center.is_empty() {
-            // A member keeps its data centre when the setting is removed.
-            let own = chain
-                .iter()
-                .flat_map(LayoutChain::write_layouts)
-                .find_map(|layout| layout.member(member.host));
-            member.data_center = own.map_or(DEFAULT_DATA_CENTER, |own| &own.data_center).to_owned();
+            member.data_center = default_data_center(chain.as_ref(), member.host);
         }
         let schema = acceptor.schema().clone();
         parts.clock.observe(schema.stamp_max(), runtime.wall());
@@ -148,22 +145,16 @@ impl MembershipCore {
             readiness,
             seeds,
             contacts,
-            views: Arc::new(Views::new(first)),
+            views: Arc::new(Views::with_peer_sync(first, peer_sync)),
             state: Mutex::new(state),
             verified: Arc::default(),
             gossip_now: Notify::new(),
             broadcast_now: Notify::new(),
             save_now: Notify::new(),
             entering: Arc::default(),
-            streamer: OnceLock::new(),
+            streamer,
             view_observer: OnceLock::new(),
         })
-    }
-
-    /// Registers the component that streams data during a topology change. Must precede the first
-    /// [`MembershipCore::update_state`].
-    pub(crate) fn set_streamer(&self, streamer: Weak<dyn SyncControl>) {
-        let _ = self.streamer.set(streamer);
     }
 
     /// Registers the observer of views, and passes it the current one. Only the first call has an effect.
@@ -193,10 +184,8 @@ impl MembershipCore {
                 "invariant S4: a node becomes ready only after its view is published"
             );
             state.clear_outdated_reasons();
-            if let Some(sync) = effects.sync.take()
-                && let Some(streamer) = self.streamer.get().and_then(Weak::upgrade)
-            {
-                streamer.change_sync(&mut state, sync);
+            if let Some(sync) = effects.sync.take() {
+                self.streamer.change_sync(&mut state, sync);
             }
             (result, effects)
         };
@@ -319,6 +308,12 @@ fn announce(gossip: &mut Gossip, member: &Member, settings: &MembershipSettings)
     ] {
         gossip.set(name, value);
     }
+}
+
+/// Returns the data centre of a node whose configuration names none. A member keeps the one that it has.
+fn default_data_center(chain: Option<&LayoutChain>, host: HostId) -> String {
+    let own = chain.into_iter().flat_map(LayoutChain::write_layouts).find_map(|layout| layout.member(host));
+    own.map_or(DEFAULT_DATA_CENTER, |own| &own.data_center).to_owned()
 }
 
 /// Builds the cluster snapshot (view) of a node that has no ring or schema yet.

@@ -114,7 +114,8 @@ fn new_node() -> Arc<MembershipCore> {
         identity,
         engine,
     };
-    MembershipCore::new(parts, None, &SchemaAcceptor::open(fs).unwrap())
+    let callbacks = Arc::new(super::MembershipCallbacks(std::sync::Weak::new()));
+    MembershipCore::new(parts, None, &SchemaAcceptor::open(fs).unwrap(), callbacks.clone(), callbacks)
 }
 
 /// Gives the node a ring of itself and `others`. Returns the result of `look` at the moment at which the view

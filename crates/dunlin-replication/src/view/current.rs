@@ -10,8 +10,8 @@ use crate::view::View;
 use dunlin_ring::{Fence, FenceMismatch, LayoutStamp};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{ClusterError, HostId, TableId};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 /// Callbacks for synchronising with a peer that has a different ring layout or schema.
@@ -50,18 +50,27 @@ pub struct Views {
 struct Published {
     current: ArcSwap<View>,
     changed: Notify,
-    peer_sync: OnceLock<Arc<dyn PeerSync>>,
+    peer_sync: Option<Arc<dyn PeerSync>>,
     /// Highest ring layout version that any peer has been seen to have.
     peer_version_max: AtomicU64,
 }
 
 impl Views {
-    /// Creates the holder with an initial cluster view.
+    /// Creates the holder with an initial cluster view, for a node that never synchronises with its peers.
     pub fn new(view: View) -> Views {
+        Views::build(view, None)
+    }
+
+    /// Creates the holder with an initial cluster view, and the callbacks for newer ring layouts and schemas.
+    pub fn with_peer_sync(view: View, peer_sync: Arc<dyn PeerSync>) -> Views {
+        Views::build(view, Some(peer_sync))
+    }
+
+    fn build(view: View, peer_sync: Option<Arc<dyn PeerSync>>) -> Views {
         let node = Published {
             current: ArcSwap::from_pointee(view),
             changed: Notify::new(),
-            peer_sync: OnceLock::new(),
+            peer_sync,
             peer_version_max: AtomicU64::new(0),
         };
         Views { node: Arc::new(node), copy: None }
@@ -71,11 +80,6 @@ impl Views {
     pub fn for_worker(&self) -> Views {
         let copy = ArcSwap::from_pointee(self.node.current.load_full().copy(None));
         Views { node: Arc::clone(&self.node), copy: Some(copy) }
-    }
-
-    /// Registers the callbacks for newer ring layouts and schemas. Only the first call has an effect.
-    pub fn set_peer_sync(&self, peer_sync: Arc<dyn PeerSync>) {
-        let _ = self.node.peer_sync.set(peer_sync);
     }
 
     /// Publishes a new cluster view and wakes all waiting tasks.
@@ -128,14 +132,14 @@ impl Views {
     /// Reports that a peer has a ring layout unknown to this node, so that the server fetches it.
     pub fn report(&self, peer: HostId, stamp: LayoutStamp) {
         self.node.peer_version_max.fetch_max(stamp.version, Ordering::AcqRel);
-        if let Some(peer_sync) = self.node.peer_sync.get() {
+        if let Some(peer_sync) = &self.node.peer_sync {
             peer_sync.on_newer_layout(peer, stamp);
         }
     }
 
-    /// Exchanges schemas with a peer. Returns `false` if the exchange fails or no callbacks are registered.
+    /// Exchanges schemas with a peer. Returns `false` if the exchange fails or there are no callbacks.
     pub async fn compare_schema(&self, peer: HostId) -> bool {
-        match self.node.peer_sync.get() {
+        match &self.node.peer_sync {
             Some(peer_sync) => peer_sync.compare_schema(peer).await,
             None => false,
         }
@@ -143,7 +147,7 @@ impl Views {
 
     /// Exchanges commit log positions with a peer; see [`PeerSync::exchange_progress`].
     pub async fn exchange_progress(&self, peer: HostId) -> bool {
-        match self.node.peer_sync.get() {
+        match &self.node.peer_sync {
             Some(peer_sync) => peer_sync.exchange_progress(peer).await,
             None => true,
         }
@@ -151,7 +155,7 @@ impl Views {
 
     /// Calls [`PeerSync::create_paxos_table`].
     pub async fn create_paxos_table(&self, base: TableId) -> Result<(), Box<ClusterError>> {
-        match self.node.peer_sync.get() {
+        match &self.node.peer_sync {
             Some(peer_sync) => peer_sync.create_paxos_table(base).await,
             None => Ok(()),
         }

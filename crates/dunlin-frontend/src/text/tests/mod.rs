@@ -207,7 +207,9 @@ impl ClientBackend for Backend {
     }
 }
 
-impl PeerSync for Backend {
+struct BackendSync(std::sync::Weak<Backend>);
+
+impl PeerSync for BackendSync {
     fn on_newer_layout(&self, _: HostId, _: LayoutStamp) {}
 
     fn compare_schema(&self, _: HostId) -> BoxFuture<'static, bool> {
@@ -215,9 +217,10 @@ impl PeerSync for Backend {
     }
 
     fn create_paxos_table(&self, base: TableId) -> BoxFuture<'static, Result<(), Box<ClusterError>>> {
-        let from = Arc::clone(&self.views.load().table(base).unwrap().def);
+        let backend = self.0.upgrade().unwrap();
+        let from = Arc::clone(&backend.views.load().table(base).unwrap().def);
         let to = TableDef { has_paxos_table: true, ..TableDef::clone(&from) };
-        let changed = self.change_schema(SchemaChange::AlterTable { from, to }, true, Duration::ZERO);
+        let changed = backend.change_schema(SchemaChange::AlterTable { from, to }, true, Duration::ZERO);
         Box::pin(async { changed.await.map(drop) })
     }
 }
@@ -261,7 +264,11 @@ impl TestNode {
             not_serving: BTreeMap::new(),
             addresses: BTreeMap::new(),
         };
-        let views = Arc::new(Views::new(View::build(empty, None)));
+        let backend = Arc::new_cyclic(|backend| {
+            let views =
+                Views::with_peer_sync(View::build(empty, None), Arc::new(BackendSync(backend.clone())));
+            Backend { views: Arc::new(views), layout, readiness: Readiness::default() }
+        });
         let store = Arc::new(FaultyStore::new(Arc::clone(&shared)));
         store.hold("slow");
         let hints =
@@ -269,7 +276,7 @@ impl TestNode {
         let core = ReplicationCore::new(CoreParts {
             ranges: Arc::default(),
             runtime: shared,
-            views: Arc::clone(&views),
+            views: Arc::clone(&backend.views),
             transport: Arc::new(NoPeers),
             store: store.clone(),
             clock: Arc::new(HlcClock::default()),
@@ -277,9 +284,7 @@ impl TestNode {
             dots: Arc::new(AtomicU64::new(0)),
             config: ReplicationConfig::default(),
         });
-        let backend = Arc::new(Backend { views, layout, readiness: Readiness::default() });
         backend.set_schema(Schema::default());
-        backend.views.set_peer_sync(backend.clone());
         let services = ClientServices::new(Coordinator::new(core, hints), backend.clone(), settings);
         let node = TestNode { services, store, backend, runtime };
         let mut session = super::TextSession::new(Arc::clone(&node.services));
