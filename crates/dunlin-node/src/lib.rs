@@ -12,8 +12,6 @@ pub mod handler;
 pub mod maintenance;
 mod node;
 pub mod observability;
-mod readiness;
-mod requests;
 pub mod runtime;
 pub mod settings;
 pub mod tables;

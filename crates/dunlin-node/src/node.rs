@@ -15,7 +15,7 @@ use crate::maintenance::{auto_snapshot, fold, tree_checkpoints};
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
 use crate::settings::{self, VERSION};
-use crate::{requests, worker_ports};
+use crate::worker_ports;
 use dunlin_cluster::Membership;
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::Identity;
@@ -83,7 +83,8 @@ pub struct Node {
     pub certificates: Arc<Certificates>,
     /// Monotonic time at which the node started.
     pub started: MonoTime,
-    /// Whether the node is serving and, if not, the reason.
+    /// Whether the node is serving and, if not, the reason. Membership gives one while the node knows too little
+    /// about its cluster, the store while it rejects writes, and [`Node::drain`] before shutdown.
     pub readiness: Arc<Readiness>,
     /// Task that advances the purge horizons.
     pub purge: Arc<TombstonePurger>,
@@ -318,7 +319,7 @@ impl Node {
                      have been repaired again"
                 );
             }
-            if let Err(error) = requests::save(&*fs, &coordinator) {
+            if let Err(error) = startup::save_request_ids(&*fs, &coordinator) {
                 tracing::warn!(%error, "failed to save request ids: a write retried after the restart may be applied twice");
             }
             // The clean flag is written last. After a loss or a cleanup, the next start counts as a crash recovery.

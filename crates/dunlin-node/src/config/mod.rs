@@ -6,18 +6,16 @@ mod error;
 mod level;
 mod sections;
 mod size;
-mod suggest;
 mod validate;
 mod workers;
 
-pub use error::ConfigError;
+pub use error::{ConfigError, nearest};
 pub use level::parse_log_levels;
 pub use sections::{
     AdminSection, ClientSection, ClusterSection, GossipSection, InternodeSection, LimitsSection, LogFormat,
     LogSection, NodeSection, RepairSection, ReplicationSection, StorageSection, TracingSection,
 };
 pub use size::Size;
-pub use suggest::nearest;
 
 use serde::{Deserialize, Serialize};
 

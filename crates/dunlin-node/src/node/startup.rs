@@ -3,7 +3,7 @@
 use super::parts::{NodeParts, StartError, WorkerParts};
 use crate::config::Config;
 use crate::tables::{self, EngineTables};
-use crate::{requests, settings};
+use crate::settings;
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
 use dunlin_cluster::{Membership, MembershipParts, RunLog};
@@ -15,7 +15,9 @@ use dunlin_replication::hints::HintStore;
 use dunlin_replication::ranges::{LastRun, RangeStates, Ranges, StoredRanges};
 use dunlin_replication::readiness::Readiness;
 use dunlin_storage::Engine;
+use dunlin_storage::fs::Fs;
 use dunlin_storage::fs::create_dirs;
+use dunlin_storage::state_file::StateFile;
 use dunlin_store::{Disk, StoreHandle, StoreMode};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{HlcClock, MonoTime};
@@ -170,7 +172,7 @@ impl ReplicationServices {
         }
         let coordinator = Coordinator::new(core.clone(), hints.clone());
         if identity.clean_predecessor().is_some() {
-            requests::load(&**fs, &coordinator);
+            load_request_ids(&**fs, &coordinator);
         }
         let responder = Arc::new(Responder::of(&repairer));
         Ok(ReplicationServices { core, coordinator, repairer, responder })
@@ -197,4 +199,24 @@ fn start_store(
         }
         StoreMode::Inline => StoreHandle::start_inline(engine, ranges, disk, runtime),
     })
+}
+
+/// Request ids of recent writes, kept across a clean shutdown so that a retry is not applied twice.
+const REQUEST_IDS: StateFile<Vec<u8>> =
+    StateFile::new("system/requests", 1, Vec::clone, |bytes| Ok(bytes.to_vec()));
+
+/// Loads the ids that deduplicate retried writes, as saved at the last shutdown. Call it only if that
+/// shutdown was clean.
+fn load_request_ids(fs: &dyn Fs, coordinator: &Coordinator) {
+    match REQUEST_IDS.load(fs) {
+        Ok(saved) => coordinator.restore_request_ids(&saved.unwrap_or_default()),
+        Err(error) => {
+            tracing::warn!(%error, "failed to load saved request ids: writes retried now may be applied twice")
+        }
+    }
+}
+
+/// Saves the ids that deduplicate retried writes, at shutdown. No write may follow.
+pub(super) fn save_request_ids(fs: &dyn Fs, coordinator: &Coordinator) -> io::Result<()> {
+    REQUEST_IDS.save(fs, &coordinator.export_request_ids())
 }

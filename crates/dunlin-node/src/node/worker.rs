@@ -5,18 +5,26 @@ use super::startup::LocalData;
 use crate::dispatch::Dispatcher;
 use crate::handler::NodeHandler;
 use crate::observability::metrics::RequestMetrics;
-use crate::readiness::NodeBackend;
 use crate::settings;
 use dunlin_cluster::Membership;
+use dunlin_cql::operation::SchemaChange;
 use dunlin_frontend::text::TextSession;
+use dunlin_query::ClientBackend;
 use dunlin_query::ClientServices;
 use dunlin_query::quota::Quota;
 use dunlin_repair::Responder;
 use dunlin_replication::coordinator::Coordinator;
+use dunlin_replication::readiness::Readiness;
 use dunlin_replication::replica::Replica;
+use dunlin_store::StoreHandle;
 use dunlin_transport::Transport;
+use dunlin_types::runtime::BoxFuture;
 use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::schema::IndexDef;
+use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, TableId};
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// One of a node's workers: a single-threaded runtime with its own client connections, transport, limits and
 /// counters, over the node's shared store and cluster state.
@@ -96,5 +104,56 @@ impl Worker {
     /// Creates a client session on this worker.
     pub fn session(&self) -> TextSession {
         TextSession::new(self.clients.clone())
+    }
+}
+
+/// Implementation of [`ClientBackend`] for a worker. Separate from the node itself to avoid a reference cycle.
+struct NodeBackend {
+    readiness: Arc<Readiness>,
+    membership: Arc<Membership>,
+    store: Arc<StoreHandle>,
+    metrics: Arc<RequestMetrics>,
+}
+
+impl ClientBackend for NodeBackend {
+    fn readiness(&self) -> &Readiness {
+        &self.readiness
+    }
+
+    fn change_schema(
+        &self,
+        change: SchemaChange,
+        if_needed: bool,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Vec<String>, Box<ClusterError>>> {
+        let membership = self.membership.clone();
+        Box::pin(async move { membership.schema().change_schema(change, if_needed, timeout).await })
+    }
+
+    fn is_index_built(&self, table: TableId, index: &IndexDef) -> bool {
+        !index.is_stored()
+            || self.store.engine().index_stats(table, index.id).is_some_and(|stats| stats.is_built())
+    }
+
+    fn native_address(&self, host: HostId) -> Option<SocketAddr> {
+        self.membership.status().cql_address(host)
+    }
+
+    fn generation(&self, host: HostId) -> u64 {
+        self.membership.status().generation(host)
+    }
+
+    fn observe(
+        &self,
+        operation: &'static str,
+        consistency: Option<Consistency>,
+        took: Duration,
+        code: Option<ErrorCode>,
+    ) {
+        self.metrics.client_request(operation, consistency, took, code);
+    }
+
+    fn record_rejection(&self, code: ErrorCode) {
+        self.metrics.client_rejected(code);
     }
 }
