@@ -285,11 +285,6 @@ impl Gossip {
         self.peers.iter().map(view).collect()
     }
 
-    /// Returns the gossip state of a peer or of this node.
-    pub fn state(&self, host: HostId) -> Option<&NodeState> {
-        if host == self.me { Some(&self.own) } else { self.peers.get(&host).map(|p| &p.state) }
-    }
-
     /// Returns a gossip value of a peer or of this node.
     pub fn value(&self, host: HostId, name: &str) -> Option<Bytes> {
         self.state(host)?.value(name).cloned()
@@ -322,10 +317,6 @@ impl Gossip {
             generation: self.own.generation(),
             heartbeat: self.own.heartbeat(),
         }
-    }
-
-    fn states(&self) -> impl Iterator<Item = (HostId, &NodeState)> {
-        self.peers.iter().map(|(&host, p)| (host, &p.state)).chain([(self.me, &self.own)])
     }
 
     /// Checks that a message comes from another node of the same cluster.
@@ -373,14 +364,5 @@ impl Gossip {
         }
         // Message handlers also call this, so without the reset one pause would be discounted repeatedly.
         self.last_tick = now;
-    }
-
-    /// Emits `Superseded`, once, if a peer knows a later generation or heartbeat of this host than the node
-    /// itself.
-    fn note_own_state(&mut self, generation: Generation, heartbeat: u64) {
-        if (generation, heartbeat) > (self.own.generation(), self.own.heartbeat()) && !self.superseded {
-            self.superseded = true;
-            self.events.push(GossipEvent::Superseded(generation));
-        }
     }
 }

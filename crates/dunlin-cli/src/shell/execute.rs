@@ -7,17 +7,15 @@ use super::command::{self, ShellCommand};
 use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};
 use super::response::{ResponsePrinter, show_fields};
 use super::result_types::conditional_types;
-use super::session::StatementOutcome;
 use super::state::ShellState;
 use super::statements::ScriptReader;
 use crate::output::RowFormat;
-use dunlin_client::{RETRY_WINDOW, StatementReply};
+use dunlin_client::StatementReply;
 use dunlin_cql::syntax::splitter;
 use dunlin_cql::syntax::splitter::{ConstructKind, ScriptSegment, TextPosition, Unterminated};
 use dunlin_terminal::{errln, outln_or_stop};
 use std::io::IsTerminal;
 use std::path::Path;
-use std::pin::pin;
 use std::time::Instant;
 
 /// Maximum nesting depth of SOURCE files.
@@ -130,73 +128,6 @@ impl ShellState {
         Ok(ExecutionStatus::Done)
     }
 
-    /// Sends a statement to the cluster and returns its successful reply, or else why there is none (an
-    /// error, a lost connection or Ctrl-C).
-    pub(super) async fn exchange(
-        &mut self,
-        text: &str,
-        class: &StatementClass,
-    ) -> Result<StatementReply, StatementOutcome> {
-        let mut interrupted = pin!(self.interrupts.next());
-        match self.session.exchange(text, class.changes, &mut interrupted).await {
-            StatementOutcome::Response(reply) => Ok(reply),
-            other => Err(other),
-        }
-    }
-
-    /// Like [`Self::exchange`], but sends the statement with a request id if `class` has one. If that form is invalid,
-    /// it is removed from `class`, and the statement is sent as it was typed.
-    async fn exchange_with_retries(
-        &mut self,
-        text: &str,
-        class: &mut StatementClass,
-    ) -> Result<StatementReply, StatementOutcome> {
-        if let Some(once) = &class.exactly_once {
-            let mut interrupted = pin!(self.interrupts.next());
-            match self.session.exchange_once(once, &mut interrupted).await {
-                StatementOutcome::Response(reply) => return Ok(reply),
-                StatementOutcome::Rejected(error) if error.is_invalid() => class.exactly_once = None,
-                other => return Err(other),
-            }
-        }
-        self.exchange(text, class).await
-    }
-
-    pub(super) fn report_failure(
-        &self,
-        outcome: StatementOutcome,
-        class: &StatementClass,
-        ctx: &StatementContext<'_>,
-        body_ctx: &StatementContext<'_>,
-    ) -> ExecutionStatus {
-        let may_be_applied =
-            |sent: bool| if sent && class.changes { "; it may have been applied" } else { "" };
-        let is_unknown = outcome.is_unknown();
-        let (mut error, status) = match outcome {
-            StatementOutcome::Response(_) => return ExecutionStatus::Done,
-            StatementOutcome::Rejected(failure) => {
-                (ShellError::from_failure(failure), ExecutionStatus::Failed)
-            }
-            StatementOutcome::Unsent(message) => (ShellError::new(message), ExecutionStatus::Failed),
-            StatementOutcome::Lost(message) => {
-                (ShellError::new(message + may_be_applied(true)), ExecutionStatus::Failed)
-            }
-            StatementOutcome::Cancelled(sent) => {
-                (ShellError::new(format!("cancelled{}", may_be_applied(sent))), ExecutionStatus::Interrupted)
-            }
-        };
-        if let Some(once) = class.exactly_once.as_ref().filter(|_| is_unknown) {
-            let (seconds, id) = (RETRY_WINDOW.as_secs(), once.request);
-            error.message += &format!(
-                "; within {seconds} s of the first attempt, it is safe to repeat in the same data centre \
-                 with USING REQUEST '{id}'"
-            );
-        }
-        // A position from the node is relative to the text that was sent, which includes the leading comments.
-        if error.position.is_some() { ctx } else { body_ctx }.report_error(&error);
-        status
-    }
-
     async fn source(&mut self, file: &str, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {
         self.paused_select = None;
         if self.depth == DEPTH_MAX {
@@ -241,13 +172,6 @@ impl ShellState {
         };
         let class = StatementClass { is_text: true, ..StatementClass::default() };
         Ok(ResponsePrinter::new(self.style, &class, Vec::new(), 0).show(&reply)?)
-    }
-
-    pub(super) fn print_elapsed(&self, origin: &StatementOrigin<'_>, started: Instant) -> anyhow::Result<()> {
-        if origin.is_prompt() {
-            outln_or_stop!("{:.1} ms", started.elapsed().as_secs_f64() * 1000.0)?;
-        }
-        Ok(())
     }
 }
 

@@ -7,6 +7,7 @@
 mod classify;
 mod command;
 mod copy;
+mod exchange;
 mod execute;
 mod failure;
 mod help;

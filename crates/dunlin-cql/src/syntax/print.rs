@@ -5,9 +5,12 @@ mod schema;
 
 use crate::syntax::literal::write_string;
 use crate::syntax::name::Quoted;
-use crate::syntax::statement::{DescribeStatement, OptionValue, RoleStatement, Scope, Statement, WithOption};
+use crate::syntax::statement::{
+    DescribeStatement, OptionValue, Relation, RoleStatement, Scope, SelectStatement, Statement, WithOption,
+};
 use crate::syntax::type_name::TypeName;
 use dunlin_types::mutation::BatchKind;
+use dunlin_types::schema::SortOrder;
 use dunlin_types::schema::role::Permission;
 use std::fmt::{Display, Formatter, Result};
 
@@ -19,7 +22,7 @@ impl Display for Statement {
             Statement::Use { keyspace } => write!(f, "USE {}", Quoted(keyspace)),
             Statement::Write(write) => write.fmt(f),
             Statement::Select(select) => select.fmt(f),
-            Statement::Watch(select) => select.write_as("WATCH", f),
+            Statement::Watch(select) => write_select(select, "WATCH", f),
             Statement::Batch { kind, using, writes } => {
                 let kind = match kind {
                     BatchKind::Logged => "",
@@ -188,4 +191,59 @@ fn write_of(f: &mut Formatter<'_>, of: &Option<String>) -> Result {
         Some(role) => write!(f, " OF {}", Quoted(role)),
         None => Ok(()),
     }
+}
+
+/// Writes a `SELECT`, or with another `keyword` a statement that has the same clauses.
+fn write_select(select: &SelectStatement, keyword: &str, f: &mut Formatter<'_>) -> Result {
+    write!(f, "{keyword} {}", if select.json { "JSON " } else { "" })?;
+    if select.distinct {
+        f.write_str("DISTINCT ")?;
+    }
+    if select.items.is_empty() {
+        f.write_str("*")?;
+    }
+    for (i, item) in select.items.iter().enumerate() {
+        match i {
+            0 => write_first_item(f, &item.to_string())?,
+            _ => write!(f, ", {item}")?,
+        }
+    }
+    write!(f, " FROM {}", select.table)?;
+    write_where(f, &select.relations)?;
+    if !select.group_by.is_empty() {
+        f.write_str(" GROUP BY ")?;
+        write_list(f, &select.group_by)?;
+    }
+    for (i, item) in select.order.iter().enumerate() {
+        write!(f, "{} {}", if i > 0 { "," } else { " ORDER BY" }, Quoted(&item.column))?;
+        if let Some(vector) = &item.ann_of {
+            write!(f, " ANN OF {vector}")?;
+        }
+        f.write_str(if item.direction == SortOrder::Descending { " DESC" } else { " ASC" })?;
+    }
+    if let Some(limit) = &select.per_partition_limit {
+        write!(f, " PER PARTITION LIMIT {limit}")?;
+    }
+    if let Some(limit) = &select.limit {
+        write!(f, " LIMIT {limit}")?;
+    }
+    if select.allow_filtering {
+        f.write_str(" ALLOW FILTERING")?;
+    }
+    select.using.fmt(f)
+}
+
+/// Writes the first item of a `SELECT`, quoting a leading name that would be read as a keyword there.
+fn write_first_item(f: &mut Formatter<'_>, item: &str) -> Result {
+    match item.split_at(item.find([' ', '(', '[', '.']).unwrap_or(item.len())) {
+        (name @ ("json" | "distinct" | "as"), rest) => write!(f, "\"{name}\"{rest}"),
+        _ => f.write_str(item),
+    }
+}
+
+fn write_where(f: &mut Formatter<'_>, relations: &[Relation]) -> Result {
+    for (i, relation) in relations.iter().enumerate() {
+        write!(f, " {} {relation}", if i > 0 { "AND" } else { "WHERE" })?;
+    }
+    Ok(())
 }

@@ -3,10 +3,19 @@
 use super::Gossip;
 use crate::message::Delta;
 use crate::message::GossipDigest;
-use crate::state::NodeDigest;
+use crate::state::{NodeDigest, NodeState};
 use dunlin_types::{Generation, HostId};
 
 impl Gossip {
+    /// Returns the gossip state of a peer or of this node.
+    pub fn state(&self, host: HostId) -> Option<&NodeState> {
+        if host == self.me { Some(&self.own) } else { self.peers.get(&host).map(|p| &p.state) }
+    }
+
+    pub(super) fn states(&self) -> impl Iterator<Item = (HostId, &NodeState)> {
+        self.peers.iter().map(|(&host, p)| (host, &p.state)).chain([(self.me, &self.own)])
+    }
+
     /// Builds the digest for an outgoing `Syn`.
     pub(super) fn syn_digest(&mut self) -> GossipDigest {
         let max = self.config.digest_nodes_max;

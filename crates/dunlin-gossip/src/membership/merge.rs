@@ -124,4 +124,13 @@ impl Gossip {
         }
         debug_assert!(self.peers.len() <= key::NODES_MAX, "the table of peers is bounded");
     }
+
+    /// Emits `Superseded`, once, if a peer knows a later generation or heartbeat of this host than the node
+    /// itself.
+    pub(super) fn note_own_state(&mut self, generation: Generation, heartbeat: u64) {
+        if (generation, heartbeat) > (self.own.generation(), self.own.heartbeat()) && !self.superseded {
+            self.superseded = true;
+            self.events.push(GossipEvent::Superseded(generation));
+        }
+    }
 }

@@ -2,8 +2,8 @@
 
 use super::parts::{NodeParts, StartError, WorkerParts};
 use crate::config::Config;
-use crate::tables::{self, EngineTables};
 use crate::settings;
+use crate::tables::{self, EngineTables};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
 use dunlin_cluster::{Membership, MembershipParts, RunLog};

@@ -9,70 +9,11 @@ use crate::entry::decode;
 use crate::error::EngineError;
 use crate::members::{check_key, for_each_stored};
 use bytes::Bytes;
-use dunlin_types::{Durability, KeyRef, Record};
+use dunlin_types::{Durability, KeyRef};
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
 
 impl Engine {
-    /// Merges a record into the stored one and returns the write's log position. Never waits for the disk.
-    ///
-    /// A bundle, whose key is its partition's prefix, is one log record, and a slice sees all its members or none.
-    ///
-    /// The write is durable once [`Engine::durable`] reaches that position, and has been passed to the OS
-    /// once [`Engine::written`] does. `durability` states which of the two the caller waits for; readers only
-    /// wait for synced writes.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table does not exist, the key or record is invalid or too long, the engine is overloaded,
-    /// or the commit log is closed. The write is then not applied, not even after a restart. The one
-    /// exception is [`EngineError::Unconfirmed`].
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions};
-    /// # use dunlin_testkit::fs::MemFs;
-    /// # use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token};
-    /// # use dunlin_types::{record::LwwRecord, schema::Compression};
-    /// # let engine = Engine::open(std::sync::Arc::new(MemFs::new()), EngineOptions::small())?;
-    /// # let (table, dir, definition) = (TableId(1), "tables/ks/t".to_owned(), String::new());
-    /// # let (compression, compaction) = (Compression::Lz4, Strategy::Leveled);
-    /// # engine.create_table(table, TableOptions { dir, compression, compaction, definition })?;
-    /// let key = KeyRef::new(table, Token(42), "alice");
-    /// let value = RecordValue { written: Micros(1), expires: None, data: Some("hello".into()) };
-    /// let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
-    /// let position = engine.merge(key, &record, Durability::Synced)?;
-    ///
-    /// // The write is only durable after a commit.
-    /// assert!(engine.durable() < position);
-    /// engine.commit()?;
-    /// assert!(engine.durable() >= position);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn merge(
-        &self,
-        at: KeyRef<'_>,
-        record: &Record,
-        durability: Durability,
-    ) -> Result<LogPosition, EngineError> {
-        record.with_bytes(|bytes| self.merge_bytes(at, bytes, durability))
-    }
-
-    /// Like [`Engine::merge`], for a record in canonical encoding.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Engine::merge`], and if `record` is not a canonical encoding.
-    pub fn merge_bytes(
-        &self,
-        at: KeyRef<'_>,
-        record: &[u8],
-        durability: Durability,
-    ) -> Result<LogPosition, EngineError> {
-        self.lock(at.token).merge_bytes(at.table, at.key, record, durability)
-    }
-
     /// Applies a valid record. `pinned` is the content of its token's mutex, which the caller holds (invariant V9).
     pub(super) fn merge_locked(
         &self,

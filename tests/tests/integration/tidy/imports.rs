@@ -5,8 +5,8 @@
 //!
 //! - `mod` declarations and `pub use` re-exports are not dependencies. Using a re-exported item is one.
 //! - A glob import depends on the module that it names.
-//! - A method call names no item. A child module that adds an `impl` block to its parent's type depends on
-//!   the parent; the parent depends on the child only if it also names one of the child's items.
+//! - A method call names no item; [`super::methods`] adds those.
+//! - A child module that adds an `impl` block to its parent's type depends on the parent.
 //! - Comments and `#[cfg(test)]` items are ignored.
 
 use super::tokens::{is_identifier, product_tokens};

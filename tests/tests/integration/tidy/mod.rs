@@ -5,6 +5,7 @@
 mod cycles;
 mod dependencies;
 mod imports;
+mod methods;
 mod names;
 mod tokens;
 
@@ -138,6 +139,55 @@ fn modules_of_the_types_are_layered() {
     fail_if_any(
         "the modules of dunlin-types, each with its directory, must not form a cycle",
         cycles::describe_cycles(&modules, &root()).concat(),
+    );
+}
+
+/// Modules whose files call each other because they follow a recursive grammar.
+const RECURSIVE_MODULES: &[&str] = &["dunlin-cql/src/syntax/parser", "dunlin-cql/src/expression"];
+
+/// Files whose method calls close a cycle that has not been broken yet. This list may only shrink.
+const CYCLIC_CALLERS: &[&str] = &[
+    "dunlin-query/src/select/partition",
+    "dunlin-ring/src/chain/guard",
+    "dunlin-sim/src/cluster",
+    "dunlin-sim/src/planted/node",
+    "dunlin-sim/src/workload",
+    "dunlin-storage/src/commit_log/mod",
+    "dunlin-storage/src/engine/background",
+    "dunlin-storage/src/engine/compact",
+    "dunlin-storage/src/engine/mod",
+    "dunlin-storage/src/sstable/mod",
+];
+
+#[test]
+fn method_calls_have_no_cycles() {
+    let sources = sources();
+    let mut graph = imports::import_graph(&sources);
+    let crates = root().join("crates");
+    let is_exempt = |file: &Path| {
+        let module = file.with_extension("");
+        RECURSIVE_MODULES.iter().chain(CYCLIC_CALLERS).any(|listed| module.starts_with(crates.join(listed)))
+    };
+    methods::MethodIndex::new(&graph, &sources).add_calls(&mut graph, |file| !is_exempt(file));
+    fail_if_any(
+        "method calls and imports among files must not form a cycle: move the shared methods to a file below both",
+        cycles::describe_cycles(&graph, &root()).concat(),
+    );
+}
+
+/// Directories that may have methods of `Coordinator`. It is the one handle through which callers read and write,
+/// and each path needs most of its fields.
+const COORDINATOR_DIRECTORIES: &[&str] = &["coordinator", "read", "write", "batch"];
+
+#[test]
+fn methods_of_a_type_are_in_one_directory() {
+    let sources = sources();
+    let mut spread = methods::MethodIndex::new(&imports::import_graph(&sources), &sources).spread_types();
+    let is_listed = |found: &PathBuf| COORDINATOR_DIRECTORIES.iter().any(|listed| found.starts_with(listed));
+    spread.retain(|(name, found)| *name != "Coordinator" || !found.iter().all(is_listed));
+    fail_if_any(
+        "the inherent methods of a type must be in one directory: elsewhere, use a function or another type",
+        spread.iter().map(|(name, found)| format!("{name} in {found:?}")).collect(),
     );
 }
 

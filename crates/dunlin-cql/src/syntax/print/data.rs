@@ -1,12 +1,11 @@
 //! Formats `SELECT`, `INSERT`, `UPDATE` and `DELETE`.
 
-use super::{StringLiteral, write_list, write_names};
+use super::{StringLiteral, write_list, write_names, write_select, write_where};
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
     Bindable, ColumnPart, ColumnUpdate, ElementPredicate, IfClause, IfCondition, IfPredicate, Predicate,
     Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
 };
-use dunlin_types::schema::SortOrder;
 use std::fmt::{Display, Formatter, Result};
 use std::time::Duration;
 use uuid::Uuid;
@@ -92,64 +91,8 @@ impl Display for ColumnPart {
 
 impl Display for SelectStatement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        self.write_as("SELECT", f)
+        write_select(self, "SELECT", f)
     }
-}
-
-impl SelectStatement {
-    pub(super) fn write_as(&self, keyword: &str, f: &mut Formatter<'_>) -> Result {
-        write!(f, "{keyword} {}", if self.json { "JSON " } else { "" })?;
-        if self.distinct {
-            f.write_str("DISTINCT ")?;
-        }
-        if self.items.is_empty() {
-            f.write_str("*")?;
-        }
-        for (i, item) in self.items.iter().enumerate() {
-            match i {
-                0 => write_first_item(f, &item.to_string())?,
-                _ => write!(f, ", {item}")?,
-            }
-        }
-        write!(f, " FROM {}", self.table)?;
-        write_where(f, &self.relations)?;
-        if !self.group_by.is_empty() {
-            f.write_str(" GROUP BY ")?;
-            write_list(f, &self.group_by)?;
-        }
-        for (i, item) in self.order.iter().enumerate() {
-            write!(f, "{} {}", if i > 0 { "," } else { " ORDER BY" }, Quoted(&item.column))?;
-            if let Some(vector) = &item.ann_of {
-                write!(f, " ANN OF {vector}")?;
-            }
-            f.write_str(if item.direction == SortOrder::Descending { " DESC" } else { " ASC" })?;
-        }
-        if let Some(limit) = &self.per_partition_limit {
-            write!(f, " PER PARTITION LIMIT {limit}")?;
-        }
-        if let Some(limit) = &self.limit {
-            write!(f, " LIMIT {limit}")?;
-        }
-        if self.allow_filtering {
-            f.write_str(" ALLOW FILTERING")?;
-        }
-        self.using.fmt(f)
-    }
-}
-
-/// Writes the first item of a `SELECT`, quoting a leading name that would be read as a keyword there.
-fn write_first_item(f: &mut Formatter<'_>, item: &str) -> Result {
-    match item.split_at(item.find([' ', '(', '[', '.']).unwrap_or(item.len())) {
-        (name @ ("json" | "distinct" | "as"), rest) => write!(f, "\"{name}\"{rest}"),
-        _ => f.write_str(item),
-    }
-}
-
-fn write_where(f: &mut Formatter<'_>, relations: &[Relation]) -> Result {
-    for (i, relation) in relations.iter().enumerate() {
-        write!(f, " {} {relation}", if i > 0 { "AND" } else { "WHERE" })?;
-    }
-    Ok(())
 }
 
 impl Display for Relation {
