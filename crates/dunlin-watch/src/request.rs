@@ -20,7 +20,7 @@ pub struct WatchRequest {
     pub table: Arc<TableDef>,
     /// Rows to watch.
     pub scope: WatchScope,
-    /// Where to begin.
+    /// Point from which changes are returned.
     pub since: WatchStart,
     /// Maximum number of rows in the page, and also of cleared ranges. Clamped to between 1 and 1,000.
     pub limit: u32,

@@ -27,7 +27,7 @@ pub(super) struct ReportedChange {
     pub key: Key,
     /// The merged records of a row, or the range tombstones as they were reported.
     pub record: RecordBytes,
-    /// What each owner has. For range tombstones that is `record` if the owner has all of them, or else nothing.
+    /// Record of each owner. For range tombstones that is `record` if the owner has all of them, or else nothing.
     pub stored: SmallVec<[(HostId, PositionedRecord); 3]>,
 }
 
