@@ -36,7 +36,7 @@ pub use plan::{
 };
 pub use syntax::error::SyntaxError;
 pub use syntax::literal::Literal;
-pub use syntax::parser::{parse, parse_definition, parse_term, parse_with_markers};
+pub use syntax::parser::{parse, parse_definition, parse_with_markers};
 pub use syntax::splitter::Splitter;
 pub use syntax::statement::Statement;
 pub use text::reply::{Body, CqlReply, ReplyCell};

@@ -40,10 +40,13 @@ pub mod yield_budget;
 // checked versions.
 use std::sync::atomic;
 
-pub use cas::{CasStatement, condition_seeds, fuzz_condition};
+pub use cas::CasStatement;
+#[cfg(feature = "testing")]
+pub use cas::{condition_seeds, fuzz_condition};
 pub use error::QueryError;
 pub use result::{ConditionResult, QueryResponse, QueryResult, QueryRows};
 pub use secret::FileSecret;
+#[cfg(feature = "testing")]
 pub use select::fuzz_page;
 pub use services::{ClientBackend, ClientServices, ClientSettings};
 pub use statement::PlannedStatement;

@@ -70,5 +70,4 @@ pub use placement::Placement;
 pub use placement::{RackDistribution, rack_distribution};
 pub use staging::{ChangeSubject, StageError, StagedChange, Staging};
 pub use vnode::{Vnode, VnodeCount};
-pub use walk::{rf_in, rf_total};
 pub use watermarks::Watermarks;

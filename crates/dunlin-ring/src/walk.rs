@@ -9,22 +9,6 @@ use crate::vnode::Vnode;
 use dunlin_types::schema::Replication;
 use std::collections::BTreeMap;
 
-/// Returns the total replication factor, summed over all data centres.
-pub fn rf_total(replication: &Replication) -> u32 {
-    match replication {
-        Replication::Simple(rf) => *rf,
-        Replication::NetworkTopology(per_center) => per_center.values().sum(),
-    }
-}
-
-/// Returns the replication factor in one data centre, or `None` for `SimpleStrategy`.
-pub fn rf_in(replication: &Replication, data_center: &str) -> Option<u32> {
-    match replication {
-        Replication::Simple(_) => None,
-        Replication::NetworkTopology(per_center) => Some(per_center.get(data_center).copied().unwrap_or(0)),
-    }
-}
-
 /// Selects replicas by walking the ring. Precomputes each member's data centre and rack once, for use in many
 /// walks.
 pub(crate) struct Walker<'a> {

@@ -61,6 +61,7 @@ mod entry;
 pub mod error;
 pub mod format;
 pub mod fs;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod manifest;

@@ -8,9 +8,8 @@ use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use dunlin_ring::Layout;
 use dunlin_transport::codec;
-use dunlin_types::schema::ConflictMode;
 use dunlin_types::watch::WatchScope;
-use dunlin_types::{ClusterError, ErrorCode, HostId, Micros, TableDef, TableId};
+use dunlin_types::{ClusterError, ErrorCode, TableDef};
 
 /// Format of the contents, stored in the first byte. An authentic token of another format leads to a reset.
 const VERSION: u8 = 1;
@@ -61,6 +60,7 @@ impl WatchTokens {
 /// # Panics
 ///
 /// Panics if accepted contents do not round-trip.
+#[cfg(feature = "testing")]
 pub fn fuzz_watch_token(data: &[u8]) {
     let tokens = WatchTokens { secret: [1; 32] };
     drop(tokens.open(&String::from_utf8_lossy(data)));
@@ -69,11 +69,14 @@ pub fn fuzz_watch_token(data: &[u8]) {
 }
 
 /// Returns valid inputs of [`fuzz_watch_token`].
+#[cfg(feature = "testing")]
 pub fn watch_token_seeds() -> Vec<Vec<u8>> {
     vec![codec::encode(&Some(sample_progress())).to_vec()]
 }
 
+#[cfg(any(test, feature = "testing"))]
 fn sample_progress() -> WatchProgress {
+    use dunlin_types::{ConflictMode, HostId, Micros, TableId};
     let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
     let mut progress = WatchProgress::new(&table, Some("dc"), false, Micros(5));
     progress.follow(HostId([1; 16]), Micros(0), Micros(5)).start = Some(9);

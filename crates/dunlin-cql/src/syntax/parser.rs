@@ -24,7 +24,6 @@ use crate::syntax::lexer::{LexToken, Lexer, TokenKind, shorten};
 use crate::syntax::literal::{Literal, write_string};
 use crate::syntax::name::{TableName, is_reserved};
 use crate::syntax::statement::{Bindable, Statement};
-use crate::syntax::term::Term;
 use dunlin_types::ErrorCode;
 
 type ParseResult<T> = Result<T, SyntaxError>;
@@ -57,17 +56,6 @@ fn parse_statement(text: &str, allows_markers: bool) -> ParseResult<Statement> {
     };
     // Fast path first; on failure, parse again with recording to build the full error message.
     attempt(false).or_else(|_| attempt(true))
-}
-
-/// Parses an expression without columns and bind markers, such as the text of a collection.
-///
-/// # Errors
-///
-/// Fails if the text is not exactly one such expression.
-pub fn parse_term(text: &str) -> Result<Term, SyntaxError> {
-    let mut parser = StatementParser::new(text)?;
-    let term = parser.term()?;
-    if parser.current.kind == TokenKind::End { Ok(term) } else { parser.fail(ExpectedSyntax::End) }
 }
 
 /// Parses the `CREATE` statements that were stored with a snapshot or backup.

@@ -19,11 +19,9 @@ use dunlin_query::connected::ConnectedClient;
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{BoxFuture, Tagged};
 use futures::FutureExt;
-use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 
 /// Maximum number of in-flight requests per connection; drivers send thousands over one. Further requests are
@@ -37,12 +35,13 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(10);
 /// # Errors
 ///
 /// Fails on an I/O error, or if the peer stalls or stays idle past its timeout.
+#[cfg(any(test, feature = "testing"))]
 pub async fn serve_in_memory(
-    stream: DuplexStream,
+    stream: tokio::io::DuplexStream,
     services: Arc<ClientServices>,
     native: Arc<NativeServices>,
     receiving: Arc<ReceiveBudget>,
-) -> io::Result<()> {
+) -> std::io::Result<()> {
     NativeConnection::new(stream, services, native, receiving).run(std::future::pending()).await
 }
 

@@ -27,15 +27,15 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::DuplexStream;
 
 /// Serves a connection in memory until the peer closes it, for the simulator.
 ///
 /// # Errors
 ///
 /// Fails on an I/O error, or if the peer stalls or stays idle past its timeout.
+#[cfg(any(test, feature = "testing"))]
 pub async fn serve_in_memory(
-    stream: DuplexStream,
+    stream: tokio::io::DuplexStream,
     services: Arc<ClientServices>,
     receiving: Arc<ReceiveBudget>,
 ) -> io::Result<()> {

@@ -5,11 +5,13 @@
 
 mod counter;
 pub(crate) mod evaluate;
+#[cfg(feature = "testing")]
 mod fuzzing;
 mod result;
 mod statement;
 mod stored;
 
+#[cfg(feature = "testing")]
 pub use fuzzing::{condition_seeds, fuzz_condition};
 pub use statement::CasStatement;
 

@@ -80,6 +80,7 @@ impl PageCursor {
 
 /// Fuzz entry point: decodes `data` as a page token with a valid checksum, which any client can compute, and
 /// checks that accepted tokens round-trip.
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub fn fuzz_page(data: &[u8]) {
     let text = BASE64URL_NOPAD.encode(&[data, &checksum(TableId(1), data)].concat());

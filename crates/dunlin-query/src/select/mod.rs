@@ -19,6 +19,7 @@ pub(crate) mod source;
 mod step;
 
 pub(crate) use buffer::size_of_row;
+#[cfg(feature = "testing")]
 pub use cursor::fuzz_page;
 pub(crate) use page::selector_failed;
 pub(crate) use partition::key_too_long;

@@ -2,9 +2,9 @@
 
 use crate::ring;
 
-use dunlin_ring::{Layout, Placement, Vnode, moves, rf_in, rf_total};
-use dunlin_types::schema::Replication;
 use crate::ring::{assert_replicas_spread, bootstrap_with, join, member_in};
+use dunlin_ring::{Layout, Placement, Vnode, moves};
+use dunlin_types::schema::Replication;
 use std::collections::BTreeSet;
 
 fn racked(nodes: &[(&str, &str)]) -> Layout {
@@ -77,7 +77,6 @@ fn every_data_center_gets_its_own_replicas() {
             |center| replicas.iter().filter(|&&h| layout.member(h).unwrap().data_center == center).count();
         assert_eq!((by_center("x"), by_center("y"), by_center("z")), (2, 2, 0), "{vnode}");
     }
-    assert_eq!((rf_total(&wanted), rf_in(&wanted, "x"), rf_in(&wanted, "z")), (7, Some(3), Some(0)));
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod cache;
 mod cursor;
 mod filter;
 mod footer;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 mod index;
 mod largest;

@@ -256,6 +256,7 @@ async fn sweep_loop(shared: Arc<TransportShared>) {
 
 /// Fuzzing entry point (`fuzz/`) that parses `data` as frames from a stream. Not part of the crate's public
 /// API.
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub fn fuzz_frame(data: &[u8]) {
     let mut buffer = bytes::BytesMut::from(data);
