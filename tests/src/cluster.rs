@@ -2,6 +2,7 @@
 //! kills them from outside.
 
 use crate::binaries::binaries;
+use dunlin_testkit::{PortReservation, reserve_port_block};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -20,6 +21,8 @@ pub struct LocalCluster {
     pub dir: PathBuf,
     /// Node processes that the test added, or restarted after killing them.
     restarted: Vec<Child>,
+    /// Released when the nodes have stopped: all tests run in one process, and there are only 100 blocks.
+    _ports: PortReservation,
 }
 
 impl LocalCluster {
@@ -31,7 +34,8 @@ impl LocalCluster {
     /// Like [`LocalCluster::start`], with extra environment variables for the nodes. Restarted nodes do not
     /// get them.
     pub fn start_with(dir: &Path, nodes: u16, environment: &[(&str, &str)]) -> LocalCluster {
-        let base_port = dunlin_testkit::reserve_ports(10 * (nodes + 1));
+        let ports = reserve_port_block(10 * (nodes + 1));
+        let base_port = ports.first;
         let mut launcher = Command::new(&binaries().dunlin)
             .args(["local", "--nodes", &nodes.to_string(), "--base-port", &base_port.to_string(), "--dir"])
             .arg(dir)
@@ -41,7 +45,8 @@ impl LocalCluster {
             .spawn()
             .expect("dunlin local starts");
         let out = launcher.stdout.take().expect("stdout is piped");
-        let mut cluster = LocalCluster { launcher, base_port, dir: dir.to_owned(), restarted: Vec::new() };
+        let mut cluster =
+            LocalCluster { launcher, base_port, dir: dir.to_owned(), restarted: Vec::new(), _ports: ports };
         let mut lines = BufReader::new(out).lines();
         let ready = lines.by_ref().map_while(Result::ok).any(|line| line.trim() == "ready");
         // Keep reading, or the launcher blocks on a full pipe.

@@ -3,14 +3,12 @@
 
 #[path = "../src/budget.rs"]
 mod budget;
-#[path = "../../dunlin-testkit/src/loom_sync.rs"]
-mod loom_sync;
 #[path = "../src/quota.rs"]
 mod quota;
 
 use budget::{Budget, BudgetReservation};
+use dunlin_testkit::loom_sync::{model, spawn};
 use loom::sync::atomic;
-use loom_sync::{model, spawn};
 use quota::Quota;
 use std::sync::Arc;
 

@@ -3,17 +3,15 @@
 
 #[path = "../src/merkle/cached_tree.rs"]
 mod cached_tree;
-#[path = "../../dunlin-testkit/src/loom_sync.rs"]
-mod loom_sync;
 #[path = "../src/merkle/tree_cache.rs"]
 mod tree_cache;
 
 use dunlin_repair::merkle::{chunk_cache, leaf, tree};
 use dunlin_storage::TableObserver;
+use dunlin_testkit::loom_sync::{Mutex, model, spawn};
 use dunlin_types::{Micros, TableId, Token, TokenRange};
 use leaf::LeafRead;
 use loom::sync::atomic::{AtomicU32, Ordering};
-use loom_sync::{Mutex, model, spawn};
 use std::sync::Arc;
 use tree_cache::TreeCache;
 

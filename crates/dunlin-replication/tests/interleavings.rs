@@ -1,8 +1,6 @@
 //! Loom model checks of the state that workers share, using the production source files.
 #![allow(clippy::unwrap_used, dead_code)]
 
-#[path = "../../dunlin-testkit/src/loom_sync.rs"]
-mod loom_sync;
 #[path = "interleavings/ranges.rs"]
 mod ranges;
 #[path = "interleavings/request_ids.rs"]

@@ -12,8 +12,6 @@ mod cursor;
 mod error;
 #[path = "../src/commit_log/group.rs"]
 mod group;
-#[path = "../../dunlin-testkit/src/loom_sync.rs"]
-mod loom_sync;
 #[allow(dead_code, reason = "only the memtable uses it")]
 #[path = "../src/members.rs"]
 mod members;

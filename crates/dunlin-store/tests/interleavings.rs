@@ -4,8 +4,6 @@
 
 #[path = "interleavings/job_queue.rs"]
 mod job_queue;
-#[path = "../../dunlin-testkit/src/loom_sync.rs"]
-mod loom_sync;
 #[path = "../src/notifier.rs"]
 mod notifier;
 #[path = "interleavings/readers.rs"]
@@ -15,10 +13,10 @@ mod waiters;
 
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::LogPosition;
+use dunlin_testkit::loom_sync::Mutex;
 use dunlin_types::Durability;
 use loom::sync::Arc;
 use loom::sync::atomic::{self, AtomicU64, Ordering};
-use loom_sync::Mutex;
 use notifier::ThreadNotifier;
 use waiters::Waiters;
 

@@ -7,9 +7,6 @@
 //! A crate's unit tests are compiled against a second copy of that crate, whose traits the types here do not
 //! implement. The unit tests of `dunlin-storage` therefore include the source of [`fs`] with `#[path]`, and that
 //! source must not refer to `crate::`.
-//!
-//! `loom_sync.rs` is no module of this crate. The loom tests include it with `#[path]`, so that the simulator
-//! does not depend on loom.
 
 pub mod conformance;
 pub mod engine;
@@ -17,9 +14,11 @@ pub mod engine_fuzzing;
 pub mod executor;
 pub mod fs;
 mod instant_runtime;
+#[cfg(feature = "loom")]
+pub mod loom_sync;
 pub mod network;
 pub mod partition;
 mod ports;
 
 pub use instant_runtime::{InstantRuntime, run};
-pub use ports::reserve_ports;
+pub use ports::{PortReservation, reserve_port_block, reserve_ports};

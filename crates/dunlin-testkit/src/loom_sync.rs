@@ -3,7 +3,14 @@
 //! A source file under test imports its locks and atomics from its parent module. A test includes the file with
 //! `#[path]` below a parent that provides these instead. The file's unit tests must be declared elsewhere,
 //! because loom's types work only inside a model.
-#![allow(dead_code, reason = "each test crate uses only part of this file")]
+//!
+//! Under `cfg(loom)` instead, each such crate and all that depend on it would be compiled a second time. The models
+//! have a binary of their own, `tests/interleavings.rs`, because the included files name their parent `crate`.
+#![allow(
+    missing_docs,
+    clippy::unwrap_used,
+    reason = "`parking_lot` documents these; a model fails by a panic"
+)]
 
 use loom::sync::{RwLockReadGuard, RwLockWriteGuard};
 use loom::thread::{Builder, JoinHandle};

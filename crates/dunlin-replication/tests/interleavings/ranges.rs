@@ -12,12 +12,12 @@ mod states {
     pub use dunlin_replication::ranges::{RangeEffects, RangeEvent, RangeStates};
 }
 
-use crate::loom_sync::{Mutex, RwLock, model, spawn};
 use dunlin_replication::ranges::purge::{self, ExchangeId, ExchangeRole};
 use dunlin_replication::ranges::{LastRun, RangeEvent, RangeStates, StoredRanges, trust};
 use dunlin_replication::view::OwnedVnode;
 use dunlin_storage::fs::create_dirs;
 use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::loom_sync::{Mutex, RwLock, model, spawn};
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange};
 use loom::sync::atomic::{self, AtomicBool, AtomicU64, Ordering};
 use shared::Ranges;

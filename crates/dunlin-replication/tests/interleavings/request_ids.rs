@@ -4,8 +4,8 @@
 mod idempotency_cache;
 
 use crate::TABLE;
-use crate::loom_sync::{Mutex, MutexGuard, model, spawn};
 use crate::message::{IdempotentWrite, WriteMark};
+use dunlin_testkit::loom_sync::{Mutex, MutexGuard, model, spawn};
 use dunlin_types::{Key, Micros};
 use idempotency_cache::IdempotencyCache;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 #[path = "../../src/view/current.rs"]
 mod views;
 
-use crate::loom_sync::{Mutex, model, spawn};
 use crate::view::View;
+use dunlin_testkit::loom_sync::{Mutex, model, spawn};
 use futures::task::{ArcWake, waker};
 use std::ops::Deref;
 use std::pin::pin;

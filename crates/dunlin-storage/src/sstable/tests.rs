@@ -336,8 +336,8 @@ fn golden_sstable_of_a_partition() {
 
 /// Returns a golden file, after replacing it with `written` if regeneration was requested.
 fn golden(path: &str, written: &[u8]) -> Vec<u8> {
-    let fs =
-        crate::fs::OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/engine/golden/sstable")).unwrap();
+    let fs = crate::fs::OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/golden/sstable"))
+        .unwrap();
     if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
         fs.open(path, OpenMode::Truncate).unwrap().write_at(0, written).unwrap();
     }

@@ -7,7 +7,7 @@ mod change_waiters;
 #[path = "../../src/engine/recent_changes.rs"]
 mod recent_changes;
 
-use crate::loom_sync::{Mutex, RwLock, model, spawn};
+use dunlin_testkit::loom_sync::{Mutex, RwLock, model, spawn};
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{Token, TokenRange};
 use loom::sync::atomic::{AtomicU64, Ordering};

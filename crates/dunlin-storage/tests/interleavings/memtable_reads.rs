@@ -5,7 +5,7 @@
 mod memtable;
 
 use crate::LogPosition;
-use crate::loom_sync::{RwLock, model, spawn};
+use dunlin_testkit::loom_sync::{RwLock, model, spawn};
 use dunlin_types::record::LwwRecord;
 use dunlin_types::{HostId, Micros, Record, RecordValue, Token};
 use loom::sync::atomic;

@@ -3,7 +3,7 @@
 #[path = "../../src/engine/token_locks.rs"]
 mod token_locks;
 
-use crate::loom_sync::{Mutex, MutexGuard};
+use dunlin_testkit::loom_sync::{Mutex, MutexGuard};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
     Actor, Context, Dot, Generation, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token,

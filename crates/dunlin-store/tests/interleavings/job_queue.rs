@@ -3,10 +3,10 @@
 #[path = "../../src/jobs.rs"]
 mod jobs;
 
-use crate::loom_sync::{Mutex, model, spawn};
 use crate::notifier;
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::loom_sync::{Mutex, model, spawn};
 use jobs::JobQueue;
 use loom::sync::atomic;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 #[path = "../../src/read_threads.rs"]
 mod read_threads;
 
-use crate::loom_sync::{Condvar, Mutex, MutexGuard, model, spawn};
+use dunlin_testkit::loom_sync::{Condvar, Mutex, MutexGuard, model, spawn};
 use read_pool::ThreadSource;
 use read_threads::ReadThreads;
 use std::io;

@@ -305,7 +305,7 @@ fn indexed_sstable_equals_the_golden_file() {
     engine.flush(None).unwrap();
     let (path, _) = fs.files().into_iter().find(|(path, _)| path.ends_with(".sst")).unwrap();
     let written = read_file(&fs, &path).unwrap();
-    let golden = OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/engine/golden")).unwrap();
+    let golden = OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/golden")).unwrap();
     if std::env::var_os("DUNLIN_WRITE_GOLDEN").is_some() {
         golden.open("indexed.sst", OpenMode::Truncate).unwrap().write_at(0, &written).unwrap();
     }

@@ -80,7 +80,7 @@ fn check(engine: &Engine) {
 
 #[test]
 fn golden_files_are_written_and_read() {
-    let golden = OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/engine/golden"))
+    let golden = OsFs::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/golden"))
         .expect("golden file directory");
     let written = write();
     let files: Vec<String> =
