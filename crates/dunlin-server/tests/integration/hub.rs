@@ -22,7 +22,7 @@ use std::time::Duration;
 /// Time after which a test fails.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the nodes of the running test run on.
+/// The time, runtime and store of the running test.
 #[derive(Clone)]
 pub struct Environment {
     /// The world of the network. In virtual time it also runs the nodes.

@@ -28,14 +28,14 @@ impl Default for NetworkConditions {
 }
 
 impl NetworkConditions {
-    /// Returns the conditions under which every message takes `delay` whatever its size, so that none overtakes
-    /// another.
+    /// Returns the conditions under which every message takes `delay` whatever its size, so that messages arrive
+    /// in order. Only these conditions have no limit on bandwidth.
     pub fn constant(delay: Nanos) -> NetworkConditions {
         NetworkConditions { delay_min: delay, delay_max: delay, duplication: 0.0 }
     }
 }
 
-/// What happens to one call, as decided by the function that a test gives to `Network::intercept`.
+/// The outcome of one call, as decided by the function that a test gives to `Network::intercept`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkState {
     /// The call is not affected.
