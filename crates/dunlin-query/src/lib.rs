@@ -9,6 +9,7 @@ pub mod budget;
 mod cas;
 pub mod concurrency_limit;
 pub mod connected;
+pub mod context_token;
 mod ddl;
 mod describe;
 mod diagnostics;

@@ -10,6 +10,7 @@ use crate::budget::{Budget, BudgetReservation};
 use crate::cas::evaluate::ConditionEvaluator;
 use crate::concurrency_limit::ConcurrencyLimitSettings;
 use crate::connected::ConnectionRegistry;
+use crate::context_token::ContextTokens;
 use crate::passwords::Passwords;
 use crate::trace_export::TraceExportQueue;
 use dunlin_cql::operation::SchemaChange;
@@ -17,7 +18,6 @@ use dunlin_replication::config::Reloadable;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::View;
-use dunlin_replication::write::context_token::ContextTokens;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::IndexDef;
 use dunlin_types::{

@@ -9,8 +9,8 @@
 //! other long-running work.
 
 use crate::maintenance::{Maintenance, POLL_INTERVAL};
+use dunlin_ranges::{RangeEffects, RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::ranges::{RangeEffects, RangeEvent, RangeStates};
 use dunlin_replication::view::current::Views;
 use dunlin_replication::view::{TableView, View};
 use dunlin_ring::Layout;

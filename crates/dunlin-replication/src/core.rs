@@ -3,9 +3,8 @@
 use crate::config::ReplicationConfig;
 use crate::load::foreground::ForegroundLoad;
 use crate::message::ReplicaResponse;
-use crate::ranges::Ranges;
-use crate::ranges::observer::RangeObserver;
 use crate::replica::local::LocalReplica;
+use crate::replica::observer::RangeObserver;
 use crate::replica::store::ReplicaStore;
 use crate::trace::{TraceSessions, TracingTransport};
 use crate::unfinished_registers::UnfinishedRegisters;
@@ -14,6 +13,7 @@ use crate::view::peer::PeerNode;
 use crate::write::folded_rows::FoldedRows;
 use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
+use dunlin_ranges::Ranges;
 use dunlin_transport::{Lane, Transport, TransportError};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{Actor, HlcClock, HostId, MonoTime, ReplicaOutcome};

@@ -8,7 +8,7 @@
 //! | section | term | code |
 //! |---|---|---|
 //! | 4.1 | `get()` and `put()` | `read/get`, `write/put` |
-//! | 4.1 | context | `write/context_token` |
+//! | 4.1 | context | given to clients by `dunlin-query` |
 //! | 4.2, 4.3 | partitioning, preference list | [`view`], from the layouts of `dunlin-ring` |
 //! | 4.4 | vector clocks, here dotted version vectors | assigned in [`mod@write`], defined in `dunlin-types` |
 //! | 4.5 | coordinator; N, R and W | [`coordinator`]; `quorum/levels` |
@@ -21,8 +21,7 @@
 //! | 5 | read repair | `read/read_repair` |
 //! | 6.5 | balancing background and foreground tasks | [`load`] |
 //!
-//! Scans and index queries ([`read`]), logged batches ([`batch`]), the state of [`ranges`] and tracing ([`trace`]) are
-//! not in the paper.
+//! Scans and index queries ([`read`]), logged batches ([`batch`]) and tracing ([`trace`]) are not in the paper.
 //!
 //! `dunlin-repair`, `dunlin-cas` and `dunlin-watch` build on this crate.
 //!
@@ -37,7 +36,6 @@ pub mod load;
 pub mod message;
 pub mod paxos_table;
 pub mod quorum;
-pub mod ranges;
 pub mod read;
 pub mod readiness;
 pub mod replica;

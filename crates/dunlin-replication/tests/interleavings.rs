@@ -1,8 +1,6 @@
 //! Loom model checks of the state that workers share, using the production source files.
 #![allow(clippy::unwrap_used, dead_code)]
 
-#[path = "interleavings/ranges.rs"]
-mod ranges;
 #[path = "interleavings/request_ids.rs"]
 mod request_ids;
 #[path = "interleavings/view.rs"]

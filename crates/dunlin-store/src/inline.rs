@@ -6,7 +6,7 @@ use super::commit_queue::CommitQueue;
 use super::disk::Disk;
 use super::handle::{StoreDriver, StoreHandle};
 use super::jobs::{EngineJob, JobQueue};
-use dunlin_replication::ranges::Ranges;
+use dunlin_ranges::Ranges;
 use dunlin_replication::replica::store::StoreFuture;
 use dunlin_storage::{Engine, MaintenanceLane};
 use dunlin_types::runtime::{SharedRuntime, blocking};

@@ -14,6 +14,7 @@ pub mod corruption;
 mod disk;
 mod filter;
 mod handle;
+mod index_step;
 mod inline;
 mod jobs;
 #[cfg(test)]
@@ -30,6 +31,7 @@ mod read_threads;
 mod read_threads_tests;
 mod replica;
 mod row_sizes;
+mod scan_step;
 #[cfg(test)]
 mod tests;
 mod threaded;

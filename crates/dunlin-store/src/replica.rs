@@ -4,13 +4,13 @@
 use crate::commit::StoreCore;
 use crate::filter::find_candidates;
 use crate::handle::StoreHandle;
+use crate::index_step::CandidateList;
 use crate::large::LargeRecords;
 use crate::read::{self, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use crate::read_pool::ReadPriority;
 use dunlin_admin::SnapshotMetadata;
 use dunlin_replication::message::index::{CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
-use dunlin_replication::replica::index_step::CandidateList;
 use dunlin_replication::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, RecordPage, ReplicaStore, ScannedRecord, SnapshotRequest,
     StoreError, StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,

@@ -2,7 +2,7 @@
 
 use crate::commit::StoreCore;
 use crate::{Disk, table_options};
-use dunlin_replication::ranges::Ranges;
+use dunlin_ranges::Ranges;
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::{InstantRuntime, run};

@@ -11,7 +11,7 @@ use super::jobs::{EngineJob, JobQueue};
 use super::notifier::ThreadNotifier;
 use super::rate_limiter::{CompactionRateLimiter, StoreLoad};
 use super::read_threads::ReadThreads;
-use dunlin_replication::ranges::Ranges;
+use dunlin_ranges::Ranges;
 use dunlin_replication::replica::store::{StoreError, StoreFuture};
 use dunlin_storage::{Engine, EngineError, MaintenanceLane};
 use dunlin_types::runtime::{SharedRuntime, blocking};

@@ -3,9 +3,9 @@
 use crate::statement::CasCluster;
 use crate::statement::NumberStatement::{Increment, Insert};
 use dunlin_cas::CasRequest;
+use dunlin_ranges::RangeEvent;
 use dunlin_repair::streaming::handover::losses;
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::ranges::RangeEvent;
 use dunlin_testcluster::wide_table::set;
 use dunlin_testcluster::{RequestTestCluster, key, member, member_in};
 use dunlin_testkit::fs::MemFs;

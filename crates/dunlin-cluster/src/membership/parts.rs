@@ -6,7 +6,7 @@ use crate::identity::Identity;
 use crate::membership::state::join_request::JoinMode;
 use crate::rollback::runs::RunLog;
 use dunlin_gossip::GossipConfig;
-use dunlin_replication::ranges::Ranges;
+use dunlin_ranges::Ranges;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::View;
 use dunlin_ring::{Member, Partitioner};

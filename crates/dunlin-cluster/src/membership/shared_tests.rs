@@ -7,7 +7,7 @@ use crate::membership::shared::MembershipCore;
 use crate::schema::acceptor::SchemaAcceptor;
 use crate::{JoinMode, MembershipParts, MembershipSettings, NoNameResolver, RunLog, SchemaSink};
 use bytes::Bytes;
-use dunlin_replication::ranges::{RangeStates, Ranges, StoredRanges};
+use dunlin_ranges::{RangeStates, Ranges, StoredRanges};
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, LayoutChain, Member, Partitioner, VnodeCount};
 use dunlin_storage::fs::{Fs, create_dirs};

@@ -8,7 +8,7 @@
 //! | `detector` | exchanges the positions with peers, and exits if this node was rolled back |
 //! | `gate` | blocks replica traffic with peers that are not verified |
 //!
-//! The recovery from a rollback is part of [the state of the ranges](dunlin_replication::ranges).
+//! The recovery from a rollback is part of [the state of the ranges](dunlin_ranges).
 
 pub(crate) mod detector;
 pub(crate) mod gate;

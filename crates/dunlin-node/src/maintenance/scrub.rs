@@ -1,7 +1,7 @@
 //! The scrub of a table on a running node.
 
 use crate::node::Node;
-use dunlin_replication::ranges::RangeEvent;
+use dunlin_ranges::RangeEvent;
 use dunlin_storage::{Engine, EngineError, EngineProgressCallback, SstScrubReport};
 use dunlin_types::{TableId, TokenRange, TokenRanges};
 use std::sync::Weak;

@@ -8,12 +8,12 @@ use super::initiator::{
 use super::repairer::{ExchangeParams, Repairer};
 use super::report::PairOutcome;
 use crate::merkle::tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
+use dunlin_ranges::RangeEvent;
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::repair::{
     DifferingRange, LISTED_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RepairPurpose, RepairRequest,
     RepairResponse,
 };
-use dunlin_replication::ranges::RangeEvent;
-use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_types::TokenRange;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

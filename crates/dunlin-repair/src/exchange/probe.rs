@@ -3,9 +3,9 @@
 use super::compare::RootsComparison;
 use super::initiator::RepairError;
 use super::repairer::{ExchangeParams, Repairer};
+use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{ROOTS_MAX, RangeRoot, RepairDigest, RepairPurpose};
-use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::view::View;
 use dunlin_types::{HostId, Micros, TableId, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};

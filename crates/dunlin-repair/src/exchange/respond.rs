@@ -4,14 +4,14 @@ use super::covering::covering;
 use crate::merkle::chunk_scan::ChunkScan;
 use crate::merkle::read::{ListBudget, RepairReader};
 use crate::merkle::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
+use dunlin_ranges::{RangeEvent, Ranges};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     ChunkSummary, DifferingRange, KeySlice, KeySummary, LEVELS_MAX, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX,
     ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary, RepairDigest, RepairPurpose, RepairRequest,
     RepairResponse, SLICES_MAX, TokenTail,
 };
-use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
-use dunlin_replication::ranges::{RangeEvent, Ranges};
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;

@@ -11,14 +11,14 @@ use super::respond::{RepairClusterInfo, Responder};
 use crate::merkle::read::RepairReader;
 use crate::merkle::tree::RecordHasher;
 use crate::merkle::tree_cache::TreeCache;
+use dunlin_ranges::RangeEvent;
+use dunlin_ranges::Ranges;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     RangeRoot, RangeSlice, RepairPurpose, RepairRequest, RepairResponse,
 };
-use dunlin_replication::ranges::RangeEvent;
-use dunlin_replication::ranges::Ranges;
-use dunlin_replication::ranges::observer::RangeObserver;
 use dunlin_replication::replica::local::LocalReplica;
+use dunlin_replication::replica::observer::RangeObserver;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_ring::LayoutStamp;
 use dunlin_testcluster::FaultyStore;

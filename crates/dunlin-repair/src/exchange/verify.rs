@@ -11,7 +11,7 @@ use crate::merkle::leaf::LeafRead;
 use crate::merkle::leaf_scan::LeafScan;
 use crate::merkle::tree::{RecordHasher, slice};
 use crate::merkle::tree_cache::TreeReadPlan;
-use dunlin_replication::ranges::RangeEvent;
+use dunlin_ranges::RangeEvent;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::{Micros, TableId, TokenRange};
 use std::ops::Range;

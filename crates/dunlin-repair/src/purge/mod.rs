@@ -1,15 +1,16 @@
 //! The background task that raises the purge limits, and so lets compaction drop tombstones and expired values.
 //!
-//! The rule is in [`dunlin_replication::ranges::purge`]. This task supplies its inputs: the time before which no message
+//! The rule is in [`dunlin_ranges::purge`]. This task supplies its inputs: the time before which no message
 //! is in flight any more, and the limits of Paxos.
 
 mod paxos;
 
 use crate::maintenance::{ClusterState, Maintenance};
+use dunlin_ranges::RangeEvent;
+use dunlin_ranges::purge::OwnedVnode;
+use dunlin_ranges::purge::VnodeRepairStatus;
 use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::ranges::RangeEvent;
-use dunlin_replication::ranges::purge::VnodeRepairStatus;
-use dunlin_replication::view::{OwnedVnode, View};
+use dunlin_replication::view::View;
 use dunlin_storage::PurgeRule;
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{Micros, TableId};

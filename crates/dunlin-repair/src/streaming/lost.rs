@@ -2,9 +2,9 @@
 
 use super::resync::resync;
 use crate::maintenance::{ClusterState, Maintenance, POLL_INTERVAL};
+use dunlin_ranges::trust::LostMark;
+use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
-use dunlin_replication::ranges::trust::LostMark;
-use dunlin_replication::ranges::{RangeEvent, RangeStates};
 use dunlin_replication::view::View;
 use dunlin_storage::Engine;
 use dunlin_types::TableId;

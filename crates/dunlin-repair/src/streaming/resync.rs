@@ -23,9 +23,9 @@ use crate::exchange::initiator::{
 };
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
+use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
-use dunlin_replication::ranges::RangeEvent;
 use dunlin_replication::replica::store::{ScannedRecord, StoreError};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{

@@ -6,13 +6,13 @@ mod cluster;
 mod partitions;
 
 use cluster::{RepairTestCluster, TABLE, address, host, schema, text_table, view};
+use dunlin_ranges::RangeEvent;
 use dunlin_repair::RepairScope;
 use dunlin_repair::streaming::resync::ResyncOutcome;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
-use dunlin_replication::ranges::RangeEvent;
 use dunlin_ring::LayoutStamp;
 use dunlin_testkit::network::LinkState;
 use dunlin_types::record::LwwRecord;

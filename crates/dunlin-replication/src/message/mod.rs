@@ -364,7 +364,7 @@ mod tests {
     use crate::replica::store::ScannedRecord;
     use dunlin_ring::LayoutStamp;
     use dunlin_types::record::SiblingSet;
-    use dunlin_types::{Actor, Generation, Micros, RecordValue};
+    use dunlin_types::{Actor, Generation, Micros, RecordValue, Token};
     use proptest::prelude::*;
 
     fn record(data: Vec<u8>) -> Record {

@@ -3,7 +3,7 @@
 use crate::replica::record_page::ScannedRecord;
 use dunlin_transport::codec;
 use dunlin_types::filter::ColumnFilter;
-use dunlin_types::partition::{KeyRanges, Slice, key};
+use dunlin_types::partition::{Cut, KeyRanges, Slice, key};
 use dunlin_types::{Key, Micros, Position, TableDef, TableId, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -154,5 +154,13 @@ impl ScanBatch {
         self.last = next.last.or(self.last.take());
         self.more = next.more;
         self.ends_partition = next.ends_partition;
+    }
+}
+
+/// Returns the suffix from which [`Cut::after_row`] has made the cut of a slice.
+pub fn last_row(cut: &Cut) -> &[u8] {
+    match cut {
+        Cut::Before(successor) => successor.strip_suffix(&[0]).unwrap_or(successor),
+        Cut::From(row) => row,
     }
 }

@@ -6,9 +6,8 @@
 use crate::coordinator::{Coordinator, GetRequest, IndexScanRequest};
 use crate::core::count;
 use crate::message::index::{CandidateOutput, IndexCandidate, IndexStepReply};
-use crate::message::scan::ScanBatch;
+use crate::message::scan::{ScanBatch, last_row};
 use crate::quorum::failure::{Failure, corrupt};
-use crate::replica::scan_step::last_row;
 use crate::replica::store::ScannedRecord;
 use dunlin_types::partition::key::{self, END, STATICS};
 use dunlin_types::partition::{KeyRange, KeyRanges, Slice};

@@ -1,10 +1,9 @@
 //! Replica side of internode requests: checks ring layout and ownership, then operates on the local store.
 
 pub mod checks;
-pub mod index_step;
 pub mod local;
+pub mod observer;
 pub(crate) mod record_page;
-pub mod scan_step;
 pub mod snapshot;
 pub mod store;
 

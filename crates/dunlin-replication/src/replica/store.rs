@@ -374,18 +374,16 @@ pub trait ReplicaStore: Send + Sync {
         bytes: usize,
     ) -> StoreFuture<RecordPage>;
 
-    /// Executes one step of a client's scan with a [`StepBuilder`](crate::replica::scan_step::StepBuilder), as a
-    /// background read like [`ReplicaStore::scan`]. `table` is this node's definition of the table. A store
-    /// may ignore the filter.
+    /// Executes one step of a client's scan, as a background read like [`ReplicaStore::scan`]. `table` is this
+    /// node's definition of the table. A store may ignore the filter.
     ///
     /// # Errors
     ///
     /// Fails if the table is unknown or the records cannot be read.
     fn scan_step(&self, table: Arc<TableDef>, request: ScanStepRequest) -> StoreFuture<ScanStepReply>;
 
-    /// Executes one step of an index query with a [`CandidateList`](crate::replica::index_step::CandidateList). `table` is
-    /// this node's definition, which may lack the index. The records that the response depends on are durable. A
-    /// store may ignore the predicate and the filter.
+    /// Executes one step of an index query. `table` is this node's definition, which may lack the index. The records
+    /// that the response depends on are durable. A store may ignore the predicate and the filter.
     ///
     /// # Errors
     ///

@@ -21,6 +21,7 @@ use crate::quorum::speculative_retry::SpeculativeRetry;
 use crate::view::peer::PeerNode;
 pub use crate::view::replica_set::ReplicaSet;
 use bytes::Bytes;
+use dunlin_ranges::purge::OwnedVnode;
 use dunlin_ring::{Fence, Layout, LayoutStamp, Placement};
 use dunlin_types::schema::{Replication, Schema};
 use dunlin_types::{
@@ -47,15 +48,6 @@ pub struct LayoutPlacement {
     pub layout: Arc<Layout>,
     /// Replicas of the keyspace for each vnode of the ring layout.
     pub placement: Arc<Placement>,
-}
-
-/// A vnode that this node owns in at least one active ring layout.
-#[derive(Clone, Debug)]
-pub struct OwnedVnode {
-    /// Token range of the vnode.
-    pub range: TokenRange,
-    /// Other owners of the vnode, in any active ring layout.
-    pub peers: BTreeSet<HostId>,
 }
 
 /// A keyspace with its replica placement in each active ring layout.

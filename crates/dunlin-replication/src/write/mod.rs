@@ -14,7 +14,6 @@
 //! it in `read_before_write`. In a `siblings` table, `range_delete` turns a range into deletions of its rows.
 
 mod conditional;
-pub mod context_token;
 pub(crate) mod coordinate;
 pub(crate) mod dedup;
 pub(crate) mod fold;

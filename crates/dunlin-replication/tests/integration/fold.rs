@@ -1,6 +1,6 @@
 //! Tests of the search for collections to fold.
 
-use dunlin_replication::ranges::RangeEvent;
+use dunlin_ranges::RangeEvent;
 use dunlin_testcluster::RequestTestCluster;
 use dunlin_testcluster::wide_table::suffix;
 use dunlin_types::mutation::{Cells, ChangeKind, ElementChange, ElementOperation};

@@ -1,9 +1,9 @@
 //! Write tests: choice of coordinator, required acknowledgements, no duplicate forwarding, and error details.
 
+use dunlin_ranges::RangeEvent;
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::ranges::RangeEvent;
-use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, context, insert, key, text_table};
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};

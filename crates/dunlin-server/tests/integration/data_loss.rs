@@ -8,7 +8,7 @@ use dunlin_admin::params::Params;
 use dunlin_admin::{PlanResponse, StatusResponse};
 use dunlin_node::Node;
 use dunlin_node::config::Config;
-use dunlin_replication::ranges::RangeEvent;
+use dunlin_ranges::RangeEvent;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_server::AdminApi;
 use dunlin_storage::ReadMode;

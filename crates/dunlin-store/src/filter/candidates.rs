@@ -4,11 +4,11 @@
 //! none.
 
 use super::row_filter::ReplicaRowFilter;
+use crate::index_step::CandidateList;
+use crate::scan_step::RowVerdict;
 use dunlin_cql::value::index_term::TermEncoder;
 use dunlin_replication::message::index::IndexStepRequest;
 use dunlin_replication::message::scan::{ScanFilter, ScanSource};
-use dunlin_replication::replica::index_step::CandidateList;
-use dunlin_replication::replica::scan_step::RowVerdict;
 use dunlin_storage::{Engine, EngineError, IndexLookup, LogPosition, ReadMode};
 use dunlin_types::filter::{ColumnFilter, IndexPredicate};
 use dunlin_types::partition::key::{self, END, STATICS};

@@ -1,13 +1,13 @@
 //! Evaluation of a scan's filter on encoded records. What cannot be decided here, such as a row with several
 //! siblings or a corrupt one, is returned to the coordinator, which tests every row again.
 
+use crate::scan_step::RowVerdict;
 use bytes::{Bytes, BytesMut};
 use dunlin_cql::PlanError;
 use dunlin_cql::expression::filter::matches;
 use dunlin_cql::value::key::{KeyValues, clustering_values, partition_values};
 use dunlin_cql::value::multi_cell::assemble_block;
 use dunlin_replication::message::scan::ScanFilter;
-use dunlin_replication::replica::scan_step::RowVerdict;
 use dunlin_types::TableDef;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::partition::KeyRange;

@@ -18,6 +18,7 @@ const LAYERS: &[&[&str]] = &[
         "dunlin-storage",
         "dunlin-transport",
     ],
+    &["dunlin-ranges"],
     &["dunlin-replication"],
     &["dunlin-cas", "dunlin-watch", "dunlin-store"],
     &["dunlin-repair"],

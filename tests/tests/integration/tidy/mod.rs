@@ -224,6 +224,7 @@ const NARROWING_CASTS: &[(&str, usize)] = &[
     ("gossip", 0),
     ("storage", 22),
     ("transport", 5),
+    ("ranges", 0),
     ("replication", 10),
     ("repair", 5),
     ("cluster", 2),

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use down_log::DownPeer;
 use dunlin_gossip::{Gossip, PeerView, key};
 use dunlin_paxos::Ballot;
-use dunlin_replication::ranges::Ranges;
+use dunlin_ranges::Ranges;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{LayoutChain, LayoutDigest, Member};

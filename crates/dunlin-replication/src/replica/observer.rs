@@ -5,9 +5,9 @@
 //! cleaned up. The record must then be cleaned up too. Otherwise it would be trusted if the node gained the
 //! range again, long after its tombstone was purged.
 
-use super::shared::Ranges;
 use crate::replica::store::WriteObserver;
 use crate::view::current::Views;
+use dunlin_ranges::Ranges;
 use dunlin_types::{Hlc, TableId, Token};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -72,8 +72,8 @@ impl WriteObserver for RangeObserver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ranges::RangeEvent;
-    use crate::ranges::purge::{ExchangeId, ExchangeRole};
+    use dunlin_ranges::RangeEvent;
+    use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
     use dunlin_types::{HostId, Micros, TokenRange};
 
     #[test]

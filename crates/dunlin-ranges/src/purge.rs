@@ -22,7 +22,6 @@
 //! others to work out what has been deleted. The horizon of a Paxos table is also its ballot floor.
 
 use super::files::{RepairRecords, SaveStatus, VnodeRepairRecord};
-use crate::view::OwnedVnode;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +31,15 @@ const VNODES_MAX: usize = 1 << 20;
 
 /// The ranges of a table in which compaction may purge, each with its purge limit.
 pub type PurgeLimits = Vec<(TokenRange, Micros)>;
+
+/// A vnode that this node owns in at least one active ring layout.
+#[derive(Clone, Debug)]
+pub struct OwnedVnode {
+    /// Token range of the vnode.
+    pub range: TokenRange,
+    /// Other owners of the vnode, in any active ring layout.
+    pub peers: BTreeSet<HostId>,
+}
 
 /// Repair time and purge limit of one vnode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

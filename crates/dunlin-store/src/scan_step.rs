@@ -3,11 +3,11 @@
 //! The end and the digest depend only on the records and the limits, never on the filter. Replicas with equal
 //! digests therefore hold the same rows, and what one of them has filtered is what filtering their merge gives.
 
-use crate::message::scan::{ScanBatch, ScanOutput, ScanStepReply, ScanStepRequest};
-use crate::replica::store::{ScannedRecord, StoreError};
 use bytes::Bytes;
+use dunlin_replication::message::scan::{ScanBatch, ScanOutput, ScanStepReply, ScanStepRequest, last_row};
+use dunlin_replication::replica::store::{ScannedRecord, StoreError};
 use dunlin_types::partition::key::STATICS;
-use dunlin_types::partition::{Cut, KeyRanges, Slice};
+use dunlin_types::partition::{KeyRanges, Slice};
 use dunlin_types::record::RawBundle;
 use dunlin_types::{Key, Record, RecordBytes, Token};
 use std::ops::ControlFlow;
@@ -193,19 +193,11 @@ pub(crate) fn stored_key(key: Bytes) -> Result<Key, StoreError> {
     Key::new(key).map_err(|error| StoreError::Corrupt(error.to_string()))
 }
 
-/// Returns the suffix from which [`Cut::after_row`] has made the cut of a slice.
-pub(crate) fn last_row(cut: &Cut) -> &[u8] {
-    match cut {
-        Cut::Before(successor) => successor.strip_suffix(&[0]).unwrap_or(successor),
-        Cut::From(row) => row,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::scan::ScanSource;
     use RowVerdict::{Count, Return, ReturnWithRows, Skip};
+    use dunlin_replication::message::scan::ScanSource;
     use dunlin_types::{TableId, TokenRange};
 
     /// Runs a step of up to 6 records and 40 bytes. A key's first byte is its token; an empty record is covered.

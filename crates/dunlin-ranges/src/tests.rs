@@ -1,9 +1,8 @@
 //! Tests of the state of ranges with its files. `tests/range_model` checks every order of events.
 
-use super::purge::{ExchangeId, ExchangeRole, PurgeLimits, VnodeRepairStatus};
+use super::purge::{ExchangeId, ExchangeRole, OwnedVnode, PurgeLimits, VnodeRepairStatus};
 use super::trust::{LostMark, RANGES_MAX};
 use super::*;
-use crate::view::OwnedVnode;
 use dunlin_storage::fs::create_dirs;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};

@@ -1,20 +1,20 @@
 //! The state of the ranges as workers share it: late tombstones against repair and purging, and requests against
 //! changes of trust.
+#![allow(clippy::unwrap_used, dead_code)]
 
-#[path = "../../src/ranges/shared.rs"]
+#[path = "../src/shared.rs"]
 mod shared;
 
 /// The parts of the module that `shared` imports.
 mod files {
-    pub use dunlin_replication::ranges::{FileContent, RangeFile, RangesByTable};
+    pub use dunlin_ranges::{FileContent, RangeFile, RangesByTable};
 }
 mod states {
-    pub use dunlin_replication::ranges::{RangeEffects, RangeEvent, RangeStates};
+    pub use dunlin_ranges::{RangeEffects, RangeEvent, RangeStates};
 }
 
-use dunlin_replication::ranges::purge::{self, ExchangeId, ExchangeRole};
-use dunlin_replication::ranges::{LastRun, RangeEvent, RangeStates, StoredRanges, trust};
-use dunlin_replication::view::OwnedVnode;
+use dunlin_ranges::purge::{OwnedVnode, self, ExchangeId, ExchangeRole};
+use dunlin_ranges::{LastRun, RangeEvent, RangeStates, StoredRanges, trust};
 use dunlin_storage::fs::create_dirs;
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::loom_sync::{Mutex, RwLock, model, spawn};

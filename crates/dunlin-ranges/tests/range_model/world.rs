@@ -3,12 +3,10 @@
 //! The model assumes that a node gains a range again only after it has saved giving it up
 //! (`docs/decisions/range-states.md`, "Limits").
 
-use dunlin_replication::ranges::purge::{ExchangeId, ExchangeRole};
-use dunlin_replication::ranges::trust::LostMark;
-use dunlin_replication::ranges::{
-    FileContent, RangeEffects, RangeEvent, RangeFile, RangeStates, StoredRanges,
-};
-use dunlin_replication::view::OwnedVnode;
+use dunlin_ranges::purge::OwnedVnode;
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
+use dunlin_ranges::trust::LostMark;
+use dunlin_ranges::{FileContent, RangeEffects, RangeEvent, RangeFile, RangeStates, StoredRanges};
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
 //! A replica's side of one step of an index query: the list of its candidates, and where the step ends.
 
-use crate::message::index::{CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest};
-use crate::message::scan::ScanStepRequest;
-use crate::replica::scan_step::{RowVerdict, stored_key};
-use crate::replica::store::StoreError;
+use crate::scan_step::{RowVerdict, stored_key};
 use bytes::Bytes;
+use dunlin_replication::message::index::{CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest};
+use dunlin_replication::message::scan::ScanStepRequest;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_types::partition::key::{self, END};
 use dunlin_types::{RecordBytes, TableDef, Token, TokenRange};
 use std::ops::ControlFlow;

@@ -5,9 +5,8 @@
 
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
 use super::ownership::{Ownership, UnownedData};
-use super::purge::{ExchangeId, PurgeLimits, PurgeState, VnodeRepairStatus};
+use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
 use super::trust::{IncompleteRanges, LostMark, Rollback, Trust, UntrustedRanges};
-use crate::view::OwnedVnode;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -12,7 +12,6 @@
 //! [`Ranges`] shares the machine among the workers and saves it.
 
 mod files;
-pub mod observer;
 mod ownership;
 pub mod purge;
 mod shared;
