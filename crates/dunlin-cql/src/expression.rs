@@ -10,7 +10,6 @@ mod collection_calls;
 pub mod condition;
 mod environment;
 pub mod filter;
-mod format;
 pub(crate) mod function;
 mod heading;
 pub(crate) mod json;

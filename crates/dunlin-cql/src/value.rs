@@ -20,7 +20,6 @@
 //! except for text.
 
 pub(crate) mod build;
-pub(crate) mod calendar;
 pub(crate) mod decimal;
 pub mod duration;
 pub(crate) mod error;

@@ -2,13 +2,13 @@
 
 use crate::admission::{AdmissionPermit, AdmissionRejection};
 use crate::connected::ConnectedClient;
-use crate::diagnostics::StatementDiagnostics;
+use crate::diagnostics::{self, StatementDiagnostics};
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
-use crate::{cas, ddl, describe, explain, roles, select, spans, system, watch, write};
+use crate::{cas, ddl, describe, explain, roles, select, system, watch, write};
 use dunlin_cql::operation::Partitions;
 use dunlin_cql::operation::authorization::requirements;
 use dunlin_cql::{Operation, ReplyCell};
@@ -32,7 +32,7 @@ pub async fn run(
     let ((name, consistency), started) = (name_of(&prepared.operation), prepared.started);
     let mut diagnostics = StatementDiagnostics::new(started, tracing);
     diagnostics.trace(services, || format!("parsed and planned as {name}"));
-    let traced = spans::begin(services, &prepared.operation, (name, consistency), started, tracing);
+    let traced = diagnostics::begin(services, &prepared.operation, (name, consistency), started, tracing);
     let outcome = {
         let work = std::pin::pin!(dispatch(services, prepared, &mut diagnostics));
         within(traced.as_ref().map(|traced| &traced.trace), work).await

@@ -1,18 +1,21 @@
 //! Execution of `INSERT`, `UPDATE`, `DELETE` and batches.
 
+use crate::cas;
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::{BatchLogState, BatchProgress, QueryError};
+use crate::list_editor::{ListEditor, by_list};
 use crate::result::QueryResult;
 use crate::services::ClientServices;
 use crate::yield_budget::KeyYieldBudget;
-use crate::{cas, lists};
-use dunlin_cql::operation::{BatchOperation, WriteOperation, WriteOrigin};
+use bytes::Bytes;
+use dunlin_cql::operation::{BatchOperation, ListChange, WriteOperation, WriteOrigin};
 use dunlin_replication::batch::BatchError;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::write::mutation::row_key;
 use dunlin_types::ClusterError;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::mutation::Mutation;
+use dunlin_types::mutation::{ChangeKind, Mutation};
+use dunlin_types::record::row::Row;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;
 use futures::future::try_join_all;
@@ -32,7 +35,7 @@ pub(crate) async fn put(
     let tokens = services.tokens().ok_or_else(QueryError::no_cluster)?;
     let mut request = to_request(services, write)?;
     if !write.lists.is_empty() {
-        boxed(lists::resolve(services, &mut request, &write.lists, &AtomicUsize::new(0))).await?;
+        boxed(resolve_lists(services, &mut request, &write.lists, &AtomicUsize::new(0))).await?;
     }
     let outcome = services.coordinator.put(&request).await;
     let outcome = outcome.map_err(|error| write_error(services, &request, *error))?;
@@ -109,7 +112,7 @@ async fn to_requests(
         if !write.lists.is_empty() {
             yield_budget.consume(&**services.runtime()).await;
             running.push(boxed(async move {
-                lists::resolve(services, request, &write.lists, searched)
+                resolve_lists(services, request, &write.lists, searched)
                     .await
                     .map_err(|error| failed(index, error))
             }));
@@ -219,6 +222,53 @@ fn batch_error(error: QueryError, index: usize, applied: u64, unknown: bool) -> 
         batch: Some(BatchProgress { applied, failed: index + 1, log: BatchLogState::Unlogged }),
         ..error.in_batch(index + 1)
     }
+}
+
+/// Adds the cells of `lists` to their changes in `request`, and removes changes that have no effect. `searched`
+/// counts the elements that the statement or batch has examined.
+///
+/// The write has no `IF`. An operation by index or by value first reads the list at the level of the write.
+async fn resolve_lists(
+    services: &ClientServices,
+    request: &mut PutRequest,
+    lists: &[ListChange],
+    searched: &AtomicUsize,
+) -> Result<(), QueryError> {
+    let runtime = services.runtime();
+    let mut editor = ListEditor::new(write_id(request, lists).unwrap_or_else(|| runtime.random()), searched);
+    let (deadline, mut read) = (runtime.mono().after(request.timeout), None::<(Bytes, Row)>);
+    for of_list in by_list(lists) {
+        let (change, needs_read) = (of_list[0].change, of_list.iter().any(ListChange::needs_read));
+        if let ChangeKind::Write { row: suffix, .. } = &request.mutation.changes[change].kind
+            && needs_read
+            && read.as_ref().is_none_or(|(last, _)| last != suffix)
+        {
+            let row = services.coordinator.read_row_for(request, suffix).await;
+            let row =
+                row.map_err(|error| services.key_error(*error, &request.table, &request.mutation.partition))?;
+            read = Some((suffix.clone(), row));
+            request.timeout = deadline.since(runtime.mono());
+        }
+        let stored = read.as_ref().filter(|_| needs_read).map(|(_, row)| (row, runtime.wall()));
+        editor.edit(&request.table, of_list, stored, &mut request.mutation.changes[change])?;
+    }
+    request.mutation.changes.retain(|change| !change.kind.is_empty());
+    Ok(())
+}
+
+/// Returns an id that a retry of the write shares: the hash of its request id, or else of its timestamps and list
+/// operations. Returns `None` if a retry cannot be told from a new write.
+fn write_id(request: &PutRequest, lists: &[ListChange]) -> Option<u64> {
+    let mut hasher = blake3::Hasher::new();
+    if let Some(id) = &request.request_id {
+        hasher.update(id);
+    } else {
+        for list in lists {
+            hasher.update(&request.mutation.changes[list.change].timestamp?.0.to_le_bytes());
+            list.hash_with(|bytes| _ = hasher.update(bytes));
+        }
+    }
+    hasher.finalize().as_bytes().first_chunk().copied().map(u64::from_le_bytes)
 }
 
 #[cfg(test)]

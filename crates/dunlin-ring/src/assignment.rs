@@ -8,12 +8,11 @@
 //! keep different owners (`assignment/arrange.rs`).
 
 mod arrange;
-mod round_robin;
 
 use crate::member::Member;
 use crate::vnode::VnodeCount;
+use arrange::WeightedRoundRobin;
 use dunlin_types::HostId;
-use round_robin::WeightedRoundRobin;
 use std::collections::BTreeMap;
 
 /// Assigns vnodes to members and returns each vnode's owner as an index into `members`, which must be sorted

@@ -8,17 +8,15 @@
 //! expired certificate. [`verifier`] verifies certificates; [`validity`] reports on their validity periods.
 
 mod certificates;
-mod error;
 mod validity;
 mod verifier;
 
+pub use certificates::TlsIdentityError;
 pub(crate) use certificates::peer_name;
-pub use error::TlsIdentityError;
 pub use validity::{ExpiryStage, Validity};
 pub(crate) use verifier::{CertRejection, PeerRole};
 
-use certificates::read_certificates;
-use error::unreadable;
+use certificates::{read_certificates, unreadable};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;

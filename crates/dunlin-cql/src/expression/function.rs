@@ -8,8 +8,7 @@ mod numeric;
 mod time;
 
 use super::environment::Environment;
-use super::format::cassandra_text;
-use super::json;
+use super::json::{self, cassandra_text};
 use super::types::{is_meaningless, is_number, is_text};
 use crate::error::{PlanResult, function_failure, invalid, too_large};
 use crate::syntax::term::Operator;

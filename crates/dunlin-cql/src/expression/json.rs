@@ -1,6 +1,5 @@
-//! Values and rows as JSON, in the form that Cassandra reads and writes.
+//! Values and rows as JSON, in the form that Cassandra reads and writes. Casts to text print values the same way.
 
-use super::format::cassandra_text;
 use super::types::{is_meaningless, is_number};
 use crate::error::{PlanError, PlanResult, field_position, invalid, too_large, unknown_column};
 use crate::limits::COMPUTED_ROW_BYTES_MAX;
@@ -9,14 +8,16 @@ use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
 use crate::value::build::{OmittedFields, check_count, check_elements, check_size};
 use crate::value::nested::{element_type, join_elements, separator, with_all_fields};
-use crate::value::{TypeError, elements, validate, value_bytes, value_literal_from_text};
+use crate::value::time::time_of_day;
+use crate::value::{TypeError, elements, validate, value_bytes, value_literal_from_text, value_text};
 use bytes::Bytes;
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::Write;
+use std::fmt::{Debug, LowerExp, Write};
+use std::net::Ipv6Addr;
 
 /// Parses the document of an `INSERT JSON` into the columns that it names and their values; `None` is null.
 /// Names are converted to lower case unless they are in double quotes within the JSON string.
@@ -237,4 +238,34 @@ fn string(text: &str) -> String {
         }
     }
     out + "\""
+}
+
+/// Returns the result of `CAST(value AS text)`.
+pub(super) fn cassandra_text(ty: &ColumnType, value: &Bytes) -> String {
+    let special = || {
+        let bytes = &value[..];
+        Some(match ty {
+            ColumnType::Float => java_float_text(f32::from_be_bytes(bytes.try_into().ok()?)),
+            ColumnType::Double => java_float_text(f64::from_be_bytes(bytes.try_into().ok()?)),
+            ColumnType::Time => format!("{:.9}", time_of_day(i64::from_be_bytes(bytes.try_into().ok()?))?),
+            ColumnType::Inet => Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?)
+                .segments()
+                .map(|group| format!("{group:x}"))
+                .join(":"),
+            _ => return None,
+        })
+    };
+    special().unwrap_or_else(|| value_text(ty, value).to_string())
+}
+
+/// Formats a number like Java's `Double.toString`: with at least one digit after the point, and with an
+/// exponent unless the magnitude is from 0.001 to less than 10,000,000.
+pub(super) fn java_float_text(x: impl LowerExp + Debug) -> String {
+    let scientific = format!("{x:e}");
+    match scientific.split_once('e') {
+        None => scientific.replace("inf", "Infinity"),
+        Some((_, exponent)) if matches!(exponent.parse(), Ok(-3..7)) => format!("{x:?}"),
+        Some((digits, exponent)) if digits.contains('.') => format!("{digits}E{exponent}"),
+        Some((digit, exponent)) => format!("{digit}.0E{exponent}"),
+    }
 }

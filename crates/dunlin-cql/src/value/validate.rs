@@ -1,10 +1,10 @@
 //! Validation of values that arrive as bytes.
 
 use super::build::{OmittedFields, build, check_count, check_size};
-use super::calendar::DAY_NS;
 use super::decimal::{BYTES_MAX, Decimal};
 use super::error::TypeError;
 use super::nested::{element_type, elements, field_count, read_count};
+use super::time::DAY_NS;
 use crate::value::duration::CqlDuration;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;

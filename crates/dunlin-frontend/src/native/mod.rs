@@ -10,7 +10,6 @@ mod compiled;
 pub mod connection;
 mod describe;
 mod events;
-mod handshake;
 mod in_flight;
 mod input;
 mod job;

@@ -1,6 +1,5 @@
 //! A native protocol session: handles one connection's requests, independently of its socket.
 
-use super::handshake::{AUTHENTICATOR, credentials, supported};
 use super::job::{JobStatement, JobStatements, PlanningJob, StatementSource};
 use super::order::Access;
 use super::plan::{self, NativePlan};
@@ -15,17 +14,19 @@ use dunlin_cql::{ClientProtocol, FunctionSources, Operation, SessionState};
 use dunlin_native::request::{BatchQuery, BatchStatement, DecodedRequest, Parameters};
 use dunlin_native::response::{NativeErrorKind, NativeEvent, PreparedResult as Ready};
 use dunlin_native::{
-    ColumnSpecs, FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, RequestError,
+    ColumnSpecs, FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, ProtocolVersion,
+    RequestError,
 };
 use dunlin_query::PlannedStatement;
 use dunlin_query::QueryError;
 use dunlin_query::budget::BudgetReservation;
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::system::{fetch_traces, store_trace};
+use dunlin_query::system::{CQL_VERSION, fetch_traces, store_trace};
 use dunlin_query::{ClientServices, execute};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking};
+use dunlin_types::schema::role::Secret;
 use dunlin_types::{Consistency, MonoTime};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -550,4 +551,26 @@ impl NativeExecution {
             response
         }
     }
+}
+
+/// Authenticator class name that tells drivers to send a user name and password.
+const AUTHENTICATOR: &str = "org.apache.cassandra.auth.PasswordAuthenticator";
+
+/// Parses a SASL PLAIN message (RFC 4616) into user name and password. The format is authorisation identity,
+/// zero byte, name, zero byte, password. Drivers leave the authorisation identity empty, and it is ignored.
+fn credentials(token: &[u8]) -> Option<(String, Secret)> {
+    let mut parts = token.splitn(3, |byte| *byte == 0).skip(1);
+    let mut text = || String::from_utf8(parts.next()?.to_vec()).ok();
+    Some((text()?, Secret(text()?)))
+}
+
+/// Returns the response to `OPTIONS`.
+fn supported() -> NativeResponse {
+    let algorithms = FrameCompression::ALL.map(|algorithm| algorithm.name().to_owned());
+    let versions = ProtocolVersion::ALL.map(|version| format!("{0}/v{0}", version.number()));
+    NativeResponse::Supported(vec![
+        ("CQL_VERSION".to_owned(), vec![CQL_VERSION.to_owned()]),
+        ("COMPRESSION".to_owned(), algorithms.into()),
+        ("PROTOCOL_VERSIONS".to_owned(), versions.into()),
+    ])
 }

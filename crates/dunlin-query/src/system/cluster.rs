@@ -1,7 +1,8 @@
 //! `system.local`, `system.peers` and `system.peers_v2`: cluster members and their tokens.
 
-use super::cells::{INET, INT, SystemCell, TEXT, UUID, inet, int, text, texts};
-use super::definition::{SystemSource, SystemTable};
+use super::definition::{
+    INET, INT, SystemCell, SystemSource, SystemTable, TEXT, UUID, inet, int, text, texts,
+};
 use super::schema::version;
 use dunlin_ring::{Layout, Member, Partitioner};
 use dunlin_types::HostId;

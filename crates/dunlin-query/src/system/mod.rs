@@ -4,10 +4,8 @@
 //! missing column or row makes some drivers ignore a node or fail to connect, so names, types and nulls match
 //! Cassandra 4.0.
 
-mod cells;
 mod cluster;
 mod definition;
-mod indexes;
 mod schema;
 mod text;
 mod traces;
@@ -37,8 +35,12 @@ pub fn is_system_keyspace(keyspace: &str) -> bool {
 fn tables(protocol: ClientProtocol) -> &'static [SystemTable] {
     static TEXT: LazyLock<Vec<SystemTable>> = LazyLock::new(text::definitions);
     static NATIVE: LazyLock<Vec<SystemTable>> = LazyLock::new(|| {
-        let all =
-            [cluster::definitions(), schema::definitions(), indexes::definitions(), traces::definitions()];
+        let all = [
+            cluster::definitions(),
+            schema::definitions(),
+            schema::index_definitions(),
+            traces::definitions(),
+        ];
         all.into_iter().flatten().collect()
     });
     match protocol {

@@ -1,12 +1,12 @@
-//! `system_schema` and `system_virtual_schema`: keyspaces, tables, columns and user types.
+//! `system_schema` and `system_virtual_schema`: keyspaces, tables, columns, indexes and user types.
 
-use super::cells::{
-    BOOLEAN, DOUBLE, INT, SystemCell, TEXT, UUID, boolean, double, int, text, text_map, text_map_type, texts,
+use super::definition::{
+    BOOLEAN, DOUBLE, INT, SystemCell, SystemSource, SystemTable, TEXT, UUID, boolean, double, int, text,
+    text_map, text_map_type, texts,
 };
-use super::definition::{SystemSource, SystemTable};
-use dunlin_cql::schema::describe::cassandra_options;
+use dunlin_cql::schema::describe::{cassandra_options, index_target};
 use dunlin_cql::syntax::type_name::TypeName;
-use dunlin_types::schema::{ColumnKind, ColumnType, KeptOption, Replication, Schema, UserType};
+use dunlin_types::schema::{ColumnKind, ColumnType, IndexKind, KeptOption, Replication, Schema, UserType};
 use dunlin_types::{TableDef, TableId};
 use std::sync::{Arc, OnceLock};
 
@@ -342,4 +342,53 @@ fn columns_of(def: &TableDef) -> impl Iterator<Item = Vec<SystemCell>> {
             text(TypeName::of(&column.ty, column.is_multi_cell).to_string()),
         ]
     })
+}
+
+/// Returns `system_schema.indexes`, and `system."IndexInfo"`, which lists the indexes that this node has built.
+pub(super) fn index_definitions() -> Vec<SystemTable> {
+    vec![
+        SystemTable {
+            keyspace: "system_schema",
+            name: "indexes",
+            key_columns: 3,
+            columns: vec![
+                ("keyspace_name", TEXT),
+                ("table_name", TEXT),
+                ("index_name", TEXT),
+                ("kind", TEXT),
+                ("options", text_map_type()),
+            ],
+            rows: defined_indexes,
+        },
+        SystemTable {
+            keyspace: "system",
+            name: "IndexInfo",
+            key_columns: 2,
+            // As in Cassandra, `table_name` holds the name of the keyspace.
+            columns: vec![("table_name", TEXT), ("index_name", TEXT), ("value", ColumnType::Blob)],
+            rows: built_indexes,
+        },
+    ]
+}
+
+fn defined_indexes(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
+    sorted(source.view.schema.indexes().map(|(table, index)| {
+        let mut options = index.options.clone();
+        options.insert("target".to_owned(), index_target(table, index));
+        let options: Vec<_> = options.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let kind = if index.kind == IndexKind::Legacy { "COMPOSITES" } else { "CUSTOM" };
+        vec![text(&table.keyspace), text(&table.name), text(&index.name), text(kind), text_map(&options)]
+    }))
+}
+
+fn built_indexes(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
+    let backend = &source.services.backend;
+    let built = source.view.schema.indexes().filter(|(table, index)| backend.is_index_built(table.id, index));
+    sorted(built.map(|(table, index)| vec![text(&table.keyspace), text(&index.name), None]))
+}
+
+fn sorted(rows: impl Iterator<Item = Vec<SystemCell>>) -> Vec<Vec<SystemCell>> {
+    let mut rows: Vec<_> = rows.collect();
+    rows.sort_unstable();
+    rows
 }

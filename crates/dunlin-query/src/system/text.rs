@@ -1,7 +1,6 @@
 //! The `system` keyspace of the text protocol. All its columns have the type `text`.
 
-use super::cells::{SystemCell, TEXT, text};
-use super::definition::{SystemSource, SystemTable};
+use super::definition::{SystemCell, SystemSource, SystemTable, TEXT, text};
 use dunlin_cql::schema::describe;
 use dunlin_cql::system::KEYSPACE;
 use dunlin_cql::text::column_list;

@@ -1,7 +1,8 @@
 //! `system_traces`: sessions and events of the statements that native protocol clients trace.
 
-use super::cells::{INET, INT, SystemCell, TEXT, UUID, inet, int, text, text_map, text_map_type};
-use super::definition::{SystemSource, SystemTable};
+use super::definition::{
+    INET, INT, SystemCell, SystemSource, SystemTable, TEXT, UUID, inet, int, text, text_map, text_map_type,
+};
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::operation::authorization::AuthRequirement;

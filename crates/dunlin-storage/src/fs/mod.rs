@@ -10,7 +10,6 @@
 //! against this contract.
 
 mod aligned;
-mod descriptor;
 #[cfg(target_os = "linux")]
 mod direct;
 // The `MemFs` that `dunlin-testkit` exports implements the `Fs` of another copy of this crate, so unit tests

@@ -4,7 +4,7 @@
 //! opens a replacement before that, so new certificates take effect without interrupting calls.
 
 use super::dial::{Cause, ConnectionFailure, chain};
-use super::random::jittered;
+use super::endpoint::jittered;
 use super::shared::TransportShared;
 use crate::tls::{PeerRole, TlsIdentity};
 use quinn::{Connection, VarInt};

@@ -1,7 +1,7 @@
 //! State that the dialling side keeps for one peer: its connection, calls in flight and unsent frames.
 
 use super::calls::{CallTable, PendingCall};
-use super::random::jittered;
+use super::endpoint::jittered;
 use super::stats::PeerStats;
 use crate::interface::{Lane, TransportError};
 use bytes::Bytes;

@@ -1,7 +1,6 @@
 //! Certificate validity periods and expiry warnings.
 
-use super::certificates::read_certificates;
-use super::error::{TlsIdentityError, unreadable};
+use super::certificates::{TlsIdentityError, read_certificates, unreadable};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

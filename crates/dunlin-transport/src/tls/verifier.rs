@@ -1,7 +1,6 @@
 //! Verification of peer certificates, with rejection reasons that name the certificate's subject.
 
-use super::certificates::peer_name;
-use super::error::TlsIdentityError;
+use super::certificates::{TlsIdentityError, peer_name};
 use super::validity::date;
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

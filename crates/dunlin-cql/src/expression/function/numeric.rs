@@ -2,7 +2,7 @@
 
 use super::decimal;
 use crate::error::{PlanError, PlanResult, function_failure};
-use crate::expression::format::java_float_text;
+use crate::expression::json::java_float_text;
 use crate::syntax::term::Operator;
 use crate::value::decimal::{DIGITS_MAX, Decimal};
 use crate::value::number::parse_decimal;

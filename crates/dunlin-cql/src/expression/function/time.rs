@@ -3,8 +3,8 @@
 use super::numeric::low_bits;
 use crate::error::{PlanError, PlanResult, function_failure, invalid};
 use crate::expression::environment::Environment;
-use crate::value::calendar::{CivilDate, DAY_MS, DAY_NS};
 use crate::value::duration::CqlDuration;
+use crate::value::time::{CivilDate, DAY_MS, DAY_NS};
 use bytes::Bytes;
 use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
 use uuid::timestamp::UUID_TICKS_BETWEEN_EPOCHS;
