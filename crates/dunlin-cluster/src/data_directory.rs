@@ -1,6 +1,5 @@
 //! Cluster metadata in the data directory: loads it at startup, checks it against `node.toml` and the
-//! configuration, and saves the ring layouts and staged topology changes ([`LayoutChain`]). The schema is
-//! saved by [`SchemaAcceptor`].
+//! configuration, and saves the chain ([`LayoutChain`]). The schema is saved by [`SchemaAcceptor`].
 
 use crate::identity::{Identity, IdentityError};
 use crate::membership::parts::MembershipParts;
@@ -65,7 +64,7 @@ pub enum MembershipError {
     Tables(String),
 }
 
-/// Ring layouts and schema as loaded from the data directory at startup.
+/// Chain and schema as loaded from the data directory at startup.
 pub(crate) struct StoredState {
     pub(crate) chain: Option<LayoutChain>,
     pub(crate) acceptor: SchemaAcceptor,
@@ -74,7 +73,7 @@ pub(crate) struct StoredState {
 }
 
 impl StoredState {
-    /// Loads and checks the saved ring layouts and schema, and creates the schema's tables in storage.
+    /// Loads and checks the saved chain and schema, and creates the schema's tables in storage.
     pub(crate) fn open(parts: &MembershipParts) -> Result<StoredState, MembershipError> {
         let MembershipParts { fs, identity, settings, tables, .. } = parts;
         create_dirs(&**fs, state_file::DIR)?;

@@ -128,8 +128,7 @@ impl Identity {
         let previous = old.as_ref().map_or(0, |f| f.generation);
         let rolled_back = exists(&*fs, RESTORED).map_err(|e| io_error(dir, RESTORED, e))?;
         let skipped = if rolled_back { RESTORE_SKIPS } else { 0 };
-        // Seconds since 1970 as a lower bound keep generations increasing even if the directory is an older
-        // copy.
+        // Seconds since 1970 as a lower bound keep generations increasing even after a rollback.
         let generation = (previous + 1).max(runtime.wall().0 / 1_000_000) + skipped;
         debug_assert!(generation > previous, "invariant V1: every start opens a new incarnation");
         let first_start = old.is_none();

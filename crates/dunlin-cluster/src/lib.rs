@@ -1,9 +1,8 @@
 //! Cluster management for one node: identity, membership, bootstrap, schema consensus and cluster time.
 //!
-//! [`Membership`] keeps this node's gossip state, ring layouts (numbered versions of the token ring) and
-//! schema in sync with the cluster, and publishes the snapshot of them (the *view*) that requests use. All of
-//! that is one state behind one lock, in a small core (`membership/shared`). Components around the core own
-//! the background tasks and the operator commands:
+//! [`Membership`] keeps this node's gossip state, chain and schema in sync with the cluster, and publishes the
+//! snapshot of them (the *view*) that requests use. All of that is one state behind one lock, in a small core
+//! (`membership/shared`). Components around the core own the background tasks and the operator commands:
 //!
 //! | directory | purpose |
 //! |---|---|

@@ -21,9 +21,9 @@ pub enum MembershipMessage {
     SynAck(SynAck, Micros),
     /// Completes a gossip exchange or announces a shutdown. The response is `Done`.
     Ack(Ack),
-    /// The sender's ring layouts and staged topology changes, if it has a cluster. The response holds the
-    /// receiver's after merging the two, so this one message serves to discover a cluster and to push and
-    /// pull topology changes. A node without a cluster responds to every member's message with `Done`.
+    /// The sender's chain, if it has a cluster. The response holds the receiver's after merging the two, so this
+    /// one message serves to discover a cluster and to push and pull topology changes. A node without a cluster
+    /// responds to every member's message with `Done`.
     Chain(ChainMessage),
     /// Delta of the sender's committed schema. The response is another `Schema`, sent after the receiver has
     /// applied the delta.
@@ -36,15 +36,14 @@ pub enum MembershipMessage {
     Done,
     /// The request was rejected.
     Rejected(MembershipRejection),
-    /// Handshake that detects a data directory replaced by an older copy. The response is another `History`.
+    /// Handshake that detects a rollback. The response is another `History`.
     History(HistoryMessage),
     /// The sender's host id and durable commit log position, which the receiver stores to detect a later
     /// rollback of the sender's data directory. The response is another `Progress`.
     Progress(HostId, RunProgress),
 }
 
-/// Payload of [`MembershipMessage::History`], the handshake that detects a data directory replaced by an
-/// older copy.
+/// Payload of [`MembershipMessage::History`], the handshake that detects a rollback.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HistoryMessage {
     /// Host id of the sender.
@@ -58,8 +57,8 @@ pub struct HistoryMessage {
     pub reports: Vec<(HostId, Vec<RunProgress>)>,
 }
 
-/// Payload of [`MembershipMessage::Chain`]: a node's ring layouts or, if it has no cluster, the state of its
-/// search for one.
+/// Payload of [`MembershipMessage::Chain`]: a node's chain or, if it has no cluster, the state of its search for
+/// one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ChainMessage {
     /// Host id of the sender.
@@ -68,7 +67,7 @@ pub struct ChainMessage {
     pub cluster_name: String,
     /// Internode address of the sender.
     pub address: SocketAddr,
-    /// The sender's ring layouts and staged topology changes, or `None` if it has no cluster.
+    /// The sender's chain, or `None` if it has no cluster.
     pub chain: Option<LayoutChain>,
     /// Addresses that the sender queries for cluster discovery. Empty once it has a cluster.
     pub seeds: Vec<SocketAddr>,

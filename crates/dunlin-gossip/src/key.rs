@@ -29,8 +29,7 @@ pub const STATUS: &str = "status";
 pub const NOT_READY_REASONS: &str = "obstacles";
 /// Gossip key for the size of the node's data in bytes, as decimal text.
 pub const LOAD: &str = "load";
-/// Gossip key for the hash of the node's ring layouts and staged topology changes. Peers with a different
-/// hash fetch them.
+/// Gossip key for the hash of the node's chain. Peers with a different hash fetch it.
 pub const CHAIN_DIGEST: &str = "chain_digest";
 /// Gossip key for the digest of the node's schema.
 pub const SCHEMA_DIGEST: &str = "schema_digest";

@@ -47,7 +47,7 @@ pub struct VnodeRepairStatus {
     /// Time before which the vnode's tombstones have reached all other owners (the maximum time if there are none),
     /// or an owner with which it has not been repaired yet.
     pub repaired_at: Result<Micros, HostId>,
-    /// Time before which compaction may purge the vnode's tombstones; zero if it may purge none.
+    /// The vnode's purge horizon; zero if compaction may purge no tombstones.
     pub limit: Micros,
 }
 

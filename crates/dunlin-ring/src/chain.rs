@@ -316,8 +316,8 @@ impl LayoutChain {
         self.abandoned.len() != before
     }
 
-    /// Merges a peer's ring layouts, staged changes and member progress into `self`, and returns whether
-    /// anything changed. Commutative, associative and idempotent. State from another cluster is ignored.
+    /// Merges a peer's chain into `self`, and returns whether anything changed. Commutative, associative and
+    /// idempotent. State from another cluster is ignored.
     pub fn merge(&mut self, other: &LayoutChain) -> bool {
         if other.base.cluster != self.base.cluster {
             return false;

@@ -109,8 +109,8 @@ impl fmt::Debug for TableId {
 pub struct Generation(pub u64);
 
 /// Actor in a version vector, also called an incarnation: a host id plus the generation of its current start.
-/// Because the generation changes at every start, a node that lost unsynced writes, was restored, or runs on
-/// an older copy of its data directory never reuses a dot (invariant V1).
+/// Because the generation changes at every start, a node that lost unsynced writes, was restored, or was rolled
+/// back never reuses a dot (invariant V1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Actor {
     /// Host id of the node.

@@ -82,7 +82,7 @@ pub(super) struct QuorumReads {
     pub receipts: Vec<Receipt>,
     /// Highest ballot floor.
     pub floor: Micros,
-    /// Time before which deletions may have been purged.
+    /// The purge horizon.
     purgeable_before: Micros,
     /// The slices that were not read to their end.
     cuts: Vec<(Slice, Cut)>,

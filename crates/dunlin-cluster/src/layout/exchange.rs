@@ -1,4 +1,4 @@
-//! Propagation of ring layouts and staged topology changes (the *layout chain*) between nodes.
+//! Propagation of the chain between nodes.
 
 use crate::data_directory::check_ring_settings;
 use crate::discovery::{ADDRESSES_MAX, Discovery};
@@ -13,13 +13,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Minimum interval between two broadcasts of changed ring layouts to peers.
+/// Minimum interval between two broadcasts of a changed chain to peers.
 const BROADCAST_INTERVAL: Duration = Duration::from_millis(2);
-/// Maximum number of peers to which changed ring layouts are pushed at once. Other peers see the new digest
-/// in gossip and fetch them.
+/// Maximum number of peers to which a changed chain is pushed at once. Other peers see the new digest in gossip and
+/// fetch it.
 const BROADCAST_PEERS_MAX: usize = 32;
 
-/// Sends this node's ring layouts and staged topology changes to peers, and merges theirs.
+/// Sends this node's chain to peers, and merges theirs.
 pub(crate) struct LayoutExchange {
     core: Arc<MembershipCore>,
     peers: Arc<PeerClient>,
@@ -35,8 +35,7 @@ impl LayoutExchange {
         Arc::new(LayoutExchange { core: core.clone(), peers: peers.clone(), discovery: discovery.clone() })
     }
 
-    /// Builds the message that carries this node's ring layouts and staged topology changes or, if it has no
-    /// cluster, the state of its search for one.
+    /// Builds the message that carries this node's chain or, if it has no cluster, the state of its search for one.
     pub(crate) fn chain_message(&self) -> ChainMessage {
         let (from, chain, replaces) = {
             let state = self.core.state.lock();
@@ -58,9 +57,8 @@ impl LayoutExchange {
         }
     }
 
-    /// Merges a peer's ring layouts and staged topology changes, or adopts the peer's cluster if this node
-    /// has none. `is_response` means that the message responds to a request sent since this node started, and
-    /// so is current.
+    /// Merges a peer's chain, or adopts the peer's cluster if this node has none. `is_response` means that the
+    /// message responds to a request sent since this node started, and so is current.
     pub(crate) async fn merge_chain(&self, message: ChainMessage, is_response: bool) -> Result<(), String> {
         if message.cluster_name != self.core.settings.cluster_name {
             return Err(format!(
@@ -92,8 +90,7 @@ impl LayoutExchange {
         })
     }
 
-    /// Exchanges ring layouts and staged topology changes with the node at `address`, and returns whether it
-    /// responded.
+    /// Exchanges chains with the node at `address`, and returns whether it responded.
     pub(crate) async fn fetch_chain(&self, address: SocketAddr) -> bool {
         let message = MembershipMessage::Chain(self.chain_message());
         let Some(MembershipMessage::Chain(response)) = self.peers.send_request(address, &message).await
@@ -106,8 +103,7 @@ impl LayoutExchange {
         true
     }
 
-    /// Pushes each change of the ring layouts or of topology change progress to live peers immediately, and
-    /// merges their responses.
+    /// Pushes each change of the chain to live peers immediately, and merges their responses.
     pub(crate) async fn broadcast_loop(self: Arc<Self>) {
         loop {
             self.core.broadcast_now.notified().await;

@@ -1,5 +1,5 @@
-//! Persistence of the ring layouts and staged topology changes (the *layout chain*). A modified chain is a
-//! private draft until a background task has saved it, off the node's main thread.
+//! Persistence of the chain. A modified chain is a private draft until a background task has saved it, off the
+//! node's main thread.
 
 use crate::data_directory::LAYOUTS;
 use crate::membership::shared::MembershipCore;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Delay after a failed attempt to save the ring layouts to disk.
+/// Delay after a failed attempt to save the chain to disk.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Error returned for an operator's topology command.
@@ -38,10 +38,10 @@ pub enum OperateError {
     Stage(#[from] StageError),
 }
 
-/// Records requested topology changes, and saves them with the ring layouts to disk before they take effect.
+/// Records requested topology changes, and saves them with the chain to disk before they take effect.
 pub(crate) struct LayoutStore {
     core: Arc<MembershipCore>,
-    /// Signalled when unsaved changes to the ring layouts have been written to disk or discarded.
+    /// Signalled when unsaved changes to the chain have been written to disk or discarded.
     saved: Notify,
 }
 
@@ -88,7 +88,7 @@ impl LayoutStore {
         }
     }
 
-    /// Waits until all unsaved changes to the ring layouts have been written to disk or discarded.
+    /// Waits until all unsaved changes to the chain have been written to disk or discarded.
     pub(crate) async fn wait_until_saved(&self) {
         loop {
             let mut saved = pin!(self.saved.notified());

@@ -1,4 +1,4 @@
-//! Fetches the ring layouts and the schema from peers that have different ones.
+//! Fetches the chain and the schema from peers that have different ones.
 
 use crate::layout::exchange::LayoutExchange;
 use crate::membership::peers::PeerClient;
@@ -10,7 +10,7 @@ use dunlin_types::HostId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Fetches ring layouts and schema from peers in background tasks, one at a time per peer.
+/// Fetches the chain and schema from peers in background tasks, one at a time per peer.
 pub(crate) struct MetadataFetcher {
     core: Arc<MembershipCore>,
     peers: Arc<PeerClient>,
@@ -36,8 +36,8 @@ impl MetadataFetcher {
         })
     }
 
-    /// Fetches a peer's ring layouts and schema if its gossiped digests differ from this node's, or if this
-    /// node is starting and has not compared them with that peer yet.
+    /// Fetches a peer's chain and schema if its gossiped digests differ from this node's, or if this node is
+    /// starting and has not compared them with that peer yet.
     pub(crate) fn reconcile_with(self: &Arc<Self>, peer: HostId) {
         self.gate.report_progress(peer);
         let (chain, schema, address) = {
@@ -65,7 +65,7 @@ impl MetadataFetcher {
         }
     }
 
-    /// Fetches a peer's ring layouts and schema, after a request revealed that the peer has a newer ring.
+    /// Fetches a peer's chain and schema, after a request revealed that the peer has a newer ring.
     pub(crate) fn fetch_from(self: &Arc<Self>, peer: HostId) {
         let address = self.core.state.lock().gossip.state(peer).and_then(|s| s.address());
         if let Some(address) = address {

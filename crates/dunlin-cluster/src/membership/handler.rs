@@ -131,7 +131,7 @@ impl MessageHandler {
         }
     }
 
-    /// Serves a request for ring layouts from the node `name`.
+    /// Serves a request for the chain from the node `name`.
     async fn exchange_chain(&self, message: ChainMessage, name: &str) -> Result<MembershipMessage, String> {
         let (from, address, replaces) = (message.from, message.address, message.replaces.clone());
         self.core.state.lock().check_name(from, name)?;

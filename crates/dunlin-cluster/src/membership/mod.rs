@@ -1,5 +1,5 @@
-//! The membership service: composes the components that keep this node's gossip state, ring layouts and
-//! schema in sync with the cluster, and starts and stops their tasks.
+//! The membership service: composes the components that keep this node's gossip state, chain and schema in sync
+//! with the cluster, and starts and stops their tasks.
 
 pub(crate) mod fetcher;
 pub(crate) mod gossip;
@@ -69,7 +69,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Loads the saved ring layouts and schema, and makes them available to requests. Sends no messages until
+    /// Loads the saved chain and schema, and makes them available to requests. Sends no messages until
     /// [`Membership::start`] is called.
     ///
     /// # Errors
@@ -215,8 +215,7 @@ impl Membership {
         self.core.me()
     }
 
-    /// Returns a copy of the saved ring layouts and staged topology changes, or `None` if this node has no
-    /// cluster yet.
+    /// Returns a copy of the saved chain, or `None` if this node has no cluster yet.
     pub fn chain(&self) -> Option<LayoutChain> {
         self.core.chain()
     }
@@ -253,14 +252,14 @@ impl Membership {
         &self.streamer
     }
 
-    /// Returns the component that detects a data directory replaced by an older copy, from the commit log
-    /// positions that nodes report to each other.
+    /// Returns the component that detects a rollback, from the commit log positions that nodes report to each
+    /// other.
     pub fn rollback(&self) -> &RollbackDetector {
         &self.rollback
     }
 
-    /// Returns the gate that holds back replica requests to and from a peer until both nodes have checked
-    /// that neither data directory was replaced by an older copy.
+    /// Returns the gate that holds back replica requests to and from a peer until both nodes have checked that
+    /// neither was rolled back.
     pub fn gate(&self) -> &Arc<TrafficGate> {
         &self.gate
     }

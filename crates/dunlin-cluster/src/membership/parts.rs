@@ -47,8 +47,7 @@ pub struct MembershipParts {
     pub tables: Arc<dyn SchemaSink>,
     /// Readiness state of this node. Membership updates it and gossips it to peers.
     pub readiness: Arc<Readiness>,
-    /// Commit log positions that this node and its peers reached in each process run, used to detect a data
-    /// directory replaced by an older copy.
+    /// Commit log positions that this node and its peers reached in each process run, used to detect a rollback.
     pub runs: RunLog,
     /// Storage engine, used to read the durable commit log position.
     pub engine: Arc<Engine>,

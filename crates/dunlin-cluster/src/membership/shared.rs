@@ -74,9 +74,9 @@ pub(crate) struct MembershipCore {
     pub(crate) verified: Arc<VerifiedPeers>,
     /// Signalled when this node's gossip values have changed.
     pub(crate) gossip_now: Notify,
-    /// Signalled when changed ring layouts have been saved and must be pushed to peers.
+    /// Signalled when a changed chain has been saved and must be pushed to peers.
     pub(crate) broadcast_now: Notify,
-    /// Signalled when the ring layouts or staged topology changes were modified and must be saved.
+    /// Signalled when the chain was modified and must be saved.
     pub(crate) save_now: Notify,
     /// Held while this node stores the cluster that it has created or discovered; see
     /// [`MembershipCore::enter_cluster`].
@@ -87,8 +87,8 @@ pub(crate) struct MembershipCore {
 }
 
 impl MembershipCore {
-    /// Builds the membership state from the saved ring layouts and schema, and publishes its first snapshot
-    /// (view) for requests.
+    /// Builds the membership state from the saved chain and schema, and publishes its first snapshot (view) for
+    /// requests.
     pub(crate) fn new(
         parts: MembershipParts,
         chain: Option<LayoutChain>,
@@ -221,8 +221,7 @@ impl MembershipCore {
         self.state.lock().chain.is_some()
     }
 
-    /// Returns a copy of the saved ring layouts and staged topology changes, or `None` if this node has no
-    /// cluster yet.
+    /// Returns a copy of the saved chain, or `None` if this node has no cluster yet.
     pub(crate) fn chain(&self) -> Option<LayoutChain> {
         self.state.lock().chain.clone()
     }
@@ -243,9 +242,9 @@ impl MembershipCore {
         result.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
     }
 
-    /// Makes this node part of its first cluster by running `enter`, which stores the cluster's files and then
-    /// sets its ring layouts in the membership state. Until then the node behaves as if it had no cluster. Calls
-    /// run one at a time, and do nothing if the node has a cluster by then.
+    /// Makes this node part of its first cluster by running `enter`, which stores the cluster's files and then sets
+    /// its chain in the membership state. Until then the node behaves as if it had no cluster. Calls run one at a
+    /// time, and do nothing if the node has a cluster by then.
     pub(crate) async fn enter_cluster(
         &self,
         enter: impl Future<Output = Result<(), String>> + Send + 'static,
@@ -265,14 +264,14 @@ impl MembershipCore {
         result.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
     }
 
-    /// Durably records the cluster of `chain`, and `chain` as its ring layouts. Blocks on disk I/O.
+    /// Durably records `chain` and its cluster. Blocks on disk I/O.
     pub(crate) fn save_first_chain(&self, chain: &LayoutChain) -> Result<(), String> {
         LAYOUTS.save(&*self.fs, chain).map_err(|e| e.to_string())?;
         self.identity.set_cluster(chain.cluster()).map_err(|e| e.to_string())
     }
 
-    /// Marks the data directory as replaced by an older copy and exits the process. The next start refetches
-    /// the data from other replicas, and uses a generation above `known`.
+    /// Marks the data directory as rolled back and exits the process. The next start refetches the data from other
+    /// replicas, and uses a generation above `known`.
     pub(crate) fn exit_rolled_back(&self, known: Generation, reason: &str) {
         // The other workers run until the process exits.
         self.readiness.set_not_ready(NotReadyReason::Draining, "the node is shutting down; use another node");

@@ -54,7 +54,7 @@ impl ObservedNode {
 pub struct TopologySnapshot {
     /// All known nodes, as returned by [`ClusterStatus::nodes`].
     pub nodes: Vec<ObservedNode>,
-    /// Ring layouts and staged changes, or `None` if this node is not part of a cluster yet.
+    /// The chain, or `None` if this node is not part of a cluster yet.
     pub chain: Option<LayoutChain>,
     /// Staged changes that are blocked because they would lose data.
     pub blocked: Vec<BlockedChangeReport>,
@@ -169,8 +169,7 @@ impl ClusterStatus {
         })
     }
 
-    /// Checks whether this node has caught up with its cluster's ring layouts and schema, as far as it can
-    /// tell.
+    /// Checks whether this node has caught up with its cluster's chain and schema, as far as it can tell.
     pub fn has_caught_up(&self) -> bool {
         let state = self.core.state.lock();
         let Some(chain) = &state.chain else { return false };

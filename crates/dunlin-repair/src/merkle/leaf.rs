@@ -15,9 +15,9 @@ pub struct LeafRead {
     pub sum: HashSum,
     /// Number of records in the leaf's token range, including long-deleted ones that are left out of `sum`.
     pub records: u32,
-    /// Earliest purge horizon (the time before which deleted records are left out) for which `sum` is valid.
+    /// Earliest purge horizon for which `sum` is valid.
     pub from: Micros,
-    /// Latest purge horizon (the time before which deleted records are left out) for which `sum` is valid.
+    /// Latest purge horizon for which `sum` is valid.
     pub upto: Micros,
 }
 

@@ -76,7 +76,7 @@ impl PaxosPurgeLimits {
         }
     }
 
-    /// Returns the time before which Paxos allows a vnode's tombstones to be purged.
+    /// Returns the latest purge horizon that Paxos allows for a vnode.
     pub(super) fn limit(&self, table: &TableView, vnode: &OwnedVnode) -> Micros {
         if table.base.is_none() && !table.def.has_paxos_table {
             return Micros(u64::MAX);

@@ -56,7 +56,7 @@ struct DeletionEvidence {
     /// Owners that have not lost data, each with the number of local records that it lacks or has in a different
     /// version.
     intact_owners: BTreeMap<HostId, u64>,
-    /// Latest time before which any owner that has not lost data may have purged tombstones.
+    /// Latest purge horizon of any owner that has not lost data.
     purged: Micros,
 }
 

@@ -45,8 +45,7 @@ pub struct RangeRoot {
 pub struct DifferingRange {
     /// Index of the range in the request.
     pub index: u32,
-    /// Time before which deleted or expired records are left out of the comparison: the later of the two
-    /// replicas' purge horizons.
+    /// Horizon of the comparison: the later of the two replicas' purge horizons.
     pub horizon: Micros,
     /// The responder's Merkle root, leaving out records deleted or expired before `horizon`.
     pub root: RepairDigest,
@@ -95,8 +94,7 @@ impl RepairPurpose {
 pub struct RangeSlice {
     /// Tokens that the slice covers.
     pub tokens: TokenRange,
-    /// Time before which deleted or expired records may have been purged; the same as in the enclosing
-    /// [`DifferingRange`].
+    /// The purge horizon; the same as in the enclosing [`DifferingRange`].
     pub horizon: Micros,
 }
 
@@ -217,8 +215,7 @@ pub enum RepairRequest {
         table: TableId,
         /// Token range that the tree covers.
         range: TokenRange,
-        /// Time before which deleted or expired records are left out of the tree, as returned in
-        /// [`RepairResponse::Differ`].
+        /// Horizon of the tree, as returned in [`RepairResponse::Differ`].
         horizon: Micros,
         /// Tree level of the parents; the root is level 0.
         level: u8,

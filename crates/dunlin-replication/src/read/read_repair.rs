@@ -161,7 +161,7 @@ impl<'a> ReadRepair<'a> {
 }
 
 impl Coordinator {
-    /// Returns the time before which deletions may have been purged. Half of the purge margin allows for clock errors.
+    /// Returns the purge horizon. Half of the purge margin allows for clock errors.
     pub fn purgeable_before(&self, table: &TableDef) -> Micros {
         table.grace_start(self.core.config.repair.purge_margin / 2, self.core.runtime.wall())
     }

@@ -24,8 +24,8 @@ pub trait PeerSync: Send + Sync {
     /// current cluster view.
     fn compare_schema(&self, peer: HostId) -> BoxFuture<'static, bool>;
 
-    /// Exchanges durable commit log positions with a peer, so that either node can later detect that the
-    /// other's data directory was replaced by an older copy. Returns whether the exchange succeeded.
+    /// Exchanges durable commit log positions with a peer, so that either node can later detect that the other's
+    /// data directory was rolled back. Returns whether the exchange succeeded.
     fn exchange_progress(&self, _peer: HostId) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(true))
     }

@@ -1,5 +1,4 @@
-//! Binary encoding of a [`LayoutChain`] (the ring layouts in effect and the staged topology changes), used
-//! for its digest, on disk and between nodes.
+//! Binary encoding of a [`LayoutChain`], used for its digest, on disk and between nodes.
 
 use super::LayoutChain;
 use crate::layout::{Layout, LayoutDigest, LayoutError};

@@ -250,7 +250,7 @@ fn restored_replica_resynchronises_before_others_drop_their_ranges() {
         let older = disks[2].fork();
         write(&nodes[1], |i| format!("DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE k = '{i}'")).await;
         wait_until_purged(&nodes, table).await;
-        // Create a table that the older copy of the disk does not have.
+        // Create a table that the rollback loses.
         ok(&nodes[0], "CREATE TABLE dunlin.later (k text PRIMARY KEY, v text)").await;
         write(&nodes[0], |i| {
             format!("INSERT INTO dunlin.later (k, v) VALUES ('{i}', 'v') USING CONSISTENCY ALL")

@@ -151,8 +151,7 @@ impl SimCluster {
         healthy
     }
 
-    /// Returns whether `chain` (the ring layouts and staged changes) has no topology change pending, and
-    /// every member is ready and has the same `chain`.
+    /// Returns whether `chain` has no topology change pending, and every member is ready and has the same `chain`.
     fn is_stable(&self, chain: &LayoutChain) -> bool {
         let nodes = self.running_all();
         let agrees = |running: &RunningNode| {

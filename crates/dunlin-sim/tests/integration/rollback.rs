@@ -1,4 +1,4 @@
-//! Tests that a disk replaced with an older copy is detected, and that no data on the other replicas is lost.
+//! Tests that a rollback is detected, and that no data on the other replicas is lost.
 
 use dunlin_sim::cli::run_all;
 use dunlin_sim::fault::{PlannedFault, SimFault};

@@ -55,8 +55,8 @@ const RECORD_BYTES_MAX: usize = dunlin_types::limits::RECORD_BYTES_MAX;
 
 /// The runs (starts) of the engine whose writes the data directory contains, by their random ids.
 ///
-/// An older copy of a directory reuses log positions, but in another run. It either lacks the run that issued a later
-/// cursor, or has it end before the cursor's position.
+/// A directory that was rolled back reuses log positions, but in another run. It either lacks the run that issued a
+/// later cursor, or has it end before the cursor's position.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LogHistory {
     /// Id of the current run.

@@ -16,15 +16,13 @@ use dunlin_types::{Micros, Token, TokenRange};
 pub struct PurgeRule {
     /// Reference time: values that expire at or before it count as expired.
     now: Micros,
-    /// For each token range, the time before which its tombstones may be purged. The ranges are sorted and
-    /// disjoint.
+    /// The purge horizon of each token range. The ranges are sorted and disjoint.
     horizons: Vec<(TokenRange, Micros)>,
 }
 
 impl PurgeRule {
-    /// Creates a rule as of `now` from token ranges, each with the time before which its tombstones may be
-    /// purged. Nothing is purged for tokens outside the ranges. Returns `None` if ranges overlap or a range
-    /// ends before it starts.
+    /// Creates a rule as of `now` from token ranges, each with its purge horizon. Nothing is purged for tokens
+    /// outside the ranges. Returns `None` if ranges overlap or a range ends before it starts.
     pub fn new(now: Micros, ranges: impl IntoIterator<Item = (TokenRange, Micros)>) -> Option<PurgeRule> {
         let mut horizons: Vec<_> = ranges.into_iter().collect();
         horizons.sort_unstable_by_key(|(range, _)| range.first);
@@ -56,7 +54,7 @@ impl PurgeRule {
         record.purgeable_at().is_some_and(|at| at < before) && record.dead_at.is_some_and(|at| at <= self.now)
     }
 
-    /// Returns the latest time before which tombstones may be purged for any token in `range`.
+    /// Returns the latest purge horizon of any token in `range`.
     pub(crate) fn latest_horizon(&self, range: TokenRange) -> Option<Micros> {
         let from = self.horizons.partition_point(|(r, _)| r.last < range.first);
         self.horizons[from..].iter().take_while(|(r, _)| r.first <= range.last).map(|(_, at)| *at).max()

@@ -123,8 +123,7 @@ pub(crate) struct LsmTable {
     /// Log position up to which the table is flushed. Also locked while the set of SSTables is changed or
     /// snapshotted.
     flushed: Mutex<LogPosition>,
-    /// For each SSTable, by sequence number, the latest time before which tombstones were purged when it was
-    /// written.
+    /// For each SSTable, by sequence number, the latest purge horizon with which it was written.
     purged: Mutex<BTreeMap<u64, Micros>>,
     /// End of the checkpoint file; `None` if the next checkpoint must replace it. Lock order: after `flushed`.
     pub(crate) checkpoint_end: Mutex<Option<CheckpointFileEnd>>,
@@ -339,8 +338,7 @@ impl LsmTable {
         *self.purge.lock() = Some(Arc::new(rule));
     }
 
-    /// Returns the time before which tombstones were purged when the SSTable `sequence` was written, if any
-    /// were allowed to be.
+    /// Returns the purge horizon with which the SSTable `sequence` was written, if it had one.
     pub(crate) fn applied_horizon(&self, sequence: u64) -> Option<Micros> {
         self.purged.lock().get(&sequence).copied()
     }

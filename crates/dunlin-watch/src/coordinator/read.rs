@@ -11,7 +11,7 @@ use dunlin_types::{
 };
 
 impl WatchRound<'_> {
-    /// Returns the time before which deletions may have been purged.
+    /// Returns the purge horizon.
     pub fn purgeable_before(&self) -> Micros {
         self.watch.coordinator.purgeable_before(&self.table.def)
     }

@@ -22,7 +22,7 @@ impl MembershipState {
         at: SocketAddr,
     ) -> Result<Option<HostId>, String> {
         let Some(chain) = &self.chain else { return Ok(None) };
-        // The replacement is complete, and the node was started from an older copy of its directory.
+        // The replacement is complete, and the node was then rolled back.
         if chain.completed().contains(newcomer) {
             return Ok(None);
         }

@@ -34,13 +34,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Mutable membership state: gossip, ring layouts and schema, guarded by a single lock.
+/// Mutable membership state: gossip, chain and schema, guarded by a single lock.
 pub(crate) struct MembershipState {
     pub(crate) gossip: Gossip,
-    /// Ring layouts (versions of the token ring) and staged topology changes as saved on disk. Only this copy
-    /// is visible to peers and used for requests.
+    /// The chain as saved on disk. Only this copy is visible to peers and used for requests.
     pub(crate) chain: Option<LayoutChain>,
-    /// Modified copy of `chain` (the ring layouts and staged topology changes) that has not been saved yet.
+    /// Modified copy of `chain` that has not been saved yet.
     pub(crate) draft: Option<LayoutChain>,
     pub(crate) schema: Arc<Schema>,
     /// Paxos ballot under which `schema` is known to be committed.
@@ -86,8 +85,8 @@ impl MembershipState {
         self.schema = schema;
     }
 
-    /// Returns a modifiable copy of the ring layouts and staged topology changes, or `None` if this node has
-    /// no cluster. Modifications take effect only once they are saved.
+    /// Returns a modifiable copy of the chain, or `None` if this node has no cluster. Modifications take effect
+    /// only once they are saved.
     pub(crate) fn draft(&mut self) -> Option<&mut LayoutChain> {
         if self.draft.is_none() {
             self.draft = self.chain.clone();
@@ -95,8 +94,8 @@ impl MembershipState {
         self.draft.as_mut()
     }
 
-    /// Discards the unsaved modifications of the ring layouts and staged topology changes. Peers will resend
-    /// theirs, and this node will recompute its own.
+    /// Discards the unsaved modifications of the chain. Peers will resend theirs, and this node will recompute its
+    /// own.
     pub(crate) fn discard_draft(&mut self) {
         self.draft = None;
         self.join_request.staged_for = None;
@@ -192,8 +191,7 @@ impl MembershipState {
         view
     }
 
-    /// Returns the live peers whose ring layouts or topology change progress differ from this node's,
-    /// according to their gossiped digests.
+    /// Returns the live peers whose chains differ from this node's, according to their gossiped digests.
     pub(crate) fn peers_with_different_chain(&self) -> Vec<(HostId, SocketAddr)> {
         let mine = self.gossip.value(self.me(), key::CHAIN_DIGEST);
         let peers = self.gossip.peers().into_iter().filter(|p| p.up);
@@ -213,12 +211,11 @@ pub(crate) fn schema_digest((clock, host): SchemaStamp) -> Bytes {
     Bytes::from([clock.0.to_be_bytes().as_slice(), &host.0].concat())
 }
 
-/// Progress of the startup sync: the peers with which this node has exchanged ring layouts and schema since
-/// it started.
+/// Progress of the startup sync: the peers with which this node has exchanged chain and schema since it started.
 #[derive(Debug, Default)]
 pub(crate) struct StartupSync {
     pub(crate) layouts: BTreeSet<HostId>,
-    /// Peers whose ring layouts this node has merged in memory but not yet saved to disk.
+    /// Peers whose chains this node has merged in memory but not yet saved to disk.
     pub(crate) layouts_unsaved: BTreeSet<HostId>,
     pub(crate) schema: BTreeSet<HostId>,
     /// Members whose committed schema this node has. Unlike `schema`, it includes those that accepted a newer

@@ -244,8 +244,8 @@ impl MembershipState {
             && self.rollback.is_verified(host)
     }
 
-    /// Returns whether this node is starting and must still exchange ring layouts and schema with `host`,
-    /// even if its gossiped digests match, since those may be stale.
+    /// Returns whether this node is starting and must still exchange chain and schema with `host`, even if its
+    /// gossiped digests match, since those may be stale.
     pub(crate) fn needs_startup_sync(&self, host: HostId) -> bool {
         !self.startup_sync.is_complete && !self.has_synced_with(host)
     }

@@ -18,9 +18,9 @@ use std::sync::Arc;
 pub(crate) struct Effects {
     /// New snapshot of the ring, schema and peer liveness to publish to requests, if any of them changed.
     pub(crate) view: Option<View>,
-    /// Whether the ring layouts or staged topology changes were modified and must be saved to disk.
+    /// Whether the chain was modified and must be saved to disk.
     pub(crate) save_chain: bool,
-    /// Whether newly saved ring layouts or topology change progress must be pushed to peers.
+    /// Whether a newly saved chain must be pushed to peers.
     pub(crate) broadcast_chain: bool,
     /// Whether this node's gossip values changed, so that a round should start immediately.
     pub(crate) gossip_now: bool,

@@ -22,7 +22,7 @@ struct TableRepairState {
     missing: BTreeMap<HostId, usize>,
     /// Number of vnodes whose local data is lost or stale and must be refetched from the other replicas.
     stale: usize,
-    /// Time before which tombstones may be purged in every owned vnode.
+    /// Earliest purge horizon of the owned vnodes.
     allowed: Micros,
 }
 
