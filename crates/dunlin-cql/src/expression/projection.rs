@@ -31,7 +31,6 @@ struct SelectClause {
     json: Option<ColumnSpec>,
     selected: Vec<ColumnDef>,
     aggregates: Vec<AggregateCall>,
-    is_wildcard: bool,
     shows_context: bool,
     needs_environment: bool,
 }
@@ -56,7 +55,6 @@ impl Typer<'_> {
                 |node| matches!(node, ExpressionNode::Row(input) if matches!(**input, RowInput::Context(_))),
             ),
             needs_environment: any(|node| node.is_generator() || matches!(node, ExpressionNode::Marker(..))),
-            is_wildcard: selectors.is_empty(),
             json: json.then(|| ColumnSpec { name: "[json]".to_owned(), ty: ColumnType::Text }),
             selected: if selectors.is_empty() { self.columns.to_vec() } else { inputs.columns },
             aggregates: inputs.aggregates,
@@ -108,11 +106,6 @@ impl Projection {
     /// Returns the table's columns that the clause reads, each once.
     pub fn selected(&self) -> &[ColumnDef] {
         &self.clause.selected
-    }
-
-    /// Returns whether the clause is `*`.
-    pub fn is_wildcard(&self) -> bool {
-        self.clause.is_wildcard
     }
 
     /// Returns whether the clause reads a causal context.

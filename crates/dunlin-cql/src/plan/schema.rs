@@ -241,8 +241,8 @@ impl Planner<'_> {
         columns::check_name(&name, "type")?;
         let fields =
             create.fields.iter().map(|field| self.field_def(field, &keyspace)).collect::<PlanResult<_>>()?;
-        let change = SchemaChange::Type(TypeChange::Create(Arc::new(UserType { keyspace, name, fields })));
-        Ok(if create.if_not_exists { Operation::SchemaIfNeeded(change) } else { Operation::Schema(change) })
+        let def = Arc::new(UserType { keyspace, name, fields });
+        Ok(change(create.if_not_exists, SchemaChange::Type(TypeChange::Create(def))))
     }
 
     fn alter_type(&self, name: &TableName, alteration: TypeAlteration) -> PlanResult<TypeChange> {

@@ -2,8 +2,8 @@
 //! with the text protocol.
 //!
 //! A [`connection`] splits bytes into frames and runs many requests concurrently. Its [`session`] plans each
-//! request ([`plan`]) and converts replies to native responses ([`reply`]). [`tables`] has the system tables
-//! that drivers read when they connect, and [`events`] the notifications that they receive later.
+//! request ([`plan`]) and converts replies to native responses ([`reply`]). Drivers read the tables of
+//! [`dunlin_query::system`] when they connect, and receive [`events`] later.
 //! `docs/native.md` documents the behaviour for clients.
 
 mod compiled;

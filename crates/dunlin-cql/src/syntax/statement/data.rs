@@ -184,13 +184,6 @@ pub enum Relation {
     Token(Vec<String>, Comparison, Term),
 }
 
-impl Relation {
-    /// Creates `column = value`.
-    pub fn equals(column: impl Into<String>, value: impl Into<Term>) -> Relation {
-        Relation::Column(column.into(), Predicate::Compare(Comparison::Equal, value.into()))
-    }
-}
-
 /// Operator and right-hand side of a relation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Predicate {
