@@ -254,12 +254,6 @@ impl<'a, C: Call> RangeFanout<'a, C> {
         })
     }
 
-    /// Records that the nodes which have not responded after `waited` are slow.
-    pub fn record_slow(&self, waited: Duration) {
-        let peers = self.awaited().filter_map(|host| self.view.peers.get(&host));
-        peers.for_each(|peer| peer.health.record_slow(waited));
-    }
-
     /// Returns the failure of a request that has too few replies for one of its targets.
     pub fn failure(&self, unmet: &Responses<'_>) -> Box<Failure> {
         unmet.failure(FailureCause::TooFewReplies).with_retry(self.retry)

@@ -97,6 +97,7 @@ pub(super) async fn gather<C: Call>(
     targets.iter().try_for_each(|target| target.check_reachable(core))?;
     let orders: Vec<_> = targets.iter().map(|target| target.read_order(core, core.runtime.mono())).collect();
     let mut unsent = UnsentCalls::first(targets, &orders);
+    let first: SmallVec<[HostId; 6]> = unsent.0.keys().copied().collect();
     let mut fanout = RangeFanout::new(core, view, targets, deadline);
     let mut replies = Vec::new();
     let delay = table.speculative_retry.scan_delay(core.config.speculative_after);
@@ -126,8 +127,12 @@ pub(super) async fn gather<C: Call>(
             // A replacement owns the tokens in only one ring layout.
             Event::Idle => (0..targets.len()).collect(),
             Event::Timer => {
-                // Without a latency sample, every further step would wait for the same replica.
-                fanout.record_slow(delay.min(core.config.speculative_after));
+                // Without a latency sample, every further step would wait for the same replica. It is an ordinary
+                // sample, without the penalty of a late `get`: a heavy step is slow on a healthy replica too.
+                let slow = fanout.awaited().filter(|host| first.contains(host));
+                for peer in slow.filter_map(|host| view.peers.get(&host)) {
+                    peer.health.latency.observe(delay.min(core.config.speculative_after));
+                }
                 let wait = delay.max(core.config.speculative_after).saturating_mul(4);
                 timer = core.runtime.sleep(wait.min(core.remaining(deadline)));
                 (0..targets.len()).collect()

@@ -75,7 +75,7 @@ impl PeerHealth {
         }
     }
 
-    /// Records that a read has waited for the peer in vain, so that later reads prefer others.
+    /// Records that a read of one key has waited for the peer in vain, so that later reads prefer others.
     pub(crate) fn record_slow(&self, waited: Duration) {
         // `waited` alone may be below the latency of other peers, whose samples include forwarded writes.
         let usual = Duration::from_nanos(self.latency.nanos());
