@@ -36,7 +36,8 @@ use dunlin_replication::replica::store::{ClientWrite, ReplicaStore, StoreError};
 use dunlin_replication::view::View;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::Fs;
-use dunlin_store::{StoreHandle, corruption};
+use dunlin_store::StoreHandle;
+use dunlin_store::warnings::find_corruption;
 use dunlin_transport::Transport;
 use dunlin_transport::routing::WorkerRoutes;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
@@ -418,7 +419,7 @@ impl StatusReporter {
             }
             let job = Box::new(move |engine: &Engine| {
                 found.store(load_bytes(engine), Ordering::Relaxed);
-                *corrupt.lock() = corruption::find(engine, &view);
+                *corrupt.lock() = find_corruption(engine, &view);
                 let mut all = engine.snapshots().unwrap_or_default();
                 auto_snapshot::expire(engine, &mut all, now, keep, is_full);
                 let bytes = all.iter().flat_map(|s| &s.tables).map(|t| t.bytes()).sum();

@@ -1,11 +1,11 @@
 //! The state that all workers share, and group commit: writes enter the commit log, and wait until it is durable.
 
-use crate::backlog::BacklogMonitor;
 use crate::commit_queue::CommitQueue;
 use crate::disk::Disk;
 use crate::large::LargeRecords;
 use crate::read_pool::{ReadPool, ThreadSource};
 use crate::row_sizes::RowSizes;
+use crate::warnings::BacklogMonitor;
 use arc_swap::ArcSwap;
 use dunlin_ranges::Ranges;
 use dunlin_replication::load::latencies::{BOUNDS_US, seconds};

@@ -1,12 +1,12 @@
 //! A worker's handle on the store, which is the same in production and in the simulator. Only the
 //! [`StoreDriver`] behind it differs.
 
-use crate::backlog::BacklogMonitor;
 use crate::commit::{Meters, StoreCore};
 use crate::commit_queue::CommitQueue;
 use crate::jobs::EngineJob;
 use crate::large::LargeRecords;
 use crate::read_pool::ReadPool;
+use crate::warnings::BacklogMonitor;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError, StoreFuture};
 use dunlin_storage::Engine;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};

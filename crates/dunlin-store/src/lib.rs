@@ -7,10 +7,8 @@
 //!
 //! Start reading at `replica`, then `commit` (group commit).
 
-mod backlog;
 mod commit;
 mod commit_queue;
-pub mod corruption;
 mod disk;
 mod filter;
 mod handle;
@@ -36,6 +34,7 @@ mod scan_step;
 mod tests;
 mod threaded;
 mod waiters;
+pub mod warnings;
 
 use dunlin_storage::{Strategy, TableOptions};
 use dunlin_types::TableDef;
@@ -49,7 +48,6 @@ use {
     std::{sync::atomic, thread},
 };
 
-pub use backlog::BacklogMonitor;
 pub use commit::Meters;
 pub use disk::Disk;
 pub use filter::term_extractors;

@@ -305,7 +305,7 @@ fn store(node: &Node, all: &mut Vec<MetricSample>) {
         "Tables on disk that are not in the schema",
         unnamed,
     ));
-    let corruption = dunlin_store::corruption::find(node.store.engine(), &node.view());
+    let corruption = dunlin_store::warnings::find_corruption(node.store.engine(), &node.view());
     let alone: usize =
         corruption.iter().filter(|corruption| corruption.is_only_replica).map(|d| d.files.len()).sum();
     all.push(MetricSample::gauge(

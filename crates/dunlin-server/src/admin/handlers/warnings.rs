@@ -7,7 +7,7 @@ use dunlin_gossip::key;
 use dunlin_node::Node;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_storage::ReadMode;
-use dunlin_store::corruption;
+use dunlin_store::warnings::{find_corruption, name_of};
 use dunlin_types::{NotReadyReason, TableDef};
 use std::collections::BTreeSet;
 
@@ -127,7 +127,7 @@ fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
     // One warning covers a table and its Paxos table.
     lost.clone().keys().for_each(|table| drop(lost.remove(&table.paxos())));
     let lost = lost.into_iter().map(|(id, ranges)| {
-        let (keyspace, table) = corruption::name_of(&view, id);
+        let (keyspace, table) = name_of(&view, id);
         if node.membership.status().lacks_resync_source(id, &ranges) {
             return format!(
                 "data of {keyspace}.{table} was lost on this node, and its other replicas are being removed \
@@ -149,7 +149,7 @@ fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
             peer.name
         )
     });
-    corruption::find(node.store.engine(), &view)
+    find_corruption(node.store.engine(), &view)
         .iter()
         .map(ToString::to_string)
         .chain(lost)
