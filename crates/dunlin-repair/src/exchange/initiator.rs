@@ -1,8 +1,7 @@
 //! Initiator side of a repair exchange: its state and results, and the transfer of the records that differ.
 
-use super::covering::covering;
 use super::diff::{RecordListDiff, RecordName, RecordNaming, fetch_request};
-use super::respond::{entry_bytes, merge_all};
+use super::respond::{covering, entry_bytes, merge_all};
 use crate::merkle::read::RepairReader;
 use crate::merkle::tree::RecordHasher;
 use dunlin_replication::message::ReplicaRejection;
@@ -199,7 +198,7 @@ impl Exchange<'_> {
         Ok(())
     }
 
-    /// Invariant R11: transfers the range tombstones of either replica that cover old rows of the other ([`super::covering`]).
+    /// Invariant R11: transfers the range tombstones of either replica that cover old rows of the other ([`covering`]).
     /// The covered rows are then no longer found, and so are not transferred.
     async fn transfer_covering(
         &self,

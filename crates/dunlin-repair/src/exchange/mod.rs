@@ -4,7 +4,6 @@
 //! differ, and `initiator` transfers them; `respond` is the other side. `verify` slowly reads unchanged leaves again.
 
 mod compare;
-mod covering;
 pub(crate) mod diff;
 pub(crate) mod initiator;
 mod narrow;

@@ -1,6 +1,5 @@
 //! Responder side of a repair exchange.
 
-use super::covering::covering;
 use crate::merkle::chunk_scan::ChunkScan;
 use crate::merkle::read::{ListBudget, RepairReader};
 use crate::merkle::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
@@ -8,17 +7,21 @@ use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_ranges::{RangeEvent, Ranges};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
-    ChunkSummary, DifferingRange, KeySlice, KeySummary, LEVELS_MAX, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX,
-    ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary, RepairDigest, RepairPurpose, RepairRequest,
-    RepairResponse, SLICES_MAX, TokenTail,
+    ChunkSummary, DifferingRange, KeySlice, KeySummary, LEVELS_MAX, OldRow, PARENTS_MAX, RECORDS_MAX,
+    ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary, RepairDigest, RepairPurpose,
+    RepairRequest, RepairResponse, SLICES_MAX, TokenTail,
 };
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{ScannedRecord, StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;
+use dunlin_types::partition::key;
+use dunlin_types::record::RangeTombstones;
 use dunlin_types::{
-    Durability, HostId, KeyRef, Micros, NotReadyReason, PartitionerKey, Position, TableId, Token, TokenRange,
+    Durability, Hlc, HostId, Key, KeyRef, Micros, NotReadyReason, PartitionerKey, Position, Record, TableId,
+    Token, TokenRange,
 };
 use futures::future::{join, join_all};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -377,4 +380,46 @@ fn store_rejection(error: StoreError) -> ReplicaRejection {
         StoreError::Overloaded => ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS },
         other => ReplicaRejection::Failed(other.to_string()),
     }
+}
+
+/// Returns the local records of range tombstones that delete part of any of `rows`: the latest for each row.
+/// Rows of one partition should be adjacent.
+///
+/// Tombstones from before the purge horizon are left out of the comparison, and are sent only to a replica that
+/// still has what they delete. For a range tombstone, that is a row under another key. No replica shows what its
+/// own range tombstones cover, so such a row always differs, and each side checks the other's differing rows.
+pub(super) async fn covering(
+    reader: &RepairReader,
+    table: TableId,
+    rows: &[OldRow],
+) -> Result<BTreeSet<Position>, StoreError> {
+    let mut found = BTreeSet::new();
+    for rows in rows.chunk_by(|a, b| partition_of(a) == partition_of(b)) {
+        let Some((token, prefix)) = partition_of(&rows[0]) else { continue };
+        let Some(slice) = tombstones_of(token, prefix) else { continue };
+        let mut latest: Vec<Option<(Hlc, Key)>> = vec![None; rows.len()];
+        let mut pages = reader.pages(table, slice);
+        while let Some(page) = pages.next().await? {
+            for entry in page.iter().filter(|e| Record::is_range_tombstones(e.record.as_slice())) {
+                let (deleted, at) = (RangeTombstones::decode(entry.record.as_slice())?, entry.key.detached());
+                for (row, latest) in rows.iter().zip(&mut latest) {
+                    let time = deleted.deleted_at(&row.key.as_bytes()[prefix.len()..]);
+                    let time = time.filter(|time| *time >= row.written_min);
+                    *latest = latest.take().max(time.map(|time| (time, at.clone())));
+                }
+            }
+        }
+        found.extend(latest.into_iter().flatten().map(|(_, at)| (token, at)));
+    }
+    Ok(found)
+}
+
+fn partition_of(row: &OldRow) -> Option<(Token, &[u8])> {
+    key::split(row.key.as_bytes()).map(|(prefix, _)| (row.token, prefix))
+}
+
+/// Returns the part of a partition that precedes its rows.
+fn tombstones_of(token: Token, prefix: &[u8]) -> Option<KeySlice> {
+    let (after, upto) = (Key::new(prefix.to_vec()).ok()?, Key::new([prefix, &[key::STATICS]].concat()).ok()?);
+    Some(KeySlice::of_token(TokenTail { token, after: Some(after), horizon: Micros(0) }, Some(upto)))
 }

@@ -3,7 +3,6 @@
 
 pub mod handover;
 pub mod lost;
-mod purged;
 pub mod resync;
 pub mod transfer;
 

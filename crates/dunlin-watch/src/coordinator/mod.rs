@@ -8,7 +8,6 @@ mod compare;
 mod owners;
 mod page;
 mod poll;
-mod read;
 
 use crate::replica::WatchReplica;
 use crate::request::WatchResetReason;
