@@ -10,13 +10,14 @@ use crate::trace::{TraceSessions, TracingTransport};
 use crate::unfinished_registers::UnfinishedRegisters;
 use crate::view::current::Views;
 use crate::view::peer::PeerNode;
-use crate::write::folded_rows::FoldedRows;
 use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
 use dunlin_ranges::Ranges;
 use dunlin_transport::{Lane, Transport, TransportError};
 use dunlin_types::runtime::SharedRuntime;
-use dunlin_types::{Actor, HlcClock, HostId, MonoTime, ReplicaOutcome};
+use dunlin_types::{Actor, HlcClock, HostId, Key, Micros, MonoTime, ReplicaOutcome, TableDef, TableId};
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -232,5 +233,42 @@ pub fn decode_response(response: Result<Bytes, TransportError>) -> Result<Replic
         Err(TransportError::TooLarge { .. }) => Err(CallError::NotSent(ReplicaOutcome::Failed)),
         // Any other error may have occurred after sending, so assume that the request arrived.
         Err(_) => Err(CallError::Unknown(ReplicaOutcome::Unreachable)),
+    }
+}
+
+/// Maximum number of folded rows that are remembered.
+const FOLDED_ROWS_MAX: usize = 1024;
+
+/// The rows of `siblings` tables that were folded recently: for each, a time before which every replica is known
+/// to have all deletions of elements.
+///
+/// A write that is concurrent with a fold inherits the dead elements, and passes them on to later versions. In a row
+/// that is written constantly, the writes themselves must therefore leave them out.
+#[derive(Default)]
+pub(crate) struct FoldedRows(RwLock<BTreeMap<(TableId, Key), Micros>>);
+
+impl FoldedRows {
+    pub(crate) fn get(&self, table: &TableDef, key: &Key) -> Option<Micros> {
+        table.has_multi_cell_columns().then(|| self.0.read().get(&(table.id, key.clone())).copied())?
+    }
+
+    pub(crate) fn insert(&self, table: TableId, key: &Key, before: Micros) {
+        let mut rows = self.0.write();
+        if rows.len() >= FOLDED_ROWS_MAX {
+            rows.clear();
+        }
+        rows.insert((table, key.detached()), before);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remembered_key_does_not_keep_its_page_in_memory() {
+        let (rows, page) = (FoldedRows::default(), Bytes::from(vec![1; 100]));
+        rows.insert(TableId(1), &Key::new(page.slice(..4)).unwrap(), Micros(1));
+        assert!(page.is_unique());
     }
 }

@@ -3,7 +3,7 @@
 //! Batches are appended. Removals are not recorded, because replaying a batch again is harmless; the file is
 //! rewritten once it consists mostly of removed batches.
 
-use crate::message::batch::LoggedBatch;
+use crate::message::hints::LoggedBatch;
 use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
 use dunlin_transport::codec;

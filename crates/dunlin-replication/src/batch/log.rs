@@ -5,7 +5,7 @@
 
 use super::file::{self, BatchFile};
 use crate::core::ReplicationCore;
-use crate::message::batch::{BatchId, BatchLogRequest, LoggedBatch};
+use crate::message::hints::{BatchId, BatchLogRequest, LoggedBatch};
 use crate::message::{ReplicaRejection, ReplicaResponse};
 use crate::replica::store::ClientWrite;
 use dunlin_storage::fs::Fs;

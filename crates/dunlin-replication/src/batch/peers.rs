@@ -1,7 +1,7 @@
 //! The copies of a logged batch on other nodes.
 
 use crate::core::{ReplicationCore, decode_response};
-use crate::message::batch::{BatchId, BatchLogRequest, LoggedBatch};
+use crate::message::hints::{BatchId, BatchLogRequest, LoggedBatch};
 use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use crate::view::peer::PeerNode;

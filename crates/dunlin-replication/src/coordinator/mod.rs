@@ -3,21 +3,24 @@
 //!
 //! Its methods are in [`crate::write`], [`crate::read`] and [`crate::batch`].
 
-use crate::core::ReplicationCore;
+use crate::core::{ReplicationCore, decode_response};
 use crate::hints::HintStore;
-use crate::message::RequestId;
 use crate::message::scan::{ScanFilter, ScanSource};
+use crate::message::{ReplicaRequest, ReplicaResponse, RequestId};
+use crate::replica::store::SnapshotRequest;
 use crate::view::{TableView, View};
 use crate::write::idempotency_cache::IdempotencyCache;
 use crate::write::stragglers::BackgroundCalls;
 use crate::write::update_queue::UpdateQueue;
+use dunlin_transport::Lane;
 use dunlin_types::filter::IndexPredicate;
 use dunlin_types::mutation::Mutation;
 use dunlin_types::partition::Slice;
 use dunlin_types::{
-    ClusterError, Consistency, Context, Durability, ErrorCode, Hlc, Key, Micros, Position, TableDef,
+    ClusterError, Consistency, Context, Durability, ErrorCode, Hlc, HostId, Key, Micros, Position, TableDef,
     TokenRange,
 };
+use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -186,4 +189,44 @@ impl Coordinator {
 /// Returns the error for a read or scan at consistency level ANY.
 pub(crate) fn read_at_any_error() -> Box<ClusterError> {
     Box::new(ClusterError::new(ErrorCode::Invalid, "consistency level ANY is only supported for writes"))
+}
+
+/// Timeout for one member's snapshot. It is long because memtables are flushed first.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Takes a cluster-wide snapshot: every member snapshots its tables under the same name.
+///
+/// Requests it from the given members concurrently, and returns each member's result in input order.
+/// A member that reports an error may still have taken the snapshot.
+pub async fn snapshot_cluster(
+    core: &ReplicationCore,
+    requests: impl IntoIterator<Item = (HostId, SnapshotRequest)>,
+) -> Vec<(HostId, Result<(), String>)> {
+    let snapshot_member = |(host, request)| async move {
+        let done = match host == core.me() {
+            true => core.local.snapshot(request).await,
+            false => snapshot_remote(core, host, request).await,
+        };
+        (host, done)
+    };
+    join_all(requests.into_iter().map(snapshot_member)).await
+}
+
+async fn snapshot_remote(
+    core: &ReplicationCore,
+    host: HostId,
+    request: SnapshotRequest,
+) -> Result<(), String> {
+    let view = core.views.load();
+    let peer = view.peers.get(&host).filter(|_| view.is_alive(host)).ok_or("the node is down")?;
+    let body = view.encode(ReplicaRequest::Snapshot(request));
+    match decode_response(core.transport.call(peer.address, Lane::Bulk, body, SNAPSHOT_TIMEOUT).await) {
+        Ok(ReplicaResponse::Snapshot(done)) => done,
+        Ok(ReplicaResponse::Rejected(rejection)) => Err(rejection.to_string()),
+        Ok(_) => Err(
+            "unexpected response to the snapshot request: check whether the node runs a different version"
+                .to_owned(),
+        ),
+        Err(error) => Err(format!("no response: {}", error.outcome().name())),
+    }
 }

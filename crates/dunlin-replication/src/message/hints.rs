@@ -1,6 +1,6 @@
-//! Internode messages for hinted handoff.
+//! Internode messages for hinted handoff, and for the batch log, which holds the records of a batch as hints.
 
-use dunlin_types::{HostId, KeyAddress, Micros, Record};
+use dunlin_types::{Dot, HostId, KeyAddress, Micros, Record};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of hints per message.
@@ -62,4 +62,36 @@ pub struct HintsResponse {
     pub outcomes: Vec<HintOutcome>,
     /// Rate at which the sender may send further hints, in bytes per second; at least 1.
     pub rate_bytes: u64,
+}
+
+/// Id of a logged batch: its coordinator's [batch actor](dunlin_types::Actor::batch_actor) and a counter. It is
+/// also the version of the rows that the batch writes in `siblings` tables.
+pub type BatchId = Dot;
+
+/// The records of a logged batch, with their final timestamps and versions.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct LoggedBatch {
+    /// Id of the batch.
+    pub id: BatchId,
+    /// One record for each partition.
+    pub writes: Vec<Hint>,
+}
+
+/// Change to the receiver's batch log. Idempotent.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum BatchLogRequest {
+    /// Stores a batch durably, to be replayed unless it is removed soon.
+    Store(LoggedBatch),
+    /// Removes a batch whose records have reached their replicas.
+    Remove(BatchId),
+}
+
+impl LoggedBatch {
+    /// Returns the approximate size in memory, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        let of = |write: &Hint| {
+            size_of::<Hint>() + write.at.key.as_bytes().len() + write.record.approximate_size()
+        };
+        size_of::<LoggedBatch>() + self.writes.iter().map(of).sum::<usize>()
+    }
 }

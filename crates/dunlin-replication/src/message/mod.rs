@@ -3,7 +3,6 @@
 //! Every request is wrapped in an [`Envelope`] that names the sender's layouts, so that a replica with newer
 //! information can reject it. The deadline is carried by the transport call.
 
-pub mod batch;
 pub mod hints;
 pub mod index;
 pub mod paxos;
@@ -26,7 +25,7 @@ use dunlin_types::{
     ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Position, Record,
     RecordBytes, TableId, TokenRange,
 };
-use hints::{HintsRequest, HintsResponse};
+use hints::{BatchLogRequest, HintsRequest, HintsResponse};
 use repair::{RepairRequest, RepairResponse};
 use rows::RowWrite;
 use serde::{Deserialize, Serialize};
@@ -74,7 +73,7 @@ pub enum ReplicaRequest {
     /// Fetches a trace from the node that recorded it.
     TraceSession(trace::TraceId),
     /// Changes the batch log.
-    BatchLog(batch::BatchLogRequest),
+    BatchLog(BatchLogRequest),
     /// Executes one step of a client's scan.
     ScanStep(Box<scan::ScanStepRequest>),
     /// Executes one step of a Paxos acceptor. Unlike other requests, it may have taken effect even if it is

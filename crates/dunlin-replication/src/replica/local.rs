@@ -3,7 +3,7 @@
 use crate::message::ScanReplicaRequest;
 use crate::message::index::{IndexStepReply, IndexStepRequest};
 use crate::message::scan::{ScanStepReply, ScanStepRequest};
-use crate::replica::store::{ClientWrite, PinGuard, RecordPage, ReplicaStore, StoreError};
+use crate::replica::store::{ClientWrite, PinGuard, RecordPage, ReplicaStore, SnapshotRequest, StoreError};
 use crate::trace::local_span;
 use dunlin_types::partition::Slice;
 use dunlin_types::record::RawBundle;
@@ -175,6 +175,15 @@ impl LocalReplica {
             ClientWrite::Deletion
         } else {
             ClientWrite::Value
+        })
+    }
+
+    /// Takes this node's part of a cluster-wide snapshot.
+    pub(crate) async fn snapshot(&self, request: SnapshotRequest) -> Result<(), String> {
+        self.store.snapshot(request).await.map_err(|error| match error {
+            // Pass on the store's message without the variant's prefix.
+            StoreError::Corrupt(message) => message,
+            other => other.to_string(),
         })
     }
 

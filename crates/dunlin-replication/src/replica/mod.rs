@@ -3,13 +3,11 @@
 pub mod checks;
 pub mod local;
 pub mod observer;
-pub(crate) mod record_page;
-pub mod snapshot;
 pub mod store;
 
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, count};
-use crate::message::batch::BatchLogRequest;
+use crate::message::hints::BatchLogRequest;
 use crate::message::rows::added_cells;
 use crate::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
@@ -18,7 +16,6 @@ use crate::message::{
 use crate::readiness::Readiness;
 use crate::replica::checks::{check_read, check_write, store_rejection};
 use crate::replica::local::later_write;
-use crate::replica::snapshot::snapshot_local;
 use crate::replica::store::StoreError;
 use crate::view::unknown_tables::UnknownTables;
 use crate::write::local_update::CoordinateError;
@@ -210,7 +207,7 @@ impl Replica {
                 self.coordinator.hints.batches.receive(&self.core, request).await
             }
             ReplicaRequest::Snapshot(request) => {
-                Ok(ReplicaResponse::Snapshot(snapshot_local(&*self.core.local.store, request).await))
+                Ok(ReplicaResponse::Snapshot(self.core.local.snapshot(request).await))
             }
             // Nested traces are invalid; merges and reads are handled in `start`; the rest has other receivers.
             ReplicaRequest::Traced(_)

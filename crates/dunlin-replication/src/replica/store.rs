@@ -3,8 +3,7 @@
 //! In production, commits run on a dedicated thread with group commit. The simulator runs them inline in
 //! virtual time. Both are built on `dunlin_storage::Engine`.
 
-pub use crate::replica::record_page::all_decodable;
-pub use crate::replica::record_page::{RecordPage, ScannedRecord};
+pub use crate::message::scan::{RecordPage, ScannedRecord, all_decodable};
 
 use crate::message::index::{IndexStepReply, IndexStepRequest};
 use crate::message::scan::{ScanStepReply, ScanStepRequest};

@@ -17,12 +17,10 @@ mod conditional;
 pub(crate) mod coordinate;
 pub(crate) mod dedup;
 pub(crate) mod fold;
-pub(crate) mod folded_rows;
 pub(crate) mod idempotency_cache;
 #[cfg(test)]
 mod idempotency_cache_tests;
 pub mod large_siblings;
-pub(crate) mod local_range;
 pub(crate) mod local_update;
 pub mod mutation;
 pub(crate) mod put;

@@ -4,12 +4,11 @@
 //! dot of the key's [vector clock](dunlin_types::version), and the write supersedes the versions in its context
 //! ([`Versioner::add_sibling`]). Which dot that is depends on the [`Author`].
 
-use super::folded_rows::FoldedRows;
 use super::large_siblings::{LargeSiblingSets, SiblingSetSize};
 use super::mutation::{expiry, row_of};
 use super::sibling_write::PerRow;
 use crate::coordinator::{PutRequest, WriteTime};
-use crate::core::ReplicationCore;
+use crate::core::{FoldedRows, ReplicationCore};
 use crate::message::rows::RowWrite;
 use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
 use crate::quorum::errors::row_too_large;

@@ -12,7 +12,7 @@ use dunlin_node::Node;
 use dunlin_node::maintenance::scrub::scrub_table;
 use dunlin_node::maintenance::{auto_snapshot, fold, snapshot_metadata};
 use dunlin_repair::cleanup::CleanupPlan;
-use dunlin_replication::replica::snapshot::snapshot_cluster;
+use dunlin_replication::coordinator::snapshot_cluster;
 use dunlin_replication::replica::store::SnapshotRequest;
 use dunlin_storage::{Engine, EngineSnapshot, FileCorruption, snapshot};
 use dunlin_store::table_of_directory;
