@@ -3,12 +3,11 @@
 use super::queue::RegisterId;
 use dunlin_paxos::Quorum;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest};
-use dunlin_replication::quorum::errors::not_applied;
+use dunlin_replication::quorum::errors::{key_too_large, not_applied, ring_unknown};
 use dunlin_replication::quorum::levels::{Mask, QuorumRequirement};
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::view::{CountedLayouts, View};
 use dunlin_types::codec::DecodeError;
-use dunlin_types::limits::KEY_BYTES_MAX;
 use dunlin_types::paxos::{PaxosScope, register_key};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, SerialConsistency, TableDef, TableId};
 use std::cmp::Reverse;
@@ -65,17 +64,12 @@ impl PartitionVoters {
         scope: PaxosScope,
     ) -> Result<PartitionVoters, Box<ClusterError>> {
         let level = if scope == PaxosScope::Global { Consistency::Serial } else { Consistency::LocalSerial };
-        let Some(layout) = view.newest_layout() else {
-            return Err(not_applied(ErrorCode::NotReady, "this node does not know the ring yet", level));
-        };
+        let layout = view.newest_layout().ok_or_else(|| ring_unknown(level))?;
         let Some(table) = view.table(id).cloned() else {
             let message = "the table was dropped while the request was running";
             return Err(not_applied(ErrorCode::Invalid, message, level));
         };
-        let key = table.def.storage_key(&partition, &[]).map_err(|_| {
-            let message = format!("the primary key is too large: the limit is {KEY_BYTES_MAX} bytes");
-            not_applied(ErrorCode::TooLarge, message, level)
-        })?;
+        let key = table.def.storage_key(&partition, &[]).map_err(|_| key_too_large(level))?;
         // Each shard of a counter has its own register. Elsewhere the scopes share one, so that SERIAL and
         // LOCAL_SERIAL can be mixed within one data centre.
         let shard = if table.def.has_counters() { &scope } else { &PaxosScope::Global };

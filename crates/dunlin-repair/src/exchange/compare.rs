@@ -198,8 +198,7 @@ impl Repairer {
                     return Ok(RootsComparison { compared: compared as usize, differing, needs_resync });
                 }
                 Ok(_) => return Err(RepairError::Protocol("invalid response to Roots")),
-                Err(error) if attempt < TRIES_MAX && error.is_transient() => self.back_off(attempt).await,
-                Err(error) => return Err(error),
+                Err(error) => self.back_off(attempt, error).await?,
             }
         }
         unreachable!("the last attempt always returns")
@@ -240,8 +239,7 @@ impl Repairer {
             }
             match exchange.run(batch).await {
                 Ok(()) => break,
-                Err(error) if attempt < TRIES_MAX && error.is_transient() => self.back_off(attempt).await,
-                Err(error) => return Err(error),
+                Err(error) => self.back_off(attempt, error).await?,
             }
         }
         batch.0.append(&mut streamed);
@@ -252,8 +250,13 @@ impl Repairer {
         Ok(())
     }
 
-    async fn back_off(&self, attempt: u32) {
+    /// Pauses before the next attempt, or returns `error` if there is to be none.
+    async fn back_off(&self, attempt: u32, error: RepairError) -> Result<(), RepairError> {
+        if attempt >= TRIES_MAX || !error.is_transient() {
+            return Err(error);
+        }
         self.core.runtime.sleep(self.core.config.repair.retry_pause * attempt).await;
+        Ok(())
     }
 
     fn count(&self, outcome: RepairOutcome) {

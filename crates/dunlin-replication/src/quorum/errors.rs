@@ -4,12 +4,23 @@
 use crate::message::ReplicaRejection;
 use crate::replica::store::StoreError;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::limits::ROW_BYTES_MAX;
+use dunlin_types::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, NotReadyReason, ReplicaOutcome, TableDef};
 
 /// Returns the error for a write whose deadline passed before it was started.
 pub(crate) fn not_started_error(level: Consistency) -> Box<ClusterError> {
     not_applied(ErrorCode::WriteTimeout, "the write timed out before it was started", level)
+}
+
+/// Returns the error for a write that reaches a node before its first ring layout.
+pub fn ring_unknown(level: Consistency) -> Box<ClusterError> {
+    not_applied(ErrorCode::NotReady, "this node does not know the ring yet", level)
+}
+
+/// Returns the error for a write whose primary key has more than [`KEY_BYTES_MAX`] bytes.
+pub fn key_too_large(level: Consistency) -> Box<ClusterError> {
+    let message = format!("the primary key is too large: the limit is {KEY_BYTES_MAX} bytes");
+    not_applied(ErrorCode::TooLarge, message, level)
 }
 
 /// Returns the error for a write that adds elements to a row of [`ROW_BYTES_MAX`] or more.

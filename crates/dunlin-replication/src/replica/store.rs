@@ -271,15 +271,12 @@ pub trait ReplicaStore: Send + Sync {
     }
 
     /// Reads a record into memory, and keeps it there and up to date for [`ReplicaStore::update`] until the
-    /// guard is dropped. Writes, flushes and compactions do not undo this; a cleanup or a scrub may. A store
-    /// whose records are always in memory need not implement it.
+    /// guard is dropped. Writes, flushes and compactions do not undo this; a cleanup or a scrub may.
     ///
     /// # Errors
     ///
     /// Fails if the table is unknown, the record cannot be read, or too many reads are waiting for the disk.
-    fn pin(&self, _at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>> {
-        MaybeReady::ready(Ok(Box::new(()) as PinGuard))
-    }
+    fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>>;
 
     /// Merges a record into the stored one. Completes when the requested durability is reached.
     ///

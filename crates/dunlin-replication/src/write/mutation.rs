@@ -1,7 +1,7 @@
 //! Validation of a client's mutation, and the keys and replicas that store it.
 
 use crate::coordinator::{Coordinator, PutRequest};
-use crate::quorum::errors::not_applied;
+use crate::quorum::errors::{key_too_large, not_applied, ring_unknown};
 use crate::quorum::failure::Failure;
 use crate::quorum::target::RequestTarget;
 use crate::view::View;
@@ -59,10 +59,7 @@ impl PutRequest {
     }
 
     pub(crate) fn key_of(&self, suffix: &[u8]) -> Result<Key, Box<ClusterError>> {
-        self.table.storage_key(&self.mutation.partition, suffix).map_err(|_| {
-            let message = format!("the primary key is too large: the limit is {KEY_BYTES_MAX} bytes");
-            not_applied(ErrorCode::TooLarge, message, self.consistency)
-        })
+        self.table.storage_key(&self.mutation.partition, suffix).map_err(|_| key_too_large(self.consistency))
     }
 
     /// Returns whether a change has no timestamp from the client. A client's timestamp is never adjusted.
@@ -150,9 +147,7 @@ impl Coordinator {
         level: Consistency,
     ) -> Result<Arc<RequestTarget>, Box<ClusterError>> {
         let table = self.table_view(&view, def).map_err(|error| never_applied(error.into()))?;
-        let Some(token) = view.newest_layout().map(|layout| layout.token(def, key)) else {
-            return Err(not_applied(ErrorCode::NotReady, "this node does not know the ring yet", level));
-        };
+        let token = view.newest_layout().ok_or_else(|| ring_unknown(level))?.token(def, key);
         let target = RequestTarget::of_write(view, table, token, level);
         target.check_reachable(&self.core).map_err(never_applied)?;
         Ok(Arc::new(target))
