@@ -14,6 +14,14 @@ pub(crate) fn cargo(args: &str) -> Command {
     command(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()), args)
 }
 
+/// Creates a cargo command for a build that is optimised and has debug assertions. It shares its dependencies, and
+/// the crates that are always optimised, with the build of the tests.
+pub(crate) fn optimised(args: &str) -> Command {
+    let mut command = cargo(args);
+    command.env("CARGO_PROFILE_DEV_OPT_LEVEL", "1");
+    command
+}
+
 /// Returns cargo's target directory for the main workspace.
 pub(crate) fn target_dir() -> PathBuf {
     root().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
@@ -50,10 +58,10 @@ pub(crate) fn release_of(args: &str) -> Result<PathBuf> {
     })
 }
 
-/// Returns the directory of the binaries that the tests use (with debug assertions), or `DUNLIN_BIN_DIR`.
+/// Returns the directory of [`optimised`] binaries, or `DUNLIN_BIN_DIR`.
 pub(crate) fn debug() -> Result<PathBuf> {
     prebuilt_or(|| {
-        cargo(&format!("build --locked {TEST_FEATURES} --bin dunlin --bin nodetool --bin dunlin-sim"))
+        optimised(&format!("build --locked {TEST_FEATURES} --bin dunlin --bin nodetool --bin dunlin-sim"))
             .run()?;
         Ok(target_dir().join("debug"))
     })

@@ -1,7 +1,7 @@
 //! The checks to run before every commit.
 
-use crate::build::{TEST_FEATURES, cargo};
-use crate::process::{RunCommand, is_installed};
+use crate::build::{TEST_FEATURES, cargo, optimised, target_dir};
+use crate::process::{RunCommand, command, is_installed};
 use crate::steps::StepFilter;
 use anyhow::Result;
 
@@ -13,7 +13,16 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
         ("docs", &docs),
         ("dependencies", &dependencies),
         ("tests", &|| cargo("test --workspace --locked").run()),
+        ("simulation", &simulation),
     ])
+}
+
+/// Runs the simulations that are too long for an unoptimised build, and 100 seeds derived from the commit.
+fn simulation() -> Result<()> {
+    optimised("test --workspace --locked --test simulations -- --ignored --skip oldest_regression_seeds").run()?;
+    let commit = command("git", "rev-parse HEAD").read()?;
+    // The tests have built this binary.
+    command(target_dir().join("debug/dunlin-sim"), &format!("sweep --seeds 100 --from-commit {commit}")).run()
 }
 
 fn docs() -> Result<()> {

@@ -26,7 +26,7 @@ use std::process::ExitCode;
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask")]
 enum XtaskCommand {
-    /// Check formatting, lints, API documentation and dependencies, and run the tests
+    /// Check formatting, lints, API documentation and dependencies, and run the tests and a short simulation
     Check(steps::StepFilter),
     /// Run the slow tests: workflow lint, packaging, drivers, book, upgrade, fault injection, demo and simulation
     Nightly(nightly::NightlyArgs),

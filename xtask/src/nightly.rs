@@ -47,7 +47,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("upgrade", &upgrade),
         ("chaos", &chaos),
         ("demo", &demo),
-        ("slow-tests", &|| build::cargo("test --workspace --locked --tests -- --ignored").run()),
+        ("slow-tests", &|| build::optimised("test --workspace --locked --tests -- --ignored").run()),
         ("determinism", &determinism),
         ("planted", &|| simulate(args, "planted", args.planted_seeds)),
         ("simulation", &|| simulate(args, "sweep", args.seeds)),

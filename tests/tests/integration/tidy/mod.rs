@@ -344,16 +344,16 @@ fn no_stubs_or_ignored_tests() {
         concat!("FIX", "ME"),
         concat!("XX", "X"),
     ];
-    let nightly = concat!("#[", "ignore = \"slow: run by `cargo xtask nightly`\"]");
+    let slow = ["check", "nightly"].map(|task| format!("#[{} = \"slow: run by `cargo xtask {task}`\"]", "ignore"));
     let mut found = Vec::new();
     for (path, text) in sources() {
         for (number, line) in text.lines().enumerate() {
-            if marks.iter().any(|mark| line.contains(mark)) && line.trim() != nightly {
+            if marks.iter().any(|mark| line.contains(mark)) && !slow.iter().any(|allowed| line.trim() == allowed) {
                 found.push(format!("{}:{}: {}", path.display(), number + 1, line.trim()));
             }
         }
     }
-    fail_if_any("stubs and ignored tests are not allowed, except slow tests that run nightly", found);
+    fail_if_any("stubs and ignored tests are not allowed, except slow tests that a task runs", found);
 }
 
 /// bincode omits a skipped field and silently reads the next one in its place, and it cannot read tagged or

@@ -39,6 +39,7 @@ fn oldest_regression_seeds_have_no_violations() {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn regression_seeds_have_no_violations() {
     let (_, rest) = include_str!("../../seeds.txt").split_once("# With --tables scalar:").unwrap();
     let (scalar, rest) = rest.split_once("# With --tables paxos:").unwrap();
@@ -55,11 +56,18 @@ fn regression_seeds_have_no_violations() {
 }
 
 #[test]
+fn two_fixed_seeds_have_no_violations() {
+    assert_clean(vec![5000, 5001], SimPlan::from_seed);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn fixed_seed_range_has_no_violations() {
     assert_clean((5000..5012).collect(), SimPlan::from_seed);
 }
 
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn watchers_receive_every_kind_of_change_and_are_deterministic() {
     let report = |seed| run(&SimPlan::from_preset(seed, TablePreset::Watch));
     let reports: Vec<_> = (24..40).map(report).collect();
@@ -77,6 +85,7 @@ fn watchers_receive_every_kind_of_change_and_are_deterministic() {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn indexes_are_changed_used_and_inspected_deterministically() {
     let report = |seed| run(&SimPlan::from_preset(seed, TablePreset::Indexes));
     let reports: Vec<_> = (1..9).map(report).collect();

@@ -24,6 +24,7 @@ fn plan(seed: u64) -> SimPlan {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn replacement_during_other_faults_loses_no_data() {
     let (mut found, mut replaced) = (Vec::new(), 0);
     run_all(1..=8, 2, plan, |seed, report| {

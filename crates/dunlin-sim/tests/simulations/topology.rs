@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn extreme_changes_lose_no_data_unless_the_loss_was_accepted() {
     let plan = |seed| {
         SimPlan::from_options(SimOptions {

@@ -31,9 +31,20 @@ fn assert_caught(bug: Bug) {
     );
 }
 
+#[test]
+fn detects_collapsed_siblings() {
+    assert_caught(Bug::SiblingsCollapse);
+}
+
+#[test]
+fn detects_leaked_task() {
+    assert_caught(Bug::TaskLeaked);
+}
+
 macro_rules! caught {
     ($($name:ident: $bug:expr,)*) => {
         $(#[test]
+        #[ignore = "slow: run by `cargo xtask check`"]
         fn $name() {
             assert_caught($bug);
         })*
@@ -43,7 +54,6 @@ macro_rules! caught {
 caught! {
     detects_ack_before_fsync: Bug::AckBeforeSync,
     detects_change_that_drops_the_last_replica: Bug::DataLossUnchecked,
-    detects_collapsed_siblings: Bug::SiblingsCollapse,
     detects_disabled_hints_and_repair: Bug::HintsAndRepairOff,
     detects_write_acknowledged_one_replica_short: Bug::WriteQuorumShort,
     detects_read_from_only_one_replica: Bug::ReadOneOnly,
@@ -63,7 +73,6 @@ caught! {
     detects_false_not_applied_error: Bug::UnknownReportedRejected,
     detects_tree_checkpoint_before_fsync: Bug::CheckpointBeforeSync,
     detects_tree_checkpoint_that_outlives_its_data: Bug::EpochNotRaised,
-    detects_leaked_task: Bug::TaskLeaked,
     detects_repair_sending_equal_records: Bug::RepairSendsAll,
     detects_unchecked_commit_log_corruption: Bug::LogUnchecked,
     detects_serving_before_schema_is_known: Bug::ServesEarly,

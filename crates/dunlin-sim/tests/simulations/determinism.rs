@@ -9,27 +9,35 @@ use dunlin_testkit::executor::RandomStream;
 use dunlin_types::random::SeededRng;
 use std::process::Command;
 
-/// `cargo xtask nightly` checks more seeds.
-const SEEDS: u64 = 5;
-
 fn hash(seed: u64) -> String {
     format!("{:016x}", run_isolated(SimPlan::from_seed(seed)).hash)
 }
 
-#[test]
-fn seeds_produce_the_same_trace_in_every_process() {
-    let first: Vec<String> = (1..=SEEDS).map(hash).collect();
-    for (seed, hash_before) in (1..=SEEDS).zip(&first) {
+fn assert_deterministic(seeds: u64) {
+    let first: Vec<String> = (1..=seeds).map(hash).collect();
+    for (seed, hash_before) in (1..=seeds).zip(&first) {
         assert_eq!(hash(seed), *hash_before, "seed {seed} produced a different trace in the same process");
     }
     let output = Command::new(env!("CARGO_BIN_EXE_dunlin-sim"))
-        .args(["det", "--print", "--start", "1", "--seeds", &SEEDS.to_string()])
+        .args(["det", "--print", "--start", "1", "--seeds", &seeds.to_string()])
         .output()
         .expect("failed to start the simulator binary");
     assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8(output.stdout).expect("the simulator's output must be UTF-8");
     let elsewhere: Vec<&str> = text.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
     assert_eq!(elsewhere, first, "another process produced different traces");
+}
+
+#[test]
+fn one_seed_produces_the_same_trace_in_every_process() {
+    assert_deterministic(1);
+}
+
+/// `cargo xtask nightly` checks more seeds.
+#[test]
+#[ignore = "slow: run by `cargo xtask check`"]
+fn seeds_produce_the_same_trace_in_every_process() {
+    assert_deterministic(5);
 }
 
 #[test]

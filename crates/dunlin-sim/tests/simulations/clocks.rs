@@ -39,6 +39,7 @@ fn violations(mode: TableMode, gentle: bool, planted: Option<Bug>) -> Vec<String
 }
 
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn last_write_wins_loses_no_write_to_a_fast_clock() {
     assert_eq!(violations(TableMode::LastWriteWins, false, None), [""; 0]);
     let found = violations(TableMode::LastWriteWins, false, Some(Bug::NewerWriteIgnored));
@@ -62,6 +63,7 @@ fn restart_with_a_wrong_clock_causes_no_violation() {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn one_wrong_clock_does_not_shift_expiry() {
     assert_eq!(violations(TableMode::Siblings, true, None), [""; 0]);
 }

@@ -59,6 +59,7 @@ fn rollback_is_detected_even_if_the_whole_cluster_was_down() {
 
 /// A false rollback detection would fail the run, because no fault explains its log message.
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn power_loss_or_full_restart_is_not_reported_as_a_rollback() {
     detected_rollbacks(&[
         SimFault::PowerAll { lasts: SECOND },

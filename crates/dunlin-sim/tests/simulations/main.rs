@@ -1,4 +1,6 @@
 //! Tests of the simulator. The library has no unit tests, which would compile it a second time.
+//!
+//! `cargo test` ignores those of many runs. `cargo xtask check` runs them on an optimised build, for every change.
 
 mod clocks;
 mod collections;

@@ -63,11 +63,13 @@ fn contended_statements_succeed_in_both_conflict_modes_and_protocols() {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn paxos_state_is_purged() {
     assert_no_failure(TableMode::LastWriteWins, false, true);
 }
 
 #[test]
+#[ignore = "slow: run by `cargo xtask check`"]
 fn statements_succeed_during_topology_changes_and_runs_are_deterministic() {
     let report = |seed| run(&SimPlan::from_preset(seed, TablePreset::Paxos));
     let reports: Vec<_> = (1..=10).map(report).collect();
