@@ -19,7 +19,8 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
 
 /// Runs the simulations that are too long for an unoptimised build, and 100 seeds derived from the commit.
 fn simulation() -> Result<()> {
-    optimised("test --workspace --locked --test simulations -- --ignored --skip oldest_regression_seeds").run()?;
+    optimised("test --workspace --locked --test simulations -- --ignored --skip oldest_regression_seeds")
+        .run()?;
     let commit = command("git", "rev-parse HEAD").read()?;
     // The tests have built this binary.
     command(target_dir().join("debug/dunlin-sim"), &format!("sweep --seeds 100 --from-commit {commit}")).run()

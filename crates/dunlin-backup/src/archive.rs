@@ -128,7 +128,9 @@ pub fn upload_pending(
         sent.extend(times);
         remove_sent(fs, sent)
     };
-    let (mut times, mut bundle, mut unreadable) = (Vec::new(), Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut bundle = Vec::new();
+    let mut unreadable = 0;
     for (until, path, _) in unsent {
         let file = match read_file(fs, path) {
             Ok(file) => file,

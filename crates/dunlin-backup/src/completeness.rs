@@ -317,7 +317,8 @@ fn lacking_table(parts: &[BackupPart], name: &str, table: &SnapshotTableDef) -> 
 /// Checks a table in one node's snapshot for missing SSTables, and for lost data that the node had not yet
 /// refetched from other replicas.
 fn replica_problems(part: &BackupPart, name: &str, table: &SnapshotTableDef) -> Vec<Problem> {
-    let (node, mut problems) = (&part.of.node, Vec::new());
+    let node = &part.of.node;
+    let mut problems = Vec::new();
     if part.of.tables_stale.contains(&table.id) {
         let text = format!("{node} was resynchronising {name}, so its replica may be stale");
         problems.push(Problem::for_table(BackupProblemKind::Resynchronising, part, &table.id, text));

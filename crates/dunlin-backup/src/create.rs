@@ -51,7 +51,8 @@ pub async fn create(
         .iter()
         .filter(|snapshot| snapshot.name.starts_with("backup-") && snapshot.name != temporary_name)
     {
-        let (name, bytes) = (&snapshot.name, format_size(snapshot.size_bytes));
+        let name = &snapshot.name;
+        let bytes = format_size(snapshot.size_bytes);
         out.warn(&format!(
             "snapshot {name} ({bytes}) belongs to an unfinished backup: remove it with `nodetool \
              clearsnapshot {name}`"
@@ -186,8 +187,10 @@ fn upload(
     out: &dyn BackupOutput,
 ) -> anyhow::Result<()> {
     let sent = format_size(sstables::upload(store, name, from, part, out)?);
-    let (node, at) = (&part.of.node, format_time(part.created_us));
-    let (files, all) = (format_count(part.files.len() as u64, "SSTable"), format_size(part.bytes()));
+    let node = &part.of.node;
+    let at = format_time(part.created_us);
+    let files = format_count(part.files.len() as u64, "SSTable");
+    let all = format_size(part.bytes());
     out.line(&format!(
         "backup {name} has the snapshot of {node} taken at {at}: {files}, {all}, of which {sent} were sent"
     ))?;

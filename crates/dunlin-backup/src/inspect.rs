@@ -16,7 +16,8 @@ use dunlin_terminal::ProgressReporter;
 ///
 /// Fails if the store cannot be read or the output cannot be written.
 pub fn list(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result<()> {
-    let (backups, mut lines) = (catalog::all(store)?, Vec::new());
+    let backups = catalog::all(store)?;
+    let mut lines = Vec::new();
     let mut inventory = Inventory::new(store);
     for (name, backup) in backups {
         let found = completeness::check(&backup, &mut inventory)?;
@@ -46,7 +47,9 @@ pub fn verify(store: &BackupStore, name: &str, out: &dyn BackupOutput) -> anyhow
     let backup = completeness::check(&catalog::find(store, name)?, &mut Inventory::new(store))?;
     let mut problems: Vec<String> = backup.problems.iter().map(Problem::with_remedy).collect();
     let total: u64 = backup.parts.iter().map(BackupPart::bytes).sum();
-    let (mut progress, before, mut done) = (ProgressReporter::start(), problems.len(), 0);
+    let mut progress = ProgressReporter::start();
+    let before = problems.len();
+    let mut done = 0;
     for stored in backup.parts.iter().flat_map(|part| &part.files).filter(|file| !file.is_missing) {
         if let Err(error) = stored.file()?.check(&*store.fs, stored.bytes) {
             problems.push(error.to_string());

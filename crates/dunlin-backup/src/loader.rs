@@ -115,12 +115,15 @@ pub async fn load_table(
 ) -> anyhow::Result<u64> {
     let request = LoadParams { table: table.to_owned(), of: of.to_owned() };
     let (batches, mut ready) = mpsc::channel(READ_AHEAD_BATCHES);
-    let (fs, from) = (store.fs.clone(), Token(checkpoint.token));
+    let fs = store.fs.clone();
+    let from = Token(checkpoint.token);
     let reader = std::thread::Builder::new().name("backup".to_owned());
     let lost = partial.then(UnreadableSstRanges::default);
     let corrupt_ranges = lost.clone();
     let reader = reader.spawn(move || read_batches(&*fs, &files, from, corrupt_ranges.as_ref(), &batches))?;
-    let (mut count, mut last_checkpoint, mut progress) = (0, Instant::now(), ProgressReporter::start());
+    let mut count = 0;
+    let mut last_checkpoint = Instant::now();
+    let mut progress = ProgressReporter::start();
     while let Some(RecordBatch { body, count: more, token }) = ready.recv().await {
         connection.send(&request, body.into()).await?;
         count += more;

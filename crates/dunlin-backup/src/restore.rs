@@ -52,7 +52,8 @@ pub async fn restore(
     out: &dyn BackupOutput,
 ) -> anyhow::Result<()> {
     let backup = completeness::check(&catalog::find(store, &options.name)?, &mut Inventory::new(store))?;
-    let (parts, schema) = (&backup.parts, schema_to_restore(options, &backup, out)?);
+    let parts = &backup.parts;
+    let schema = schema_to_restore(options, &backup, out)?;
     let forward = options
         .until
         .map(|until| roll_forward(store, parts, schema, until, options.partial, out))
@@ -157,7 +158,8 @@ async fn load_tables(
             out.line(&format!("{}: already restored", table.name))?;
             continue;
         }
-        let (name, noun) = (&table.name, if checkpoint.token > 0 { "more key" } else { "key" });
+        let name = &table.name;
+        let noun = if checkpoint.token > 0 { "more key" } else { "key" };
         let mut save_checkpoint = |checkpoint: &RestoreCheckpoint| {
             if has_checkpoints { store.write(&table.checkpoint_path, checkpoint) } else { Ok(()) }
         };

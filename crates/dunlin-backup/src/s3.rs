@@ -109,7 +109,8 @@ impl ObjectStorage for ObjectFs {
 
 impl Fs for ObjectFs {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn FsFile>> {
-        let (client, name) = (self.client.clone(), self.name(path.strip_suffix(TEMPORARY).unwrap_or(path))?);
+        let client = self.client.clone();
+        let name = self.name(path.strip_suffix(TEMPORARY).unwrap_or(path))?;
         match mode {
             OpenMode::Read => {
                 let at = name.clone();
@@ -188,8 +189,8 @@ impl FsFile for ObjectReader {
         }
         let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
         if offset < window.0 || end > window.0 + window.1.len() as u64 {
-            let (name, range) =
-                (self.name.clone(), offset..self.bytes.min(end.max(offset + READ_AHEAD_BYTES)));
+            let name = self.name.clone();
+            let range = offset..self.bytes.min(end.max(offset + READ_AHEAD_BYTES));
             let read = self.client.wait(|store| async move { store.get_range(&name, range).await })?;
             *window = (offset, read);
         }
@@ -238,7 +239,9 @@ impl FsFile for Upload {
 
     // The offset is ignored: callers write sequentially.
     fn write_at(&self, _: u64, bytes: &[u8]) -> io::Result<()> {
-        let (state, name, bytes) = (self.state.clone(), self.name.clone(), bytes.to_vec());
+        let state = self.state.clone();
+        let name = self.name.clone();
+        let bytes = bytes.to_vec();
         self.client.wait(|store| async move {
             let mut state = state.lock().await;
             match &mut *state {
@@ -273,7 +276,8 @@ impl FsFile for Upload {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let (state, name) = (self.state.clone(), self.name.clone());
+        let state = self.state.clone();
+        let name = self.name.clone();
         self.client.wait(|store| async move {
             let state = std::mem::replace(&mut *state.lock().await, UploadState::Finished);
             match state {

@@ -122,7 +122,9 @@ pub fn upload(
     let mut part = local.clone();
     for file in &mut part.files {
         let mark = file.file()?.fingerprint(from).with_context(|| format!("cannot read {}", file.path))?;
-        let (host, table, sequence) = (&local.of.host_id, &file.table, file.sequence);
+        let host = &local.of.host_id;
+        let table = &file.table;
+        let sequence = file.sequence;
         file.path = format!("{SSTABLES}/{host}/{table}-{sequence:016x}-{mark:016x}.sst");
     }
     // Safety depends on this order: write the part, read the deletion lists, then list the copies.
@@ -142,7 +144,8 @@ pub fn upload(
         }
     }
     let total: u64 = uploads.iter().map(|(source, _)| source.bytes).sum();
-    let (mut progress, mut done) = (ProgressReporter::start(), 0);
+    let mut progress = ProgressReporter::start();
+    let mut done = 0;
     for (source, path) in uploads {
         store.upload(from, &source.path, &path, &mut |bytes| {
             done += bytes;

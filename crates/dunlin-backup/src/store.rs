@@ -103,7 +103,8 @@ impl BackupStore {
         on_progress: &mut dyn FnMut(u64),
     ) -> io::Result<()> {
         create_dirs(&*self.fs, parent(path))?;
-        let (input, mut at) = (from.open(source, OpenMode::Read)?, 0);
+        let input = from.open(source, OpenMode::Read)?;
+        let mut at = 0;
         // Copy under a temporary name, so that an interrupted copy is never taken for a complete file.
         let output = self.fs.open(&format!("{path}.tmp"), OpenMode::Truncate)?;
         let mut buffer = vec![0; COPY_BUFFER_BYTES];

@@ -39,7 +39,8 @@ pub async fn run(proposer: Arc<Proposer>, readiness: Arc<Readiness>) {
 /// Scans the Paxos tables whose registers the index may lack, as after a start.
 async fn index_tables(core: &ReplicationCore) {
     loop {
-        let (view, mut pause) = (core.views.load(), ROUND_PAUSE);
+        let view = core.views.load();
+        let mut pause = ROUND_PAUSE;
         for table in view.tables().filter(|table| table.base.is_some()) {
             if let Err(error) = index_table(core, table.def.id).await {
                 tracing::debug!(table = table.def.name, %error, "failed to scan Paxos state; will retry");
@@ -54,7 +55,8 @@ async fn index_table(core: &ReplicationCore, table: TableId) -> Result<(), Store
     if !core.unfinished.begin_scan(table) {
         return Ok(());
     }
-    let (config, mut after) = (&core.config.repair, None);
+    let config = &core.config.repair;
+    let mut after = None;
     loop {
         let page = core
             .local

@@ -26,7 +26,8 @@ impl BackupOutput for TerminalOutput {
 ///
 /// Fails if the backup store cannot be opened or the subcommand fails.
 pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
-    let (open, out) = (BackupStore::open, &TerminalOutput);
+    let open = BackupStore::open;
+    let out = &TerminalOutput;
     match args.command {
         BackupCommand::Create { name, to, data_dir, node } => {
             dunlin_backup::create(&open(&to)?, &name, data_dir, &node, out).await?

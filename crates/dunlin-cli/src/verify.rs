@@ -125,7 +125,8 @@ impl ExpectedValues {
         let is_static = record.key.len() < mapping.key.len();
         // The partition key is selected too, because DISTINCT requires it and the file may have no values.
         let selected = listed(compared_columns(mapping, is_static).chain(mapping.schema.partition_key()));
-        let (distinct, table) = (if is_static { "DISTINCT " } else { "" }, &mapping.schema.name);
+        let distinct = if is_static { "DISTINCT " } else { "" };
+        let table = &mapping.schema.name;
         ExpectedValues {
             line,
             key: listed(&record.key),

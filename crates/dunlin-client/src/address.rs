@@ -95,7 +95,8 @@ pub(crate) struct ListedPeer<'r> {
 
 /// Extracts the peers from the reply to [`PEERS_QUERY`]. Returns `None` if the reply has no addresses column.
 pub(crate) fn listed_peers(reply: &StatementReply) -> Option<Vec<ListedPeer<'_>>> {
-    let (address, is_up) = (reply.column("client_address")?, reply.column("is_up"));
+    let address = reply.column("client_address")?;
+    let is_up = reply.column("is_up");
     let peers = reply.rows.iter().filter_map(|row| {
         let cell = |at: usize| row.get(at)?.as_deref();
         let addr = cell(address)?;

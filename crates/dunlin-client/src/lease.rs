@@ -69,7 +69,9 @@ impl Client {
     /// # Ok(()) });
     /// ```
     pub fn lease(&self, table: &TableName, key: impl Into<CqlKey>, ttl: Duration) -> LeaseBuilder {
-        let (client, table, key) = (self.clone(), table.clone(), key.into());
+        let client = self.clone();
+        let table = table.clone();
+        let key = key.into();
         LeaseBuilder { client, table, key, ttl, holder: String::new(), clock_margin: CLOCK_MARGIN }
     }
 }
@@ -110,7 +112,8 @@ impl LeaseBuilder {
         if !(1..=u64::from(TTL_S_MAX)).contains(&self.ttl.as_secs()) || self.ttl / 2 < self.clock_margin {
             return Err(LeaseError::InvalidTtl(self.ttl));
         }
-        let (id, sent) = (Uuid::new_v4(), DualStopwatch::start());
+        let id = Uuid::new_v4();
+        let sent = DualStopwatch::start();
         match self.write(id, self.validity()).if_not_exists().await? {
             ConditionalOutcome::Applied { write_time_us: fencing_token } => {
                 let lease =
@@ -213,7 +216,8 @@ impl Lease {
     /// Fails if the lease is lost before `work` has finished, or a renewal has a permanent error. `work` is then
     /// dropped, but requests that it has sent may still take effect.
     pub async fn hold<F: IntoFuture>(&self, work: F) -> Result<F::Output, LeaseError> {
-        let (mut work, mut renewing) = (pin!(work.into_future()), pin!(self.keep_renewing()));
+        let mut work = pin!(work.into_future());
+        let mut renewing = pin!(self.keep_renewing());
         std::future::poll_fn(|context| {
             if let Poll::Ready(error) = renewing.as_mut().poll(context) {
                 return Poll::Ready(Err(error));

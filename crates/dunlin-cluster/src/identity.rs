@@ -278,7 +278,8 @@ fn read(fs: &dyn Fs, dir: &Path, cluster_name: &str) -> Result<Option<NodeFile>,
         return Ok(Some(NodeFile { cluster_name: cluster_name.to_owned(), ..file }));
     }
     if file.cluster_name != cluster_name {
-        let (found, wanted) = (file.cluster_name, cluster_name.to_owned());
+        let found = file.cluster_name;
+        let wanted = cluster_name.to_owned();
         return Err(IdentityError::OtherCluster { dir: dir.to_owned(), found, wanted });
     }
     Ok(Some(file))

@@ -217,7 +217,8 @@ impl ClientListener {
             receiving: Arc::clone(&self.receiving),
             drain,
         };
-        let (tls, runtime) = (self.tls.clone(), Arc::clone(services.runtime()));
+        let tls = self.tls.clone();
+        let runtime = Arc::clone(services.runtime());
         let task = async move {
             let _open = guard;
             match serve_connection(stream, peer, services, tls, setup).await {

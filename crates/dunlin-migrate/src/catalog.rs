@@ -68,7 +68,8 @@ impl SchemaCatalog {
         // DESCRIBE omits triggers.
         let triggers = "SELECT keyspace_name, table_name, trigger_name FROM system_schema.triggers";
         for (keyspace, table, name) in cluster.query(triggers).await? {
-            let (kind, definition) = ("trigger".to_owned(), Err("triggers are not supported".to_owned()));
+            let kind = "trigger".to_owned();
+            let definition = Err("triggers are not supported".to_owned());
             catalog.objects.push(CatalogObject {
                 kind,
                 keyspace,

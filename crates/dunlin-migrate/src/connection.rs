@@ -173,7 +173,9 @@ impl DriverSession {
     where
         F: Future<Output = Result<T, ExecutionError>>,
     {
-        let (started, mut delay, side) = (Instant::now(), RETRY_DELAY_MIN, self.side);
+        let started = Instant::now();
+        let mut delay = RETRY_DELAY_MIN;
+        let side = self.side;
         loop {
             let error = match request().await {
                 Ok(response) => return Ok(response),

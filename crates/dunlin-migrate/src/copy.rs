@@ -39,7 +39,9 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
     }
     let checkpoint = RefCell::new(CopyCheckpoint::open(&args.checkpoint)?);
     clusters.create_schema().await?;
-    let (scanner, mut rows, mut failed) = (RingScanner::new(&args.clusters), 0, 0);
+    let scanner = RingScanner::new(&args.clusters);
+    let mut rows = 0;
+    let mut failed = 0;
     for source @ PartReader { part, .. } in &sources {
         let result = copy_part(&clusters, source, &scanner, &checkpoint).await;
         checkpoint.borrow_mut().save()?;
@@ -75,7 +77,8 @@ async fn copy_part(
     scanner: &RingScanner,
     checkpoint: &RefCell<CopyCheckpoint>,
 ) -> Result<PartProgress> {
-    let (part, name) = (source.part, source.part.to_string());
+    let part = source.part;
+    let name = source.part.to_string();
     let target = PartReader::prepare(&clusters.target, part).await?;
     let writer = PartWriter::prepare(&target).await?;
     let (from, to) =

@@ -63,7 +63,8 @@ impl<'a> PartReader<'a> {
     ) -> Result<PartPage> {
         let state = paging_state.map_or_else(PagingState::start, PagingState::new_from_raw_bytes);
         let request = || async {
-            let (mut statement, rows) = (self.by_tokens.clone(), self.page_rows.get().clamp(1, rows_max));
+            let mut statement = self.by_tokens.clone();
+            let rows = self.page_rows.get().clamp(1, rows_max);
             statement.set_page_size(i32::try_from(rows).unwrap_or(i32::MAX));
             let response = self.cluster.session.execute_single_page(&statement, tokens, state.clone()).await;
             // A smaller page may stay within the server's limits on time and tombstones.
@@ -83,7 +84,8 @@ impl<'a> PartReader<'a> {
     }
 
     fn decode(&self, result: &QueryRowsResult) -> Result<Vec<TimedRow>> {
-        let (now, mut rows) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut rows = Vec::new();
         for row in result.rows::<ColumnIterator<'_, '_>>()? {
             let results = row?.map(|column| Ok(column?.slice.map(|slice| slice.to_bytes())));
             rows.extend(self.part.decode(results.collect::<Result<_>>()?, now)?);

@@ -50,7 +50,8 @@ impl RingScanner {
         process: impl AsyncFn(Vec<TimedRow>) -> Result<T>,
         advanced: impl Fn(T, &RingPosition) -> Result<()>,
     ) -> Result<u64> {
-        let (position, progress) = (RefCell::new(start), RefCell::new(ProgressReporter::start()));
+        let position = RefCell::new(start);
+        let progress = RefCell::new(ProgressReporter::start());
         // All jobs together read at most a quarter of a second's rows at once.
         let burst = self.rate.map_or(usize::MAX, |rate| rate.get() as usize / 4);
         let page_rows = (burst / self.jobs).clamp(1, PAGE_ROWS_MAX);
@@ -58,13 +59,16 @@ impl RingScanner {
             while !position.borrow().finished.contains(&range) {
                 let paging_state = position.borrow().started.get(&range).cloned();
                 let page = reader.page(tokens(range), paging_state, page_rows).await?;
-                let (rows, pause_until) = (page.rows.len() as u64, self.charge(page.scanned));
+                let rows = page.rows.len() as u64;
+                let pause_until = self.charge(page.scanned);
                 let result = process(page.rows).await?;
                 {
                     let mut position = position.borrow_mut();
                     position.advance(range, rows, page.paging_state);
                     advanced(result, &position)?;
-                    let (part, rows, ranges) = (reader.part, position.rows, position.finished.len());
+                    let part = reader.part;
+                    let rows = position.rows;
+                    let ranges = position.finished.len();
                     let text =
                         format!("{activity} {part}: {}, {ranges} of {RANGES} token ranges", count_rows(rows));
                     progress.borrow_mut().show(&text, Some(ranges as f64 / f64::from(RANGES)));

@@ -31,7 +31,8 @@ pub(crate) async fn run(args: MigrateVerifyArgs) -> Result<bool> {
     ensure!(!(args.repair && may_be_stale), "--repair at ONE could write stale rows: use a quorum");
     let clusters = ClusterPair::connect(&args.clusters).await?;
     clusters.require_tables()?;
-    let (scanner, mut total) = (RingScanner::new(&args.clusters), 0);
+    let scanner = RingScanner::new(&args.clusters);
+    let mut total = 0;
     for part in &clusters.parts {
         let source = &PartReader::prepare(&clusters.source, part).await?;
         let target = &PartReader::prepare(&clusters.target, part).await?;

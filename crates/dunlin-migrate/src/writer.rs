@@ -40,7 +40,8 @@ pub(crate) struct PartWriter<'a> {
 
 impl<'a> PartWriter<'a> {
     pub async fn prepare(target: &'a PartReader<'a>) -> Result<PartWriter<'a>> {
-        let (part, mut by_column) = (target.part, BTreeMap::new());
+        let part = target.part;
+        let mut by_column = BTreeMap::new();
         let (table, key) = (part.table_name(), part.where_key());
         let prepare = async |text: String| target.cluster.prepare(&text).await;
         let update = |using: &str, set: String| prepare(format!("UPDATE {table} {using} SET {set} {key}"));
@@ -58,7 +59,8 @@ impl<'a> PartWriter<'a> {
                     by_column.insert(at, ColumnStatements::List { delete, prepend, append });
                 }
                 CellLayout::Counter => {
-                    let (delete, add) = (delete("", name).await?, update("USING REQUEST ?", add).await?);
+                    let delete = delete("", name).await?;
+                    let add = update("USING REQUEST ?", add).await?;
                     by_column.insert(at, ColumnStatements::Counter { delete, add });
                 }
             }
@@ -116,9 +118,11 @@ impl<'a> PartWriter<'a> {
         if self.by_column.keys().all(|at| row.columns[*at].is_empty()) {
             return Ok(true);
         }
-        let (present, mut is_complete) = (self.target.get(&row.key).await?, true);
+        let present = self.target.get(&row.key).await?;
+        let mut is_complete = true;
         for (&at, statements) in &self.by_column {
-            let (cells, present) = (&row.columns[at], cells_of(present.as_ref(), at));
+            let cells = &row.columns[at];
+            let present = cells_of(present.as_ref(), at);
             if let ColumnStatements::List { delete, prepend, append } = statements {
                 let plan = ListTransfer::plan(cells, present);
                 let add = |statement, run: &[TimedCell]| {

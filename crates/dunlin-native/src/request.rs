@@ -263,7 +263,8 @@ fn read_batch(reader: &mut BodyReader) -> RequestResult<NativeRequest> {
         2 => BatchKind::Counter,
         _ => return Err(Malformed("batch type").into()),
     };
-    let (mut statements, mut all_values) = (BatchStatements::new(), 0);
+    let mut statements = BatchStatements::new();
+    let mut all_values = 0;
     for _ in 0..reader.short("statements")? {
         let query = match reader.byte("statement kind")? {
             0 => BatchQuery::Text(reader.long_string("statement")?),

@@ -160,7 +160,8 @@ impl Certificates {
             Ok(known) => {
                 *self.loaded.lock() = known.clone();
                 for Certificate { holder, validity } in &known.certificates {
-                    let (file, until) = (validity.file.display(), validity.until());
+                    let file = validity.file.display();
+                    let until = validity.until();
                     tracing::info!(%file, until, holder = holder.name(), "certificate reloaded; new connections use it");
                 }
             }

@@ -133,7 +133,8 @@ impl NodeHandler {
 
 /// Builds the response to gossip and membership requests that arrive during shutdown.
 fn shutdown_response() -> Bytes {
-    let (reason, cluster_name) = ("the node is shutting down".to_owned(), String::new());
+    let reason = "the node is shutting down".to_owned();
+    let cluster_name = String::new();
     MembershipMessage::Rejected(MembershipRejection { reason, cluster: None, cluster_name }).encode()
 }
 
@@ -172,7 +173,8 @@ impl Handler for NodeHandler {
                 return ReplicaResponse::Rejected(ReplicaRejection::NotServing(NotReadyReason::Starting))
                     .encode();
             }
-            let (lane, started) = (incoming.lane, self.runtime.mono());
+            let lane = incoming.lane;
+            let started = self.runtime.mono();
             let response = parts.dispatcher.serve(&incoming).await;
             let now = self.runtime.mono();
             self.metrics.replica_request(lane, now.since(started));

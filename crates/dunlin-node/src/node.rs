@@ -306,9 +306,11 @@ impl Node {
     /// Returns the work that saves the node's state and records a clean shutdown, blocking on disk I/O. The
     /// store must have closed with all writes durable, so that no write can follow what is saved here.
     fn final_save(&self) -> impl FnOnce() + Send + use<> {
-        let (archiver, ranges, coordinator) =
-            (self.archiver(), self.ranges.clone(), self.coordinator().clone());
-        let (fs, identity) = (self.fs.clone(), self.identity.clone());
+        let archiver = self.archiver();
+        let ranges = self.ranges.clone();
+        let coordinator = self.coordinator().clone();
+        let fs = self.fs.clone();
+        let identity = self.identity.clone();
         move || {
             if let Some(Err(error)) = archiver.map(|archiver| archiver.write_chunk(None)) {
                 tracing::warn!(%error, "failed to archive the last writes; they will be archived at the next start");
@@ -406,10 +408,14 @@ impl StatusReporter {
             self.foreground.iter().for_each(|load| load.sampler.rotate(self.core.runtime.mono()));
             // Inspecting all tables and deleting expired snapshots can block, so it runs off the node's
             // thread.
-            let (load, corruption) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(Vec::new())));
-            let (found, corrupt, snapshots) = (load.clone(), corruption.clone(), self.snapshot_bytes.clone());
+            let load = Arc::new(AtomicU64::new(0));
+            let corruption = Arc::new(Mutex::new(Vec::new()));
+            let found = load.clone();
+            let corrupt = corruption.clone();
+            let snapshots = self.snapshot_bytes.clone();
             let view = self.membership.views().load();
-            let (now, keep) = (self.core.runtime.wall(), self.keep_dropped);
+            let now = self.core.runtime.wall();
+            let keep = self.keep_dropped;
             let is_full =
                 matches!(self.store.check_client_write(ClientWrite::Value), Err(StoreError::DiskFull(_)));
             let behind = self.store.backlog().warnings(self.store.engine(), &view, self.core.runtime.mono());

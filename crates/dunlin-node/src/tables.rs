@@ -33,7 +33,8 @@ impl SchemaSink for EngineTables {
     }
 
     fn drop_tables(&self, tables: Vec<TableId>, view: &View) -> BoxFuture<'static, Result<(), String>> {
-        let (store, now) = (self.store.clone(), self.runtime.wall());
+        let store = self.store.clone();
+        let now = self.runtime.wall();
         let metadata = self.auto_snapshot.then(|| {
             serde_json::to_vec(&members_only(view)).expect("snapshot metadata always serialises to JSON")
         });
@@ -61,7 +62,8 @@ impl SchemaSink for EngineTables {
         if schema.has_table_entry(keyspace, name) {
             return None;
         }
-        let (engine, directory) = (self.store.engine(), table_directory(keyspace, name));
+        let engine = self.store.engine();
+        let directory = table_directory(keyspace, name);
         engine.tables().into_iter().find(|table| engine.table_directory(*table).as_ref() == Some(&directory))
     }
 }

@@ -49,7 +49,8 @@ pub async fn run(cli: &NodetoolCli, every: Duration) -> anyhow::Result<()> {
     let mut resized = signal(SignalKind::window_change())?;
     let mut terminal =
         Terminal::new(TermionBackend::new(io::stdout().into_raw_mode()?.into_alternate_screen()?))?;
-    let (mut keys, mut screen) = (keys()?, Screen::default());
+    let mut keys = keys()?;
+    let mut screen = Screen::default();
     screen.update(first);
     loop {
         terminal.draw(|frame| screen.draw(frame))?;

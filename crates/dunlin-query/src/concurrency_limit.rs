@@ -86,7 +86,8 @@ impl ConcurrencyLimit {
     }
 
     fn adjust(&mut self, mean: u64, saturated: bool) {
-        let (floor, ceiling) = (self.settings.floor as f64, self.settings.ceiling as f64);
+        let floor = self.settings.floor as f64;
+        let ceiling = self.settings.ceiling as f64;
         // A saturated window includes queueing, which would inflate the baseline. At the floor no lower
         // concurrency can be tried, so that latency is accepted.
         if !saturated || self.limit <= floor {

@@ -43,7 +43,8 @@ pub(crate) fn begin(
     started: MonoTime,
     is_requested: bool,
 ) -> Option<Box<TracedStatement>> {
-    let (settings, runtime) = (&services.settings, services.runtime());
+    let settings = &services.settings;
+    let runtime = services.runtime();
     let is_sampled = || (runtime.random() as f64) < settings.trace_probability.get() * u64::MAX as f64;
     if !(is_requested || settings.exports_traces && is_sampled()) {
         return None;
@@ -72,7 +73,8 @@ impl TracedStatement {
         self.trace.end(code.map(|code| code.name().to_owned()));
         let exports = services.settings.exports_traces;
         if let Some(lines) = lines {
-            let (view, spans) = (services.view(), self.trace.spans());
+            let view = services.view();
+            let spans = self.trace.spans();
             lines.extend(spans[1..].iter().flat_map(|span| lines_of(span, &view)));
             lines.sort_by_key(|line| line.micros);
             let cut = (spans.len() == SPANS_MAX).then(|| {

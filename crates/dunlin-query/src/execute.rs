@@ -79,7 +79,8 @@ async fn dispatch(
     prepared: &mut PlannedStatement,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
-    let (operation, login) = (&mut prepared.operation, prepared.login.as_deref());
+    let operation = &mut prepared.operation;
+    let login = prepared.login.as_deref();
     if let Some(result) = static_result(operation) {
         return Ok(result);
     }

@@ -121,7 +121,8 @@ impl ListEditor<'_> {
 
     /// Fails with the operation's index if that is out of range.
     fn apply(&mut self, operation: &ListOperation) -> Result<(), i32> {
-        let (length, timestamp) = (self.entries.len(), self.timestamp);
+        let length = self.entries.len();
+        let timestamp = self.timestamp;
         let checked = |index: i32| usize::try_from(index).ok().filter(|at| *at < length).ok_or(index);
         match operation {
             ListOperation::Append(values) => values.iter().for_each(|value| self.add(value, 1)),

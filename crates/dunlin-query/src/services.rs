@@ -234,7 +234,8 @@ impl ClientServices {
         backend: Arc<dyn ClientBackend>,
         settings: ClientSettings,
     ) -> Arc<ClientServices> {
-        let (stats, tokens) = (FrontEndStats::default(), OnceLock::new());
+        let stats = FrontEndStats::default();
+        let tokens = OnceLock::new();
         let admission =
             Admission::new(coordinator.core().runtime.clone(), settings.admission, settings.workers);
         let work_budget = Arc::new(Budget::new(settings.work_bytes));

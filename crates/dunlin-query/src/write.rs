@@ -48,7 +48,8 @@ pub(crate) async fn put(
 
 /// Moves the changes of a write into a request, with their decoded contexts.
 fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<PutRequest, QueryError> {
-    let (mut changes, partition) = (std::mem::take(&mut write.mutation.changes), &write.mutation.partition);
+    let mut changes = std::mem::take(&mut write.mutation.changes);
+    let partition = &write.mutation.partition;
     for (index, token) in &write.contexts {
         let key = row_key(&write.table, partition, &changes[*index]);
         changes[*index].context =
@@ -101,13 +102,15 @@ async fn to_requests(
     services: &ClientServices,
     batch: &mut BatchOperation,
 ) -> Result<Vec<PutRequest>, QueryError> {
-    let (yield_budget, mut requests) = (KeyYieldBudget::default(), Vec::with_capacity(batch.writes.len()));
+    let yield_budget = KeyYieldBudget::default();
+    let mut requests = Vec::with_capacity(batch.writes.len());
     let failed = |index: usize, error| batch_error(error, batch.origins[index].position - 1, 0, false);
     for (index, write) in batch.writes.iter_mut().enumerate() {
         yield_budget.consume(&**services.runtime()).await;
         requests.push(to_request(services, write).map_err(|error| failed(index, error))?);
     }
-    let (searched, mut running) = (&AtomicUsize::new(0), Vec::new());
+    let searched = &AtomicUsize::new(0);
+    let mut running = Vec::new();
     for (index, (request, write)) in requests.iter_mut().zip(&batch.writes).enumerate() {
         if !write.lists.is_empty() {
             yield_budget.consume(&**services.runtime()).await;
@@ -236,9 +239,11 @@ async fn resolve_lists(
 ) -> Result<(), QueryError> {
     let runtime = services.runtime();
     let mut editor = ListEditor::new(write_id(request, lists).unwrap_or_else(|| runtime.random()), searched);
-    let (deadline, mut read) = (runtime.mono().after(request.timeout), None::<(Bytes, Row)>);
+    let deadline = runtime.mono().after(request.timeout);
+    let mut read = None::<(Bytes, Row)>;
     for of_list in by_list(lists) {
-        let (change, needs_read) = (of_list[0].change, of_list.iter().any(ListChange::needs_read));
+        let change = of_list[0].change;
+        let needs_read = of_list.iter().any(ListChange::needs_read);
         if let ChangeKind::Write { row: suffix, .. } = &request.mutation.changes[change].kind
             && needs_read
             && read.as_ref().is_none_or(|(last, _)| last != suffix)

@@ -440,7 +440,8 @@ impl LayoutChain {
             return false;
         }
         let needs_me = |layout: &&Arc<Layout>| self.required(layout).any(|host| host == me);
-        let (newest, has_capacity) = (self.newest().digest(), self.abandoned.len() < ABANDONED_MAX);
+        let newest = self.newest().digest();
+        let has_capacity = self.abandoned.len() < ABANDONED_MAX;
         // Never abandon a candidate that this node has sync-acked: a peer may already be reading from it.
         let can_abandon = |layout: &Arc<Layout>| {
             has_capacity && layout.digest() != newest && layout.version > marks.sync_ack_max

@@ -139,7 +139,8 @@ impl Layout {
     ///
     /// Panics if `members` is empty or has more than [`MEMBERS_MAX`] entries.
     pub fn next(&self, version: u64, members: Vec<Member>, removed: Vec<HostId>) -> Layout {
-        let (altered, replaced) = (self.altered.clone(), BTreeMap::new());
+        let altered = self.altered.clone();
+        let replaced = BTreeMap::new();
         self.next_from_spec(version, LayoutSpec { members, removed, altered, replaced, differs: true })
     }
 

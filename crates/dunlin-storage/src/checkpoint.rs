@@ -61,8 +61,11 @@ pub(crate) struct ParsedCheckpoints<'a> {
 /// Returns the checkpoints in `file` up to the last complete one that has `fingerprint`, if there is one.
 pub(crate) fn parse(file: &[u8], table: TableId, fingerprint: u64) -> Option<ParsedCheckpoints<'_>> {
     let mut rest = file.strip_prefix(HEADER)?;
-    let (mut parts, mut current, mut chosen) = (Vec::new(), Vec::new(), None);
-    let (mut chain, mut first_end) = (table.0, None);
+    let mut parts = Vec::new();
+    let mut current = Vec::new();
+    let mut chosen = None;
+    let mut chain = table.0;
+    let mut first_end = None;
     while let Some((kind, body)) = next_frame(&mut rest, &mut chain) {
         if kind == PART {
             current.push(body);

@@ -95,7 +95,9 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
                 heads.push(MergeHead { token: cursor.token(), cursor, at_current: false });
             }
         }
-        let (merged, spare, scratch) = (None, Vec::new(), Vec::new());
+        let merged = None;
+        let spare = Vec::new();
+        let scratch = Vec::new();
         Ok(MergingCursor {
             heads,
             direction,

@@ -129,7 +129,8 @@ fn discover(fs: &dyn Fs) -> Result<Catalog, EngineError> {
         let keyspace = format!("{TABLES}/{}", keyspace.name);
         for dir in list(fs, &keyspace)?.into_iter().filter(|entry| entry.is_dir) {
             let dir = format!("{keyspace}/{}", dir.name);
-            let (compression, compaction) = (Compression::Lz4, Strategy::default());
+            let compression = Compression::Lz4;
+            let compaction = Strategy::default();
             let options = TableOptions { dir, compression, compaction, definition: String::new() };
             for table in list(fs, &options.dir)?.iter().filter_map(|entry| manifest::table_of(&entry.name)) {
                 catalog.insert(table, TableCatalogEntry { options: options.clone(), has_files: true });

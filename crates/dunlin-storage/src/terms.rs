@@ -24,7 +24,8 @@ pub(crate) type TermRange = RangeInclusive<Vec<u8>>;
 
 /// Returns the first 16 bytes of a term, padded with zeros. If these differ for two terms, they sort as the terms do.
 pub(crate) fn term_prefix(term: &[u8]) -> u128 {
-    let (mut prefix, length) = ([0; 16], term.len().min(16));
+    let mut prefix = [0; 16];
+    let length = term.len().min(16);
     prefix[..length].copy_from_slice(&term[..length]);
     u128::from_be_bytes(prefix)
 }

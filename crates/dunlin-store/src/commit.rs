@@ -201,7 +201,8 @@ impl StoreCore {
     /// queue. The committer calls this after each wakeup, also without a commit: a flush advances the commit log
     /// too, and a request that started waiting at that moment would otherwise never be woken.
     pub(crate) fn signal_committed(&self) {
-        let (durable, written) = (self.engine.durable(), self.engine.written());
+        let durable = self.engine.durable();
+        let written = self.engine.written();
         for queue in self.queues.load().iter().filter(|queue| queue.waiters.reached(durable, written)) {
             queue.committed.notify_one();
         }
@@ -232,7 +233,9 @@ impl StoreCore {
 
     /// Returns the strongest durability that a waiting request of any worker still needs.
     pub(crate) fn required_durability(&self) -> Option<Durability> {
-        let (durable, written, queues) = (self.engine.durable(), self.engine.written(), self.queues.load());
+        let durable = self.engine.durable();
+        let written = self.engine.written();
+        let queues = self.queues.load();
         let required = queues.iter().filter_map(|queue| queue.waiters.required_durability(durable, written));
         required.max_by_key(|durability| *durability == Durability::Synced)
     }

@@ -99,7 +99,8 @@ impl<'a> CandidateList<'a> {
     ///
     /// Fails if a key has an invalid length.
     pub fn finish(self, is_built: bool) -> Result<IndexStepReply, StoreError> {
-        let (buffer, mut start) = (Bytes::from(self.buffer), 0);
+        let buffer = Bytes::from(self.buffer);
+        let mut start = 0;
         let mut candidates = Vec::with_capacity(self.listed.len());
         for ListedRow { token, digest, verdict, ends: (middle, end) } in self.listed {
             let output = match verdict {

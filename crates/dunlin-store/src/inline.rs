@@ -120,7 +120,8 @@ impl InlineDriver {
 
     /// Adds a job to a queue. Blocking calls run in any order, so each takes the oldest job and not its own.
     fn submit(self: &Arc<Self>, queue: fn(&InlineDriver) -> &JobQueue, job: EngineJob) -> StoreFuture<()> {
-        let (done, driver) = (queue(self).add(job), Arc::clone(self));
+        let done = queue(self).add(job);
+        let driver = Arc::clone(self);
         drop(self.core.runtime.run_blocking(Box::new(move || {
             let open = driver.is_closed.try_read().ok().filter(|is_closed| !**is_closed);
             match open {

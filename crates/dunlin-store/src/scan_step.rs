@@ -103,7 +103,8 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> StepBuilder<'a, F> {
         reversed: bool,
         mut read: impl FnMut(&Slice) -> Result<Option<Bytes>, StoreError>,
     ) -> Result<(), StoreError> {
-        let (mut slice, prefix) = (Slice { reversed, ..Slice::new(ranges.clone()) }, prefix.as_bytes());
+        let mut slice = Slice { reversed, ..Slice::new(ranges.clone()) };
+        let prefix = prefix.as_bytes();
         let mut key = [prefix, &[STATICS]].concat();
         for number in 0..self.request.records.div_ceil(Slice::ROWS_MAX) {
             slice.rows = (self.request.records - self.batch.examined).min(Slice::ROWS_MAX);
@@ -171,7 +172,9 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> StepBuilder<'a, F> {
             return Ok(ScanStepReply { digest, batch: None });
         }
         self.drop_unused_statics(None);
-        let (buffer, mut start, mut batch) = (Bytes::from(self.buffer), 0, self.batch);
+        let buffer = Bytes::from(self.buffer);
+        let mut start = 0;
+        let mut batch = self.batch;
         batch.entries.reserve_exact(self.ends.len());
         for (token, middle, end) in self.ends {
             let key = stored_key(buffer.slice(start..middle))?;

@@ -111,7 +111,8 @@ impl TlsIdentity {
     /// is not about the certificate.
     pub(crate) fn explain_alert(&self, alert: u8, now: UnixTime) -> Option<String> {
         let own = &self.validity[0];
-        let (file, now_s) = (own.file.display(), i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
+        let file = own.file.display();
+        let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         Some(match alert {
             CERTIFICATE_EXPIRED if own.stage(now_s) >= ExpiryStage::NotYet => {
                 format!("the peer rejected this node's certificate: {}", own.warning(now_s)?)

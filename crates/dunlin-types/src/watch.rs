@@ -55,7 +55,8 @@ impl WatchScope {
         if let (WatchScope::Partition { rows, .. }, [Record::RANGE_TOMBSTONES, ..]) = (self, record)
             && let Ok(all) = RangeTombstones::decode(record)
         {
-            let (clipped, mut encoded) = (all.within(rows), Vec::new());
+            let clipped = all.within(rows);
+            let mut encoded = Vec::new();
             clipped.encode(&mut encoded);
             return (!clipped.is_empty()).then_some(Cow::Owned(encoded));
         }

@@ -67,7 +67,8 @@ pub(crate) async fn begin_step<'a>(
     request: &'a PaxosRequest,
     deadline: MonoTime,
 ) -> Result<AcceptorStep<'a>, ReplicaRejection> {
-    let (admitted, vote) = (admit(core, sender, request)?, Ok(PaxosVote::default()));
+    let admitted = admit(core, sender, request)?;
+    let vote = Ok(PaxosVote::default());
     let mut step = AcceptorStep { core, request, sender, deadline, admitted, vote, durable: None };
     let promise;
     let (record, durability) = match &request.action {

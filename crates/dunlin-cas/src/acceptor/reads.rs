@@ -60,7 +60,8 @@ impl AcceptorReader<'_> {
     }
 
     async fn receipt(&self, id: ReceiptId) -> Result<Option<Receipt>, StoreError> {
-        let (store, key) = (&self.core.local.store, self.request.register.receipt(&id));
+        let store = &self.core.local.store;
+        let key = self.request.register.receipt(&id);
         let at = self.in_paxos_table(&key);
         // Bloom filters are by token, so they exclude no SSTable of a hot partition. The id's time does.
         if let Some(issued) = id.issued()
@@ -89,7 +90,8 @@ pub(super) fn before_deadline<T: Send + 'static>(
     read: MaybeReady<Result<T, StoreError>>,
 ) -> MaybeReady<Result<T, StoreError>> {
     let MaybeReady::Pending(read) = read else { return read };
-    let (runtime, limit) = (core.runtime.clone(), core.remaining(deadline));
+    let runtime = core.runtime.clone();
+    let limit = core.remaining(deadline);
     MaybeReady::Pending(boxed(async move {
         timeout(&*runtime, limit, read).await.unwrap_or(Err(StoreError::Overloaded))
     }))

@@ -106,7 +106,9 @@ impl<'a> BatchEvaluation<'a> {
         submission: &Submission,
         write: &ProposedWrite,
     ) -> Result<ProposeOutcome, Box<ClusterError>> {
-        let (core, voters, scope) = (&*self.proposer.core, self.voters, &submission.request.scope);
+        let core = &*self.proposer.core;
+        let voters = self.voters;
+        let scope = &submission.request.scope;
         let evaluator = &*self.proposer.evaluator;
         let current = self.state.for_write(write);
         self.bytes_since_yield += current.as_ref().map_or(0, Record::approximate_size);
@@ -185,7 +187,8 @@ impl<'a> BatchEvaluation<'a> {
         let core = &*self.proposer.core;
         let kind = if record.is_tombstone() { ClientWrite::Deletion } else { ClientWrite::Value };
         core.local.store.check_client_write(kind).map_err(|error| {
-            let (rejection, level) = (store_rejection(core, error), self.voters.target.level);
+            let rejection = store_rejection(core, error);
+            let level = self.voters.target.level;
             rejection_error(&rejection, level, self.proposer.coordinator.retry_after_ms())
         })
     }

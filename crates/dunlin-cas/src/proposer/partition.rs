@@ -151,7 +151,8 @@ impl PartitionProposer {
     async fn prepare(
         &mut self,
     ) -> Result<(PaxosRequest, Vec<PaxosVote>, NextProposal<PartitionChanges>), BallotError> {
-        let (me, wall) = (self.proposer.core.me(), self.proposer.core.runtime.wall());
+        let me = self.proposer.core.me();
+        let wall = self.proposer.core.runtime.wall();
         let reads = self.next_batch();
         self.highest = next_ballot(me, self.highest, wall.0);
         let mut request = self.voters.request(PaxosAction::Prepare(self.highest), reads);
@@ -193,7 +194,8 @@ impl PartitionProposer {
             !matches!(request.action, PaxosAction::Accept { durability: Durability::Buffered, .. }),
             "invariant P2: only durable votes are counted"
         );
-        let (started, trace) = (runtime.mono(), self.operations().find_map(|next| next.trace.clone()));
+        let started = runtime.mono();
+        let trace = self.operations().find_map(|next| next.trace.clone());
         let round = PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?;
         let votes = trace::within(trace.as_ref(), std::pin::pin!(round.run(committed))).await;
         debug_assert!(
@@ -302,7 +304,8 @@ impl PartitionProposer {
             self.reading.is_empty(),
             "invariant P4: an operation is evaluated only on rows that were read for it"
         );
-        let (mut plan, is_clustered) = (ReadPlan::default(), self.voters.table().is_clustered());
+        let mut plan = ReadPlan::default();
+        let is_clustered = self.voters.table().is_clustered();
         let limit = if std::mem::take(&mut self.reads_alone) { 1 } else { BATCH_OPERATIONS_MAX };
         while self.reading.len() < limit
             && !plan.is_full()
@@ -317,7 +320,8 @@ impl PartitionProposer {
 
     /// Switches to the current view, and returns whether its ring layouts differ.
     fn renew_voters(&mut self, scope: &PaxosScope) -> Result<bool, BallotError> {
-        let (view, old) = (self.proposer.core.views.load(), &self.voters.target.view);
+        let view = self.proposer.core.views.load();
+        let old = &self.voters.target.view;
         let has_other_layouts = view.supersedes(old);
         if !Arc::ptr_eq(&view, old) || *scope != self.voters.scope {
             self.voters = self.voters.renewed(view, scope)?;

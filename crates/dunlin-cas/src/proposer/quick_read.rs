@@ -52,7 +52,8 @@ impl Proposer {
         slice: Option<Slice>,
         deadline: MonoTime,
     ) -> Option<Vec<PaxosVote>> {
-        let (core, target) = (&*self.core, &voters.target);
+        let core = &*self.core;
+        let target = &voters.target;
         let request =
             voters.request(PaxosAction::Read, PaxosReads { rows: [slice].into(), receipts: Vec::new() });
         let mut fanout = Fanout::new(&self.core, target, deadline);
@@ -62,7 +63,8 @@ impl Proposer {
             let step = begin_step(core, (core.me(), target.view.fence), &request, deadline).await.ok()?;
             Some((own, step.finish().await.ok()?))
         };
-        let (mut local, mut is_local_done) = (std::pin::pin!(local), false);
+        let mut local = std::pin::pin!(local);
+        let mut is_local_done = false;
         let mut votes = Vec::new();
         while fanout.responses.progress() != QuorumProgress::Enough {
             let response = tokio::select! {

@@ -99,7 +99,8 @@ impl<'a> PaxosRound<'a> {
     /// Returns the votes of a quorum that includes this node. `committed` are the rows that the request commits;
     /// replicas that do not vote get them as a write, and those that miss them get a hint.
     pub async fn run(mut self, committed: Option<&RecordBytes>) -> Result<Vec<PaxosVote>, BallotError> {
-        let (core, voters) = (&*self.proposer.core, self.voters);
+        let core = &*self.proposer.core;
+        let voters = self.voters;
         let resyncs = core.ranges.resyncs();
         let own_vote = self.vote_locally().await?;
         self.collect_votes(own_vote).await;
@@ -279,7 +280,8 @@ struct CommittedRows {
 
 impl CommittedRows {
     fn as_write(&self) -> MergeRequest {
-        let (at, record) = (self.at.clone(), self.rows.clone());
+        let at = self.at.clone();
+        let record = self.rows.clone();
         MergeRequest {
             at,
             record,

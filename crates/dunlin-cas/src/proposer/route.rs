@@ -149,8 +149,10 @@ impl Proposer {
 
 impl ProposalAttempts<'_> {
     async fn run(&mut self, first: &PartitionVoters) -> ProposeResult {
-        let (proposer, core) = (self.proposer, &self.proposer.core);
-        let (mut renewed, mut delay) = (None, proposer.failover_delay(&first.scope, self.deadline));
+        let proposer = self.proposer;
+        let core = &self.proposer.core;
+        let mut renewed = None;
+        let mut delay = proposer.failover_delay(&first.scope, self.deadline);
         if core.runtime.buggify("paxos_early_failover") {
             delay = Duration::from_millis(2);
         }
@@ -186,8 +188,11 @@ impl ProposalAttempts<'_> {
     }
 
     fn start(&mut self, voters: &PartitionVoters, host: HostId) {
-        let (proposer, request, deadline) = (self.proposer, Arc::clone(&self.request), self.deadline);
-        let (core, latency) = (&proposer.core, &proposer.latency[latency_index(&voters.scope)]);
+        let proposer = self.proposer;
+        let request = Arc::clone(&self.request);
+        let deadline = self.deadline;
+        let core = &proposer.core;
+        let latency = &proposer.latency[latency_index(&voters.scope)];
         if !self.running.is_empty() || self.last_error.is_some() {
             count(&proposer.stats.failovers);
             core.runtime.event("paxos_failover", voters.target.token.0, host.short());

@@ -31,7 +31,8 @@ impl Proposer {
         self: &Arc<Self>,
         request: CasRequest,
     ) -> Result<CasOutcome, Box<ClusterError>> {
-        let (core, started) = (&*self.core, self.core.runtime.mono());
+        let core = &*self.core;
+        let started = self.core.runtime.mono();
         let access = (KeyAccess::Write, request.table.id, &request.partition);
         let _in_flight = core.foreground.enter(&*core.runtime, started, access);
         let deadline = started.after(request.timeout);
@@ -100,7 +101,8 @@ impl Proposer {
         request: &GetRequest,
         serial: SerialConsistency,
     ) -> Result<SerialRead, Box<ClusterError>> {
-        let (core, started) = (&*self.core, self.core.runtime.mono());
+        let core = &*self.core;
+        let started = self.core.runtime.mono();
         let access = (KeyAccess::Read, request.table.id, &request.key);
         let _in_flight = core.foreground.enter(&*core.runtime, started, access);
         count(&self.stats.serial_reads);
@@ -202,7 +204,8 @@ async fn ensure_paxos_table(
 }
 
 fn request_for(voters: &PartitionVoters, operation: ProposedOperation) -> Arc<ProposeRequest> {
-    let (table, schema) = (voters.table().id, voters.target.view.schema.version());
+    let table = voters.table().id;
+    let schema = voters.target.view.schema.version();
     let (partition, scope) = (voters.partition.clone(), voters.scope.clone());
     Arc::new(ProposeRequest { table, schema, partition, scope, operation })
 }

@@ -72,7 +72,8 @@ impl Proposer {
         let (core, ProposeRequest { table, partition, scope, operation, .. }) =
             (&self.core, &*submission.request);
         let voters = PartitionVoters::new(core.views.load(), *table, partition.clone(), scope.clone())?;
-        let (level, is_clustered) = (voters.target.level, voters.table().is_clustered());
+        let level = voters.target.level;
+        let is_clustered = voters.table().is_clustered();
         if let ProposedOperation::Read(slice) = operation
             && !slice.as_ref().map_or(!is_clustered, |slice| is_clustered && slice.is_valid())
         {

@@ -57,7 +57,8 @@ pub fn check(
 
 /// Models a key's final values, after all faults have ended, as a read of all replicas at the end of time.
 fn last_read(key: KeyId, values: Vec<String>) -> HistoryRead {
-    let (level, time) = (Consistency::All, Nanos::MAX);
+    let level = Consistency::All;
+    let time = Nanos::MAX;
     HistoryRead {
         key,
         level,
@@ -159,7 +160,8 @@ impl<'a> Sweep<'a> {
     /// Returns the replicas that are guaranteed to hold what a read returned: a quorum, if the read contacted
     /// one.
     fn holders_after_read(&self, read: &HistoryRead) -> Option<ReplicaReach> {
-        let (asked, quorum) = (self.reach_of(read), majority(self.terms.copies.iter().sum()));
+        let asked = self.reach_of(read);
+        let quorum = majority(self.terms.copies.iter().sum());
         match read.level {
             // Even with one replica these reach no quorum of the new owners during a topology change.
             Consistency::One | Consistency::LocalOne if !self.terms.fixed_replicas => None,

@@ -67,7 +67,8 @@ impl WorkloadClient<'_> {
 
     async fn read(&mut self, key: KeyId) -> Result<(), ClientError> {
         let CheckRun { nodes, table, .. } = self.check_run;
-        let (level, timeout) = (self.rng.pick(self.levels), self.timeout());
+        let level = self.rng.pick(self.levels);
+        let timeout = self.timeout();
         let after = self.tokens.newest(key).filter(|_| self.rng.chance(0.15)).cloned();
         let mut get = nodes.at_most_once.get(table, key_text(key)).consistency(level).timeout(timeout);
         if let Some(token) = &after {
@@ -110,7 +111,8 @@ impl WorkloadClient<'_> {
             (None, KeyClass::Clocked) => Basis::Clock,
             (None, _) => Basis::Upsert,
         };
-        let (level, timeout) = (self.rng.pick(self.levels), self.timeout());
+        let level = self.rng.pick(self.levels);
+        let timeout = self.timeout();
         let may_be_double = self.rng.chance(0.25);
         let id = {
             let mut history = self.check_run.history.lock();

@@ -55,7 +55,8 @@ impl RunRecord {
     }
 
     fn events(&self) -> Vec<JepsenEvent> {
-        let (writes, mut events) = (&self.history.writes, Vec::new());
+        let writes = &self.history.writes;
+        let mut events = Vec::new();
         for (process, write) in writes.iter().enumerate() {
             let value = if write.is_delete { "nil".to_owned() } else { process.to_string() };
             // The completion time of failed and unknown writes is not recorded; it makes no difference to a
@@ -66,7 +67,9 @@ impl RunRecord {
                 WriteOutcome::Unknown => (write.invoked, "info"),
             };
             for (at, kind) in [(write.invoked, "invoke"), end] {
-                let (key, value, level) = (write.key, value.clone(), write.level);
+                let key = write.key;
+                let value = value.clone();
+                let level = write.level;
                 events.push(JepsenEvent { at, kind, process, is_write: true, key, value, level });
             }
         }

@@ -66,7 +66,8 @@ impl ClusterUnderTest {
     ///
     /// Fails if the thread cannot be spawned.
     pub fn note_input(&self) -> io::Result<Arc<Mutex<Vec<Note>>>> {
-        let (started, notes) = (self.started, Arc::new(Mutex::new(Vec::new())));
+        let started = self.started;
+        let notes = Arc::new(Mutex::new(Vec::new()));
         let noted = notes.clone();
         std::thread::Builder::new().name("notes".to_owned()).spawn(move || {
             for text in io::stdin().lines().map_while(Result::ok) {

@@ -80,7 +80,8 @@ impl ContendingClient<'_> {
             self.run.nodes.sleep(self.rng.heavy_tail(0, PAUSE_MAX)).await;
             let number = self.group.operations.fetch_add(1, Ordering::Relaxed);
             let epoch = number / OPERATIONS_PER_PARTITION;
-            let (register, lock) = (self.group.key(2 * epoch), self.group.key(2 * epoch + 1));
+            let register = self.group.key(2 * epoch);
+            let lock = self.group.key(2 * epoch + 1);
             match self.rng.below(12) {
                 0..=2 => self.change_register(register, number.into()).await,
                 3..=4 => self.remember(self.read(register).await),
@@ -163,7 +164,8 @@ impl ContendingClient<'_> {
 
     /// Runs and records a serial read. Returns no rows if it fails.
     async fn read(&self, partition: KeyId) -> Vec<RegisterRow> {
-        let (keyspace, invoked) = (self.run.keyspace(), self.run.nodes.now());
+        let keyspace = self.run.keyspace();
+        let invoked = self.run.nodes.now();
         let select = format!("SELECT c, v FROM {keyspace}.registers WHERE k = {partition}");
         let Ok(reply) = self.run.select(&select, Consistency::Serial).await else { return Vec::new() };
         let rows = all_rows(&reply);
@@ -177,7 +179,9 @@ impl ContendingClient<'_> {
         let number = self.group.increments.fetch_add(1, Ordering::Relaxed);
         let counter = self.group.key(number / u32::from(INCREMENTS_MAX));
         let bit = u8::try_from(number % u32::from(INCREMENTS_MAX)).expect("the divisor is a u8");
-        let (keyspace, options, amount) = (self.run.keyspace(), self.write_options(), 1_i64 << bit);
+        let keyspace = self.run.keyspace();
+        let options = self.write_options();
+        let amount = 1_i64 << bit;
         let update =
             format!("UPDATE {keyspace}.counters USING {options} SET n = n + {amount} WHERE k = {counter}");
         let invoked = self.run.nodes.now();
@@ -187,14 +191,16 @@ impl ContendingClient<'_> {
             (None, Err(error)) if !error.maybe_applied() => WriteOutcome::NotApplied,
             (None, _) => WriteOutcome::Unknown,
         };
-        let (action, level) = (CounterAction::Increment(bit), Consistency::Quorum);
+        let action = CounterAction::Increment(bit);
+        let level = Consistency::Quorum;
         let operation = CounterOperation { counter, action, level, center: 0, invoked, outcome };
         self.run.serial.lock().counters.push(operation);
     }
 
     /// Returns the `USING` options of a write, with a new request id.
     fn write_options(&mut self) -> String {
-        let (high, low) = (self.rng.random() >> 32, self.rng.random() >> 16);
+        let high = self.rng.random() >> 32;
+        let low = self.rng.random() >> 16;
         let id = format!("{high:08x}-0000-4000-8000-{low:012x}");
         format!("REQUEST '{id}' AND CONSISTENCY QUORUM AND TIMEOUT {TIMEOUT_SECONDS}s")
     }

@@ -19,7 +19,8 @@ pub(super) fn create_tables(keyspace: &str, conflicts: &str) -> [String; 2] {
 
 /// Returns the statement, or the batch, of an operation that has one condition for each write.
 pub(super) fn conditional(keyspace: &str, operation: &RegisterOperation, options: &str) -> String {
-    let (table, k) = (format!("{keyspace}.registers"), operation.partition);
+    let table = format!("{keyspace}.registers");
+    let k = operation.partition;
     let is_batch = operation.writes.len() > 1;
     let using = match operation.ttl {
         _ if is_batch => String::new(),

@@ -41,7 +41,8 @@ async fn for_each_key(
     picked: impl Fn(u64) -> bool,
     statement: fn(&BenchPlan, u64) -> String,
 ) -> anyhow::Result<()> {
-    let (done, keys) = (AtomicU64::new(0), plan.args.keys);
+    let done = AtomicU64::new(0);
+    let keys = plan.args.keys;
     let loaders = (0..LOADERS).map(|loader| {
         let mine = (loader..keys).step_by(usize::try_from(LOADERS).unwrap_or(1)).filter(|n| picked(*n));
         run_loader(plan, loader, mine, statement, &done)
@@ -62,7 +63,8 @@ async fn run_loader(
     done: &AtomicU64,
 ) -> anyhow::Result<()> {
     let mut connection = plan.connect(usize::try_from(loader).unwrap_or(0)).await?;
-    let (mut window, mut rejected) = (Vec::new(), 0);
+    let mut window = Vec::new();
+    let mut rejected = 0;
     loop {
         window.extend(keys.by_ref().take(WINDOW - window.len()));
         if window.is_empty() {

@@ -68,7 +68,8 @@ async fn measure_all(plan: BenchPlan, table: &BenchTable) -> anyhow::Result<bool
     if plan.args.mix.iter().any(|mix| mix.read_fraction() > 0.0) {
         fill::write_all(&plan).await.context("cannot preload the keys for the read workload")?;
     }
-    let (mut good, mut all) = (true, Vec::new());
+    let mut good = true;
+    let mut all = Vec::new();
     for &mix in &plan.args.mix {
         let outcome = load::measure(&plan, mix).await?;
         good &= outcome.is_success(plan.args.rate.is_some());
@@ -133,7 +134,8 @@ async fn check(args: &BenchArgs) -> anyhow::Result<ExitCode> {
         recovery_timeout: RECOVERY_TIMEOUT,
     };
     let run = CheckRun::create(ClusterUnderTest::new(&hosts, connector)?, options).await?;
-    let (text, notes) = (|| (format!("checking in {}", run.table()), None), Default::default());
+    let text = || (format!("checking in {}", run.table()), None);
+    let notes = Default::default();
     let report = with_progress(args.format, text, run.run_and_check(&notes, args.history.as_deref())).await?;
     match args.format {
         Format::Text => outln!("{report}")?,

@@ -57,7 +57,8 @@ pub fn unescape(cell: Cow<'_, str>) -> Cow<'_, str> {
     if !cell.contains('\\') {
         return cell;
     }
-    let (mut out, mut rest) = (String::with_capacity(cell.len()), &*cell);
+    let mut out = String::with_capacity(cell.len());
+    let mut rest = &*cell;
     while let Some((before, after)) = rest.split_once('\\') {
         let code = after.get(1..3).and_then(|hex| u8::from_str_radix(hex, 16).ok());
         let (character, length) = match (after.chars().next(), code) {

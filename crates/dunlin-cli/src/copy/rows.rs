@@ -150,7 +150,8 @@ impl RowBuilder {
     /// size or sibling limit.
     pub fn push(&mut self, record: &CsvRecord, cells: &CsvCells) -> Result<[Option<PendingRow>; 2], String> {
         let ParsedRecord { statics, row } = ParsedRecord::new(&self.mapping, cells)?;
-        let (line, raw) = (record.line, if self.keeps_raw { record.raw.clone() } else { Bytes::new() });
+        let line = record.line;
+        let raw = if self.keeps_raw { record.raw.clone() } else { Bytes::new() };
         if self.mapping.schema.columns.last().is_some_and(|column| column.ty == ColumnType::Counter) {
             let (statement, hash) = self.increments(statics, row.as_ref())?;
             let row = PendingRow::new(line, hash, ImportedRow::Single(statement), raw);
@@ -220,8 +221,9 @@ impl RowBuilder {
         }
         self.last_statics = statics;
         self.request_id = self.request_id.wrapping_add(1);
-        let (table, id, assignments) =
-            (&mapping.schema.name, Uuid::from_u128(self.request_id), listed(assignments));
+        let table = &mapping.schema.name;
+        let id = Uuid::from_u128(self.request_id);
+        let assignments = listed(assignments);
         Ok((
             format!("UPDATE {table} USING REQUEST '{id}' SET {assignments} WHERE {condition}"),
             id.as_u64_pair().1,

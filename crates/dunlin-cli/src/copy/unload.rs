@@ -101,7 +101,8 @@ fn export_cells(mapping: &Mapping, row: &mut [Option<SharedText>]) -> anyhow::Re
 }
 
 fn siblings_error(key: &str, mapping: &Mapping, column: &ColumnSchema, out: &CopyOutput) -> String {
-    let (table, fields) = (&mapping.schema.name, listed(&mapping.fields));
+    let table = &mapping.schema.name;
+    let fields = listed(&mapping.fields);
     let effect = if matches!(out, CopyOutput::File(_)) { ": no file was written" } else { "" };
     format!(
         "key {key:?} has several concurrent values, which these columns cannot represent{effect}. Use \

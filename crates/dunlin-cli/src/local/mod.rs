@@ -226,7 +226,8 @@ fn table(plan: &LocalClusterPlan, nodes: &[NodeProcess], took: Duration) -> Stri
         ]);
     }
     let lines: Vec<String> = table.to_string().lines().map(|line| line.trim_end().to_owned()).collect();
-    let (own, first) = (own_name(), &plan.nodes[0]);
+    let own = own_name();
+    let first = &plan.nodes[0];
     format!(
         "{}\nshell:  {own} shell {}   (or cqlsh {} {})\nstatus: {own} nodetool --host {} status\nstarted \
          in {:.1} s; Ctrl-C stops all nodes, and the data is kept in {}",

@@ -204,7 +204,8 @@ fn report(
     for line in rejects.unwrap_or_else(|error| vec![explain(&error)]) {
         errln!("{}", printable(&line));
     }
-    let (rows, rejected) = (copy_progress.rows.get(), copy_progress.rejected());
+    let rows = copy_progress.rows.get();
+    let rejected = copy_progress.rejected();
     let (action, is_load) = match copy.direction {
         CopyDirection::From => ("loaded", true),
         CopyDirection::To => ("written", false),

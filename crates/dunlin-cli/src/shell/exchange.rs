@@ -68,7 +68,8 @@ impl ShellState {
             }
         };
         if let Some(once) = class.exactly_once.as_ref().filter(|_| is_unknown) {
-            let (seconds, id) = (RETRY_WINDOW.as_secs(), once.request);
+            let seconds = RETRY_WINDOW.as_secs();
+            let id = once.request;
             error.message += &format!(
                 "; within {seconds} s of the first attempt, it is safe to repeat in the same data centre \
                  with USING REQUEST '{id}'"

@@ -146,7 +146,8 @@ pub struct RingPart {
 impl RingPart {
     /// Returns the part's tokens. Saved checkpoints depend on these bounds, so they must not change.
     pub fn tokens(self) -> RangeInclusive<Token> {
-        let (width, number) = (u64::MAX / u64::from(self.count), u64::from(self.number));
+        let width = u64::MAX / u64::from(self.count);
+        let number = u64::from(self.number);
         let last = if self.number == self.count { u64::MAX } else { width * number - 1 };
         Token(width * (number - 1))..=Token(last)
     }

@@ -2,8 +2,8 @@
 
 // These tests use real processes, sockets and files.
 
-use dunlin_testkit::reserve_ports;
 use crate::scripted::{DUNLIN, check, dunlin, without_environment};
+use dunlin_testkit::reserve_ports;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

@@ -2,8 +2,8 @@
 
 // These tests use real processes, sockets, threads, files and terminals.
 
-use rexpect::session::{PtySession, spawn_command};
 use crate::scripted::{ReceivedStatements, internal_query_response, node, ok_node};
+use rexpect::session::{PtySession, spawn_command};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;

@@ -49,7 +49,8 @@ pub(super) fn check_key(
     if allowed.contains(&key.len()) {
         return Ok(());
     }
-    let (table, columns) = (schema.name.to_string(), joined(schema.primary_key(), ", "));
+    let table = schema.name.to_string();
+    let columns = joined(schema.primary_key(), ", ");
     Err(ClientError::KeyLength { table, columns, given: key.len() })
 }
 

@@ -62,7 +62,8 @@ impl<'a> ExecuteCall<'a> {
             && let Ok(Statement::Select(mut select)) = dunlin_cql::parse(self.statement)
         {
             while reply.skip_empty_page(&mut select) {
-                let (text, deadline) = (format!("{select};\n"), self.deadline());
+                let text = format!("{select};\n");
+                let deadline = self.deadline();
                 reply.continue_with(self.dispatch.run(text.into(), Idempotence::ReadOnly, deadline).await?);
             }
         }

@@ -124,7 +124,8 @@ impl WatchCall {
             Some(Since::Now) => " AND SINCE NOW".to_owned(),
             Some(Since::Token(token)) => format!(" AND SINCE {}", Literal::Text(token.clone())),
         };
-        let (table, wait_ms) = (&self.table, wait.as_millis());
+        let table = &self.table;
+        let wait_ms = wait.as_millis();
         Ok(format!("WATCH {selectors} FROM {table}{condition}{limit}{using} AND WAIT {wait_ms}ms{since}"))
     }
 }

@@ -2,11 +2,11 @@
 
 // The client is outside the deterministic core: its tests need real sockets and tasks.
 
+use crate::node::{MockStatementLog, always, node, t};
 use dunlin_client::{
     Client, ClientError, Consistency, Context, Durability, ErrorCode, PageToken, TableName, Token,
 };
 use futures::StreamExt;
-use crate::node::{MockStatementLog, always, node, t};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

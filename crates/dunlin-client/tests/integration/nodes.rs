@@ -4,8 +4,8 @@
 
 use crate::node;
 
-use dunlin_client::{Client, ClientError};
 use crate::node::{MockStatementLog, always, closed_address, echo, node, t};
+use dunlin_client::{Client, ClientError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

@@ -2,8 +2,8 @@
 
 // The client is outside the deterministic core: its tests need real sockets and tasks.
 
-use dunlin_client::{Client, ClientError};
 use crate::node::{echo, t};
+use dunlin_client::{Client, ClientError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;

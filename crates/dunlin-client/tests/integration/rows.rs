@@ -2,8 +2,8 @@
 
 // The client is outside the deterministic core: its tests need real sockets and tasks.
 
-use dunlin_client::{Client, ClientError, Context, CqlRow, TableName};
 use crate::node::{MockStatementLog, always};
+use dunlin_client::{Client, ClientError, Context, CqlRow, TableName};
 
 async fn client_of(reply: &'static str) -> (Client, TableName, MockStatementLog) {
     let (addr, seen) = always(Some(reply)).await;

@@ -292,7 +292,8 @@ impl Bootstrap {
         let stamp = (self.core.clock.tick(self.core.runtime.wall()), self.core.me());
         let first =
             Arc::new(default_schema(stamp, random() | 1, self.core.settings.default_replication_factor));
-        let (core, distributor) = (self.core.clone(), self.distributor.clone());
+        let core = self.core.clone();
+        let distributor = self.distributor.clone();
         let enter = async move {
             let (saver, saved_chain, schema) = (core.clone(), chain.clone(), first.clone());
             // A crash between these writes leaves either consistent files or a directory that bootstraps

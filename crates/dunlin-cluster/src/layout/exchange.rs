@@ -135,7 +135,8 @@ async fn adopt_cluster(core: Arc<MembershipCore>, mut chain: LayoutChain) -> Res
     core.state.lock().stage_replacement(&mut chain).map_err(|e| e.to_string())?;
     check_ring_settings(core.settings.vnodes, core.settings.partitioner, &chain)
         .map_err(|e| e.to_string())?;
-    let (cluster, saver) = (chain.cluster(), core.clone());
+    let cluster = chain.cluster();
+    let saver = core.clone();
     let chain = core.run_blocking(move || saver.save_first_chain(&chain).map(|()| chain)).await?;
     core.update_state(|state| {
         debug_assert!(state.chain.is_none(), "a node enters only one cluster");

@@ -198,7 +198,8 @@ impl ClusterStatus {
         let state = self.core.state.lock();
         self.core.clocks.retain(|host| state.gossip.state(host).is_some());
         for skew in self.core.clocks.skew_changes(state.me()) {
-            let (node, ahead_ms) = (state.name(skew.host), skew.ahead_us / 1000);
+            let node = state.name(skew.host);
+            let ahead_ms = skew.ahead_us / 1000;
             match (skew.is_excessive(), skew.host == state.me()) {
                 (true, true) => {
                     tracing::warn!(node, ahead_ms, "this node's clock is skewed: check its NTP service")

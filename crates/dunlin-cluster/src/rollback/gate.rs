@@ -205,8 +205,10 @@ impl Transport for GatedTransport {
         if gate.is_address_verified(to) {
             return self.inner.call(to, lane, body, timeout);
         }
-        let (inner, runtime) = (self.inner.clone(), gate.core.runtime.clone());
-        let (handshake, started) = (gate.start_handshake(to), runtime.mono());
+        let inner = self.inner.clone();
+        let runtime = gate.core.runtime.clone();
+        let handshake = gate.start_handshake(to);
+        let started = runtime.mono();
         Box::pin(async move {
             let verified = runtime::timeout(&*runtime, timeout, handshake).await;
             // The handshake counts against the caller's timeout.

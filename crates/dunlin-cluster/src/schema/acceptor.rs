@@ -313,7 +313,8 @@ impl SchemaAcceptor {
                 votes.apply(&step);
                 let steps = votes.to_entries().map(|step| encode_entry(&step));
                 replace_file(&*self.fs, FILE, &[HEAD.as_bytes(), &steps.concat()].concat())?;
-                let (end, first) = (steps.concat().len() + HEAD.len(), steps[0].len());
+                let end = steps.concat().len() + HEAD.len();
+                let first = steps[0].len();
                 self.votes = votes;
                 self.written = Some((end as u64, first as u64));
             }

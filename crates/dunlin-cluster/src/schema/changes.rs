@@ -128,7 +128,8 @@ impl SchemaChanges {
         let subject = ChangeSubject::Keyspace(name.clone());
         // Do a dry run first: a rejected statement must not have changed the other options.
         if let Some(mut chain) = self.core.chain() {
-            let (me, keyspaces) = (self.core.me(), keyspaces_with_tables(&self.core.committed().schema));
+            let me = self.core.me();
+            let keyspaces = keyspaces_with_tables(&self.core.committed().schema);
             let stage = |chain: &mut LayoutChain| Ok(chain.stage_keyspace(me, &from, replication.clone()));
             chain
                 .stage_checked(me, &subject, &keyspaces, &[], stage)

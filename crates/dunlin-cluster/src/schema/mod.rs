@@ -27,7 +27,8 @@ pub fn too_few_nodes(replication: &Replication, layout: &Layout) -> Vec<String> 
         let members = members.filter(|(_, member)| center.is_none_or(|center| member.data_center == center));
         let (owning, idle): (Vec<_>, Vec<_>) = members.partition(|(at, _)| owners.contains(at));
         let place = center.map_or_else(|| "the cluster".to_owned(), |center| format!("data center {center}"));
-        let (there, s) = (owning.len(), if owning.len() == 1 { "" } else { "s" });
+        let there = owning.len();
+        let s = if owning.len() == 1 { "" } else { "s" };
         let mut text = format!("{wanted} replicas are requested but {place} has {there} node{s}");
         if !idle.is_empty() {
             let names: Vec<&str> = idle.iter().map(|(_, member)| member.name.as_str()).collect();

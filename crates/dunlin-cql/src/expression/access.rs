@@ -21,7 +21,8 @@ impl Typer<'_> {
         last: Option<&Term>,
     ) -> PlanResult<Typed> {
         let (arguments, _) = self.subscript(collection, first.into_iter().chain(last))?;
-        let (is_multi_cell, result) = (arguments[0].0.is_multi_cell(), arguments[0].1.clone());
+        let is_multi_cell = arguments[0].0.is_multi_cell();
+        let result = arguments[0].1.clone();
         Ok(apply(Access(Accessor::Slice { has_first: first.is_some(), is_multi_cell }), arguments, result))
     }
 

@@ -153,7 +153,8 @@ impl Typer<'_> {
         expected: Option<&Type>,
     ) -> PlanResult<Typed> {
         let Signature(function, parameters, optional, result) = signature;
-        let (least, most) = (parameters.len() - optional, parameters.len());
+        let least = parameters.len() - optional;
+        let most = parameters.len();
         if !(least..=most).contains(&terms.len()) {
             let count = if least == most { most.to_string() } else { format!("{least} or {most}") };
             return Err(invalid(format!(

@@ -168,8 +168,8 @@ impl Overload {
                 time::shift(ty, left, right, if operator == Operator::Add { 1 } else { -1 })
             }
             ty => {
-                let (left, right) =
-                    (Number::decode(&self.parameters[0], left)?, Number::decode(&self.parameters[1], right)?);
+                let left = Number::decode(&self.parameters[0], left)?;
+                let right = Number::decode(&self.parameters[1], right)?;
                 numeric::arithmetic(left, operator, right, ty)?.encode(ty)
             }
         }
@@ -193,7 +193,8 @@ fn build_fields(
     arguments: &[Option<Bytes>],
     environment: &Environment<'_>,
 ) -> PlanResult<Bytes> {
-    let (mut fields, given) = (with_all_fields(ty, Vec::new()), arguments.as_chunks::<2>().0);
+    let mut fields = with_all_fields(ty, Vec::new());
+    let given = arguments.as_chunks::<2>().0;
     environment.omitted.add(fields.len().saturating_sub(given.len())).map_err(|error| too_large(error.0))?;
     for [at, value] in given {
         let at =

@@ -36,7 +36,8 @@ pub fn json_row<'a>(
             true => invalid("INSERT JSON takes a JSON object with the names of columns as keys"),
             false => invalid(format!("invalid JSON: {error}")),
         })?;
-    let (mut row, omitted) = (BTreeMap::new(), OmittedFields::default());
+    let mut row = BTreeMap::new();
+    let omitted = OmittedFields::default();
     for (key, value) in object {
         let name = name_of_key(&key);
         let column =
@@ -94,7 +95,8 @@ fn unsorted_value(ty: &ColumnType, json: &str, omitted: &OmittedFields) -> Resul
     }
     let unquoted: Option<String> =
         json.starts_with('"').then(|| serde_json::from_str(json)).transpose().map_err(malformed)?;
-    let (mut elements, mut bytes) = (Vec::new(), 0);
+    let mut elements = Vec::new();
+    let mut bytes = 0;
     for (at, json) in element_texts(ty, unquoted.as_deref().unwrap_or(json), omitted)?.iter().enumerate() {
         let element = unsorted_value(element_type(ty, at).unwrap_or(&ColumnType::Blob), json, omitted)
             .map_err(|error| error.in_element(ty, at))?;

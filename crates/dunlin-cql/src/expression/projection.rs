@@ -154,7 +154,8 @@ impl Projection {
         if json.is_some() {
             return self.json_row(items, &evaluation);
         }
-        let (mut cells, mut computed_bytes) = (Vec::with_capacity(items.len()), 0);
+        let mut cells = Vec::with_capacity(items.len());
+        let mut computed_bytes = 0;
         for (item, spec) in items.iter().zip(specs) {
             // The protocols show write times and tokens differently, so these keep cell kinds of their own.
             let cell = match item {
@@ -270,7 +271,8 @@ impl Aggregation<'_> {
         if clause.json.is_some() {
             return self.projection.json_row(items, &evaluation);
         }
-        let (mut first, mut bytes) = (self.cells.into_iter(), 0);
+        let mut first = self.cells.into_iter();
+        let mut bytes = 0;
         let cell = |(item, spec): (&ExpressionNode, _)| match first.next() {
             Some(cell) if !item.is_aggregate() => Ok(cell),
             _ => computed_cell(item, spec, &evaluation, &mut bytes),

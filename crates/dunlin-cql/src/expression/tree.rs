@@ -246,7 +246,8 @@ fn evaluate_arguments<'a>(
     arguments: impl IntoIterator<Item = &'a ExpressionNode>,
     evaluation: &Evaluation<'_>,
 ) -> PlanResult<SmallVec<[Option<Bytes>; 4]>> {
-    let (mut values, mut bytes) = (SmallVec::new(), 0);
+    let mut values = SmallVec::new();
+    let mut bytes = 0;
     for argument in arguments {
         let value = argument.evaluate(evaluation)?;
         // A collection can outgrow the limit through additions, and must remain selectable.

@@ -93,7 +93,9 @@ impl Addition {
     ///
     /// Fails if the result is too large or out of the range of the type, or if a number is the empty value.
     pub fn apply(&self, column: &ColumnDef, current: &[u8]) -> Result<Bytes, PlanError> {
-        let (name, ty, max) = (Quoted(&column.name), &column.ty, self.bytes_max);
+        let name = Quoted(&column.name);
+        let ty = &column.ty;
+        let max = self.bytes_max;
         match checked_add(ty, current, &self.value) {
             Some(sum) if sum.len() <= max => Ok(sum),
             Some(_) => Err(too_large(format!("column {name} would exceed the maximum of {max} bytes"))),

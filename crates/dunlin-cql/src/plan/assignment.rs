@@ -122,7 +122,8 @@ impl Assignment {
         part: &ColumnPart,
         value: Option<&Term>,
     ) -> PlanResult<Assignment> {
-        let (name, is_delete) = (&column.name, value.is_none());
+        let name = &column.name;
+        let is_delete = value.is_none();
         let (kind, receiver, ty) = match (part, &column.ty) {
             (ColumnPart::Field(field), ColumnType::User(user)) => {
                 let at = field_position(user, field)?;
@@ -304,7 +305,8 @@ impl RowChanges {
     }
 
     pub fn check_size(&self, value: Option<&Bytes>) -> PlanResult<()> {
-        let (length, max) = (value.map_or(0, Bytes::len), self.value_bytes_max);
+        let length = value.map_or(0, Bytes::len);
+        let max = self.value_bytes_max;
         if length > max {
             return Err(too_large(format!("value too large: {length} bytes, the maximum is {max}")));
         }

@@ -228,7 +228,8 @@ impl ChangeBuilder<'_> {
     }
 
     fn push_write(&mut self, row: Bytes, changes: RowChanges) {
-        let (ttl_s, change) = (if changes.has_value() { self.ttl_s } else { 0 }, self.changes.len());
+        let ttl_s = if changes.has_value() { self.ttl_s } else { 0 };
+        let change = self.changes.len();
         let RowChanges { cells, elements, lists, additions, .. } = changes;
         self.additions.extend(additions.into_iter().map(|addition| Addition { change, ..addition }));
         self.lists.extend(lists.into_iter().map(|list| ListChange { change, ..list }));

@@ -185,8 +185,8 @@ impl PreparedCondition {
                 (ValueTest::In(values), has_null)
             }
         };
-        let (part, is_negated) =
-            (self.part.bind(column, environment)?, self.operator == IfOperator::NotEqual);
+        let part = self.part.bind(column, environment)?;
+        let is_negated = self.operator == IfOperator::NotEqual;
         Ok(ColumnCondition { column: column.id, part, test, accepts_null, is_negated })
     }
 

@@ -31,7 +31,8 @@ enum FilterCondition {
 impl PreparedFilter {
     /// Creates a filter on the whole values of `columns`.
     pub fn on_values(columns: &[ColumnDef], constraint: Constraint) -> PlanResult<PreparedFilter> {
-        let (column, name) = (&columns[0], Quoted(&columns[0].name));
+        let column = &columns[0];
+        let name = Quoted(&columns[0].name);
         if column.is_multi_cell && column.ty != ColumnType::Counter {
             let hint = if matches!(column.ty, ColumnType::User(_)) { "" } else { ": use CONTAINS" };
             return Err(invalid(format!("column {name} is not frozen, so it cannot be compared{hint}")));
@@ -129,8 +130,8 @@ impl PreparedFilter {
 
     /// Returns the test for values of [`Self::tested_type`].
     pub fn test(&self, environment: &Environment<'_>) -> PlanResult<ValueTest> {
-        let (ty, value) =
-            (self.tested_type(), |expression| required(expression, &self.columns[0], environment));
+        let ty = self.tested_type();
+        let value = |expression| required(expression, &self.columns[0], environment);
         Ok(match &self.condition {
             FilterCondition::Contains(element) => ValueTest::Contains(value(element)?),
             FilterCondition::ContainsKey(key) => ValueTest::ContainsKey(value(key)?),

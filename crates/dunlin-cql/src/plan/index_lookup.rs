@@ -33,7 +33,8 @@ pub(super) fn index_predicates(
     filters: &[ColumnFilter],
     environment: &Environment<'_>,
 ) -> PlanResult<Vec<IndexPredicate>> {
-    let (on_clustering, mut ranked) = (clustering_filters(table, restrictions, environment)?, Vec::new());
+    let on_clustering = clustering_filters(table, restrictions, environment)?;
+    let mut ranked = Vec::new();
     for index in table.indexes.iter().filter(|index| index.is_stored()) {
         let Some(column) = table.column_by_id(index.column) else { continue };
         let own = filters.iter().chain(&on_clustering).filter(|filter| filter.column == column.id);

@@ -61,7 +61,8 @@ impl<'a> ColumnRelation<'a> {
 
     /// Explains why no index supports the relation.
     fn unsupported_reason(&self) -> String {
-        let (name, ty) = (Quoted(&self.column.name), &self.column.ty);
+        let name = Quoted(&self.column.name);
+        let ty = &self.column.ty;
         match self.constraint {
             _ if !self.is_on_indexed_column() => format!("column {name} has no index"),
             None if self.column.is_multi_cell => {
@@ -148,7 +149,8 @@ fn column_relations<'a>(
 
 fn check_vectors(relations: &[ColumnRelation<'_>], clauses: SelectClauses) -> PlanResult<()> {
     for relation in relations {
-        let (column, name) = (relation.column, Quoted(&relation.column.name));
+        let column = relation.column;
+        let name = Quoted(&relation.column.name);
         if matches!(column.ty, ColumnType::Vector(_))
             && relation.is_on_indexed_column()
             && !(column.kind.is_key() && relation.is_supported())

@@ -52,7 +52,8 @@ impl Restrictions {
                 ));
             }
         }
-        let (mut all, mut bytes) = (KeyRanges::new(), 0);
+        let mut all = KeyRanges::new();
+        let mut bytes = 0;
         for values in &self.prefixes(table, environment)? {
             let prefix = extend_key(&[ROW], table.clustering(), values)?;
             if columns.is_empty() {

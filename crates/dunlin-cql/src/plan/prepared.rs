@@ -50,7 +50,8 @@ impl PreparedStatement {
         schema: &Schema,
         session: &SessionState,
     ) -> Result<PreparedStatement, PlanError> {
-        let (planner, mut markers) = (Planner { schema, session }, Vec::new());
+        let planner = Planner { schema, session };
+        let mut markers = Vec::new();
         let kind = match statement {
             Statement::Select(select) => PreparedKind::Select(planner.select(select, &mut markers)?),
             Statement::Watch(watch) => PreparedKind::Watch(Box::new(planner.watch(watch, &mut markers)?)),

@@ -183,7 +183,8 @@ impl Restrictions {
     fn check_combinations(&self, table: &TableDef) -> PlanResult<()> {
         let mut seen = BTreeMap::<_, Vec<_>>::new();
         for (columns, constraint) in self.relations(table) {
-            let (first, comparison) = (columns[0].id, constraint.map(Constraint::comparison));
+            let first = columns[0].id;
+            let comparison = constraint.map(Constraint::comparison);
             for column in columns {
                 let earlier = seen.entry(column.id).or_default();
                 for &(other_first, other) in &*earlier {

@@ -48,7 +48,8 @@ impl PreparedVectorSearch {
         if let Some((clause, _)) = clauses.into_iter().find(|(_, is_given)| *is_given) {
             return Err(invalid(format!("ANN OF cannot be combined with {clause}")));
         }
-        let (column, name) = (column(table, &item.column)?, Quoted(&item.column));
+        let column = column(table, &item.column)?;
+        let name = Quoted(&item.column);
         let similarity = table.indexes_on(column.id).find_map(similarity_of).ok_or_else(|| {
             invalid(format!(
                 "ANN OF requires a column of type vector<float, n> with an index: CREATE INDEX ON {} ({name}) USING 'sai'",

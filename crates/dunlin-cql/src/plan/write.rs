@@ -52,7 +52,8 @@ impl Planner<'_> {
         statement: WriteStatement,
         markers: &mut Vec<(usize, ColumnSpec)>,
     ) -> PlanResult<PreparedWrite> {
-        let (table, protocol) = (self.table(&statement.table)?, self.session.protocol);
+        let table = self.table(&statement.table)?;
+        let protocol = self.session.protocol;
         if table.has_counters() {
             using::check_counter_write(&statement)?;
         }
@@ -105,7 +106,8 @@ fn insert(
     if names.len() != values.len() {
         return Err(invalid(format!("INSERT lists {} columns but {} values", names.len(), values.len())));
     }
-    let (mut restrictions, mut assignments) = (Restrictions::default(), Vec::new());
+    let mut restrictions = Restrictions::default();
+    let mut assignments = Vec::new();
     for (name, value) in names.iter().zip(values) {
         let column = column(table, name)?;
         match column.kind {

@@ -271,7 +271,8 @@ pub fn keyspace_and_tables(schema: &Schema, name: &str) -> Vec<String> {
     let mut statements = Vec::new();
     if let Some(def) = schema.keyspace(name) {
         if def.name == DEFAULT_TABLE.0 {
-            let (name, options) = (Quoted(name), keyspace_options(def));
+            let name = Quoted(name);
+            let options = keyspace_options(def);
             statements.push(format!("CREATE KEYSPACE IF NOT EXISTS {name} WITH {options};"));
             statements.push(format!("ALTER KEYSPACE {name} WITH {options};"));
         } else {

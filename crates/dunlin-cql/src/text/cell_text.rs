@@ -57,7 +57,8 @@ impl<'a> CellParser<'a> {
     /// Parses one or more elements and the closing bracket. A map's keys and values alternate.
     fn elements(&mut self, ty: &ColumnType, close: char) -> Result<Vec<Option<Bytes>>, TypeError> {
         let per_entry = if matches!(ty, ColumnType::Map(_)) { 2 } else { 1 };
-        let (mut elements, mut size) = (Vec::new(), 0);
+        let mut elements = Vec::new();
+        let mut size = 0;
         loop {
             let is_within_limits = elements.len() / per_entry < COLLECTION_ELEMENTS_MAX;
             let next = element_type(ty, elements.len()).filter(|_| is_within_limits);
@@ -75,7 +76,8 @@ impl<'a> CellParser<'a> {
 
     /// Parses the fields of a user type, in any order, and the closing brace.
     fn fields(&mut self, user: &UserType) -> Result<Vec<Option<Bytes>>, TypeError> {
-        let (mut values, mut size) = (vec![None; user.fields.len()], 0);
+        let mut values = vec![None; user.fields.len()];
+        let mut size = 0;
         if self.accept('}') {
             return Ok(values);
         }

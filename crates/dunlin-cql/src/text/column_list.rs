@@ -23,7 +23,9 @@ pub fn parse(list: &str) -> Option<Vec<(String, ColumnType, ColumnKind)>> {
     let kinds =
         [PartitionKey, Clustering(SortOrder::Ascending), Clustering(SortOrder::Descending), Static, Regular];
     ColumnListParser(Lexer::new(list)).separated(&TokenKind::End, |parser| {
-        let (name, ty, kind) = (parser.name()?, parser.column_type(0)?, parser.name()?);
+        let name = parser.name()?;
+        let ty = parser.column_type(0)?;
+        let kind = parser.name()?;
         Some((name, ty, kinds.into_iter().find(|known| kind_name(*known) == kind)?))
     })
 }
@@ -64,7 +66,8 @@ impl ColumnListParser<'_> {
         let name = self.name().filter(|_| depth <= TYPE_DEPTH_MAX)?;
         let inner = |parser: &mut Self| parser.column_type(depth + 1);
         if self.symbol(".").is_some() {
-            let (keyspace, name) = (name, self.name()?);
+            let keyspace = name;
+            let name = self.name()?;
             self.symbol("{")?;
             let fields = self.separated(&TokenKind::Symbol("}"), |parser| {
                 Some(FieldDef { name: parser.name()?, ty: inner(parser)?, is_multi_cell: false })

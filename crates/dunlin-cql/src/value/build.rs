@@ -82,7 +82,8 @@ pub(crate) fn check_size(bytes: usize) -> Result<(), TypeError> {
 
 /// Sorts entries of `width` elements by their first element, and removes duplicates.
 fn sorted<'a>(key_type: &Type, width: usize, elements: &'a [Option<Bytes>]) -> Vec<Option<&'a Bytes>> {
-    let (mut keys, mut entries) = (Vec::new(), Vec::with_capacity(elements.len() / width));
+    let mut keys = Vec::new();
+    let mut entries = Vec::with_capacity(elements.len() / width);
     for entry in elements.chunks_exact(width) {
         let start = keys.len();
         encode_ordered(key_type, entry[0].as_deref().unwrap_or_default(), &mut keys);

@@ -106,7 +106,8 @@ pub fn assemble_block(ty: &ColumnType, block: RawValue<'_>, now: Micros) -> Opti
         return totals.reduce(i64::wrapping_add).map(|sum| Bytes::copy_from_slice(&sum.to_be_bytes()));
     }
     let size = block.data?.len();
-    let (mut out, mut count) = (Vec::with_capacity(4 + size + size.min(4096)), 0u32);
+    let mut out = Vec::with_capacity(4 + size + size.min(4096));
+    let mut count = 0u32;
     if !matches!(ty, ColumnType::User(_)) {
         out.extend([0; 4]);
     }

@@ -260,7 +260,8 @@ impl OrderedReader<'_> {
 
     /// Appends the next `length` bytes to `out`, and returns them there.
     fn take<'o>(&mut self, length: usize, out: &'o mut Vec<u8>) -> Option<&'o mut [u8]> {
-        let (start, bytes) = (out.len(), self.rest.split_off(..length)?);
+        let start = out.len();
+        let bytes = self.rest.split_off(..length)?;
         if out.capacity() == 0 {
             // A vector without spare capacity becomes `Bytes` without another allocation.
             out.reserve_exact(length);

@@ -159,8 +159,9 @@ impl TimeScanner<'_> {
 
     /// Reads a time of day up to 24:00. Returns nanoseconds since midnight.
     fn nanos(&mut self) -> Option<i64> {
-        let (hour, minute, second) =
-            (self.number("", 1..=2)?, self.number(":", 1..=2)?, self.number(":", 1..=2));
+        let hour = self.number("", 1..=2)?;
+        let minute = self.number(":", 1..=2)?;
+        let second = self.number(":", 1..=2);
         let mut nanos = ((hour * 60 + minute) * 60 + second.unwrap_or(0)) * 1_000_000_000;
         if second.is_some() && self.accept(".") {
             let before = self.0.len();

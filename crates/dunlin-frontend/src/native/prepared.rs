@@ -63,7 +63,8 @@ impl CachedStatement {
     /// Compiles the statement again for a worker's current schema. Returns `None` unless the bind markers and
     /// result columns are still those that clients were told: drivers encode and decode values by them.
     fn copy(&self, schema: &Schema) -> Option<CachedStatement> {
-        let (keyspace, protocol) = (self.keyspace.clone(), ClientProtocol::Native);
+        let keyspace = self.keyspace.clone();
+        let protocol = ClientProtocol::Native;
         let state = SessionState { keyspace, protocol, ..SessionState::default() };
         let compiled = CompiledStatement::new(&self.text, &state, schema).ok()?;
         let is_same =

@@ -364,7 +364,8 @@ impl NativeSession {
         match prepared {
             Ok((statement, markers, keys)) => {
                 let id = id_of(&statement, &markers);
-                let (result, keyspace) = (statement.compiled.columns.clone(), statement.keyspace.clone());
+                let result = statement.compiled.columns.clone();
+                let keyspace = statement.keyspace.clone();
                 self.native.statements.add(self.services.worker, id.clone(), statement);
                 let accepts = |earlier: &[u8]| accepts_values_of(earlier, &keyspace, &markers);
                 let id = self.aliases.on_prepared(&id, accepts);
@@ -434,7 +435,8 @@ impl NativeSession {
             Ok(held) => held,
             Err(error) => return error_response(error).into(),
         };
-        let (services, native) = (Arc::clone(services), Arc::clone(&self.native));
+        let services = Arc::clone(services);
+        let native = Arc::clone(&self.native);
         let session = NativeSession::new(services, native);
         let run = NativeExecution { held: Some(held), ..run };
         RequestOutcome::Planning(Box::pin(async move {

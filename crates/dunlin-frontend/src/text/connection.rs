@@ -296,7 +296,8 @@ impl TextCodec {
 /// Reserves memory for a reply that is queued behind `waiting` bytes of other unsent replies. Returns the
 /// reply, or an error reply instead if its rows do not fit in the budget for unsent responses.
 pub(super) fn admit(state: &mut ConnectionState, reply: CqlReply, waiting: usize) -> CqlReply {
-    let (bytes, max) = (reply.approximate_size(), state.services.settings.unsent_bytes);
+    let bytes = reply.approximate_size();
+    let max = state.services.settings.unsent_bytes;
     // The reply to an applied write is never replaced, because these errors say that nothing was applied.
     let is_replaceable = matches!(reply.body, Body::Rows { .. }) && reply.field(WRITE_TIME_FIELD).is_none();
     if !is_replaceable || state.output.reserve(waiting + bytes) {

@@ -110,7 +110,8 @@ impl TextSession {
         let planned = match held {
             None => parse_and_plan(text, &self.services.coordinator.core().views.peek().schema, &self.state),
             Some(_) => {
-                let (text, state) = (text.to_owned(), self.state.clone());
+                let text = text.to_owned();
+                let state = self.state.clone();
                 let schema = Arc::clone(&self.services.view().schema);
                 let runtime = &**self.services.runtime();
                 let planned = blocking(runtime, move || parse_and_plan(&text, &schema, &state)).await;
@@ -118,7 +119,8 @@ impl TextSession {
             }
         };
         let operation = planned.map_err(|error| self.services.planning_error(error))?;
-        let (wait, login) = (self.services.settings.admission.wait, self.login.clone());
+        let wait = self.services.settings.admission.wait;
+        let login = self.login.clone();
         Ok(PlannedStatement {
             operation,
             started,

@@ -86,7 +86,8 @@ impl<T> Default for RotatingList<T> {
 impl<T: Copy> RotatingList<T> {
     /// Returns up to `count` next items, without repeats.
     fn take(&mut self, count: usize) -> impl Iterator<Item = T> {
-        let (from, length) = (self.next, self.items.len());
+        let from = self.next;
+        let length = self.items.len();
         let count = count.min(length);
         self.next = (from + count) % length.max(1);
         (from..from + count).map(move |i| self.items[i % length])

@@ -48,7 +48,8 @@ impl Gossip {
     }
 
     fn learn_node(&mut self, delta: NodeDelta, header: &GossipHeader, now: MonoTime) {
-        let (host, direct) = (delta.host, delta.host == header.from);
+        let host = delta.host;
+        let direct = delta.host == header.from;
         // Other peers may still gossip about a removed node, which must not bring it back.
         if self.removed.get(&host).is_some_and(|g| *g >= delta.generation) {
             return;

@@ -1,11 +1,11 @@
 //! Tests of groups of gossip state machines: cluster formation, propagation, failures, restarts and
 //! partitions.
 
+use crate::support::*;
 use dunlin_gossip::{GossipEvent, GossipRejection, key};
 use dunlin_types::runtime::Rng;
 use dunlin_types::{ClusterId, Generation};
 use std::time::Duration;
-use crate::support::*;
 
 fn log2_ceil(n: usize) -> usize {
     n.next_power_of_two().trailing_zeros() as usize

@@ -1,11 +1,11 @@
 //! Properties of states, deltas and messages under arbitrary order, loss and size.
 
+use crate::support::*;
 use dunlin_gossip::state::NodeState;
 use dunlin_gossip::{Delta, Gossip, GossipDigest, GossipRejection, NodeDelta, key};
 use dunlin_types::{Generation, MonoTime};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
-use crate::support::*;
 
 const NOW: MonoTime = MonoTime(1_000_000_000);
 const NAMES: [&str; 4] = [key::LOAD, key::STATUS, key::RACK, key::VERSION];

@@ -164,7 +164,8 @@ fn check_workers(config: &Config) -> Result<(), ConfigError> {
         let message = format!("must be 1 to {WORKERS_MAX}, or 0 for three quarters of the cores");
         return invalid("node.workers", message);
     }
-    let (first, main) = (config.internode.worker_port, port_of(&config.internode.address));
+    let first = config.internode.worker_port;
+    let main = port_of(&config.internode.address);
     // Room for the most workers, so that the file is valid on a machine of any size.
     let count = WORKERS_MAX - 1;
     match first.checked_add(count - 1) {

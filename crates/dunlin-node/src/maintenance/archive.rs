@@ -30,17 +30,20 @@ pub(crate) struct Archiver {
 impl Archiver {
     pub(crate) async fn run(self: Arc<Self>) {
         let mut archived_view: Option<Arc<View>> = None;
-        let (mut gaps, mut log_limiter) = (0, LogLimiter::every(LOG_INTERVAL));
+        let mut gaps = 0;
+        let mut log_limiter = LogLimiter::every(LOG_INTERVAL);
         loop {
             // A node that is not ready may have a stale schema, so its view is not archived.
             let is_new = |view: &Arc<View>| {
                 self.readiness.not_ready_reason().is_none()
                     && archived_view.as_ref().is_none_or(|archived_view| !Arc::ptr_eq(archived_view, view))
             };
-            let (new_view, archiver) = (Some(self.views.load()).filter(is_new), self.clone());
+            let new_view = Some(self.views.load()).filter(is_new);
+            let archiver = self.clone();
             let cut = move || archiver.write_chunk(new_view.as_deref()).map(|()| new_view);
             let Some(done) = blocking(&*self.runtime, cut).await else { return };
-            let (now, stats) = (self.runtime.mono(), self.engine.archive_stats().unwrap_or_default());
+            let now = self.runtime.mono();
+            let stats = self.engine.archive_stats().unwrap_or_default();
             if (done.is_err() || stats.gaps > gaps) && log_limiter.record(now).is_some() {
                 match &done {
                     Err(error) => tracing::warn!(%error, "failed to archive the commit log"),

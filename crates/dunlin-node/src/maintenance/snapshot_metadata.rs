@@ -49,7 +49,8 @@ pub fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, Snapshot
     metadata.vnodes = completed.vnodes.get();
     metadata.members = members.values().copied().map(member).collect();
     let of = |member: &Member| {
-        let (node, host_id) = (member.name.clone(), member.host.to_string());
+        let node = member.name.clone();
+        let host_id = member.host.to_string();
         (member.host, SnapshotMetadata { node, host_id, ..metadata.clone() })
     };
     members.into_values().map(of).collect()

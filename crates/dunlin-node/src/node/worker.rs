@@ -52,7 +52,8 @@ impl Worker {
         main: &Coordinator,
         repair: &Arc<Responder>,
     ) -> Vec<Worker> {
-        let (config, count) = (&parts.config, parts.workers.len());
+        let config = &parts.config;
+        let count = parts.workers.len();
         let replica = Replica::new(main.clone(), local.readiness.clone());
         let quota = Quota::new(config.limits.internode_requests, count);
         let mut workers: Vec<Worker> = Vec::with_capacity(count);

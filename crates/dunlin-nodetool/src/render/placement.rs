@@ -102,7 +102,9 @@ pub fn endpoints(found: &EndpointsResponse) -> String {
 
 /// Formats one replica of a key. The address comes first, for scripts that need only that.
 fn endpoint_line(ReplicaEndpoint { address, name, up, host_id, rack }: &ReplicaEndpoint) -> String {
-    let (name, host_id, up) = (printable(name), printable(host_id), if *up { "yes" } else { "no" });
+    let name = printable(name);
+    let host_id = printable(host_id);
+    let up = if *up { "yes" } else { "no" };
     format!("{}  host_id={host_id}  name={name}  rack={}  up={up}\n", or_dash(address), or_dash(rack))
 }
 

@@ -94,7 +94,8 @@ impl Screen {
         {
             let rates: Vec<u64> =
                 self.history.iter().take(halves[at].width.into()).map(|rates| rates[at]).collect();
-            let (now, peak) = (rates.first().unwrap_or(&0), rates.iter().max().unwrap_or(&0));
+            let now = rates.first().unwrap_or(&0);
+            let peak = rates.iter().max().unwrap_or(&0);
             let chart = Sparkline::default().block(heading(format!("{now} {name}/s, peak {peak} ")));
             frame.render_widget(
                 chart.data(&rates).direction(RenderDirection::RightToLeft).fg(colour),
@@ -117,10 +118,11 @@ impl Screen {
     }
 
     fn table(&self, area: Rect) -> Table<'_> {
-        let (head, nodes) =
-            (COLUMNS.map(|(name, _)| name.to_owned()), self.sample.nodes.iter().skip(self.skipped));
+        let head = COLUMNS.map(|(name, _)| name.to_owned());
+        let nodes = self.sample.nodes.iter().skip(self.skipped);
         let rows: Vec<_> = nodes.clone().map(cells).collect();
-        let (mut widths, mut taken) = (Vec::new(), 0);
+        let mut widths = Vec::new();
+        let mut taken = 0;
         for at in 0..COLUMNS.len() {
             let width = rows.iter().chain([&head]).map(|row| row[at].chars().count()).max().unwrap_or(0);
             if at > 0 && taken + width > area.width.into() {

@@ -30,7 +30,8 @@ pub(crate) async fn execute(
     let is_conditional = write.is_conditional();
     let cas = write.cas.take().unwrap_or_default();
     let statement = CasStatement::take_from(write, &cas);
-    let (table, partition) = (&write.table, &write.mutation.partition);
+    let table = &write.table;
+    let partition = &write.mutation.partition;
     let reads = statement.reads(table);
     let (statement, fingerprint) = statement.encode(&cas.generated);
     let request = CasRequest {

@@ -30,7 +30,8 @@ pub(super) fn encode(stored: &StoredRows<'_>, statement: &CasStatement) -> Resul
     let tested: BTreeSet<ColumnId> = conditions.flatten().map(|condition| condition.column).collect();
     let is_shown = |column: &&ColumnDef| shows_all || column.kind.is_key() || tested.contains(&column.id);
     let columns: Vec<_> = stored.table.columns().iter().filter(is_shown).collect();
-    let (statics, nulls) = (stored.versions(&[STATICS])?, [LiveCells::default()]);
+    let statics = stored.versions(&[STATICS])?;
+    let nulls = [LiveCells::default()];
     let mut encoder = ResultEncoder {
         stored,
         columns,
@@ -129,7 +130,8 @@ pub(super) fn decode(
     }
     result.columns.extend(columns.iter().map(|column| (column.name.clone(), column.ty.clone())));
     result.rows.clear();
-    let (mut reader, partition) = (ByteReader::new(encoded), partition_values(table, partition.bytes())?);
+    let mut reader = ByteReader::new(encoded);
+    let partition = partition_values(table, partition.bytes())?;
     while reader.remaining() > 0 {
         let (suffix, mut values) = read_row(&mut reader).map_err(corrupt_record)?;
         let clustering = is_row(&suffix).then(|| clustering_values(table, &suffix)).transpose()?;
@@ -150,7 +152,8 @@ pub(super) fn decode(
 }
 
 fn read_row(reader: &mut ByteReader<'_>) -> Result<(Bytes, BTreeMap<u64, Bytes>), DecodeError> {
-    let (suffix, mut values) = (reader.bytes("key suffix")?, BTreeMap::new());
+    let suffix = reader.bytes("key suffix")?;
+    let mut values = BTreeMap::new();
     loop {
         match reader.varint("column id")? {
             END_OF_ROW => return Ok((suffix, values)),

@@ -68,7 +68,9 @@ impl CasStatement {
 
     /// Returns the encoding, and a fingerprint that ignores the `generated` columns.
     pub(super) fn encode(mut self, generated: &BTreeSet<ColumnId>) -> (Bytes, [u8; 16]) {
-        let (encoded, mut hasher, mut fingerprint) = (codec::encode(&self), blake3::Hasher::new(), [0; 16]);
+        let encoded = codec::encode(&self);
+        let mut hasher = blake3::Hasher::new();
+        let mut fingerprint = [0; 16];
         if generated.is_empty() {
             hasher.update(&encoded);
         } else {

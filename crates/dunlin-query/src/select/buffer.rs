@@ -92,7 +92,8 @@ impl<'a> ResultBuffer<'a> {
             BufferedRows::Unsorted(entries) => {
                 entries[first..].iter_mut().for_each(|entry| copy_values(&mut entry.rows));
                 // The limit of a search is small, and a higher threshold saves transfers.
-                let (is_search, count) = (self.request.is_vector_search(), entries.len() as u64);
+                let is_search = self.request.is_vector_search();
+                let count = entries.len() as u64;
                 let is_due = |limit| limit <= if is_search { count } else { count / 2 };
                 if entries.len() > first && self.request.limit.is_some_and(is_due) {
                     sort_and_limit(self.request, entries);

@@ -20,13 +20,15 @@ pub(super) async fn read(
 ) -> Result<Option<ReadPosition>, QueryError> {
     let (services, request, clock) = (page.services, page.request, page.clock);
     let filtered = filter_by_token(page, keys)?;
-    let (mut keys, mut last) = (filtered.as_deref().unwrap_or(keys), None);
+    let mut keys = filtered.as_deref().unwrap_or(keys);
+    let mut last = None;
     if let Some(from) = from {
         let is_resumed = |key| request.table.storage_key(key, &[]).is_ok_and(|key| key == from.key);
         keys = &keys[keys.iter().position(is_resumed).ok_or_else(invalid_page_token)? + 1..];
         last.insert(PartitionReader::resume(request, from)).fill(page).await?;
     }
-    let (rows, yield_budget) = (page.wanted(), &KeyYieldBudget::default());
+    let rows = page.wanted();
+    let yield_budget = &KeyYieldBudget::default();
     let prefetch = |index: usize| async move {
         yield_budget.consume(&**services.runtime()).await;
         let reader = PartitionReader::of_key(request, &keys[index])?;
@@ -36,7 +38,9 @@ pub(super) async fn read(
         let record = reader.prefetch(services, rows, clock.remaining(services)).await?;
         Ok((reader, Some(record)))
     };
-    let (mut waiting, mut running, mut ready) = (0..keys.len(), FuturesOrdered::new(), VecDeque::new());
+    let mut waiting = 0..keys.len();
+    let mut running = FuturesOrdered::new();
+    let mut ready = VecDeque::new();
     let mut unread = keys.len();
     while unread > 0 && last.as_ref().is_none_or(PartitionReader::is_done) && page.next_timeout()?.is_some() {
         let free = services.settings.keys_in_parallel - running.len() - ready.len();

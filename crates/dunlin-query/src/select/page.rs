@@ -184,7 +184,8 @@ impl<'a> ResultPage<'a> {
     }
 
     fn is_due(&self) -> bool {
-        let (half, is_capped) = (self.clock.limit / 2, self.reads_ahead() && !self.clock.is_total);
+        let half = self.clock.limit / 2;
+        let is_capped = self.reads_ahead() && !self.clock.is_total;
         self.may_end_early()
             && self.clock.elapsed(self.services) > if is_capped { half.min(FILTERED_PAGE_TIME) } else { half }
     }
@@ -277,7 +278,8 @@ impl<'a> ResultPage<'a> {
             self.limit.is_none_or(|limit| self.live <= limit),
             "invariant F1: no more rows are returned than the LIMIT allows"
         );
-        let (request, left) = (self.request, self.limit.map(|limit| limit - self.live));
+        let request = self.request;
+        let left = self.limit.map(|limit| limit - self.live);
         self.indexes.report(self.services, request, diagnostics);
         diagnostics.trace(self.services, || format!("read at {}: {} rows", request.consistency, self.live));
         self.warn(&mut diagnostics.warnings);

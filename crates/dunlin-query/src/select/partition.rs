@@ -204,7 +204,8 @@ impl<'a> PartitionReader<'a> {
     /// limits allow. The page must not be full.
     pub fn add(&mut self, page: &mut ResultPage<'_>, record: Option<&RecordBytes>) -> Result<(), QueryError> {
         let empty = Bytes::new();
-        let (table, buffer) = (&*self.request.table, record.map_or(&empty, RecordBytes::bytes));
+        let table = &*self.request.table;
+        let buffer = record.map_or(&empty, RecordBytes::bytes);
         let (only_row, bundle);
         let (rows, static_record, cut): (&[(&[u8], &[u8])], _, _) = match record {
             None => (&[], None, None),
@@ -232,15 +233,16 @@ impl<'a> PartitionReader<'a> {
         rows: impl DoubleEndedIterator<Item = EncodedRow<'b>> + ExactSizeIterator,
         cut: Option<Cut>,
     ) -> Result<(), QueryError> {
-        let (request, table) = (self.request, &*self.request.table);
+        let request = self.request;
+        let table = &*self.request.table;
         let decode_statics = |decoder: RowDecoder<'_>| {
             static_record.map_or_else(
                 || Ok(DecodedRow::default()),
                 |row| decoder.decode(row.buffer, row.record, |_| true).map_err(corrupt_record),
             )
         };
-        let (statics, values) =
-            (decode_statics(RowDecoder { reduces: true, ..page.decoder })?, self.key_values(page)?);
+        let statics = decode_statics(RowDecoder { reduces: true, ..page.decoder })?;
+        let values = self.key_values(page)?;
         let source = PartitionSource {
             services: page.services,
             table,
@@ -295,7 +297,9 @@ impl<'a> PartitionReader<'a> {
         source: &PartitionSource<'_>,
         mut rows: impl DoubleEndedIterator<Item = EncodedRow<'b>> + ExactSizeIterator,
     ) -> Result<(u64, Option<Cut>), QueryError> {
-        let (request, wanted, mut added) = (self.request, self.wanted(), 0);
+        let request = self.request;
+        let wanted = self.wanted();
+        let mut added = 0;
         let is_clustering = |kind| matches!(kind, ColumnKind::Clustering(_));
         let needs_clustering = request.sorts_partitions
             || self.selects(is_clustering)
@@ -359,7 +363,8 @@ impl<'a> PartitionReader<'a> {
         if !self.selects(is_key) && !page.filters.reads(is_key) {
             return Ok(KeyValues::new());
         }
-        let (table, key) = (&self.request.table, self.key.bytes());
+        let table = &self.request.table;
+        let key = self.key.bytes();
         partition_values(table, &key.slice_ref(table.partition_of(key))).map_err(corrupt_record)
     }
 
@@ -374,7 +379,8 @@ fn is_of_partition(kind: ColumnKind) -> bool {
 
 /// Tests the filters on the partition key and on the latest values of the static columns.
 fn partition_matches(page: &ResultPage<'_>, partition: &PartitionSource<'_>) -> bool {
-    let (row, no_cells) = (partition.statics, LiveCells::default());
+    let row = partition.statics;
+    let no_cells = LiveCells::default();
     let cells = row.versions.first().unwrap_or(&no_cells);
     page.filters.accepts(
         is_of_partition,

@@ -14,7 +14,9 @@ impl PartitionReader<'_> {
     /// Reads with replica-side filtering. Returns `true` once the partition or the page ends, and `false` if the
     /// next rows must be read as an ordinary slice.
     pub(super) async fn fill_filtered(&mut self, page: &mut ResultPage<'_>) -> Result<bool, QueryError> {
-        let (services, request, mut size) = (page.services, page.request, StepSize::first(page));
+        let services = page.services;
+        let request = page.request;
+        let mut size = StepSize::first(page);
         while !self.is_done() {
             let Some(timeout) = page.next_timeout()? else { break };
             let step = read_step(page, self.scan_source(services)?, &mut size, timeout).await;
@@ -42,7 +44,8 @@ impl PartitionReader<'_> {
             // The static row may have been left out too, so it must not be taken for absent.
             return self.skip_to(page, cut);
         }
-        let (request, table) = (page.request, &*page.request.table);
+        let request = page.request;
+        let table = &*page.request.table;
         let statics = Some(encoded(table, &records[0])).filter(|row| row.suffix == [STATICS]);
         let mut rest = &records[usize::from(statics.is_some())..];
         loop {

@@ -99,7 +99,8 @@ impl RowDecoder<'_> {
         let Record::Siblings(set) = Record::decode(record)? else {
             return Err(DecodeError { what: "record kind", offset: 0 });
         };
-        let (mut row, mut siblings) = (DecodedRow::default(), sibling_rows(&set, self.now));
+        let mut row = DecodedRow::default();
+        let mut siblings = sibling_rows(&set, self.now);
         row.last_column = siblings.iter().flat_map(Row::cells).fold(0, |last, cell| last.max(cell.column));
         let collections = self.combine_elements(&siblings)?;
         siblings.retain(|sibling| {
@@ -154,7 +155,8 @@ impl RowDecoder<'_> {
             expires,
             data: data.map(|data| buffer.slice_ref(data)),
         };
-        let (mut cells, mut exists) = (LiveCells::default(), false);
+        let mut cells = LiveCells::default();
+        let mut exists = false;
         let mut row = RawRow::open(view)?;
         while let Some((column, entry)) = row.next_column()? {
             *last_column = column;

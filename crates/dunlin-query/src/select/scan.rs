@@ -24,7 +24,9 @@ pub(super) async fn read(
     bounds: &TokenBounds,
     from: Option<ReadPosition>,
 ) -> Result<Option<ReadPosition>, QueryError> {
-    let (services, request, table) = (page.services, page.request, &page.request.table);
+    let services = page.services;
+    let request = page.request;
+    let table = &page.request.table;
     let layout = services.view().read_layout().cloned().ok_or_else(QueryError::no_cluster)?;
     let Some(range) = bounds.tokens(|key| token_of(&layout, table, key)) else { return Ok(None) };
     // A page token is bound only to the table, so it may come from another statement.
@@ -77,7 +79,8 @@ async fn add_batch<'a>(
     last: &mut Option<PartitionReader<'a>>,
     size: &mut StepSize,
 ) -> Result<bool, QueryError> {
-    let (request, table) = (page.request, &*page.request.table);
+    let request = page.request;
+    let table = &*page.request.table;
     let end = batch.last.as_ref().filter(|_| batch.more);
     let is_complete = |key: &Key| end.is_none_or(|(_, end)| split(table, end).0 != split(table, key).0);
     let (complete, unfinished) =

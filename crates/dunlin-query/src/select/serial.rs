@@ -24,7 +24,8 @@ impl PartitionReader<'_> {
         page: &mut ResultPage<'_>,
         serial: SerialConsistency,
     ) -> Result<(), QueryError> {
-        let (services, mut slices) = (page.services, Vec::new());
+        let services = page.services;
+        let mut slices = Vec::new();
         let failed = |error: Box<ClusterError>| QueryError::from_cluster(*error, |_| None);
         while !self.is_done() {
             let is_enough = slices.len() == SLICES_MAX || page.is_retry && !slices.is_empty();

@@ -28,9 +28,11 @@ pub(super) async fn read_step(
     size: &mut StepSize,
     timeout: Duration,
 ) -> Result<Option<ScanBatch>, QueryError> {
-    let (coordinator, request) = (&page.services.coordinator, page.request);
-    let (table, consistency, limit) =
-        (Arc::clone(&request.table), request.consistency.without_paxos(), size.records());
+    let coordinator = &page.services.coordinator;
+    let request = page.request;
+    let table = Arc::clone(&request.table);
+    let consistency = request.consistency.without_paxos();
+    let limit = size.records();
     let leading = page.indexes.leading(request, matches!(source, ScanSource::Partition { .. }));
     let step = match (source, replica_filter(page), leading) {
         (source, Some(filter), Some((position, predicate))) => {
@@ -69,7 +71,8 @@ pub(super) async fn read_step(
 /// Returns the conditions that replicas can apply for the page's statement, unless all rows are needed. In a vector
 /// search they become stricter with each step: replicas return only rows that improve the result so far.
 fn replica_filter(page: &ResultPage<'_>) -> Option<Arc<ScanFilter>> {
-    let (request, counts) = (page.request, page.counts_only() && page.request.per_partition_limit.is_none());
+    let request = page.request;
+    let counts = page.counts_only() && page.request.per_partition_limit.is_none();
     let has_ranges = request.table.is_clustered() && request.rows[..] != [KeyRange::rows()];
     (counts || has_ranges || !request.filters.is_empty()).then(|| {
         let mut conditions = request.filters.clone();

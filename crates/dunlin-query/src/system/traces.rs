@@ -26,7 +26,8 @@ pub fn store_trace(
     text: &str,
     lines: Vec<TraceLine>,
 ) -> TraceId {
-    let (core, runtime) = (services.coordinator.core(), services.runtime());
+    let core = services.coordinator.core();
+    let runtime = services.runtime();
     let duration_us = u64::try_from(runtime.mono().since(started).as_micros()).unwrap_or(0);
     let started = Micros(runtime.wall().0.saturating_sub(duration_us));
     let [low, high, ..] = runtime.random().to_le_bytes();

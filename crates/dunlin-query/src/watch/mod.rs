@@ -105,7 +105,8 @@ async fn read_page(
 }
 
 fn scope(services: &ClientServices, select: &SelectOperation) -> Result<WatchScope, QueryError> {
-    let (view, table) = (services.view(), &select.table);
+    let view = services.view();
+    let table = &select.table;
     let layout = view.read_layout().ok_or_else(QueryError::no_cluster)?;
     let empty =
         || QueryError::new(ErrorCode::Invalid, "nothing to watch: the range in the WHERE clause is empty");

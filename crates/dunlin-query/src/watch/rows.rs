@@ -124,8 +124,9 @@ impl ChangeRows<'_> {
         clustering: &[Bytes],
         row: &DecodedRow,
     ) -> Result<(), QueryError> {
-        let (table, no_statics, no_cells) =
-            (self.decoder.table, DecodedRow::default(), [LiveCells::default()]);
+        let table = self.decoder.table;
+        let no_statics = DecodedRow::default();
+        let no_cells = [LiveCells::default()];
         let values = partition_values(table, &key.bytes().slice_ref(table.partition_of(key.as_bytes())))?;
         let partition = &PartitionSource {
             services: self.services,

@@ -270,7 +270,8 @@ impl Repairer {
 /// Takes the next batch of ranges to exchange together: at least one, and in total about as many records as
 /// fit in one message.
 fn next_batch(differ: &mut impl Iterator<Item = (u64, RangeDiff)>) -> Option<RangeDiffBatch> {
-    let (mut batch, mut size) = (RangeDiffBatch::default(), 0);
+    let mut batch = RangeDiffBatch::default();
+    let mut size = 0;
     while size < LISTED_MAX as u64
         && let Some((records, differs)) = differ.next()
     {

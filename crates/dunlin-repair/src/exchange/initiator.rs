@@ -205,7 +205,8 @@ impl Exchange<'_> {
         difference: &mut RecordListDiff,
         ranges: &mut RangeDiffBatch,
     ) -> Result<(), RepairError> {
-        let (table, purpose) = (self.table, self.purpose);
+        let table = self.table;
+        let purpose = self.purpose;
         if purpose.pulls() && !difference.my_old_rows.is_empty() {
             let mut theirs = BTreeSet::new();
             for rows in difference.my_old_rows.chunks(RECORDS_MAX) {

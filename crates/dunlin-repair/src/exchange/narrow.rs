@@ -61,7 +61,8 @@ impl Exchange<'_> {
     /// Compares the Merkle trees of the differing ranges and transfers the differing records. Small ranges
     /// share messages and fsyncs, so the cost depends on the number of records rather than of ranges.
     pub(crate) async fn run(&self, ranges: &mut RangeDiffBatch) -> Result<(), RepairError> {
-        let (mut pending, has_chunks) = (PendingSlices::default(), self.naming == RecordNaming::ByKey);
+        let mut pending = PendingSlices::default();
+        let has_chunks = self.naming == RecordNaming::ByKey;
         for RangeDiff { theirs, done } in ranges.0.values_mut() {
             let horizon = theirs.horizon;
             let (mine, _) = self.reader.tree(self.hasher, self.table, done.range, horizon).await?;
@@ -101,7 +102,8 @@ impl Exchange<'_> {
             let down = LEVELS_MAX.min(depth - level);
             let mut below = Vec::new();
             for parents in differing.chunks(PARENTS_MAX) {
-                let (table, parents) = (self.table, parents.to_vec());
+                let table = self.table;
+                let parents = parents.to_vec();
                 let request =
                     RepairRequest::Nodes { table, range, horizon, level, down, parents: parents.clone() };
                 let theirs = match self.peer.request(request).await? {
@@ -132,9 +134,11 @@ impl Exchange<'_> {
         ranges: &mut RangeDiffBatch,
     ) -> Result<(), RepairError> {
         let mut scan = ChunkScan::new(self.reader, self.hasher, self.table, tail.clone());
-        let (mut unlisted, mut uncompared) = (tail.clone(), tail);
+        let mut unlisted = tail.clone();
+        let mut uncompared = tail;
         let mut mine = scan.next().await?;
-        let (mut my_sum, mut their_sum) = (mine.read.sum, HashSum::default());
+        let mut my_sum = mine.read.sum;
+        let mut their_sum = HashSum::default();
         loop {
             for ChunkSummary { last, sum } in self.peer_chunks(&mut unlisted).await? {
                 their_sum = their_sum + HashSum::from_digest(sum);
@@ -213,7 +217,9 @@ impl Exchange<'_> {
         &self,
         slices: &VecDeque<KeySlice>,
     ) -> Result<(Vec<Vec<PeerSummary>>, Option<Position>), RepairError> {
-        let (table, purpose, mut budget) = (self.table, self.purpose, ListBudget::MESSAGE);
+        let table = self.table;
+        let purpose = self.purpose;
+        let mut budget = ListBudget::MESSAGE;
         let fits = |slice: &&KeySlice| {
             slice.after.iter().chain(&slice.upto).for_each(|(_, key)| budget.spend(Some(key)));
             !budget.is_spent()

@@ -274,7 +274,8 @@ impl Responder {
         tail: TokenTail,
     ) -> Result<RepairResponse, StoreError> {
         let mut scan = ChunkScan::new(&self.reader, hasher, table, tail);
-        let (mut chunks, mut budget) = (Vec::new(), ListBudget::MESSAGE);
+        let mut chunks = Vec::new();
+        let mut budget = ListBudget::MESSAGE;
         loop {
             let chunk = scan.next().await?;
             budget.spend(chunk.last.as_ref());
@@ -294,7 +295,8 @@ impl Responder {
     ) -> Result<(Vec<Vec<KeySummary>>, Option<Position>), ReplicaRejection> {
         ensure(slices.len() <= SLICES_MAX && slices.iter().all(|s| s.tokens.first <= s.tokens.last))?;
         slices.iter().try_for_each(|slice| self.check_source(table, purpose, slice.tokens))?;
-        let (mut lists, mut budget) = (Vec::new(), ListBudget::MESSAGE);
+        let mut lists = Vec::new();
+        let mut budget = ListBudget::MESSAGE;
         for slice in slices {
             let (listed, cut) = self.reader.list(table, slice, &mut budget).await.map_err(store_rejection)?;
             lists.push(listed);
@@ -401,7 +403,8 @@ pub(super) async fn covering(
         let mut pages = reader.pages(table, slice);
         while let Some(page) = pages.next().await? {
             for entry in page.iter().filter(|e| Record::is_range_tombstones(e.record.as_slice())) {
-                let (deleted, at) = (RangeTombstones::decode(entry.record.as_slice())?, entry.key.detached());
+                let deleted = RangeTombstones::decode(entry.record.as_slice())?;
+                let at = entry.key.detached();
                 for (row, latest) in rows.iter().zip(&mut latest) {
                     let time = deleted.deleted_at(&row.key.as_bytes()[prefix.len()..]);
                     let time = time.filter(|time| *time >= row.written_min);
@@ -420,6 +423,7 @@ fn partition_of(row: &OldRow) -> Option<(Token, &[u8])> {
 
 /// Returns the part of a partition that precedes its rows.
 fn tombstones_of(token: Token, prefix: &[u8]) -> Option<KeySlice> {
-    let (after, upto) = (Key::new(prefix.to_vec()).ok()?, Key::new([prefix, &[key::STATICS]].concat()).ok()?);
+    let after = Key::new(prefix.to_vec()).ok()?;
+    let upto = Key::new([prefix, &[key::STATICS]].concat()).ok()?;
     Some(KeySlice::of_token(TokenTail { token, after: Some(after), horizon: Micros(0) }, Some(upto)))
 }

@@ -58,7 +58,8 @@ impl Repairer {
         range: TokenRange,
         period_us: u64,
     ) -> Result<(), StoreError> {
-        let (trees, now) = (self.trees(), self.core.runtime.wall());
+        let trees = self.trees();
+        let now = self.core.runtime.wall();
         let Some((leaves, since)) = trees.verification(table, range) else { return Ok(()) };
         // The schedule starts now if the tree is new or the clock was set back.
         if Micros(0) < since && since <= now {
@@ -136,7 +137,8 @@ fn due_runs(
     time: Range<Micros>,
     period_us: u64,
 ) -> impl Iterator<Item = Range<u32>> {
-    let (leaves, period) = (leaves as u128, u128::from(period_us));
+    let leaves = leaves as u128;
+    let period = u128::from(period_us);
     // The phase keeps the leaves of different trees from falling due at the same moments.
     let phase = (u128::from(range.first.0) * period) >> 64;
     let passed = |at: Micros| (u128::from(at.0) + phase) * leaves / period;

@@ -186,7 +186,8 @@ impl PartitionChunks {
         let mut end = Some(Bytes::new());
         while reader.remaining() > 0 {
             let bad = reader.error("bounds of a chunk");
-            let (after, last) = (reader.bytes("chunk start")?, Key::new(reader.bytes("chunk end")?).ok());
+            let after = reader.bytes("chunk start")?;
+            let last = Key::new(reader.bytes("chunk end")?).ok();
             let previous = std::mem::replace(&mut end, last.as_ref().map(|last| last.bytes().clone()));
             let ascends = |previous: &Bytes| *previous <= after && end.as_ref().is_none_or(|end| after < end);
             self.remove(&key::successor(&previous.filter(ascends).ok_or(bad)?), Some(&after));

@@ -82,7 +82,8 @@ impl<'a> ChunkScan<'a> {
     /// Reads and caches the next chunk of a gap.
     async fn read(&mut self, mut scan: GapScan<'a>) -> Result<Chunk, StoreError> {
         let cache = self.reader.trees.chunks();
-        let (bits, mut read) = (cache.bits(self.reader.chunk_bits), LeafRead::default());
+        let bits = cache.bits(self.reader.chunk_bits);
+        let mut read = LeafRead::default();
         let last: Option<Key> = loop {
             if let Some(entry) = scan.page.next() {
                 read.add_stored(&entry, self.hasher, self.rest.horizon)?;

@@ -159,7 +159,8 @@ impl<'a> LeafScan<'a> {
         let wide_records = self.reader.wide_records();
         let mut pages =
             self.reader.pages(table, KeySlice::of_range(tokens, horizon)).paced().starting_with(first);
-        let (mut token, mut read) = (tokens.first, LeafRead::default());
+        let mut token = tokens.first;
+        let mut read = LeafRead::default();
         while let Some(page) = pages.next().await? {
             self.records += page.len() as u64;
             for entry in &page {

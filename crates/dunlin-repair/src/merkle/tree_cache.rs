@@ -52,7 +52,9 @@ pub struct TreeReadPlan {
 impl TreeReadPlan {
     fn new(table: TableId, tree: &SharedTree, horizon: Micros) -> TreeReadPlan {
         let locked = tree.lock();
-        let (range, leaves_log2, leaves) = (locked.range, locked.leaves_log2(), locked.leaves().to_vec());
+        let range = locked.range;
+        let leaves_log2 = locked.leaves_log2();
+        let leaves = locked.leaves().to_vec();
         TreeReadPlan { table, range, horizon, leaves_log2, tree: tree.clone(), leaves }
     }
 
@@ -246,7 +248,8 @@ impl TreeCache {
     }
 
     fn insert(&self, index: &mut TreeIndex, table: TableId, tree: CachedTree) -> SharedTree {
-        let (range, count) = (tree.range, tree.leaves().len());
+        let range = tree.range;
+        let count = tree.leaves().len();
         self.remove(index, table, range);
         // Make space by lowering the resolution first; evict whole trees only when folding no longer helps.
         while index.leaves + count > self.leaves_max && index.fold() {}
@@ -330,9 +333,11 @@ impl TableObserver for TreeCache {
     }
 
     fn restore(&self, table: TableId, checkpoints: &[Vec<&[u8]>]) -> Result<(), DecodeError> {
-        let (mut trees, mut folded) = (BTreeMap::new(), 0);
+        let mut trees = BTreeMap::new();
+        let mut folded = 0;
         for parts in checkpoints {
-            let (mut previous, mut leaves) = (std::mem::take(&mut trees), 0);
+            let mut previous = std::mem::take(&mut trees);
+            let mut leaves = 0;
             for part in parts.iter().filter(|part| !part.starts_with(&[CHUNKS_PART])) {
                 let mut reader = ByteReader::from_slice(part);
                 folded = reader.u8("number of foldings")?.min(FOLDED_MAX);

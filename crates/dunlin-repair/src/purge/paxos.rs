@@ -60,7 +60,8 @@ impl PaxosPurgeLimits {
     ) {
         let previous = std::mem::take(&mut self.limits);
         for (table, base) in view.tables().filter_map(|table| Some((table, table.base?))) {
-            let (id, owned) = (table.def.id, view.owned(table));
+            let id = table.def.id;
+            let owned = view.owned(table);
             // Repair times are read first, so that the registers include all that those repairs brought.
             for (vnode, status) in owned.iter().zip(ranges.read(|states| states.statuses(id, owned))) {
                 let repaired = status.repaired_at.unwrap_or_default().min(now);

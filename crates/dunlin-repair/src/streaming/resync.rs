@@ -224,7 +224,8 @@ impl DeletionCheck<'_> {
     /// Deletes the parts of a local record that are missing from the other owners' record `theirs` and were
     /// written before their purge horizon.
     async fn delete_again(&self, mine: ScannedRecord, theirs: Option<&Record>) -> Result<(), StoreError> {
-        let (core, at) = (&self.repairer.core, KeyRef::new(self.table, mine.token, &mine.key));
+        let core = &self.repairer.core;
+        let at = KeyRef::new(self.table, mine.token, &mine.key);
         let new_dot = || Dot { actor: core.actor, counter: core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
         if let Some(deletion) = redelete(mine.record.decode()?, theirs, self.evidence.purged, new_dot) {
             core.local.merge(at, &RecordBytes::from_record(&deletion), Durability::Synced).await?;

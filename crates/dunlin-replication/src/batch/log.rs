@@ -236,7 +236,8 @@ impl BatchLog {
                 if batch.writes.iter().any(|write| core.views.peek().table(write.at.table).is_none()) {
                     return Err(ReplicaRejection::UnknownTable);
                 }
-                let (id, is_early) = (batch.id, core.runtime.buggify("batch_replayed_early"));
+                let id = batch.id;
+                let is_early = core.runtime.buggify("batch_replayed_early");
                 let due = self.runtime.mono().after(if is_early { Duration::ZERO } else { REPLAY_DELAY });
                 self.add(core, Arc::new(batch), Some(due))?;
                 if !self.sync(core, id).await {
@@ -254,7 +255,9 @@ impl BatchLog {
             self.added.notified().await;
         }
         self.runtime.sleep(REPLAY_BACKOFF.initial).await;
-        let (now, is_leaving, mut due) = (self.runtime.mono(), is_leaving(), Vec::new());
+        let now = self.runtime.mono();
+        let is_leaving = is_leaving();
+        let mut due = Vec::new();
         for entry in self.state.lock().entries.values_mut() {
             if entry.due.is_some_and(|due| is_leaving || due <= now) {
                 entry.due = Some(now.after(REPLAY_BACKOFF.delay(entry.attempts)));

@@ -74,9 +74,12 @@ impl Coordinator {
         }
         let key = request.key()?;
         let target = self.target(self.core.views.load(), &request.table, &key, request.consistency)?;
-        let (mut siblings, mut latest, mut members) = (None, None, Vec::new());
+        let mut siblings = None;
+        let mut latest = None;
+        let mut members = Vec::new();
         if request.table.conflicts == ConflictMode::Siblings {
-            let (write, mut rows) = (self.expand_ranges(batch, request, deadline).await?, Vec::new());
+            let write = self.expand_ranges(batch, request, deadline).await?;
+            let mut rows = Vec::new();
             for some in write.rows.chunks(ROWS_IN_PARALLEL) {
                 rows.extend(
                     try_join_all(
@@ -111,7 +114,8 @@ impl Coordinator {
         deadline: MonoTime,
     ) -> Result<SiblingWrite, Box<ClusterError>> {
         let named = request.sibling_write(batch.time.wall)?;
-        let (mut reader, mut deletions) = (RangeReader::new(request, &named), PerRow::new());
+        let mut reader = RangeReader::new(request, &named);
+        let mut deletions = PerRow::new();
         while !reader.is_done() {
             deletions.extend(reader.next_page(self, deadline).await?);
             if deletions.len() > MUTATION_SIBLING_ROWS_MAX {

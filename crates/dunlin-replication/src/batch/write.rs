@@ -54,7 +54,8 @@ impl Coordinator {
     ///
     /// Fails like [`Coordinator::put`] for any of the requests, or if the batch is too large or cannot be logged.
     pub async fn put_logged(&self, requests: &[PutRequest]) -> Result<(), BatchError> {
-        let (core, started) = (&*self.core, self.core.runtime.mono());
+        let core = &*self.core;
+        let started = self.core.runtime.mono();
         let Some(first) = requests.first() else { return Ok(()) };
         let _in_flight = core.foreground.enter(
             &*core.runtime,
@@ -143,7 +144,8 @@ impl Coordinator {
             is_logged: false,
             error,
         })?;
-        let (mut superseded_by, mut copied) = (None, Vec::with_capacity(parts.len()));
+        let mut superseded_by = None;
+        let mut copied = Vec::with_capacity(parts.len());
         for writes in writes.chunks(PARTS_IN_PARALLEL) {
             for sent in join_all(writes.iter().map(|(part, write)| self.send_part(part, write, end))).await {
                 let (later, signal) = sent.map_err(BatchError::logged)?;
@@ -162,7 +164,9 @@ impl Coordinator {
         request: &PutRequest,
         end: MonoTime,
     ) -> Result<BatchPeers, Box<ClusterError>> {
-        let (core, log, level) = (&*self.core, &self.hints.batches, request.consistency);
+        let core = &*self.core;
+        let log = &self.hints.batches;
+        let level = request.consistency;
         let left = core.remaining(self.step_deadline(request, end));
         if left.is_zero() {
             return Err(not_started_error(level));
@@ -194,7 +198,8 @@ impl Coordinator {
         write: &VersionedWrite,
         end: MonoTime,
     ) -> Result<(Option<Hlc>, oneshot::Receiver<()>), BatchError> {
-        let (deadline, failed) = (self.step_deadline(part.request, end), BatchError::at(part.index));
+        let deadline = self.step_deadline(part.request, end);
+        let failed = BatchError::at(part.index);
         if self.core.remaining(deadline).is_zero() {
             return Err(failed(not_started_error(part.request.consistency)));
         }

@@ -29,7 +29,8 @@ impl HintStore {
     }
 
     async fn replay(&self, core: &ReplicationCore, LoggedBatch { id, writes }: &LoggedBatch) {
-        let (view, log) = (core.views.load(), &self.batches);
+        let view = core.views.load();
+        let log = &self.batches;
         if view.layouts.is_empty() {
             return;
         }

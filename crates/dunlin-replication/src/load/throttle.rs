@@ -66,7 +66,9 @@ struct ThrottleWindow {
 
 impl Default for BackgroundThrottle {
     fn default() -> BackgroundThrottle {
-        let (tail, baseline, window) = (Quantile::new(0.99), None, ThrottleWindow::default());
+        let tail = Quantile::new(0.99);
+        let baseline = None;
+        let window = ThrottleWindow::default();
         BackgroundThrottle {
             rate: RATE_INITIAL,
             // Pauses end up to one timer tick late, which must not lower the rate.

@@ -45,7 +45,8 @@ impl<'a> LayoutRetry<'a> {
     /// Waits for the cluster view under which to retry. Returns `None` if a retry cannot help or the deadline
     /// has passed.
     pub(crate) async fn next(&mut self, old: &View, reasons: &RetryReasons) -> Option<Arc<View>> {
-        let (views, left) = (&self.core.views, self.core.remaining(self.deadline));
+        let views = &self.core.views;
+        let left = self.core.remaining(self.deadline);
         // Exchange schemas only once per request, so that a persistent mismatch cannot cause endless retries.
         if let Some(peer) = reasons.unknown.filter(|_| !self.schema_synced) {
             self.schema_synced = true;

@@ -90,7 +90,8 @@ impl RequestTarget {
     /// that is so if another layout serves reads now, because the local replica may have deleted the range.
     /// A strong read must also have met its level in the newest layout.
     pub fn is_read_stale(&self, core: &ReplicationCore) -> bool {
-        let (then, now) = (self.view.fence, core.views.peek().fence);
+        let then = self.view.fence;
+        let now = core.views.peek().fence;
         now.read != then.read || (is_strong(self.level) && now.newest != then.newest)
     }
 

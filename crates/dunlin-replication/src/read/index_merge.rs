@@ -56,7 +56,9 @@ impl CandidateMerge<'_> {
         }
         let read = |at: usize| Box::pin(self.read_by_key(reads[at], end));
         let mut reads = stream::iter(0..reads.len()).map(read).buffered(READS_MAX);
-        let (core, mut batch, mut bytes) = (self.coordinator.core(), ScanBatch::default(), 0);
+        let core = self.coordinator.core();
+        let mut batch = ScanBatch::default();
+        let mut bytes = 0;
         for (rows, is_agreed) in partitions {
             if is_agreed {
                 add_agreed(rows, &mut batch);
@@ -83,8 +85,10 @@ impl CandidateMerge<'_> {
         rows: ListedPartition<'_>,
         end: Option<&Position>,
     ) -> Result<ScanBatch, Box<Failure>> {
-        let (core, table) = (self.coordinator.core(), &self.request.table);
-        let (token, prefix) = (rows[0].token, self.split(&rows[0].key).0);
+        let core = self.coordinator.core();
+        let table = &self.request.table;
+        let token = rows[0].token;
+        let prefix = self.split(&rows[0].key).0;
         count(&core.stats.index_mismatches);
         core.runtime.event("index_mismatch", token.0, 0);
         let key_of = |suffix: &[u8]| Key::new([prefix, suffix].concat()).map_err(corrupt);
@@ -127,8 +131,8 @@ impl CandidateMerge<'_> {
         let IndexScanRequest { table, predicate, filter, .. } = self.request;
         // The static cell may match on one replica, while only another has the row.
         if table.column_by_id(predicate.column).is_some_and(|column| column.kind == ColumnKind::Static) {
-            let (all, covered) =
-                ([KeyRange::rows()], KeyRange { end: key::successor(last), ..KeyRange::rows() });
+            let all = [KeyRange::rows()];
+            let covered = KeyRange { end: key::successor(last), ..KeyRange::rows() };
             let wanted = filter.rows.as_deref().unwrap_or(&all);
             return wanted.iter().filter_map(|range| range.intersection(&covered)).collect();
         }

@@ -34,8 +34,10 @@ impl Coordinator {
         if request.consistency == Consistency::Any {
             return Err(read_at_any_error());
         }
-        let (core, deadline) = (&*self.core, self.core.runtime.mono().after(request.timeout));
-        let (mut view, mut layout_retry) = (core.views.load(), LayoutRetry::new(core, deadline));
+        let core = &*self.core;
+        let deadline = self.core.runtime.mono().after(request.timeout);
+        let mut view = core.views.load();
+        let mut layout_retry = LayoutRetry::new(core, deadline);
         count(&core.stats.index_steps);
         let replies = loop {
             match self.read_candidates(&view, request, deadline).await {
@@ -70,8 +72,8 @@ impl Coordinator {
             RequestTarget::of_read(Arc::clone(view), table.clone(), group[0].first, request.consistency)
         }));
         let max = if core.runtime.buggify("scan_short_step") { 2 } else { IndexStepRequest::CANDIDATES_MAX };
-        let (limit, bytes) =
-            (request.limit.clamp(1, max), core.config.scan_page_bytes.min(ScanStepRequest::BYTES_MAX));
+        let limit = request.limit.clamp(1, max);
+        let bytes = core.config.scan_page_bytes.min(ScanStepRequest::BYTES_MAX);
         let tokens_of =
             |targets: &[usize]| targets.iter().flat_map(|at| groups[*at].iter().copied()).collect();
         let call = |assignment: &ScanAssignment| {

@@ -34,7 +34,8 @@ impl Coordinator {
     /// Fetches a trace from the node that recorded it, which may be this one. Returns `None` if that node no
     /// longer has it or does not respond within `timeout`.
     pub async fn read_trace(&self, id: TraceId, timeout: Duration) -> Option<Arc<TraceSession>> {
-        let (core, view) = (&self.core, self.core.views.load());
+        let core = &self.core;
+        let view = self.core.views.load();
         let recorded_it = |host: HostId| id.ends_with(&host.0[..6]);
         if recorded_it(core.me()) {
             return core.traces.get(id);

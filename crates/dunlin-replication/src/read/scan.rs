@@ -39,11 +39,14 @@ impl Coordinator {
         if request.consistency == Consistency::Any {
             return Err(read_at_any_error());
         }
-        let (core, limit) = (&*self.core, request.limit.max(1));
-        let (deadline, page_bytes) =
-            (core.runtime.mono().after(request.timeout), core.config.scan_page_bytes);
+        let core = &*self.core;
+        let limit = request.limit.max(1);
+        let deadline = core.runtime.mono().after(request.timeout);
+        let page_bytes = core.config.scan_page_bytes;
         let mut start = request.after.as_ref().map_or(request.range.first, |a| a.0.max(request.range.first));
-        let (mut batch, mut view, mut concurrency) = (ScanBatch::default(), core.views.load(), 1);
+        let mut batch = ScanBatch::default();
+        let mut view = core.views.load();
+        let mut concurrency = 1;
         let mut layout_retry = LayoutRetry::new(core, deadline);
         loop {
             let sub_ranges = self.sub_ranges(&view, &request, start, concurrency as usize)?;
@@ -108,7 +111,8 @@ impl Coordinator {
         if consistency == Consistency::Any {
             return Err(read_at_any_error());
         }
-        let (view, deadline) = (self.core.views.load(), self.core.runtime.mono().after(timeout));
+        let view = self.core.views.load();
+        let deadline = self.core.runtime.mono().after(timeout);
         let table = self.table_view(&view, table)?;
         let target = &RequestTarget::of_read(view, table, source.tokens().first, consistency);
         let executor = ScanExecutor { coordinator: self, target, deadline };
@@ -140,7 +144,8 @@ impl Coordinator {
         let mut sub_ranges: Vec<ScanSubRange> = Vec::new();
         loop {
             let ends = view.layouts.iter().map(|layout| layout.range_of(layout.vnode_of(first)).last);
-            let (last, replicas) = (ends.fold(request.range.last, Token::min), view.replicas(&table, first));
+            let last = ends.fold(request.range.last, Token::min);
+            let replicas = view.replicas(&table, first);
             let is_full = sub_ranges.len() == max;
             match sub_ranges.last_mut().filter(|previous| same_owners(&previous.target.replicas, &replicas)) {
                 Some(previous) => previous.range.last = last,

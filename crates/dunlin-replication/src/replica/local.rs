@@ -46,7 +46,8 @@ impl LocalReplica {
         at: KeyRef<'_>,
         slice: Option<&Slice>,
     ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
-        let (table, range) = (at.table, TokenRange { first: at.token, last: at.token });
+        let table = at.table;
+        let range = TokenRange { first: at.token, last: at.token };
         if let Err(error) = self.store.check_readable(table, range) {
             return MaybeReady::ready(Err(error));
         }
@@ -161,8 +162,11 @@ impl LocalReplica {
         if checks.is_empty() {
             return self.merge(at, record, durability);
         }
-        let (local, record, table, token, key) =
-            (self.clone(), record.clone(), at.table, at.token, at.key.to_vec());
+        let local = self.clone();
+        let record = record.clone();
+        let table = at.table;
+        let token = at.token;
+        let key = at.key.to_vec();
         Box::pin(async move {
             try_join_all(checks).await?;
             local.merge(KeyRef { table, token, key: &key }, &record, durability).await

@@ -103,7 +103,8 @@ impl Replica {
         mut request: ScanReplicaRequest,
         timeout: Duration,
     ) -> ReplicaResponse {
-        let (runtime, foreground) = (&*self.core.runtime, &self.core.foreground);
+        let runtime = &*self.core.runtime;
+        let foreground = &self.core.foreground;
         let (limit, bytes) =
             foreground.limit_page(runtime.mono(), (request.limit as usize, request.bytes as usize));
         [request.limit, request.bytes] = [limit, bytes].map(|max| u32::try_from(max).unwrap_or(u32::MAX));
@@ -281,7 +282,9 @@ impl Replica {
         request: MergeRequest,
     ) -> Result<StartedRequest<'_>, ReplicaRejection> {
         let MergeRequest { at, record, durability, reason, idempotent } = request;
-        let (local, table, token) = (&self.core.local, at.table, at.token);
+        let local = &self.core.local;
+        let table = at.table;
+        let token = at.token;
         let checked = {
             let view = self.core.views.peek();
             check_write(&self.core, &view, from, fence, table, token)?;

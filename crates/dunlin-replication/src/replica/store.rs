@@ -144,7 +144,8 @@ pub fn read_for_update(
     get: impl Fn(&[u8]) -> Result<Option<Record>, StoreError>,
 ) -> Result<Option<Record>, StoreError> {
     let suffixes @ [_, ..] = update.members() else { return get(key) };
-    let (mut members, mut bytes) = (Vec::with_capacity(suffixes.len()), 0);
+    let mut members = Vec::with_capacity(suffixes.len());
+    let mut bytes = 0;
     for suffix in suffixes {
         // Checked first, so that a single row of any size can be overwritten.
         check_rows_read(bytes).map_err(StoreError::Rejected)?;

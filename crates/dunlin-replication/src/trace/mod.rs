@@ -84,7 +84,8 @@ where
 impl RequestTrace {
     /// Starts a trace for a request that arrived at `host` at time `started`.
     pub fn begin(runtime: SharedRuntime, host: HostId, name: &str, started: MonoTime) -> Arc<RequestTrace> {
-        let (kind, name) = (SpanKind::Server, name.to_owned());
+        let kind = SpanKind::Server;
+        let name = name.to_owned();
         let first = Span { parent: 0, host, kind, name, start_us: 0, end_us: None, error: None };
         Arc::new(RequestTrace { runtime, host, started, spans: Mutex::new(vec![first]) })
     }
@@ -107,7 +108,8 @@ impl RequestTrace {
     fn open(&self, kind: SpanKind, name: &str) -> Option<usize> {
         let mut spans = self.spans.lock();
         (spans.len() < SPANS_MAX).then(|| {
-            let (name, start_us) = (name.to_owned(), self.elapsed_us());
+            let name = name.to_owned();
+            let start_us = self.elapsed_us();
             spans.push(Span { parent: 0, host: self.host, kind, name, start_us, end_us: None, error: None });
             spans.len() - 1
         })
@@ -123,7 +125,8 @@ impl RequestTrace {
 /// Attaches a remote node's spans below the span of a finished call. Their times and parents are clamped to
 /// the call, whatever the node reported.
 fn attach_remote_spans(spans: &mut Vec<Span>, call: usize, remote: Vec<Span>) {
-    let (first, start_us) = (spans.len(), spans[call].start_us);
+    let first = spans.len();
+    let start_us = spans[call].start_us;
     let end_us = spans[call].end_us.unwrap_or(start_us);
     let remote_us = remote.first().and_then(|span| span.end_us).unwrap_or_default();
     // Assume equal network delay in both directions.

@@ -59,7 +59,9 @@ impl Coordinator {
         write: CoordinatedWrite<'_>,
         mut target: Arc<RequestTarget>,
     ) -> Result<Context, CoordinateError> {
-        let (core, request, deadline) = (&self.core, write.request, write.deadline);
+        let core = &self.core;
+        let request = write.request;
+        let deadline = write.deadline;
         self.admit(&write, &mut target)?;
         count(&core.stats.writes);
         let known = match request.request_id {
@@ -140,7 +142,8 @@ impl Coordinator {
         target: &Arc<RequestTarget>,
         deadline: MonoTime,
     ) -> Result<Context, Box<ClusterError>> {
-        let (core, level) = (&self.core, target.level);
+        let core = &self.core;
+        let level = target.level;
         if core.remaining(deadline).is_zero() {
             return Err(not_applied(
                 ErrorCode::WriteTimeout,
@@ -164,7 +167,8 @@ impl Coordinator {
         let last = request.rows.last().and_then(|row| SiblingWrite::siblings_in(&record, row));
         let context = last.map(SiblingSet::seen).cloned().unwrap_or_default();
         let idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: WriteMark::Dot(dot) });
-        let (table_id, key) = (request.table, request.key.clone());
+        let table_id = request.table;
+        let key = request.key.clone();
         if level == Consistency::Any {
             let others: SmallVec<[HostId; 6]> =
                 target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();

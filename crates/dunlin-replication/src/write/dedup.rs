@@ -141,7 +141,8 @@ impl Coordinator {
         rows: &[Bytes],
         mark: WriteMark,
     ) -> Result<Option<Record>, StoreError> {
-        let (store, bundle) = (&self.core.local.store, |members| Record::Bundle(Bundle::new(members, None)));
+        let store = &self.core.local.store;
+        let bundle = |members| Record::Bundle(Bundle::new(members, None));
         let is_clustered =
             self.core.views.peek().table(at.table).is_some_and(|table| table.def.is_clustered());
         if let Some(written) = mark.time().filter(|_| is_clustered) {

@@ -27,7 +27,9 @@ impl Coordinator {
         after: Micros,
         pause_factor: u32,
     ) -> Option<Micros> {
-        let (core, config, now) = (&self.core, &self.core.config.repair, self.core.runtime.wall());
+        let core = &self.core;
+        let config = &self.core.config.repair;
+        let now = self.core.runtime.wall();
         let retention = Duration::from_secs(table.gc_grace_s.into()) + config.purge_margin;
         let retention_us = u64::try_from(retention.as_micros()).ok()?;
         // The grace period may have been raised since the horizon was set.
@@ -37,7 +39,8 @@ impl Coordinator {
         }
         self.check_foldable(table, range)?;
         let rule = FoldRule { table, before, elements_min: core.config.fold_elements_min, retention_us };
-        let (mut position, mut next) = (None, now);
+        let mut position = None;
+        let mut next = now;
         loop {
             let started = core.runtime.mono();
             let page = core
@@ -78,7 +81,8 @@ impl Coordinator {
     }
 
     async fn fold_row(&self, rule: FoldRule<'_>, at: KeyAddress) -> Option<()> {
-        let (core, has_siblings) = (&self.core, rule.table.conflicts == ConflictMode::Siblings);
+        let core = &self.core;
+        let has_siblings = rule.table.conflicts == ConflictMode::Siblings;
         let write = |record| self.restore_record(rule.table, at.key.clone(), record, TIMEOUT);
         // In a siblings table, the first round gives every replica the tombstones. The second finds the versions
         // that a replica created while it lacked them.
@@ -102,7 +106,8 @@ impl Coordinator {
 
     /// Returns the record of every replica, or `None` unless all respond within one stable layout.
     async fn read_all_copies(&self, at: &KeyAddress) -> Option<Vec<Option<Record>>> {
-        let (view, started) = (self.core.views.load(), self.core.runtime.mono());
+        let view = self.core.views.load();
+        let started = self.core.runtime.mono();
         let replicas = view.replicas(view.table(at.table)?, at.token);
         let copies = self.read_each_replica(&view, at, None, &replicas.hosts, TIMEOUT).await;
         let is_stable = view.layouts.len() == 1 && self.core.views.peek().fence.newest == view.fence.newest;

@@ -159,7 +159,8 @@ impl Coordinator {
         write: &CoordinatedWrite<'_>,
         target: &mut Arc<RequestTarget>,
     ) -> Result<(), CoordinateError> {
-        let (core, level) = (&self.core, write.request.consistency);
+        let core = &self.core;
+        let level = write.request.consistency;
         if core.remaining(write.deadline).is_zero() {
             return Err(CoordinateError::Failed(not_started_error(level)));
         }
@@ -213,7 +214,9 @@ impl Coordinator {
         number: u64,
         mut has_missed: bool,
     ) -> Result<LocalUpdate, CoordinateError> {
-        let (core, request, level) = (&*self.core, write.request, write.request.consistency);
+        let core = &*self.core;
+        let request = write.request;
+        let level = write.request.consistency;
         let Some(place) = self.updates.join(target.token, number) else {
             return Err(self.update_error(StoreError::Overloaded, level));
         };

@@ -77,7 +77,8 @@ impl PutRequest {
 
     /// Checks the request against the limits and the clock. Returns the size of its keys and values in bytes.
     pub(crate) fn validate(&self, wall: Micros) -> Result<usize, Box<ClusterError>> {
-        let (changes, mut bytes) = (&self.mutation.changes, 0);
+        let changes = &self.mutation.changes;
+        let mut bytes = 0;
         self.check_size("the write to one partition", changes.len(), MUTATION_CHANGES_MAX, "rows")?;
         let prefix = self.mutation.partition.as_bytes().len() + 2 * usize::from(self.table.is_clustered());
         for change in changes {

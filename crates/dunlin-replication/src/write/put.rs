@@ -40,7 +40,8 @@ impl Coordinator {
         request: &PutRequest,
         time: Option<WriteTime>,
     ) -> Result<PutOutcome, Box<ClusterError>> {
-        let (core, started) = (&*self.core, self.core.runtime.mono());
+        let core = &*self.core;
+        let started = self.core.runtime.mono();
         let access = (KeyAccess::Write, request.table.id, &request.mutation.partition);
         let _in_flight = core.foreground.enter(&*core.runtime, started, access);
         let deadline = started.after(request.timeout);

@@ -28,7 +28,9 @@ impl Coordinator {
         mut time: WriteTime,
         deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
-        let (core, level, key) = (&self.core, request.consistency, &request.key()?);
+        let core = &self.core;
+        let level = request.consistency;
+        let key = &request.key()?;
         if core.remaining(deadline).is_zero() {
             return Err(not_started_error(level));
         }
@@ -121,7 +123,8 @@ impl Coordinator {
         since: Micros,
         deadline: MonoTime,
     ) -> Result<Option<Micros>, Box<ClusterError>> {
-        let (core, level) = (&*self.core, target.level);
+        let core = &*self.core;
+        let level = target.level;
         if target.replicas.index_of(core.me()).is_none() {
             return Ok(None);
         }
@@ -158,7 +161,8 @@ impl Coordinator {
             .timestamp(request, WriteTime { written, wall: written })
             .record;
         stored.iter().for_each(|stored| merged.merge(stored));
-        let (before, after) = (stored.as_ref().map(periods).unwrap_or_default(), periods(&merged));
+        let before = stored.as_ref().map(periods).unwrap_or_default();
+        let after = periods(&merged);
         let fits = |size: fn(&RangeTombstones) -> usize, max: usize| {
             let total =
                 |periods: &[&RangeTombstones]| periods.iter().map(|period| size(period)).sum::<usize>();

@@ -45,7 +45,8 @@ impl<'a> RangeReader<'a> {
         coordinator: &Coordinator,
         deadline: MonoTime,
     ) -> Result<PerRow<RowWrite>, Box<ClusterError>> {
-        let (request, ranges) = (self.request, &self.remaining);
+        let request = self.request;
+        let ranges = &self.remaining;
         let timeout = coordinator.core.remaining(deadline);
         if timeout.is_zero() {
             let message = "the deletion of the range timed out: repeat it, or delete smaller ranges";
@@ -65,7 +66,8 @@ impl<'a> RangeReader<'a> {
 
     /// Like [`RangeReader::next_page`], for a page that has been read.
     pub fn deletions_in(&mut self, page: &Bundle<Record>) -> Result<PerRow<RowWrite>, Box<ClusterError>> {
-        let (request, ranges) = (self.request, std::mem::take(&mut self.remaining));
+        let request = self.request;
+        let ranges = std::mem::take(&mut self.remaining);
         let mut deletions = PerRow::new();
         self.remaining.extend(page.cut().into_iter().flat_map(|cut| cut.remaining(&ranges)));
         for (suffix, record) in page.members().iter().filter(|(_, record)| !record.is_tombstone()) {
@@ -102,7 +104,8 @@ impl Coordinator {
         named: &SiblingWrite,
         deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
-        let (mut reader, mut has_applied) = (RangeReader::new(request, named), false);
+        let mut reader = RangeReader::new(request, named);
+        let mut has_applied = false;
         let pages = async {
             loop {
                 let rows = reader.next_page(self, deadline).await?;

@@ -361,7 +361,8 @@ impl HintSource {
     /// Builds the hint. Returns `None` if the record is invalid (another node forwarded a malformed context),
     /// in which case no replica would accept it either.
     fn to_hint(&self) -> Option<Hint> {
-        let (at, record) = (self.target.address(self.key.clone()), self.record.decode().ok()?);
+        let at = self.target.address(self.key.clone());
+        let record = self.record.decode().ok()?;
         Some(Hint { created: self.created, at, record })
     }
 

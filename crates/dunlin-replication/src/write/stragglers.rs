@@ -70,10 +70,12 @@ impl BackgroundCalls {
     pub(crate) fn add(self: &Arc<Self>, call: BoxFuture<'static, ()>) {
         let mut state = self.state.lock();
         state.added.push(call);
-        let (was_running, waker) = (std::mem::replace(&mut state.is_running, true), state.waker.take());
+        let was_running = std::mem::replace(&mut state.is_running, true);
+        let waker = state.waker.take();
         drop(state);
         if !was_running {
-            let (this, mut running) = (Arc::clone(self), FuturesUnordered::new());
+            let this = Arc::clone(self);
+            let mut running = FuturesUnordered::new();
             drop(self.core.runtime.spawn(
                 "write-stragglers",
                 Box::pin(poll_fn(move |context| this.poll(&mut running, context))),

@@ -111,7 +111,8 @@ impl<'a> Arrangement<'a> {
     /// Returns the penalty for assigning the vnode `at` to `owner`: it grows with each nearby vnode on the
     /// same node or rack.
     fn clashes(&self, at: usize, owner: usize) -> u64 {
-        let (center, rack) = (self.center[owner], self.rack[owner]);
+        let center = self.center[owner];
+        let rack = self.rack[owner];
         let (nodes, racks) = self.reach[center];
         let q = self.owners.len();
         let mut cost = 0;

@@ -139,7 +139,8 @@ impl LayoutChain {
         let counts = |shared: &MemberConflict| *shared == MemberConflict::Name || replaced.is_none();
         let taken = others.find_map(|m| Some((self.staging.conflict(newcomer, m).filter(counts)?, m)));
         let Some((shared, Member { host, name, .. })) = taken else { return Ok(()) };
-        let (host, name) = (*host, name.clone());
+        let host = *host;
+        let name = name.clone();
         Err(match shared {
             MemberConflict::Name => StageError::NameTaken { name, host },
             MemberConflict::Address => StageError::AddressTaken { address: newcomer.internode, name, host },

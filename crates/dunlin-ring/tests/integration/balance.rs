@@ -1,13 +1,13 @@
 //! Tests of the documented bounds on ownership balance, replica load and data movement.
 
-use dunlin_ring::{Layout, Member, Placement, moves};
-use dunlin_types::HostId;
-use dunlin_types::schema::Replication;
-use proptest::prelude::*;
 use crate::ring::{
     assert_replicas_spread, bootstrap, bootstrap_with, grow, join, loads, member, member_in, primaries,
     shrink,
 };
+use dunlin_ring::{Layout, Member, Placement, moves};
+use dunlin_types::HostId;
+use dunlin_types::schema::Replication;
+use proptest::prelude::*;
 
 const Q: u32 = 1024;
 const THREE: Replication = Replication::Simple(3);

@@ -1,5 +1,6 @@
 //! Tests of the layout and chain encodings: round trips, and rejection of input that no node would write.
 
+use crate::ring::{bootstrap, grow, keyspace, member};
 use bytes::Bytes;
 use dunlin_ring::layout::MEMBERS_MAX;
 use dunlin_ring::{
@@ -8,7 +9,6 @@ use dunlin_ring::{
 use dunlin_types::codec::{ByteReader, put_varint};
 use dunlin_types::schema::Replication;
 use dunlin_types::{ClusterId, HostId, PartitionerKey};
-use crate::ring::{bootstrap, grow, keyspace, member};
 use std::collections::BTreeSet;
 
 fn layout_decodes(bytes: &[u8]) -> bool {

@@ -1,9 +1,9 @@
 //! Tests that no layout drops the last replica of a range unless an operator accepted the loss.
 
+use crate::ring::{bootstrap_with, join, keyspace, member_in};
 use dunlin_ring::{ChangeSubject, DataLoss, LayoutChain, LossCause, Member, StageError, StagedChange};
 use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
-use crate::ring::{bootstrap_with, join, keyspace, member_in};
 use std::collections::BTreeSet;
 
 /// Nodes 1 to 4 are in dc1, all others in dc2.

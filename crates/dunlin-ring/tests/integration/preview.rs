@@ -2,10 +2,10 @@
 
 use crate::ring;
 
+use crate::ring::{bootstrap_with, join, member, member_in};
 use dunlin_ring::{LayoutChain, LayoutPreview, Member, Placement, StagedChange, rack_distribution};
 use dunlin_types::HostId;
 use dunlin_types::schema::Replication;
-use crate::ring::{bootstrap_with, join, member, member_in};
 use std::collections::BTreeSet;
 
 /// Six nodes on three racks of one data centre.

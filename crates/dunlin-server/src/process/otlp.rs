@@ -44,7 +44,8 @@ async fn export(clients: Arc<ClientServices>, address: String, cluster: String) 
         let batch = clients.traces.take(BATCH_MAX);
         let count = batch.len();
         if count > 0 {
-            let (view, cluster) = (clients.coordinator.core().views.load(), cluster.clone());
+            let view = clients.coordinator.core().views.load();
+            let cluster = cluster.clone();
             let encode = move || request(&batch, &view, &cluster).to_string();
             let Some(body) = blocking(&**clients.runtime(), encode).await else { return };
             let sent = tokio::time::timeout(EXPORT_TIMEOUT, post(&address, body))

@@ -29,8 +29,10 @@ impl SighupHandler {
     /// Reloads on every SIGHUP and logs the outcome.
     pub(super) async fn serve(mut self, node: Arc<Node>, guard: Arc<AdminGuard>) {
         while self.signal.recv().await.is_some() {
-            let (file, current, reloaded, guard) =
-                (self.file.clone(), self.config.clone(), node.clone(), guard.clone());
+            let file = self.file.clone();
+            let current = self.config.clone();
+            let reloaded = node.clone();
+            let guard = guard.clone();
             let reload = move || reload_files(&file, &current, &reloaded, &guard);
             let Some(read) = blocking(&*node.runtime, reload).await else { return };
             match read {
@@ -43,7 +45,8 @@ impl SighupHandler {
     }
 
     fn apply(&mut self, node: &Node, new: &Config) {
-        let (from, to) = (&self.config.log.level, &new.log.level);
+        let from = &self.config.log.level;
+        let to = &new.log.level;
         if from != to {
             tracing::info!(from, to, "log.level has changed");
         }

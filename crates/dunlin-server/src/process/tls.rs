@@ -33,7 +33,9 @@ impl Credentials {
     /// Returns every problem that prevents the node from starting: unreadable or mismatched files, or a
     /// certificate for another node name.
     pub fn read(config: &Config) -> Result<Credentials, Vec<String>> {
-        let (paths, mut errors, mut loaded) = (&config.internode, Vec::new(), LoadedCertificates::default());
+        let paths = &config.internode;
+        let mut errors = Vec::new();
+        let mut loaded = LoadedCertificates::default();
         let identity = match TlsIdentity::from_files(&paths.ca, &paths.certificate, &paths.key) {
             Ok(identity) => {
                 errors.extend(name_mismatch(config, identity.name()));
@@ -168,7 +170,9 @@ impl ClientPortTls {
         loaded: LoadedCertificates,
         transport: &Arc<QuicTransport>,
     ) -> Certificates {
-        let (config, transport, resolver) = (config.clone(), transport.clone(), self.resolver);
+        let config = config.clone();
+        let transport = transport.clone();
+        let resolver = self.resolver;
         let reload = move |before: &LoadedCertificates| {
             let Credentials { identity, clients, loaded } =
                 Credentials::read(&config).map_err(|errors| errors.join("; "))?;

@@ -85,7 +85,8 @@ impl ArchiveChunk {
         let (since, until) = (Micros(reader.varint("time")?), Micros(reader.varint("time")?));
         let position = LogPosition(reader.varint("position")?);
         let metadata = reader.slice("description")?.to_vec();
-        let (length, packed) = (reader.varint("length")?, reader.slice("records")?);
+        let length = reader.varint("length")?;
+        let packed = reader.slice("records")?;
         let length = length.min(packed.len() as u64 * RATIO_MAX) as usize;
         let records = lz4_flex::block::decompress(packed, length).map_err(|_| reader.error("records"))?;
         reader.finish("end of chunk")?;

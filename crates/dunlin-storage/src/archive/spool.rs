@@ -81,7 +81,8 @@ impl ArchiveSpool {
         create_dirs(&*fs, DIR)?;
         // Log segments are released based on the newest chunk, so its directory entry must be durable.
         fs.sync_dir(DIR)?;
-        let (files, mut state) = (chunk::list_chunks(&*fs)?, ArchiveSpoolState::default());
+        let files = chunk::list_chunks(&*fs)?;
+        let mut state = ArchiveSpoolState::default();
         files.iter().for_each(|(until, _, bytes)| state.add(*until, *bytes));
         if let Some((_, path, _)) = files.last() {
             // An unreadable or corrupt chunk counts as a gap.
@@ -90,7 +91,8 @@ impl ArchiveSpool {
             state.position = newest.filter(|_| is_missing(&*fs, RESTORED)).map(|chunk| chunk.position);
             state.gaps = u64::from(state.position.is_none());
         }
-        let (stats, needs) = (Mutex::new(state.stats()), AtomicU64::new(0));
+        let stats = Mutex::new(state.stats());
+        let needs = AtomicU64::new(0);
         Ok(ArchiveSpool { fs, bytes_max, retain_from: needs, state: Mutex::new(state), stats })
     }
 
@@ -166,7 +168,8 @@ impl ArchiveSpool {
                 Err(error) => return Err(error),
             }
         }
-        let (path, bytes) = (chunk::path(until), chunk.encode());
+        let path = chunk::path(until);
+        let bytes = chunk.encode();
         let write = || {
             let file = self.fs.open(TEMPORARY_PATH, OpenMode::Truncate)?;
             file.write_at(0, &bytes)?;

@@ -24,7 +24,8 @@ impl CommitLog {
         visitor: &mut dyn FnMut(&LogRecordRef<'_>),
     ) -> Result<LogPosition, OpenError> {
         let segments: Vec<LogSegment> = self.writer.lock().segments.iter().copied().collect();
-        let (mut at, mut read) = (range.start.0, 0);
+        let mut at = range.start.0;
+        let mut read = 0;
         if range.start > range.end || segments.first().is_none_or(|first| first.base >= at) {
             return Err(EngineError::corrupt(
                 segment::DIR,
@@ -71,7 +72,8 @@ fn frame_at(
     segment: &LogSegment,
     position: u64,
 ) -> io::Result<Option<(LogFrame, Vec<u8>)>> {
-    let (offset, mut header) = (position - segment.base, [0; FRAME_HEADER_BYTES]);
+    let offset = position - segment.base;
+    let mut header = [0; FRAME_HEADER_BYTES];
     file.read_at(offset, &mut header)?;
     let Some(length) = declared_bytes(&header).filter(|length| offset + length <= segment.length) else {
         return Ok(None);

@@ -144,7 +144,8 @@ impl CommitLog {
     }
 
     fn write_marker(&self, newest: u64) -> Result<(), EngineError> {
-        let (path, markers) = (segment::marker_path(newest), LogFiles::list(&*self.fs)?.markers);
+        let path = segment::marker_path(newest);
+        let markers = LogFiles::list(&*self.fs)?.markers;
         let attempt = || {
             self.fs.open(&path, OpenMode::Truncate)?;
             // Make the new marker durable before removing the old ones, so that a crash leaves at least one.

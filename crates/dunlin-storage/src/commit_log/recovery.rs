@@ -139,7 +139,8 @@ pub(crate) fn recover(replay: &LogReplay<'_>) -> Result<RecoveredLog, OpenError>
     }
     let total: u64 = files.segments.iter().map(|(_, bytes)| bytes).sum();
     let mut header = read_header(fs, first)?;
-    let (first_base, mut done) = (header.0.base, 0);
+    let first_base = header.0.base;
+    let mut done = 0;
     let mut file = Vec::new();
     for &(id, bytes) in &files.segments {
         // The next header is read first, because it records where this segment's valid frames end.
@@ -211,7 +212,8 @@ pub(super) fn read_segment(
     } else {
         file.resize(length, 0);
     }
-    let (workers, failure) = (parallel.workers(), Mutex::new(None));
+    let workers = parallel.workers();
+    let failure = Mutex::new(None);
     let chunks: Vec<Mutex<&mut [u8]>> = file.chunks_mut(READ_BYTES).map(Mutex::new).collect();
     parallel.run(&|worker| {
         for (i, chunk) in chunks.iter().enumerate().skip(worker).step_by(workers) {

@@ -350,7 +350,9 @@ impl ReplacementLogWriter<'_> {
     /// Writes the buffered records as a new segment with a single frame.
     fn create(&mut self) -> Result<(), EngineError> {
         let block_bytes = self.options.block_bytes;
-        let (id, base, low) = (self.id, self.base, self.low);
+        let id = self.id;
+        let base = self.base;
+        let low = self.low;
         let mut blocks = AlignedBuffer::new();
         let header = SegmentHeader { id, base, previous_end: self.previous_end, low, block_bytes };
         let previous = header.encode(&mut blocks);

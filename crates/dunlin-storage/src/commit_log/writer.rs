@@ -149,7 +149,8 @@ impl CommitLog {
         // The records already have positions, so the header goes just before them, even if that overlaps the
         // last block of the previous segment. `previous_end` records where that segment's frames end.
         let base = frame.start - block_bytes;
-        let (low, synced) = (writer.low, self.durable().0);
+        let low = writer.low;
+        let synced = self.durable().0;
         let mut blocks = AlignedBuffer::new();
         let segment = SegmentHeader { id, base, previous_end, low, block_bytes };
         let previous = segment.encode(&mut blocks);

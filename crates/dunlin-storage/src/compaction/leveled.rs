@@ -26,8 +26,10 @@ pub(crate) fn targets(
     options: &CompactionOptions,
 ) -> LevelTargets {
     let deepest = level_bytes[1..].iter().copied().max().unwrap_or_default();
-    let (base_bytes, factor) = (options.level_base_bytes.max(1), options.level_factor.max(2));
-    let (mut levels, mut capacity) = (1, base_bytes.saturating_mul(factor));
+    let base_bytes = options.level_base_bytes.max(1);
+    let factor = options.level_factor.max(2);
+    let mut levels = 1;
+    let mut capacity = base_bytes.saturating_mul(factor);
     while levels < LEVEL_MAX && capacity < deepest {
         levels += 1;
         capacity = capacity.saturating_mul(factor);
@@ -62,7 +64,8 @@ pub(super) fn choose(
     let mut full: Vec<(u64, u8)> = (1..LEVEL_MAX)
         .map(|level| {
             // The score is in thousandths of the target size. A level that should be empty comes first.
-            let (size, target) = (sizes[usize::from(level)], targets.bytes[usize::from(level)]);
+            let size = sizes[usize::from(level)];
+            let target = targets.bytes[usize::from(level)];
             let thousand = size.saturating_mul(1_000);
             (thousand.checked_div(target).unwrap_or(thousand), level)
         })

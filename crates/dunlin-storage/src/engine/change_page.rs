@@ -119,14 +119,16 @@ impl<'a> ChangePageBuilder<'a> {
         &mut self,
         ChangeCursor { position, scan, .. }: &ChangeCursor,
     ) -> Result<(), EngineError> {
-        let (since, until) = (*position, scan.as_ref().map_or(self.end.position, |scan| scan.until));
+        let since = *position;
+        let until = scan.as_ref().map_or(self.end.position, |scan| scan.until);
         // A reader that starts with nothing needs no tombstone from before its scan.
         if self.state.removals.purged.0 > if since == 0 { until } else { since } {
             self.report(ChangeGap::Purged);
             return Ok(());
         }
         self.page.scan_until = Some(until);
-        let (scope, is_new) = (&self.request.scope, |changed: LogPosition| since == 0 || changed.0 > since);
+        let scope = &self.request.scope;
+        let is_new = |changed: LogPosition| since == 0 || changed.0 > since;
         let start = start_of(scope);
         let after = scan.as_ref().map(|ChangeScan { after: (token, key), .. }| (*token, key.as_bytes()));
         let after = after.filter(|after| *after >= (start.token, &start.key[..]));
@@ -139,7 +141,8 @@ impl<'a> ChangePageBuilder<'a> {
         while cursor.advance()? {
             let (token, key, changed) = (cursor.token(), cursor.key(), cursor.changed());
             examined += (key.len() + cursor.record().len()).max(SCAN_ENTRY_BYTES_MIN);
-            let (is_watched, record) = (scope.contains(token, key), filter.apply(key, cursor.record())?);
+            let is_watched = scope.contains(token, key);
+            let record = filter.apply(key, cursor.record())?;
             let is_covered = record.is_none();
             self.has_covered_rows |= is_covered;
             if let Some(record) = record.filter(|_| is_watched && is_new(changed)) {
@@ -241,7 +244,8 @@ pub(super) fn lookup_with_position(
     let (Some(record), _) = lookup(state, token, key, mode)? else { return Ok(None) };
     let in_memtable =
         state.memtables().find_map(|memtable| memtable.lock(token)?.entries(token)?.changed(key));
-    let (mut changed, hash) = (in_memtable.unwrap_or_default(), FilterHash::new(token));
+    let mut changed = in_memtable.unwrap_or_default();
+    let hash = FilterHash::new(token);
     for sstable in state.sstables.covering(token) {
         if sstable.statistics().changed_max > changed && sstable.may_contain(token, hash, mode) {
             changed = changed.max(sstable.changed(token, key, mode)?);

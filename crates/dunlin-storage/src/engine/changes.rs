@@ -105,7 +105,9 @@ impl Engine {
         mode: ReadMode,
     ) -> Result<(RecordPositions, LogPosition), EngineError> {
         let state = self.table(table)?.state();
-        let (mut records, mut size, mut latest) = (Vec::new(), 0, LogPosition::default());
+        let mut records = Vec::new();
+        let mut size = 0;
+        let mut latest = LogPosition::default();
         let mut may_be_covered = false;
         for (token, key) in keys.iter().take(KEYS_MAX) {
             let found = lookup_with_position(&state, *token, key.as_bytes(), mode)?;

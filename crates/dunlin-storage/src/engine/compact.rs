@@ -288,7 +288,8 @@ impl Engine {
 /// uniformly distributed.
 fn purgeable(statistics: &SstStatistics, tried: Option<Micros>, before: Micros) -> u64 {
     let share = |first: Micros, last: Micros, at: Micros| -> u128 {
-        let (done, span) = (at.0.saturating_sub(first.0), last.0.saturating_sub(first.0).saturating_add(1));
+        let done = at.0.saturating_sub(first.0);
+        let span = last.0.saturating_sub(first.0).saturating_add(1);
         u128::from(done.min(span)) * 1_000 / u128::from(span)
     };
     let tombstones_only = statistics.dead_or_expiring == statistics.tombstones;

@@ -98,7 +98,8 @@ fn is_needed(
         all.iter()
             .any(|entries| entries.get(key).is_some() || Some(*entries.written().start()) <= covers_until)
     });
-    let (hash, mode) = (FilterHash::new(token), ReadMode::Background);
+    let hash = FilterHash::new(token);
+    let mode = ReadMode::Background;
     // The filter is by token, so it says little about one row of a partition.
     let may_have_key =
         |s: &SsTable| split_member(key).is_none() || s.get_with(token, key, mode, |_| ()) != Ok(None);
@@ -191,7 +192,8 @@ fn merge_other_copies(
     except: u64,
     EntryRef { token, key, .. }: EntryRef<'_>,
 ) -> Result<Option<(Vec<u8>, LogPosition)>, EngineError> {
-    let (hash, mut merged) = (FilterHash::new(token), None::<Vec<u8>>);
+    let hash = FilterHash::new(token);
+    let mut merged = None::<Vec<u8>>;
     let mut changed = LogPosition::default();
     for sstable in state
         .sstables

@@ -59,7 +59,9 @@ impl Engine {
         let table = self.table(request.table)?;
         let state = table.state();
         let extractor = state.extractor(request.index);
-        let (mut position, mut found, mut stale) = (LogPosition::default(), 0, 0);
+        let mut position = LogPosition::default();
+        let mut found = 0;
+        let mut stale = 0;
         request.for_each_listed(&state, |token, key, listed| {
             debug_assert!(request.after < Some((token, key)), "a lookup returns no key twice");
             if !request.matches(extractor, key, listed) {
@@ -86,7 +88,8 @@ impl Engine {
 impl IndexLookup<'_> {
     fn matches(&self, extractor: Option<&dyn TermExtractor>, key: &[u8], record: &[u8]) -> bool {
         let Some(extractor) = extractor else { return !Record::is_range_tombstones(record) };
-        let (terms, mut matches) = (&self.terms.start()[..]..=&self.terms.end()[..], false);
+        let terms = &self.terms.start()[..]..=&self.terms.end()[..];
+        let mut matches = false;
         extractor.terms(key, record, &mut |term| matches |= terms.contains(&term));
         matches
     }
@@ -104,7 +107,8 @@ impl IndexLookup<'_> {
             let after = self.after.filter(|(token, _)| *token >= first.first);
             let from = after
                 .map_or(SeekPosition::start_of(first.first), |(token, key)| SeekPosition::after(token, key));
-            let (mut cursor, mut skipped) = (self.open(state, &from, last.last)?, 0);
+            let mut cursor = self.open(state, &from, last.last)?;
+            let mut skipped = 0;
             while skipped < SKIPPED_KEYS_MAX {
                 if !cursor.advance()? {
                     return Ok(());

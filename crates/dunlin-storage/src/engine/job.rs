@@ -213,7 +213,8 @@ impl BackgroundJob {
             BackgroundJobKind::Flush(frozen) => Some(frozen),
             BackgroundJobKind::Compaction(_) => None,
         };
-        let (purged, removed) = (self.purge.as_deref(), &self.removed[..]);
+        let purged = self.purge.as_deref();
+        let removed = &self.removed[..];
         let losses = u64::from(!self.lost.lock().is_empty());
         let removals = Removals { purged: self.results.lock().purged, losses };
         let edit = VersionEdit { outputs, inputs: &self.inputs, flushed, purged, removed, removals };

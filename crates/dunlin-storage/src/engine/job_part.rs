@@ -180,7 +180,8 @@ impl JobPart {
     fn finish_output(&mut self, context: &JobContext<'_>) -> Result<(), EngineError> {
         let Some(mut writer) = self.writer.take() else { return Ok(()) };
         let finished = writer.finish();
-        let (path, sequence) = (writer.path().to_owned(), writer.sequence());
+        let path = writer.path().to_owned();
+        let sequence = writer.sequence();
         let bytes = finished.inspect_err(|_| discard(context.fs, &path))?;
         self.outputs.push(JobOutputFile {
             level: self.level,

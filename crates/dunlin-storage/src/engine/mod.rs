@@ -226,7 +226,8 @@ impl Engine {
         wanted: impl IntoIterator<Item = (TableId, TableOptions)>,
     ) -> Result<(), EngineError> {
         let mut catalog = self.catalog.lock();
-        let (mut changed, mut tables) = (None, LsmTableMap::clone(&self.tables.load()));
+        let mut changed = None;
+        let mut tables = LsmTableMap::clone(&self.tables.load());
         let mut altered = Vec::new();
         for (id, options) in wanted {
             let listed = match (tables.get(&id), catalog.get(&id)) {

@@ -49,7 +49,8 @@ impl<'a> PartitionHead<'a> {
         prefix: &'a [u8],
         mode: ReadMode,
     ) -> Result<PartitionHead<'a>, EngineError> {
-        let (mut head, hash) = (PartitionHead::new(token, prefix), FilterHash::new(token));
+        let mut head = PartitionHead::new(token, prefix);
+        let hash = FilterHash::new(token);
         for sstable in state.sstables.covering(token) {
             if head.needs(sstable) && sstable.may_contain(token, hash, mode) {
                 head.add_sstable(sstable, mode)?;

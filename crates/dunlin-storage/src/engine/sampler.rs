@@ -91,7 +91,8 @@ fn estimate(
     first_sample: u64,
 ) -> Result<GarbageEstimate, EngineError> {
     let (state, rule) = (table.state(), table.purge_rule());
-    let (mut sum, mut blocks) = (GarbageEstimate::default(), 0);
+    let mut sum = GarbageEstimate::default();
+    let mut blocks = 0;
     let mut filter = RangeFilter::default();
     while blocks < BLOCKS_MAX && sum.bytes_read < BYTES_MAX {
         let (from, last) = sstable.block_at((first_sample + blocks).wrapping_mul(GOLDEN_STEP))?;

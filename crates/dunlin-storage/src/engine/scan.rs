@@ -72,7 +72,8 @@ impl Engine {
         // All keys and records of the page share one buffer.
         let preallocated = limit.min(SCAN_PREALLOCATED_ENTRIES);
         let mut page = Vec::with_capacity((preallocated * ENTRY_BYTES).min(bytes));
-        let (mut offsets, mut more) = (Vec::with_capacity(preallocated), false);
+        let mut offsets = Vec::with_capacity(preallocated);
+        let mut more = false;
         let after = after.map(|(token, key)| (token, key.as_bytes()));
         // Read one extra entry to find out whether more follow.
         let expected = limit.saturating_add(1);
@@ -106,7 +107,8 @@ impl Engine {
             offsets.push((token, key_end, page.len()));
             ControlFlow::Continue(())
         })?;
-        let (page, mut start) = (Bytes::from(page), 0);
+        let page = Bytes::from(page);
+        let mut start = 0;
         let mut entries = Vec::with_capacity(offsets.len());
         for (token, key_end, end) in offsets {
             let key = stored_key(page.slice(start..key_end))?;

@@ -57,7 +57,8 @@ fn read(
     let (mut rows, copied) = state.with_memtable_entries(token, |memtables| {
         memtables.iter().try_for_each(|entries| head.add_memtable(entries))?;
         let direction = if slice.reversed { Direction::Descending } else { Direction::Ascending };
-        let (filter, position) = (head.filter(), head.position);
+        let filter = head.filter();
+        let position = head.position;
         let mut rows = RowReader { token, prefix, slice, direction, filter, position, cut: None };
         head.write(&mut rows.filter, &mut out)?;
         let copied = rows.read_memtables(memtables, sstables.is_empty().then_some(&mut out))?;
@@ -101,7 +102,8 @@ impl<'a> RowReader<'a> {
         let RowReader { token, prefix, slice, direction, .. } = *self;
         let Some(first) = direction.first(&slice.ranges) else { return Ok(CopiedRows::Done) };
         if let Some(suffix) = first.as_single().filter(|_| slice.ranges.len() == 1) {
-            let (key, mut row) = (member_key(prefix, suffix), MergedRecord::default());
+            let key = member_key(prefix, suffix);
+            let mut row = MergedRecord::default();
             memtables.iter().try_for_each(|entries| row.add_memtable(entries, &key))?;
             return Ok(CopiedRows::One(suffix, row));
         }
@@ -157,7 +159,10 @@ impl<'a> RowReader<'a> {
         mut visitor: impl FnMut(&[u8], &[u8]),
     ) -> Result<(), EngineError> {
         let RowReader { prefix, slice, direction, .. } = *self;
-        let (mut ranges, mut rows, mut bytes, mut hidden) = (&slice.ranges[..], 0, 0, 0);
+        let mut ranges = &slice.ranges[..];
+        let mut rows = 0;
+        let mut bytes = 0;
+        let mut hidden = 0;
         // Takes effect only if more may follow, which saves the coordinator a read that finds nothing.
         let mut limit: Option<Cut> = None;
         while cursor.advance()? {

@@ -249,7 +249,8 @@ impl Engine {
     fn link_table(&self, table: &LsmTable, root: &str) -> Result<SnapshotTable, EngineError> {
         let dir = join_path(root, &table.dir);
         create_dirs(&*self.fs, &dir).map_err(|e| EngineError::io(format!("create {dir}"), &e))?;
-        let (mut manifest, mut sstables) = (Manifest::default(), Vec::new());
+        let mut manifest = Manifest::default();
+        let mut sstables = Vec::new();
         {
             // Keeps compactions from deleting files while they are being linked.
             let _sstables_guard = table.lock_sstables();

@@ -204,7 +204,8 @@ impl Engine {
         limit: usize,
         mode: ReadMode,
     ) -> Result<Vec<PartitionSize>, EngineError> {
-        let (state, mut sums) = (self.table(table)?.state(), BTreeMap::new());
+        let state = self.table(table)?.state();
+        let mut sums = BTreeMap::new();
         for part in state.sstables.all().flat_map(|s| s.largest_partitions(mode).unwrap_or_default()) {
             let add = |sum: &mut PartitionSize| {
                 sum.records = sum.records.saturating_add(part.records);

@@ -371,7 +371,8 @@ impl LsmTable {
     /// Counts a maintenance call that found no compaction to run, and returns whether the table has had no
     /// new data for more than `IDLE_ROUNDS` such calls.
     pub(crate) fn is_idle(&self) -> bool {
-        let (next_sequence, memtable_bytes) = (self.next_sequence(), self.state.load().active.bytes());
+        let next_sequence = self.next_sequence();
+        let memtable_bytes = self.state.load().active.bytes();
         let mut idle = self.idle.lock();
         if (idle.next_sequence, idle.memtable_bytes) != (next_sequence, memtable_bytes) {
             *idle = TableIdleTracker { next_sequence, memtable_bytes, rounds: 0 };

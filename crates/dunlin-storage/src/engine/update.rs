@@ -67,7 +67,8 @@ impl LockedToken<'_> {
         record: &Record,
         durability: Durability,
     ) -> Result<LogPosition, EngineError> {
-        let (engine, at) = (self.engine, KeyRef { table, token: self.token, key });
+        let engine = self.engine;
+        let at = KeyRef { table, token: self.token, key };
         record.with_bytes(|bytes| engine.merge_locked(&mut self.pinned, at, bytes, durability))
     }
 

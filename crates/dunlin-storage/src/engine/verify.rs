@@ -63,7 +63,8 @@ impl Engine {
         let before = self.interrupt_count();
         let state = table.state();
         let bytes_total = state.sstables.all().map(|s| s.file_bytes()).sum();
-        let (mut found, mut bytes_done) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes_done = 0;
         for (_, sstable) in state.sstables.iter() {
             let mut verifier = SstVerifier::new(sstable.clone()).with_indexes(state.extractors().into());
             loop {

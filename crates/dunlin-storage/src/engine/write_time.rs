@@ -57,7 +57,8 @@ impl WriteTimeLookup {
     /// Fails if an SSTable is corrupt or unreadable, and with [`EngineError::WouldBlock`] if `mode` does not
     /// allow a necessary read. The call may then be repeated.
     pub fn finish(&self, key: &[u8], mode: ReadMode) -> Result<Option<Hlc>, EngineError> {
-        let (token, mut latest) = (self.token, self.in_memtables);
+        let token = self.token;
+        let mut latest = self.in_memtables;
         for sstable in self.sstables.iter().filter(|s| s.may_contain(token, FilterHash::new(token), mode)) {
             latest = latest.max(latest_in_sstable(sstable, token, key, mode)?);
         }

@@ -128,7 +128,8 @@ impl EntryBatch {
         let from = self.data.len();
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(record);
-        let (record, end) = (from + key.len(), self.data.len());
+        let record = from + key.len();
+        let end = self.data.len();
         self.entries.push(CopiedMemtableEntry { token, positions, from, record, end });
     }
 

@@ -35,7 +35,8 @@ fn abbreviate(key: &[u8]) -> u32 {
 
 impl KeyLeaf {
     fn new(arena: &Arena, entries: Vec<ArenaAddress>, written_max: Hlc) -> KeyLeaf {
-        let (first, last) = (arena.key(entries[0]), arena.key(entries[entries.len() - 1]));
+        let first = arena.key(entries[0]);
+        let last = arena.key(entries[entries.len() - 1]);
         let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
         let abbreviated = entries.iter().map(|at| abbreviate(&arena.key(*at)[shared..])).collect();
         KeyLeaf { entries, written_max, last_key: SmallVec::from_slice(last), shared, abbreviated }
@@ -105,7 +106,8 @@ impl KeyIndex {
     }
 
     pub(super) fn find(&self, arena: &Arena, key: &[u8]) -> KeySlot {
-        let (last, is_below) = (self.leaves.len() - 1, |leaf: &KeyLeaf| *leaf.last_key < *key);
+        let last = self.leaves.len() - 1;
+        let is_below = |leaf: &KeyLeaf| *leaf.last_key < *key;
         // Rows are most often appended.
         if is_below(&self.leaves[last]) {
             return KeySlot { leaf: last, offset: self.leaves[last].entries.len(), found: None };

@@ -114,7 +114,8 @@ impl Memtable {
         mut on_change: impl FnMut(&[u8], &[u8]),
     ) -> Result<u64, EngineError> {
         let mut shard = self.shards[shard_of(token)].write();
-        let (before, mut index_bytes) = (shard.bytes(), 0);
+        let before = shard.bytes();
+        let mut index_bytes = 0;
         for_each_stored(key, record, |key, record| {
             // Check with a plain load first, so that most writes avoid a contended read-modify-write.
             if self.start.load(Ordering::Relaxed) > logged.0 {

@@ -30,7 +30,8 @@ pub(super) struct OperandRow {
 
 impl OperandRow {
     pub(super) fn new(base: &[u8], view: &RecordView) -> OperandRow {
-        let (base, written) = (Bytes::copy_from_slice(base), view.written_min..=view.written_max);
+        let base = Bytes::copy_from_slice(base);
+        let written = view.written_min..=view.written_max;
         OperandRow { base, operands: Vec::new(), merged: OnceLock::new(), written, peak_bytes: 0 }
     }
 

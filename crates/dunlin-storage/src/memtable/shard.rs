@@ -120,7 +120,8 @@ impl Shard {
             TokenSlot::Many(number) => number,
         };
         let index = &mut indexes[number as usize];
-        let (place, view) = (index.find(arena, key), RecordView::parse(record).map_err(corrupt)?);
+        let place = index.find(arena, key);
+        let view = RecordView::parse(record).map_err(corrupt)?;
         let (at, effect) = store(arena, place.found)?;
         index.put(arena, place, at, &view);
         Ok(effect)

@@ -157,7 +157,8 @@ impl TokenCursor<'_> {
     }
 
     fn seek(&mut self, to: &[u8]) {
-        let (arena, direction) = (self.arena, self.direction);
+        let arena = self.arena;
+        let direction = self.direction;
         let precedes = |at: &ArenaAddress| direction.precedes(arena.key(*at), to);
         if direction.last(self.entries).is_none_or(precedes) {
             direction.skip_while(&mut self.leaves, |leaf| direction.last(&leaf.entries).is_none_or(precedes));

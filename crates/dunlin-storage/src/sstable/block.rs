@@ -82,7 +82,8 @@ impl BlockBuilder {
     pub(crate) fn take(&mut self, out: &mut Vec<u8>) {
         out.clear();
         let (first, last) = self.first().zip(self.last()).map_or((0, 0), |(f, l)| (f.0, l.0));
-        let (count, span) = (self.entries.len(), last - first);
+        let count = self.entries.len();
+        let span = last - first;
         let mut data = Vec::with_capacity(self.bytes.len() + count * 3);
         let mut offsets = Vec::with_capacity(count + 1);
         let mut start = 0;
@@ -290,7 +291,8 @@ impl<'a> Block<'a> {
     #[inline(always)]
     pub(crate) fn entry(&self, i: usize) -> Option<BlockEntryOffsets> {
         let ((token, from), (_, to)) = self.slot(i).zip(self.slot(i + 1))?;
-        let (from, end) = (self.shape.data.checked_add(from)?, self.shape.data.checked_add(to)?);
+        let from = self.shape.data.checked_add(from)?;
+        let end = self.shape.data.checked_add(to)?;
         let entry = self.bytes.get(from..end)?;
         let (&low, rest) = entry.split_first()?;
         let (key_bytes, suffix) =
@@ -337,7 +339,8 @@ impl<'a> Block<'a> {
 
     /// Returns the index of the first entry that is not below (`token`, `key`), or of a malformed one.
     pub(crate) fn seek(&self, token: Token, key: &[u8]) -> usize {
-        let (first, suffix) = (self.first_at(token), key.strip_prefix(self.prefix()));
+        let first = self.first_at(token);
+        let suffix = key.strip_prefix(self.prefix());
         if suffix.is_none() && key < self.prefix() {
             return first;
         }

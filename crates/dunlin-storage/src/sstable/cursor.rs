@@ -375,7 +375,8 @@ impl Cursor for SstCursor {
     }
 
     fn skip(&mut self, to: &[u8], written_max: Hlc) {
-        let (token, number) = (self.current.token, self.number);
+        let token = self.current.token;
+        let number = self.number;
         let Ok(index) = self.table.index(ReadMode::Memory) else { return };
         let is_all_older = self.table.statistics().written_max <= written_max;
         let may_be_newer = |block: &usize| index.written_max(*block, token).is_none_or(|at| at > written_max);

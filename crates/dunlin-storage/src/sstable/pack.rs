@@ -76,7 +76,8 @@ impl PackedColumns {
     fn decode(input: &mut &[u8]) -> Option<PackedColumns> {
         let &[width, count] = input.split_off(..2)? else { return None };
         let (width, count) = (usize::from(width), usize::from(count));
-        let (mut bytes, mut runs) = ([0; FRONT_BYTES_MAX], [(0, 0); RUNS_MAX]);
+        let mut bytes = [0; FRONT_BYTES_MAX];
+        let mut runs = [(0, 0); RUNS_MAX];
         let places = input.split_off(..2 * count)?.as_chunks().0;
         let mut same = 0;
         for (run, &[start, end]) in runs.get_mut(..count)?.iter_mut().zip(places) {
@@ -121,7 +122,8 @@ pub(crate) fn pack(raw: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let mut before = first;
     for i in 0..count {
         let place = block.entry(i)?;
-        let (suffix, record) = (raw.get(place.suffix..place.record)?, raw.get(place.record..place.end)?);
+        let suffix = raw.get(place.suffix..place.record)?;
+        let record = raw.get(place.record..place.end)?;
         let mut numbers = [0; NUMBERS_BYTES];
         numbers[..8].copy_from_slice(&place.token.0.checked_sub(before.0)?.to_le_bytes());
         numbers[8..10].copy_from_slice(&u16::try_from(suffix.len()).ok()?.to_le_bytes());

@@ -141,7 +141,8 @@ impl<'a> SstPart<'a> {
     /// Like [`SstPart::check`], but does not verify the checksum.
     pub(crate) fn parse(part: &'a [u8]) -> Option<SstPart<'a>> {
         let (stored, trailer) = part.split_at(part.len().checked_sub(TRAILER_BYTES)?);
-        let (codec, raw_bytes) = (trailer[0], u32_at(trailer, 1)? as usize);
+        let codec = trailer[0];
+        let raw_bytes = u32_at(trailer, 1)? as usize;
         let fits = match codec {
             CODEC_NONE => raw_bytes == stored.len(),
             CODEC_LZ4 | CODEC_ZSTD => raw_bytes <= raw_bytes_max(codec, stored.len()),

@@ -41,7 +41,8 @@ impl SsTable {
         let index = self.index(mode)?;
         let Some(first) = index.find(token, &[]) else { return Ok(None) };
         let mut latest = (first + 1..).map_while(|block| index.written_max(block, token)).max();
-        let (bytes, corrupt) = (self.block(first, mode)?, || self.corrupt_block(first));
+        let bytes = self.block(first, mode)?;
+        let corrupt = || self.corrupt_block(first);
         let block = Block::parse(&bytes).ok_or_else(corrupt)?;
         for i in block.first_at(token)..block.count() {
             let place = block.entry(i).ok_or_else(corrupt)?;
@@ -62,7 +63,8 @@ impl SsTable {
         mode: ReadMode,
     ) -> Result<LogPosition, EngineError> {
         let Some(number) = self.index(mode)?.find(token, key) else { return Ok(LogPosition(0)) };
-        let (bytes, corrupt) = (self.block(number, mode)?, || self.corrupt_block(number));
+        let bytes = self.block(number, mode)?;
+        let corrupt = || self.corrupt_block(number);
         let block = Block::parse(&bytes).ok_or_else(corrupt)?;
         let found = block.find(token, key).ok_or_else(corrupt)?;
         Ok(found.map_or(LogPosition(0), |_| block.changed(block.seek(token, key))))
@@ -71,7 +73,8 @@ impl SsTable {
     /// Returns a block if it is in the block cache.
     #[inline]
     pub(super) fn cached(&self, number: usize, mode: ReadMode) -> Option<Arc<[u8]>> {
-        let (pins, number) = (&self.parts.get()?.pins, number as u32);
+        let pins = &self.parts.get()?.pins;
+        let number = number as u32;
         match mode {
             ReadMode::Background => pins.get(number),
             _ => self.shared.cache.get(pins, (self.id, number)),

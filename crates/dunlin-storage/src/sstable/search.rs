@@ -7,7 +7,8 @@
 #[inline]
 pub(crate) fn lower_bound(guess: usize, count: usize, less: impl Fn(usize) -> bool) -> usize {
     // Invariant: `less` holds for the items before `low` and not for those from `high` on.
-    let (mut low, mut high) = (0, count);
+    let mut low = 0;
+    let mut high = count;
     let mut step = 1;
     if guess < count && less(guess) {
         low = guess + 1;

@@ -104,7 +104,8 @@ impl SegmentSummary {
 
     /// Returns `None` unless the summary is well-formed, and its blocks are in order and fill `extent` of the file.
     pub(super) fn decode(bytes: &[u8], mut extent: Range<u64>) -> Option<SegmentSummary> {
-        let (mut reader, mut blocks) = (ByteReader::from_slice(bytes), Vec::new());
+        let mut reader = ByteReader::from_slice(bytes);
+        let mut blocks = Vec::new();
         for _ in 0..reader.count(6, "term blocks").ok()? {
             let term = reader.slice("term").ok()?.into();
             let posting = Posting::decode(reader.array("posting").ok()?);
@@ -168,7 +169,8 @@ impl StoredIndex {
         out.extend_from_slice(&self.id.0.to_le_bytes());
         put_varint(out, self.segments.len() as u64);
         for IndexSegment { data_blocks, postings, offset, summary, .. } in &self.segments {
-            let (first, count) = (data_blocks.start as u64, data_blocks.len() as u64);
+            let first = data_blocks.start as u64;
+            let count = data_blocks.len() as u64;
             for field in [first, count, *postings, *offset, summary.offset - offset, summary.bytes] {
                 put_varint(out, field);
             }
@@ -178,10 +180,13 @@ impl StoredIndex {
 
 /// Decodes a directory. Returns `None` unless it is well-formed, and its segments end by the offset `end`.
 pub(super) fn decode_directory(bytes: &[u8], end: u64) -> Option<Vec<StoredIndex>> {
-    let (mut reader, mut indexes) = (ByteReader::from_slice(bytes), Vec::new());
+    let mut reader = ByteReader::from_slice(bytes);
+    let mut indexes = Vec::new();
     while reader.remaining() > 0 {
         let id = IndexId(u64::from_le_bytes(reader.array("index id").ok()?));
-        let (mut segments, mut next_block, mut next_offset) = (Vec::new(), 0, 0);
+        let mut segments = Vec::new();
+        let mut next_block = 0;
+        let mut next_offset = 0;
         for _ in 0..reader.count(6, "segments").ok()? {
             let mut field = || reader.varint("segment").ok();
             let first = usize::try_from(field()?).ok().filter(|first| *first >= next_block)?;

@@ -97,13 +97,16 @@ impl SsTable {
         data_blocks: usize,
         mode: ReadMode,
     ) -> Result<SegmentSearch, EngineError> {
-        let (loaded, first, last) = (self.load_segment(segment, mode)?, &terms.start()[..], &terms.end()[..]);
+        let loaded = self.load_segment(segment, mode)?;
+        let first = &terms.start()[..];
+        let last = &terms.end()[..];
         let (SegmentSummary { blocks, filter, .. }, mut postings) = (&loaded.1, Vec::new());
         if first == last && !filter.may_contain(term_hash(first)) {
             return Ok(SegmentSearch::Found(postings, None));
         }
         let start = blocks.partition_point(|block| block.start() <= (first, from)).saturating_sub(1);
-        let (mut numbers, mut next) = (start..blocks.partition_point(|block| *block.term <= *last), None);
+        let mut numbers = start..blocks.partition_point(|block| *block.term <= *last);
+        let mut next = None;
         if first == last && numbers.len() > 1 {
             (numbers.end, next) = (start + 1, Some(blocks[start + 1].posting));
         }
@@ -135,7 +138,8 @@ impl SsTable {
         number: usize,
         mode: ReadMode,
     ) -> Result<Arc<[u8]>, EngineError> {
-        let (handle, cache) = (summary.blocks[number].handle, &self.shared.cache);
+        let handle = summary.blocks[number].handle;
+        let cache = &self.shared.cache;
         let number = u32::try_from(number).expect("a summary is smaller than 4 GiB");
         if mode == ReadMode::Background {
             return summary.pins.get(number).map_or_else(|| self.read_term_block(handle, mode), Ok);

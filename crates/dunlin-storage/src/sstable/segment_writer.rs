@@ -91,9 +91,12 @@ impl SegmentWriter {
         // The sort is stable, so the postings of a term stay in order.
         postings.sort_by(|a, b| a.compare(b, terms));
         postings.dedup_by(|a, b| a.posting == b.posting && a.compare(b, terms).is_eq());
-        let (offset, mut rest) = (out.offset(), &postings[..]);
-        let (mut builder, mut blocks, mut hashes, mut raw) =
-            (BlockBuilder::default(), Vec::new(), Vec::new(), Vec::new());
+        let offset = out.offset();
+        let mut rest = &postings[..];
+        let mut builder = BlockBuilder::default();
+        let mut blocks = Vec::new();
+        let mut hashes = Vec::new();
+        let mut raw = Vec::new();
         while let Some(first) = rest.first() {
             while let Some(next) = rest.first() {
                 let room = out.block_bytes.saturating_sub(builder.bytes()) / size_of::<Posting>() + 1;
@@ -115,8 +118,8 @@ impl SegmentWriter {
             blocks.push(TermBlock { term: first.term(terms).into(), posting: first.posting, handle });
         }
         // A lookup probes every segment of a table, so the filter gets the most bits per term.
-        let (summary, at) =
-            (SegmentSummary::encode(&blocks, &Filter::build(&hashes, u64::MAX)), out.offset());
+        let summary = SegmentSummary::encode(&blocks, &Filter::build(&hashes, u64::MAX));
+        let at = out.offset();
         seal_plain(out.buffer, &summary, out.salt, at);
         let summary = BlockHandle { offset: at, bytes: out.offset() - at };
         index.segments.push(IndexSegment {

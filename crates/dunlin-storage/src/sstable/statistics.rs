@@ -54,7 +54,8 @@ pub(crate) const STATISTICS_BYTES: usize = 4 + FIELDS * 8;
 impl SstStatistics {
     /// Creates statistics for an empty SSTable.
     pub(crate) fn new() -> SstStatistics {
-        let (never, zero) = (Micros(u64::MAX), Micros(0));
+        let never = Micros(u64::MAX);
+        let zero = Micros(0);
         SstStatistics {
             entries: 0,
             tombstones: 0,
@@ -80,7 +81,8 @@ impl SstStatistics {
     /// Returns the statistics assumed for an SSTable with a corrupt footer: it may contain any token and
     /// timestamp.
     pub(crate) fn unknown() -> SstStatistics {
-        let (never, zero) = (Micros(u64::MAX), Micros(0));
+        let never = Micros(u64::MAX);
+        let zero = Micros(0);
         SstStatistics {
             last: Token(u64::MAX),
             written_min: zero,

@@ -169,7 +169,8 @@ impl SstVerifier {
 
     /// Returns `None` if the block is malformed or inconsistent with the index or the filter.
     fn check_entries(&mut self, number: usize, raw: &[u8]) -> Option<()> {
-        let (block, index) = (Block::check(raw)?, self.index.as_ref()?);
+        let block = Block::check(raw)?;
+        let index = self.index.as_ref()?;
         for i in 0..block.count() {
             let place = block.entry(i)?;
             let key = [block.prefix(), &raw[place.suffix..place.record]].concat();
@@ -228,7 +229,9 @@ impl SegmentVerifier {
     /// Reads a segment from the file. Returns `None` if it is corrupt or unreadable.
     fn check_segment(&mut self, table: &SsTable, segment: &IndexSegment) -> Option<()> {
         let summary = table.read_summary(segment).ok()?;
-        let (mut previous_term, mut previous, mut is_valid) = (Vec::new(), None, true);
+        let mut previous_term = Vec::new();
+        let mut previous = None;
+        let mut is_valid = true;
         for block in &summary.blocks {
             let mut start = Some(block.start());
             let bytes = table.read_term_block(block.handle, ReadMode::Background).ok()?;

@@ -159,8 +159,8 @@ impl SstWriter {
         for index in &mut self.secondary {
             let narrow =
                 |number| u16::try_from(number).expect("the sizes of segments and blocks are limited");
-            let (block, entry) =
-                (narrow(self.index.blocks() - self.segment_start), narrow(self.block.count()));
+            let block = narrow(self.index.blocks() - self.segment_start);
+            let entry = narrow(self.block.count());
             index.push(key, record, Posting { block, entry });
         }
         self.block.push(token, key, record, changed);

@@ -110,7 +110,8 @@ impl CandidateSearch<'_, '_> {
         };
         match &terms {
             Some(terms) => {
-                let (index, ranges) = (request.predicate.index, &request.tokens[..]);
+                let index = request.predicate.index;
+                let ranges = &request.tokens[..];
                 engine
                     .index_lookup(&IndexLookup { table: table.id, index, terms, ranges, after, mode }, visit)
             }
@@ -136,7 +137,8 @@ impl CandidateSearch<'_, '_> {
         let mut flow = ControlFlow::Continue(());
         if prefix == self.partition {
             let CandidateSearch { engine, table, request, mode, .. } = *self;
-            let (range, end) = (TokenRange { first: token, last: token }, [prefix, &[END]].concat());
+            let range = TokenRange { first: token, last: token };
+            let end = [prefix, &[END]].concat();
             let expected = request.candidates as usize;
             let read =
                 engine.examine(table.id, range, Some((token, key)), expected, mode, |_, key, record| {

@@ -33,7 +33,8 @@ pub(super) async fn close_when_untrusted(
     let chain = chain(connection);
     let mut last_verified_with: Option<Arc<TlsIdentity>> = None;
     loop {
-        let (tls, now) = (trusted(), UnixTime::now());
+        let tls = trusted();
+        let now = UnixTime::now();
         let remaining = TlsIdentity::remaining_validity(&chain, now);
         // Signature verification is expensive, so repeat it only if the certificate has expired or the
         // trusted CAs were reloaded.
@@ -63,7 +64,8 @@ pub(super) async fn wait_until_outdated(
     connection: &Connection,
     tls: &Arc<TlsIdentity>,
 ) {
-    let (chain, since) = (chain(connection), Instant::now());
+    let chain = chain(connection);
+    let since = Instant::now();
     loop {
         sleep_until(Instant::now() + jittered(CHECK_INTERVAL)).await;
         if !Arc::ptr_eq(&shared.tls.lock(), tls) {

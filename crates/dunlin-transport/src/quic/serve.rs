@@ -256,7 +256,8 @@ impl InboundSession {
         }
         // Count a large response as an unfinished call until it is sent, to apply backpressure to the reader.
         outbox.call_started();
-        let (session, outbox) = (self.clone(), outbox.clone());
+        let session = self.clone();
+        let outbox = outbox.clone();
         self.shared.runtime.spawn(async move {
             TransportCounters::add(&session.shared.counters.large_messages, 1);
             if let Ok(stream) = session.connection.open_uni().await {

@@ -86,7 +86,9 @@ impl Validity {
     /// Returns a warning with the file name and date if the certificate is expiring, expired or not yet valid
     /// at `now_s`.
     pub fn warning(&self, now_s: i64) -> Option<String> {
-        let (file, from, until) = (self.file.display(), date(self.from_s), date(self.until_s));
+        let file = self.file.display();
+        let from = date(self.from_s);
+        let until = date(self.until_s);
         match self.stage(now_s) {
             ExpiryStage::Good => None,
             ExpiryStage::NotYet => Some(format!(

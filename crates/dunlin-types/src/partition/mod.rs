@@ -73,7 +73,8 @@ impl KeyRange {
 
     /// Returns the part that both ranges contain; `None` if there is none.
     pub fn intersection(&self, other: &KeyRange) -> Option<KeyRange> {
-        let (start, end) = ((&self.start).max(&other.start), (&self.end).min(&other.end));
+        let start = (&self.start).max(&other.start);
+        let end = (&self.end).min(&other.end);
         (start < end).then(|| KeyRange { start: start.clone(), end: end.clone() })
     }
 }

@@ -85,7 +85,8 @@ pub struct RegisterKey([u8; HASH_BYTES as usize]);
 /// Returns the key of a partition's register. It is a hash, because a partition key of the maximum length
 /// would leave no space for a request id.
 pub fn register_key(partition: &[u8], scope: &PaxosScope) -> RegisterKey {
-    let (mut hasher, name) = (blake3::Hasher::new(), scope.name().as_bytes());
+    let mut hasher = blake3::Hasher::new();
+    let name = scope.name().as_bytes();
     hasher.update(&(name.len() as u64).to_be_bytes()).update(name).update(partition);
     RegisterKey(*hasher.finalize().as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
 }

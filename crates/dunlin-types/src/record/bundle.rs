@@ -93,7 +93,8 @@ impl<R: BundleMember> Bundle<R> {
 
     /// Appends the canonical encoding, including the kind byte.
     pub(super) fn encode(&self, out: &mut Vec<u8>, encode_member: impl Fn(&R, &mut Vec<u8>)) {
-        let (mut writer, mut encoded) = (BundleWriter::new(false), Vec::new());
+        let mut writer = BundleWriter::new(false);
+        let mut encoded = Vec::new();
         for (suffix, record) in &self.members {
             encoded.clear();
             encode_member(record, &mut encoded);

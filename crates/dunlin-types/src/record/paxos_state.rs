@@ -132,7 +132,8 @@ impl PaxosRecord {
 
     pub(super) fn encode(partition: &Key, scope: &PaxosScope, proposal: &Proposal<RawChanges<'_>>) -> Self {
         let Proposal { ballot, step, committed, pending, written, now, closed } = *proposal;
-        let (partition, scope) = (partition.as_bytes(), scope.name().as_bytes());
+        let partition = partition.as_bytes();
+        let scope = scope.name().as_bytes();
         let strings = [committed.rows, committed.receipts, pending.rows, pending.receipts, partition, scope];
         let strings = if proposal.has_changes() { &strings[..] } else { &strings[..4] };
         let mut out = Vec::with_capacity(OVERHEAD_BYTES + strings.iter().map(|s| s.len()).sum::<usize>());

@@ -73,7 +73,8 @@ impl PageEvents {
         }
         let rest = KeyRange { start: end, ..KeyRange::partition() };
         let ranges: Vec<_> = deleted.ranges.iter().filter_map(|range| range.intersection(&rest)).collect();
-        let (token, partition) = (deleted.token, deleted.partition.clone());
+        let token = deleted.token;
+        let partition = deleted.partition.clone();
         Ok((!ranges.is_empty()).then(|| DeletedRanges { token, partition, ranges }.bounded()))
     }
 }

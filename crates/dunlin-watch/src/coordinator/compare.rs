@@ -93,7 +93,8 @@ impl WatchRound<'_> {
     /// Takes the entries of the pages in turn, beginning with page number `first`. Any prefix of the result thus
     /// covers a prefix of each page, and no replica is starved.
     pub fn join(&self, pages: &ReplicaPages, first: usize) -> Result<JoinedPages, Box<Failure>> {
-        let (mut changes, mut indexes) = (Vec::new(), vec![Vec::new(); pages.len()]);
+        let mut changes = Vec::new();
+        let mut indexes = vec![Vec::new(); pages.len()];
         let mut by_key = BTreeMap::new();
         let mut turns: Vec<_> = pages.iter().zip(&mut indexes).collect();
         turns.rotate_left(first % pages.len().max(1));
@@ -143,7 +144,8 @@ impl WatchRound<'_> {
                 }
             }
         }
-        let (table, bytes) = (self.table.def.id, owners.share(PAGE_BYTES));
+        let table = self.table.def.id;
+        let bytes = owners.share(PAGE_BYTES);
         for (host, indexes) in &missing {
             let asked = indexes.iter().take(PAGE_ROWS_MAX as usize).map(|index| &changes[*index]);
             let keys: Vec<_> = asked.map(|change| (change.token, change.key.clone())).collect();

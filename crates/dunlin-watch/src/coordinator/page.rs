@@ -115,8 +115,10 @@ impl<'a> WatchPageBuilder<'a> {
 
     /// Returns the indexes of the first changes that the watcher lacks, and whether a quorum stores each.
     fn select(&mut self, changes: &[ReportedChange]) -> Vec<(usize, bool)> {
-        let (core, purgeable) = (&self.round.watch.core, self.round.purgeable_before());
-        let (mut selected, mut bytes) = (Vec::new(), 0);
+        let core = &self.round.watch.core;
+        let purgeable = self.round.purgeable_before();
+        let mut selected = Vec::new();
+        let mut bytes = 0;
         for (index, change) in changes.iter().enumerate() {
             let target = self.round.target(change.token);
             debug_assert!(
@@ -138,7 +140,9 @@ impl<'a> WatchPageBuilder<'a> {
 
     /// Has a quorum store the selected changes, and adds those of rows. Returns the indexes of the others.
     async fn add_rows(&mut self, changes: &[ReportedChange]) -> Result<Vec<usize>, Box<Failure>> {
-        let (round, selected, mut deletions) = (self.round, self.select(changes), Vec::new());
+        let round = self.round;
+        let selected = self.select(changes);
+        let mut deletions = Vec::new();
         let differing = selected.iter().filter(|(_, is_agreed)| !is_agreed);
         let repairs: Vec<_> = differing.map(|(index, _)| boxed(repair(round, &changes[*index]))).collect();
         let mut repairs = stream::iter(repairs).buffered(REPAIRS_MAX);
@@ -184,7 +188,8 @@ impl<'a> WatchPageBuilder<'a> {
             partitions.push((indexes, DeletedRanges { token, partition, ranges }));
         }
         partitions.sort_by_key(|(indexes, _)| indexes[0]);
-        let (round, limit) = (self.round, self.request.limit);
+        let round = self.round;
+        let limit = self.request.limit;
         let reads: Vec<_> =
             partitions.iter().map(|(_, ranges)| boxed(round.read_survivors(ranges, limit))).collect();
         let mut reads = stream::iter(reads).buffered(SLICES_MAX);

@@ -71,7 +71,9 @@ impl WatchCoordinator {
         let is_local = request.consistency.is_local();
         request.consistency = if is_local { Consistency::LocalQuorum } else { Consistency::Quorum };
         (request.limit, request.wait) = (request.limit.clamp(1, PAGE_ROWS_MAX), request.wait.min(WAIT_MAX));
-        let (core, table, view) = (&self.core, &*request.table, self.core.views.load());
+        let core = &self.core;
+        let table = &*request.table;
+        let view = self.core.views.load();
         self.coordinator.table_view(&view, table)?;
         let layout = view.newest_layout().expect("`table_view` fails without a layout");
         let tokens = WatchTokens::new(layout, table, &request.scope);
@@ -138,12 +140,15 @@ impl<'a> WatchPoll<'a> {
 
     /// Runs rounds until one has events, or the wait is over.
     async fn run(mut self) -> Result<RoundResult, PollFailure> {
-        let (watch, request, core) = (self.watch, self.request, &*self.watch.core);
+        let watch = self.watch;
+        let request = self.request;
+        let core = &*self.watch.core;
         // A failed round must not undo earlier ones that have worked through a backlog of duplicates.
         let mut unfinished = None;
         loop {
             let deadline = core.runtime.mono().after(request.timeout);
-            let (mut view, mut retry) = (core.views.load(), LayoutRetry::new(core, deadline));
+            let mut view = core.views.load();
+            let mut retry = LayoutRetry::new(core, deadline);
             let mut result = loop {
                 let table = watch.coordinator.table_view(&view, &request.table)?;
                 let round = WatchRound { watch, view, table, level: request.consistency, deadline };
@@ -174,7 +179,8 @@ impl<'a> WatchPoll<'a> {
             let page = WatchPageBuilder::new(round, self.request, self.progress.clone());
             return in_current_layouts(round, boxed(page.resume(deleted)).await?);
         }
-        let (owners, started) = (round.owners(self.request.scope.tokens())?, self.watch.core.runtime.wall());
+        let owners = round.owners(self.request.scope.tokens())?;
+        let started = self.watch.core.runtime.wall();
         self.progress.adopt_layouts(&round.view, owners.quorum_min(), started)?;
         self.progress.replicas.retain(|host, _| owners.hosts.contains(host));
         let mut calls = self.request_changes(round, &owners);
@@ -250,7 +256,8 @@ impl<'a> WatchPoll<'a> {
         pages: ReplicaPages,
         started: Micros,
     ) -> Result<RoundResult, PollFailure> {
-        let (mut progress, purgeable) = (self.progress.clone(), round.purgeable_before());
+        let mut progress = self.progress.clone();
+        let purgeable = round.purgeable_before();
         for (host, page) in &pages {
             match page.gap {
                 Some(ChangeGap::Purged) => return Err(WatchResetReason::Purged.into()),

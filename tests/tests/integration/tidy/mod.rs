@@ -344,11 +344,14 @@ fn no_stubs_or_ignored_tests() {
         concat!("FIX", "ME"),
         concat!("XX", "X"),
     ];
-    let slow = ["check", "nightly"].map(|task| format!("#[{} = \"slow: run by `cargo xtask {task}`\"]", "ignore"));
+    let slow =
+        ["check", "nightly"].map(|task| format!("#[{} = \"slow: run by `cargo xtask {task}`\"]", "ignore"));
     let mut found = Vec::new();
     for (path, text) in sources() {
         for (number, line) in text.lines().enumerate() {
-            if marks.iter().any(|mark| line.contains(mark)) && !slow.iter().any(|allowed| line.trim() == allowed) {
+            if marks.iter().any(|mark| line.contains(mark))
+                && !slow.iter().any(|allowed| line.trim() == allowed)
+            {
                 found.push(format!("{}:{}: {}", path.display(), number + 1, line.trim()));
             }
         }

@@ -4,9 +4,9 @@
 
 mod watch;
 
+use crate::node::{always, closed_address};
 use dunlin_client::failover::{FailoverError, FailoverEvent, OnLostReply};
 use dunlin_client::{ClientError, Connector, FailoverConnection};
-use crate::node::{always, closed_address};
 use std::time::Duration;
 
 fn session(nodes: &[&str]) -> FailoverConnection {

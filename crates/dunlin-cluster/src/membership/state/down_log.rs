@@ -45,7 +45,8 @@ impl LivenessChange {
         let address = address.map(|address| address.to_string()).unwrap_or_default();
         match what {
             LivenessChangeKind::Unreachable(silence) => {
-                let (silent_s, replicas) = (seconds(*silence), describe_live_replicas(view, *host));
+                let silent_s = seconds(*silence);
+                let replicas = describe_live_replicas(view, *host);
                 tracing::warn!(node, address, %host, silent_s, replicas, "node is unreachable and marked down");
             }
             LivenessChangeKind::Stopped => {
@@ -53,7 +54,8 @@ impl LivenessChange {
             }
             // Logged as a warning too, so that a log filtered to warnings shows the end of the outage.
             LivenessChangeKind::Recovered(away) => {
-                let (away_s, replicas) = (seconds(*away), describe_live_replicas(view, *host));
+                let away_s = seconds(*away);
+                let replicas = describe_live_replicas(view, *host);
                 tracing::warn!(node, address, %host, away_s, replicas, "unreachable node is up again");
             }
             LivenessChangeKind::Up => tracing::info!(node, address, %host, "node is up"),
@@ -86,7 +88,8 @@ fn describe_live_replicas(view: &View, host: HostId) -> String {
         let more = names.len().saturating_sub(NAMED_MAX);
         let more = if more == 0 { String::new() } else { format!(" and {more} more") };
         let named = names[..names.len().min(NAMED_MAX)].join(", ");
-        let (here, vnodes) = (replicas.len(), placed.layout.vnodes.get());
+        let here = replicas.len();
+        let vnodes = placed.layout.vnodes.get();
         Some(format!("{up} of {all} are up for {here} of {vnodes} vnodes of {named}{more}"))
     });
     let lines: Vec<String> = lines.collect();

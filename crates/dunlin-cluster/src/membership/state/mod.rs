@@ -160,7 +160,8 @@ impl MembershipState {
     /// Builds the snapshot of the ring, schema and peer liveness that requests use.
     pub(crate) fn view(&self, previous: &View) -> View {
         let me = self.me();
-        let (mut layouts, mut read_version) = (Vec::new(), 0);
+        let mut layouts = Vec::new();
+        let mut read_version = 0;
         let mut alive = self.gossip.live();
         if let Some(chain) = &self.chain {
             read_version = chain.read_layout(me).version;

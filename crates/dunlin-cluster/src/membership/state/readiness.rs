@@ -176,7 +176,8 @@ impl MembershipState {
     /// member.
     pub(crate) fn isolation_reason(&self) -> Option<String> {
         let Some(chain) = &self.chain else { return Some(self.discovery_status.clone()) };
-        let (me, members) = (self.me(), &chain.completed().members);
+        let me = self.me();
+        let members = &chain.completed().members;
         let others = || members.iter().filter(|member| member.host != me);
         let alone = others().next().is_some() && !others().any(|member| self.gossip.is_up(member.host));
         alone.then(|| self.describe_isolation())
@@ -185,8 +186,8 @@ impl MembershipState {
     /// Describes the other members that are down, each with its last failure, and any seeds whose names do
     /// not resolve.
     fn unreachable(&self) -> Vec<String> {
-        let (me, replaced) =
-            (self.me(), self.chain.as_ref().and_then(|chain| chain.replacement_target(self.me())));
+        let me = self.me();
+        let replaced = self.chain.as_ref().and_then(|chain| chain.replacement_target(self.me()));
         let members = self.chain.iter().flat_map(|chain| &chain.completed().members);
         let others = members.filter(|member| member.host != me && Some(member.host) != replaced);
         let down = others.filter(|member| !self.gossip.is_up(member.host));
@@ -212,10 +213,12 @@ impl MembershipState {
         let is_synced = |host| self.gossip.is_up(host) && self.has_synced_with(host);
         let (synced, missing): (Vec<&Member>, Vec<&Member>) =
             layout.members.iter().partition(|member| member.host == self.me() || is_synced(member.host));
-        let (synced, members) = (synced.len(), layout.members.len());
+        let synced = synced.len();
+        let members = layout.members.len();
         let names: Vec<String> =
             missing.iter().take(NAMED_MAX).map(|member| self.describe_member(member)).collect();
-        let (names, needed) = (names.join(", "), majority(members));
+        let names = names.join(", ");
+        let needed = majority(members);
         if synced < needed {
             self.startup_sync.majority_since = None;
             return Some(format!(

@@ -97,7 +97,8 @@ impl MembershipState {
             (self.join_request.error, self.join_request.debouncer) = Default::default();
             return;
         }
-        let (live, may_advance) = (self.gossip.live(), self.may_advance());
+        let live = self.gossip.live();
+        let may_advance = self.may_advance();
         self.draft();
         self.stage_join_request();
         let waits_for_members = self.draft.as_ref().is_some_and(|chain| self.waits_for_members(chain));
@@ -239,7 +240,8 @@ impl MembershipState {
     /// new ones.
     pub(crate) fn find_blocked_changes(&mut self) {
         let (Some(chain), check) = (&self.chain, &mut self.loss_check) else { return };
-        let (newest, version) = (chain.newest().digest(), self.schema.version());
+        let newest = chain.newest().digest();
+        let version = self.schema.version();
         let known = check.blocked_for.as_ref().map(|(layout, staging, schema)| (*layout, staging, *schema));
         if known == Some((newest, chain.staging(), version)) {
             return;

@@ -145,7 +145,8 @@ impl CompensatedSum {
     const SCALE: f64 = (1_u128 << 64) as f64;
 
     fn add(&mut self, x: f64) {
-        let (before, corrected) = (self.sum, x - self.error);
+        let before = self.sum;
+        let corrected = x - self.error;
         self.sum += corrected;
         self.error = (self.sum - before) - corrected;
         self.scaled += x / Self::SCALE;

@@ -63,9 +63,13 @@ pub(super) fn exp(x: &Decimal) -> Option<Decimal> {
     }
     let fixed = FixedPoint::for_argument(x)?;
     // e^x = 10^tens * e^rest, with a rest small enough for the Taylor series.
-    let (x, ln_10) = (truncate(x, fixed.scale)?, fixed.ln_10());
-    let (tens, rest) = (i32::try_from(&x / &ln_10).ok()?, x % ln_10);
-    let (mut sum, mut term, mut n) = (BigInt::ZERO, fixed.one.clone(), 0_u32);
+    let x = truncate(x, fixed.scale)?;
+    let ln_10 = fixed.ln_10();
+    let tens = i32::try_from(&x / &ln_10).ok()?;
+    let rest = x % ln_10;
+    let mut sum = BigInt::ZERO;
+    let mut term = fixed.one.clone();
+    let mut n = 0_u32;
     while term != BigInt::ZERO {
         sum += &term;
         n += 1;
@@ -79,7 +83,8 @@ pub(super) fn log(x: &Decimal, base_10: bool) -> Option<Decimal> {
     let fixed = FixedPoint::for_argument(x)?;
     // x = 10^tens * mantissa, with a mantissa from 1 to 10.
     let tens = x.exponent() - 1;
-    let (mantissa, ln_10) = (truncate(x, fixed.scale - tens)?, fixed.ln_10());
+    let mantissa = truncate(x, fixed.scale - tens)?;
+    let ln_10 = fixed.ln_10();
     if mantissa == fixed.one && (base_10 || tens == 0) {
         return Decimal::new(tens.into(), 0);
     }
@@ -106,7 +111,8 @@ impl FixedPoint {
     fn ln(&self, x: &BigInt) -> BigInt {
         let mut power = (x - &self.one) * &self.one / (x + &self.one);
         let square = &power * &power / &self.one;
-        let (mut sum, mut n) = (BigInt::ZERO, 1_u32);
+        let mut sum = BigInt::ZERO;
+        let mut n = 1_u32;
         while power != BigInt::ZERO {
             sum += &power / n;
             power = power * &square / &self.one;

@@ -35,7 +35,8 @@ pub(super) fn default_value(ty: &ColumnType) -> PlanResult<Bytes> {
 }
 
 fn join_defaults(ty: &ColumnType, defaults: impl Iterator<Item = PlanResult<Bytes>>) -> PlanResult<Bytes> {
-    let (mut elements, mut bytes) = (Vec::new(), 0);
+    let mut elements = Vec::new();
+    let mut bytes = 0;
     for element in defaults {
         let element = element?;
         bytes += element.len().max(1);

@@ -102,7 +102,8 @@ fn add(millis: i64, duration: CqlDuration, times: i64) -> Option<i64> {
     let date = CivilDate::from_days(millis.div_euclid(DAY_MS));
     let months = (date.year * 12 + i64::from(date.month - 1))
         .checked_add(times.checked_mul(duration.months.into())?)?;
-    let (year, month) = (months.div_euclid(12), i8::try_from(months.rem_euclid(12) + 1).ok()?);
+    let year = months.div_euclid(12);
+    let month = i8::try_from(months.rem_euclid(12) + 1).ok()?;
     let days = (1..=date.day).rev().find_map(|day| CivilDate { year, month, day }.to_days())?;
     let rest = i128::from(times) * i128::from(fixed_millis(duration)) + i128::from(millis.rem_euclid(DAY_MS));
     (i128::from(days) * i128::from(DAY_MS) + rest).try_into().ok()
@@ -140,7 +141,8 @@ pub(super) fn floor(
             &(nanos - nanos.checked_rem(step.nanos).unwrap_or(0)).to_be_bytes(),
         ));
     }
-    let (at, start) = (millis(ty, value)?, start.map_or(Ok(0), |start| millis(result, start))?);
+    let at = millis(ty, value)?;
+    let start = start.map_or(Ok(0), |start| millis(result, start))?;
     if at < start {
         return Err(invalid("the start of floor(), which defaults to 1970, must not be after the value"));
     }

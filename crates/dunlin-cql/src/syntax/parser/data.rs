@@ -63,7 +63,8 @@ impl StatementParser<'_> {
     }
 
     fn update(&mut self) -> ParseResult<WriteStatement> {
-        let (table, using) = (self.table()?, self.using()?);
+        let table = self.table()?;
+        let using = self.using()?;
         self.expect_keyword("SET")?;
         let start = self.current.start;
         let assignments = self.separated(COLUMNS_MAX, "columns", Self::assignment)?;
@@ -99,8 +100,8 @@ impl StatementParser<'_> {
 
     /// Parses what follows `column =`: a sum whose first or last operand may be the column itself.
     fn assigned_value(&mut self, column: &str) -> ParseResult<ColumnUpdate> {
-        let (operators, position) =
-            ([Operator::Add, Operator::Subtract], TermPosition { allows_columns: false, depth: 0 });
+        let operators = [Operator::Add, Operator::Subtract];
+        let position = TermPosition { allows_columns: false, depth: 0 };
         if self.is_column(column) {
             self.advance()?;
             // As in Cassandra, `n = n -1` adds a negative number.

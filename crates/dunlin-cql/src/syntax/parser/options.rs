@@ -68,7 +68,8 @@ impl StatementParser<'_> {
         let TokenKind::Word(word) = self.current.kind else {
             return self.fail_only(ExpectedSyntax::UsingOption);
         };
-        let (mut buffer, start) = ([0; KEYWORD_BYTES_MAX], self.current.start);
+        let mut buffer = [0; KEYWORD_BYTES_MAX];
+        let start = self.current.start;
         let name = upper(word, &mut buffer);
         // As in Cassandra, the last `TTL` or `TIMESTAMP` counts. A replaced bind marker would have no type.
         let is_marker = |replaced| matches!(replaced, Bindable::Marker(_));

@@ -43,7 +43,8 @@ impl StatementParser<'_> {
             ObjectKind::Type => SchemaStatement::CreateType(self.create_type()?),
             ObjectKind::Table => SchemaStatement::CreateTable(self.create_table()?),
             ObjectKind::Keyspace => {
-                let (if_not_exists, name) = (self.if_not_exists()?, self.name(ExpectedSyntax::Keyspace)?);
+                let if_not_exists = self.if_not_exists()?;
+                let name = self.name(ExpectedSyntax::Keyspace)?;
                 self.expect_keyword("WITH")?;
                 SchemaStatement::CreateKeyspace { if_not_exists, name, options: self.with_options()? }
             }
@@ -55,15 +56,18 @@ impl StatementParser<'_> {
         Ok(Statement::Schema(match self.object_kind()? {
             ObjectKind::Role => return self.alter_role(),
             ObjectKind::Type => {
-                let (if_exists, name) = (self.if_exists()?, self.user_type_name()?);
+                let if_exists = self.if_exists()?;
+                let name = self.user_type_name()?;
                 SchemaStatement::AlterType { if_exists, name, alteration: self.type_alteration()? }
             }
             ObjectKind::Table => {
-                let (if_exists, table) = (self.if_exists()?, self.table()?);
+                let if_exists = self.if_exists()?;
+                let table = self.table()?;
                 SchemaStatement::AlterTable { if_exists, table, alteration: self.alteration()? }
             }
             ObjectKind::Keyspace => {
-                let (if_exists, name) = (self.if_exists()?, self.name(ExpectedSyntax::Keyspace)?);
+                let if_exists = self.if_exists()?;
+                let name = self.name(ExpectedSyntax::Keyspace)?;
                 self.expect_keyword("WITH")?;
                 SchemaStatement::AlterKeyspace { if_exists, name, options: self.with_options()? }
             }
@@ -73,7 +77,8 @@ impl StatementParser<'_> {
     pub(super) fn drop(&mut self) -> ParseResult<Statement> {
         self.advance()?;
         if self.accept_keyword("INDEX")? {
-            let (if_exists, name) = (self.if_exists()?, self.index_name()?);
+            let if_exists = self.if_exists()?;
+            let name = self.index_name()?;
             return Ok(Statement::Schema(SchemaStatement::DropIndex { if_exists, name }));
         }
         if let TokenKind::Word(word) = self.current.kind
@@ -226,7 +231,8 @@ impl StatementParser<'_> {
     }
 
     fn create_type(&mut self) -> ParseResult<CreateType> {
-        let (if_not_exists, name) = (self.if_not_exists()?, self.user_type_name()?);
+        let if_not_exists = self.if_not_exists()?;
+        let name = self.user_type_name()?;
         let mut fields = Vec::new();
         self.expect_symbol("(")?;
         self.list(COLUMNS_MAX, "fields", |parser| {

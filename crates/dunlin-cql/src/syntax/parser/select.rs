@@ -10,7 +10,8 @@ use dunlin_types::schema::SortOrder;
 impl StatementParser<'_> {
     /// Parses the rest of a statement after an already consumed `SELECT` or `WATCH`.
     pub(super) fn select(&mut self) -> ParseResult<SelectStatement> {
-        let (json, distinct) = (self.accept_modifier("JSON")?, self.accept_modifier("DISTINCT")?);
+        let json = self.accept_modifier("JSON")?;
+        let distinct = self.accept_modifier("DISTINCT")?;
         let items = match self.accept_symbol("*")? {
             true => Vec::new(),
             false => self.separated(SELECT_ITEMS_MAX, "items", Self::selector)?,

@@ -186,7 +186,8 @@ impl Display for UsingOptions {
         fn shown<T: Display>(value: Option<&T>) -> Option<&dyn Display> {
             value.map(|value| value as &dyn Display)
         }
-        let (timeout, durability) = (self.timeout.map(Timeout), self.durability.map(|mode| mode.name()));
+        let timeout = self.timeout.map(Timeout);
+        let durability = self.durability.map(|mode| mode.name());
         let options = [
             ("CONSISTENCY", shown(self.consistency.as_ref())),
             ("SERIAL CONSISTENCY", shown(self.serial.as_ref())),

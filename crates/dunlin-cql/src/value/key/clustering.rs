@@ -155,7 +155,9 @@ fn ending_at(columns: &[ColumnDef], position: &Bytes) -> Option<KeyValues> {
 /// Decodes the values that begin in the first `length` bytes of `key`, and returns them with their encoding. Returns
 /// `None` unless they are valid, and `key` starts with that encoding.
 fn decode_prefix(columns: &[ColumnDef], key: &Bytes, length: usize) -> Option<(KeyValues, Vec<u8>)> {
-    let (mut values, mut encoded, mut at) = (KeyValues::new(), vec![ROW], 1);
+    let mut values = KeyValues::new();
+    let mut encoded = vec![ROW];
+    let mut at = 1;
     for column in columns {
         if at >= length {
             break;

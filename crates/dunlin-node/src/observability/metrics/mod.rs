@@ -48,7 +48,8 @@ impl Metrics {
     /// samples, whose names get no prefix.
     pub fn render(&self, node: Vec<MetricSample>, process: Vec<MetricSample>) -> String {
         let mut text = String::with_capacity(64 << 10);
-        let (node, process) = (sample::registry(Some("dunlin"), node), sample::registry(None, process));
+        let node = sample::registry(Some("dunlin"), node);
+        let process = sample::registry(None, process);
         let mut requests = Registry::with_prefix("dunlin");
         requests.register_collector(Box::new(Recorded::sum(&self.workers)));
         [&requests, &self.registry, &node, &process]

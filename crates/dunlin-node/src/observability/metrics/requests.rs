@@ -161,7 +161,8 @@ impl Recorded {
 
 impl Collector for Recorded {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (unit, histogram) = (Unit::Seconds, MetricType::Histogram);
+        let unit = Unit::Seconds;
+        let histogram = MetricType::Histogram;
         let help = "Latency of client statements.";
         self.encode_statements(&mut encoder.encode_descriptor(
             "client_request",

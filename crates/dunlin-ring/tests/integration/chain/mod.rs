@@ -6,10 +6,10 @@ mod histories;
 use crate::ring;
 mod rivals;
 
+use crate::ring::member;
 use cluster::{ChainCluster, THREE};
 use dunlin_ring::{FenceMismatch, LayoutChain, Member, StageError, StagedChange, moves};
 use dunlin_types::schema::Replication;
-use crate::ring::member;
 
 #[test]
 fn many_nodes_join_in_one_step() {

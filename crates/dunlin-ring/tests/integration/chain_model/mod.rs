@@ -8,9 +8,9 @@
 
 mod scenarios;
 
+use crate::ring::keyspace;
 use dunlin_ring::{Fence, Layout, LayoutChain, LayoutDigest, Placement, StagedChange};
 use dunlin_types::HostId;
-use crate::ring::keyspace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

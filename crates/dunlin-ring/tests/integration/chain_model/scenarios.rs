@@ -1,7 +1,7 @@
 //! Initial states for the model checker, and the tests that explore them.
 
-use crate::ring::{bootstrap_with, join, keyspace, member};
 use crate::chain_model::{Aborted, Model, ModelState, RemovalRequests, VNODES, hashed};
+use crate::ring::{bootstrap_with, join, keyspace, member};
 use dunlin_ring::{LayoutChain, StagedChange};
 use dunlin_types::HostId;
 use dunlin_types::schema::Replication;

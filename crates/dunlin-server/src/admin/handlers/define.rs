@@ -78,7 +78,8 @@ fn not_a_definition(text: &str) -> AdminError {
 fn plan_definition(schema: &Schema, definition: &str) -> Result<SchemaChange, AdminError> {
     let mut statements = dunlin_cql::parse_definition(definition)
         .map_err(|e| AdminError::BadRequest(format!("{definition}: {e}")))?;
-    let (mut schema, mut session) = (schema.clone(), SessionState::default());
+    let mut schema = schema.clone();
+    let mut session = SessionState::default();
     let first = statements.remove(0);
     if let Statement::Schema(SchemaStatement::CreateTable(create)) = &first {
         session.keyspace = create.table.keyspace.clone().unwrap_or(session.keyspace);

@@ -74,7 +74,8 @@ pub(super) fn control(node: &Node, params: &HintParams) -> Result<HintStatusResp
 
 /// Returns the hint metrics. Every peer gets its series, whether or not it has ever missed a write.
 pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
-    let (view, stats) = (node.view(), node.hints.stats());
+    let view = node.view();
+    let stats = node.hints.stats();
     let peers = view.peers.keys().copied().filter(|host| *host != node.host());
     let targets: BTreeSet<HostId> = peers.chain(stats.iter().map(|h| h.target)).collect();
     let mut all = Vec::new();

@@ -73,7 +73,8 @@ pub(super) fn samples(
         }
     }
     for Certificate { holder, validity } in node.certificates.loaded().certificates {
-        let (help, until) = ("Expiry time of a certificate, in seconds since 1970", validity.until_s.max(0));
+        let help = "Expiry time of a certificate, in seconds since 1970";
+        let until = validity.until_s.max(0);
         all.push(
             MetricSample::gauge("certificate_expiry_timestamp_seconds", help, until.unsigned_abs())
                 .with("file", validity.file.display().to_string())

@@ -60,7 +60,8 @@ pub(super) fn samples(node: &Node) -> impl Iterator<Item = MetricSample> {
 
 /// Handles `paxosstats`.
 pub(super) fn stats(node: &Node, params: &TopParams) -> Result<PaxosStatsResponse, AdminError> {
-    let (view, unfinished) = (node.view(), &node.coordinator().core().unfinished);
+    let view = node.view();
+    let unfinished = &node.coordinator().core().unfinished;
     let describe = |StalledRegister { table, partition, oldest_change }| {
         Some(StalledPartition {
             table: view.name_of_table(table),

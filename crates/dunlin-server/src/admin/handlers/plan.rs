@@ -23,7 +23,8 @@ use std::collections::BTreeMap;
 
 /// Handles `plan`. Without a change, reports on the changes that are already requested or running.
 pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, AdminError> {
-    let (view, mut chain) = (node.view(), chain(node)?);
+    let view = node.view();
+    let mut chain = chain(node)?;
     let staged = changes::pending(&chain, &view).iter().map(TopologyChange::describe).collect();
     let mut obstacles = Vec::new();
     let change = match &params.change {
@@ -144,7 +145,8 @@ fn stage(
             Ok(format!("{} is replaced by a new node", view.name_of(host)))
         }
         PlannedChange::Weight => {
-            let (host, weight) = (host()?, required(params.weight, "weight")?);
+            let host = host()?;
+            let weight = required(params.weight, "weight")?;
             let member = chain.newest().member(host).ok_or_else(|| rejected(StageError::NotMember(host)))?;
             let member = Member { weight, ..member.clone() };
             chain.stage(me, host, StagedChange::Join(member)).map_err(rejected)?;
@@ -199,7 +201,8 @@ fn new_members(chain: &LayoutChain, me: HostId, params: &PlanParams) -> Result<V
 /// Builds a hypothetical replacement for the member `dead`, with the same rack and weight.
 fn replacement(chain: &LayoutChain, dead: HostId) -> Result<StagedChange, StageError> {
     let member = chain.completed().member(dead).ok_or(StageError::NotMember(dead))?;
-    let (host, name) = (HostId(dead.0.map(|byte| !byte)), format!("new {}", member.name));
+    let host = HostId(dead.0.map(|byte| !byte));
+    let name = format!("new {}", member.name);
     Ok(StagedChange::Replace(Member { host, name, ..member.clone() }))
 }
 
@@ -242,7 +245,8 @@ fn moved(node: &Node, view: &View, before: &Layout, after: &Layout) -> (Vec<Plan
         let placed = |layout: &Layout| Placement::new(layout, layout.replication_of(keyspace));
         let (old, new) = (placed(before), placed(after));
         let size = vnode_bytes(node, view, keyspace);
-        let (mut gained, lost) = (moves_between(before, &old, &new), moves_between(after, &new, &old));
+        let mut gained = moves_between(before, &old, &new);
+        let lost = moves_between(after, &new, &old);
         gained.retain(|found| found.from.iter().any(|source| !after.removed.contains(source)));
         let losses = data_loss(before, after, std::slice::from_ref(keyspace), |_, _, _| false);
         let add = |bytes: &mut Option<u64>| *bytes = bytes.zip(size).map(|(bytes, size)| bytes + size);

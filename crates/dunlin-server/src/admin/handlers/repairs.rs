@@ -145,7 +145,9 @@ impl Repairs {
             );
             (id, shown)
         };
-        let (repairs, repairer, view) = (Arc::clone(self), node.repairer.clone(), node.view());
+        let repairs = Arc::clone(self);
+        let repairer = node.repairer.clone();
+        let view = node.view();
         let task = async move {
             let progress =
                 |step: RepairProgress<'_>| repairs.with(id, |state| state.record_progress(&step, &view));

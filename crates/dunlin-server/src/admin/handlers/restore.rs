@@ -336,13 +336,15 @@ pub(super) async fn load(
     let view = node.view();
     let table = name.split_once('.').and_then(|(keyspace, name)| view.schema.shared_table(keyspace, name));
     let table = table.cloned().ok_or_else(|| AdminError::BadRequest(format!("unknown table {name}")))?;
-    let (mut reader, mut records) = (ByteReader::new(body), Vec::new());
+    let mut reader = ByteReader::new(body);
+    let mut records = Vec::new();
     let malformed = |e: DecodeError| AdminError::BadRequest(format!("malformed request body: {e}"));
     while reader.remaining() > 0 {
         let key = reader.bytes("key").map_err(malformed)?;
         records.push((key, reader.bytes("record").map_err(malformed)?));
     }
-    let (count, yield_budget) = (records.len(), KeyYieldBudget::default());
+    let count = records.len();
+    let yield_budget = KeyYieldBudget::default();
     let put = |(key, record): (Bytes, Bytes)| {
         let (table, yield_budget) = (&table, &yield_budget);
         async move {

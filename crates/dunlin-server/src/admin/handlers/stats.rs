@@ -237,7 +237,9 @@ pub(super) fn indexes(node: &Node) -> Vec<IndexStatus> {
     let all = view.schema.indexes().map(|(table, index)| {
         let stats = node.store.engine().index_stats(table.id, index.id).unwrap_or_default();
         let IndexStats { data_bytes, indexed_bytes, disk_bytes, entries } = stats;
-        let (keyspace, table, name) = (table.keyspace.clone(), table.name.clone(), index.name.clone());
+        let keyspace = table.keyspace.clone();
+        let table = table.name.clone();
+        let name = index.name.clone();
         IndexStatus {
             keyspace,
             table,

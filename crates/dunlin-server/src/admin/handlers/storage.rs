@@ -168,12 +168,14 @@ pub(super) async fn cleanup(
             "a topology change is in progress: run cleanup when `nodetool layout` shows in_transition false";
         return Err(AdminError::conflict(message));
     }
-    let (view, mut removals) = (node.view(), Vec::new());
+    let view = node.view();
+    let mut removals = Vec::new();
     for (table, name) in &tables {
         let removal = CleanupPlan::prepare(&node.maintenance(), &view, *table).await;
         removals.extend(removal.map(|removal| (*table, name.clone(), removal)));
     }
-    let (sizes, weak) = (sizes(node, &tables).await?, Arc::downgrade(node));
+    let sizes = sizes(node, &tables).await?;
+    let weak = Arc::downgrade(node);
     let work: TaskBody<_> = Box::new(move |engine, report| {
         let mut cleaned = 0;
         for (table, name, removal) in &removals {

@@ -78,7 +78,8 @@ impl OperatorTasks {
     ) -> Result<TaskStatus, AdminError> {
         let first = self.add(E::PATH)?;
         let id = first.id;
-        let (tasks, store) = (Arc::clone(self), Arc::downgrade(&node.store));
+        let tasks = Arc::clone(self);
+        let store = Arc::downgrade(&node.store);
         let runtime = node.runtime.clone();
         let job = Box::new(move |engine: &Engine| {
             let began = runtime.mono();
@@ -102,7 +103,9 @@ impl OperatorTasks {
             tasks.with(id, |state| (state.result, state.share) = (json!(result), 1.0));
             Ok(())
         });
-        let (tasks, store, runtime) = (Arc::clone(self), Arc::downgrade(&node.store), node.runtime.clone());
+        let tasks = Arc::clone(self);
+        let store = Arc::downgrade(&node.store);
+        let runtime = node.runtime.clone();
         let task = async move {
             while timeout(&*runtime, CANCEL_CHECK_INTERVAL, &mut preparation).await.is_none()
                 && !tasks.is_cancelled(id)

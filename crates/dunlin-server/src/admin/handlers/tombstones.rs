@@ -28,7 +28,8 @@ struct TableRepairState {
 
 impl TableRepairState {
     fn of(node: &Node, view: &View, table: &TableView) -> TableRepairState {
-        let (id, compared) = (table.def.id, &node.ranges);
+        let id = table.def.id;
+        let compared = &node.ranges;
         let lost = node.ranges.untrusted().remove(&id).unwrap_or_default();
         let mut state = TableRepairState {
             vnodes: 0,
@@ -67,7 +68,8 @@ fn age_s(now: Micros, at: Micros) -> u64 {
 /// Handles `tombstones`: per table, the tombstone count, the age of the oldest, and the reasons it is still
 /// kept.
 pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneReport, AdminError> {
-    let (view, now) = (node.view(), node.runtime.wall());
+    let view = node.view();
+    let now = node.runtime.wall();
     let wanted = work::tables(node, scope)?;
     let stats = node.store.engine().stats();
     let margin_s = node.config.repair.purge_margin_s;
@@ -132,7 +134,8 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
 
 /// Returns the repair gauges: divergence from peers, repair age and Merkle tree size.
 pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
-    let (view, now) = (node.view(), node.runtime.wall());
+    let view = node.view();
+    let now = node.runtime.wall();
     let mut all = Vec::new();
     for ((table, peer), last) in node.repairer.divergence() {
         let Some(table) = view.table(table) else { continue };
@@ -170,7 +173,8 @@ pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
 
 /// Returns the metrics of the Merkle trees and of their rolling verification.
 fn tree_samples(node: &Node) -> [MetricSample; 6] {
-    let (leaves, stats) = (node.repairer.trees().leaves() as u64, &node.repairer.stats);
+    let leaves = node.repairer.trees().leaves() as u64;
+    let stats = &node.repairer.stats;
     let counter =
         |name, help, count: &AtomicU64| MetricSample::counter(name, help, count.load(Ordering::Relaxed));
     [

@@ -166,7 +166,8 @@ impl RowSample {
         let stretch = u64::MAX / SAMPLE_SEGMENTS;
         for first in (0..SAMPLE_SEGMENTS).map(|place| place * stretch) {
             let range = TokenRange { first: Token(first), last: Token(first + (stretch - 1)) };
-            let (mut tokens, mut seen) = (Vec::with_capacity(SEGMENT_ROWS_MAX), 0);
+            let mut tokens = Vec::with_capacity(SEGMENT_ROWS_MAX);
+            let mut seen = 0;
             engine.examine(
                 table,
                 range,

@@ -77,7 +77,8 @@ fn replicas(node: &Node) -> Vec<String> {
 
 /// Warns about nodes that belong to a separately bootstrapped cluster with the same name.
 fn split_clusters(node: &Node) -> Vec<String> {
-    let (name, strangers) = (&node.config.cluster.name, node.membership.peers().foreign_clusters());
+    let name = &node.config.cluster.name;
+    let strangers = node.membership.peers().foreign_clusters();
     let line = |(cluster, address)| {
         format!(
             "the node at {address} belongs to another cluster named {name:?} ({cluster}): two clusters were \
@@ -112,7 +113,8 @@ fn serving(node: &Node) -> Vec<String> {
 }
 
 fn certificates(node: &Node) -> Vec<String> {
-    let (known, now) = (node.certificates.loaded(), node.runtime.wall());
+    let known = node.certificates.loaded();
+    let now = node.runtime.wall();
     [known.rejection_reasons(now), known.warnings(now)].concat()
 }
 
@@ -278,7 +280,9 @@ const LARGE_PARTITION_BYTES: u64 = 1 << 30;
 fn large_partitions(node: &Node) -> Vec<String> {
     let warning = |table: &TableDef| {
         let largest = node.store.engine().largest_partitions(table.id, 1, ReadMode::Memory).ok()?.pop()?;
-        let (keyspace, name, mib) = (&table.keyspace, &table.name, largest.bytes >> 20);
+        let keyspace = &table.keyspace;
+        let name = &table.name;
+        let mib = largest.bytes >> 20;
         (largest.bytes >= LARGE_PARTITION_BYTES).then(|| {
             format!(
                 "{keyspace}.{name} has a partition of {mib} MiB, which more nodes cannot share: see `nodetool \

@@ -131,7 +131,8 @@ pub async fn serve(
         .with_state(admin);
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-    let (mut connections, mut is_full) = (JoinSet::new(), false);
+    let mut connections = JoinSet::new();
+    let mut is_full = false;
     loop {
         let accepted = listener.accept().await;
         // Reap finished connections so that they do not count against the limit.

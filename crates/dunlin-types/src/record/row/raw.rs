@@ -113,7 +113,8 @@ impl<'a> RawElements<'a> {
         if self.reader.remaining() == 0 {
             return Ok(None);
         }
-        let (bits, path) = (self.reader.u8("element flags")?, self.reader.slice("path")?);
+        let bits = self.reader.u8("element flags")?;
+        let path = self.reader.slice("path")?;
         if bits & !flags::ELEMENT != 0 || path <= self.path {
             return Err(self.reader.error("element: out of order or with unknown flags"));
         }
