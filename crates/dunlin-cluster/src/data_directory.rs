@@ -1,7 +1,8 @@
 //! Cluster metadata in the data directory: loads it at startup, checks it against `node.toml` and the
 //! configuration, and saves the chain ([`LayoutChain`]). The schema is saved by [`SchemaAcceptor`].
 
-use crate::identity::{Identity, IdentityError};
+use crate::error::MembershipError;
+use crate::identity::Identity;
 use crate::membership::parts::MembershipParts;
 use crate::schema::acceptor::SchemaAcceptor;
 use dunlin_ring::{LayoutChain, Partitioner};
@@ -19,50 +20,6 @@ pub(crate) const LAYOUTS: StateFile<LayoutChain> = StateFile::new(
     |chain| chain.encode().to_vec(),
     |bytes| LayoutChain::decode(&bytes.to_vec().into()).map_err(|e| e.to_string()),
 );
-
-/// Error that prevents the membership service from starting.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum MembershipError {
-    /// The cluster metadata files (ring and schema) in `system/` cannot be read or written.
-    #[error("cannot load the cluster's ring and schema from system/ in the data directory: {0}")]
-    Files(#[from] io::Error),
-    /// The saved ring (`system/layouts`) and the node's identity (`node.toml`) do not belong to the same
-    /// cluster.
-    #[error(
-        "the saved ring (system/layouts) does not match the node's identity (node.toml): {0}; was part of \
-         the data directory replaced?"
-    )]
-    Mismatch(&'static str),
-    /// The configured number of vnodes differs from the cluster's.
-    #[error(
-        "cluster.vnodes is {configured}, but this cluster was created with {actual}, which cannot be \
-         changed: set cluster.vnodes = {actual}"
-    )]
-    Vnodes {
-        /// Number of vnodes in the configuration.
-        configured: u32,
-        /// Number of vnodes fixed at cluster bootstrap.
-        actual: u32,
-    },
-    /// The configured partitioner differs from the cluster's.
-    #[error(
-        "cluster.partitioner is \"{configured}\", but this cluster was created with \"{actual}\", which cannot be changed: set \
-         cluster.partitioner = \"{actual}\""
-    )]
-    Partitioner {
-        /// Partitioner in the configuration.
-        configured: Partitioner,
-        /// Partitioner fixed at cluster bootstrap.
-        actual: Partitioner,
-    },
-    /// The node's identity file, `node.toml`, cannot be written.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The schema's tables cannot be created in storage.
-    #[error("cannot create the schema's tables: {0}")]
-    Tables(String),
-}
 
 /// Chain and schema as loaded from the data directory at startup.
 pub(crate) struct StoredState {

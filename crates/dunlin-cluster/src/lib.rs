@@ -17,6 +17,7 @@
 pub mod clocks;
 mod data_directory;
 mod discovery;
+mod error;
 pub mod identity;
 mod layout;
 mod membership;
@@ -24,8 +25,9 @@ pub mod message;
 mod rollback;
 pub mod schema;
 
-pub use data_directory::{MembershipError, check_data_directory, load_schema};
+pub use data_directory::{check_data_directory, load_schema};
 pub use discovery::seeds::{NameResolver, NoNameResolver};
+pub use error::{MembershipError, MetadataError};
 pub use layout::store::OperateError;
 pub use layout::streaming::{RangeStreamer, StreamProgress, SyncProgress};
 pub use layout::topology::Topology;

@@ -2,7 +2,7 @@
 
 use crate::maintenance::auto_snapshot;
 use crate::maintenance::snapshot_metadata::members_only;
-use dunlin_cluster::SchemaSink;
+use dunlin_cluster::{MetadataError, SchemaSink};
 use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineOptions, OpenError, TableOptions, rebuild_catalog};
@@ -24,17 +24,20 @@ pub struct EngineTables {
 }
 
 impl SchemaSink for EngineTables {
-    fn open(&self, schema: &Schema) -> Result<Vec<TableId>, String> {
+    fn open(&self, schema: &Schema) -> Result<Vec<TableId>, MetadataError> {
         open(self.store.engine(), schema)
     }
 
-    fn create_tables(&self, tables: &[Arc<TableDef>]) -> Result<(), String> {
+    fn create_tables(&self, tables: &[Arc<TableDef>]) -> Result<(), MetadataError> {
         create_tables(self.store.engine(), tables.iter().map(Arc::as_ref))
     }
 
-    fn drop_tables(&self, tables: Vec<TableId>, view: &View) -> BoxFuture<'static, Result<(), String>> {
-        let store = self.store.clone();
-        let now = self.runtime.wall();
+    fn drop_tables(
+        &self,
+        tables: Vec<TableId>,
+        view: &View,
+    ) -> BoxFuture<'static, Result<(), MetadataError>> {
+        let (store, now) = (self.store.clone(), self.runtime.wall());
         let metadata = self.auto_snapshot.then(|| {
             serde_json::to_vec(&members_only(view)).expect("snapshot metadata always serialises to JSON")
         });
@@ -44,18 +47,18 @@ impl SchemaSink for EngineTables {
                 let metadata = metadata.clone();
                 let job =
                     move |engine: &Engine| auto_snapshot::drop_table(engine, table, now, metadata.as_deref());
-                store.run(Box::new(job)).await.map_err(|e| e.to_string())?;
+                store.run(Box::new(job)).await?;
             }
             Ok(())
         })
     }
 
-    fn run(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<(), String>> {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<(), MetadataError>> {
         let done = self.store.run(Box::new(move |_| {
             job();
             Ok(())
         }));
-        Box::pin(async move { done.await.map_err(|e| e.to_string()) })
+        Box::pin(async move { Ok(done.await?) })
     }
 
     fn orphaned_table(&self, schema: &Schema, keyspace: &str, name: &str) -> Option<TableId> {
@@ -92,14 +95,11 @@ pub(crate) fn open_engine(
     Ok(engine)
 }
 
-fn open(engine: &Engine, schema: &Schema) -> Result<Vec<TableId>, String> {
+fn open(engine: &Engine, schema: &Schema) -> Result<Vec<TableId>, MetadataError> {
     // A completely empty schema next to existing tables means that the schema was lost; the tables must not
     // be dropped.
     if *schema == Schema::default() && !engine.tables().is_empty() {
-        return Err(
-            "the node has tables, but system/schema is missing: restore it from a backup or another node"
-                .into(),
-        );
+        return Err(MetadataError::SchemaMissing);
     }
     // The schema has no record that these tables were dropped, so their data must be kept.
     let lost = orphaned(engine, schema).into_iter().map(|(id, _)| id);
@@ -115,11 +115,14 @@ fn stored_tables(def: &TableDef) -> impl Iterator<Item = (TableId, TableOptions)
     std::iter::once(stored(def)).chain(def.paxos_table().as_ref().map(stored))
 }
 
-fn create_tables<'a>(engine: &Engine, tables: impl Iterator<Item = &'a TableDef>) -> Result<(), String> {
+fn create_tables<'a>(
+    engine: &Engine,
+    tables: impl Iterator<Item = &'a TableDef>,
+) -> Result<(), MetadataError> {
     let tables: Vec<_> = tables.collect();
     let made = engine.create_tables(tables.iter().copied().flat_map(stored_tables));
     made.and_then(|()| tables.iter().try_for_each(|def| engine.set_indexes(def.id, term_extractors(def))))
-        .map_err(|e| format!("failed to create tables: {e}"))
+        .map_err(MetadataError::Tables)
 }
 
 /// Returns the engine tables whose names the schema has never contained, each with its directory. A dropped

@@ -18,8 +18,9 @@
 //! and then bootstraps. Cluster members keep contacting down members, about once per second in total, so a
 //! node that lost its data and is its own only seed is contacted during its listening period.
 
+use crate::discovery::ADDRESSES_MAX;
 use crate::discovery::contacts::ContactFailure;
-use crate::discovery::{ADDRESSES_MAX, Discovery};
+use crate::error::ExchangeError;
 use crate::layout::exchange::LayoutExchange;
 use crate::membership::fetcher::MetadataFetcher;
 use crate::membership::peers::{CALL_TIMEOUT, PeerClient};
@@ -69,7 +70,6 @@ struct DiscoveryRound {
 pub(crate) struct Bootstrap {
     core: Arc<MembershipCore>,
     peers: Arc<PeerClient>,
-    discovery: Arc<Discovery>,
     layout_exchange: Arc<LayoutExchange>,
     distributor: Arc<SchemaDistributor>,
     fetcher: Arc<MetadataFetcher>,
@@ -79,7 +79,6 @@ impl Bootstrap {
     pub(crate) fn new(
         core: &Arc<MembershipCore>,
         peers: &Arc<PeerClient>,
-        discovery: &Arc<Discovery>,
         layout_exchange: &Arc<LayoutExchange>,
         distributor: &Arc<SchemaDistributor>,
         fetcher: &Arc<MetadataFetcher>,
@@ -87,7 +86,6 @@ impl Bootstrap {
         Arc::new(Bootstrap {
             core: core.clone(),
             peers: peers.clone(),
-            discovery: discovery.clone(),
             layout_exchange: layout_exchange.clone(),
             distributor: distributor.clone(),
             fetcher: fetcher.clone(),
@@ -97,7 +95,7 @@ impl Bootstrap {
     /// Records that a member of a cluster with the configured name contacted this node, which has no cluster.
     /// The member is queried immediately and in every later round.
     pub(crate) fn record_caller(&self, address: SocketAddr) {
-        let mut search = self.discovery.lock();
+        let mut search = self.core.discovery.lock();
         if search.callers.len() < ADDRESSES_MAX {
             search.callers.insert(address);
         }
@@ -111,7 +109,7 @@ impl Bootstrap {
         let listen = LISTEN_MIN.max(self.core.settings.gossip_interval * LISTEN_ROUNDS);
         let mut forced = self.core.settings.join_mode == JoinMode::Bootstrap && !self.core.seeds.is_empty();
         if forced {
-            self.discovery.lock().nominee = Some(self.core.me());
+            self.core.discovery.lock().nominee = Some(self.core.me());
             // Resolve the seed names first, or no seed could be queried before the forced bootstrap.
             let _ = within(&*self.core.runtime, RESOLVE_TIMEOUT, self.core.seeds.resolve()).await;
         }
@@ -119,7 +117,7 @@ impl Bootstrap {
             let mut agreed = self.core.seeds.is_empty();
             if !agreed {
                 let round_timeout = if forced { FORCED_ROUND_TIMEOUT } else { 2 * CALL_TIMEOUT };
-                let previous_nominee = self.discovery.lock().nominee;
+                let previous_nominee = self.core.discovery.lock().nominee;
                 let responses = self.discovery_round(round_timeout).await;
                 let waited = self.core.runtime.mono().since(started);
                 agreed = self.evaluate_round(&responses, waited >= listen);
@@ -141,7 +139,9 @@ impl Bootstrap {
             } else if agreed {
                 match self.bootstrap().await {
                     Ok(()) => return,
-                    Err(reason) => tracing::error!(reason, "cannot bootstrap the cluster; retrying"),
+                    Err(reason) => {
+                        tracing::error!(reason = reason.to_string(), "cannot bootstrap the cluster; retrying")
+                    }
                 }
                 self.core.runtime.sleep(RETRY).await;
             }
@@ -152,8 +152,9 @@ impl Bootstrap {
     /// Queries the seeds, and the addresses that they name, for an existing cluster. Stops early if one is
     /// found.
     async fn discovery_round(&self, within: Duration) -> DiscoveryRound {
+        let queried = self.core.discovery.lock().addresses(&self.core.seeds);
         let mut responses = DiscoveryRound {
-            queried: self.discovery.addresses(),
+            queried,
             unreachable: self.core.seeds.unresolved(),
             ..DiscoveryRound::default()
         };
@@ -213,7 +214,7 @@ impl Bootstrap {
             Ok(()) => (address, Ok(response)),
             Err(reason) => {
                 self.peers.log_rejection(address, &reason);
-                (address, Err(ContactFailure::Rejected(reason)))
+                (address, Err(ContactFailure::Rejected(reason.to_string())))
             }
         }
     }
@@ -223,7 +224,7 @@ impl Bootstrap {
     /// two consecutive rounds. `listened` means that the minimum wait for an existing cluster has passed.
     fn evaluate_round(&self, responses: &DiscoveryRound, listened: bool) -> bool {
         let me = self.core.me();
-        let mut search = self.discovery.lock();
+        let mut search = self.core.discovery.lock();
         // Any address that has not answered "no cluster" may belong to an existing one. That includes a
         // member that contacted this node after the round began.
         let complete = listened
@@ -258,7 +259,7 @@ impl Bootstrap {
         responses: &DiscoveryRound,
     ) -> (bool, bool) {
         let me = self.core.me();
-        let mut search = self.discovery.lock();
+        let mut search = self.core.discovery.lock();
         // A rejection or a call from a member suggests that a cluster exists, and forcing would create a
         // second one.
         if !responses.rejected.is_empty() || !search.callers.is_empty() || self.core.has_cluster() {
@@ -278,13 +279,14 @@ impl Bootstrap {
 
     /// Creates a new cluster with this node as its only member, and persists its schema and first ring
     /// layout.
-    async fn bootstrap(&self) -> Result<(), String> {
+    async fn bootstrap(&self) -> Result<(), ExchangeError> {
         let random = || self.core.runtime.random();
         let cluster = ClusterId::from_words(random(), random());
         let mut partitioner = [0; 16];
         partitioner[..8].copy_from_slice(&random().to_le_bytes());
         partitioner[8..].copy_from_slice(&random().to_le_bytes());
-        let vnodes = VnodeCount::try_from(self.core.settings.vnodes).map_err(|e| e.to_string())?;
+        let vnodes = VnodeCount::try_from(self.core.settings.vnodes)
+            .map_err(|e| ExchangeError::Conflict(e.to_string()))?;
         let name = self.core.settings.cluster_name.clone();
         let member = self.core.state.lock().member.clone();
         let layout = Layout::bootstrap(cluster, name, PartitionerKey(partitioner), vnodes, member);
@@ -299,7 +301,7 @@ impl Bootstrap {
             // A crash between these writes leaves either consistent files or a directory that bootstraps
             // again.
             let save = move |acceptor: &mut SchemaAcceptor| {
-                acceptor.commit(Ballot::NONE, &schema).map_err(|e| e.to_string())?;
+                acceptor.commit(Ballot::NONE, &schema)?;
                 saver.save_first_chain(&saved_chain)?;
                 Ok(saver.tables.open(&schema))
             };

@@ -6,11 +6,9 @@ pub(crate) mod contacts;
 pub(crate) mod seeds;
 
 use dunlin_types::HostId;
-use parking_lot::{Mutex, MutexGuard};
 use seeds::Seeds;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 /// Maximum number of addresses that a node searching for its cluster queries per round or lists in a
 /// response.
@@ -27,31 +25,15 @@ pub(crate) struct DiscoveryState {
     pub(crate) callers: BTreeSet<SocketAddr>,
 }
 
-/// A new node's search for its cluster: the addresses that it queries, and the node that it nominates to
-/// create the cluster if none exists.
-pub(crate) struct Discovery {
-    seeds: Arc<Seeds>,
-    state: Mutex<DiscoveryState>,
-}
-
-impl Discovery {
-    pub(crate) fn new(seeds: &Arc<Seeds>) -> Arc<Discovery> {
-        Arc::new(Discovery { seeds: seeds.clone(), state: Mutex::default() })
-    }
-
-    pub(crate) fn lock(&self) -> MutexGuard<'_, DiscoveryState> {
-        self.state.lock()
-    }
-
+impl DiscoveryState {
     /// Returns the addresses to query for an existing cluster: the seeds, the node last nominated to create
     /// one, and cluster members that contacted this node.
-    pub(crate) fn addresses(&self) -> BTreeSet<SocketAddr> {
-        let search = self.lock();
-        self.seeds
+    pub(crate) fn addresses(&self, seeds: &Seeds) -> BTreeSet<SocketAddr> {
+        seeds
             .addresses()
             .into_iter()
-            .chain(search.nominee_address)
-            .chain(search.callers.iter().copied())
+            .chain(self.nominee_address)
+            .chain(self.callers.iter().copied())
             .collect()
     }
 }

@@ -1,13 +1,13 @@
 //! Propagation of the chain between nodes.
 
 use crate::data_directory::check_ring_settings;
-use crate::discovery::{ADDRESSES_MAX, Discovery};
+use crate::discovery::ADDRESSES_MAX;
+use crate::error::{ExchangeError, MetadataError};
 use crate::membership::peers::PeerClient;
 use crate::membership::shared::MembershipCore;
 use crate::message::{ChainMessage, MembershipMessage};
 use dunlin_ring::LayoutChain;
-use dunlin_types::MonoTime;
-use dunlin_types::runtime::Runtime;
+use dunlin_types::runtime::timeout;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,21 +18,18 @@ const BROADCAST_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum number of peers to which a changed chain is pushed at once. Other peers see the new digest in gossip and
 /// fetch it.
 const BROADCAST_PEERS_MAX: usize = 32;
+/// Time for which a broadcast waits for the responses.
+const BROADCAST_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sends this node's chain to peers, and merges theirs.
 pub(crate) struct LayoutExchange {
     core: Arc<MembershipCore>,
     peers: Arc<PeerClient>,
-    discovery: Arc<Discovery>,
 }
 
 impl LayoutExchange {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        peers: &Arc<PeerClient>,
-        discovery: &Arc<Discovery>,
-    ) -> Arc<LayoutExchange> {
-        Arc::new(LayoutExchange { core: core.clone(), peers: peers.clone(), discovery: discovery.clone() })
+    pub(crate) fn new(core: &Arc<MembershipCore>, peers: &Arc<PeerClient>) -> Arc<LayoutExchange> {
+        Arc::new(LayoutExchange { core: core.clone(), peers: peers.clone() })
     }
 
     /// Builds the message that carries this node's chain or, if it has no cluster, the state of its search for one.
@@ -42,26 +39,31 @@ impl LayoutExchange {
             (state.me(), state.chain.clone(), state.join_request.mode.replaces().map(str::to_owned))
         };
         let is_discovering = chain.is_none();
+        let discovery = self.core.discovery.lock();
         ChainMessage {
             from,
             address: self.core.transport.local_addr(),
             cluster_name: self.core.settings.cluster_name.clone(),
             chain,
             seeds: if is_discovering {
-                self.discovery.addresses().into_iter().take(ADDRESSES_MAX).collect()
+                discovery.addresses(&self.core.seeds).into_iter().take(ADDRESSES_MAX).collect()
             } else {
                 Vec::new()
             },
-            nominee: self.discovery.lock().nominee.filter(|_| is_discovering),
+            nominee: discovery.nominee.filter(|_| is_discovering),
             replaces: replaces.filter(|_| is_discovering),
         }
     }
 
     /// Merges a peer's chain, or adopts the peer's cluster if this node has none. `is_response` means that the
     /// message responds to a request sent since this node started, and so is current.
-    pub(crate) async fn merge_chain(&self, message: ChainMessage, is_response: bool) -> Result<(), String> {
+    pub(crate) async fn merge_chain(
+        &self,
+        message: ChainMessage,
+        is_response: bool,
+    ) -> Result<(), ExchangeError> {
         if message.cluster_name != self.core.settings.cluster_name {
-            return Err(format!(
+            return ExchangeError::conflict(format!(
                 "cluster name is {:?}, expected {:?}",
                 message.cluster_name, self.core.settings.cluster_name
             ));
@@ -73,14 +75,14 @@ impl LayoutExchange {
         self.core.update_state(|state| {
             match state.draft() {
                 Some(mine) if mine.cluster() != theirs.cluster() => {
-                    return Err(format!(
+                    return ExchangeError::conflict(format!(
                         "the peer belongs to cluster {}, but this node belongs to {}",
                         theirs.cluster(),
                         mine.cluster()
                     ));
                 }
                 Some(mine) => drop(mine.merge(&theirs)),
-                None => return Err("this node is stopping".to_owned()),
+                None => return Err(MetadataError::Stopping.into()),
             }
             if is_response {
                 // The peer counts toward the startup sync only once the merged layouts are on disk.
@@ -117,26 +119,20 @@ impl LayoutExchange {
             }
             let mut calls: FuturesUnordered<_> =
                 targets.into_iter().map(|(_, address)| self.fetch_chain(address)).collect();
-            let started = self.core.runtime.mono();
+            let all = async { while calls.next().await.is_some() {} };
             // A slow peer must not delay later broadcasts to the others; it catches up through gossip.
-            while let Some(more) = next_with_timeout(&*self.core.runtime, &mut calls, started).await {
-                if !more {
-                    break;
-                }
-            }
+            timeout(&*self.core.runtime, BROADCAST_TIMEOUT, all).await;
             self.core.runtime.sleep(BROADCAST_INTERVAL).await;
         }
     }
 }
 
 /// Makes the cluster of a peer's `chain` this node's, on disk and then in memory.
-async fn adopt_cluster(core: Arc<MembershipCore>, mut chain: LayoutChain) -> Result<(), String> {
+async fn adopt_cluster(core: Arc<MembershipCore>, mut chain: LayoutChain) -> Result<(), ExchangeError> {
     // Stage a requested replacement in the first saved chain, so that it survives a restart.
-    core.state.lock().stage_replacement(&mut chain).map_err(|e| e.to_string())?;
-    check_ring_settings(core.settings.vnodes, core.settings.partitioner, &chain)
-        .map_err(|e| e.to_string())?;
-    let cluster = chain.cluster();
-    let saver = core.clone();
+    core.state.lock().stage_replacement(&mut chain)?;
+    check_ring_settings(core.settings.vnodes, core.settings.partitioner, &chain)?;
+    let (cluster, saver) = (chain.cluster(), core.clone());
     let chain = core.run_blocking(move || saver.save_first_chain(&chain).map(|()| chain)).await?;
     core.update_state(|state| {
         debug_assert!(state.chain.is_none(), "a node enters only one cluster");
@@ -146,20 +142,4 @@ async fn adopt_cluster(core: Arc<MembershipCore>, mut chain: LayoutChain) -> Res
     core.runtime.event("cluster_discovered", cluster.short(), 0);
     tracing::info!(%cluster, "discovered the cluster");
     Ok(())
-}
-
-/// Waits for the next response. Returns `Some(true)` for a response, `Some(false)` on timeout, and `None` if
-/// no calls remain.
-async fn next_with_timeout<F: Future<Output = bool>>(
-    runtime: &dyn Runtime,
-    calls: &mut FuturesUnordered<F>,
-    started: MonoTime,
-) -> Option<bool> {
-    const TIMEOUT: Duration = Duration::from_millis(250);
-    let left = TIMEOUT.saturating_sub(runtime.mono().since(started));
-    tokio::select! {
-        biased;
-        response = calls.next() => response.map(|_| true),
-        () = runtime.sleep(left) => Some(false),
-    }
 }

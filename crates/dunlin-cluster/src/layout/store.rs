@@ -54,10 +54,8 @@ impl LayoutStore {
         loop {
             self.core.save_now.notified().await;
             let Some(draft) = self.core.state.lock().draft.clone() else { continue };
-            let fs = self.core.fs.clone();
-            let chain = draft.clone();
-            match self.core.run_blocking(move || LAYOUTS.save(&*fs, &chain).map_err(|e| e.to_string())).await
-            {
+            let (fs, chain) = (self.core.fs.clone(), draft.clone());
+            match self.core.run_blocking(move || Ok(LAYOUTS.save(&*fs, &chain)?)).await {
                 // Changes made to the draft during the write are saved in the next iteration.
                 Ok(()) => self.core.update_state(|state| {
                     debug_assert!(
@@ -71,7 +69,7 @@ impl LayoutStore {
                 }),
                 Err(error) => {
                     tracing::error!(
-                        error,
+                        error = error.to_string(),
                         "cannot write the ring to disk (system/layouts): this node ignores topology changes \
                          until the write succeeds"
                     );

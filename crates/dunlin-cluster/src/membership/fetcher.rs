@@ -52,11 +52,7 @@ impl MetadataFetcher {
             if state.stopping || state.gossip.cluster().is_none() {
                 return;
             }
-            (
-                differs(key::CHAIN_DIGEST),
-                differs(key::SCHEMA_DIGEST),
-                state.gossip.state(peer).and_then(|s| s.address()),
-            )
+            (differs(key::CHAIN_DIGEST), differs(key::SCHEMA_DIGEST), state.address(peer))
         };
         if let Some(address) = address
             && (chain || schema)
@@ -67,7 +63,7 @@ impl MetadataFetcher {
 
     /// Fetches a peer's chain and schema, after a request revealed that the peer has a newer ring.
     pub(crate) fn fetch_from(self: &Arc<Self>, peer: HostId) {
-        let address = self.core.state.lock().gossip.state(peer).and_then(|s| s.address());
+        let address = self.core.state.lock().address(peer);
         if let Some(address) = address {
             self.fetch(address, true, true);
         }

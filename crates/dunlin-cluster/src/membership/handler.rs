@@ -1,66 +1,24 @@
 //! Dispatch of incoming membership messages.
 
-use crate::discovery::bootstrap::Bootstrap;
-use crate::layout::exchange::LayoutExchange;
-use crate::membership::fetcher::MetadataFetcher;
-use crate::membership::peers::PeerClient;
-use crate::membership::shared::MembershipCore;
+use super::Membership;
+use crate::error::ExchangeError;
 use crate::message::{ChainMessage, MembershipMessage, MembershipRejection, gossiped_value};
-use crate::rollback::detector::RollbackDetector;
-use crate::schema::distributor::SchemaDistributor;
-use crate::schema::proposer::SchemaProposer;
 use dunlin_gossip::{GossipRejection, key};
 use dunlin_transport::Incoming;
-use std::sync::Arc;
 
-/// Checks the sender of each incoming gossip, ring, schema or rollback detection request, and passes the
-/// request to the component for its type.
-pub(crate) struct MessageHandler {
-    core: Arc<MembershipCore>,
-    peers: Arc<PeerClient>,
-    bootstrap: Arc<Bootstrap>,
-    fetcher: Arc<MetadataFetcher>,
-    layout_exchange: Arc<LayoutExchange>,
-    distributor: Arc<SchemaDistributor>,
-    proposer: Arc<SchemaProposer>,
-    rollback: Arc<RollbackDetector>,
-}
-
-impl MessageHandler {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        peers: &Arc<PeerClient>,
-        bootstrap: &Arc<Bootstrap>,
-        fetcher: &Arc<MetadataFetcher>,
-        layout_exchange: &Arc<LayoutExchange>,
-        distributor: &Arc<SchemaDistributor>,
-        proposer: &Arc<SchemaProposer>,
-        rollback: &Arc<RollbackDetector>,
-    ) -> Arc<MessageHandler> {
-        Arc::new(MessageHandler {
-            core: core.clone(),
-            peers: peers.clone(),
-            bootstrap: bootstrap.clone(),
-            fetcher: fetcher.clone(),
-            layout_exchange: layout_exchange.clone(),
-            distributor: distributor.clone(),
-            proposer: proposer.clone(),
-            rollback: rollback.clone(),
-        })
-    }
-
+impl Membership {
     /// Serves a peer's membership request (gossip, ring, schema or rollback detection) and returns the
     /// encoded response. Malformed input is rejected and never panics.
-    pub(crate) async fn handle(&self, incoming: &Incoming) -> bytes::Bytes {
+    pub async fn handle(&self, incoming: &Incoming) -> bytes::Bytes {
         let response = match MembershipMessage::decode(&incoming.body) {
             Ok(message) => self.dispatch(message, incoming).await,
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         };
         let response = response.unwrap_or_else(|reason| {
             self.peers.log_rejection(incoming.peer_addr, &reason);
             let cluster_name = self.core.settings.cluster_name.clone();
             MembershipMessage::Rejected(MembershipRejection {
-                reason,
+                reason: reason.to_string(),
                 cluster: self.core.cluster(),
                 cluster_name,
             })
@@ -72,7 +30,7 @@ impl MessageHandler {
         &self,
         message: MembershipMessage,
         incoming: &Incoming,
-    ) -> Result<MembershipMessage, String> {
+    ) -> Result<MembershipMessage, ExchangeError> {
         let name = &incoming.peer_name;
         let now = self.core.runtime.mono();
         // A node without a cluster adopts one only from a response, which proves that the responder has
@@ -100,7 +58,7 @@ impl MessageHandler {
                         if let GossipRejection::OtherCluster { theirs, .. } = &rejection {
                             self.peers.record_foreign_cluster(*theirs, incoming.peer_addr);
                         }
-                        rejection.to_string()
+                        rejection.into()
                     })
             }
             MembershipMessage::Ack(ack) => {
@@ -108,7 +66,7 @@ impl MessageHandler {
                 self.core.update_state(|state| {
                     let at = gossiped_value(&ack.delta, from, key::INTERNODE).and_then(|at| at.parse().ok());
                     state.admit(from, name, at)?;
-                    state.gossip.handle_ack(ack, now).map_err(|e| e.to_string())
+                    state.gossip.handle_ack(ack, now).map_err(ExchangeError::from)
                 })?;
                 self.fetcher.reconcile_with(from);
                 Ok(MembershipMessage::Done)
@@ -127,15 +85,19 @@ impl MessageHandler {
             MembershipMessage::SynAck(..)
             | MembershipMessage::Voted(_)
             | MembershipMessage::Done
-            | MembershipMessage::Rejected(_) => Err("received a response message as a request".to_owned()),
+            | MembershipMessage::Rejected(_) => {
+                ExchangeError::conflict("received a response message as a request")
+            }
         }
     }
 
     /// Serves a request for the chain from the node `name`.
-    async fn exchange_chain(&self, message: ChainMessage, name: &str) -> Result<MembershipMessage, String> {
-        let from = message.from;
-        let address = message.address;
-        let replaces = message.replaces.clone();
+    async fn exchange_chain(
+        &self,
+        message: ChainMessage,
+        name: &str,
+    ) -> Result<MembershipMessage, ExchangeError> {
+        let (from, address, replaces) = (message.from, message.address, message.replaces.clone());
         self.core.state.lock().check_name(from, name)?;
         // Merge the peer's layouts first: a newer layout may have freed the name.
         self.layout_exchange.merge_chain(message, false).await?;

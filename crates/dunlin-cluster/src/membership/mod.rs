@@ -3,7 +3,7 @@
 
 pub(crate) mod fetcher;
 pub(crate) mod gossip;
-pub(crate) mod handler;
+mod handler;
 pub(crate) mod parts;
 pub(crate) mod peers;
 pub(crate) mod shared;
@@ -12,9 +12,9 @@ mod shared_tests;
 pub(crate) mod state;
 pub(crate) mod status;
 
-use crate::data_directory::{MembershipError, StoredState};
-use crate::discovery::Discovery;
+use crate::data_directory::StoredState;
 use crate::discovery::bootstrap::Bootstrap;
+use crate::error::MembershipError;
 use crate::layout::exchange::LayoutExchange;
 use crate::layout::store::LayoutStore;
 use crate::layout::streaming::RangeStreamer;
@@ -30,12 +30,11 @@ use dunlin_repair::maintenance::ClusterState;
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_ring::{Layout, LayoutChain, LayoutStamp};
-use dunlin_transport::{Incoming, Lane};
+use dunlin_transport::Lane;
 use dunlin_types::runtime::{BoxFuture, TaskHandle};
 use dunlin_types::{ClusterError, HostId, TableId, TokenRanges};
 use fetcher::MetadataFetcher;
 use gossip::Gossiper;
-use handler::MessageHandler;
 use parking_lot::Mutex;
 use parts::MembershipParts;
 use peers::PeerClient;
@@ -64,7 +63,6 @@ pub struct Membership {
     proposer: Arc<SchemaProposer>,
     fetcher: Arc<MetadataFetcher>,
     bootstrap: Arc<Bootstrap>,
-    handler: Arc<MessageHandler>,
     tasks: Mutex<Vec<TaskHandle>>,
 }
 
@@ -88,31 +86,22 @@ impl Membership {
         let callbacks = Arc::new(callbacks);
         let core = MembershipCore::new(parts, chain, &acceptor, callbacks.clone(), callbacks);
         let (status, peers) = (ClusterStatus::new(&core), PeerClient::new(&core));
-        let discovery = Discovery::new(&core.seeds);
+
         let layout_store = LayoutStore::new(&core);
-        let layout_exchange = LayoutExchange::new(&core, &peers, &discovery);
+        let layout_exchange = LayoutExchange::new(&core, &peers);
         let highest_round = acceptor.promised().round;
         let distributor = SchemaDistributor::new(&core, &peers, acceptor, dropped);
         let proposer = SchemaProposer::new(&core, &peers, &distributor, highest_round);
         let rollback = RollbackDetector::new(&core, &peers);
         let gate = TrafficGate::new(&core, &peers, &rollback);
         let fetcher = MetadataFetcher::new(&core, &peers, &layout_exchange, &distributor, &gate);
-        let bootstrap = Bootstrap::new(&core, &peers, &discovery, &layout_exchange, &distributor, &fetcher);
+        let bootstrap = Bootstrap::new(&core, &peers, &layout_exchange, &distributor, &fetcher);
         let streamer = RangeStreamer::new(&core, &layout_store, &proposer, &status);
         Membership {
             topology: Topology::new(&core, &layout_store, &status),
             schema: SchemaChanges::new(&core, &proposer, &layout_store),
             gossiper: Gossiper::new(&core, &peers, &fetcher, &status),
-            handler: MessageHandler::new(
-                &core,
-                &peers,
-                &bootstrap,
-                &fetcher,
-                &layout_exchange,
-                &distributor,
-                &proposer,
-                &rollback,
-            ),
+
             core,
             status,
             peers,
@@ -189,12 +178,6 @@ impl Membership {
             task.abort();
         }
         self.layout_store.wake_waiters();
-    }
-
-    /// Serves a peer's membership request (gossip, ring, schema or rollback detection) and returns the
-    /// encoded response. Malformed input is rejected and never panics.
-    pub async fn handle(&self, incoming: &Incoming) -> bytes::Bytes {
-        self.handler.handle(incoming).await
     }
 
     /// Returns the handle from which requests load the current snapshot of the ring, schema and peer
@@ -275,7 +258,7 @@ impl ClusterState for Membership {
     }
 
     fn save_runs(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(self.rollback().save_runs())
+        Box::pin(async { self.rollback.save_runs().await.map_err(|error| error.to_string()) })
     }
 }
 

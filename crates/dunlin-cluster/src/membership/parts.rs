@@ -2,6 +2,7 @@
 
 use crate::clocks::ClusterClock;
 use crate::discovery::seeds::NameResolver;
+use crate::error::MetadataError;
 use crate::identity::Identity;
 use crate::membership::state::join_request::JoinMode;
 use crate::rollback::runs::RunLog;
@@ -100,14 +101,14 @@ pub trait SchemaSink: Send + Sync {
     /// # Errors
     ///
     /// Fails if a table cannot be created, or if the schema is empty although the node stores tables.
-    fn open(&self, schema: &Schema) -> Result<Vec<TableId>, String>;
+    fn open(&self, schema: &Schema) -> Result<Vec<TableId>, MetadataError>;
 
     /// Creates tables and their Paxos tables in storage according to their definitions. Blocks on disk I/O.
     ///
     /// # Errors
     ///
     /// Fails if the storage engine cannot create a table.
-    fn create_tables(&self, tables: &[Arc<TableDef>]) -> Result<(), String>;
+    fn create_tables(&self, tables: &[Arc<TableDef>]) -> Result<(), MetadataError>;
 
     /// Removes dropped tables from storage, off the node's main thread. No request may still refer to them.
     /// The snapshot taken before each drop records the cluster members in `view`.
@@ -115,14 +116,15 @@ pub trait SchemaSink: Send + Sync {
     /// # Errors
     ///
     /// Fails if a table cannot be removed or the store is stopping.
-    fn drop_tables(&self, tables: Vec<TableId>, view: &View) -> BoxFuture<'static, Result<(), String>>;
+    fn drop_tables(&self, tables: Vec<TableId>, view: &View)
+    -> BoxFuture<'static, Result<(), MetadataError>>;
 
     /// Runs a blocking disk job off the node's main thread. Jobs run one at a time.
     ///
     /// # Errors
     ///
     /// Fails if the store cannot run the job, for example because it is stopping.
-    fn run(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<(), String>>;
+    fn run(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<(), MetadataError>>;
 
     /// Returns the id of an orphaned table: one stored locally under a name that `schema` has never defined.
     /// Creating a table of that name again reuses the id and so recovers the data.

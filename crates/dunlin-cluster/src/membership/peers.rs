@@ -1,6 +1,7 @@
 //! Membership requests to other nodes, and the record of their failures and rejections.
 
 use crate::discovery::contacts::ContactFailure;
+use crate::error::ExchangeError;
 use crate::membership::shared::MembershipCore;
 use crate::message::{MembershipMessage, MembershipRejection, gossiped_value};
 use dunlin_gossip::{GossipRejection, key};
@@ -72,7 +73,7 @@ impl PeerClient {
                     return Some(response);
                 }
                 Err(error) => {
-                    self.log_rejection(address, &error.to_string());
+                    self.log_rejection(address, &error);
                     ContactFailure::Rejected(error.to_string())
                 }
             },
@@ -94,21 +95,19 @@ impl PeerClient {
             let name = gossiped_value(&response.delta, peer, key::NAME).unwrap_or_else(|| state.name(peer));
             let at = gossiped_value(&response.delta, peer, key::INTERNODE).and_then(|at| at.parse().ok());
             state.admit(peer, &name, at)?;
-            Ok::<_, String>(state.gossip.handle_syn_ack(response, now))
+            Ok(state.gossip.handle_syn_ack(response, now)?)
         });
-        let rejection = match ack {
-            Ok(Ok(ack)) => {
+        match ack {
+            Ok(ack) => {
                 self.core.clocks.record_sample(peer, wall, sent_at, now);
                 if !ack.delta.nodes.is_empty() {
                     self.send_request(address, &MembershipMessage::Ack(ack)).await;
                 }
                 return Some(peer);
             }
-            Ok(Err(GossipRejection::OwnHostId)) => return None,
-            Ok(Err(rejection)) => rejection.to_string(),
-            Err(reason) => reason,
-        };
-        self.log_rejection(address, &rejection);
+            Err(ExchangeError::Gossip(GossipRejection::OwnHostId)) => {}
+            Err(reason) => self.log_rejection(address, &reason),
+        }
         None
     }
 
@@ -136,14 +135,15 @@ impl PeerClient {
     }
 
     /// Logs a rejected membership message, unless the reason repeats the previous one for this peer.
-    pub(crate) fn log_rejection(&self, peer: SocketAddr, reason: &str) {
+    pub(crate) fn log_rejection(&self, peer: SocketAddr, reason: &impl ToString) {
+        let reason = reason.to_string();
         let mut rejections = self.rejections.lock();
         if rejections.len() > 1024 {
             rejections.clear();
         }
-        if rejections.get(&peer).is_none_or(|last| last != reason) {
+        if rejections.get(&peer).is_none_or(|last| *last != reason) {
             tracing::warn!(%peer, reason, "cluster membership message rejected");
-            rejections.insert(peer, reason.to_owned());
+            rejections.insert(peer, reason);
         }
     }
 }

@@ -6,8 +6,10 @@
 
 use crate::clocks::ClusterClock;
 use crate::data_directory::LAYOUTS;
+use crate::discovery::DiscoveryState;
 use crate::discovery::contacts::Contacts;
 use crate::discovery::seeds::Seeds;
+use crate::error::{ExchangeError, MetadataError};
 use crate::identity::Identity;
 use crate::membership::parts::SchemaSink;
 use crate::membership::parts::{MembershipParts, MembershipSettings};
@@ -69,6 +71,8 @@ pub(crate) struct MembershipCore {
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) seeds: Arc<Seeds>,
     pub(crate) contacts: Arc<Contacts>,
+    /// State of the search for a cluster, while this node has none.
+    pub(crate) discovery: Mutex<DiscoveryState>,
     pub(crate) views: Arc<Views>,
     pub(crate) state: Mutex<MembershipState>,
     pub(crate) verified: Arc<VerifiedPeers>,
@@ -147,6 +151,7 @@ impl MembershipCore {
             contacts,
             views: Arc::new(Views::with_peer_sync(first, peer_sync)),
             state: Mutex::new(state),
+            discovery: Mutex::default(),
             verified: Arc::default(),
             gossip_now: Notify::new(),
             broadcast_now: Notify::new(),
@@ -235,11 +240,11 @@ impl MembershipCore {
     /// Runs blocking disk work off the node's main thread, one job at a time.
     pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce() -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+        work: impl FnOnce() -> Result<T, MetadataError> + Send + 'static,
+    ) -> Result<T, MetadataError> {
         let (response, result) = oneshot::channel();
         self.tables.run(Box::new(move || drop(response.send(work())))).await?;
-        result.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
+        result.await.unwrap_or(Err(MetadataError::Stopping))
     }
 
     /// Makes this node part of its first cluster by running `enter`, which stores the cluster's files and then sets
@@ -247,8 +252,8 @@ impl MembershipCore {
     /// time, and do nothing if the node has a cluster by then.
     pub(crate) async fn enter_cluster(
         &self,
-        enter: impl Future<Output = Result<(), String>> + Send + 'static,
-    ) -> Result<(), String> {
+        enter: impl Future<Output = Result<(), ExchangeError>> + Send + 'static,
+    ) -> Result<(), ExchangeError> {
         let entering = Arc::clone(&self.entering).lock_owned().await;
         if self.has_cluster() {
             return Ok(());
@@ -261,13 +266,13 @@ impl MembershipCore {
         // Cancellation between the disk write and the state update would let the node enter a second cluster,
         // so the work runs in its own task.
         drop(self.runtime.spawn("bootstrap", Box::pin(task)));
-        result.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
+        result.await.unwrap_or(Err(MetadataError::Stopping.into()))
     }
 
     /// Durably records `chain` and its cluster. Blocks on disk I/O.
-    pub(crate) fn save_first_chain(&self, chain: &LayoutChain) -> Result<(), String> {
-        LAYOUTS.save(&*self.fs, chain).map_err(|e| e.to_string())?;
-        self.identity.set_cluster(chain.cluster()).map_err(|e| e.to_string())
+    pub(crate) fn save_first_chain(&self, chain: &LayoutChain) -> Result<(), MetadataError> {
+        LAYOUTS.save(&*self.fs, chain)?;
+        Ok(self.identity.set_cluster(chain.cluster())?)
     }
 
     /// Marks the data directory as rolled back and exits the process. The next start refetches the data from other
@@ -282,11 +287,11 @@ impl MembershipCore {
     fn mark_rolled_back(&self, known: Generation) {
         // If either write fails, the peers still have their reports, and the next start detects the rollback
         // again.
-        let raised = self.identity.skip_generations(known).map_err(|e| e.to_string());
-        let marked = raised.and_then(|()| replace_file(&*self.fs, RESTORED, b"").map_err(|e| e.to_string()));
+        let raised = self.identity.skip_generations(known).map_err(MetadataError::from);
+        let marked = raised.and_then(|()| Ok(replace_file(&*self.fs, RESTORED, b"")?));
         if let Err(error) = marked {
             tracing::error!(
-                error,
+                error = error.to_string(),
                 "cannot write the file `{RESTORED}` that marks the data directory as an older copy"
             );
         }

@@ -2,6 +2,7 @@
 //! of the end of an upgrade.
 
 use crate::clocks::ClusterClock;
+use crate::error::MetadataError;
 use crate::identity::Identity;
 use crate::membership::shared::MembershipCore;
 use crate::schema::acceptor::SchemaAcceptor;
@@ -48,19 +49,19 @@ impl Transport for UnusedParts {
 }
 
 impl SchemaSink for UnusedParts {
-    fn open(&self, _: &Schema) -> Result<Vec<TableId>, String> {
+    fn open(&self, _: &Schema) -> Result<Vec<TableId>, MetadataError> {
         unreachable!()
     }
 
-    fn create_tables(&self, _: &[Arc<TableDef>]) -> Result<(), String> {
+    fn create_tables(&self, _: &[Arc<TableDef>]) -> Result<(), MetadataError> {
         unreachable!()
     }
 
-    fn drop_tables(&self, _: Vec<TableId>, _: &View) -> BoxFuture<'static, Result<(), String>> {
+    fn drop_tables(&self, _: Vec<TableId>, _: &View) -> BoxFuture<'static, Result<(), MetadataError>> {
         unreachable!()
     }
 
-    fn run(&self, _: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<(), String>> {
+    fn run(&self, _: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<(), MetadataError>> {
         unreachable!()
     }
 

@@ -92,13 +92,7 @@ impl ClusterStatus {
         let ahead = |host| skews.iter().find(|skew| skew.host == host).map(|skew| skew.ahead_us);
         let mut hosts: Vec<HostId> =
             state.gossip.peers().iter().map(|p| p.host).chain([state.me()]).collect();
-        hosts.extend(
-            state
-                .chain
-                .iter()
-                .flat_map(LayoutChain::write_layouts)
-                .flat_map(|l| l.members.iter().map(|m| m.host)),
-        );
+        hosts.extend(state.members().map(|member| member.host));
         hosts.sort_unstable();
         hosts.dedup();
         let seen = hosts.into_iter().map(|host| observe_node(state, host, now));

@@ -6,6 +6,7 @@
 //! nodes before the handshake ([`super::gate`]). A node that was rolled back marks its directory as restored
 //! and exits; its next start resynchronises all data.
 
+use crate::error::{ExchangeError, MetadataError};
 use crate::membership::peers::PeerClient;
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
@@ -70,7 +71,7 @@ impl RollbackDetector {
         &self,
         name: &str,
         request: &HistoryMessage,
-    ) -> Result<MembershipMessage, String> {
+    ) -> Result<MembershipMessage, ExchangeError> {
         self.core.state.lock().admit(request.from, name, None)?;
         self.check_history(request)?;
         Ok(history_message(&mut self.core.state.lock(), request.from))
@@ -78,10 +79,10 @@ impl RollbackDetector {
 
     /// Stores the commit log positions in a peer's message, and exits the process if the peer remembers a position
     /// of this node that the data directory lacks, which proves a rollback.
-    fn check_history(&self, message: &HistoryMessage) -> Result<(), String> {
+    fn check_history(&self, message: &HistoryMessage) -> Result<(), ExchangeError> {
         let mut state = self.core.state.lock();
         if message.cluster.is_none() || message.cluster != state.gossip.cluster() {
-            return Err("the peer is not in this node's cluster".to_owned());
+            return ExchangeError::conflict("the peer is not in this node's cluster");
         }
         let me = state.me();
         let mut missed = None;
@@ -111,7 +112,7 @@ impl RollbackDetector {
             Generation(missed.generation),
             "the data directory was replaced by an older copy",
         );
-        Err("its data directory was replaced by an older copy".to_owned())
+        ExchangeError::conflict("its data directory was replaced by an older copy")
     }
 
     /// Stores the durable commit log position that a peer reports, and responds with this node's.
@@ -120,7 +121,7 @@ impl RollbackDetector {
         name: &str,
         from: HostId,
         report: RunProgress,
-    ) -> Result<MembershipMessage, String> {
+    ) -> Result<MembershipMessage, ExchangeError> {
         let mut state = self.core.state.lock();
         state.admit(from, name, None)?;
         state.rollback.record(from, report);
@@ -167,7 +168,10 @@ impl RollbackDetector {
             futures::future::join_all(peers.iter().map(|(peer, _)| self.exchange_progress(*peer)));
         runtime::timeout(&*self.core.runtime, timeout, exchanges).await;
         if let Err(error) = self.save_runs().await {
-            tracing::warn!(error, "cannot write the peers' commit log positions to system/runs");
+            tracing::warn!(
+                error = error.to_string(),
+                "cannot write the peers' commit log positions to system/runs"
+            );
         }
     }
 
@@ -176,7 +180,7 @@ impl RollbackDetector {
     /// # Errors
     ///
     /// Fails if their file, `system/runs`, cannot be written.
-    pub async fn save_runs(&self) -> Result<(), String> {
+    pub async fn save_runs(&self) -> Result<(), MetadataError> {
         let (log, changes) = {
             let state = self.core.state.lock();
             if state.rollback.changes == state.rollback.saved {
@@ -187,7 +191,7 @@ impl RollbackDetector {
             (log, state.rollback.changes)
         };
         let fs = self.core.fs.clone();
-        self.core.run_blocking(move || log.save(&*fs).map_err(|e| e.to_string())).await?;
+        self.core.run_blocking(move || Ok(log.save(&*fs)?)).await?;
         let detector = &mut self.core.state.lock().rollback;
         detector.saved = detector.saved.max(changes);
         Ok(())
@@ -200,7 +204,7 @@ impl RollbackDetector {
             self.runs_changed.notified().await;
             if let Err(error) = self.save_runs().await {
                 tracing::warn!(
-                    error,
+                    error = error.to_string(),
                     "cannot write the peers' commit log positions to system/runs; retrying"
                 );
                 self.runs_changed.notify_one();

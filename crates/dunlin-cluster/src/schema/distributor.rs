@@ -1,5 +1,6 @@
 //! Application of committed schemas on this node, and their propagation to peers that have an older schema.
 
+use crate::error::{ExchangeError, MetadataError};
 use crate::membership::peers::PeerClient;
 use crate::membership::shared::{CommittedSchema, MembershipCore};
 use crate::membership::state::schema_digest;
@@ -51,25 +52,33 @@ impl SchemaDistributor {
     /// Runs `work` on the schema acceptor, off the node's main thread.
     pub(crate) async fn with_acceptor<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut SchemaAcceptor) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+        work: impl FnOnce(&mut SchemaAcceptor) -> Result<T, MetadataError> + Send + 'static,
+    ) -> Result<T, MetadataError> {
         let acceptor = self.acceptor.clone();
         self.core.run_blocking(move || work(&mut acceptor.lock())).await
     }
 
     /// Applies a committed schema delta: persists it, creates its tables, then makes it visible to requests.
     /// Runs to completion even if the caller is cancelled.
-    pub(crate) async fn apply_schema(self: &Arc<Self>, ballot: Ballot, delta: Schema) -> Result<(), String> {
+    pub(crate) async fn apply_schema(
+        self: &Arc<Self>,
+        ballot: Ballot,
+        delta: Schema,
+    ) -> Result<(), MetadataError> {
         let (done, result) = oneshot::channel();
         let this = Arc::clone(self);
         let task = async move { drop(done.send(this.apply_schema_inner(ballot, delta).await)) };
         // Cancellation between the disk write and the state update would leave the two with different
         // schemas, so the work runs in its own task.
         drop(self.core.runtime.spawn("schema", Box::pin(task)));
-        result.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
+        result.await.unwrap_or(Err(MetadataError::Stopping))
     }
 
-    async fn apply_schema_inner(self: &Arc<Self>, ballot: Ballot, delta: Schema) -> Result<(), String> {
+    async fn apply_schema_inner(
+        self: &Arc<Self>,
+        ballot: Ballot,
+        delta: Schema,
+    ) -> Result<(), MetadataError> {
         let _guard = self.applying_schema.lock().await;
         let before = self.core.committed().schema;
         let mut schema = Schema::clone(&before);
@@ -87,7 +96,7 @@ impl SchemaDistributor {
         let (created, dropped) = diff_tables(&before, &schema, &delta);
         let tables = self.core.tables.clone();
         let save = move |acceptor: &mut SchemaAcceptor| {
-            acceptor.commit(ballot, &delta).map_err(|e| format!("cannot write the schema to disk: {e}"))?;
+            acceptor.commit(ballot, &delta).map_err(MetadataError::Schema)?;
             tables.create_tables(&created)
         };
         // Invariant D4: the schema is durable, and its tables exist, before any request or peer sees it.
@@ -119,7 +128,7 @@ impl SchemaDistributor {
             if self.core.state.lock().stopping {
                 return;
             }
-            tracing::warn!(reason, "cannot remove a dropped table from disk; retrying");
+            tracing::warn!(reason = reason.to_string(), "cannot remove a dropped table from disk; retrying");
             self.core.runtime.sleep(RETRY).await;
         }
     }
@@ -200,7 +209,7 @@ impl SchemaDistributor {
     pub(crate) async fn handle_schema(
         self: &Arc<Self>,
         message: SchemaMessage,
-    ) -> Result<SchemaMessage, String> {
+    ) -> Result<SchemaMessage, ExchangeError> {
         let theirs = message.version;
         self.receive_schema(&message).await?;
         let open_vote = self.with_acceptor(|acceptor| Ok(acceptor.undecided_vote().is_some())).await?;
@@ -208,11 +217,11 @@ impl SchemaDistributor {
     }
 
     /// Applies a peer's schema delta, unless it is not newer or is based on a version that this node lacks.
-    async fn receive_schema(self: &Arc<Self>, message: &SchemaMessage) -> Result<(), String> {
+    async fn receive_schema(self: &Arc<Self>, message: &SchemaMessage) -> Result<(), ExchangeError> {
         let version = {
             let state = self.core.state.lock();
             if message.cluster.is_none() || message.cluster != state.gossip.cluster() {
-                return Err("received the schema of a different cluster".to_owned());
+                return ExchangeError::conflict("received the schema of a different cluster");
             }
             state.schema.version()
         };
@@ -220,7 +229,7 @@ impl SchemaDistributor {
         if version < message.base || version >= message.version {
             return Ok(());
         }
-        self.apply_schema(message.ballot, message.delta.clone()).await
+        Ok(self.apply_schema(message.ballot, message.delta.clone()).await?)
     }
 
     /// Sends a committed schema to every live node, and returns the names of those that did not confirm it

@@ -1,6 +1,7 @@
 //! Paxos proposer for schema changes: a majority of the members agrees on one change at a time, which is then
 //! applied on every live node. The voting side is [`crate::schema::acceptor`].
 
+use crate::error::{ExchangeError, MetadataError};
 use crate::membership::peers::PeerClient;
 use crate::membership::shared::{CommittedSchema, MembershipCore};
 use crate::message::MembershipMessage;
@@ -110,7 +111,7 @@ impl SchemaProposer {
         let left = timeout.saturating_sub(self.core.runtime.mono().since(started));
         let (here, missing) = futures::join!(here, self.distributor.broadcast_schema(&chosen, before, left));
         here.map_err(|reason| {
-            let mut error = schema_error(ErrorCode::Internal, reason);
+            let mut error = schema_error(ErrorCode::Internal, reason.to_string());
             error.applied = Some(WriteApplied::Maybe);
             error
         })?;
@@ -149,7 +150,10 @@ impl SchemaProposer {
                     && let Err(reason) =
                         self.distributor.apply_schema(chosen.ballot, chosen.schema.since(before)).await
                 {
-                    tracing::error!(reason, "cannot apply a committed schema change on this node");
+                    tracing::error!(
+                        reason = reason.to_string(),
+                        "cannot apply a committed schema change on this node"
+                    );
                 }
             } else if open.is_none() && is_starting {
                 self.core.update_state(|state| state.startup_sync.undecided_vote = false);
@@ -369,9 +373,9 @@ impl SchemaProposer {
 
     /// Casts this node's Paxos vote on a schema change. A request made under an older ring layout gets
     /// `StaleLayout`, because its quorum may no longer be a majority of the members.
-    pub(crate) async fn vote(&self, request: VoteRequest) -> Result<Vote, String> {
+    pub(crate) async fn vote(&self, request: VoteRequest) -> Result<Vote, ExchangeError> {
         if request.cluster.is_none() || request.cluster != self.core.cluster() {
-            return Err("vote request from a different cluster".to_owned());
+            return ExchangeError::conflict("vote request from a different cluster");
         }
         let mine = self.core.views.load().fence.newest;
         // A proposer with a newer layout still gets a vote: it is this node's list of members that is
@@ -382,10 +386,8 @@ impl SchemaProposer {
             return Ok(Vote::StaleLayout(mine));
         }
         self.highest_round.fetch_max(request.ballot.round, Ordering::Relaxed);
-        let vote = move |acceptor: &mut SchemaAcceptor| {
-            acceptor.vote(&request).map_err(|e| format!("cannot write the schema change vote to disk: {e}"))
-        };
-        self.distributor.with_acceptor(vote).await
+        let vote = move |acceptor: &mut SchemaAcceptor| acceptor.vote(&request).map_err(MetadataError::Vote);
+        Ok(self.distributor.with_acceptor(vote).await?)
     }
 
     /// Waits until the schema change that this node is proposing, if any, has succeeded or failed.

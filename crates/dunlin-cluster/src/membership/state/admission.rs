@@ -1,6 +1,7 @@
 //! Peer identity checks: each node name and each address may belong to only one node.
 
 use super::MembershipState;
+use crate::error::ExchangeError;
 use dunlin_types::HostId;
 use std::net::SocketAddr;
 
@@ -14,16 +15,23 @@ struct IdentityHolder {
 
 impl MembershipState {
     /// Checks that `host` is not already known under a different node name.
-    pub(crate) fn check_name(&self, host: HostId, name: &str) -> Result<(), String> {
+    pub(crate) fn check_name(&self, host: HostId, name: &str) -> Result<(), ExchangeError> {
         match self.name(host) {
             known if known.is_empty() || known == name => Ok(()),
-            known => Err(format!("host id {host} belongs to node {known:?}, the certificate names {name:?}")),
+            known => ExchangeError::conflict(format!(
+                "host id {host} belongs to node {known:?}, the certificate names {name:?}"
+            )),
         }
     }
 
     /// Checks whether a peer may communicate with this cluster. Fails, with a remedy in the message, if the
     /// name in its certificate or its advertised address belongs to another node.
-    pub(crate) fn admit(&self, from: HostId, name: &str, address: Option<SocketAddr>) -> Result<(), String> {
+    pub(crate) fn admit(
+        &self,
+        from: HostId,
+        name: &str,
+        address: Option<SocketAddr>,
+    ) -> Result<(), ExchangeError> {
         self.admit_replacing(None, from, name, address)
     }
 
@@ -35,7 +43,7 @@ impl MembershipState {
         from: HostId,
         name: &str,
         address: SocketAddr,
-    ) -> Result<(), String> {
+    ) -> Result<(), ExchangeError> {
         let replaced = match replaces {
             Some(dead) => self.check_replacement(dead, from, address)?,
             None => None,
@@ -50,7 +58,7 @@ impl MembershipState {
         from: HostId,
         name: &str,
         address: Option<SocketAddr>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ExchangeError> {
         self.check_name(from, name)?;
         let is_member = self.members().any(|member| member.host == from);
         // A member already owns its name, so without an address (most messages) there is nothing more to
@@ -64,7 +72,7 @@ impl MembershipState {
         if let Some(address) = address.filter(|address| address.ip().is_loopback() != own) {
             let (loopback, other) =
                 if own { (self.member.internode, address) } else { (address, self.member.internode) };
-            return Err(format!(
+            return ExchangeError::conflict(format!(
                 "{loopback} is a loopback address and is unreachable from {other}: configure {} with an \
                  address that other nodes can reach (internode.address or internode.advertise)",
                 if own { &self.member.name } else { name }
@@ -77,7 +85,7 @@ impl MembershipState {
             if held == name && !is_member {
                 // If the new node has the old node's address, the old node cannot still be running there.
                 let up = up && (address.is_none() || address != at);
-                return Err(match up {
+                return ExchangeError::conflict(match up {
                     true => format!(
                         "node name {name:?} is already used by a live node{location} ({host}): node names \
                          must be unique; give this node its own name and certificate"
@@ -93,7 +101,7 @@ impl MembershipState {
             // address.
             if address.is_some() && address == at && (up || !(is_member || is_replacement)) {
                 let address = at.map(|at| at.to_string()).unwrap_or_default();
-                return Err(match up {
+                return ExchangeError::conflict(match up {
                     true => format!(
                         "address {address} is already used by live node {held}: set internode.advertise (or \
                          internode.address) of {name} to its own address"
@@ -128,9 +136,7 @@ impl MembershipState {
         });
         [own].into_iter().chain(members).chain(others).collect()
     }
-}
 
-impl MembershipState {
     /// Invariant R3: returns whether this node may let a topology change advance to the point where previous owners
     /// drop their data. It may not while it needs them to refetch lost data, or while a live member has not yet
     /// confirmed that this node's data directory was not rolled back.

@@ -7,6 +7,7 @@
 
 use super::MembershipState;
 use super::join_request::{JoinMode, LEFT};
+use crate::error::ExchangeError;
 use dunlin_ring::{LayoutChain, StageError, StagedChange};
 use dunlin_types::HostId;
 use std::net::SocketAddr;
@@ -20,18 +21,18 @@ impl MembershipState {
         named: &str,
         newcomer: HostId,
         at: SocketAddr,
-    ) -> Result<Option<HostId>, String> {
+    ) -> Result<Option<HostId>, ExchangeError> {
         let Some(chain) = &self.chain else { return Ok(None) };
         // The replacement is complete, and the node was then rolled back.
         if chain.completed().contains(newcomer) {
             return Ok(None);
         }
-        let dead = find_member(chain, named).map_err(|error| error.to_string())?;
-        chain.check_replacement(newcomer, dead).map_err(|error| error.to_string())?;
+        let dead = find_member(chain, named)?;
+        chain.check_replacement(newcomer, dead)?;
         // If the new node has the old node's address, the old node cannot still be running there.
         if self.gossip.is_up(dead) && self.address(dead) != Some(at) {
             let name = self.name(dead);
-            return Err(format!(
+            return ExchangeError::conflict(format!(
                 "{name} is up, and only a dead node can be replaced: stop it first, or run `nodetool \
                  decommission` on it"
             ));

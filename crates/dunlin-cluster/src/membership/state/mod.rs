@@ -195,9 +195,9 @@ impl MembershipState {
     /// Returns the live peers whose chains differ from this node's, according to their gossiped digests.
     pub(crate) fn peers_with_different_chain(&self) -> Vec<(HostId, SocketAddr)> {
         let mine = self.gossip.value(self.me(), key::CHAIN_DIGEST);
-        let peers = self.gossip.peers().into_iter().filter(|p| p.up);
-        let others = peers.filter(|p| self.gossip.value(p.host, key::CHAIN_DIGEST) != mine);
-        others.filter_map(|p| Some((p.host, p.address?))).collect()
+        let mut peers = self.live_members();
+        peers.retain(|(host, _)| self.gossip.value(*host, key::CHAIN_DIGEST) != mine);
+        peers
     }
 
     /// Returns the live peers and their addresses, excluding this node.

@@ -223,7 +223,7 @@ impl MembershipState {
     }
 
     fn liveness_change(&self, host: HostId, kind: LivenessChangeKind) -> LivenessChange {
-        let peer = self.gossip.peers().into_iter().find(|peer| peer.host == host);
+        let peer = self.find_peer(|peer| peer.host == host);
         LivenessChange { host, name: self.name(host), address: peer.and_then(|peer| peer.address), kind }
     }
 
@@ -255,9 +255,7 @@ impl MembershipState {
         }
         check.blocked = blocked;
     }
-}
 
-impl MembershipState {
     /// Returns whether the staged changes of `chain` wait for a member that is down or has not received them.
     ///
     /// A ring layout cannot complete while a member is down, but requests need a quorum of its owners as soon as it
