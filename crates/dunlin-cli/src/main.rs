@@ -17,6 +17,7 @@ mod output;
 mod server;
 mod settings;
 mod shell;
+mod signals;
 mod table_client;
 mod verify;
 mod watch;

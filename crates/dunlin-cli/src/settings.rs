@@ -10,11 +10,10 @@ mod file;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use dunlin_client::{Client, ClientTls, Connector, NodeAddress};
+use dunlin_client::{Client, ClientTls, Connector, LONG_QUERY_TIMEOUT, NodeAddress};
 use dunlin_terminal::variable;
 use dunlin_types::Consistency;
 use file::ClientConfigFile;
-use std::fmt;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -29,17 +28,9 @@ pub struct Settings {
     pub nodes: Vec<NodeAddress>,
     /// Request timeout.
     pub timeout: Duration,
-    long_query_timeout: Duration,
     /// Consistency level of reads and writes.
     pub consistency: Consistency,
-    tls: Option<ClientTls>,
-    login: Option<UserPassword>,
-}
-
-#[derive(Clone)]
-struct UserPassword {
-    user: String,
-    password: String,
+    connector: Connector,
 }
 
 impl Settings {
@@ -54,24 +45,26 @@ impl Settings {
         timeout: Duration,
     ) -> anyhow::Result<Settings> {
         let file = ClientConfigFile::load(options.client_config.as_deref())?;
-        let sources = SettingSources { file: &file };
+
         let nodes = match options.host.as_slice() {
-            [] => match sources.pick(None, "DUNLIN_HOST", "hosts")? {
+            [] => match file.pick(None, "DUNLIN_HOST", "hosts")? {
                 Some(NodeList(nodes)) => nodes,
                 None => vec![DEFAULT_HOST.parse()?],
             },
             given => given.to_vec(),
         };
-        let chosen_timeout = sources.pick(options.timeout, "DUNLIN_TIMEOUT", "timeout")?.map(|s| s.0);
-        let consistency = sources.pick(consistency, "DUNLIN_CONSISTENCY", "consistency")?;
-        Ok(Settings {
-            nodes,
-            timeout: chosen_timeout.unwrap_or(timeout),
-            long_query_timeout: chosen_timeout.unwrap_or(dunlin_client::LONG_QUERY_TIMEOUT),
-            consistency: consistency.unwrap_or(Consistency::Quorum),
-            tls: tls(options, &sources)?,
-            login: login(options, &sources)?,
-        })
+        let chosen_timeout = file.pick(options.timeout, "DUNLIN_TIMEOUT", "timeout")?.map(|s| s.0);
+        let consistency = file.pick(consistency, "DUNLIN_CONSISTENCY", "consistency")?;
+        let timeout = chosen_timeout.unwrap_or(timeout);
+        let mut connector =
+            Connector::new(timeout).with_long_query_timeout(chosen_timeout.unwrap_or(LONG_QUERY_TIMEOUT));
+        if let Some(tls) = tls(options, &file)? {
+            connector = connector.tls(tls);
+        }
+        if let Some((user, password)) = login(options, &file)? {
+            connector = connector.login(user, password);
+        }
+        Ok(Settings { nodes, timeout, consistency: consistency.unwrap_or(Consistency::Quorum), connector })
     }
 
     /// Returns the contact nodes as `host:port` strings.
@@ -91,23 +84,16 @@ impl Settings {
 
     /// Returns a connector that opens single connections with these TLS, login and timeout settings.
     pub fn connector(&self) -> Connector {
-        let mut connector = Connector::new(self.timeout).with_long_query_timeout(self.long_query_timeout);
-        if let Some(tls) = &self.tls {
-            connector = connector.tls(tls.clone());
-        }
-        if let Some(UserPassword { user, password }) = &self.login {
-            connector = connector.login(user, password);
-        }
-        connector
+        self.connector.clone()
     }
 }
 
-fn tls(options: &ConnectArgs, sources: &SettingSources<'_>) -> anyhow::Result<Option<ClientTls>> {
-    let ca = sources.path(&options.tls_ca, "DUNLIN_TLS_CA", "tls.ca")?;
-    let certificate = sources.path(&options.tls_cert, "DUNLIN_TLS_CERT", "tls.cert")?;
-    let key = sources.path(&options.tls_key, "DUNLIN_TLS_KEY", "tls.key")?;
+fn tls(options: &ConnectArgs, file: &ClientConfigFile) -> anyhow::Result<Option<ClientTls>> {
+    let ca = file.pick_path(&options.tls_ca, "DUNLIN_TLS_CA", "tls.ca")?;
+    let certificate = file.pick_path(&options.tls_cert, "DUNLIN_TLS_CERT", "tls.cert")?;
+    let key = file.pick_path(&options.tls_key, "DUNLIN_TLS_KEY", "tls.key")?;
     let name: Option<String> =
-        sources.pick(options.tls_server_name.clone(), "DUNLIN_TLS_SERVER_NAME", "tls.server_name")?;
+        file.pick(options.tls_server_name.clone(), "DUNLIN_TLS_SERVER_NAME", "tls.server_name")?;
     let Some(ca) = ca else {
         if certificate.is_some() || key.is_some() || name.is_some() {
             bail!(
@@ -128,8 +114,8 @@ fn tls(options: &ConnectArgs, sources: &SettingSources<'_>) -> anyhow::Result<Op
     }))
 }
 
-fn login(options: &ConnectArgs, sources: &SettingSources<'_>) -> anyhow::Result<Option<UserPassword>> {
-    let Some(user) = sources.pick(options.user.clone(), "DUNLIN_USER", "user")? else {
+fn login(options: &ConnectArgs, file: &ClientConfigFile) -> anyhow::Result<Option<(String, String)>> {
+    let Some(user) = file.pick(options.user.clone(), "DUNLIN_USER", "user")? else {
         if options.password_file.is_some() {
             bail!("--password-file needs a user: give --user NAME");
         }
@@ -142,9 +128,9 @@ fn login(options: &ConnectArgs, sources: &SettingSources<'_>) -> anyhow::Result<
             Some(path) => Some(first_line(&path)?),
             None => match variable::<String>("DUNLIN_PASSWORD")? {
                 Some(password) => Some(password),
-                None => match sources.file.path("password_file")? {
+                None => match file.path("password_file")? {
                     Some(path) => Some(first_line(&path)?),
-                    None => sources.file.get("password")?,
+                    None => file.get("password")?,
                 },
             },
         },
@@ -156,7 +142,7 @@ fn login(options: &ConnectArgs, sources: &SettingSources<'_>) -> anyhow::Result<
         }
         None => bail!("no password for user {user}: give --password-file FILE"),
     };
-    Ok(Some(UserPassword { user, password }))
+    Ok(Some((user, password)))
 }
 
 fn first_line(path: &Path) -> anyhow::Result<String> {
@@ -167,44 +153,6 @@ fn first_line(path: &Path) -> anyhow::Result<String> {
         bail!("the first line of the password file {} is empty", path.display());
     }
     Ok(line.to_owned())
-}
-
-struct SettingSources<'a> {
-    file: &'a ClientConfigFile,
-}
-
-impl SettingSources<'_> {
-    fn pick<T: FromStr<Err: fmt::Display>>(
-        &self,
-        option: Option<T>,
-        name: &'static str,
-        key: &'static str,
-    ) -> anyhow::Result<Option<T>> {
-        match option {
-            Some(given) => Ok(Some(given)),
-            None => match variable(name)? {
-                Some(set) => Ok(Some(set)),
-                None => self.file.get(key),
-            },
-        }
-    }
-
-    /// Resolves a path setting; a relative path in the configuration file is relative to that file's
-    /// directory.
-    fn path(
-        &self,
-        option: &Option<PathBuf>,
-        name: &'static str,
-        key: &'static str,
-    ) -> anyhow::Result<Option<PathBuf>> {
-        match option {
-            Some(given) => Ok(Some(given.clone())),
-            None => match variable(name)? {
-                Some(set) => Ok(Some(set)),
-                None => self.file.path(key),
-            },
-        }
-    }
 }
 
 /// A comma-separated list of node addresses.

@@ -173,13 +173,14 @@ impl ClientBuilder {
             connections_per_node: self.connections_per_node,
             in_flight_max: self.in_flight_max,
         };
-        let cluster = NodePool::new(given, settings);
-        Ok(Client::from_dispatch(Dispatch::new(
-            cluster,
-            self.timeout,
-            self.idempotent_writes,
-            self.discovery,
-        )))
+        Ok(Client::from_dispatch(Dispatch {
+            cluster: NodePool::new(given, settings),
+            timeout: self.timeout,
+            idempotent_writes: self.idempotent_writes,
+            discovery: self.discovery,
+            schemas: Default::default(),
+            refresh_task: Default::default(),
+        }))
     }
 }
 

@@ -77,11 +77,16 @@ enum PeerProtocol {
 }
 
 impl Connection {
-    pub(crate) fn new(node: NodeAddress, stream: MaybeTlsStream, timeout: Duration) -> Connection {
+    pub(crate) fn new(
+        node: NodeAddress,
+        stream: MaybeTlsStream,
+        is_tls: bool,
+        timeout: Duration,
+    ) -> Connection {
         Connection {
             addr: node.to_string(),
             node,
-            peer_protocol: if stream.is_tls() { PeerProtocol::NotTls } else { PeerProtocol::Unknown },
+            peer_protocol: if is_tls { PeerProtocol::NotTls } else { PeerProtocol::Unknown },
             stream,
             outgoing: Vec::new(),
             reader: ReplyReader::new(REPLY_BYTES_MAX),

@@ -108,11 +108,11 @@ impl Connector {
             addr.parse().map_err(|error| fail(io::Error::new(io::ErrorKind::InvalidInput, error)))?;
         let stream = TcpStream::connect((node.host(), node.port())).await.map_err(fail)?;
         stream.set_nodelay(true).map_err(fail)?;
-        let stream = match &self.tls {
-            None => MaybeTlsStream::Plain(stream),
-            Some(tls) => MaybeTlsStream::Tls(Box::new(handshake(tls, &node, stream).await?)),
+        let stream: MaybeTlsStream = match &self.tls {
+            None => Box::new(stream),
+            Some(tls) => Box::new(handshake(tls, &node, stream).await?),
         };
-        let mut connection = Connection::new(node, stream, self.timeout);
+        let mut connection = Connection::new(node, stream, self.tls.is_some(), self.timeout);
         if let Some(login) = &self.login {
             let user = Literal::Text(login.user.clone());
             let password = Literal::Text(login.password.clone());

@@ -45,7 +45,7 @@ pub(crate) struct Dispatch {
     /// Cached schemas of the tables used so far.
     pub schemas: SchemaCache,
     /// Background task that refreshes the node list; started by the first statement.
-    refresh_task: OnceLock<JoinHandle<()>>,
+    pub refresh_task: OnceLock<JoinHandle<()>>,
 }
 
 impl Drop for Dispatch {
@@ -68,22 +68,6 @@ pub(crate) struct CallDeadline {
 }
 
 impl Dispatch {
-    pub(crate) fn new(
-        cluster: NodePool,
-        timeout: Duration,
-        idempotent_writes: bool,
-        discovery: bool,
-    ) -> Dispatch {
-        Dispatch {
-            cluster,
-            timeout,
-            idempotent_writes,
-            discovery,
-            schemas: SchemaCache::default(),
-            refresh_task: OnceLock::new(),
-        }
-    }
-
     /// Returns the deadline for a call that starts now.
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> CallDeadline {
         let timeout = timeout.unwrap_or(self.timeout).min(TIMEOUT_MAX);

@@ -9,62 +9,39 @@ use dunlin_cql::syntax::lexer::{Lexer, TokenKind};
 use dunlin_cql::syntax::splitter::{statements, without_comments};
 use dunlin_cql::syntax::statement::Bindable;
 use dunlin_cql::{Splitter, Statement};
-use std::fmt;
 use std::time::Duration;
 
 /// Reason why a text was rejected without being sent.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StatementTextError {
     /// The text contains only whitespace and comments.
+    #[error("the text contains no statement")]
     Empty,
     /// A second statement follows the first one's `;`.
+    #[error("the text contains several statements: execute each in its own call, or use a batch for writes")]
     Several,
     /// A string, a quoted name, a comment or a batch is not closed.
+    #[error("incomplete statement: a string, quoted name, comment or BATCH is not closed")]
     Unfinished,
     /// A session statement was given to a client whose connections are shared. Carries the statement's
     /// keyword.
+    #[error("{0} is a session statement and cannot run on a client's shared connections: {advice}", advice = session_advice(.0))]
     SessionStatement(&'static str),
 }
 
-impl fmt::Display for StatementTextError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let advice = match self {
-            StatementTextError::Empty => return f.write_str("the text contains no statement"),
-            StatementTextError::Several => {
-                return f.write_str(
-                    "the text contains several statements: execute each in its own call, or use a batch for \
-                     writes",
-                );
-            }
-            StatementTextError::Unfinished => {
-                return f.write_str(
-                    "incomplete statement: a string, quoted name, comment or BATCH is not closed",
-                );
-            }
-            StatementTextError::SessionStatement(keyword) => {
-                write!(
-                    f,
-                    "{keyword} is a session statement and cannot run on a client's shared connections: "
-                )?;
-                match *keyword {
-                    "USE" => "qualify table names with their keyspace, as in shop.prices",
-                    "CONSISTENCY" => {
-                        "set the consistency level on the client or the call, or add USING CONSISTENCY"
-                    }
-                    "SERIAL" => "set the level on the call, or add USING SERIAL CONSISTENCY",
-                    "PAGING" => "use a scan, which pages automatically, or add LIMIT",
-                    "LOGIN" => "pass the user name and password to the client builder",
-                    "QUIT" | "EXIT" => "drop the client to disconnect",
-                    _ => "use a dedicated Connection",
-                }
-            }
-        };
-        f.write_str(advice)
+/// Returns what to do instead of the session statement that starts with `keyword`.
+fn session_advice(keyword: &str) -> &'static str {
+    match keyword {
+        "USE" => "qualify table names with their keyspace, as in shop.prices",
+        "CONSISTENCY" => "set the consistency level on the client or the call, or add USING CONSISTENCY",
+        "SERIAL" => "set the level on the call, or add USING SERIAL CONSISTENCY",
+        "PAGING" => "use a scan, which pages automatically, or add LIMIT",
+        "LOGIN" => "pass the user name and password to the client builder",
+        "QUIT" | "EXIT" => "drop the client to disconnect",
+        _ => "use a dedicated Connection",
     }
 }
-
-impl std::error::Error for StatementTextError {}
 
 /// Leading keywords of statements that change or end a session.
 const SESSION_KEYWORDS: [&str; 8] =

@@ -2,7 +2,7 @@
 
 use crate::address::NodeAddress;
 use crate::tls::{self, ClientTls};
-use std::io;
+use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -12,13 +12,26 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 
-#[derive(Debug)]
-pub(crate) enum MaybeTlsStream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+pub(crate) type MaybeTlsStream = Box<dyn NodeStream>;
+
+/// A byte stream over a TCP socket.
+pub(crate) trait NodeStream: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
+    fn socket(&self) -> &TcpStream;
 }
 
-impl MaybeTlsStream {
+impl NodeStream for TcpStream {
+    fn socket(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl NodeStream for TlsStream<TcpStream> {
+    fn socket(&self) -> &TcpStream {
+        self.get_ref().0
+    }
+}
+
+impl dyn NodeStream {
     /// Returns whether the peer has neither sent data nor closed the connection, without blocking. May
     /// consume a byte, which is harmless because no reply is expected.
     pub(crate) fn is_quiet(&mut self) -> bool {
@@ -36,53 +49,6 @@ impl MaybeTlsStream {
     pub(crate) fn reset_on_drop(&self) {
         // If this fails, the peer sees an orderly close instead.
         let _ = self.socket().set_zero_linger();
-    }
-
-    fn socket(&self) -> &TcpStream {
-        match self {
-            MaybeTlsStream::Plain(stream) => stream,
-            MaybeTlsStream::Tls(stream) => stream.get_ref().0,
-        }
-    }
-
-    pub(crate) fn is_tls(&self) -> bool {
-        matches!(self, MaybeTlsStream::Tls(_))
-    }
-}
-
-impl AsyncRead for MaybeTlsStream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            MaybeTlsStream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            MaybeTlsStream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-        }
-    }
-}
-
-impl AsyncWrite for MaybeTlsStream {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            MaybeTlsStream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            MaybeTlsStream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            MaybeTlsStream::Plain(stream) => Pin::new(stream).poll_flush(context),
-            MaybeTlsStream::Tls(stream) => Pin::new(stream).poll_flush(context),
-        }
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            MaybeTlsStream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            MaybeTlsStream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-        }
     }
 }
 

@@ -36,8 +36,8 @@ use dunlin_replication::replica::store::{ClientWrite, ReplicaStore, StoreError};
 use dunlin_replication::view::View;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::Fs;
-use dunlin_store::StoreHandle;
 use dunlin_store::warnings::find_corruption;
+use dunlin_store::{StoreHandle, run_job};
 use dunlin_transport::Transport;
 use dunlin_transport::routing::WorkerRoutes;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
@@ -161,30 +161,22 @@ impl Node {
         );
         self.workers.iter().for_each(|worker| worker.transport.listen(worker.handler.clone()));
         self.membership.start(self.repairer.clone());
-        let mut tasks = self.tasks.lock();
-        tasks.push(self.runtime.spawn("hints", Box::pin(delivery::run(core.clone(), self.hints.clone()))));
+        self.spawn_background("hints", delivery::run(core.clone(), self.hints.clone()));
         let routing = worker_ports::run(self.routes.clone(), self.membership.clone(), self.runtime.clone());
-        tasks.push(self.runtime.spawn("worker-ports", Box::pin(routing)));
-        tasks.push(self.runtime.spawn("repair", Box::pin(self.repairer.clone().run())));
-        tasks.push(self.runtime.spawn("verify-trees", Box::pin(self.repairer.clone().verify_trees())));
+        self.spawn_background("worker-ports", routing);
+        self.spawn_background("repair", self.repairer.clone().run());
+        self.spawn_background("verify-trees", self.repairer.clone().verify_trees());
         let checkpoints = tree_checkpoints::run(self.store.clone(), self.runtime.clone());
-        tasks.push(self.runtime.spawn("save-trees", Box::pin(checkpoints)));
+        self.spawn_background("save-trees", checkpoints);
         let other_workers = self.workers.iter().skip(1).map(|worker| worker.runtime.clone()).collect();
-        tasks.push(
-            self.runtime
-                .spawn("purge", Box::pin(self.purge.clone().run(self.membership.clone(), other_workers))),
-        );
-        tasks.push(self.runtime.spawn("fold", Box::pin(fold::run(self.coordinator().clone()))));
+        self.spawn_background("purge", self.purge.clone().run(self.membership.clone(), other_workers));
+        self.spawn_background("fold", fold::run(self.coordinator().clone()));
         let recovery =
             dunlin_cas::recovery::run(self.main().clients.proposer.clone(), self.readiness.clone());
-        tasks.push(self.runtime.spawn("paxos-recovery", Box::pin(recovery)));
-        tasks.push(self.runtime.spawn("cleanup", Box::pin(cleanup.run())));
-        tasks.push(
-            self.runtime.spawn("resync", Box::pin(lost::run(self.maintenance(), self.membership.clone()))),
-        );
-        tasks.push(
-            self.runtime.spawn("save-ranges", Box::pin(self.maintenance().save_ranges(self.fs.clone()))),
-        );
+        self.spawn_background("paxos-recovery", recovery);
+        self.spawn_background("cleanup", cleanup.run());
+        self.spawn_background("resync", lost::run(self.maintenance(), self.membership.clone()));
+        self.spawn_background("save-ranges", self.maintenance().save_ranges(self.fs.clone()));
         let reporter = StatusReporter {
             membership: self.membership.clone(),
             store: self.store.clone(),
@@ -199,8 +191,10 @@ impl Node {
                 .collect(),
             keep_dropped: settings::auto_snapshot(&self.config).retention,
         };
-        tasks.push(self.runtime.spawn("report", Box::pin(reporter.run())));
-        tasks.extend(self.archiver().map(|archiver| self.runtime.spawn("archive", Box::pin(archiver.run()))));
+        self.spawn_background("report", reporter.run());
+        if let Some(archiver) = self.archiver() {
+            self.spawn_background("archive", archiver.run());
+        }
     }
 
     fn archiver(&self) -> Option<Arc<Archiver>> {
@@ -408,10 +402,6 @@ impl StatusReporter {
             self.foreground.iter().for_each(|load| load.sampler.rotate(self.core.runtime.mono()));
             // Inspecting all tables and deleting expired snapshots can block, so it runs off the node's
             // thread.
-            let load = Arc::new(AtomicU64::new(0));
-            let corruption = Arc::new(Mutex::new(Vec::new()));
-            let found = load.clone();
-            let corrupt = corruption.clone();
             let snapshots = self.snapshot_bytes.clone();
             let view = self.membership.views().load();
             let now = self.core.runtime.wall();
@@ -423,23 +413,19 @@ impl StatusReporter {
             if !std::mem::replace(&mut was_behind, !behind.is_empty()) {
                 behind.iter().for_each(|line| tracing::warn!("{line}"));
             }
-            let job = Box::new(move |engine: &Engine| {
-                found.store(load_bytes(engine), Ordering::Relaxed);
-                *corrupt.lock() = find_corruption(engine, &view);
+            let job = move |engine: &Engine| {
+                let found = (load_bytes(engine), find_corruption(engine, &view));
                 let mut all = engine.snapshots().unwrap_or_default();
                 auto_snapshot::expire(engine, &mut all, now, keep, is_full);
                 let bytes = all.iter().flat_map(|s| &s.tables).map(|t| t.bytes()).sum();
                 snapshots.store(bytes, Ordering::Relaxed);
-                Ok(())
-            });
-            if self.store.run(job).await.is_ok() {
-                self.membership.gossiper().announce_load(
-                    load.load(Ordering::Relaxed),
-                    self.hints.count(),
-                    behind.len(),
-                );
+                found
+            };
+            let (load, corruption) = run_job(&self.store, job).await.ok().unzip();
+            if let Some(load) = load {
+                self.membership.gossiper().announce_load(load, self.hints.count(), behind.len());
             }
-            for corruption in std::mem::take(&mut *corruption.lock()) {
+            for corruption in corruption.into_iter().flatten() {
                 let files = corruption.files.len();
                 // Every check finds the same files again, so log only when their number grows.
                 if logged.insert(corruption.table, files).is_none_or(|before| before < files) {

@@ -77,10 +77,7 @@ async fn run(cli: &NodetoolCli) -> anyhow::Result<()> {
             return Ok(write_output(&text)?);
         }
         command => {
-            let progress = match cli.format {
-                Format::Text => ProgressReporter::start(),
-                Format::Json => ProgressReporter::silent(),
-            };
+            let progress = ProgressReporter::for_format(cli.format);
             let waits_for_node = matches!(command, Wait { goal: Some(_) });
             commands::execute(cli, NodeSession::connect(cli, waits_for_node, progress).await?).await?
         }

@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "progress is shown in real time")]
 
-use crate::errln;
+use crate::{Format, errln};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
@@ -36,6 +36,11 @@ impl ProgressReporter {
             false => ProgressDisplay::Lines,
         };
         ProgressReporter { kind, since: Instant::now(), lines: 0 }
+    }
+
+    /// Starts a reporter that is silent if the output is for a program.
+    pub fn for_format(format: Format) -> ProgressReporter {
+        if format == Format::Json { ProgressReporter::silent() } else { ProgressReporter::start() }
     }
 
     /// Creates a reporter that prints nothing, for when standard error is parsed by programs.

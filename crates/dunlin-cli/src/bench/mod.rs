@@ -16,6 +16,7 @@ mod table;
 
 pub use args::BenchArgs;
 
+use crate::signals::Signals;
 use anyhow::Context;
 use args::BenchConflictMode;
 use dunlin_check::oracle::TableMode;
@@ -25,7 +26,6 @@ use dunlin_types::time::{Nanos, SECOND};
 use plan::{BenchPlan, with_progress};
 use std::process::ExitCode;
 use table::{BenchTable, REPLICAS, nodes_per_data_centre};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Measures each workload mix in turn and then cleans up. Returns a failure status if nothing succeeded, any
 /// request or the cleanup failed, or the run was interrupted.
@@ -37,7 +37,7 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     if args.check {
         return check(&args).await;
     }
-    let mut stop = StopSignals::new()?;
+    let mut stop = Signals::new(false)?;
     let plan = BenchPlan::new(args.clone())?;
     let table = BenchTable::choose(&plan);
     let measured = tokio::select! {
@@ -82,29 +82,6 @@ async fn measure_all(plan: BenchPlan, table: &BenchTable) -> anyhow::Result<bool
         outln!("{:#}", report::summary(&plan, &all))?;
     }
     Ok(good)
-}
-
-/// Listener for Ctrl-C (SIGINT) and SIGTERM.
-struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl StopSignals {
-    fn new() -> std::io::Result<StopSignals> {
-        Ok(StopSignals {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-        })
-    }
-
-    async fn recv(&mut self) {
-        tokio::select! {
-            biased;
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
 }
 
 /// Maximum time to wait for faulted nodes to recover.

@@ -136,10 +136,7 @@ pub async fn with_progress<T>(
     mut text: impl FnMut() -> (String, Option<f64>),
     work: impl Future<Output = T>,
 ) -> T {
-    let mut progress = match format {
-        Format::Text => ProgressReporter::start(),
-        Format::Json => ProgressReporter::silent(),
-    };
+    let mut progress = ProgressReporter::for_format(format);
     tokio::pin!(work);
     loop {
         let (text, share) = text();

@@ -78,9 +78,8 @@ impl<'t> RowSender<'t> {
     /// file cannot be written.
     pub async fn run(mut self) -> anyhow::Result<()> {
         while self.take_rows().await {
-            match self.exchange().await? {
-                None => {}
-                Some(failure_to_retry) => self.back_off(failure_to_retry).await?,
+            if let Some(failure) = self.exchange().await? {
+                self.back_off(failure).await?;
             }
         }
         Ok(())

@@ -159,10 +159,7 @@ impl<'t> CopyParser<'t> {
             let named = match function {
                 Some(function) if token.kind == TokenKind::Symbol("(") => {
                     let inner = function(self.name("a column")?);
-                    let close = self.lexer.next_token()?;
-                    if close.kind != TokenKind::Symbol(")") {
-                        return Err(self.expected(")", &close));
-                    }
+                    self.symbol(")")?;
                     token = self.lexer.next_token()?;
                     inner
                 }
@@ -190,10 +187,7 @@ impl<'t> CopyParser<'t> {
             let name = self.lexer.next_token()?;
             let TokenKind::Word(keyword) = name.kind else { return Err(self.expected("an option", &name)) };
             let keyword = keyword.to_ascii_lowercase();
-            let equals = self.lexer.next_token()?;
-            if equals.kind != TokenKind::Symbol("=") {
-                return Err(self.expected("=", &equals));
-            }
+            self.symbol("=")?;
             let value = self.lexer.next_token()?;
             if given.contains(&keyword) {
                 return Err(self.error_at(&name, format!("{keyword} is given twice")));
@@ -283,6 +277,11 @@ impl<'t> CopyParser<'t> {
                     .error_at(value, format!("{option} must be one ASCII character or '\\t', not {text:?}")))
             }
         }
+    }
+
+    fn symbol(&mut self, symbol: &'static str) -> Result<(), SyntaxError> {
+        let token = self.lexer.next_token()?;
+        if token.kind == TokenKind::Symbol(symbol) { Ok(()) } else { Err(self.expected(symbol, &token)) }
     }
 
     fn name(&mut self, expected: &str) -> Result<String, SyntaxError> {

@@ -121,7 +121,7 @@ async fn execute_with_retry(
 ) -> anyhow::Result<StatementReply> {
     let mut retries = 0;
     loop {
-        let failed = match execute_once(failover, statement).await {
+        let failed = match async { failover.connect().await?.execute(statement).await }.await {
             Ok(reply) => {
                 copy_progress.clear_stall(0);
                 return Ok(reply);
@@ -147,13 +147,6 @@ async fn execute_with_retry(
         tokio::time::sleep(BACKOFF.delay(retries)).await;
         retries += 1;
     }
-}
-
-async fn execute_once(
-    failover: &mut FailoverConnection,
-    statement: &str,
-) -> Result<StatementReply, ClientError> {
-    failover.connect().await?.execute(statement).await
 }
 
 /// Destination of the rows of a COPY TO.

@@ -8,10 +8,10 @@
 
 mod plan;
 mod process;
-mod signals;
 
 pub use plan::LocalArgs;
 
+use crate::signals::Signals;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use comfy_table::{Table, presets};
@@ -19,7 +19,6 @@ use dunlin_admin::{StatusResponse, endpoint, http, params};
 use dunlin_terminal::{ProgressReporter, errln, outln};
 use plan::{LocalClusterPlan, NodePlan};
 use process::NodeProcess;
-use signals::Signals;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -37,7 +36,7 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Fails if the directory or ports are unavailable, the cluster does not become ready, or all nodes exit.
 pub async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::new(true)?;
     let plan = LocalClusterPlan::new(&args)?;
     let _lock = plan.lock()?;
     let mut nodes = Vec::new();

@@ -44,11 +44,7 @@ impl ClientConfigFile {
     ///
     /// Fails if the file cannot be read, is not valid TOML, or has an unknown key or unsupported value.
     pub fn load(named: Option<&Path>) -> anyhow::Result<ClientConfigFile> {
-        let named = match named {
-            Some(path) => Some(path.to_owned()),
-            None => variable("DUNLIN_CLIENT_CONFIG")?,
-        };
-        let (path, required) = match named {
+        let (path, required) = match or_variable(named.map(Path::to_owned), "DUNLIN_CLIENT_CONFIG")? {
             Some(path) => (path, true),
             None => match default_path() {
                 Some(path) => (path, false),
@@ -91,6 +87,26 @@ impl ClientConfigFile {
         Ok(ClientConfigFile { path, entries })
     }
 
+    /// Returns the command-line `option` if it is given, else the environment variable `name`, else `key` of this file.
+    pub fn pick<T: FromStr<Err: fmt::Display>>(
+        &self,
+        option: Option<T>,
+        name: &'static str,
+        key: &str,
+    ) -> anyhow::Result<Option<T>> {
+        or_variable(option, name)?.map_or_else(|| self.get(key), |given| Ok(Some(given)))
+    }
+
+    /// Like [`Self::pick`], for a path.
+    pub fn pick_path(
+        &self,
+        option: &Option<PathBuf>,
+        name: &'static str,
+        key: &str,
+    ) -> anyhow::Result<Option<PathBuf>> {
+        or_variable(option.clone(), name)?.map_or_else(|| self.path(key), |given| Ok(Some(given)))
+    }
+
     /// Parses the value of `key`; returns `None` if the key is not set.
     ///
     /// # Errors
@@ -113,6 +129,14 @@ impl ClientConfigFile {
         let beside = self.path.parent().unwrap_or(Path::new(""));
         Ok(self.get::<PathBuf>(key)?.map(|path| beside.join(path)))
     }
+}
+
+/// Returns `option`, or reads the environment variable `name` if it is not given.
+fn or_variable<T: FromStr<Err: fmt::Display>>(
+    option: Option<T>,
+    name: &'static str,
+) -> anyhow::Result<Option<T>> {
+    Ok(if option.is_some() { option } else { variable(name)? })
 }
 
 /// Returns the default path: `$XDG_CONFIG_HOME/dunlin/client.toml`, or the same below `~/.config`.

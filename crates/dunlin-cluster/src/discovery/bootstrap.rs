@@ -22,7 +22,6 @@ use crate::discovery::ADDRESSES_MAX;
 use crate::discovery::contacts::ContactFailure;
 use crate::error::ExchangeError;
 use crate::layout::exchange::LayoutExchange;
-use crate::membership::fetcher::MetadataFetcher;
 use crate::membership::peers::{CALL_TIMEOUT, PeerClient};
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::join_request::JoinMode;
@@ -72,7 +71,6 @@ pub(crate) struct Bootstrap {
     peers: Arc<PeerClient>,
     layout_exchange: Arc<LayoutExchange>,
     distributor: Arc<SchemaDistributor>,
-    fetcher: Arc<MetadataFetcher>,
 }
 
 impl Bootstrap {
@@ -81,26 +79,13 @@ impl Bootstrap {
         peers: &Arc<PeerClient>,
         layout_exchange: &Arc<LayoutExchange>,
         distributor: &Arc<SchemaDistributor>,
-        fetcher: &Arc<MetadataFetcher>,
     ) -> Arc<Bootstrap> {
         Arc::new(Bootstrap {
             core: core.clone(),
             peers: peers.clone(),
             layout_exchange: layout_exchange.clone(),
             distributor: distributor.clone(),
-            fetcher: fetcher.clone(),
         })
-    }
-
-    /// Records that a member of a cluster with the configured name contacted this node, which has no cluster.
-    /// The member is queried immediately and in every later round.
-    pub(crate) fn record_caller(&self, address: SocketAddr) {
-        let mut search = self.core.discovery.lock();
-        if search.callers.len() < ADDRESSES_MAX {
-            search.callers.insert(address);
-        }
-        drop(search);
-        self.fetcher.fetch(address, true, false);
     }
 
     /// Queries the seeds repeatedly until this node has found its cluster or created a new one.

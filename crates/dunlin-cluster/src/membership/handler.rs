@@ -1,10 +1,12 @@
 //! Dispatch of incoming membership messages.
 
 use super::Membership;
+use crate::discovery::ADDRESSES_MAX;
 use crate::error::ExchangeError;
 use crate::message::{ChainMessage, MembershipMessage, MembershipRejection, gossiped_value};
 use dunlin_gossip::{GossipRejection, key};
 use dunlin_transport::Incoming;
+use std::net::SocketAddr;
 
 impl Membership {
     /// Serves a peer's membership request (gossip, ring, schema or rollback detection) and returns the
@@ -36,7 +38,7 @@ impl Membership {
         // A node without a cluster adopts one only from a response, which proves that the responder has
         // admitted it.
         if !self.core.has_cluster() && message.is_from_cluster(&self.core.settings.cluster_name) {
-            self.bootstrap.record_caller(incoming.peer_addr);
+            self.record_caller(incoming.peer_addr);
             return Ok(MembershipMessage::Done);
         }
         match message {
@@ -103,5 +105,16 @@ impl Membership {
         self.layout_exchange.merge_chain(message, false).await?;
         self.core.state.lock().admit_joining_node(replaces.as_deref(), from, name, address)?;
         Ok(MembershipMessage::Chain(self.layout_exchange.chain_message()))
+    }
+
+    /// Records that a member of a cluster with the configured name contacted this node, which has no cluster.
+    /// The member is queried immediately and in every later round.
+    fn record_caller(&self, address: SocketAddr) {
+        let mut search = self.core.discovery.lock();
+        if search.callers.len() < ADDRESSES_MAX {
+            search.callers.insert(address);
+        }
+        drop(search);
+        self.fetcher.fetch(address, true, false);
     }
 }

@@ -95,7 +95,7 @@ impl Membership {
         let rollback = RollbackDetector::new(&core, &peers);
         let gate = TrafficGate::new(&core, &peers, &rollback);
         let fetcher = MetadataFetcher::new(&core, &peers, &layout_exchange, &distributor, &gate);
-        let bootstrap = Bootstrap::new(&core, &peers, &layout_exchange, &distributor, &fetcher);
+        let bootstrap = Bootstrap::new(&core, &peers, &layout_exchange, &distributor);
         let streamer = RangeStreamer::new(&core, &layout_store, &proposer, &status);
         Membership {
             topology: Topology::new(&core, &layout_store, &status),

@@ -25,72 +25,65 @@ impl Config {
 
     /// Returns an error for each invalid value.
     pub fn errors(&self) -> Vec<ConfigError> {
-        all(self)
+        let mut checked = vec![
+            check_text("cluster.name", &self.cluster.name, 256),
+            check_text("node.name", &self.node.name, 253),
+            check_text("node.rack", &self.node.rack, 256),
+        ];
+        if !self.node.data_center.is_empty() {
+            checked.push(check_text("node.data_center", &self.node.data_center, 256));
+        }
+        checked.extend(self.cluster.seeds.iter().map(|seed| check_address("cluster.seeds", seed)));
+        checked.extend([
+            check_address("internode.address", &self.internode.address),
+            check_address("client.address", &self.client.address),
+            check_address("admin.address", &self.admin.address),
+        ]);
+        let advertised = [
+            ("internode.advertise", &self.internode.advertise),
+            ("client.advertise", &self.client.advertise),
+            ("tracing.otlp_address", &self.tracing.otlp_address),
+        ];
+        checked.extend(
+            advertised.into_iter().filter(|(_, at)| !at.is_empty()).map(|(key, at)| check_address(key, at)),
+        );
+        checked
+            .push(parse_log_levels(&self.log.level).map(drop).or_else(|wrong| invalid("log.level", wrong)));
+        check_numbers(self, &mut checked);
+        checked.push(check_workers(self));
+        check_storage(&self.storage, &mut checked);
+        checked.extend([check_client_exposure(self), check_admin_exposure(self)]);
+        checked.into_iter().filter_map(Result::err).collect()
     }
 
     /// Returns warnings about settings that are valid but possibly unintended.
     pub fn warnings(&self) -> Vec<String> {
-        warnings(self)
-    }
-}
-
-fn all(config: &Config) -> Vec<ConfigError> {
-    let mut checked = vec![
-        check_text("cluster.name", &config.cluster.name, 256),
-        check_text("node.name", &config.node.name, 253),
-        check_text("node.rack", &config.node.rack, 256),
-    ];
-    if !config.node.data_center.is_empty() {
-        checked.push(check_text("node.data_center", &config.node.data_center, 256));
-    }
-    checked.extend(config.cluster.seeds.iter().map(|seed| check_address("cluster.seeds", seed)));
-    checked.extend([
-        check_address("internode.address", &config.internode.address),
-        check_address("client.address", &config.client.address),
-        check_address("admin.address", &config.admin.address),
-    ]);
-    let advertised = [
-        ("internode.advertise", &config.internode.advertise),
-        ("client.advertise", &config.client.advertise),
-        ("tracing.otlp_address", &config.tracing.otlp_address),
-    ];
-    checked.extend(
-        advertised.into_iter().filter(|(_, at)| !at.is_empty()).map(|(key, at)| check_address(key, at)),
-    );
-    checked.push(parse_log_levels(&config.log.level).map(drop).or_else(|wrong| invalid("log.level", wrong)));
-    check_numbers(config, &mut checked);
-    checked.push(check_workers(config));
-    check_storage(&config.storage, &mut checked);
-    checked.extend([check_client_exposure(config), check_admin_exposure(config)]);
-    checked.into_iter().filter_map(Result::err).collect()
-}
-
-/// Returns warnings about settings that are valid but possibly unintended.
-fn warnings(config: &Config) -> Vec<String> {
-    let mut notes = Vec::new();
-    if config.cluster.seeds.is_empty() {
-        notes.push(
-            "cluster.seeds is empty: if it has no data, this node bootstraps a cluster of its own".to_owned(),
-        );
-    }
-    let dir = &config.node.data_dir;
-    if dir.is_relative() {
-        let shown = dir.display();
-        notes.push(format!(
-            "node.data_dir is the relative path {shown}, resolved against the server's working directory"
-        ));
-    }
-    let (statement, value) = (config.limits.statement_size_max, config.limits.value_size_max);
-    if statement < value {
-        notes.push(format!(
-            "limits.statement_size_max is {statement}, so no value can reach the {value} allowed by \
+        let mut notes = Vec::new();
+        if self.cluster.seeds.is_empty() {
+            notes.push(
+                "cluster.seeds is empty: if it has no data, this node bootstraps a cluster of its own"
+                    .to_owned(),
+            );
+        }
+        let dir = &self.node.data_dir;
+        if dir.is_relative() {
+            let shown = dir.display();
+            notes.push(format!(
+                "node.data_dir is the relative path {shown}, resolved against the server's working directory"
+            ));
+        }
+        let (statement, value) = (self.limits.statement_size_max, self.limits.value_size_max);
+        if statement < value {
+            notes.push(format!(
+                "limits.statement_size_max is {statement}, so no value can reach the {value} allowed by \
              limits.value_size_max"
-        ));
+            ));
+        }
+        if self.log.level.eq_ignore_ascii_case("off") {
+            notes.push("log.level is off: not even errors are logged".to_owned());
+        }
+        notes
     }
-    if config.log.level.eq_ignore_ascii_case("off") {
-        notes.push("log.level is off: not even errors are logged".to_owned());
-    }
-    notes
 }
 
 fn check_text(key: &'static str, value: &str, bytes_max: usize) -> Result<(), ConfigError> {

@@ -1,7 +1,7 @@
 //! Rendering of a `top` sample as a terminal dashboard or as plain text.
 
 use super::sample::{ClusterSample, NodeSample};
-use crate::render::format::{duration_us, lines, size};
+use crate::render::format::{duration_us, grid, size};
 use dunlin_terminal::printable;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -44,12 +44,10 @@ fn cells(node: &NodeSample) -> [String; COLUMNS.len()] {
 
 /// Renders a sample as plain text, for output that is not a terminal.
 pub fn text(sample: &ClusterSample) -> String {
-    let mut table = comfy_table::Table::new();
-    table.load_style(comfy_table::presets::NOTHING).set_header(COLUMNS.map(|(name, _)| name));
-    table.add_rows(sample.nodes.iter().map(cells));
+    let table = grid(COLUMNS.map(|(name, _)| name), sample.nodes.iter().map(cells));
     let remarks =
         sample.attention.iter().chain(&sample.under_way).map(|line| format!("\n{}", printable(line)));
-    (lines(&mut table) + &remarks.collect::<String>()).trim_end().to_owned()
+    (table + &remarks.collect::<String>()).trim_end().to_owned()
 }
 
 /// Dashboard state: the latest sample and the history of request rates.

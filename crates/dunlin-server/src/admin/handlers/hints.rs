@@ -37,7 +37,7 @@ fn target(node: &Node, h: &HintStats) -> HintTarget {
         state: state.to_owned(),
         count: h.count,
         bytes: h.bytes,
-        oldest_s: oldest_s(node, h),
+        oldest_s: h.oldest.map(|at| age_s(node, at)),
         rate_bytes: h.rate_bytes,
         eta_s: h.eta.as_secs(),
         delivered: h.delivered,
@@ -52,10 +52,6 @@ fn target(node: &Node, h: &HintStats) -> HintTarget {
         kept_ever: h.added,
         gone_ever: h.added - h.count,
     }
-}
-
-fn oldest_s(node: &Node, h: &HintStats) -> Option<u64> {
-    h.oldest.map(|at| age_s(node, at))
 }
 
 /// Pauses, resumes or truncates hints, for all targets or for one.
@@ -85,7 +81,7 @@ pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
         let mut put = |sample: MetricSample| all.push(sample.with("target", view.name_of(host)));
         put(MetricSample::gauge("hints", "Pending hints for a node that missed writes", of(|h| h.count)));
         put(MetricSample::gauge("hints_bytes", "Size of the pending hints", of(|h| h.bytes)));
-        let oldest = h.and_then(|h| oldest_s(node, h)).unwrap_or(0);
+        let oldest = h.and_then(|h| h.oldest).map_or(0, |at| age_s(node, at));
         put(MetricSample::gauge("hints_oldest_seconds", "Age of the oldest hint", oldest));
         put(MetricSample::counter("hints_delivered", "Hints delivered", of(|h| h.delivered)));
         put(MetricSample::counter(

@@ -275,7 +275,7 @@ impl AdminRoutes {
                 |a, snapshot, _| async move { storage::snapshot_node(&a.node, snapshot).await },
             )
             .run(api::SnapshotCluster, |a, snapshot, _| async move {
-                storage::snapshot_all(&a.node, snapshot).await
+                storage::take_snapshot(&a.node, snapshot, |_| true).await
             })
             .run(
                 api::ClearSnapshot,

@@ -19,11 +19,11 @@ use dunlin_query::yield_budget::KeyYieldBudget;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::Layout;
 use dunlin_storage::{Engine, EngineError, EngineProgress};
-use dunlin_store::table_of_directory;
+use dunlin_store::{run_job, table_of_directory};
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::{ConflictMode, Key, KeyRef, Record, TableDef, TableId, Token};
 use futures::{StreamExt, TryStreamExt, stream};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -55,17 +55,11 @@ pub(super) async fn start(
     tasks: &Arc<OperatorTasks>,
     RestoreParams { name, table, allow_missing_nodes }: RestoreParams,
 ) -> Result<TaskStatus, AdminError> {
-    let found = Arc::new(OnceLock::new());
-    let (slot, snapshot, wanted) = (found.clone(), name.clone(), table.clone());
-    let lookup = move |engine: &Engine| {
-        let _ = slot.set(find(engine, &snapshot, &wanted)?);
-        Ok(())
-    };
-    node.store.run(Box::new(lookup)).await.map_err(failed)?;
-    let Some(RestoreSource { tables, bytes, definition, metadata: about }) = found.get() else {
-        return Err(AdminError::Failed("the snapshot could not be read".to_owned()));
-    };
-    if let Some(about) = about {
+    let (snapshot, wanted) = (name.clone(), table.clone());
+    let found = run_job(&node.store, move |engine| find(engine, &snapshot, &wanted)).await.map_err(failed)?;
+    let RestoreSource { tables, bytes, definition, metadata } =
+        found.map_err(|error| failed(error.into()))?;
+    if let Some(about) = &metadata {
         let origin: SnapshotMetadata = serde_json::from_slice(about).map_err(|error| {
             AdminError::Failed(format!("cannot parse the metadata of snapshot {name}: {error}"))
         })?;
@@ -78,12 +72,9 @@ pub(super) async fn start(
             }
         }
     }
-    let target = match definition.as_str() {
-        "" => existing_table(node, &table)?,
-        definition => define::table(node, definition).await?,
-    };
-    let sizes = vec![(table.clone(), *bytes)];
-    let work = restore_job(node, name, table, tables.clone(), *bytes, target);
+    let target = define::table(node, &definition).await?;
+    let sizes = vec![(table.clone(), bytes)];
+    let work = restore_job(node, name, table, tables, bytes, target);
     tasks.start(node, api::Restore, sizes, work)
 }
 
@@ -111,19 +102,6 @@ fn find(engine: &Engine, name: &str, table: &str) -> Result<RestoreSource, Engin
         bytes: matching.iter().map(|kept| kept.bytes()).sum(),
         definition: engine.snapshot_table_definition(name, first.table)?,
         metadata: engine.snapshot_metadata(name)?,
-    })
-}
-
-/// Returns the existing table to restore into, for snapshots from older versions that did not record table
-/// definitions.
-fn existing_table(node: &Node, table: &str) -> Result<Arc<TableDef>, AdminError> {
-    let view = node.view();
-    let found = table.split_once('.').and_then(|(keyspace, name)| view.schema.shared_table(keyspace, name));
-    found.cloned().ok_or_else(|| {
-        AdminError::Conflict(format!(
-            "the snapshot was taken by an older version and does not contain the definition of {table}: \
-             create the table with its original definition, then restore again"
-        ))
     })
 }
 

@@ -26,7 +26,7 @@ pub(super) fn status(node: &Node) -> StatusResponse {
     let me = node.host();
     let seen = &topology.nodes;
     let layout = view.read_layout();
-    let owned = layout.map(|l| ownership(l)).unwrap_or_default();
+
     let own_load = load_bytes(node.store.engine());
     let internode = |n: &ObservedNode| {
         let member = view.layouts.iter().rev().find_map(|l| l.member(n.host));
@@ -52,7 +52,7 @@ pub(super) fn status(node: &Node) -> StatusResponse {
             obstacle: n.not_ready.filter(|_| n.up).map(|obstacle| obstacle.name().to_owned()),
             load_bytes: load,
             vnodes: layout.map_or(0, |l| l.vnodes_owned(n.host)),
-            owns: owned.get(&n.host).copied().unwrap_or(0.0),
+            owns: layout.map_or(0.0, |l| f64::from(l.vnodes_owned(n.host)) / f64::from(l.vnodes.get())),
             generation: n.generation,
             clock_ahead_us: n.clock_ahead_us,
             client: member.map(|m| m.client.to_string()).or_else(|| value(key::CLIENT)),
@@ -70,17 +70,11 @@ pub(super) fn status(node: &Node) -> StatusResponse {
     }
 }
 
-/// Returns the fraction of the ring for which each node is the first replica.
-fn ownership(layout: &Layout) -> BTreeMap<HostId, f64> {
-    let vnodes = f64::from(layout.vnodes.get());
-    layout.members.iter().map(|m| (m.host, f64::from(layout.vnodes_owned(m.host)) / vnodes)).collect()
-}
-
 /// Handles `info`: identity, state and key counters of this node.
 pub(super) fn info(node: &Node) -> InfoResponse {
     let view = node.view();
     let layout = view.newest_layout();
-    let (reads, writes) = client_requests(node);
+
     let stats = node.store.engine().stats();
     let obstacles = node.readiness.summary();
     InfoResponse {
@@ -101,8 +95,9 @@ pub(super) fn info(node: &Node) -> InfoResponse {
         layout_version: layout.map_or(0, |l| l.version),
         vnodes: view.read_layout().map_or(0, |l| l.vnodes_owned(node.host())),
         client_connections: node.client_connections(),
-        client_reads: reads,
-        client_writes: writes,
+        client_reads: node.total(|worker| &worker.coordinator.core().stats.reads),
+        client_writes: node.total(|worker| &worker.coordinator.core().stats.writes)
+            + node.total(|worker| &worker.coordinator.core().stats.forwarded_writes),
         hints: node.hints.count(),
         records_repaired: [&node.repairer.stats.records_sent, &node.repairer.stats.records_received]
             .iter()
@@ -115,13 +110,6 @@ pub(super) fn info(node: &Node) -> InfoResponse {
         store_failure: stats.failure,
         tables_incomplete: node.ranges.untrusted().len(),
     }
-}
-
-/// Returns the numbers of reads and of writes (including forwarded ones) coordinated by this node.
-pub(super) fn client_requests(node: &Node) -> (u64, u64) {
-    let reads = node.total(|worker| &worker.coordinator.core().stats.reads);
-    let writes = node.total(|worker| &worker.coordinator.core().stats.writes);
-    (reads, writes + node.total(|worker| &worker.coordinator.core().stats.forwarded_writes))
 }
 
 /// Handles `nodetool ring`: every vnode and its owner, in the version of the ring that reads currently use.

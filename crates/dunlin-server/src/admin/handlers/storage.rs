@@ -132,15 +132,12 @@ pub(super) async fn scrub(
 ) -> Result<TaskStatus, AdminError> {
     let tables = tables(node, scope)?;
     let sizes = sizes(node, &tables).await?;
-    tasks.start(node, api::Scrub, sizes, scrub_job(node, tables))
-}
-
-fn scrub_job(node: &Arc<Node>, tables: NamedTables) -> TaskBody<ScrubResult> {
-    let node = Arc::downgrade(node);
-    Box::new(move |engine, report| {
+    // The reference is weak, so that a queued scrub does not keep a stopped node alive.
+    let weak = Arc::downgrade(node);
+    let work: TaskBody<_> = Box::new(move |engine, report| {
         let mut done = Vec::new();
         for (table, name) in &tables {
-            let found = scrub_table(&node, engine, *table, name, &mut |step| report(name, step))?;
+            let found = scrub_table(&weak, engine, *table, name, &mut |step| report(name, step))?;
             let Some((corrupt_locations, scrubbed)) = found else { continue };
             done.push(ScrubbedTable {
                 table: name.clone(),
@@ -152,7 +149,8 @@ fn scrub_job(node: &Arc<Node>, tables: NamedTables) -> TaskBody<ScrubResult> {
             });
         }
         Ok(ScrubResult { tables_checked: tables.len(), scrubbed: done })
-    })
+    });
+    tasks.start(node, api::Scrub, sizes, work)
 }
 
 /// Handles `cleanup`: starts deleting the token ranges that this node no longer owns, provided that their
@@ -211,13 +209,8 @@ pub(super) async fn snapshot_node(
     found.ok_or_else(|| AdminError::Failed(format!("snapshot {name} was deleted right after it was taken")))
 }
 
-/// Handles `snapshot` for every member.
-pub(super) async fn snapshot_all(node: &Node, params: SnapshotParams) -> Result<ClusterSnapshot, AdminError> {
-    take_snapshot(node, params, |_| true).await
-}
-
 /// Snapshots all tables on the selected members.
-async fn take_snapshot(
+pub(super) async fn take_snapshot(
     node: &Node,
     params: SnapshotParams,
     is_selected: impl Fn(HostId) -> bool,

@@ -1,4 +1,4 @@
-//! Signals that shut down a local cluster.
+//! Signals that stop a local cluster or a benchmark.
 
 use std::io::IsTerminal;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -12,16 +12,20 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Installs the signal handlers.
+    /// Installs the signal handlers; that of SIGHUP only if `with_hangup`.
     ///
     /// # Errors
     ///
     /// Fails if a handler cannot be registered.
-    pub fn new() -> std::io::Result<Signals> {
+    pub fn new(with_hangup: bool) -> std::io::Result<Signals> {
         Ok(Signals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hangup: if hangups_are_ignored() { None } else { Some(signal(SignalKind::hangup())?) },
+            hangup: if !with_hangup || hangups_are_ignored() {
+                None
+            } else {
+                Some(signal(SignalKind::hangup())?)
+            },
         })
     }
 
