@@ -45,7 +45,6 @@ impl Settings {
         timeout: Duration,
     ) -> anyhow::Result<Settings> {
         let file = ClientConfigFile::load(options.client_config.as_deref())?;
-
         let nodes = match options.host.as_slice() {
             [] => match file.pick(None, "DUNLIN_HOST", "hosts")? {
                 Some(NodeList(nodes)) => nodes,

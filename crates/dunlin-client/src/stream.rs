@@ -5,13 +5,14 @@ use crate::tls::{self, ClientTls};
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 
+/// The stream of a connection, with or without TLS.
 pub(crate) type MaybeTlsStream = Box<dyn NodeStream>;
 
 /// A byte stream over a TCP socket.

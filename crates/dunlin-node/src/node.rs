@@ -11,7 +11,7 @@ use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::handler::NodeHandler;
 use crate::maintenance::archive::Archiver;
-use crate::maintenance::{auto_snapshot, fold, tree_checkpoints};
+use crate::maintenance::{auto_snapshot, fold_loop, save_trees, save_trees_loop};
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
 use crate::settings::{self, VERSION};
@@ -166,11 +166,11 @@ impl Node {
         self.spawn_background("worker-ports", routing);
         self.spawn_background("repair", self.repairer.clone().run());
         self.spawn_background("verify-trees", self.repairer.clone().verify_trees());
-        let checkpoints = tree_checkpoints::run(self.store.clone(), self.runtime.clone());
+        let checkpoints = save_trees_loop(self.store.clone(), self.runtime.clone());
         self.spawn_background("save-trees", checkpoints);
         let other_workers = self.workers.iter().skip(1).map(|worker| worker.runtime.clone()).collect();
         self.spawn_background("purge", self.purge.clone().run(self.membership.clone(), other_workers));
-        self.spawn_background("fold", fold::run(self.coordinator().clone()));
+        self.spawn_background("fold", fold_loop(self.coordinator().clone()));
         let recovery =
             dunlin_cas::recovery::run(self.main().clients.proposer.clone(), self.readiness.clone());
         self.spawn_background("paxos-recovery", recovery);
@@ -287,7 +287,7 @@ impl Node {
         NodeHandler::wait_idle(&self.runtime, &handlers).await;
         let hints = self.hints.clone();
         blocking(&*self.runtime, move || hints.close()).await;
-        tree_checkpoints::save(&*self.store).await;
+        save_trees(&*self.store).await;
         match self.store.close().await {
             Ok(()) => blocking(&*self.runtime, self.final_save()).await.unwrap_or_default(),
             Err(error) => tracing::error!(%error, "failed to make the last writes durable"),

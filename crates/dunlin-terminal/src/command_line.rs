@@ -1,6 +1,8 @@
-//! Command-line parsing that prints help and usage errors through this crate's non-panicking output, and man pages.
+//! Command-line parsing that prints help and usage errors through this crate's non-panicking output, man pages,
+//! and the exit status and error report of a command.
 
-use crate::{Format, errln, finish_as, outln};
+use crate::output::{self, StdoutError};
+use crate::{errln, outln, printable};
 use anyhow::Context;
 use clap::Parser;
 use std::ffi::{OsStr, OsString};
@@ -31,7 +33,7 @@ fn report_parse_error(command: &str, error: &clap::Error, json: bool) -> ExitCod
     }
     let status = ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
     if json {
-        errln!("{}", crate::status::error_json(text.to_string().trim_end()));
+        errln!("{}", error_json(text.to_string().trim_end()));
     } else {
         // Without colours, whose control characters `errln!` would escape.
         errln!("{}", text.to_string().trim_end());
@@ -66,14 +68,80 @@ pub fn write_manpages(command: clap::Command, dir: &Path) -> anyhow::Result<()> 
     Ok(crate::outln!("wrote {} and a page for each subcommand", dir.join(name + ".1").display())?)
 }
 
+/// Output format of a command.
+#[derive(clap::ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Format {
+    /// Human-readable text.
+    Text,
+    /// Machine-readable JSON.
+    Json,
+}
+
+/// Converts a subcommand's result into an exit status, reporting errors as text; see [`finish_as`].
+pub fn finish(command: &str, done: anyhow::Result<ExitCode>) -> ExitCode {
+    finish_as(command, Format::Text, done)
+}
+
+/// Flushes standard output and converts a subcommand's result into an exit status. A failure to write the
+/// output also fails the command, unless it is a broken pipe. Errors are printed on standard error, as a line
+/// or as an object `{"error": "..."}`.
+pub fn finish_as(command: &str, format: Format, done: anyhow::Result<ExitCode>) -> ExitCode {
+    match done.and_then(|status| Ok(output::write_output(&[]).map(|()| status)?)) {
+        Ok(status) => status,
+        Err(error) if error.downcast_ref().is_some_and(StdoutError::is_broken_pipe) => ExitCode::SUCCESS,
+        Err(error) => {
+            match format {
+                Format::Text => errln!("{command}: {}", lines(&explain(&error))),
+                Format::Json => errln!("{}", error_json(&explain(&error))),
+            }
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Formats an error as the JSON object `{"error": "..."}`.
+fn error_json(error: &str) -> String {
+    serde_json::json!({ "error": error }).to_string()
+}
+
+/// Escapes control characters in multi-line text, keeping the line breaks.
+fn lines(text: &str) -> String {
+    text.lines().map(printable).collect::<Vec<_>>().join("\n")
+}
+
+/// Formats an error and its causes on one line, skipping a cause that the text already ends with.
+pub fn explain(error: &anyhow::Error) -> String {
+    error.chain().skip(1).map(ToString::to_string).fold(error.to_string(), |text, cause| {
+        if text.ends_with(&cause) { text } else { format!("{text}: {cause}") }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use anyhow::{Context, anyhow};
 
     #[test]
     fn json_format_is_detected_in_any_position() {
         let asked = |line: &str| requests_json(line.split(' ').map(OsString::from));
         assert!(asked("nodetool --format json frobnicate") && asked("nodetool x --format=json"));
         assert!(!asked("nodetool json --format") && !asked("nodetool --format text json"));
+    }
+
+    #[test]
+    fn causes_are_not_repeated() {
+        let error = anyhow!("no room").context("writing x: no room").context("saving");
+        assert_eq!(explain(&error), "saving: writing x: no room");
+        assert_eq!(explain(&Err::<(), _>(anyhow!("b")).context("a").unwrap_err()), "a: b");
+    }
+
+    #[test]
+    fn an_error_is_one_object() {
+        assert_eq!(error_json("no \"x\"\n\u{1b}"), r#"{"error":"no \"x\"\n\u001b"}"#);
+    }
+
+    #[test]
+    fn control_characters_in_errors_are_escaped() {
+        assert_eq!(lines("at 1:\n\u{1b}[2Jx"), "at 1:\n\\x1b[2Jx");
     }
 }

@@ -16,15 +16,13 @@ mod command_line;
 mod environment;
 mod output;
 mod progress;
-mod status;
 
-pub use command_line::{parse, write_manpages};
+pub use command_line::{Format, explain, finish, finish_as, parse, write_manpages};
 pub use environment::{InvalidVariable, variable};
 pub use output::{
     BufferedStdout, StdoutError, is_bidi_control, printable, write_error_line, write_line, write_output,
 };
 pub use progress::ProgressReporter;
-pub use status::{Format, explain, finish, finish_as};
 
 /// Writes a line to standard output, ignoring a closed pipe. Evaluates to a `Result`, to be propagated with `?`.
 #[macro_export]

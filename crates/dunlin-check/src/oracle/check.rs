@@ -1,11 +1,10 @@
 //! Applies the consistency rules to each key, in a single sweep over time.
 
 use super::assumptions::{CheckAssumptions, ReplicaReach, ReplicationFactors};
-use super::bits::WriteBitSet;
 use super::history::{
     Basis, HistoryRead, HistoryWrite, KeyId, RunHistory, TableMode, WriteOutcome, value_of, write_of,
 };
-use super::past::Pasts;
+use super::past::{Pasts, WriteBitSet};
 use super::rule::{Rule, Violation};
 use dunlin_types::Consistency;
 use dunlin_types::consistency::majority;

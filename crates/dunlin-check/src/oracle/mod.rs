@@ -10,7 +10,6 @@
 //! write invoked before it completed. Keys written only with contexts are checked exactly.
 
 mod assumptions;
-mod bits;
 mod check;
 mod history;
 mod past;

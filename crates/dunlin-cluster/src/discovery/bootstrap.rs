@@ -18,8 +18,7 @@
 //! and then bootstraps. Cluster members keep contacting down members, about once per second in total, so a
 //! node that lost its data and is its own only seed is contacted during its listening period.
 
-use crate::discovery::ADDRESSES_MAX;
-use crate::discovery::contacts::ContactFailure;
+use crate::discovery::{ADDRESSES_MAX, ContactFailure};
 use crate::error::ExchangeError;
 use crate::layout::exchange::LayoutExchange;
 use crate::membership::peers::{CALL_TIMEOUT, PeerClient};

@@ -86,7 +86,6 @@ impl Membership {
         let callbacks = Arc::new(callbacks);
         let core = MembershipCore::new(parts, chain, &acceptor, callbacks.clone(), callbacks);
         let (status, peers) = (ClusterStatus::new(&core), PeerClient::new(&core));
-
         let layout_store = LayoutStore::new(&core);
         let layout_exchange = LayoutExchange::new(&core, &peers);
         let highest_round = acceptor.promised().round;
@@ -101,7 +100,6 @@ impl Membership {
             topology: Topology::new(&core, &layout_store, &status),
             schema: SchemaChanges::new(&core, &proposer, &layout_store),
             gossiper: Gossiper::new(&core, &peers, &fetcher, &status),
-
             core,
             status,
             peers,

@@ -1,6 +1,6 @@
 //! Membership requests to other nodes, and the record of their failures and rejections.
 
-use crate::discovery::contacts::ContactFailure;
+use crate::discovery::ContactFailure;
 use crate::error::ExchangeError;
 use crate::membership::shared::MembershipCore;
 use crate::message::{MembershipMessage, MembershipRejection, gossiped_value};

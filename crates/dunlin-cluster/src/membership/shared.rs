@@ -6,9 +6,8 @@
 
 use crate::clocks::ClusterClock;
 use crate::data_directory::LAYOUTS;
-use crate::discovery::DiscoveryState;
-use crate::discovery::contacts::Contacts;
 use crate::discovery::seeds::Seeds;
+use crate::discovery::{Contacts, DiscoveryState};
 use crate::error::{ExchangeError, MetadataError};
 use crate::identity::Identity;
 use crate::membership::parts::SchemaSink;

@@ -7,7 +7,6 @@ mod level;
 mod sections;
 mod size;
 mod validate;
-mod workers;
 
 pub use error::{ConfigError, nearest};
 pub use level::parse_log_levels;

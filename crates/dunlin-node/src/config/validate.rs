@@ -1,7 +1,7 @@
 //! Validation of configuration values.
 
 use super::error::ConfigError;
-use super::workers::{WORKERS_MAX, port_of};
+use super::sections::{WORKERS_MAX, port_of};
 use super::{Config, Size, StorageSection, parse_log_levels};
 use dunlin_types::limits;
 use std::net::{IpAddr, SocketAddr};
@@ -76,7 +76,7 @@ impl Config {
         if statement < value {
             notes.push(format!(
                 "limits.statement_size_max is {statement}, so no value can reach the {value} allowed by \
-             limits.value_size_max"
+                 limits.value_size_max"
             ));
         }
         if self.log.level.eq_ignore_ascii_case("off") {

@@ -2,7 +2,7 @@
 // This module inspects real files, host names and ports.
 #![allow(clippy::disallowed_methods)]
 
-use super::advertised;
+use super::resolve::{advertised, check_advertised};
 use super::tls::{Credentials, now};
 use crate::admin::AdminGuard;
 use crate::config;
@@ -223,10 +223,10 @@ fn workers(config: &Config, runs: bool, report: &mut ConfigReport) {
 
 /// Checks that other nodes can reach this node at its advertised address.
 fn check_reachability(config: &Config, seeds: &[SocketAddr], report: &mut ConfigReport) {
-    let advertised = advertised::advertised(config);
+    let advertised = advertised(config);
     // An unresolvable name has already been reported.
     let Ok(address) = resolve(&advertised.text) else { return };
-    report.problems.extend(advertised::check(&advertised, address, &config.cluster.seeds, seeds).err());
+    report.problems.extend(check_advertised(&advertised, address, &config.cluster.seeds, seeds).err());
 }
 
 fn resolve(address: &str) -> Result<SocketAddr, String> {

@@ -6,7 +6,6 @@
 // This module deliberately calls the operating system directly.
 #![allow(clippy::disallowed_methods)]
 
-mod advertised;
 mod check;
 mod otlp;
 mod resolve;

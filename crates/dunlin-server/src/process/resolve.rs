@@ -1,7 +1,6 @@
 //! Host name resolution. The node's own addresses are resolved once at startup; seeds are resolved repeatedly
 //! ([`SystemResolver`]).
 
-use super::advertised;
 use anyhow::{Context, bail};
 use dunlin_cluster::NameResolver;
 use dunlin_node::config::Config;
@@ -30,7 +29,7 @@ impl NameResolver for SystemResolver {
 
 /// Resolves the node's own addresses in the configuration to IP literals and checks the advertised address.
 pub(super) async fn addresses(mut config: Config) -> anyhow::Result<Config> {
-    let configured = advertised::advertised(&config);
+    let configured = advertised(&config);
     for (key, value) in [
         ("internode.address", &mut config.internode.address),
         ("internode.advertise", &mut config.internode.advertise),
@@ -42,9 +41,9 @@ pub(super) async fn addresses(mut config: Config) -> anyhow::Result<Config> {
             *value = resolve(value).await.with_context(|| key.to_owned())?.to_string();
         }
     }
-    let literal = advertised::advertised(&config).text.parse().context("internode.address")?;
+    let literal = advertised(&config).text.parse().context("internode.address")?;
     let seeds: Vec<SocketAddr> = config.cluster.seeds.iter().filter_map(|seed| seed.parse().ok()).collect();
-    advertised::check(&configured, literal, &config.cluster.seeds, &seeds).map_err(anyhow::Error::msg)?;
+    check_advertised(&configured, literal, &config.cluster.seeds, &seeds).map_err(anyhow::Error::msg)?;
     Ok(config)
 }
 
@@ -65,5 +64,100 @@ async fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
             bail!("cannot resolve {address}: {reason}");
         }
         sleep(RETRY).await;
+    }
+}
+
+/// Internode address that this node advertises to other nodes.
+pub(super) struct Advertised {
+    /// Configuration key that the address comes from.
+    pub(super) key: &'static str,
+    /// Address as configured, before name resolution.
+    pub(super) text: String,
+}
+
+pub(super) fn advertised(config: &Config) -> Advertised {
+    match config.internode.advertise.as_str() {
+        "" => Advertised { key: "internode.address", text: config.internode.address.clone() },
+        text => Advertised { key: "internode.advertise", text: text.to_owned() },
+    }
+}
+
+/// Rejects an advertised address at which other nodes cannot reach this node; the error names the setting to
+/// change. `address` is the resolved advertised address, and `known` the seed addresses that have been
+/// resolved.
+pub(super) fn check_advertised(
+    advertised: &Advertised,
+    address: SocketAddr,
+    seeds: &[String],
+    known: &[SocketAddr],
+) -> Result<(), String> {
+    let Advertised { key, text } = advertised;
+    if address.ip().is_unspecified() {
+        return Err(format!(
+            "{key} is {text}, a wildcard address: set internode.advertise to the address at which other \
+             nodes can reach this node"
+        ));
+    }
+    if address.port() == 0 {
+        return Err(format!("{key} is {text}: other nodes need a fixed port; specify one, such as 7000"));
+    }
+    if !address.ip().is_loopback() {
+        return Ok(());
+    }
+    let local = |name: &str| name.parse::<SocketAddr>().is_ok() || name.starts_with("localhost:");
+    if !local(text) && !seeds.is_empty() {
+        return Err(format!(
+            "{key} is {text}, which this machine resolves to {address}, a loopback address that other \
+             machines cannot reach (Debian's /etc/hosts has such an entry): set internode.advertise, or \
+             {key}, to the machine's network address"
+        ));
+    }
+    if let Some(seed) = known.iter().find(|seed| !seed.ip().is_loopback()) {
+        return Err(format!(
+            "{key} is {text}, a loopback address, but the seed {seed} is not, so the two cannot reach each \
+             other: set internode.advertise, or {key}, to this machine's network address"
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn checked(text: &str, address: &str, seeds: &[&str]) -> String {
+        let advertised = Advertised { key: "internode.address", text: text.into() };
+        let known: Vec<SocketAddr> = seeds.iter().filter_map(|seed| seed.parse().ok()).collect();
+        let seeds: Vec<String> = seeds.iter().map(|seed| (*seed).to_owned()).collect();
+        check_advertised(&advertised, address.parse().unwrap(), &seeds, &known).err().unwrap_or_default()
+    }
+
+    #[test]
+    fn unreachable_address_is_rejected_with_the_setting_to_change() {
+        for (text, address, seeds) in [
+            ("0.0.0.0:7000", "0.0.0.0:7000", &[][..]),
+            ("[::]:7000", "[::]:7000", &["10.0.0.1:7000"]),
+            ("n1:7000", "127.0.1.1:7000", &["n1:7000"]),
+            ("127.0.0.1:7000", "127.0.0.1:7000", &["127.0.0.1:7000", "10.0.0.2:7000"]),
+        ] {
+            let message = checked(text, address, seeds);
+            assert!(
+                message.contains("set internode.advertise") && message.contains(text),
+                "{text}: {message:?}"
+            );
+        }
+        assert!(checked("10.0.0.1:0", "10.0.0.1:0", &[]).contains("port"));
+    }
+
+    #[test]
+    fn single_machine_clusters_and_lone_nodes_are_accepted() {
+        for (text, address, seeds) in [
+            ("127.0.0.1:7000", "127.0.0.1:7000", &["127.0.0.2:7000"][..]),
+            ("localhost:7000", "127.0.0.1:7000", &["localhost:7001"]),
+            ("n1:7000", "127.0.1.1:7000", &[]),
+            ("n1:7000", "10.0.0.1:7000", &["n2:7000"]),
+        ] {
+            assert_eq!(checked(text, address, seeds), "", "{text}");
+        }
     }
 }

@@ -13,7 +13,7 @@ mod readiness;
 mod reconcile;
 mod resync;
 
-use crate::discovery::contacts::Contacts;
+use crate::discovery::Contacts;
 use crate::discovery::seeds::Seeds;
 use crate::message::common_revision;
 use crate::rollback::state::RollbackState;

@@ -5,7 +5,6 @@
 //! units. Series that alerts may use are created at startup with value 0, because Prometheus would miss the
 //! first event of a series that appears only with that event.
 
-mod recent_latency;
 mod requests;
 mod sample;
 
@@ -20,6 +19,7 @@ use prometheus_client::registry::{Registry, Unit};
 use requests::Recorded;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Metrics registry of one node, with the latency histograms and error counters of all its workers.
 pub struct Metrics {
@@ -61,12 +61,49 @@ impl Metrics {
     }
 }
 
+/// Interval between snapshots of the latency histograms. Recent latencies are measured from the second-newest
+/// snapshot.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Recent latencies are derived from the histograms, which cover every statement, so they cost no work per statement.
+impl Metrics {
+    /// Saves a snapshot of the latency histograms if the last one is at least a minute old, as the baseline
+    /// for recent latencies. Call it every few seconds.
+    pub fn checkpoint(&self, now: MonoTime) {
+        let mut checkpoints = self.checkpoints.lock();
+        if checkpoints.back().is_none_or(|(at, _)| now.since(*at) >= CHECKPOINT_INTERVAL) {
+            checkpoints.push_back((now, self.latencies()));
+            if checkpoints.len() > 2 {
+                checkpoints.pop_front();
+            }
+        }
+    }
+
+    /// Returns the latencies of the last one to two minutes, and the exact length of that window.
+    pub fn recent_latencies(&self, now: MonoTime) -> (ByOperation, Duration) {
+        let mut all = self.latencies();
+        let checkpoints = self.checkpoints.lock();
+        let Some((at, before)) = checkpoints.front() else { return (all, Duration::ZERO) };
+        for (operation, latencies) in &mut all {
+            if let Some(before) = before.get(operation) {
+                *latencies = latencies.since(before);
+            }
+        }
+        (all, now.since(*at))
+    }
+
+    /// Returns the latencies of all statements since the node started.
+    pub fn latencies(&self) -> ByOperation {
+        Recorded::sum(&self.workers).by_operation()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_replication::load::latencies::LatencyBuckets;
     use dunlin_transport::Lane;
     use dunlin_types::{Consistency, ErrorCode};
-    use std::time::Duration;
 
     fn has(text: &str, line: &str) {
         assert!(text.lines().any(|l| l == line), "{line} in\n{text}");
@@ -136,5 +173,29 @@ mod tests {
         ] {
             has(&text, line);
         }
+    }
+
+    #[test]
+    fn recent_latencies_exclude_old_requests() {
+        let worker = Arc::<RequestMetrics>::default();
+        let metrics = Metrics::new(&Meters::default(), vec![worker.clone()]);
+        let at = |second| MonoTime(0).after(Duration::from_secs(second));
+        let request = |operation, level, ms| {
+            worker.client_request(operation, Some(level), Duration::from_millis(ms), None);
+        };
+        metrics.checkpoint(at(0));
+        request("put", Consistency::Quorum, 60_000);
+        metrics.checkpoint(at(5));
+        assert_eq!(metrics.recent_latencies(at(6)).0["put"].count(), 1);
+        metrics.checkpoint(at(60));
+        metrics.checkpoint(at(120));
+        request("put", Consistency::One, 3);
+        request("put", Consistency::Quorum, 3);
+        request("get", Consistency::One, 1);
+        let (recent, over) = metrics.recent_latencies(at(125));
+        assert_eq!((recent["put"].count(), recent["get"].count(), over), (2, 1, Duration::from_secs(65)));
+        let mut expected = LatencyBuckets::default();
+        expected.add(Duration::from_millis(3), 2);
+        assert_eq!(recent["put"], expected);
     }
 }

@@ -26,7 +26,6 @@ pub(super) fn status(node: &Node) -> StatusResponse {
     let me = node.host();
     let seen = &topology.nodes;
     let layout = view.read_layout();
-
     let own_load = load_bytes(node.store.engine());
     let internode = |n: &ObservedNode| {
         let member = view.layouts.iter().rev().find_map(|l| l.member(n.host));
@@ -74,7 +73,6 @@ pub(super) fn status(node: &Node) -> StatusResponse {
 pub(super) fn info(node: &Node) -> InfoResponse {
     let view = node.view();
     let layout = view.newest_layout();
-
     let stats = node.store.engine().stats();
     let obstacles = node.readiness.summary();
     InfoResponse {

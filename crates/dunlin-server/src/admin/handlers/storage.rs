@@ -10,7 +10,7 @@ use dunlin_admin::{
 };
 use dunlin_node::Node;
 use dunlin_node::maintenance::scrub::scrub_table;
-use dunlin_node::maintenance::{auto_snapshot, fold, snapshot_metadata};
+use dunlin_node::maintenance::{auto_snapshot, fold_tables, snapshot_metadata};
 use dunlin_repair::cleanup::CleanupPlan;
 use dunlin_replication::coordinator::snapshot_cluster;
 use dunlin_replication::replica::store::SnapshotRequest;
@@ -79,7 +79,7 @@ pub(super) async fn compact(
     let tables = tables(node, scope)?;
     let sizes = sizes(node, &tables).await?;
     let folded = with_elements(node, &tables);
-    let fold = Box::pin(fold::fold_tables(node.coordinator().clone(), folded.clone()));
+    let fold = Box::pin(fold_tables(node.coordinator().clone(), folded.clone()));
     let work: TaskBody<_> = Box::new(move |engine, report| {
         // The rows that were just folded are in the memtables.
         folded.into_iter().try_for_each(|table| engine.flush(Some(table)))?;

@@ -26,7 +26,6 @@
 
 mod guard;
 mod metrics_format;
-mod page;
 
 pub use guard::AdminGuard;
 pub(crate) use guard::host_names;
@@ -36,7 +35,7 @@ use crate::admin::handlers::AdminApi;
 use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
-use axum::response::{IntoResponse, Response};
+use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use bytes::Bytes;
@@ -56,6 +55,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use uuid::Uuid;
 
 /// Timeout for an admin request; long enough to flush or drain a large amount of data.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -115,7 +115,7 @@ pub async fn serve(
         query_permits: Arc::new(Semaphore::new(QUERIES_MAX)),
     });
     let app = Router::new()
-        .route("/", get(page::page))
+        .route("/", get(page))
         .route("/metrics", get(metrics))
         .merge(uploads())
         // A layer wraps only the routes added before it, and the last layer runs first: the guard rejects a
@@ -286,6 +286,28 @@ fn is_rounded(number: &Number) -> bool {
     size.is_some_and(|size| size > EXACT_MAX)
 }
 
+const PAGE: &str = include_str!("page.html");
+/// Placeholder in the page that is replaced with the per-response nonce.
+const NONCE: &str = "nonce=\"NONCE\"";
+
+/// Serves the read-only status page: a single file that fetches JSON from the admin port and displays it.
+///
+/// The page shows untrusted strings, such as node names. It inserts them as text only, and its content
+/// security policy allows only the styles and scripts that carry the nonce of the same response.
+async fn page() -> impl IntoResponse {
+    let nonce = Uuid::new_v4().simple().to_string();
+    let policy = format!(
+        "default-src 'none'; style-src 'nonce-{nonce}'; script-src 'nonce-{nonce}'; connect-src 'self'; base-uri 'none'; \
+         form-action 'none'; frame-ancestors 'none'"
+    );
+    let headers = [
+        (header::CONTENT_SECURITY_POLICY, policy),
+        (header::CACHE_CONTROL, "no-store".to_owned()),
+        (header::REFERRER_POLICY, "no-referrer".to_owned()),
+    ];
+    (headers, Html(PAGE.replace(NONCE, &format!("nonce=\"{nonce}\""))))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -296,5 +318,24 @@ mod tests {
         let value = json!({ "a": [u64::MAX, 1_u64 << 53, (1_u64 << 53) + 1], "b": { "c": i64::MIN, "d": 0.5, "e": -1 } });
         let text = r#"{"a":["18446744073709551615",9007199254740992,"9007199254740993"],"b":{"c":"-9223372036854775808","d":0.5,"e":-1}}"#;
         assert_eq!(stringify(value).to_string(), text);
+    }
+
+    #[test]
+    fn page_is_small_and_self_contained() {
+        assert!(PAGE.len() < 40_000, "{} bytes", PAGE.len());
+        assert_eq!(PAGE.matches(NONCE).count(), 2, "a style and a script");
+        for outside in ["http:", "https:", "src=", "<link", "@import", "url(", "import("] {
+            assert!(!PAGE.contains(outside), "{outside} in the page");
+        }
+    }
+
+    /// Untrusted strings are inserted as text, never as markup, and the page sends no mutating requests.
+    #[test]
+    fn page_inserts_no_markup_and_is_read_only() {
+        for way in
+            ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "method:", "POST"]
+        {
+            assert!(!PAGE.contains(way), "{way} in the page");
+        }
     }
 }
