@@ -37,7 +37,8 @@ impl SchemaSink for EngineTables {
         tables: Vec<TableId>,
         view: &View,
     ) -> BoxFuture<'static, Result<(), MetadataError>> {
-        let (store, now) = (self.store.clone(), self.runtime.wall());
+        let store = self.store.clone();
+        let now = self.runtime.wall();
         let metadata = self.auto_snapshot.then(|| {
             serde_json::to_vec(&members_only(view)).expect("snapshot metadata always serialises to JSON")
         });

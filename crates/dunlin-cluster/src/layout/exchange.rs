@@ -132,7 +132,8 @@ async fn adopt_cluster(core: Arc<MembershipCore>, mut chain: LayoutChain) -> Res
     // Stage a requested replacement in the first saved chain, so that it survives a restart.
     core.state.lock().stage_replacement(&mut chain)?;
     check_ring_settings(core.settings.vnodes, core.settings.partitioner, &chain)?;
-    let (cluster, saver) = (chain.cluster(), core.clone());
+    let cluster = chain.cluster();
+    let saver = core.clone();
     let chain = core.run_blocking(move || saver.save_first_chain(&chain).map(|()| chain)).await?;
     core.update_state(|state| {
         debug_assert!(state.chain.is_none(), "a node enters only one cluster");

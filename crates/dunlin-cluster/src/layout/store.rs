@@ -54,7 +54,8 @@ impl LayoutStore {
         loop {
             self.core.save_now.notified().await;
             let Some(draft) = self.core.state.lock().draft.clone() else { continue };
-            let (fs, chain) = (self.core.fs.clone(), draft.clone());
+            let fs = self.core.fs.clone();
+            let chain = draft.clone();
             match self.core.run_blocking(move || Ok(LAYOUTS.save(&*fs, &chain)?)).await {
                 // Changes made to the draft during the write are saved in the next iteration.
                 Ok(()) => self.core.update_state(|state| {

@@ -99,7 +99,9 @@ impl Membership {
         message: ChainMessage,
         name: &str,
     ) -> Result<MembershipMessage, ExchangeError> {
-        let (from, address, replaces) = (message.from, message.address, message.replaces.clone());
+        let from = message.from;
+        let address = message.address;
+        let replaces = message.replaces.clone();
         self.core.state.lock().check_name(from, name)?;
         // Merge the peer's layouts first: a newer layout may have freed the name.
         self.layout_exchange.merge_chain(message, false).await?;

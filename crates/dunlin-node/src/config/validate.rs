@@ -72,7 +72,8 @@ impl Config {
                 "node.data_dir is the relative path {shown}, resolved against the server's working directory"
             ));
         }
-        let (statement, value) = (self.limits.statement_size_max, self.limits.value_size_max);
+        let statement = self.limits.statement_size_max;
+        let value = self.limits.value_size_max;
         if statement < value {
             notes.push(format!(
                 "limits.statement_size_max is {statement}, so no value can reach the {value} allowed by \

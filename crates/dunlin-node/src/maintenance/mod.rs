@@ -22,11 +22,13 @@ const FOLD_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 /// Folds collections as the purge horizons advance, until the task is aborted (`docs/decisions/folding.md`).
 pub(crate) async fn fold_loop(coordinator: Coordinator) {
-    let (core, mut folded_until) = (coordinator.core(), BTreeMap::new());
+    let core = coordinator.core();
+    let mut folded_until = BTreeMap::new();
     loop {
         core.runtime.sleep(FOLD_INTERVAL_MIN.max(core.config.repair.purge_margin / 4)).await;
         // Rebuilt in every round, so that it forgets dropped tables and lost vnodes.
-        let (view, previous) = (core.views.load(), std::mem::take(&mut folded_until));
+        let view = core.views.load();
+        let previous = std::mem::take(&mut folded_until);
         for table in view.tables().filter(|table| table.def.has_multi_cell_columns()) {
             for vnode in view.owned(table) {
                 let id = (table.def.id, vnode.range.first);
