@@ -148,7 +148,7 @@ mod tests {
     fn lost_schema_drops_no_tables() {
         let fs = Arc::new(dunlin_testkit::fs::MemFs::new());
         let engine = Engine::open(fs, EngineOptions::small()).unwrap();
-        assert_eq!(open(&engine, &Schema::default()), Ok(Vec::new()));
+        assert_eq!(open(&engine, &Schema::default()).unwrap(), []);
         let schema = default_schema((Micros(1), HostId::from_words(1, 1)), 7, 3);
         open(&engine, &schema).unwrap();
         assert!(open(&engine, &Schema::default()).is_err());
@@ -160,10 +160,10 @@ mod tests {
             TableDef { name: "t".into(), id: TableId(8), ..schema.table("dunlin", "kv").unwrap().clone() };
         other.set_keyspace("dunlin", (Micros(2), host), schema.keyspace("dunlin").cloned());
         other.set_table("dunlin", "t", (Micros(2), host), Some(def));
-        assert_eq!(open(&engine, &other), Ok(Vec::new()));
+        assert_eq!(open(&engine, &other).unwrap(), []);
         assert_eq!(engine.tables(), [TableId(7), TableId(8)]);
         assert_eq!(orphaned(&engine, &other), [(TableId(7), "tables/dunlin/kv".to_owned())]);
         other.set_table("dunlin", "kv", (Micros(3), host), None);
-        assert_eq!(open(&engine, &other), Ok(vec![TableId(7)]), "an explicitly dropped table is removed");
+        assert_eq!(open(&engine, &other).unwrap(), vec![TableId(7)], "an explicitly dropped table is removed");
     }
 }
