@@ -26,6 +26,8 @@ const LOG_TARGETS: &[&str] = &[
     "dunlin_native",
     "dunlin_node",
     "dunlin_query",
+    "dunlin_ranges",
+    "dunlin_repair",
     "dunlin_replication",
     "dunlin_ring",
     "dunlin_server",

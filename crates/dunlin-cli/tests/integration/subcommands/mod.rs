@@ -141,12 +141,13 @@ fn json_output_reports_results_and_errors() {
 
 #[test]
 fn a_last_write_wins_table_has_no_context() {
-    let (host, _) = serving("shop\tm\tid\tbigint\tx\tdouble\tlast_write_wins", |statement| {
-        Some(match statement.starts_with("SELECT x FROM") {
-            true => "COLUMNS\tx\nROW\t1.5\nEND\trows=1\n".to_owned(),
-            false => "OK\n".to_owned(),
-        })
-    });
+    let (host, _) =
+        serving("shop\tm\tid bigint partition_key, x double regular\tlast_write_wins", |statement| {
+            Some(match statement.starts_with("SELECT x FROM") {
+                true => "COLUMNS\tx\nROW\t1.5\nEND\trows=1\n".to_owned(),
+                false => "OK\n".to_owned(),
+            })
+        });
     let json = ["--table", "shop.m", "--format", "json", "--host", &host];
     let run = |arguments: &[&str]| outcome(&dunlin(&[arguments, &json[..]].concat())).1;
     assert_eq!(run(&["get", "7"]).trim_end(), r#"{"key":7,"values":[1.5],"context":null}"#);
