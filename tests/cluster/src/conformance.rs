@@ -74,9 +74,9 @@ async fn changes_follow_arrival_and_resume_after_any_entry(store: &dyn ReplicaSt
     let start = changes(store, table, None).await.next;
     // The first is outside the scope, and the second changes nothing.
     for token in [70_000, 70_001, 70_003, 70_002] {
-        let deletion = RecordBytes::from_record(&record(1, None));
+        let older = RecordBytes::from_record(&record(1, (token == 70_001).then_some("older")));
         store
-            .merge(KeyRef::new(table, Token(token), "w"), &deletion, Durability::Buffered)
+            .merge(KeyRef::new(table, Token(token), "w"), &older, Durability::Buffered)
             .await
             .expect("a merge");
     }

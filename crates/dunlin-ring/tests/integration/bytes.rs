@@ -104,7 +104,7 @@ impl RawChain {
             put_varint(out, items.len() as u64);
             items.iter().for_each(|item| put(item, out));
         }
-        let mut out = vec![5];
+        let mut out = vec![1];
         bootstrap(4).encode(&mut out);
         list(&mut out, &self.candidates, Layout::encode);
         list(&mut out, &self.observed, |(host, stamp), out| {
@@ -115,8 +115,8 @@ impl RawChain {
             put_varint(out, *stamp);
             out.extend([*host; 32].into_iter().chain([2]));
         });
-        // No observed stamps and no staged changes for keyspaces.
-        out.extend([0, 0]);
+        // No observed stamps and no staged changes for keyspaces, nor for accepted losses.
+        out.extend([0; 4]);
         list(&mut out, &self.watermarks, |(host, revision, ack, sync), out| {
             out.extend([*host; 16]);
             put_varint(out, *revision);

@@ -172,11 +172,11 @@ fn lost_ranges_block_a_removal_only_if_they_are_owned_in_the_completed_layout() 
         let error = act(&nodes[0], "removenode", &[("host", "n4")]).await.unwrap_err();
         assert!(error.contains("still resynchronising"), "{error}");
 
-        nodes.iter().for_each(|node| {
+        for node in &nodes {
             node.ranges
                 .apply(table, RangeEvent::Resynced(&node.ranges.read(|states| states.marks())[&table]));
-            node.ranges.request_save();
-        });
+            node.ranges.saved().await;
+        }
         until("every node announces that its replicas are intact", || {
             // Mark the ranges repeatedly, because their resynchronisation needs no peer and ends quickly.
             for node in &nodes {

@@ -1,5 +1,5 @@
 //! Tests of the store on the production runtime: conformance, shutdown races and background threads.
-#![allow(clippy::disallowed_methods, reason = "the store's own threads are under test")]
+#![allow(clippy::unwrap_used, reason = "test code may unwrap")]
 
 use dunlin_node::runtime::TokioRuntime;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};

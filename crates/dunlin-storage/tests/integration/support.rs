@@ -267,10 +267,26 @@ impl EngineDriver {
         dated && view.dead_at.is_some_and(|at| at < Micros(self.purge_horizon))
     }
 
-    /// Removes the rows that the engine may or may not have purged.
-    fn without_purgeable(&self, mut rows: ModelRows) -> ModelRows {
-        rows.retain(|_, record| !self.is_purgeable(record));
-        rows
+    /// Returns a record without what the engine may or may not have purged: all of it, or a row tombstone that it
+    /// could have purged before the row was written again.
+    fn lasting(&self, record: Record) -> Option<Record> {
+        if self.is_purgeable(&record) {
+            return None;
+        }
+        let Record::Latest(stored) = &record else { return Some(record) };
+        let mut row = stored.to_row().expect("a valid row");
+        let Some(cell) = row.cells().last() else { return Some(record) };
+        let without_tombstone = latest(cell.value.clone());
+        if without_tombstone == record {
+            return Some(record);
+        }
+        row.retain(|_| false);
+        let tombstone = Record::Latest(LwwRecord::from_row(&row));
+        Some(if self.is_purgeable(&tombstone) { without_tombstone } else { record })
+    }
+
+    fn without_purgeable(&self, rows: ModelRows) -> ModelRows {
+        rows.into_iter().filter_map(|(address, record)| Some((address, self.lasting(record)?))).collect()
     }
 
     /// Removes from the model the purgeable rows that the engine has actually purged.
@@ -328,8 +344,8 @@ impl EngineDriver {
             let (token, key) = key(n);
             for table in TABLES {
                 let found = self.engine().get(KeyRef::new(table, token, &key)).expect("get");
-                let lasting = found.as_ref().map(|f| &f.record).filter(|r| !self.is_purgeable(r));
-                assert_eq!(lasting, rows.get(&(table, token, key.clone())));
+                let lasting = found.as_ref().and_then(|found| self.lasting(found.record.clone()));
+                assert_eq!(lasting.as_ref(), rows.get(&(table, token, key.clone())));
                 if let Some(found) = found {
                     assert!(found.visible_at == LogPosition(0) || found.visible_at > durable);
                 }

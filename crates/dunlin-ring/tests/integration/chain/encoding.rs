@@ -25,6 +25,7 @@ fn merged_chain_with_many_candidates_round_trips() {
 
 /// The chain has a candidate, a staged join, and a staged removal with an accepted loss.
 #[test]
+#[allow(clippy::disallowed_methods, reason = "the golden file is a real file")]
 fn chain_equals_the_golden_file() {
     let [me, dead, newcomer] = [1, 2, 3].map(|number| member(number).host);
     let mut chain = LayoutChain::bootstrap(bootstrap_with(8, member(1)));
