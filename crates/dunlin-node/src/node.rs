@@ -287,7 +287,7 @@ impl Node {
         NodeHandler::wait_idle(&self.runtime, &handlers).await;
         let hints = self.hints.clone();
         blocking(&*self.runtime, move || hints.close()).await;
-        save_trees(&*self.store).await;
+        save_trees(&self.store).await;
         match self.store.close().await {
             Ok(()) => blocking(&*self.runtime, self.final_save()).await.unwrap_or_default(),
             Err(error) => tracing::error!(%error, "failed to make the last writes durable"),
@@ -433,7 +433,7 @@ impl StatusReporter {
                 }
             }
             self.membership.status().log_clock_skew(true);
-            siblings::check(&self.core, &*self.store).await;
+            siblings::check(&self.core, &self.store).await;
             self.core.runtime.sleep(REPORT_INTERVAL).await;
         }
     }

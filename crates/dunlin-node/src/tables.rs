@@ -164,6 +164,10 @@ mod tests {
         assert_eq!(engine.tables(), [TableId(7), TableId(8)]);
         assert_eq!(orphaned(&engine, &other), [(TableId(7), "tables/dunlin/kv".to_owned())]);
         other.set_table("dunlin", "kv", (Micros(3), host), None);
-        assert_eq!(open(&engine, &other).unwrap(), vec![TableId(7)], "an explicitly dropped table is removed");
+        assert_eq!(
+            open(&engine, &other).unwrap(),
+            vec![TableId(7)],
+            "an explicitly dropped table is removed"
+        );
     }
 }

@@ -54,7 +54,7 @@ impl Maintenance {
                 let started = runtime.mono();
                 let saving = Arc::clone(ranges);
                 let fs = Arc::clone(&fs);
-                let result = run_job(&*self.store, move |_| saving.save(&*fs)).await;
+                let result = run_job(&self.store, move |_| saving.save(&*fs)).await;
                 let Err(error) = result.map_err(io::Error::other).and_then(|saved| saved) else {
                     // The files can be large, and flushes wait in the same queue.
                     break runtime.sleep(runtime.mono().since(started)).await;

@@ -13,7 +13,7 @@ use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_types::partition::Slice;
 use dunlin_types::record::row::{Row, sibling_rows};
 use dunlin_types::runtime::timeout;
-use dunlin_types::{Micros, MonoTime, Record, ReplicaOutcome, TableDef};
+use dunlin_types::{Micros, MonoTime, Record, ReplicaOutcome};
 use smallvec::SmallVec;
 
 impl Proposer {
@@ -37,7 +37,7 @@ impl Proposer {
             return None;
         }
         if let Some(record) = record {
-            let record = record.decode().ok().filter(|record| !has_ttl(voters.table(), record))?;
+            let record = record.decode().ok().filter(|record| !has_ttl(record))?;
             core.local.observe(record.written_max());
         }
         count(&self.stats.quick_reads);
@@ -73,7 +73,7 @@ impl Proposer {
                     is_local_done = true;
                     response
                 }
-                Some(response) = fanout.next() => vote_in(core, target, response),
+                Some(response) = fanout.next_response() => vote_in(core, target, response),
                 else => return None,
             };
             let Some((index, response)) = response else { continue };
@@ -86,13 +86,13 @@ impl Proposer {
 }
 
 /// Returns whether any cell expires. A row's own expiry does not tell: it is that of its last cell.
-fn has_ttl(table: &TableDef, record: &Record) -> bool {
+fn has_ttl(record: &Record) -> bool {
     let expires = |row: &Row| {
         let mut values = row.cells().iter().map(|cell| &cell.value);
         values.any(|value| value.data.is_some() && value.expires.is_some())
     };
     match record {
-        Record::Bundle(bundle) => bundle.records().any(|member| has_ttl(table, member)),
+        Record::Bundle(bundle) => bundle.records().any(has_ttl),
         Record::Siblings(set) => sibling_rows(set, Micros(0)).iter().any(expires),
         Record::Latest(latest) => latest.to_row().as_ref().is_ok_and(expires),
         Record::RangeTombstones(_) | Record::Paxos(_) => false,

@@ -187,7 +187,7 @@ impl<'a> PaxosRound<'a> {
                     }
                     false
                 }
-                Some(response) = self.fanout.next() => {
+                Some(response) = self.fanout.next_response() => {
                     let vote = vote_in(core, &self.voters.target, response);
                     let has_failed = vote.is_none();
                     if let Some((index, vote)) = vote {

@@ -63,7 +63,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) async fn save_trees_loop(store: Arc<StoreHandle>, runtime: SharedRuntime) {
     let mut log_limiter = LogLimiter::every(LOG_INTERVAL);
     loop {
-        save_changed(&*store, || log_limiter.record(runtime.mono()).is_some()).await;
+        save_changed(&store, || log_limiter.record(runtime.mono()).is_some()).await;
         runtime.sleep(CHECKPOINT_INTERVAL).await;
     }
 }

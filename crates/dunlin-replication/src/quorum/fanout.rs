@@ -101,7 +101,7 @@ impl<'a, C: Call> Fanout<'a, C> {
     }
 
     /// Waits for the next call to end; `None` if there is no call. Cancel-safe.
-    pub fn next(&mut self) -> impl Future<Output = Option<Response<C::Reply>>> {
+    pub fn next_response(&mut self) -> impl Future<Output = Option<Response<C::Reply>>> {
         poll_fn(|context| self.poll_next(context))
     }
 
@@ -232,7 +232,7 @@ impl<'a, C: Call> RangeFanout<'a, C> {
     }
 
     /// Waits for the next call to end; `None` if there is no call. Cancel-safe.
-    pub fn next(&mut self) -> impl Future<Output = Option<RangeResponse<C::Reply>>> {
+    pub fn next_response(&mut self) -> impl Future<Output = Option<RangeResponse<C::Reply>>> {
         poll_fn(|context| self.poll_next(context))
     }
 

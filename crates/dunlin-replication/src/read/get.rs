@@ -285,7 +285,10 @@ impl<'a> ReadExecutor<'a> {
 
     /// Speculative retry: queries one more replica, unless it `is_early` and the budget for that is used up.
     fn speculate(&mut self, is_early: bool) {
-        if (!is_early || self.may_speculate()) && self.query_next_replica() && is_early {
+        if is_early && !self.may_speculate() {
+            return;
+        }
+        if self.query_next_replica() && is_early {
             count(&self.core.stats.speculative_reads);
             self.core.runtime.event("speculative_read", self.target.token.0, 0);
         }

@@ -147,14 +147,12 @@ impl Coordinator {
         key: &Key,
         level: Consistency,
     ) -> Result<Arc<RequestTarget>, Box<ClusterError>> {
-        let table = self.table_view(&view, def).map_err(|error| never_applied(error.into()))?;
+        let table = self
+            .table_view(&view, def)
+            .map_err(|error| Box::<Failure>::from(error).into_write_error(WriteApplied::No))?;
         let token = view.newest_layout().ok_or_else(|| ring_unknown(level))?.token(def, key);
         let target = RequestTarget::of_write(view, table, token, level);
-        target.check_reachable(&self.core).map_err(never_applied)?;
+        target.check_reachable(&self.core).map_err(|failure| failure.into_write_error(WriteApplied::No))?;
         Ok(Arc::new(target))
     }
-}
-
-fn never_applied(failure: Box<Failure>) -> Box<ClusterError> {
-    failure.into_write_error(WriteApplied::No)
 }

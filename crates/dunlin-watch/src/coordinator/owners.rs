@@ -197,7 +197,7 @@ impl<'a, T: Send> OwnerCalls<'a, T> {
 
     /// Waits for the next call to end, and returns its replica; `None` if there is no call. Cancel-safe.
     pub async fn receive(&mut self) -> Option<HostId> {
-        let RangeResponse { host, targets, reply } = self.fanout.next().await?;
+        let RangeResponse { host, targets, reply } = self.fanout.next_response().await?;
         match reply.map(self.extract) {
             Some(Some(reply)) => self.replies.extend([(host, reply)]),
             Some(None) => self.fanout.record(host, &targets, ReplicaOutcome::Failed),
