@@ -9,8 +9,8 @@
 //! Sockets, timers, the token ring and the schema are outside this crate. The ring and the schema are sent in
 //! separate messages when their gossiped digests ([`key::CHAIN_DIGEST`], [`key::SCHEMA_DIGEST`]) differ.
 //!
-//! Start with [`membership::Gossip`], then [`state`] (per-node state), [`digest`] and [`delta`] (message
-//! contents), [`phi`] (the failure detector) and [`peers`] (peer selection). Message size is bounded: in
+//! Start with [`membership::Gossip`], then [`state`] (per-node state), [`message`] (digests and
+//! deltas), [`phi`] (the failure detector) and [`peers`] (peer selection). Message size is bounded: in
 //! large clusters, `membership/digest_selection.rs` chooses which nodes a digest lists. `benches/scale.rs`
 //! measures the resulting behaviour.
 
