@@ -13,9 +13,8 @@
 //!
 //! ```
 //! use dunlin_ring::{Layout, Member, VnodeCount};
-//! use dunlin_types::schema::{ConflictMode, Replication, TableDef, TableId};
-//! use dunlin_types::TableId;
 //! use dunlin_types::schema::{ConflictMode, Replication, TableDef};
+//! use dunlin_types::{ClusterId, HostId, Key, PartitionerKey, TableId};
 //! use std::net::SocketAddr;
 //!
 //! fn member(n: u8) -> Member {
