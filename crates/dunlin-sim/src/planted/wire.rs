@@ -6,6 +6,7 @@ use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
 use dunlin_node::Node;
+use dunlin_repair::Responder;
 use dunlin_replication::message::hints::{HintOutcome, HintsPurpose, HintsResponse};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{
@@ -107,8 +108,15 @@ impl Transport for BuggyTransport {
                 partitions::alter_response(bug, response);
                 if let Some(node) = node().filter(|_| partitions::needs_own_response(bug, &envelope.request))
                 {
-                    let own = Replica::new(node.coordinator().clone(), node.readiness.clone());
-                    partitions::mix_responses(response, own.handle(envelope.clone(), timeout).await);
+                    let own = if let ReplicaRequest::Repair(request) = envelope.request.clone() {
+                        ReplicaResponse::Repair(
+                            Responder::of(&node.repairer).handle(envelope.from, request).await,
+                        )
+                    } else {
+                        let replica = Replica::new(node.coordinator().clone(), node.readiness.clone());
+                        replica.handle(envelope.clone(), timeout).await
+                    };
+                    partitions::mix_responses(response, own);
                 }
             }
             alter_response(bug, &envelope.request, response).map(|response| response.encode())
