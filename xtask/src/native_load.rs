@@ -17,11 +17,16 @@ pub(crate) struct NativeLoad {
 }
 
 impl NativeLoad {
-    /// Builds the load generator, which is a separate workspace.
+    /// Builds the load generator if necessary, for a cluster with the node `host`.
     pub(crate) fn new(host: String) -> Result<NativeLoad> {
+        Ok(NativeLoad { program: NativeLoad::build()?, host })
+    }
+
+    /// Builds the load generator, which is a separate workspace, and returns its path.
+    pub(crate) fn build() -> Result<PathBuf> {
         let directory = root().join("bench/native-load");
         cargo("build --quiet --release --locked --target-dir target").current_dir(&directory).run()?;
-        Ok(NativeLoad { program: directory.join("target/release/native-load"), host })
+        Ok(directory.join("target/release/native-load"))
     }
 
     /// Creates the command that runs a statement.

@@ -4,7 +4,7 @@ use super::stats::{Measurements, table_header};
 use super::system;
 use crate::cluster::BenchCluster;
 use crate::load::{LoadResult, RunningLoad, generator};
-use crate::native_load::KeyValueTable;
+use crate::native_load::{KeyValueTable, NativeLoad};
 use crate::process::{RunCommand, absolute, command, sleep};
 use anyhow::Result;
 use std::path::{Path, PathBuf};
@@ -85,6 +85,10 @@ struct CompareRow {
 impl CompareBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
+        // Now, so that the compiler does not run at real-time priority and beside the clusters.
+        if CASES.iter().any(|case| self.includes(case) && matches!(case.2, CaseLoad::Native(_))) {
+            NativeLoad::build()?;
+        }
         // Where permitted, real-time priority keeps other processes from disturbing the measurements.
         command("chrt", &format!("-r -p 1 {}", std::process::id())).succeeds();
         let builds = vec![CompareStats::default(); 1 + self.new.len()];

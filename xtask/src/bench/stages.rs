@@ -14,10 +14,7 @@ const STAGES: &[(&str, &[&str])] = &[
     ("kernel: UDP", &["udp_", "___sys_sendmsg", "recvmmsg"]),
     ("kernel: commit log", &["vfs_write", "pwrite", "iomap", "ext4_"]),
     ("kernel: wake-ups and polling", &["futex", "epoll", "eventfd", "schedule"]),
-    (
-        "framing and parsing",
-        &["cql::splitter", "cql::parser", "cql::lexer", "cql::literal", "cql::name", "::input::"],
-    ),
+    ("framing and parsing", &["cql::syntax::", "::input::"]),
     ("planning and response encoding", &["dunlin_cql::", "dunlin_protocol::"]),
     ("storage engine", &["dunlin_storage::", "dunlin_store::"]),
     ("digests", &["Record::digest", "blake3"]),
