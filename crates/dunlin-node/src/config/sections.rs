@@ -46,8 +46,7 @@ pub struct NodeSection {
     pub data_dir: PathBuf,
     /// Rack of the node. Replicas of a key are placed on different racks if there are enough.
     pub rack: String,
-    /// Data centre of the node. If empty, a member keeps its data centre, and a new node is in `datacenter1`, or
-    /// in `dc1` if its cluster uses that name instead.
+    /// Data centre of the node. If empty, a member keeps its data centre, and a new node is in `datacenter1`.
     pub data_center: String,
     /// Weight of the node: its share of the ring relative to the other nodes.
     pub weight: u32,
