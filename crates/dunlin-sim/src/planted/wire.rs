@@ -108,14 +108,7 @@ impl Transport for BuggyTransport {
                 partitions::alter_response(bug, response);
                 if let Some(node) = node().filter(|_| partitions::needs_own_response(bug, &envelope.request))
                 {
-                    let own = if let ReplicaRequest::Repair(request) = envelope.request.clone() {
-                        ReplicaResponse::Repair(
-                            Responder::of(&node.repairer).handle(envelope.from, request).await,
-                        )
-                    } else {
-                        let replica = Replica::new(node.coordinator().clone(), node.readiness.clone());
-                        replica.handle(envelope.clone(), timeout).await
-                    };
+                    let own = own_response(&node, envelope.clone(), timeout).await;
                     partitions::mix_responses(response, own);
                 }
             }
@@ -262,4 +255,12 @@ fn keep_newest(record: &mut RecordBytes) {
     let newest = set.values().iter().max_by_key(|(_, value)| value.written).map(|(dot, _)| *dot);
     set.supersede(|dot| Some(dot) != newest);
     *record = RecordBytes::from_record(&Record::Siblings(set));
+}
+
+/// Returns the response of the caller's own node to its request.
+async fn own_response(node: &Node, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
+    if let ReplicaRequest::Repair(request) = envelope.request {
+        return ReplicaResponse::Repair(Responder::of(&node.repairer).handle(envelope.from, request).await);
+    }
+    Replica::new(node.coordinator().clone(), node.readiness.clone()).handle(envelope, timeout).await
 }
