@@ -58,8 +58,8 @@ pub(crate) fn release_of(args: &str) -> Result<PathBuf> {
     })
 }
 
-/// Returns the directory of [`optimised`] binaries, or `DUNLIN_BIN_DIR`.
-pub(crate) fn debug() -> Result<PathBuf> {
+/// Returns the directory of [`optimised`] binaries, which have debug assertions, or `DUNLIN_BIN_DIR`.
+pub(crate) fn with_assertions() -> Result<PathBuf> {
     prebuilt_or(|| {
         optimised(&format!("build --locked {TEST_FEATURES} --bin dunlin --bin nodetool --bin dunlin-sim"))
             .run()?;

@@ -19,10 +19,9 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
 
 /// Runs the simulations that are too long for an unoptimised build, and 100 seeds derived from the commit.
 fn simulation() -> Result<()> {
-    optimised("test --workspace --locked --test simulations -- --ignored --skip oldest_regression_seeds")
-        .run()?;
+    optimised("test --workspace --locked --test simulations -- --ignored --skip nightly::").run()?;
+    optimised(&format!("build --locked {TEST_FEATURES} --bin dunlin-sim")).run()?;
     let commit = command("git", "rev-parse HEAD").read()?;
-    // The tests have built this binary.
     command(target_dir().join("debug/dunlin-sim"), &format!("sweep --seeds 100 --from-commit {commit}")).run()
 }
 

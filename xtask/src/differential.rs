@@ -17,7 +17,7 @@ pub(crate) fn run(DifferentialArgs { arguments }: &DifferentialArgs) -> Result<(
     require(&[("python3", "Debian package python3")])?;
     let mut fuzzer = command("python3", "tests/differential/run.py");
     if !arguments.is_empty() && !arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
-        fuzzer.env("DUNLIN_BIN_DIR", build::debug()?);
+        fuzzer.env("DUNLIN_BIN_DIR", build::with_assertions()?);
     }
     fuzzer.args(arguments).run()
 }

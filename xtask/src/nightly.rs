@@ -60,7 +60,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
 /// Creates a command for a test script, which runs the build with debug assertions.
 fn script(program: &str, args: &str) -> Result<Command> {
     let mut script = command(program, args);
-    script.env("DUNLIN_BIN_DIR", build::debug()?);
+    script.env("DUNLIN_BIN_DIR", build::with_assertions()?);
     Ok(script)
 }
 

@@ -32,13 +32,6 @@ fn regression_seeds(section: &str) -> Vec<u64> {
 }
 
 #[test]
-#[ignore = "slow: run by `cargo xtask nightly`"]
-fn oldest_regression_seeds_have_no_violations() {
-    let (basic, _) = include_str!("../../seeds.txt").split_once("# With --tables scalar:").unwrap();
-    assert_clean(regression_seeds(basic), |seed| SimPlan::from_preset(seed, TablePreset::Basic));
-}
-
-#[test]
 #[ignore = "slow: run by `cargo xtask check`"]
 fn regression_seeds_have_no_violations() {
     let (_, rest) = include_str!("../../seeds.txt").split_once("# With --tables scalar:").unwrap();
@@ -136,4 +129,16 @@ fn authenticated_native_drivers_are_checked_and_deterministic() {
     }
     assert!(report.writes[0] > 10 && report.reads[0] > 10, "{report:?}");
     assert_eq!(run(&plan).hash, report.hash);
+}
+
+/// `cargo xtask check` skips this module.
+mod nightly {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: run by `cargo xtask nightly`"]
+    fn oldest_regression_seeds_have_no_violations() {
+        let (basic, _) = include_str!("../../seeds.txt").split_once("# With --tables scalar:").unwrap();
+        assert_clean(regression_seeds(basic), |seed| SimPlan::from_preset(seed, TablePreset::Basic));
+    }
 }
