@@ -163,7 +163,11 @@ fn demo() -> Result<()> {
 }
 
 fn simulator() -> Result<PathBuf> {
-    Ok(build::release_of("--workspace --bin dunlin-sim")?.join("dunlin-sim"))
+    let directory = build::prebuilt_or(|| {
+        build::cargo("build --profile sim --locked --package dunlin-sim").run()?;
+        Ok(build::target_dir().join("sim"))
+    })?;
+    Ok(directory.join("dunlin-sim"))
 }
 
 /// Runs each of 100 seeds twice and compares the traces.

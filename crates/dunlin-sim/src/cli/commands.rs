@@ -295,7 +295,7 @@ fn print_new_violations(seed: u64, report: &SimReport, printed: &mut BTreeSet<St
 
 /// Returns the command that runs a seed again with the same workers, tables, watchers, indexes and planted bug.
 fn replay_command(options: &SimOptions) -> String {
-    let mut command = format!("cargo run --release -p dunlin-sim -- run --seed {}", options.seed);
+    let mut command = format!("cargo sim run --seed {}", options.seed);
     command.extend(options.planted.map(|bug| format!(" --planted {bug}")));
     if options.workers.start() == options.workers.end() {
         command += &format!(" --workers {}", options.workers.end());
