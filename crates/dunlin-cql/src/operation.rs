@@ -8,10 +8,10 @@ mod read;
 mod schema;
 mod write;
 
-use crate::syntax::statement::SelectStatement;
+use crate::syntax::statement::{SelectStatement, SessionStatement};
 use dunlin_types::schema::role::{Permission, Resource, Secret};
 use dunlin_types::schema::{IndexDef, UserType};
-use dunlin_types::{Consistency, Key, KeyspaceDef, SerialConsistency, TableDef};
+use dunlin_types::{Consistency, Key, KeyspaceDef, TableDef};
 use std::sync::Arc;
 
 pub use cas::{Addition, CasOperation};
@@ -45,25 +45,8 @@ pub enum Operation {
     Nothing,
     /// `USE`, with a keyspace that is known to exist.
     Use(String),
-    /// `CONSISTENCY`: shows (`None`) or sets the session's consistency level.
-    Consistency(Option<Consistency>),
-    /// `SERIAL CONSISTENCY`: shows (`None`) or sets the session's serial consistency level.
-    SerialConsistency(Option<SerialConsistency>),
-    /// `TRACING ON|OFF`.
-    Tracing(bool),
-    /// `TRACING` without an argument: shows the current setting.
-    ShowTracing,
-    /// `PAGING n|OFF`; `None` is `OFF`.
-    Paging(Option<u32>),
-    /// `PAGING` without an argument: shows the current page size.
-    ShowPaging,
-    /// `LOGIN`.
-    Login {
-        /// Role name to log in as.
-        user: String,
-        /// Plaintext password.
-        password: Secret,
-    },
+    /// Show, change or end a session of the text protocol.
+    Session(SessionStatement),
     /// `CREATE ROLE`, `ALTER ROLE`.
     SetRole {
         /// Requested role attributes, except the password.
@@ -91,8 +74,6 @@ pub enum Operation {
     Describe(Describe),
     /// `SHOW VERSION`.
     ShowVersion,
-    /// `SHOW SESSION`.
-    ShowSession,
     /// `EXPLAIN SELECT ... WHERE k = key`.
     Explain {
         /// Table that would be read.
@@ -104,8 +85,6 @@ pub enum Operation {
     },
     /// `HELP`, with the text to return.
     Help(&'static str),
-    /// `QUIT`.
-    Quit,
 }
 
 impl Operation {

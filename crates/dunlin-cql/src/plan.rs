@@ -33,7 +33,6 @@ use crate::syntax::statement::{DescribeStatement, SelectStatement, Statement};
 use crate::system;
 use crate::text::help;
 use dunlin_types::schema::Schema;
-use dunlin_types::schema::role::Secret;
 use error::{PlanResult, invalid};
 use lookup::Planner;
 
@@ -67,17 +66,10 @@ pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Re
             }
             Ok(Operation::Use(keyspace))
         }
-        Statement::Consistency(level) => Ok(Operation::Consistency(level)),
-        Statement::SerialConsistency(level) => Ok(Operation::SerialConsistency(level)),
-        Statement::Tracing(on) => Ok(Operation::Tracing(on)),
-        Statement::ShowTracing => Ok(Operation::ShowTracing),
-        Statement::Paging(rows) => Ok(Operation::Paging(rows)),
-        Statement::ShowPaging => Ok(Operation::ShowPaging),
-        Statement::Login { user, password } => Ok(Operation::Login { user, password: Secret(password) }),
+        Statement::Session(statement) => Ok(Operation::Session(statement)),
         Statement::Role(statement) => lookup.role_statement(statement),
         Statement::Describe(what) => lookup.describe(what).map(Operation::Describe),
         Statement::ShowVersion => Ok(Operation::ShowVersion),
-        Statement::ShowSession => Ok(Operation::ShowSession),
         Statement::Help(topic) => match help::text(topic.as_deref()) {
             Some(text) => Ok(Operation::Help(text)),
             None => Err(invalid(format!(
@@ -86,7 +78,6 @@ pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Re
                 help::topics().collect::<Vec<_>>().join(", ")
             ))),
         },
-        Statement::Quit => Ok(Operation::Quit),
     }
 }
 

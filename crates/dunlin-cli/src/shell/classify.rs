@@ -2,7 +2,7 @@
 
 use dunlin_client::{ExactlyOnceStatement, TableName};
 use dunlin_cql::Statement;
-use dunlin_cql::syntax::statement::{DescribeStatement, RoleStatement, SelectStatement};
+use dunlin_cql::syntax::statement::{DescribeStatement, RoleStatement, SelectStatement, SessionStatement};
 
 /// The properties of a statement that determine how the shell sends it and prints its result.
 #[derive(Debug, Default, PartialEq)]
@@ -34,11 +34,11 @@ impl StatementClass {
         };
         let setting = match statement {
             Statement::Use { .. } => Some("USE"),
-            Statement::Consistency(Some(_)) => Some("CONSISTENCY"),
-            Statement::SerialConsistency(Some(_)) => Some("SERIAL CONSISTENCY"),
-            Statement::Paging(_) => Some("PAGING"),
-            Statement::Tracing(_) => Some("TRACING"),
-            Statement::Login { .. } => Some("LOGIN"),
+            Statement::Session(SessionStatement::Consistency(Some(_))) => Some("CONSISTENCY"),
+            Statement::Session(SessionStatement::SerialConsistency(Some(_))) => Some("SERIAL CONSISTENCY"),
+            Statement::Session(SessionStatement::Paging(_)) => Some("PAGING"),
+            Statement::Session(SessionStatement::Tracing(_)) => Some("TRACING"),
+            Statement::Session(SessionStatement::Login { .. }) => Some("LOGIN"),
             _ => None,
         };
         let changes_schema = matches!(statement, Statement::Schema(_));

@@ -7,6 +7,7 @@ use dunlin_client::{
     StatementReply,
 };
 use dunlin_cql::Statement;
+use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_terminal::{errln, printable};
 use dunlin_types::{ErrorCode, SerialConsistency};
 use futures::FutureExt;
@@ -98,8 +99,10 @@ impl ShellSession {
     pub fn record_setting(&mut self, name: &'static str, statement: &str) {
         self.connection.record_setting(name, statement);
         let is_local = match dunlin_cql::parse(statement) {
-            Ok(Statement::Consistency(Some(level))) => level.is_local(),
-            Ok(Statement::SerialConsistency(Some(level))) => level == SerialConsistency::LocalSerial,
+            Ok(Statement::Session(SessionStatement::Consistency(Some(level)))) => level.is_local(),
+            Ok(Statement::Session(SessionStatement::SerialConsistency(Some(level)))) => {
+                level == SerialConsistency::LocalSerial
+            }
             _ => false,
         };
         self.local_levels.retain(|other| *other != name);

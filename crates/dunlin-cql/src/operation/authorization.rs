@@ -51,17 +51,7 @@ pub fn requirements(operation: &Operation) -> Vec<AuthRequirement> {
         | Operation::Describe(_)
         | Operation::ListRoles { .. }
         | Operation::ListPermissions { .. } => vec![AuthRequirement::Login],
-        Operation::Consistency(_)
-        | Operation::SerialConsistency(_)
-        | Operation::Tracing(_)
-        | Operation::ShowTracing
-        | Operation::Paging(_)
-        | Operation::ShowPaging
-        | Operation::Login { .. }
-        | Operation::ShowVersion
-        | Operation::ShowSession
-        | Operation::Help(_)
-        | Operation::Quit => Vec::new(),
+        Operation::Session(_) | Operation::ShowVersion | Operation::Help(_) => Vec::new(),
     }
 }
 

@@ -23,7 +23,7 @@ use crate::syntax::error::{ExpectedSyntax, SyntaxError, backslash_hint, join};
 use crate::syntax::lexer::{LexToken, Lexer, TokenKind, shorten};
 use crate::syntax::literal::{Literal, write_string};
 use crate::syntax::name::{TableName, is_reserved};
-use crate::syntax::statement::{Bindable, Statement};
+use crate::syntax::statement::{Bindable, SessionStatement, Statement};
 use dunlin_types::ErrorCode;
 
 type ParseResult<T> = Result<T, SyntaxError>;
@@ -131,31 +131,36 @@ impl<'a> StatementParser<'a> {
         })
     }
 
+    /// Parses one statement. The methods for each kind start after its first keyword, except for writes, which
+    /// also occur in batches.
     fn statement(&mut self) -> ParseResult<Statement> {
         let TokenKind::Word(word) = self.current.kind else {
             return self.fail_only(ExpectedSyntax::Statement);
         };
         match upper(word, &mut [0; KEYWORD_BYTES_MAX]) {
-            "SELECT" => {
-                self.advance()?;
-                self.select().map(Statement::Select)
-            }
-            "WATCH" => {
-                self.advance()?;
-                self.select().map(Statement::Watch)
-            }
+            "SELECT" => self.after_keyword()?.select().map(Statement::Select),
+            "WATCH" => self.after_keyword()?.select().map(Statement::Watch),
             "INSERT" | "UPDATE" | "DELETE" => self.write().map(Statement::Write),
-            "BEGIN" => self.batch(),
-            "CREATE" => self.create(),
-            "ALTER" => self.alter(),
-            "DROP" => self.drop(),
-            "TRUNCATE" => self.truncate(),
-            "GRANT" => self.grant(true),
-            "REVOKE" => self.grant(false),
-            "LIST" => self.list_roles(),
-            "USE" | "CONSISTENCY" | "SERIAL" | "TRACING" | "PAGING" | "LOGIN" | "DESCRIBE" | "DESC"
-            | "SHOW" | "EXPLAIN" | "HELP" | "QUIT" | "EXIT" => self.session_statement(),
-            "COPY" | "SOURCE" | "EXPAND" | "MORE" => self.shell_command(),
+            "BEGIN" => self.after_keyword()?.batch(),
+            "CREATE" => self.after_keyword()?.create(),
+            "ALTER" => self.after_keyword()?.alter(),
+            "DROP" => self.after_keyword()?.drop(),
+            "TRUNCATE" => self.after_keyword()?.truncate(),
+            "GRANT" => self.after_keyword()?.grant(true),
+            "REVOKE" => self.after_keyword()?.grant(false),
+            "LIST" => self.after_keyword()?.list_roles(),
+            "USE" => Ok(Statement::Use { keyspace: self.after_keyword()?.name(ExpectedSyntax::Keyspace)? }),
+            "CONSISTENCY" => self.after_keyword()?.session_consistency().map(Statement::Session),
+            "SERIAL" => self.after_keyword()?.session_serial_consistency().map(Statement::Session),
+            "TRACING" => self.after_keyword()?.tracing().map(Statement::Session),
+            "PAGING" => self.after_keyword()?.paging().map(Statement::Session),
+            "LOGIN" => self.after_keyword()?.login().map(Statement::Session),
+            "QUIT" | "EXIT" => self.advance().map(|_| Statement::Session(SessionStatement::Quit)),
+            "DESCRIBE" | "DESC" => self.after_keyword()?.describe(),
+            "SHOW" => self.after_keyword()?.show(),
+            "EXPLAIN" => self.after_keyword()?.explain(),
+            "HELP" => self.after_keyword()?.help(),
+            command @ ("COPY" | "SOURCE" | "EXPAND" | "MORE") => self.shell_command(command),
             _ => self.fail_only(ExpectedSyntax::Statement),
         }
     }
@@ -171,6 +176,12 @@ impl<'a> StatementParser<'a> {
         self.tried.clear();
         let next = self.lexer.next_token()?;
         Ok(std::mem::replace(&mut self.current, next))
+    }
+
+    /// Consumes the keyword that the caller has recognised.
+    fn after_keyword(&mut self) -> ParseResult<&mut Self> {
+        self.advance()?;
+        Ok(self)
     }
 
     /// Fails with an error that lists `expected` and all other alternatives tried at the current token.

@@ -6,7 +6,8 @@ mod schema;
 use crate::syntax::literal::write_string;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
-    DescribeStatement, OptionValue, Relation, RoleStatement, Scope, SelectStatement, Statement, WithOption,
+    DescribeStatement, OptionValue, Relation, RoleStatement, Scope, SelectStatement, SessionStatement,
+    Statement, WithOption,
 };
 use crate::syntax::type_name::TypeName;
 use dunlin_types::mutation::BatchKind;
@@ -35,25 +36,33 @@ impl Display for Statement {
                 }
                 f.write_str(" APPLY BATCH")
             }
-            Statement::Consistency(None) => f.write_str("CONSISTENCY"),
-            Statement::Consistency(Some(level)) => write!(f, "CONSISTENCY {level}"),
-            Statement::SerialConsistency(None) => f.write_str("SERIAL CONSISTENCY"),
-            Statement::SerialConsistency(Some(level)) => write!(f, "SERIAL CONSISTENCY {level}"),
-            Statement::Tracing(on) => write!(f, "TRACING {}", if *on { "ON" } else { "OFF" }),
-            Statement::ShowTracing => f.write_str("TRACING"),
-            Statement::ShowPaging => f.write_str("PAGING"),
-            Statement::Paging(None) => f.write_str("PAGING OFF"),
-            Statement::Paging(Some(rows)) => write!(f, "PAGING {rows}"),
-            Statement::Login { user, password } => {
-                write!(f, "LOGIN {} {}", StringLiteral(user), StringLiteral(password))
-            }
+            Statement::Session(statement) => statement.fmt(f),
             Statement::Describe(what) => what.fmt(f),
             Statement::ShowVersion => f.write_str("SHOW VERSION"),
-            Statement::ShowSession => f.write_str("SHOW SESSION"),
             Statement::Explain(select) => write!(f, "EXPLAIN {select}"),
             Statement::Help(None) => f.write_str("HELP"),
             Statement::Help(Some(topic)) => write!(f, "HELP {topic}"),
-            Statement::Quit => f.write_str("QUIT"),
+        }
+    }
+}
+
+impl Display for SessionStatement {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            SessionStatement::Consistency(None) => f.write_str("CONSISTENCY"),
+            SessionStatement::Consistency(Some(level)) => write!(f, "CONSISTENCY {level}"),
+            SessionStatement::SerialConsistency(None) => f.write_str("SERIAL CONSISTENCY"),
+            SessionStatement::SerialConsistency(Some(level)) => write!(f, "SERIAL CONSISTENCY {level}"),
+            SessionStatement::Tracing(on) => write!(f, "TRACING {}", if *on { "ON" } else { "OFF" }),
+            SessionStatement::ShowTracing => f.write_str("TRACING"),
+            SessionStatement::ShowPaging => f.write_str("PAGING"),
+            SessionStatement::Paging(None) => f.write_str("PAGING OFF"),
+            SessionStatement::Paging(Some(rows)) => write!(f, "PAGING {rows}"),
+            SessionStatement::Login { user, password } => {
+                write!(f, "LOGIN {} {}", StringLiteral(user), StringLiteral(&password.0))
+            }
+            SessionStatement::ShowSession => f.write_str("SHOW SESSION"),
+            SessionStatement::Quit => f.write_str("QUIT"),
         }
     }
 }

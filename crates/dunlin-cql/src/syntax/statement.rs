@@ -8,6 +8,7 @@ mod schema;
 
 use crate::syntax::name::TableName;
 use dunlin_types::mutation::BatchKind;
+use dunlin_types::schema::role::Secret;
 use dunlin_types::{Consistency, SerialConsistency};
 
 pub use data::{
@@ -48,6 +49,21 @@ pub enum Statement {
         /// Statements of the batch.
         writes: Vec<WriteStatement>,
     },
+    /// Statement that concerns only a session of the text protocol.
+    Session(SessionStatement),
+    /// `DESCRIBE`.
+    Describe(DescribeStatement),
+    /// `SHOW VERSION`.
+    ShowVersion,
+    /// `EXPLAIN SELECT`.
+    Explain(SelectStatement),
+    /// `HELP`, with its topic if one was given.
+    Help(Option<String>),
+}
+
+/// Parsed statement that shows, changes or ends a session of the text protocol. It needs no planning.
+#[derive(Debug, Clone, PartialEq)]
+pub enum SessionStatement {
     /// `CONSISTENCY`: shows or sets the session's consistency level.
     Consistency(Option<Consistency>),
     /// `SERIAL CONSISTENCY`: shows (`None`) or sets the session's serial consistency level.
@@ -65,18 +81,10 @@ pub enum Statement {
         /// Role name to log in as.
         user: String,
         /// Plaintext password.
-        password: String,
+        password: Secret,
     },
-    /// `DESCRIBE`.
-    Describe(DescribeStatement),
-    /// `SHOW VERSION`.
-    ShowVersion,
     /// `SHOW SESSION`.
     ShowSession,
-    /// `EXPLAIN SELECT`.
-    Explain(SelectStatement),
-    /// `HELP`, with its topic if one was given.
-    Help(Option<String>),
     /// `QUIT` or `EXIT`.
     Quit,
 }

@@ -78,15 +78,7 @@ fn plan_other(
     match planned? {
         Operation::Use(keyspace) => Ok(NativePlan::Use(keyspace)),
         Operation::Describe(what) => Ok(NativePlan::Describe(what)),
-        Operation::Consistency(_)
-        | Operation::SerialConsistency(_)
-        | Operation::Tracing(_)
-        | Operation::ShowTracing
-        | Operation::Paging(_)
-        | Operation::ShowPaging
-        | Operation::ShowSession
-        | Operation::Login { .. }
-        | Operation::Quit => Err(invalid(
+        Operation::Session(_) => Err(invalid(
             "this session statement is available only in the text protocol: use the corresponding \
                  driver setting",
         )),

@@ -2,6 +2,7 @@
 
 use super::reply::{error_reply, reply};
 use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
+use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_cql::{CqlReply, FunctionSources, Operation, SessionState, parse, plan};
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
@@ -151,21 +152,23 @@ impl TextSession {
     pub async fn run(&mut self, prepared: PlannedStatement) -> CqlReply {
         match prepared.operation {
             Operation::Use(keyspace) => self.state.keyspace = keyspace,
-            Operation::Consistency(Some(level)) => self.state.consistency = level,
-            Operation::Consistency(None) => {
-                return CqlReply::ok_with("consistency", self.state.consistency.name());
-            }
-            Operation::SerialConsistency(Some(level)) => self.state.serial = level,
-            Operation::SerialConsistency(None) => {
-                return CqlReply::ok_with("serial_consistency", self.state.serial.name());
-            }
-            Operation::Tracing(on) => self.state.tracing = on,
-            Operation::ShowTracing => return CqlReply::ok_with("tracing", self.tracing()),
-            Operation::Paging(rows) => self.state.page_rows = rows,
-            Operation::ShowPaging => return CqlReply::ok_with("paging", self.paging()),
-            Operation::ShowSession => return self.show(),
-            Operation::Login { user, password } => return self.login(user, password).await,
-            Operation::Quit => self.ended = true,
+            Operation::Session(statement) => match statement {
+                SessionStatement::Consistency(Some(level)) => self.state.consistency = level,
+                SessionStatement::Consistency(None) => {
+                    return CqlReply::ok_with("consistency", self.state.consistency.name());
+                }
+                SessionStatement::SerialConsistency(Some(level)) => self.state.serial = level,
+                SessionStatement::SerialConsistency(None) => {
+                    return CqlReply::ok_with("serial_consistency", self.state.serial.name());
+                }
+                SessionStatement::Tracing(on) => self.state.tracing = on,
+                SessionStatement::ShowTracing => return CqlReply::ok_with("tracing", self.tracing()),
+                SessionStatement::Paging(rows) => self.state.page_rows = rows,
+                SessionStatement::ShowPaging => return CqlReply::ok_with("paging", self.paging()),
+                SessionStatement::ShowSession => return self.show(),
+                SessionStatement::Login { user, password } => return self.login(user, password).await,
+                SessionStatement::Quit => self.ended = true,
+            },
             _ => return self.start(prepared).await,
         }
         CqlReply::ok()

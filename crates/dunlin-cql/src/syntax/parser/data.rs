@@ -182,7 +182,6 @@ impl StatementParser<'_> {
     }
 
     pub(super) fn batch(&mut self) -> ParseResult<Statement> {
-        self.advance()?;
         let kind = if self.accept_keyword("UNLOGGED")? {
             BatchKind::Unlogged
         } else if self.accept_keyword("COUNTER")? {

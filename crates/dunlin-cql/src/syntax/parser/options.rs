@@ -107,12 +107,6 @@ impl StatementParser<'_> {
         Ok(())
     }
 
-    /// Consumes the name of an option.
-    fn after_keyword(&mut self) -> ParseResult<&mut Self> {
-        self.advance()?;
-        Ok(self)
-    }
-
     fn since(&mut self) -> ParseResult<Since> {
         if self.accept_keyword("NOW")? { Ok(Since::Now) } else { self.text().map(Since::Token) }
     }

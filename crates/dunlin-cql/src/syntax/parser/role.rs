@@ -30,9 +30,8 @@ impl StatementParser<'_> {
         if self.accept_keyword("WITH")? { self.with_options() } else { Ok(Vec::new()) }
     }
 
-    /// Parses a `GRANT` or `REVOKE` statement, starting at its keyword.
+    /// Parses the rest of a `GRANT` or `REVOKE` statement.
     pub(super) fn grant(&mut self, is_grant: bool) -> ParseResult<Statement> {
-        self.advance()?;
         let permissions = self.permissions()?;
         self.expect_keyword("ON")?;
         let on = self.scope()?;
@@ -40,9 +39,8 @@ impl StatementParser<'_> {
         Ok(Statement::Role(RoleStatement::Grant { is_grant, permissions, on, role: self.role()? }))
     }
 
-    /// Parses a `LIST ROLES` or `LIST ... PERMISSIONS` statement, starting at `LIST`.
+    /// Parses the rest of a `LIST ROLES` or `LIST ... PERMISSIONS` statement.
     pub(super) fn list_roles(&mut self) -> ParseResult<Statement> {
-        self.advance()?;
         if self.accept_keyword("ROLES")? {
             return Ok(Statement::Role(RoleStatement::List { of: self.of_role()? }));
         }

@@ -34,7 +34,6 @@ enum ObjectKind {
 
 impl StatementParser<'_> {
     pub(super) fn create(&mut self) -> ParseResult<Statement> {
-        self.advance()?;
         if self.is_keyword("INDEX") || self.is_unlisted_keyword("CUSTOM") {
             return Ok(Statement::Schema(SchemaStatement::CreateIndex(self.create_index()?)));
         }
@@ -52,7 +51,6 @@ impl StatementParser<'_> {
     }
 
     pub(super) fn alter(&mut self) -> ParseResult<Statement> {
-        self.advance()?;
         Ok(Statement::Schema(match self.object_kind()? {
             ObjectKind::Role => return self.alter_role(),
             ObjectKind::Type => {
@@ -75,7 +73,6 @@ impl StatementParser<'_> {
     }
 
     pub(super) fn drop(&mut self) -> ParseResult<Statement> {
-        self.advance()?;
         if self.accept_keyword("INDEX")? {
             let if_exists = self.if_exists()?;
             let name = self.index_name()?;
@@ -117,7 +114,6 @@ impl StatementParser<'_> {
     }
 
     pub(super) fn truncate(&mut self) -> ParseResult<Statement> {
-        self.advance()?;
         self.accept_either("TABLE", "COLUMNFAMILY")?;
         Ok(Statement::Schema(SchemaStatement::Truncate { table: self.table()? }))
     }

@@ -4,87 +4,81 @@ use super::{ParseResult, StatementParser};
 use crate::limits::PAGE_ROWS_MAX;
 use crate::syntax::error::ExpectedSyntax;
 use crate::syntax::lexer::TokenKind;
-use crate::syntax::statement::{DescribeStatement, Statement};
+use crate::syntax::statement::{DescribeStatement, SessionStatement, Statement};
+use dunlin_types::schema::role::Secret;
 
 /// Maximum number of keywords in a help topic.
 const TOPIC_KEYWORDS_MAX: usize = 3;
 
 impl StatementParser<'_> {
-    /// Parses a session or informational statement, starting at its keyword.
-    pub(super) fn session_statement(&mut self) -> ParseResult<Statement> {
-        let TokenKind::Word(word) = self.advance()?.kind else {
-            return self.fail_only(ExpectedSyntax::Statement);
-        };
-        match word.to_ascii_uppercase().as_str() {
-            "USE" => Ok(Statement::Use { keyspace: self.name(ExpectedSyntax::Keyspace)? }),
-            "CONSISTENCY" => {
-                let shown = self.is_end();
-                self.record_expected(ExpectedSyntax::Consistency);
-                Ok(Statement::Consistency(if shown { None } else { Some(self.consistency()?) }))
-            }
-            "SERIAL" => {
-                self.expect_keyword("CONSISTENCY")?;
-                self.record_expected(ExpectedSyntax::Keyword("SERIAL"));
-                self.record_expected(ExpectedSyntax::Keyword("LOCAL_SERIAL"));
-                let level = if self.is_end() { None } else { Some(self.serial_consistency()?) };
-                Ok(Statement::SerialConsistency(level))
-            }
-            "TRACING" => {
-                let shown = self.is_end();
-                let on = self.accept_keyword("ON")?;
-                if !on && !self.accept_keyword("OFF")? {
-                    return if shown {
-                        Ok(Statement::ShowTracing)
-                    } else {
-                        self.fail(ExpectedSyntax::Keyword("OFF"))
-                    };
-                }
-                Ok(Statement::Tracing(on))
-            }
-            "PAGING" => self.paging(),
-            "LOGIN" => Ok(Statement::Login { user: self.text()?, password: self.text()? }),
-            "SHOW" => {
-                if self.accept_keyword("VERSION")? {
-                    return Ok(Statement::ShowVersion);
-                }
-                self.expect_keyword("SESSION")?;
-                Ok(Statement::ShowSession)
-            }
-            "EXPLAIN" => {
-                self.expect_keyword("SELECT")?;
-                self.select().map(Statement::Explain)
-            }
-            "HELP" => self.help(),
-            "QUIT" | "EXIT" => Ok(Statement::Quit),
-            _ => self.describe(),
+    /// Parses the rest of a `CONSISTENCY` statement.
+    pub(super) fn session_consistency(&mut self) -> ParseResult<SessionStatement> {
+        self.record_expected(ExpectedSyntax::Consistency);
+        Ok(SessionStatement::Consistency(if self.is_end() { None } else { Some(self.consistency()?) }))
+    }
+
+    pub(super) fn session_serial_consistency(&mut self) -> ParseResult<SessionStatement> {
+        self.expect_keyword("CONSISTENCY")?;
+        self.record_expected(ExpectedSyntax::Keyword("SERIAL"));
+        self.record_expected(ExpectedSyntax::Keyword("LOCAL_SERIAL"));
+        let level = if self.is_end() { None } else { Some(self.serial_consistency()?) };
+        Ok(SessionStatement::SerialConsistency(level))
+    }
+
+    pub(super) fn tracing(&mut self) -> ParseResult<SessionStatement> {
+        let on = self.accept_keyword("ON")?;
+        if on || self.accept_keyword("OFF")? {
+            return Ok(SessionStatement::Tracing(on));
         }
+        if self.is_end() {
+            Ok(SessionStatement::ShowTracing)
+        } else {
+            self.fail(ExpectedSyntax::Keyword("OFF"))
+        }
+    }
+
+    pub(super) fn login(&mut self) -> ParseResult<SessionStatement> {
+        Ok(SessionStatement::Login { user: self.text()?, password: Secret(self.text()?) })
+    }
+
+    pub(super) fn show(&mut self) -> ParseResult<Statement> {
+        if self.accept_keyword("VERSION")? {
+            return Ok(Statement::ShowVersion);
+        }
+        self.expect_keyword("SESSION")?;
+        Ok(Statement::Session(SessionStatement::ShowSession))
+    }
+
+    pub(super) fn explain(&mut self) -> ParseResult<Statement> {
+        self.expect_keyword("SELECT")?;
+        self.select().map(Statement::Explain)
     }
 
     fn is_end(&self) -> bool {
         matches!(self.current.kind, TokenKind::End | TokenKind::Symbol(";"))
     }
 
-    fn paging(&mut self) -> ParseResult<Statement> {
+    pub(super) fn paging(&mut self) -> ParseResult<SessionStatement> {
         if self.accept_keyword("OFF")? {
-            return Ok(Statement::Paging(None));
+            return Ok(SessionStatement::Paging(None));
         }
         match self.current.kind {
             TokenKind::Integer(n) if (1..=i128::from(PAGE_ROWS_MAX)).contains(&n) => {
                 self.advance()?;
-                Ok(Statement::Paging(Some(n as u32)))
+                Ok(SessionStatement::Paging(Some(n as u32)))
             }
             TokenKind::Integer(_) => {
                 Err(self.error(format!("the page size must be between 1 and {PAGE_ROWS_MAX} rows")))
             }
             _ if self.is_end() => {
                 self.record_expected(ExpectedSyntax::Integer);
-                Ok(Statement::ShowPaging)
+                Ok(SessionStatement::ShowPaging)
             }
             _ => self.fail(ExpectedSyntax::Integer),
         }
     }
 
-    fn help(&mut self) -> ParseResult<Statement> {
+    pub(super) fn help(&mut self) -> ParseResult<Statement> {
         let mut keywords: Vec<String> = Vec::new();
         while !self.is_end() {
             if keywords.len() == TOPIC_KEYWORDS_MAX {
@@ -100,7 +94,7 @@ impl StatementParser<'_> {
         Ok(Statement::Help(if keywords.is_empty() { None } else { Some(keywords.join(" ")) }))
     }
 
-    fn describe(&mut self) -> ParseResult<Statement> {
+    pub(super) fn describe(&mut self) -> ParseResult<Statement> {
         let what = if self.accept_keyword("KEYSPACES")? {
             DescribeStatement::Keyspaces
         } else if self.accept_either("TABLES", "COLUMNFAMILIES")? {

@@ -10,16 +10,12 @@ use crate::syntax::statement::Statement;
 impl StatementParser<'_> {
     /// Parses a shell-only command, starting at its keyword. Always fails; the arguments are parsed only to
     /// collect completions.
-    pub(super) fn shell_command(&mut self) -> ParseResult<Statement> {
-        let TokenKind::Word(word) = self.current.kind else {
-            return self.fail_only(ExpectedSyntax::Statement);
-        };
-        let word = word.to_ascii_uppercase();
+    pub(super) fn shell_command(&mut self, word: &str) -> ParseResult<Statement> {
         let rejection =
             self.error(format!("{word} is a shell command (dunlin shell) and cannot be sent to the server"));
         if self.completing {
             self.advance()?;
-            match word.as_str() {
+            match word {
                 "COPY" => self.copy()?,
                 "SOURCE" => self.file()?,
                 "EXPAND" => {

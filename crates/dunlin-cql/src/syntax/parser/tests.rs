@@ -6,7 +6,7 @@ use crate::syntax::type_name::TypeName;
 use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::ColumnType;
 use dunlin_types::schema::SortOrder;
-use dunlin_types::schema::role::Permission;
+use dunlin_types::schema::role::{Permission, Secret};
 use dunlin_types::{Consistency, Durability};
 use proptest::prelude::*;
 use std::time::Duration;
@@ -478,22 +478,26 @@ fn session() -> BoxedStrategy<Statement> {
             .prop_map(|(name, only)| DescribeStatement::Keyspace { name, only }),
         table().prop_map(DescribeStatement::Table),
     ];
-    prop_oneof![
-        name().prop_map(|keyspace| Statement::Use { keyspace }),
-        prop::option::of(prop::sample::select(&Consistency::ALL[..])).prop_map(Statement::Consistency),
+    let settings = prop_oneof![
+        prop::option::of(prop::sample::select(&Consistency::ALL[..])).prop_map(SessionStatement::Consistency),
         prop::sample::select(&Consistency::ALL[..])
-            .prop_map(|level| Statement::SerialConsistency(level.serial())),
-        any::<bool>().prop_map(Statement::Tracing),
-        Just(Statement::ShowTracing),
-        Just(Statement::ShowPaging),
-        prop::option::of(1u32..1000).prop_map(Statement::Paging),
-        (text(), text()).prop_map(|(user, password)| Statement::Login { user, password }),
-        describe.prop_map(Statement::Describe),
-        Just(Statement::ShowVersion),
-        Just(Statement::ShowSession),
-        select().prop_map(Statement::Explain),
-        prop::option::of("[a-z]{1,5}( [a-z]{1,5})?").prop_map(Statement::Help),
-        Just(Statement::Quit),
+            .prop_map(|level| SessionStatement::SerialConsistency(level.serial())),
+        any::<bool>().prop_map(SessionStatement::Tracing),
+        Just(SessionStatement::ShowTracing),
+        Just(SessionStatement::ShowPaging),
+        prop::option::of(1u32..1000).prop_map(SessionStatement::Paging),
+        (text(), text())
+            .prop_map(|(user, password)| SessionStatement::Login { user, password: Secret(password) }),
+        Just(SessionStatement::ShowSession),
+        Just(SessionStatement::Quit),
+    ];
+    prop_oneof![
+        1 => name().prop_map(|keyspace| Statement::Use { keyspace }),
+        9 => settings.prop_map(Statement::Session),
+        1 => describe.prop_map(Statement::Describe),
+        1 => Just(Statement::ShowVersion),
+        1 => select().prop_map(Statement::Explain),
+        1 => prop::option::of("[a-z]{1,5}( [a-z]{1,5})?").prop_map(Statement::Help),
     ]
     .boxed()
 }
