@@ -18,10 +18,11 @@
 //! and then bootstraps. Cluster members keep contacting down members, about once per second in total, so a
 //! node that lost its data and is its own only seed is contacted during its listening period.
 
-use crate::discovery::{ADDRESSES_MAX, ContactFailure};
+use crate::discovery::ADDRESSES_MAX;
 use crate::error::ExchangeError;
-use crate::layout::exchange::LayoutExchange;
-use crate::membership::peers::{CALL_TIMEOUT, PeerClient};
+use crate::layout::exchange;
+use crate::membership::contacts::ContactFailure;
+use crate::membership::peers::CALL_TIMEOUT;
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::join_request::JoinMode;
 use crate::message::{ChainMessage, MembershipMessage};
@@ -66,29 +67,13 @@ struct DiscoveryRound {
 
 /// Finds the cluster of a node that has none, or creates it.
 pub(crate) struct Bootstrap {
-    core: Arc<MembershipCore>,
-    peers: Arc<PeerClient>,
-    layout_exchange: Arc<LayoutExchange>,
-    distributor: Arc<SchemaDistributor>,
+    pub(crate) core: Arc<MembershipCore>,
+    pub(crate) distributor: Arc<SchemaDistributor>,
 }
 
 impl Bootstrap {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        peers: &Arc<PeerClient>,
-        layout_exchange: &Arc<LayoutExchange>,
-        distributor: &Arc<SchemaDistributor>,
-    ) -> Arc<Bootstrap> {
-        Arc::new(Bootstrap {
-            core: core.clone(),
-            peers: peers.clone(),
-            layout_exchange: layout_exchange.clone(),
-            distributor: distributor.clone(),
-        })
-    }
-
     /// Queries the seeds repeatedly until this node has found its cluster or created a new one.
-    pub(crate) async fn find_cluster(self: Arc<Self>) {
+    pub(crate) async fn find_cluster(self) {
         let started = self.core.runtime.mono();
         let listen = LISTEN_MIN.max(self.core.settings.gossip_interval * LISTEN_ROUNDS);
         let mut forced = self.core.settings.join_mode == JoinMode::Bootstrap && !self.core.seeds.is_empty();
@@ -182,8 +167,8 @@ impl Bootstrap {
 
     /// Asks the node at `address` for its cluster, and makes that this node's cluster if it has one.
     async fn query_address(&self, address: SocketAddr) -> (SocketAddr, Result<ChainMessage, ContactFailure>) {
-        let request = MembershipMessage::Chain(self.layout_exchange.chain_message());
-        let response = match self.peers.send_request(address, &request).await {
+        let request = MembershipMessage::Chain(exchange::chain_message(&self.core));
+        let response = match self.core.send_request(address, &request).await {
             Some(MembershipMessage::Chain(response)) => response,
             Some(_) => return (address, Err(ContactFailure::Unreachable("unexpected response".to_owned()))),
             None => {
@@ -194,10 +179,10 @@ impl Bootstrap {
                 );
             }
         };
-        match self.layout_exchange.merge_chain(response.clone(), true).await {
+        match exchange::merge_chain(&self.core, response.clone(), true).await {
             Ok(()) => (address, Ok(response)),
             Err(reason) => {
-                self.peers.log_rejection(address, &reason);
+                self.core.contacts.log_rejection(address, &reason);
                 (address, Err(ContactFailure::Rejected(reason.to_string())))
             }
         }

@@ -3,7 +3,6 @@
 use crate::data_directory::check_ring_settings;
 use crate::discovery::ADDRESSES_MAX;
 use crate::error::{ExchangeError, MetadataError};
-use crate::membership::peers::PeerClient;
 use crate::membership::shared::MembershipCore;
 use crate::message::{ChainMessage, MembershipMessage};
 use dunlin_ring::LayoutChain;
@@ -21,109 +20,96 @@ const BROADCAST_PEERS_MAX: usize = 32;
 /// Time for which a broadcast waits for the responses.
 const BROADCAST_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Sends this node's chain to peers, and merges theirs.
-pub(crate) struct LayoutExchange {
-    core: Arc<MembershipCore>,
-    peers: Arc<PeerClient>,
+/// Builds the message that carries this node's chain or, if it has no cluster, the state of its search for one.
+pub(crate) fn chain_message(core: &MembershipCore) -> ChainMessage {
+    let (from, chain, replaces) = {
+        let state = core.state.lock();
+        (state.me(), state.chain.clone(), state.join_request.mode.replaces().map(str::to_owned))
+    };
+    let is_discovering = chain.is_none();
+    let discovery = core.discovery.lock();
+    ChainMessage {
+        from,
+        address: core.transport.local_addr(),
+        cluster_name: core.settings.cluster_name.clone(),
+        chain,
+        seeds: if is_discovering {
+            discovery.addresses(&core.seeds).into_iter().take(ADDRESSES_MAX).collect()
+        } else {
+            Vec::new()
+        },
+        nominee: discovery.nominee.filter(|_| is_discovering),
+        replaces: replaces.filter(|_| is_discovering),
+    }
 }
 
-impl LayoutExchange {
-    pub(crate) fn new(core: &Arc<MembershipCore>, peers: &Arc<PeerClient>) -> Arc<LayoutExchange> {
-        Arc::new(LayoutExchange { core: core.clone(), peers: peers.clone() })
+/// Merges a peer's chain, or adopts the peer's cluster if this node has none. `is_response` means that the
+/// message responds to a request sent since this node started, and so is current.
+pub(crate) async fn merge_chain(
+    core: &Arc<MembershipCore>,
+    message: ChainMessage,
+    is_response: bool,
+) -> Result<(), ExchangeError> {
+    if message.cluster_name != core.settings.cluster_name {
+        return ExchangeError::conflict(format!(
+            "cluster name is {:?}, expected {:?}",
+            message.cluster_name, core.settings.cluster_name
+        ));
     }
-
-    /// Builds the message that carries this node's chain or, if it has no cluster, the state of its search for one.
-    pub(crate) fn chain_message(&self) -> ChainMessage {
-        let (from, chain, replaces) = {
-            let state = self.core.state.lock();
-            (state.me(), state.chain.clone(), state.join_request.mode.replaces().map(str::to_owned))
-        };
-        let is_discovering = chain.is_none();
-        let discovery = self.core.discovery.lock();
-        ChainMessage {
-            from,
-            address: self.core.transport.local_addr(),
-            cluster_name: self.core.settings.cluster_name.clone(),
-            chain,
-            seeds: if is_discovering {
-                discovery.addresses(&self.core.seeds).into_iter().take(ADDRESSES_MAX).collect()
-            } else {
-                Vec::new()
-            },
-            nominee: discovery.nominee.filter(|_| is_discovering),
-            replaces: replaces.filter(|_| is_discovering),
-        }
+    let Some(theirs) = message.chain else { return Ok(()) };
+    if !core.has_cluster() {
+        core.enter_cluster(adopt_cluster(core.clone(), theirs.clone())).await?;
     }
+    core.update_state(|state| {
+        match state.draft() {
+            Some(mine) if mine.cluster() != theirs.cluster() => {
+                return ExchangeError::conflict(format!(
+                    "the peer belongs to cluster {}, but this node belongs to {}",
+                    theirs.cluster(),
+                    mine.cluster()
+                ));
+            }
+            Some(mine) => drop(mine.merge(&theirs)),
+            None => return Err(MetadataError::Stopping.into()),
+        }
+        if is_response {
+            // The peer counts toward the startup sync only once the merged layouts are on disk.
+            state.startup_sync.layouts_unsaved.insert(message.from);
+        }
+        Ok(())
+    })
+}
 
-    /// Merges a peer's chain, or adopts the peer's cluster if this node has none. `is_response` means that the
-    /// message responds to a request sent since this node started, and so is current.
-    pub(crate) async fn merge_chain(
-        &self,
-        message: ChainMessage,
-        is_response: bool,
-    ) -> Result<(), ExchangeError> {
-        if message.cluster_name != self.core.settings.cluster_name {
-            return ExchangeError::conflict(format!(
-                "cluster name is {:?}, expected {:?}",
-                message.cluster_name, self.core.settings.cluster_name
-            ));
-        }
-        let Some(theirs) = message.chain else { return Ok(()) };
-        if !self.core.has_cluster() {
-            self.core.enter_cluster(adopt_cluster(self.core.clone(), theirs.clone())).await?;
-        }
-        self.core.update_state(|state| {
-            match state.draft() {
-                Some(mine) if mine.cluster() != theirs.cluster() => {
-                    return ExchangeError::conflict(format!(
-                        "the peer belongs to cluster {}, but this node belongs to {}",
-                        theirs.cluster(),
-                        mine.cluster()
-                    ));
-                }
-                Some(mine) => drop(mine.merge(&theirs)),
-                None => return Err(MetadataError::Stopping.into()),
-            }
-            if is_response {
-                // The peer counts toward the startup sync only once the merged layouts are on disk.
-                state.startup_sync.layouts_unsaved.insert(message.from);
-            }
-            Ok(())
-        })
+/// Exchanges chains with the node at `address`, and returns whether it responded.
+pub(crate) async fn fetch_chain(core: &Arc<MembershipCore>, address: SocketAddr) -> bool {
+    let message = MembershipMessage::Chain(chain_message(core));
+    let Some(MembershipMessage::Chain(response)) = core.send_request(address, &message).await else {
+        return false;
+    };
+    if let Err(reason) = merge_chain(core, response, true).await {
+        core.contacts.log_rejection(address, &reason);
     }
+    true
+}
 
-    /// Exchanges chains with the node at `address`, and returns whether it responded.
-    pub(crate) async fn fetch_chain(&self, address: SocketAddr) -> bool {
-        let message = MembershipMessage::Chain(self.chain_message());
-        let Some(MembershipMessage::Chain(response)) = self.peers.send_request(address, &message).await
-        else {
-            return false;
-        };
-        if let Err(reason) = self.merge_chain(response, true).await {
-            self.peers.log_rejection(address, &reason);
+/// Pushes each change of the chain to live peers immediately, and merges their responses.
+pub(crate) async fn broadcast_loop(core: Arc<MembershipCore>) {
+    loop {
+        core.broadcast_now.notified().await;
+        if core.runtime.buggify("spread_late") {
+            core.runtime.sleep(Duration::from_millis(300)).await;
         }
-        true
-    }
-
-    /// Pushes each change of the chain to live peers immediately, and merges their responses.
-    pub(crate) async fn broadcast_loop(self: Arc<Self>) {
-        loop {
-            self.core.broadcast_now.notified().await;
-            if self.core.runtime.buggify("spread_late") {
-                self.core.runtime.sleep(Duration::from_millis(300)).await;
-            }
-            let mut targets = self.core.state.lock().peers_with_different_chain();
-            while targets.len() > BROADCAST_PEERS_MAX {
-                let skipped = self.core.runtime.below(targets.len() as u64) as usize;
-                targets.swap_remove(skipped);
-            }
-            let mut calls: FuturesUnordered<_> =
-                targets.into_iter().map(|(_, address)| self.fetch_chain(address)).collect();
-            let all = async { while calls.next().await.is_some() {} };
-            // A slow peer must not delay later broadcasts to the others; it catches up through gossip.
-            timeout(&*self.core.runtime, BROADCAST_TIMEOUT, all).await;
-            self.core.runtime.sleep(BROADCAST_INTERVAL).await;
+        let mut targets = core.state.lock().peers_with_different_chain();
+        while targets.len() > BROADCAST_PEERS_MAX {
+            let skipped = core.runtime.below(targets.len() as u64) as usize;
+            targets.swap_remove(skipped);
         }
+        let mut calls: FuturesUnordered<_> =
+            targets.into_iter().map(|(_, address)| fetch_chain(&core, address)).collect();
+        let all = async { while calls.next().await.is_some() {} };
+        // A slow peer must not delay later broadcasts to the others; it catches up through gossip.
+        timeout(&*core.runtime, BROADCAST_TIMEOUT, all).await;
+        core.runtime.sleep(BROADCAST_INTERVAL).await;
     }
 }
 

@@ -9,7 +9,6 @@ use dunlin_types::HostId;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
 
 /// Delay after a failed attempt to save the chain to disk.
 const RETRY: Duration = Duration::from_secs(1);
@@ -38,120 +37,101 @@ pub enum OperateError {
     Stage(#[from] StageError),
 }
 
-/// Records requested topology changes, and saves them with the chain to disk before they take effect.
-pub(crate) struct LayoutStore {
-    core: Arc<MembershipCore>,
-    /// Signalled when unsaved changes to the chain have been written to disk or discarded.
-    saved: Notify,
+/// Saves each draft of the chain to disk, and then lets it take effect.
+pub(crate) async fn save_loop(core: Arc<MembershipCore>) {
+    loop {
+        core.save_now.notified().await;
+        let Some(draft) = core.state.lock().draft.clone() else { continue };
+        let fs = core.fs.clone();
+        let chain = draft.clone();
+        match core.run_blocking(move || Ok(LAYOUTS.save(&*fs, &chain)?)).await {
+            // Changes made to the draft during the write are saved in the next iteration.
+            Ok(()) => core.update_state(|state| {
+                debug_assert!(
+                    state
+                        .chain
+                        .as_ref()
+                        .is_some_and(|saved| saved.completed().version <= draft.completed().version),
+                    "invariant D4: a layout that was acknowledged as completed stays so"
+                );
+                state.chain = Some(draft);
+            }),
+            Err(error) => {
+                tracing::error!(
+                    error = error.to_string(),
+                    "cannot write the ring to disk (system/layouts): this node ignores topology changes \
+                     until the write succeeds"
+                );
+                core.state.lock().discard_draft();
+                // Wake the waiters before the retry delay, so that their commands fail without waiting
+                // for it.
+                core.draft_ended.notify_waiters();
+                core.runtime.sleep(RETRY).await;
+                // The empty update reconciles the state, which redoes this node's steps from the
+                // discarded draft.
+                core.update_state(|_| ());
+            }
+        }
+        core.draft_ended.notify_waiters();
+    }
 }
 
-impl LayoutStore {
-    pub(crate) fn new(core: &Arc<MembershipCore>) -> Arc<LayoutStore> {
-        Arc::new(LayoutStore { core: core.clone(), saved: Notify::default() })
-    }
-
-    pub(crate) async fn save_loop(self: Arc<Self>) {
-        loop {
-            self.core.save_now.notified().await;
-            let Some(draft) = self.core.state.lock().draft.clone() else { continue };
-            let fs = self.core.fs.clone();
-            let chain = draft.clone();
-            match self.core.run_blocking(move || Ok(LAYOUTS.save(&*fs, &chain)?)).await {
-                // Changes made to the draft during the write are saved in the next iteration.
-                Ok(()) => self.core.update_state(|state| {
-                    debug_assert!(
-                        state
-                            .chain
-                            .as_ref()
-                            .is_some_and(|saved| saved.completed().version <= draft.completed().version),
-                        "invariant D4: a layout that was acknowledged as completed stays so"
-                    );
-                    state.chain = Some(draft);
-                }),
-                Err(error) => {
-                    tracing::error!(
-                        error = error.to_string(),
-                        "cannot write the ring to disk (system/layouts): this node ignores topology changes \
-                         until the write succeeds"
-                    );
-                    self.core.state.lock().discard_draft();
-                    // Wake the waiters before the retry delay, so that their commands fail without waiting
-                    // for it.
-                    self.saved.notify_waiters();
-                    self.core.runtime.sleep(RETRY).await;
-                    // The empty update reconciles the state, which redoes this node's steps from the
-                    // discarded draft.
-                    self.core.update_state(|_| ());
-                }
-            }
-            self.saved.notify_waiters();
+/// Waits until all unsaved changes to the chain have been written to disk or discarded.
+pub(crate) async fn wait_until_saved(core: &MembershipCore) {
+    loop {
+        let mut saved = pin!(core.draft_ended.notified());
+        // Register before checking the state, so that a notification in between is not missed.
+        saved.as_mut().enable();
+        if core.state.lock().draft.is_none() {
+            return;
         }
+        saved.await;
     }
+}
 
-    /// Waits until all unsaved changes to the chain have been written to disk or discarded.
-    pub(crate) async fn wait_until_saved(&self) {
-        loop {
-            let mut saved = pin!(self.saved.notified());
-            // Register before checking the state, so that a notification in between is not missed.
-            saved.as_mut().enable();
-            if self.core.state.lock().draft.is_none() {
-                return;
-            }
-            saved.await;
-        }
-    }
+/// Runs `command`, which stages or cancels a topology change and is given this node's host id. Returns
+/// once the result is durable.
+pub(crate) async fn modify_staging<T>(
+    core: &MembershipCore,
+    command: impl FnOnce(HostId, &mut LayoutChain) -> Result<T, StageError>,
+) -> Result<T, OperateError> {
+    let (result, staged) = core.update_state(|state| {
+        let me = state.me();
+        let chain = state.draft().ok_or(OperateError::NoCluster)?;
+        let result = command(me, chain)?;
+        Ok::<_, OperateError>((result, chain.staging().clone()))
+    })?;
+    wait_until_saved(core).await;
+    // If the save failed, the draft was discarded along with the command. Merging changes nothing only if
+    // it was saved.
+    let state = core.state.lock();
+    let is_saved = state.chain.as_ref().is_some_and(|chain| !chain.staging().clone().merge(&staged));
+    if is_saved { Ok(result) } else { Err(OperateError::NotSaved) }
+}
 
-    /// Runs `command`, which stages or cancels a topology change and is given this node's host id. Returns
-    /// once the result is durable.
-    pub(crate) async fn modify_staging<T>(
-        &self,
-        command: impl FnOnce(HostId, &mut LayoutChain) -> Result<T, StageError>,
-    ) -> Result<T, OperateError> {
-        let (result, staged) = self.core.update_state(|state| {
-            let me = state.me();
-            let chain = state.draft().ok_or(OperateError::NoCluster)?;
-            let result = command(me, chain)?;
-            Ok::<_, OperateError>((result, chain.staging().clone()))
-        })?;
-        self.wait_until_saved().await;
-        // If the save failed, the draft was discarded along with the command. Merging changes nothing only if
-        // it was saved.
-        let state = self.core.state.lock();
-        let is_saved = state.chain.as_ref().is_some_and(|chain| !chain.staging().clone().merge(&staged));
-        if is_saved { Ok(result) } else { Err(OperateError::NotSaved) }
-    }
-
-    /// Stages a topology or replication change by calling `stage`, unless it would lose data in a keyspace
-    /// not listed in `accepted`. Returns once the change is on disk.
-    pub(crate) async fn stage_checked<T>(
-        &self,
-        subject: ChangeSubject,
-        accepted: &[String],
-        stage: impl FnOnce(HostId, &mut LayoutChain) -> Result<T, StageError>,
-    ) -> Result<T, OperateError> {
-        let keyspaces = keyspaces_with_tables(&self.core.committed().schema);
-        let resyncing = self.core.state.lock().resyncing();
-        let stage = |me, chain: &mut LayoutChain| {
-            let staged = stage(me, chain)?;
-            if let ChangeSubject::Host(host) = subject {
-                chain.check_sources((me, host), &resyncing, &keyspaces, accepted)?;
-            }
-            Ok(staged)
-        };
-        let staged = self
-            .modify_staging(|me, chain| {
-                chain.stage_checked(me, &subject, &keyspaces, accepted, |chain| stage(me, chain))
-            })
-            .await?;
-        if !accepted.is_empty() {
-            tracing::info!(keyspaces = accepted.join(","), "operator accepted data loss");
+/// Stages a topology or replication change by calling `stage`, unless it would lose data in a keyspace
+/// not listed in `accepted`. Returns once the change is on disk.
+pub(crate) async fn stage_checked<T>(
+    core: &MembershipCore,
+    subject: ChangeSubject,
+    accepted: &[String],
+    stage: impl FnOnce(HostId, &mut LayoutChain) -> Result<T, StageError>,
+) -> Result<T, OperateError> {
+    let keyspaces = keyspaces_with_tables(&core.committed().schema);
+    let resyncing = core.state.lock().resyncing();
+    let stage = |me, chain: &mut LayoutChain| {
+        let staged = stage(me, chain)?;
+        if let ChangeSubject::Host(host) = subject {
+            chain.check_sources((me, host), &resyncing, &keyspaces, accepted)?;
         }
         Ok(staged)
+    };
+    let staged = modify_staging(core, |me, chain| {
+        chain.stage_checked(me, &subject, &keyspaces, accepted, |chain| stage(me, chain))
+    })
+    .await?;
+    if !accepted.is_empty() {
+        tracing::info!(keyspaces = accepted.join(","), "operator accepted data loss");
     }
-
-    /// Wakes the callers of [`LayoutStore::wait_until_saved`] after unsaved ring changes were discarded at
-    /// shutdown.
-    pub(crate) fn wake_waiters(&self) {
-        self.saved.notify_waiters();
-    }
+    Ok(staged)
 }

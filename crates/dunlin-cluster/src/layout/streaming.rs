@@ -1,9 +1,8 @@
 //! Streaming of the token ranges that this node gains in a topology change.
 
-use crate::layout::store::LayoutStore;
+use crate::layout::store;
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
-use crate::membership::status::ClusterStatus;
 use crate::schema::keyspaces_with_tables;
 use crate::schema::proposer::SchemaProposer;
 use dunlin_gossip::key;
@@ -81,27 +80,18 @@ pub struct SyncProgress {
 /// that the change can complete.
 pub struct RangeStreamer {
     core: Arc<MembershipCore>,
-    layout_store: Arc<LayoutStore>,
     proposer: Arc<SchemaProposer>,
-    status: Arc<ClusterStatus>,
     /// Performs the range transfers. Set after construction, because the repairer itself depends on the
     /// membership service.
-    repairer: OnceLock<Arc<Repairer>>,
+    pub(crate) repairer: OnceLock<Arc<Repairer>>,
     progress: Mutex<Option<SyncProgress>>,
 }
 
 impl RangeStreamer {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        layout_store: &Arc<LayoutStore>,
-        proposer: &Arc<SchemaProposer>,
-        status: &Arc<ClusterStatus>,
-    ) -> Arc<RangeStreamer> {
+    pub(crate) fn new(core: &Arc<MembershipCore>, proposer: &Arc<SchemaProposer>) -> Arc<RangeStreamer> {
         Arc::new(RangeStreamer {
             core: core.clone(),
-            layout_store: layout_store.clone(),
             proposer: proposer.clone(),
-            status: status.clone(),
             repairer: OnceLock::default(),
             progress: Mutex::default(),
         })
@@ -120,7 +110,7 @@ impl RangeStreamer {
         // before they are retired.
         self.proposer.wait_for_proposal().await;
         // Wait for schema agreement: a node that lacks a table's definition would not stream its data.
-        while !self.has_schema_agreement() {
+        while !self.core.state.lock().has_schema_agreement() {
             self.core.runtime.sleep(SCHEMA_PAUSE).await;
         }
         loop {
@@ -179,7 +169,7 @@ impl RangeStreamer {
                     chain.set_synced(me, digest);
                 }
             });
-            self.layout_store.wait_until_saved().await;
+            store::wait_until_saved(&self.core).await;
             if !self.is_sync_pending(digest) {
                 return;
             }
@@ -191,14 +181,6 @@ impl RangeStreamer {
     /// that every node can compute the overall progress.
     fn announce_progress(&self, progress: StreamProgress) {
         self.core.update_state(|state| state.gossip.set(key::COPYING, progress.to_string()));
-    }
-
-    /// Returns whether all live nodes have the same schema as this node.
-    fn has_schema_agreement(&self) -> bool {
-        let me = self.core.me();
-        let digests = self.status.schema_digests();
-        let mine = digests.iter().find(|(host, _)| *host == me).and_then(|(_, digest)| digest.clone());
-        mine.is_some() && digests.iter().all(|(_, digest)| *digest == mine)
     }
 
     /// Returns whether this node has yet to record on disk that it finished streaming for the ring layout
@@ -218,11 +200,6 @@ impl RangeStreamer {
         let state = self.core.state.lock();
         let keyspaces = keyspaces_with_tables(&state.schema);
         state.chain.as_ref().is_some_and(|chain| !chain.unaccepted_loss(candidate, &keyspaces).is_empty())
-    }
-
-    /// Sets the repairer that transfers the ranges.
-    pub(crate) fn set_repairer(&self, repairer: Arc<Repairer>) {
-        let _ = self.repairer.set(repairer);
     }
 
     /// Implements [`SyncControl::change_sync`](crate::membership::shared::SyncControl::change_sync).

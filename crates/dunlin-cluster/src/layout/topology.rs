@@ -1,9 +1,8 @@
 //! Operator commands that change the topology: join, replace, decommission, remove and abort.
 
-use crate::layout::store::{LayoutStore, OperateError};
+use crate::layout::store::{self, OperateError};
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::join_request::{JoinMode, LEFT};
-use crate::membership::status::ClusterStatus;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, StageError, StagedChange};
 use dunlin_types::HostId;
@@ -18,20 +17,10 @@ const CLUSTER_STATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Stages and cancels topology changes.
 pub struct Topology {
-    core: Arc<MembershipCore>,
-    layout_store: Arc<LayoutStore>,
-    status: Arc<ClusterStatus>,
+    pub(crate) core: Arc<MembershipCore>,
 }
 
 impl Topology {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        layout_store: &Arc<LayoutStore>,
-        status: &Arc<ClusterStatus>,
-    ) -> Arc<Topology> {
-        Arc::new(Topology { core: core.clone(), layout_store: layout_store.clone(), status: status.clone() })
-    }
-
     /// Makes this node stage its join request again after the request was aborted.
     ///
     /// # Errors
@@ -83,9 +72,9 @@ impl Topology {
         let known =
             timeout(&*self.core.runtime, CLUSTER_STATE_TIMEOUT, self.core.views.wait_until(knows_cluster));
         known.await.ok_or(OperateError::NoCluster)?;
-        self.layout_store.wait_until_saved().await;
+        store::wait_until_saved(&self.core).await;
         let host = self.core.state.lock().own_change();
-        self.layout_store.stage_checked(ChangeSubject::Host(host), keyspaces, |_, _| Ok(())).await
+        store::stage_checked(&self.core, ChangeSubject::Host(host), keyspaces, |_, _| Ok(())).await
     }
 
     /// Stages the decommissioning of this node, whose data is then streamed to the other nodes. Does not wait
@@ -107,11 +96,11 @@ impl Topology {
     /// Fails if the node is unknown or up, or if the change cannot be staged or saved. Also fails, regardless
     /// of `force`, if it would drop the last replica of a range in a keyspace not listed in `accepted`.
     pub async fn remove(&self, host: HostId, force: bool, accepted: &[String]) -> Result<(), OperateError> {
-        let node = self.status.nodes().into_iter().find(|node| node.host == host);
-        match node {
-            None => return Err(StageError::NotMember(host).into()),
-            Some(node) if node.up => return Err(OperateError::IsUp(host)),
-            Some(_) => {}
+        if !self.core.state.lock().known_hosts().contains(&host) {
+            return Err(StageError::NotMember(host).into());
+        }
+        if self.core.state.lock().gossip.is_up(host) {
+            return Err(OperateError::IsUp(host));
         }
         self.stage(host, if force { StagedChange::ForceRemove } else { StagedChange::Remove }, accepted).await
     }
@@ -125,7 +114,7 @@ impl Topology {
     /// saved.
     pub async fn abort_change(&self, host: HostId) -> Result<(), OperateError> {
         let replaced = self.core.state.lock().chain.as_ref().and_then(|chain| chain.replacement_target(host));
-        self.layout_store.modify_staging(|_, chain| chain.abort(replaced.unwrap_or(host))).await?;
+        store::modify_staging(&self.core, |_, chain| chain.abort(replaced.unwrap_or(host))).await?;
         self.log_staged(host, "abort");
         Ok(())
     }
@@ -136,7 +125,7 @@ impl Topology {
     ///
     /// Fails if no such change is pending, this node has no cluster, or the cancellation cannot be saved.
     pub async fn abort_replication(&self, keyspace: &str) -> Result<(), OperateError> {
-        match self.layout_store.modify_staging(|_, chain| Ok(chain.abort_keyspace(keyspace))).await? {
+        match store::modify_staging(&self.core, |_, chain| Ok(chain.abort_keyspace(keyspace))).await? {
             true => Ok(()),
             false => Err(OperateError::NotAltered(keyspace.to_owned())),
         }
@@ -149,9 +138,10 @@ impl Topology {
         accepted: &[String],
     ) -> Result<(), OperateError> {
         let what = change.name();
-        self.layout_store
-            .stage_checked(ChangeSubject::Host(host), accepted, |me, chain| chain.stage(me, host, change))
-            .await?;
+        store::stage_checked(&self.core, ChangeSubject::Host(host), accepted, |me, chain| {
+            chain.stage(me, host, change)
+        })
+        .await?;
         self.log_staged(host, what);
         Ok(())
     }

@@ -1,7 +1,6 @@
 //! Fetches the chain and the schema from peers that have different ones.
 
-use crate::layout::exchange::LayoutExchange;
-use crate::membership::peers::PeerClient;
+use crate::layout::exchange;
 use crate::membership::shared::MembershipCore;
 use crate::rollback::gate::TrafficGate;
 use crate::schema::distributor::SchemaDistributor;
@@ -12,30 +11,12 @@ use std::sync::Arc;
 
 /// Fetches the chain and schema from peers in background tasks, one at a time per peer.
 pub(crate) struct MetadataFetcher {
-    core: Arc<MembershipCore>,
-    peers: Arc<PeerClient>,
-    layout_exchange: Arc<LayoutExchange>,
-    distributor: Arc<SchemaDistributor>,
-    gate: Arc<TrafficGate>,
+    pub(super) core: Arc<MembershipCore>,
+    pub(super) distributor: Arc<SchemaDistributor>,
+    pub(super) gate: Arc<TrafficGate>,
 }
 
 impl MetadataFetcher {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        peers: &Arc<PeerClient>,
-        layout_exchange: &Arc<LayoutExchange>,
-        distributor: &Arc<SchemaDistributor>,
-        gate: &Arc<TrafficGate>,
-    ) -> Arc<MetadataFetcher> {
-        Arc::new(MetadataFetcher {
-            core: core.clone(),
-            peers: peers.clone(),
-            layout_exchange: layout_exchange.clone(),
-            distributor: distributor.clone(),
-            gate: gate.clone(),
-        })
-    }
-
     /// Fetches a peer's chain and schema if its gossiped digests differ from this node's, or if this node is
     /// starting and has not compared them with that peer yet.
     pub(crate) fn reconcile_with(self: &Arc<Self>, peer: HostId) {
@@ -43,11 +24,8 @@ impl MetadataFetcher {
         let (chain, schema, address) = {
             let state = self.core.state.lock();
             let differs = |name: &str| {
-                if state.needs_startup_sync(peer) {
-                    return true;
-                }
-                let theirs = state.gossip.value(peer, name);
-                theirs.is_some() && theirs != state.gossip.value(state.me(), name)
+                state.needs_startup_sync(peer)
+                    || (state.gossip.value(peer, name).is_some() && !state.agrees_on(peer, name))
             };
             if state.stopping || state.gossip.cluster().is_none() {
                 return;
@@ -70,7 +48,7 @@ impl MetadataFetcher {
     }
 
     pub(crate) fn fetch(self: &Arc<Self>, address: SocketAddr, chain: bool, schema: bool) {
-        if !self.peers.exchanging.lock().insert(address) {
+        if !self.core.contacts.exchanging.lock().insert(address) {
             return;
         }
         let this = Arc::clone(self);
@@ -80,9 +58,9 @@ impl MetadataFetcher {
                 this.distributor.exchange_schema(address).await;
             }
             if chain {
-                this.layout_exchange.fetch_chain(address).await;
+                exchange::fetch_chain(&this.core, address).await;
             }
-            this.peers.exchanging.lock().remove(&address);
+            this.core.contacts.exchanging.lock().remove(&address);
         };
         drop(self.core.runtime.spawn("cluster-fetch", Box::pin(task)));
     }

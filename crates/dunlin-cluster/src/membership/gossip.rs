@@ -1,7 +1,6 @@
 //! Gossip rounds, the seeds that they contact, and the values that this node announces.
 
 use crate::membership::fetcher::MetadataFetcher;
-use crate::membership::peers::PeerClient;
 use crate::membership::shared::MembershipCore;
 use crate::membership::status::ClusterStatus;
 use dunlin_gossip::key;
@@ -23,27 +22,12 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs this node's gossip rounds.
 pub struct Gossiper {
-    core: Arc<MembershipCore>,
-    peers: Arc<PeerClient>,
-    fetcher: Arc<MetadataFetcher>,
-    status: Arc<ClusterStatus>,
+    pub(super) core: Arc<MembershipCore>,
+    pub(super) fetcher: Arc<MetadataFetcher>,
+    pub(super) status: Arc<ClusterStatus>,
 }
 
 impl Gossiper {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        peers: &Arc<PeerClient>,
-        fetcher: &Arc<MetadataFetcher>,
-        status: &Arc<ClusterStatus>,
-    ) -> Arc<Gossiper> {
-        Arc::new(Gossiper {
-            core: core.clone(),
-            peers: peers.clone(),
-            fetcher: fetcher.clone(),
-            status: status.clone(),
-        })
-    }
-
     /// Announces through gossip that this node serves the CQL native protocol on `port` of its client
     /// address.
     pub fn announce_cql_port(&self, port: u16) {
@@ -132,13 +116,13 @@ impl Gossiper {
 
     /// Starts a gossip exchange in its own task, unless one with that address is in progress.
     fn spawn_exchange(self: &Arc<Self>, address: SocketAddr) {
-        if !self.peers.exchanging.lock().insert(address) {
+        if !self.core.contacts.exchanging.lock().insert(address) {
             return;
         }
         let this = Arc::clone(self);
         let task = async move {
-            let peer = this.peers.exchange(address).await;
-            this.peers.exchanging.lock().remove(&address);
+            let peer = this.core.exchange_gossip(address).await;
+            this.core.contacts.exchanging.lock().remove(&address);
             if let Some(peer) = peer {
                 this.fetcher.reconcile_with(peer);
             }

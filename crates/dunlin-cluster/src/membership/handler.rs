@@ -3,6 +3,7 @@
 use super::Membership;
 use crate::discovery::ADDRESSES_MAX;
 use crate::error::ExchangeError;
+use crate::layout::exchange;
 use crate::message::{ChainMessage, MembershipMessage, MembershipRejection, gossiped_value};
 use dunlin_gossip::{GossipRejection, key};
 use dunlin_transport::Incoming;
@@ -17,7 +18,7 @@ impl Membership {
             Err(error) => Err(error.into()),
         };
         let response = response.unwrap_or_else(|reason| {
-            self.peers.log_rejection(incoming.peer_addr, &reason);
+            self.core.contacts.log_rejection(incoming.peer_addr, &reason);
             let cluster_name = self.core.settings.cluster_name.clone();
             MembershipMessage::Rejected(MembershipRejection {
                 reason: reason.to_string(),
@@ -58,7 +59,7 @@ impl Membership {
                     .map(|response| MembershipMessage::SynAck(response, self.core.clocks.local_wall()))
                     .map_err(|rejection| {
                         if let GossipRejection::OtherCluster { theirs, .. } = &rejection {
-                            self.peers.record_foreign_cluster(*theirs, incoming.peer_addr);
+                            self.core.contacts.record_foreign_cluster(*theirs, incoming.peer_addr, now);
                         }
                         rejection.into()
                     })
@@ -104,9 +105,9 @@ impl Membership {
         let replaces = message.replaces.clone();
         self.core.state.lock().check_name(from, name)?;
         // Merge the peer's layouts first: a newer layout may have freed the name.
-        self.layout_exchange.merge_chain(message, false).await?;
+        exchange::merge_chain(&self.core, message, false).await?;
         self.core.state.lock().admit_joining_node(replaces.as_deref(), from, name, address)?;
-        Ok(MembershipMessage::Chain(self.layout_exchange.chain_message()))
+        Ok(MembershipMessage::Chain(exchange::chain_message(&self.core)))
     }
 
     /// Records that a member of a cluster with the configured name contacted this node, which has no cluster.

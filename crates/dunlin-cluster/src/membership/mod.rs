@@ -1,6 +1,7 @@
 //! The membership service: composes the components that keep this node's gossip state, chain and schema in sync
 //! with the cluster, and starts and stops their tasks.
 
+pub(crate) mod contacts;
 pub(crate) mod fetcher;
 pub(crate) mod gossip;
 mod handler;
@@ -15,10 +16,9 @@ pub(crate) mod status;
 use crate::data_directory::StoredState;
 use crate::discovery::bootstrap::Bootstrap;
 use crate::error::MembershipError;
-use crate::layout::exchange::LayoutExchange;
-use crate::layout::store::LayoutStore;
 use crate::layout::streaming::RangeStreamer;
 use crate::layout::topology::Topology;
+use crate::layout::{exchange, store};
 use crate::message::MembershipMessage;
 use crate::rollback::detector::RollbackDetector;
 use crate::rollback::gate::TrafficGate;
@@ -37,7 +37,6 @@ use fetcher::MetadataFetcher;
 use gossip::Gossiper;
 use parking_lot::Mutex;
 use parts::MembershipParts;
-use peers::PeerClient;
 use shared::{MembershipCore, SyncControl};
 use state::MembershipState;
 use state::join_request::JoinMode;
@@ -50,19 +49,15 @@ use std::time::Duration;
 pub struct Membership {
     core: Arc<MembershipCore>,
     status: Arc<ClusterStatus>,
-    topology: Arc<Topology>,
+    topology: Topology,
     schema: Arc<SchemaChanges>,
     gossiper: Arc<Gossiper>,
-    peers: Arc<PeerClient>,
     streamer: Arc<RangeStreamer>,
     rollback: Arc<RollbackDetector>,
     gate: Arc<TrafficGate>,
-    layout_store: Arc<LayoutStore>,
-    layout_exchange: Arc<LayoutExchange>,
     distributor: Arc<SchemaDistributor>,
     proposer: Arc<SchemaProposer>,
     fetcher: Arc<MetadataFetcher>,
-    bootstrap: Arc<Bootstrap>,
     tasks: Mutex<Vec<TaskHandle>>,
 }
 
@@ -85,52 +80,53 @@ impl Membership {
         let StoredState { chain, acceptor, dropped } = stored;
         let callbacks = Arc::new(callbacks);
         let core = MembershipCore::new(parts, chain, &acceptor, callbacks.clone(), callbacks);
-        let (status, peers) = (ClusterStatus::new(&core), PeerClient::new(&core));
-        let layout_store = LayoutStore::new(&core);
-        let layout_exchange = LayoutExchange::new(&core, &peers);
+        let status = Arc::new(ClusterStatus { core: core.clone() });
         let highest_round = acceptor.promised().round;
-        let distributor = SchemaDistributor::new(&core, &peers, acceptor, dropped);
-        let proposer = SchemaProposer::new(&core, &peers, &distributor, highest_round);
-        let rollback = RollbackDetector::new(&core, &peers);
-        let gate = TrafficGate::new(&core, &peers, &rollback);
-        let fetcher = MetadataFetcher::new(&core, &peers, &layout_exchange, &distributor, &gate);
-        let bootstrap = Bootstrap::new(&core, &peers, &layout_exchange, &distributor);
-        let streamer = RangeStreamer::new(&core, &layout_store, &proposer, &status);
+        let distributor = SchemaDistributor::new(&core, acceptor, dropped);
+        let proposer = SchemaProposer::new(&core, &distributor, highest_round);
+        let rollback = RollbackDetector::new(&core);
+        let gate = TrafficGate::new(&core, &rollback);
+        let fetcher = Arc::new(MetadataFetcher {
+            core: core.clone(),
+            distributor: distributor.clone(),
+            gate: gate.clone(),
+        });
         Membership {
-            topology: Topology::new(&core, &layout_store, &status),
-            schema: SchemaChanges::new(&core, &proposer, &layout_store),
-            gossiper: Gossiper::new(&core, &peers, &fetcher, &status),
+            topology: Topology { core: core.clone() },
+            schema: SchemaChanges::new(&core, &proposer),
+            gossiper: Arc::new(Gossiper {
+                core: core.clone(),
+                fetcher: fetcher.clone(),
+                status: status.clone(),
+            }),
+            streamer: RangeStreamer::new(&core, &proposer),
             core,
             status,
-            peers,
-            streamer,
             rollback,
             gate,
-            layout_store,
-            layout_exchange,
             distributor,
             proposer,
             fetcher,
-            bootstrap,
             tasks: Mutex::default(),
         }
     }
 
     /// Starts gossip and the other background tasks. `repairer` streams data during topology changes.
     pub fn start(&self, repairer: Arc<Repairer>) {
-        self.streamer.set_repairer(repairer);
+        let _ = self.streamer.repairer.set(repairer);
         let mut tasks = self.tasks.lock();
         let mut spawn = |name, task: BoxFuture<'static, ()>| tasks.push(self.core.runtime.spawn(name, task));
         spawn("gossip", Box::pin(self.gossiper.clone().gossip_loop()));
-        spawn("layouts", Box::pin(self.layout_exchange.clone().broadcast_loop()));
-        spawn("layouts-disk", Box::pin(self.layout_store.clone().save_loop()));
+        spawn("layouts", Box::pin(exchange::broadcast_loop(self.core.clone())));
+        spawn("layouts-disk", Box::pin(store::save_loop(self.core.clone())));
         spawn("runs-disk", Box::pin(self.rollback.clone().save_runs_loop()));
         spawn("seeds", Box::pin(self.gossiper.clone().resolve_seeds_loop()));
         spawn("votes", Box::pin(self.proposer.clone().resolve_undecided_votes()));
         spawn("replicas", Box::pin(self.schema.clone().update_definitions_loop()));
         spawn("isolation", Box::pin(self.status.clone().log_isolation_loop()));
         if !self.core.has_cluster() {
-            spawn("bootstrap", Box::pin(self.bootstrap.clone().find_cluster()));
+            let bootstrap = Bootstrap { core: self.core.clone(), distributor: self.distributor.clone() };
+            spawn("bootstrap", Box::pin(bootstrap.find_cluster()));
         } else if self.core.settings.join_mode == JoinMode::Bootstrap {
             tracing::warn!("--bootstrap is ignored: this node is already part of a cluster");
         }
@@ -141,19 +137,14 @@ impl Membership {
 
     /// Stops gracefully and announces the shutdown to all live peers. Later messages are rejected.
     pub async fn stop(&self) {
+        self.abort();
         let (shutdown_ack, peers) = {
             let mut state = self.core.state.lock();
-            state.stopping = true;
-            state.discard_draft();
             if let Some((_, task)) = state.syncing.take() {
                 task.abort();
             }
             (state.gossip.announce_shutdown(), state.live_members())
         };
-        for task in self.tasks.lock().drain(..) {
-            task.abort();
-        }
-        self.layout_store.wake_waiters();
         let body = MembershipMessage::Ack(shutdown_ack).encode();
         let lane = Lane::Gossip;
         let timeout = Duration::from_millis(500);
@@ -175,7 +166,7 @@ impl Membership {
         for task in self.tasks.lock().drain(..) {
             task.abort();
         }
-        self.layout_store.wake_waiters();
+        self.core.draft_ended.notify_waiters();
     }
 
     /// Returns the handle from which requests load the current snapshot of the ring, schema and peer
@@ -222,21 +213,9 @@ impl Membership {
         &self.gossiper
     }
 
-    /// Returns the client for membership requests, which records why requests to peers failed and which other
-    /// clusters use this cluster's name.
-    pub fn peers(&self) -> &PeerClient {
-        &self.peers
-    }
-
     /// Returns the component that streams the token ranges that this node gains in a topology change.
     pub fn streamer(&self) -> &RangeStreamer {
         &self.streamer
-    }
-
-    /// Returns the component that detects a rollback, from the commit log positions that nodes report to each
-    /// other.
-    pub fn rollback(&self) -> &RollbackDetector {
-        &self.rollback
     }
 
     /// Returns the gate that holds back replica requests to and from a peer until both nodes have checked that

@@ -6,23 +6,22 @@
 
 use crate::clocks::ClusterClock;
 use crate::data_directory::LAYOUTS;
+use crate::discovery::DiscoveryState;
 use crate::discovery::seeds::Seeds;
-use crate::discovery::{Contacts, DiscoveryState};
 use crate::error::{ExchangeError, MetadataError};
 use crate::identity::Identity;
-use crate::membership::parts::SchemaSink;
-use crate::membership::parts::{MembershipParts, MembershipSettings};
-use crate::membership::state::StartupSync;
+use crate::membership::contacts::Contacts;
+use crate::membership::parts::{MembershipParts, MembershipSettings, SchemaSink};
 use crate::membership::state::join_request::JoinRequest;
 use crate::membership::state::loss_check::LossCheck;
-use crate::membership::state::{MembershipState, schema_digest};
+use crate::membership::state::{MembershipState, StartupSync, schema_digest};
 use crate::rollback::state::{RollbackState, VerifiedPeers};
 use crate::schema::acceptor::SchemaAcceptor;
 use dunlin_gossip::{Gossip, key};
 use dunlin_paxos::Ballot;
 use dunlin_replication::readiness::Readiness;
+use dunlin_replication::view::View;
 use dunlin_replication::view::current::{PeerSync, Views};
-use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutChain, Member};
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::snapshot::RESTORED;
@@ -31,7 +30,7 @@ use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, Generation, HlcClock, HostId, NotReadyReason};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, oneshot};
 
@@ -81,6 +80,8 @@ pub(crate) struct MembershipCore {
     pub(crate) broadcast_now: Notify,
     /// Signalled when the chain was modified and must be saved.
     pub(crate) save_now: Notify,
+    /// Signalled when the modifications of the chain have been saved or discarded.
+    pub(crate) draft_ended: Notify,
     /// Held while this node stores the cluster that it has created or discovered; see
     /// [`MembershipCore::enter_cluster`].
     entering: Arc<tokio::sync::Mutex<()>>,
@@ -109,25 +110,25 @@ impl MembershipCore {
         config.cluster = chain.as_ref().map(LayoutChain::cluster);
         let mut gossip = Gossip::new(config, member.host, identity.generation(), runtime.mono());
         announce(&mut gossip, &member, &settings);
-        let empty = empty_view(&member);
         let seeds = Arc::new(Seeds::new(parts.resolver, parts.seeds));
         let contacts = Arc::new(Contacts::default());
+        let undecided_vote = acceptor.undecided_vote().is_some();
         let mut state = MembershipState {
             gossip,
-            chain: chain.clone(),
+            chain,
             draft: None,
             schema_digest: schema_digest(schema.version()),
             schema,
             schema_ballot: acceptor.ballot(),
             member,
-            join_request: JoinRequest::new(settings.join_mode.clone()),
+            join_request: JoinRequest { mode: settings.join_mode.clone(), ..JoinRequest::default() },
             loss_check: LossCheck::default(),
             syncing: None,
             down_peers: BTreeMap::new(),
             stopping: false,
             readiness: readiness.clone(),
             not_ready: None,
-            startup_sync: StartupSync::new(acceptor.undecided_vote().is_some()),
+            startup_sync: StartupSync { undecided_vote, ..StartupSync::default() },
             rollback: RollbackState::new(parts.runs, parts.engine),
             ranges: parts.ranges,
             seeds: seeds.clone(),
@@ -135,7 +136,7 @@ impl MembershipCore {
             discovery_status: "it is searching for its cluster".to_owned(),
         };
         state.update_readiness(&*runtime);
-        let first = state.view(&empty);
+        let first = state.view(None);
         Arc::new(MembershipCore {
             runtime,
             transport,
@@ -155,6 +156,7 @@ impl MembershipCore {
             gossip_now: Notify::new(),
             broadcast_now: Notify::new(),
             save_now: Notify::new(),
+            draft_ended: Notify::new(),
             entering: Arc::default(),
             streamer,
             view_observer: OnceLock::new(),
@@ -317,21 +319,4 @@ fn announce(gossip: &mut Gossip, member: &Member, settings: &MembershipSettings)
 fn default_data_center(chain: Option<&LayoutChain>, host: HostId) -> String {
     let own = chain.into_iter().flat_map(LayoutChain::write_layouts).find_map(|layout| layout.member(host));
     own.map_or(DEFAULT_DATA_CENTER, |own| &own.data_center).to_owned()
-}
-
-/// Builds the cluster snapshot (view) of a node that has no ring or schema yet.
-fn empty_view(member: &Member) -> View {
-    View::build(
-        ViewParts {
-            me: member.host,
-            data_center: member.data_center.clone(),
-            layouts: Vec::new(),
-            read_version: 0,
-            schema: Arc::default(),
-            alive: BTreeSet::new(),
-            not_serving: BTreeMap::new(),
-            addresses: BTreeMap::new(),
-        },
-        None,
-    )
 }

@@ -6,7 +6,7 @@ use crate::membership::state::MembershipState;
 use crate::membership::state::loss_check::BlockedChangeReport;
 use dunlin_gossip::{UnreachablePeer, key};
 use dunlin_ring::LayoutChain;
-use dunlin_types::{Backoff, HostId, MonoTime, NotReadyReason, TableId, TokenRanges};
+use dunlin_types::{Backoff, ClusterId, HostId, MonoTime, NotReadyReason, TableId, TokenRanges};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,14 +62,10 @@ pub struct TopologySnapshot {
 
 /// Reports the state of the cluster as this node sees it.
 pub struct ClusterStatus {
-    core: Arc<MembershipCore>,
+    pub(super) core: Arc<MembershipCore>,
 }
 
 impl ClusterStatus {
-    pub(crate) fn new(core: &Arc<MembershipCore>) -> Arc<ClusterStatus> {
-        Arc::new(ClusterStatus { core: core.clone() })
-    }
-
     /// Returns all known nodes, including this one, sorted by name and host id.
     pub fn nodes(&self) -> Vec<ObservedNode> {
         let (skews, _) = self.skews();
@@ -89,15 +85,8 @@ impl ClusterStatus {
 
     fn observe_nodes(&self, state: &MembershipState, skews: &[Skew]) -> Vec<ObservedNode> {
         let now = self.core.runtime.mono();
-        let ahead = |host| skews.iter().find(|skew| skew.host == host).map(|skew| skew.ahead_us);
-        let mut hosts: Vec<HostId> =
-            state.gossip.peers().iter().map(|p| p.host).chain([state.me()]).collect();
-        hosts.extend(state.members().map(|member| member.host));
-        hosts.sort_unstable();
-        hosts.dedup();
-        let seen = hosts.into_iter().map(|host| observe_node(state, host, now));
         let mut nodes: Vec<ObservedNode> =
-            seen.map(|node| ObservedNode { clock_ahead_us: ahead(node.host), ..node }).collect();
+            state.known_hosts().into_iter().map(|host| observe_node(state, host, skews, now)).collect();
         nodes.sort_by(|a, b| (&a.name, a.host).cmp(&(&b.name, b.host)));
         nodes
     }
@@ -116,6 +105,18 @@ impl ClusterStatus {
     /// Returns the latest known generation of a node, or 0 if it is not in gossip.
     pub fn generation(&self, host: HostId) -> u64 {
         self.core.state.lock().gossip.state(host).map_or(0, |node| node.generation().0)
+    }
+
+    /// Returns the reason why the last membership request to `host` failed, if it did.
+    pub fn failure_of(&self, host: HostId) -> Option<String> {
+        let address = self.core.state.lock().address(host)?;
+        self.core.contacts.failure(address).map(|failure| failure.to_string())
+    }
+
+    /// Returns the id and a node address of each recently seen cluster that has this cluster's name but a
+    /// different id.
+    pub fn foreign_clusters(&self) -> Vec<(ClusterId, SocketAddr)> {
+        self.core.contacts.foreign_clusters(self.core.runtime.mono())
     }
 
     /// Resolves a node name or host id string to a host id.
@@ -167,12 +168,8 @@ impl ClusterStatus {
     pub fn has_caught_up(&self) -> bool {
         let state = self.core.state.lock();
         let Some(chain) = &state.chain else { return false };
-        let me = state.me();
-        let agrees = |host: HostId| {
-            [key::CHAIN_DIGEST, key::SCHEMA_DIGEST]
-                .iter()
-                .all(|name| state.gossip.value(host, name) == state.gossip.value(me, name))
-        };
+        let agrees =
+            |host| state.agrees_on(host, key::CHAIN_DIGEST) && state.agrees_on(host, key::SCHEMA_DIGEST);
         let (up, down): (Vec<HostId>, Vec<HostId>) =
             state.members().map(|member| member.host).partition(|host| state.gossip.is_up(*host));
         // If a majority is being removed as dead, the node becomes ready only after that removal, which in
@@ -223,7 +220,7 @@ impl ClusterStatus {
     }
 }
 
-fn observe_node(state: &MembershipState, host: HostId, now: MonoTime) -> ObservedNode {
+fn observe_node(state: &MembershipState, host: HostId, skews: &[Skew], now: MonoTime) -> ObservedNode {
     let node = state.gossip.state(host);
     let values = node.map(|n| n.values().iter().map(|(name, entry)| (name.clone(), text(entry))).collect());
     ObservedNode {
@@ -234,7 +231,7 @@ fn observe_node(state: &MembershipState, host: HostId, now: MonoTime) -> Observe
         state: state.status(host),
         generation: node.map_or(0, |n| n.generation().0),
         heartbeat: node.map_or(0, |n| n.heartbeat()),
-        clock_ahead_us: None,
+        clock_ahead_us: skews.iter().find(|skew| skew.host == host).map(|skew| skew.ahead_us),
         not_ready: state.not_ready_reason_of(host),
         phi: state.gossip.phi(host, now),
         unreachable_peers: state.gossip.unreachable_peers(host),

@@ -7,7 +7,6 @@
 //! and exits; its next start resynchronises all data.
 
 use crate::error::{ExchangeError, MetadataError};
-use crate::membership::peers::PeerClient;
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
 use crate::message::{HistoryMessage, MembershipMessage};
@@ -23,20 +22,15 @@ use tokio::sync::Notify;
 const SAVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Detects rollbacks: exchanges durable commit log positions with peers, and persists theirs.
-pub struct RollbackDetector {
+pub(crate) struct RollbackDetector {
     core: Arc<MembershipCore>,
-    peers: Arc<PeerClient>,
     /// Signalled when a peer's reported commit log position has changed and must be saved.
     runs_changed: Notify,
 }
 
 impl RollbackDetector {
-    pub(crate) fn new(core: &Arc<MembershipCore>, peers: &Arc<PeerClient>) -> Arc<RollbackDetector> {
-        Arc::new(RollbackDetector {
-            core: core.clone(),
-            peers: peers.clone(),
-            runs_changed: Notify::default(),
-        })
+    pub(crate) fn new(core: &Arc<MembershipCore>) -> Arc<RollbackDetector> {
+        Arc::new(RollbackDetector { core: core.clone(), runs_changed: Notify::default() })
     }
 
     /// Checks with a peer that neither node was rolled back. Returns the peer's host id if it passed the check.
@@ -49,11 +43,11 @@ impl RollbackDetector {
             state.gossip.state(host)?;
             history_message(&mut state, host)
         };
-        let MembershipMessage::History(response) = self.peers.send_request(address, &request).await? else {
+        let MembershipMessage::History(response) = self.core.send_request(address, &request).await? else {
             return None;
         };
         if let Err(reason) = self.check_history(&response) {
-            self.peers.log_rejection(address, &reason);
+            self.core.contacts.log_rejection(address, &reason);
             return None;
         }
         // If a different node now has this address, it was not sent all the reports about itself, so it is
@@ -146,7 +140,7 @@ impl RollbackDetector {
         let (Some(address), Some(report)) = (address, self.progress_for(peer)) else { return true };
         let sent = self.core.state.lock().rollback.sent.insert(peer, report.position);
         let response =
-            self.peers.send_request(address, &MembershipMessage::Progress(self.core.me(), report)).await;
+            self.core.send_request(address, &MembershipMessage::Progress(self.core.me(), report)).await;
         let detector = &mut self.core.state.lock().rollback;
         match response {
             Some(MembershipMessage::Progress(from, theirs)) if from == peer => {
@@ -180,7 +174,7 @@ impl RollbackDetector {
     /// # Errors
     ///
     /// Fails if their file, `system/runs`, cannot be written.
-    pub async fn save_runs(&self) -> Result<(), MetadataError> {
+    pub(crate) async fn save_runs(&self) -> Result<(), MetadataError> {
         let (log, changes) = {
             let state = self.core.state.lock();
             if state.rollback.changes == state.rollback.saved {

@@ -7,7 +7,6 @@
 
 use super::detector::RollbackDetector;
 use super::state::VerifiedPeers;
-use crate::membership::peers::PeerClient;
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
 use arc_swap::ArcSwap;
@@ -31,24 +30,14 @@ type PendingHandshake = Shared<oneshot::Receiver<Option<HostId>>>;
 /// Blocks replica traffic with a peer until a handshake has shown that neither node was rolled back.
 pub struct TrafficGate {
     core: Arc<MembershipCore>,
-    peers: Arc<PeerClient>,
     rollback: Arc<RollbackDetector>,
     /// Rollback detection handshakes in progress, by peer address.
     handshakes: Mutex<BTreeMap<SocketAddr, PendingHandshake>>,
 }
 
 impl TrafficGate {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        peers: &Arc<PeerClient>,
-        rollback: &Arc<RollbackDetector>,
-    ) -> Arc<TrafficGate> {
-        Arc::new(TrafficGate {
-            core: core.clone(),
-            peers: peers.clone(),
-            rollback: rollback.clone(),
-            handshakes: Mutex::default(),
-        })
+    pub(crate) fn new(core: &Arc<MembershipCore>, rollback: &Arc<RollbackDetector>) -> Arc<TrafficGate> {
+        Arc::new(TrafficGate { core: core.clone(), rollback: rollback.clone(), handshakes: Mutex::default() })
     }
 
     /// Wraps the replication transport so that requests to a peer wait until both nodes have checked that neither
@@ -137,7 +126,7 @@ impl TrafficGate {
         };
         let host = match known {
             Some(host) => host,
-            None => self.peers.exchange(address).await?,
+            None => self.core.exchange_gossip(address).await?,
         };
         // A node that has left still delivers its hints. Once gossip has removed it, there is nothing to check.
         let is_removed = {

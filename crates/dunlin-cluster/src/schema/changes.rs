@@ -4,7 +4,7 @@
 //! first; until every node has its data, reads use the old replicas and writes go to both old and new. The
 //! keyspace definition is updated last.
 
-use crate::layout::store::{LayoutStore, OperateError};
+use crate::layout::store::{self, OperateError};
 use crate::membership::shared::MembershipCore;
 use crate::schema::electorate::{Electorate, schema_error};
 use crate::schema::proposer::SchemaProposer;
@@ -38,23 +38,13 @@ type SharedSchemaChange = Shared<oneshot::Receiver<Result<(), Box<ClusterError>>
 pub struct SchemaChanges {
     core: Arc<MembershipCore>,
     proposer: Arc<SchemaProposer>,
-    layout_store: Arc<LayoutStore>,
     /// Running creations of Paxos tables, by base table.
     creating: Mutex<BTreeMap<TableId, SharedSchemaChange>>,
 }
 
 impl SchemaChanges {
-    pub(crate) fn new(
-        core: &Arc<MembershipCore>,
-        proposer: &Arc<SchemaProposer>,
-        layout_store: &Arc<LayoutStore>,
-    ) -> Arc<SchemaChanges> {
-        Arc::new(SchemaChanges {
-            core: core.clone(),
-            proposer: proposer.clone(),
-            layout_store: layout_store.clone(),
-            creating: Mutex::default(),
-        })
+    pub(crate) fn new(core: &Arc<MembershipCore>, proposer: &Arc<SchemaProposer>) -> Arc<SchemaChanges> {
+        Arc::new(SchemaChanges { core: core.clone(), proposer: proposer.clone(), creating: Mutex::default() })
     }
 
     /// Commits a schema change and waits up to `timeout` until every live node has it. With `if_needed`, a
@@ -146,9 +136,9 @@ impl SchemaChanges {
             return Err(schema_error(ErrorCode::Invalid, format!("keyspace {name} no longer exists")));
         };
         let wanted = replication.clone();
-        let staged = self
-            .layout_store
-            .stage_checked(subject, &[], |me, chain| Ok(chain.stage_keyspace(me, &def, wanted)));
+        let staged = store::stage_checked(&self.core, subject, &[], |me, chain| {
+            Ok(chain.stage_keyspace(me, &def, wanted))
+        });
         let staged = staged.await.map_err(statement_error)?;
         if staged {
             tracing::info!(

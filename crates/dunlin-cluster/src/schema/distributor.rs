@@ -1,7 +1,6 @@
 //! Application of committed schemas on this node, and their propagation to peers that have an older schema.
 
 use crate::error::{ExchangeError, MetadataError};
-use crate::membership::peers::PeerClient;
 use crate::membership::shared::{CommittedSchema, MembershipCore};
 use crate::membership::state::schema_digest;
 use crate::message::{MembershipMessage, SchemaMessage};
@@ -25,7 +24,6 @@ const SEND_RETRY: Duration = Duration::from_millis(50);
 /// Applies committed schemas on this node and exchanges them with peers.
 pub(crate) struct SchemaDistributor {
     core: Arc<MembershipCore>,
-    peers: Arc<PeerClient>,
     pub(crate) acceptor: Arc<Mutex<SchemaAcceptor>>,
     /// Lock held while a committed schema is applied locally.
     applying_schema: tokio::sync::Mutex<()>,
@@ -36,13 +34,11 @@ pub(crate) struct SchemaDistributor {
 impl SchemaDistributor {
     pub(crate) fn new(
         core: &Arc<MembershipCore>,
-        peers: &Arc<PeerClient>,
         acceptor: SchemaAcceptor,
         dropped: Vec<TableId>,
     ) -> Arc<SchemaDistributor> {
         Arc::new(SchemaDistributor {
             core: core.clone(),
-            peers: peers.clone(),
             acceptor: Arc::new(Mutex::new(acceptor)),
             applying_schema: tokio::sync::Mutex::default(),
             dropped: Mutex::new(dropped),
@@ -74,11 +70,7 @@ impl SchemaDistributor {
         result.await.unwrap_or(Err(MetadataError::Stopping))
     }
 
-    async fn apply_schema_inner(
-        self: &Arc<Self>,
-        ballot: Ballot,
-        delta: Schema,
-    ) -> Result<(), MetadataError> {
+    async fn apply_schema_inner(&self, ballot: Ballot, delta: Schema) -> Result<(), MetadataError> {
         let _guard = self.applying_schema.lock().await;
         let before = self.core.committed().schema;
         let mut schema = Schema::clone(&before);
@@ -109,28 +101,26 @@ impl SchemaDistributor {
         Ok(())
     }
 
-    /// Removes dropped tables from storage in a background task.
-    fn spawn_drop_tables(self: &Arc<Self>, tables: Vec<TableId>) {
-        if !tables.is_empty() {
-            let this = Arc::clone(self);
-            drop(
-                self.core
-                    .runtime
-                    .spawn("schema-drop", Box::pin(async move { this.drop_tables(tables).await })),
-            );
+    /// Removes dropped tables from storage in a background task, retrying on failure. Tables that remain at shutdown
+    /// are removed at the next startup.
+    fn spawn_drop_tables(&self, tables: Vec<TableId>) {
+        if tables.is_empty() {
+            return;
         }
-    }
-
-    /// Removes dropped tables, retrying on failure. Tables that remain at shutdown are removed at the next
-    /// startup.
-    async fn drop_tables(&self, tables: Vec<TableId>) {
-        while let Err(reason) = self.core.tables.drop_tables(tables.clone(), &self.core.views.load()).await {
-            if self.core.state.lock().stopping {
-                return;
+        let core = self.core.clone();
+        let task = async move {
+            while let Err(reason) = core.tables.drop_tables(tables.clone(), &core.views.load()).await {
+                if core.state.lock().stopping {
+                    return;
+                }
+                tracing::warn!(
+                    reason = reason.to_string(),
+                    "cannot remove a dropped table from disk; retrying"
+                );
+                core.runtime.sleep(RETRY).await;
             }
-            tracing::warn!(reason = reason.to_string(), "cannot remove a dropped table from disk; retrying");
-            self.core.runtime.sleep(RETRY).await;
-        }
+        };
+        drop(self.core.runtime.spawn("schema-drop", Box::pin(task)));
     }
 
     /// Exchanges committed schemas with a peer. Returns whether the peer then has this node's schema or a
@@ -164,7 +154,7 @@ impl SchemaDistributor {
         // grows.
         for _ in 0..3 {
             let message = MembershipMessage::Schema(self.schema_message(committed, base));
-            let Some(MembershipMessage::Schema(response)) = self.peers.send_request(address, &message).await
+            let Some(MembershipMessage::Schema(response)) = self.core.send_request(address, &message).await
             else {
                 return false;
             };
@@ -172,7 +162,7 @@ impl SchemaDistributor {
             if theirs > version
                 && let Err(reason) = self.receive_schema(&response).await
             {
-                self.peers.log_rejection(address, &reason);
+                self.core.contacts.log_rejection(address, &reason);
                 return false;
             }
             if theirs >= version {
@@ -193,10 +183,9 @@ impl SchemaDistributor {
 
     fn schema_message(&self, committed: &CommittedSchema, base: SchemaStamp) -> SchemaMessage {
         let CommittedSchema { ballot, schema } = committed;
-        let cluster = self.core.state.lock().gossip.cluster();
         SchemaMessage {
             from: self.core.me(),
-            cluster,
+            cluster: self.core.cluster(),
             ballot: *ballot,
             version: schema.version(),
             base,
@@ -244,7 +233,7 @@ impl SchemaDistributor {
             let state = self.core.state.lock();
             let known = schema_digest(chosen.schema.version());
             let mut nodes = state.live_members();
-            nodes.retain(|(host, _)| state.gossip.value(*host, key::SCHEMA_DIGEST).as_ref() != Some(&known));
+            nodes.retain(|(host, _)| !state.announces(*host, key::SCHEMA_DIGEST, &known));
             nodes
         };
         let send = |(host, address)| async move {
@@ -268,7 +257,7 @@ impl SchemaDistributor {
     }
 
     /// Starts removing the dropped tables whose files were still on disk when this process started.
-    pub(crate) fn resume_drops(self: &Arc<Self>) {
+    pub(crate) fn resume_drops(&self) {
         self.spawn_drop_tables(std::mem::take(&mut *self.dropped.lock()));
     }
 }

@@ -2,7 +2,6 @@
 //! applied on every live node. The voting side is [`crate::schema::acceptor`].
 
 use crate::error::{ExchangeError, MetadataError};
-use crate::membership::peers::PeerClient;
 use crate::membership::shared::{CommittedSchema, MembershipCore};
 use crate::message::MembershipMessage;
 use crate::schema::acceptor::{SchemaAcceptor, SchemaProposal, Vote, VoteRequest};
@@ -41,7 +40,6 @@ struct PreparedBallot {
 /// Runs Paxos on schema changes, and casts this node's votes.
 pub(crate) struct SchemaProposer {
     core: Arc<MembershipCore>,
-    peers: Arc<PeerClient>,
     distributor: Arc<SchemaDistributor>,
     /// Highest Paxos ballot round seen so far.
     highest_round: AtomicU64,
@@ -53,13 +51,11 @@ pub(crate) struct SchemaProposer {
 impl SchemaProposer {
     pub(crate) fn new(
         core: &Arc<MembershipCore>,
-        peers: &Arc<PeerClient>,
         distributor: &Arc<SchemaDistributor>,
         highest_round: u64,
     ) -> Arc<SchemaProposer> {
         Arc::new(SchemaProposer {
             core: core.clone(),
-            peers: peers.clone(),
             distributor: distributor.clone(),
             highest_round: AtomicU64::new(highest_round),
             proposing: tokio::sync::Mutex::default(),
@@ -328,8 +324,7 @@ impl SchemaProposer {
                 let vote = match address {
                     None => self.vote(request(base)).await.ok(),
                     Some(address) => {
-                        match self.peers.send_request(address, &MembershipMessage::Vote(request(base))).await
-                        {
+                        match self.core.send_request(address, &MembershipMessage::Vote(request(base))).await {
                             Some(MembershipMessage::Voted(vote)) => Some(vote),
                             _ => None,
                         }

@@ -31,6 +31,7 @@ impl JoinMode {
 }
 
 /// State of this node's request to become a member.
+#[derive(Default)]
 pub(crate) struct JoinRequest {
     pub(crate) mode: JoinMode,
     /// Host id for which this node has requested a membership change since startup: that of the replaced
@@ -43,18 +44,6 @@ pub(crate) struct JoinRequest {
     /// Delays the topology changes requested by any node, so that those made at about the same time are
     /// applied together.
     pub(crate) debouncer: ChangeDebouncer,
-}
-
-impl JoinRequest {
-    pub(crate) fn new(mode: JoinMode) -> JoinRequest {
-        JoinRequest {
-            mode,
-            staged_for: None,
-            error: None,
-            has_left: false,
-            debouncer: ChangeDebouncer::default(),
-        }
-    }
 }
 
 /// Time to wait for a further topology change after the latest one.

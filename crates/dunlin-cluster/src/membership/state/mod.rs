@@ -13,8 +13,8 @@ mod readiness;
 mod reconcile;
 mod resync;
 
-use crate::discovery::Contacts;
 use crate::discovery::seeds::Seeds;
+use crate::membership::contacts::Contacts;
 use crate::message::common_revision;
 use crate::rollback::state::RollbackState;
 use bytes::Bytes;
@@ -158,7 +158,7 @@ impl MembershipState {
     }
 
     /// Builds the snapshot of the ring, schema and peer liveness that requests use.
-    pub(crate) fn view(&self, previous: &View) -> View {
+    pub(crate) fn view(&self, previous: Option<&View>) -> View {
         let me = self.me();
         let mut layouts = Vec::new();
         let mut read_version = 0;
@@ -185,18 +185,38 @@ impl MembershipState {
                 .collect(),
             addresses: self.gossip.peers().iter().filter_map(|p| Some((p.host, p.address?))).collect(),
         };
-        let mut view = View::build(parts, Some(previous));
+        let mut view = View::build(parts, previous);
         let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
         view.revision = common_revision(announced);
         view.excused = self.chain.as_ref().map(LayoutChain::excused_members).unwrap_or_default();
         view
     }
 
+    /// Returns this node, the members, and all other nodes in gossip.
+    pub(crate) fn known_hosts(&self) -> BTreeSet<HostId> {
+        let peers = self.gossip.peers().into_iter().map(|peer| peer.host);
+        peers.chain([self.me()]).chain(self.members().map(|member| member.host)).collect()
+    }
+
+    /// Returns whether `host` gossips `digest` under the key `name`.
+    pub(crate) fn announces(&self, host: HostId, name: &str, digest: &[u8]) -> bool {
+        self.gossip.value(host, name).is_some_and(|theirs| theirs[..] == *digest)
+    }
+
+    /// Returns whether `host` gossips the same as this node under the key `name`.
+    pub(crate) fn agrees_on(&self, host: HostId, name: &str) -> bool {
+        self.gossip.value(host, name) == self.gossip.value(self.me(), name)
+    }
+
+    /// Returns whether all live nodes have the same schema as this node.
+    pub(crate) fn has_schema_agreement(&self) -> bool {
+        self.gossip.live().into_iter().all(|host| self.agrees_on(host, key::SCHEMA_DIGEST))
+    }
+
     /// Returns the live peers whose chains differ from this node's, according to their gossiped digests.
     pub(crate) fn peers_with_different_chain(&self) -> Vec<(HostId, SocketAddr)> {
-        let mine = self.gossip.value(self.me(), key::CHAIN_DIGEST);
         let mut peers = self.live_members();
-        peers.retain(|(host, _)| self.gossip.value(*host, key::CHAIN_DIGEST) != mine);
+        peers.retain(|(host, _)| !self.agrees_on(*host, key::CHAIN_DIGEST));
         peers
     }
 
@@ -233,10 +253,4 @@ pub(crate) struct StartupSync {
     /// Whether this node has exchanged ring and schema with enough members to serve. Stays set until the
     /// process exits.
     pub(crate) is_complete: bool,
-}
-
-impl StartupSync {
-    pub(crate) fn new(undecided_vote: bool) -> StartupSync {
-        StartupSync { undecided_vote, ..StartupSync::default() }
-    }
 }

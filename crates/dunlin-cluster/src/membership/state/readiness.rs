@@ -124,7 +124,7 @@ impl MembershipState {
                 && self.startup_sync.layouts.contains(&host)
                 && self.startup_sync.committed_schema.contains(&host)
                 // The member may have received a newer schema since the exchange.
-                && self.gossip.value(host, key::SCHEMA_DIGEST).as_ref() == Some(&self.schema_digest)
+                && self.announces(host, key::SCHEMA_DIGEST, &self.schema_digest)
         };
         let synced = || layout.members.iter().filter(|member| member.host != me).filter(is_synced);
         let is_serving = |member: &&Member| {

@@ -81,7 +81,7 @@ impl MembershipState {
                 let status = self.status(self.me());
                 effects.gossip_now |= self.gossip.set(key::STATUS, status);
             }
-            effects.view = Some(self.view(previous));
+            effects.view = Some(self.view(Some(previous)));
         }
         effects.gossip_now |= self.announce_resync(effects.view.as_ref().unwrap_or(previous));
         effects.sync = self.sync_change();
@@ -268,10 +268,9 @@ impl MembershipState {
         if chain.in_transition() || chain.pending_changes().any(|(_, change)| change.declares_dead()) {
             return false;
         }
-        let has_chain = |host: HostId| {
-            self.gossip.is_up(host)
-                && self.gossip.value(host, key::CHAIN_DIGEST).is_some_and(|theirs| *theirs == chain.digest())
-        };
+        // The draft may be ahead of the digest that this node gossips.
+        let has_chain =
+            |host| self.gossip.is_up(host) && self.announces(host, key::CHAIN_DIGEST, &chain.digest());
         !chain.completed().members.iter().all(|member| member.host == self.me() || has_chain(member.host))
     }
 }

@@ -48,7 +48,7 @@ fn down_nodes(node: &Node) -> Vec<String> {
             |d| format!("for {} s", d.as_secs()),
         );
         let why =
-            node.membership.peers().failure_of(n.host).map_or_else(String::new, |why| format!(": {why}"));
+            node.membership.status().failure_of(n.host).map_or_else(String::new, |why| format!(": {why}"));
         format!("{} is down {since}{why}", n.name)
     })
     .collect()
@@ -78,7 +78,7 @@ fn replicas(node: &Node) -> Vec<String> {
 /// Warns about nodes that belong to a separately bootstrapped cluster with the same name.
 fn split_clusters(node: &Node) -> Vec<String> {
     let name = &node.config.cluster.name;
-    let strangers = node.membership.peers().foreign_clusters();
+    let strangers = node.membership.status().foreign_clusters();
     let line = |(cluster, address)| {
         format!(
             "the node at {address} belongs to another cluster named {name:?} ({cluster}): two clusters were \
