@@ -5,7 +5,7 @@ use bytes::Bytes;
 use dunlin_cql::value::multi_cell::{assemble_block, has_live_element};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{latest_value, only_sibling};
-use dunlin_types::record::row::{RawColumn, RawRow, Row, RowCell, sibling_rows};
+use dunlin_types::record::row::{RawColumn, RawRow, Row, RowCell, sibling_rows, single_cell};
 use dunlin_types::record::{Origin, RawValue};
 use dunlin_types::schema::{ColumnDef, ColumnId, MARKER};
 use dunlin_types::{Context, ErrorCode, Hlc, Micros, Record, RecordValue, TableDef};
@@ -156,6 +156,11 @@ impl RowDecoder<'_> {
             data: data.map(|data| buffer.slice_ref(data)),
         };
         let mut cells = LiveCells::default();
+        if let Some(only) = single_cell(view) {
+            *last_column = only.column;
+            cells.0.push((only.column, owned(only.value)));
+            return Ok(Some(cells));
+        }
         let mut exists = false;
         let mut row = RawRow::open(view)?;
         while let Some((column, entry)) = row.next_column()? {

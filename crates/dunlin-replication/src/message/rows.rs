@@ -80,8 +80,9 @@ impl RowWrite {
 
 /// Returns the sibling and column of each cell whose column was added after the table's creation.
 pub(crate) fn added_cells(set: &SiblingSet, table: &TableDef) -> impl Iterator<Item = (Dot, ColumnId)> {
-    let cells =
-        set.values().iter().flat_map(|(dot, value)| columns_of(value.data.as_deref()).map(|id| (*dot, id)));
+    // A single cell is of the first column, so the siblings of a key-value table need not be opened.
+    let rows = set.values().iter().filter(|(_, value)| !value.data.as_deref().is_some_and(is_single_cell));
+    let cells = rows.flat_map(|(dot, value)| columns_of(value.data.as_deref()).map(|id| (*dot, id)));
     cells.filter(|(_, id)| is_added(table, *id))
 }
 

@@ -12,7 +12,7 @@ use dunlin_types::limits::ROW_BYTES_MAX;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::Bundle;
 use dunlin_types::runtime::boxed;
-use dunlin_types::{ClusterError, ConflictMode, Durability, Key, Micros, MonoTime, Record};
+use dunlin_types::{ClusterError, ConflictMode, Durability, Key, Micros, MonoTime, Record, RecordBytes};
 use std::sync::Arc;
 
 impl Coordinator {
@@ -67,6 +67,7 @@ impl Coordinator {
         record: &Record,
         deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
+        let record = RecordBytes::from_record(record);
         let mut fanout = WriteFanout::new(self, target, (key, record), Durability::Synced, deadline);
         fanout.write.reason = MergeReason::Repair;
         fanout.run().await.map(drop)

@@ -113,7 +113,8 @@ impl Coordinator {
         let idempotent = request_id.map(|id| IdempotentWrite { id, mark: version.mark() });
 
         let gc_grace_s = target.table.def.gc_grace_s;
-        let mut fanout = WriteFanout::new(self, target, (key, &record), durability, deadline);
+        let mut fanout =
+            WriteFanout::new(self, target, (key, RecordBytes::from_record(&record)), durability, deadline);
         let client_context = match (version, request.rows.last()) {
             (Version::New(dot), Some(row)) => new_write_context(dot, &record, row),
             _ => context_with(request.last_context(), version.mark()),
@@ -177,8 +178,8 @@ impl Coordinator {
             require_durable_hint(stored, level)?;
         } else {
             count(&core.stats.writes);
-            let mut fanout =
-                WriteFanout::new(self, Arc::clone(target), (&key, &record), request.durability, deadline);
+            let write = (&key, RecordBytes::from_record(&record));
+            let mut fanout = WriteFanout::new(self, Arc::clone(target), write, request.durability, deadline);
             fanout.write.idempotent = idempotent;
             fanout.run().await?;
         }

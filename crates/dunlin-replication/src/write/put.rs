@@ -9,7 +9,7 @@ use crate::quorum::responses::Responses;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{ClusterError, Consistency, Durability, Key, Record, TableDef};
+use dunlin_types::{ClusterError, Consistency, Durability, Key, Record, RecordBytes, TableDef};
 use std::time::Duration;
 
 impl Coordinator {
@@ -93,7 +93,8 @@ impl Coordinator {
                 .into_write_error(WriteApplied::No));
         }
         let deadline = core.runtime.mono().after(timeout);
-        let mut fanout = WriteFanout::new(self, target, (&key, &record), Durability::Synced, deadline);
+        let record = RecordBytes::from_record(&record);
+        let mut fanout = WriteFanout::new(self, target, (&key, record), Durability::Synced, deadline);
         // The elements are not new, so the limit on the size of a row does not apply.
         if fanout.write.record.view().is_ok_and(|view| view.has_elements) {
             fanout.write.reason = MergeReason::Repair;

@@ -12,7 +12,7 @@ use dunlin_types::limits::{RANGE_TOMBSTONES_BYTES_MAX, RANGE_TOMBSTONES_MAX};
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::{BundleMember, RangeTombstones};
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, Micros, MonoTime, Record};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, Micros, MonoTime, Record, RecordBytes};
 use std::sync::Arc;
 
 impl Coordinator {
@@ -61,11 +61,12 @@ impl Coordinator {
         }
         for is_repeated in [false, true] {
             let write = match known.take() {
-                Some(known) => Versioner::new(core, &request.table).repeat(request, known, time.wall),
-                None => Versioner::new(core, &request.table).timestamp(request, time),
+                Some(known) => {
+                    Versioner::new(core, &request.table).repeat(request, known, time.wall).encoded()
+                }
+                None => Versioner::new(core, &request.table).timestamp_encoded(request, time),
             };
-            let mut fanout = self.fanout_for(request, &target, key, &write, deadline);
-            drop(write);
+            let mut fanout = self.fanout_for(request, &target, key, write, deadline);
             // The first round succeeded, so a failure of the second must not report `applied=no`.
             fanout.maybe_applied = is_repeated;
             let result = fanout.run().await;
@@ -90,11 +91,11 @@ impl Coordinator {
         request: &PutRequest,
         target: &Arc<RequestTarget>,
         key: &Key,
-        write: &VersionedWrite,
+        write: VersionedWrite<RecordBytes>,
         deadline: MonoTime,
     ) -> WriteFanout<'_> {
         let mut fanout =
-            WriteFanout::new(self, Arc::clone(target), (key, &write.record), request.durability, deadline);
+            WriteFanout::new(self, Arc::clone(target), (key, write.record), request.durability, deadline);
         fanout.write.idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: write.mark });
         fanout.write.reason = write.reason;
         fanout

@@ -23,8 +23,8 @@ use crate::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Durability, ErrorCode, Hlc, HostId, Key, Micros, MonoTime, Record,
-    RecordBytes, ReplicaOutcome,
+    ClusterError, Consistency, Durability, ErrorCode, Hlc, HostId, Key, Micros, MonoTime, RecordBytes,
+    ReplicaOutcome,
 };
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -66,13 +66,13 @@ impl<'a> WriteFanout<'a> {
     pub fn new(
         coordinator: &'a Coordinator,
         target: Arc<RequestTarget>,
-        (key, record): (&Key, &Record),
+        (key, record): (&Key, RecordBytes),
         durability: Durability,
         deadline: MonoTime,
     ) -> WriteFanout<'a> {
         let write = MergeRequest {
             at: target.address(key.clone()),
-            record: RecordBytes::from_record(record),
+            record,
             durability,
             reason: MergeReason::Write,
             idempotent: None,

@@ -19,11 +19,11 @@ use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::key;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::fold::fold_new_sibling;
-use dunlin_types::record::row::{RawRow, Row, encode_cells, sibling_rows};
+use dunlin_types::record::row::{RawRow, Row, encode_cells, inserted_data, sibling_rows};
 use dunlin_types::record::{Bundle, LwwRecord, Origin, RangeTombstones, RawValue, SiblingSet};
 use dunlin_types::{
-    Actor, ClusterError, Context, Dot, ErrorCode, Generation, Hlc, HostId, Micros, Record, RecordValue,
-    TableDef,
+    Actor, ClusterError, Context, Dot, ErrorCode, Generation, Hlc, HostId, Micros, Record, RecordBytes,
+    RecordValue, TableDef,
 };
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -99,11 +99,22 @@ impl From<SiblingSet> for PriorRow<'_> {
 }
 
 /// A write whose timestamp or dot is fixed, so that it can be applied any number of times.
-pub(crate) struct VersionedWrite {
-    pub record: Record,
+pub(crate) struct VersionedWrite<R = Record> {
+    pub record: R,
     /// Timestamp or dot by which a retry is recognised.
     pub mark: WriteMark,
     pub reason: MergeReason,
+}
+
+impl VersionedWrite {
+    /// Returns the write as it is sent to the replicas.
+    pub fn encoded(&self) -> VersionedWrite<RecordBytes> {
+        VersionedWrite {
+            record: RecordBytes::from_record(&self.record),
+            mark: self.mark,
+            reason: self.reason,
+        }
+    }
 }
 
 /// A new version of a row.
@@ -150,6 +161,31 @@ impl<'a> Versioner<'a> {
             false => (record.written_max(), MergeReason::TimestampedWrite),
         };
         VersionedWrite { record, mark: WriteMark::Time(written), reason }
+    }
+
+    /// Like [`Versioner::timestamp`], but encodes the record. For a put to a key-value table it builds no row first,
+    /// which saves an allocation and a copy of the value.
+    pub fn timestamp_encoded(&self, request: &PutRequest, time: WriteTime) -> VersionedWrite<RecordBytes> {
+        if let [change @ Change { kind: ChangeKind::Write { cells, elements, .. }, .. }] =
+            &request.mutation.changes[..]
+            && elements.is_empty()
+            && request.only_row().is_some()
+            && let Some(data) = inserted_data(cells, expiry(change, time.wall))
+        {
+            let written = change.timestamp.unwrap_or(time.written);
+            let expires = expiry(change, time.wall);
+            let cell = RawValue { origin: self.origin(change), written, expires, data: Some(data) };
+            let record = RecordBytes::from_single_cell(cell);
+            debug_assert_eq!(
+                record,
+                self.timestamp(request, time).encoded().record,
+                "invariant V4: the encoding of a row depends only on its cells"
+            );
+            let reason =
+                if change.timestamp.is_some() { MergeReason::TimestampedWrite } else { MergeReason::Write };
+            return VersionedWrite { record, mark: WriteMark::Time(written), reason };
+        }
+        self.timestamp(request, time).encoded()
     }
 
     /// Returns the write that repeats the `known` first attempt of a request. It keeps the original version, so
@@ -204,7 +240,7 @@ impl<'a> Versioner<'a> {
     fn latest_row(&self, change: &Change, time: WriteTime) -> LwwRecord {
         let written = change.timestamp.unwrap_or(time.written);
         let expires = expiry(change, time.wall);
-        let origin = if change.timestamp.is_some() { Origin::Client } else { Origin::Node(self.actor.host) };
+        let origin = self.origin(change);
         let backdated = self.local_deletion_time(change, time.wall);
         let ChangeKind::Write { cells, elements, .. } = &change.kind else {
             let origin = backdated.map_or(origin, Origin::Backdated);
@@ -219,6 +255,10 @@ impl<'a> Versioner<'a> {
             row.set_local_deletion_time(time);
         }
         LwwRecord::from_row(&row)
+    }
+
+    fn origin(&self, change: &Change) -> Origin {
+        if change.timestamp.is_some() { Origin::Client } else { Origin::Node(self.actor.host) }
     }
 
     /// Returns `wall` if a change is backdated.

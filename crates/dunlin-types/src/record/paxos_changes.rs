@@ -1,11 +1,10 @@
 //! The changes in a partition's Paxos proposals: rows, and receipts by which a retry is recognised.
 
 use super::bundle::{BundleWriter, RawBundle};
-use super::decoded::Record;
 use super::encoded::RecordBytes;
 use super::paxos_state::{PaxosRecord, RawChanges};
-use super::raw::{RecordView, latest_value};
-use super::row::{RawRow, start_single_cell};
+use super::raw::{RecordView, latest_value, put_single_cell_record};
+use super::row::RawRow;
 use super::value::{Origin, RawValue};
 use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use crate::key::Key;
@@ -139,7 +138,6 @@ impl Receipt {
             ReceiptOutcome::Failed(error) => (3, Some(error)),
         };
         payload.clear();
-        start_single_cell(payload);
         put_varint(payload, stored_at.0 - self.written.0);
         payload.extend_from_slice(&self.fingerprint);
         payload.push(tag);
@@ -147,15 +145,9 @@ impl Receipt {
             put_bytes(payload, contents);
         }
         out.clear();
-        out.push(Record::LATEST);
-        out.extend_from_slice(&Origin::Client.to_bytes());
-        RawValue {
-            origin: Origin::Client,
-            written: stored_at,
-            expires: Some(self.expires),
-            data: Some(payload),
-        }
-        .encode(out);
+        let expires = Some(self.expires);
+        let cell = RawValue { origin: Origin::Client, written: stored_at, expires, data: Some(payload) };
+        put_single_cell_record(out, cell);
     }
 }
 

@@ -9,7 +9,7 @@ use super::decoded::Record;
 use super::lww::LwwRecord;
 use super::paxos_state::{PaxosView, merged_parts, parts};
 use super::range_tombstones::RangeTombstones;
-use super::row::{RawRow, is_single_cell, overwrites};
+use super::row::{RawRow, is_single_cell, overwrites, put_insert};
 use super::siblings::{SiblingSet, SiblingValue};
 use super::value::{Origin, RawValue};
 use crate::codec::{ByteReader, DecodeError};
@@ -188,6 +188,14 @@ pub fn latest_value(bytes: &[u8]) -> Result<Option<RawValue<'_>>, DecodeError> {
     let origin = Origin::read(&mut reader)?;
     let value = RawValue::read(&mut reader, origin)?;
     reader.finish("end of record").map(|()| Some(value))
+}
+
+/// Appends the last_write_wins record whose row has `cell` as its [single cell](is_single_cell).
+#[inline]
+pub(super) fn put_single_cell_record(out: &mut Vec<u8>, cell: RawValue<'_>) {
+    out.push(Record::LATEST);
+    out.extend_from_slice(&cell.origin.to_bytes());
+    put_insert(out, cell);
 }
 
 /// Returns the value of a siblings record that has exactly one, without its origin; `None` for any other record.

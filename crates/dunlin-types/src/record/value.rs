@@ -139,13 +139,19 @@ impl<'a> RawValue<'a> {
     /// Appends the write time, expiry and payload.
     #[inline]
     pub(super) fn encode(self, out: &mut Vec<u8>) {
+        self.encode_head(out);
+        if let Some(data) = self.data {
+            put_bytes(out, data);
+        }
+    }
+
+    /// Appends all that precedes the length of the payload.
+    #[inline]
+    pub(super) fn encode_head(self, out: &mut Vec<u8>) {
         out.push(u8::from(self.data.is_some()) | u8::from(self.expires.is_some()) << 1);
         put_varint(out, self.written.0);
         if let Some(at) = self.expires {
             put_varint(out, at.0);
-        }
-        if let Some(data) = self.data {
-            put_bytes(out, data);
         }
     }
 

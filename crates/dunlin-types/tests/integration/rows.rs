@@ -1,8 +1,8 @@
 //! Tests of row semantics and of rejecting invalid row encodings.
 
 use bytes::Bytes;
-use dunlin_types::record::LwwRecord;
-use dunlin_types::record::row::Row;
+use dunlin_types::record::row::{Row, encode_cells, inserted_data, single_cell};
+use dunlin_types::record::{LwwRecord, RawValue};
 use dunlin_types::schema::MARKER;
 use dunlin_types::{HostId, Micros, Record, RecordBytes, RecordValue};
 
@@ -49,6 +49,26 @@ fn fill_from_ignores_timestamps() {
     later.fill_from(row(9, &[(1, Some("old")), (2, Some("kept"))]));
     let data = |column| later.cell(column, Micros(0)).and_then(|value| value.data.clone());
     assert_eq!([1, 2].map(data), [Some("new".into()), Some("kept".into())]);
+}
+
+#[test]
+fn shortcuts_for_a_single_cell_agree_with_the_general_encoding() {
+    for (length, expires) in [(0, None), (126, Some(9)), (127, None), (300, Some(u64::MAX))] {
+        let written = Micros(5);
+        let expires = expires.map(Micros);
+        let cells = [(MARKER, Some(Bytes::new())), (1, Some(Bytes::from(vec![7; length])))];
+        let general = LwwRecord::from_row(&Row::from_cells(HOST.into(), written, expires, &cells));
+        assert_eq!(encode_cells(written, expires, &cells), general.value);
+        let data = inserted_data(&cells, expires);
+        let cell = data.map(|_| RawValue { origin: HOST.into(), written, expires, data });
+        assert_eq!(single_cell(general.as_raw()).map(|only| only.value), cell);
+        if let Some(cell) = cell {
+            assert_eq!(
+                RecordBytes::from_single_cell(cell),
+                RecordBytes::from_record(&Record::Latest(general))
+            );
+        }
+    }
 }
 
 #[test]

@@ -25,6 +25,9 @@ impl AsRawCell for RawCell<'_> {
 /// Encodes the row that one write sets, without building a [`Row`](super::Row). `cells` must be in ascending order
 /// of column; `None` deletes a cell. They all have the origin of the value.
 pub fn encode_cells(written: Hlc, expires: Option<Micros>, cells: &[(u16, Option<Bytes>)]) -> RecordValue {
+    if let Some(data) = inserted_data(cells, expires) {
+        return encode_insert(written, expires, data);
+    }
     let mut raw = SmallVec::<[RawCell<'_>; 8]>::with_capacity(cells.len());
     for (column, data) in cells {
         let data = data.as_deref();
@@ -34,18 +37,32 @@ pub fn encode_cells(written: Hlc, expires: Option<Micros>, cells: &[(u16, Option
     encode_value(&raw[..], None, &FoldedRanges::default(), written, Origin::Client)
 }
 
+/// Returns the data of the first column, if a write of `cells` results in [a single cell](super::is_single_cell).
+#[inline]
+pub fn inserted_data(cells: &[(u16, Option<Bytes>)], expires: Option<Micros>) -> Option<&[u8]> {
+    let [(MARKER, Some(marker)), (FIRST_COLUMN, Some(data))] = cells else { return None };
+    // At the greatest time a cell expires but its record does not, so the cell needs an expiry of its own.
+    (marker.is_empty() && expires != Some(Micros(u64::MAX))).then_some(&data[..])
+}
+
 /// Encodes the row that one write of the marker and the first column sets.
 pub fn encode_insert(written: Hlc, expires: Option<Micros>, data: &[u8]) -> RecordValue {
     // The exact capacity lets `Bytes` take over the buffer without another allocation.
     let mut out = Vec::with_capacity(1 + data.len());
-    start_single_cell(&mut out);
+    out.push(header::SINGLE_CELL);
     out.extend_from_slice(data);
     RecordValue { written, expires, data: Some(out.into()) }
 }
 
-/// Begins the payload of a row with [a single cell](super::is_single_cell). The data of that cell must follow.
-pub fn start_single_cell(out: &mut Vec<u8>) {
-    out.push(header::SINGLE_CELL);
+/// Appends the value that [`encode_insert`] makes of `cell`, like [`RawValue::encode`] but without building it first.
+#[inline]
+pub fn put_insert(out: &mut Vec<u8>, cell: RawValue<'_>) {
+    cell.encode_head(out);
+    if let Some(data) = cell.data {
+        put_varint(out, 1 + data.len() as u64);
+        out.push(header::SINGLE_CELL);
+        out.extend_from_slice(data);
+    }
 }
 
 /// Encodes sorted cells and a row tombstone under the timestamp and origin of the latest among them.

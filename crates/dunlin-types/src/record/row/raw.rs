@@ -56,6 +56,13 @@ pub fn is_single_cell(row: &[u8]) -> bool {
     row.first() == Some(&header::SINGLE_CELL)
 }
 
+/// Returns the cell other than the marker, if a row has [a single cell](is_single_cell). Faster than a [`RawRow`].
+#[inline]
+pub fn single_cell(row: RawValue<'_>) -> Option<RawCell<'_>> {
+    let [header::SINGLE_CELL, data @ ..] = row.data? else { return None };
+    Some(RawCell { column: FIRST_COLUMN, path: &[], value: RawValue { data: Some(data), ..row } })
+}
+
 /// Borrowed view of a cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RawCell<'a> {
