@@ -15,19 +15,21 @@ use futures::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One worker's receivers of the `Request` and `Bulk` lanes.
-pub(crate) struct Dispatcher {
-    pub core: Arc<ReplicationCore>,
+/// One worker's receivers of the `Request` and `Bulk` lanes. Cheap to clone.
+#[derive(Clone)]
+pub struct Dispatcher {
+    pub(crate) core: Arc<ReplicationCore>,
+    /// Receiver of reads, writes, scans and hints.
     pub replica: Replica,
-    pub proposer: Arc<Proposer>,
-    pub watch: Arc<WatchReplica>,
-    pub repair: Arc<Responder>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) watch: Arc<WatchReplica>,
+    pub(crate) repair: Arc<Responder>,
 }
 
 impl Dispatcher {
     /// Decodes and executes a call from another node, and returns the encoded response. Never panics on
     /// malformed input.
-    pub async fn serve(&self, incoming: &Incoming) -> Bytes {
+    pub(crate) async fn serve(&self, incoming: &Incoming) -> Bytes {
         let timeout = incoming.timeout;
         let started = match Envelope::decode(&incoming.body) {
             Ok(Envelope { request: ReplicaRequest::Traced(inner), .. }) => {
@@ -54,7 +56,8 @@ impl Dispatcher {
         self.replica.finish(started).await.encode()
     }
 
-    async fn handle(&self, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
+    /// Executes a request and returns the response. The sender waits for at most `timeout`.
+    pub async fn handle(&self, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
         self.replica.resolve_tables(&envelope, timeout).await;
         self.replica.finish(self.start(envelope, timeout)).await
     }

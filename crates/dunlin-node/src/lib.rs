@@ -17,4 +17,5 @@ pub mod settings;
 pub mod tables;
 pub mod worker_ports;
 
+pub use dispatch::Dispatcher;
 pub use node::{Node, NodeParts, StartError, Worker, WorkerParts, load_bytes};

@@ -117,10 +117,10 @@ impl ReplicaHandler {
     pub fn dispatch(&self, envelope: Envelope, timeout: Duration) -> BoxFuture<'_, ReplicaResponse> {
         use ReplicaRequest::{Paxos, Propose, Repair, Watch};
         Box::pin(async move {
-            if !matches!(envelope.request, Paxos(_) | Propose(_) | Repair(_) | Watch(_)) {
-                return self.replica.handle(envelope, timeout).await;
-            }
             self.replica.resolve_tables(&envelope, timeout).await;
+            if !matches!(envelope.request, Paxos(_) | Propose(_) | Repair(_) | Watch(_)) {
+                return self.replica.finish(self.replica.start(envelope, timeout)).await;
+            }
             let receiver = self.other.get().expect("the test has added a receiver");
             receiver(self.replica.clone(), envelope, timeout).await.unwrap_or_else(ReplicaResponse::Rejected)
         })

@@ -39,6 +39,8 @@ pub struct Worker {
     pub coordinator: Coordinator,
     /// Handler for the requests from other nodes that arrive at this worker's transport.
     pub handler: Arc<NodeHandler>,
+    /// Receivers to which the handler passes the requests about records.
+    pub dispatcher: Dispatcher,
     /// Counters and latency histograms of this worker's requests.
     pub metrics: Arc<RequestMetrics>,
 }
@@ -92,12 +94,12 @@ impl Worker {
             };
             let handler = Arc::new(NodeHandler::new(
                 membership.clone(),
-                dispatcher,
+                dispatcher.clone(),
                 quota.for_worker(),
                 runtime.clone(),
                 metrics.clone(),
             ));
-            workers.push(Worker { runtime, transport, clients, coordinator, handler, metrics });
+            workers.push(Worker { runtime, transport, clients, coordinator, handler, dispatcher, metrics });
         }
         workers
     }

@@ -108,18 +108,13 @@ impl Replica {
         let (limit, bytes) =
             foreground.limit_page(runtime.mono(), (request.limit as usize, request.bytes as usize));
         [request.limit, request.bytes] = [limit, bytes].map(|max| u32::try_from(max).unwrap_or(u32::MAX));
-        let response =
-            self.handle(Envelope { from, fence, request: ReplicaRequest::Scan(request) }, timeout).await;
+        let envelope = Envelope { from, fence, request: ReplicaRequest::Scan(request) };
+        self.resolve_tables(&envelope, timeout).await;
+        let response = self.finish(self.start(envelope, timeout)).await;
         if let ReplicaResponse::Page(page) = &response {
             foreground.throttle(runtime, &page.entries).await;
         }
         response
-    }
-
-    /// Executes a request from another node and returns the response. The sender waits for at most `timeout`.
-    pub async fn handle(&self, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
-        self.resolve_tables(&envelope, timeout).await;
-        self.finish(self.start(envelope, timeout)).await
     }
 
     /// Returns whether each table of a request is known either to exist or to be dropped.

@@ -4,7 +4,6 @@ use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::{
     Envelope, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
-use dunlin_replication::replica::Replica;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, key, member, text_table};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::schema::Replication;
@@ -38,13 +37,13 @@ fn latest_write(cluster: &RequestTestCluster, timestamp: Option<Micros>) -> PutR
 fn replica_abandons_a_read_when_its_sender_stops_waiting() {
     let cluster = cold(RequestTestCluster::new(2, 2));
     let node = &cluster.nodes[0];
-    let (replica, view) = (Replica::new(node.coordinator.clone(), node.readiness.clone()), node.views.load());
+    let (replica, view) = (&node.handler, node.views.load());
     let read = |timeout_ms| {
         let token = view.layouts[0].token(&text_table(), &key("k"));
         let at = KeyAddress { table: cluster.latest.id, token, key: key("k") };
         let request = ReplicaRequest::Read(ReadRequest { at, wanted: ReplicaReadKind::Record, slice: None });
         let envelope = Envelope { from: host(1), fence: view.fence, request };
-        cluster.sim.run(replica.handle(envelope, Duration::from_millis(timeout_ms)))
+        cluster.sim.run(replica.dispatch(envelope, Duration::from_millis(timeout_ms)))
     };
     assert!(matches!(read(10), ReplicaResponse::Rejected(ReplicaRejection::Overloaded { .. })));
     assert_eq!(read(30), ReplicaResponse::Record(None));

@@ -5,7 +5,6 @@ use crate::hints::start_delivery;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::replica::Replica;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, insert, key, member, text_table};
 use dunlin_testkit::network::LinkState;
@@ -279,14 +278,15 @@ fn hints_from_a_sender_with_a_stale_layout_are_rejected() {
             fence: cluster.nodes[0].views.load().fence,
             request: ReplicaRequest::Hints(request),
         };
-        let replica = Replica::new(cluster.nodes[loser].coordinator.clone(), Arc::default());
-        let rejected = replica.handle(envelope.clone(), Duration::from_secs(1)).await;
+        let replica = &cluster.nodes[loser].handler;
+        let rejected = replica.dispatch(envelope.clone(), Duration::from_secs(1)).await;
         assert!(
             matches!(rejected, ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(_))),
             "{rejected:?}"
         );
         cluster.set_layouts(loser, &[&cluster.layout], 2);
-        let ReplicaResponse::Hints(response) = replica.handle(envelope, Duration::from_secs(1)).await else {
+        let ReplicaResponse::Hints(response) = replica.dispatch(envelope, Duration::from_secs(1)).await
+        else {
             panic!("the hints were not accepted")
         };
         assert_eq!(response.outcomes, [HintOutcome::Accepted]);

@@ -9,7 +9,6 @@ use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest,
     ReplicaResponse,
 };
-use dunlin_replication::replica::Replica;
 use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_testcluster::{RequestTestCluster, host, key, member, text_table};
 use dunlin_testkit::network::LinkState;
@@ -56,9 +55,9 @@ impl Join {
     fn assert_rejected_after(&self, point: &'static str, request: ReplicaRequest) {
         let node = &self.cluster.nodes[self.loser];
         let envelope = Envelope { from: host((self.loser + 1) % 3), fence: node.views.load().fence, request };
-        let replica = Replica::new(node.coordinator.clone(), node.readiness.clone());
+        let replica = &node.handler;
         self.complete_at(point);
-        let response = self.cluster.sim.run(replica.handle(envelope, Duration::from_secs(1)));
+        let response = self.cluster.sim.run(replica.dispatch(envelope, Duration::from_secs(1)));
         let stale = ReplicaRejection::StaleLayout(LayoutStamp::of(&self.next));
         assert_eq!(response, ReplicaResponse::Rejected(stale));
     }

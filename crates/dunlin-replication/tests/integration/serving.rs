@@ -3,7 +3,6 @@
 use dunlin_replication::message::{
     Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse, ScanReplicaRequest,
 };
-use dunlin_replication::replica::Replica;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_testcluster::{RequestTestCluster, host, key};
 use dunlin_types::error::WriteApplied;
@@ -142,7 +141,7 @@ fn scan_is_abandoned_when_its_sender_times_out() {
     let cluster = RequestTestCluster::new(3, 3);
     let node = &cluster.nodes[1];
     node.store.scan_ms.store(60_000, Ordering::SeqCst);
-    let replica = Replica::new(node.coordinator.clone(), Arc::default());
+    let replica = &node.handler;
     let range = ScanReplicaRequest {
         table: cluster.siblings.id,
         range: TokenRange { first: Token(0), last: Token(0) },
@@ -153,7 +152,7 @@ fn scan_is_abandoned_when_its_sender_times_out() {
     let fence = cluster.nodes[0].views.load().fence;
     let envelope = Envelope { from: host(0), fence, request: ReplicaRequest::Scan(range) };
     cluster.sim.run(async {
-        let response = replica.handle(envelope, Duration::from_millis(100)).await;
+        let response = replica.dispatch(envelope, Duration::from_millis(100)).await;
         assert_eq!(
             response,
             ReplicaResponse::Rejected(ReplicaRejection::Failed("the scan timed out".into()))

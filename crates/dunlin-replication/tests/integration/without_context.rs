@@ -4,7 +4,6 @@
 use bytes::Bytes;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::{ReplicaReadKind, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::replica::Replica;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, context, key};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::Consistency::{All, One, Quorum};
@@ -99,8 +98,9 @@ fn read_before_write_does_not_transfer_large_values() {
         let calls = cluster.net.calls.lock().unwrap().clone();
         let (_, read) =
             calls.into_iter().rfind(|(_, call)| matches!(call.request, ReplicaRequest::Read(_))).unwrap();
-        let replica = Replica::new(cluster.nodes[1].coordinator.clone(), Arc::default());
-        let ReplicaResponse::Record(Some(record)) = replica.handle(read, Duration::from_secs(1)).await else {
+        let replica = &cluster.nodes[1].handler;
+        let ReplicaResponse::Record(Some(record)) = replica.dispatch(read, Duration::from_secs(1)).await
+        else {
             panic!("the replica has the key")
         };
         assert!(record.length() < 100, "{} bytes", record.length());

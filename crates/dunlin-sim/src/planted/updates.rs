@@ -3,11 +3,10 @@
 
 use crate::bug::Bug;
 use bytes::Bytes;
-use dunlin_node::Node;
+use dunlin_node::{Dispatcher, Node};
 use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
-use dunlin_replication::replica::Replica;
 use dunlin_replication::replica::store::{
     DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord, StoreError,
     StoreFuture, TokenFn, UpdateFn, Updated,
@@ -45,18 +44,16 @@ pub fn wrap(
         read: Arc::default(),
     };
     let core = real.core().for_worker(runtime, real.core().transport.clone(), Arc::new(store));
-    Arc::new(ForwardedWrites {
-        inner,
-        bug,
-        replica: Replica::new(real.for_worker(core), node.readiness.clone()),
-    })
+    let mut dispatcher = node.workers[worker].dispatcher.clone();
+    dispatcher.replica = dispatcher.replica.for_worker(real.for_worker(core));
+    Arc::new(ForwardedWrites { inner, bug, dispatcher })
 }
 
 /// Handler that passes forwarded writes to a replica of its own.
 struct ForwardedWrites {
     inner: Arc<dyn Handler>,
     bug: Bug,
-    replica: Replica,
+    dispatcher: Dispatcher,
 }
 
 impl Handler for ForwardedWrites {
@@ -67,9 +64,9 @@ impl Handler for ForwardedWrites {
         };
         Box::pin(async move {
             if self.bug == Bug::UpdateSkipsQueue {
-                self.replica.coordinator().updates.has_waiters.store(false, Ordering::Relaxed);
+                self.dispatcher.replica.coordinator().updates.has_waiters.store(false, Ordering::Relaxed);
             }
-            self.replica.handle(envelope, incoming.timeout).await.encode()
+            self.dispatcher.handle(envelope, incoming.timeout).await.encode()
         })
     }
 }

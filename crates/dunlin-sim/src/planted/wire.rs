@@ -6,13 +6,11 @@ use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
 use dunlin_node::Node;
-use dunlin_repair::Responder;
 use dunlin_replication::message::hints::{HintOutcome, HintsPurpose, HintsResponse};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse,
 };
-use dunlin_replication::replica::Replica;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::record::fold::FoldRule;
@@ -108,7 +106,7 @@ impl Transport for BuggyTransport {
                 partitions::alter_response(bug, response);
                 if let Some(node) = node().filter(|_| partitions::needs_own_response(bug, &envelope.request))
                 {
-                    let own = own_response(&node, envelope.clone(), timeout).await;
+                    let own = node.main().dispatcher.handle(envelope.clone(), timeout).await;
                     partitions::mix_responses(response, own);
                 }
             }
@@ -255,12 +253,4 @@ fn keep_newest(record: &mut RecordBytes) {
     let newest = set.values().iter().max_by_key(|(_, value)| value.written).map(|(dot, _)| *dot);
     set.supersede(|dot| Some(dot) != newest);
     *record = RecordBytes::from_record(&Record::Siblings(set));
-}
-
-/// Returns the response of the caller's own node to its request.
-async fn own_response(node: &Node, envelope: Envelope, timeout: Duration) -> ReplicaResponse {
-    if let ReplicaRequest::Repair(request) = envelope.request {
-        return ReplicaResponse::Repair(Responder::of(&node.repairer).handle(envelope.from, request).await);
-    }
-    Replica::new(node.coordinator().clone(), node.readiness.clone()).handle(envelope, timeout).await
 }
