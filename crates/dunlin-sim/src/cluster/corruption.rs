@@ -1,12 +1,9 @@
 //! Faults that destroy fsynced data, and the operator actions that recover from them.
 
 use super::SimCluster;
-use crate::planted;
 use dunlin_cluster::{JoinMode, Membership};
 use dunlin_node::maintenance::scrub::scrub_table;
 use dunlin_storage::snapshot;
-use dunlin_storage::{EngineOptions, scrub_directory};
-use dunlin_types::TableId;
 use dunlin_types::time::{Nanos, SECOND};
 use dunlin_types::{HostId as NodeId, Micros};
 use std::ops::ControlFlow;
@@ -136,16 +133,6 @@ impl SimCluster {
         });
     }
 
-    /// Flushes and compacts one or all tables of a node, like `nodetool flush` followed by `nodetool compact`.
-    pub fn compact(&self, machine: u32, table: Option<TableId>) {
-        let Some(running) = self.running(machine) else { return };
-        let engine = running.node.store.engine();
-        match engine.flush(table).and_then(|()| engine.compact(table)) {
-            Ok(()) => self.world.trace_event("compacted", &[u64::from(machine)]),
-            Err(error) => tracing::info!(machine, %error, "flush or compaction failed"),
-        }
-    }
-
     /// Crashes a node (with a power loss if `power`), then flips a bit in its commit log or deletes an
     /// SSTable, a manifest or the table catalog. Restarts the node after `lasts`.
     pub(super) fn flip_log(self: &Arc<Self>, machine: u32, power: bool, lasts: Nanos) {
@@ -234,44 +221,6 @@ impl SimCluster {
         };
         self.world.spawn(host, "online scrub", Box::pin(scrub));
         ended.await.unwrap_or(false)
-    }
-
-    /// Runs an offline scrub on a stopped node's directory if its commit log was corrupted or a file was
-    /// deleted.
-    pub(super) fn scrub_offline(&self, machine: u32) {
-        if !std::mem::take(&mut *self.machine(machine).needs_offline_scrub.lock()) {
-            return;
-        }
-        self.end_power_loss(machine);
-        let fs = self.disk(machine).fs();
-        if planted::node::conceal_log_corruption(self.options.planted, fs) {
-            return;
-        }
-        match scrub_directory(fs, &EngineOptions::small()).map(|scrub| scrub.lost_data()) {
-            Ok(true) => self.world.trace_event("commit log scrubbed, data lost", &[u64::from(machine)]),
-            Ok(false) => self.world.trace_event("commit log scrubbed", &[u64::from(machine)]),
-            Err(error) => {
-                // The disk is currently failing. The node will fail to start too, and the scrub is retried
-                // then.
-                tracing::info!(machine, %error, "offline scrub of the commit log failed; will retry");
-                *self.machine(machine).needs_offline_scrub.lock() = true;
-                self.end_power_loss(machine);
-                if self.is_healed() {
-                    self.report_unhealthy_node(format!(
-                        "offline scrub cannot repair the commit log of n{}: {error}",
-                        machine + 1
-                    ));
-                }
-            }
-        }
-    }
-
-    /// Brings a stopped node's disk back into service, dropping unsynced data, if a scheduled power loss
-    /// struck while the simulated operator was working on it.
-    fn end_power_loss(&self, machine: u32) {
-        if self.disk(machine).fs().is_stopped() {
-            self.disk(machine).lose_power();
-        }
     }
 
     pub(super) fn mark_data_lost(&self, machine: u32) {

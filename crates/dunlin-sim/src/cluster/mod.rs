@@ -10,6 +10,7 @@ mod inspect;
 mod machine;
 mod paxos_state;
 mod request_faults;
+mod restart;
 mod rollback;
 mod site;
 mod startup;
@@ -31,8 +32,9 @@ use dunlin_check::oracle::{Rule, Violation};
 use dunlin_node::Node;
 use dunlin_testkit::executor::{MachineId, SimWorld};
 use dunlin_testkit::network::Network;
+use dunlin_types::TableId;
 use dunlin_types::random::SeededRng;
-use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
+use dunlin_types::time::Nanos;
 use machine::Machine;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -188,12 +190,6 @@ impl SimCluster {
         self.machines.iter().filter(|machine| *machine.lost_data.lock()).count()
     }
 
-    /// Starts a node on a machine after `delay`, unless one is running by then.
-    pub fn start_later(self: &Arc<Self>, number: u32, delay: Nanos) {
-        let cluster = self.clone();
-        self.world.after(delay, move || cluster.start(number));
-    }
-
     /// Ends a machine's process and disconnects it from the network. With `power`, the disk also suffers a
     /// power loss.
     fn reap(&self, number: u32, power: bool) {
@@ -220,17 +216,37 @@ impl SimCluster {
         is_up
     }
 
-    /// Restarts nodes whose processes exit on their own, like a service manager. Never returns.
-    pub async fn supervise(self: Arc<Self>) {
-        loop {
-            let exit = self.world.next_exit().await;
-            let Some(number) = self.machines.iter().position(|m| m.host == exit.host) else { continue };
-            let number = number as u32;
-            tracing::info!(machine = number, reason = exit.reason, "process exited");
-            self.reap(number, false);
-            let pause = if self.is_healed() { 500 * MILLISECOND } else { 2 * SECOND };
-            self.start_later(number, pause);
+    /// Brings a stopped node's disk back into service, dropping unsynced data, if a scheduled power loss
+    /// struck while the simulated operator was working on it.
+    fn end_power_loss(&self, machine: u32) {
+        if self.disk(machine).fs().is_stopped() {
+            self.disk(machine).lose_power();
         }
+    }
+
+    /// Flushes and compacts one or all tables of a node, like `nodetool flush` followed by `nodetool compact`.
+    pub fn compact(&self, machine: u32, table: Option<TableId>) {
+        let Some(running) = self.running(machine) else { return };
+        let engine = running.node.store.engine();
+        match engine.flush(table).and_then(|()| engine.compact(table)) {
+            Ok(()) => self.world.trace_event("compacted", &[u64::from(machine)]),
+            Err(error) => tracing::info!(machine, %error, "flush or compaction failed"),
+        }
+    }
+
+    /// Runs `undo` after a delay, unless the faults have ended by then.
+    fn schedule_unless_healed(
+        self: &Arc<Self>,
+        after: Nanos,
+        undo: impl FnOnce(&Arc<SimCluster>) + Send + 'static,
+    ) {
+        let cluster = self.clone();
+        self.world.after(after, move || {
+            // Healing has already reverted every fault.
+            if !cluster.is_healed() {
+                undo(&cluster);
+            }
+        });
     }
 
     /// Marks the end of all faults; later node failures count as violations.

@@ -7,6 +7,7 @@ use crate::planted;
 use dunlin_node::config::{Config, Size};
 use dunlin_node::{Node, NodeParts, WorkerParts};
 use dunlin_query::FileSecret;
+use dunlin_storage::{EngineOptions, scrub_directory};
 use dunlin_store::StoreMode;
 use dunlin_testkit::executor::SimRuntime;
 use dunlin_testkit::network::SimTransport;
@@ -54,6 +55,36 @@ impl SimCluster {
         let cluster = self.clone();
         let start = async move { cluster.run_node(number, process, parts) };
         self.world.spawn(machine.host, "node start", Box::pin(start));
+    }
+
+    /// Runs an offline scrub on a stopped node's directory if its commit log was corrupted or a file was
+    /// deleted.
+    fn scrub_offline(&self, machine: u32) {
+        if !std::mem::take(&mut *self.machine(machine).needs_offline_scrub.lock()) {
+            return;
+        }
+        self.end_power_loss(machine);
+        let fs = self.disk(machine).fs();
+        if planted::node::conceal_log_corruption(self.options.planted, fs) {
+            return;
+        }
+        match scrub_directory(fs, &EngineOptions::small()).map(|scrub| scrub.lost_data()) {
+            Ok(true) => self.world.trace_event("commit log scrubbed, data lost", &[u64::from(machine)]),
+            Ok(false) => self.world.trace_event("commit log scrubbed", &[u64::from(machine)]),
+            Err(error) => {
+                // The disk is currently failing. The node will fail to start too, and the scrub is retried
+                // then.
+                tracing::info!(machine, %error, "offline scrub of the commit log failed; will retry");
+                *self.machine(machine).needs_offline_scrub.lock() = true;
+                self.end_power_loss(machine);
+                if self.is_healed() {
+                    self.report_unhealthy_node(format!(
+                        "offline scrub cannot repair the commit log of n{}: {error}",
+                        machine + 1
+                    ));
+                }
+            }
+        }
     }
 
     /// Creates a random number of workers for a new process; `None` if one of their addresses is in use.

@@ -77,18 +77,6 @@ impl SimClient {
         self.workload.elements.lock().writes[id].outcome = outcome;
     }
 
-    /// Executes a statement, and counts `event` if it is acknowledged.
-    pub(super) async fn send(&self, running: RunningNode, text: &str, event: &'static str) -> WriteOutcome {
-        let reply = self.execute(running, text).await;
-        let outcome =
-            reply.as_ref().map_or(WriteOutcome::Unknown, |reply| statement::write_outcome(reply, self.now()));
-        match outcome {
-            WriteOutcome::Acknowledged(_) => self.cluster.world.trace_event(event, &[]),
-            _ => self.count_failure(reply.as_ref()),
-        }
-        outcome
-    }
-
     fn draw_write(&mut self, id: WriteId) -> ElementWrite {
         let (row, invoked) = (self.rng.pick(&WRITTEN_ROWS), self.now());
         let change = self.draw_change(id, row);

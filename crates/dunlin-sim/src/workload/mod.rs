@@ -14,6 +14,7 @@ mod pipeline;
 mod ranges;
 mod recreate;
 mod reinsert;
+mod requests;
 mod rows;
 mod serial;
 mod serial_log;

@@ -149,9 +149,6 @@ const RECURSIVE_MODULES: &[&str] = &["dunlin-cql/src/syntax/parser", "dunlin-cql
 const CYCLIC_CALLERS: &[&str] = &[
     "dunlin-query/src/select/partition",
     "dunlin-ring/src/chain/guard",
-    "dunlin-sim/src/cluster",
-    "dunlin-sim/src/planted/node",
-    "dunlin-sim/src/workload",
     "dunlin-storage/src/commit_log/mod",
     "dunlin-storage/src/engine/background",
     "dunlin-storage/src/engine/compact",
