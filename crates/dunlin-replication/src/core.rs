@@ -175,6 +175,7 @@ impl ReplicationCore {
     }
 
     /// Returns the time remaining until `deadline`, or zero if it has passed.
+    #[inline]
     pub fn remaining(&self, deadline: MonoTime) -> Duration {
         deadline.since(self.runtime.mono())
     }
@@ -201,6 +202,7 @@ impl ReplicationCore {
 }
 
 /// Increments a counter.
+#[inline]
 pub fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }

@@ -43,6 +43,7 @@ impl Readiness {
 
     /// Returns the most severe reason why this node cannot serve clients, if any. Reasons that only affect
     /// local writes are excluded, because the store enforces those.
+    #[inline]
     pub fn not_ready_reason(&self) -> Option<NotReadyReason> {
         match self.reason_bits.load(Ordering::Acquire) {
             0 => None,

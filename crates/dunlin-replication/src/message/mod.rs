@@ -51,7 +51,7 @@ pub struct Envelope {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ReplicaRequest {
     /// Coordinates a write to a `siblings` table. Not idempotent: never resent once it may have arrived.
-    Coordinate(Box<SiblingWrite>),
+    Coordinate(SiblingWrite),
     /// Merges a record into the replica. Idempotent.
     Merge(MergeRequest),
     /// Reads the replica's record for a key, or a slice of a partition.
@@ -404,7 +404,7 @@ mod tests {
                 created: Micros(1),
                 metadata: Bytes::from_static(b"{}"),
             }),
-            ReplicaRequest::Coordinate(Box::new(SiblingWrite {
+            ReplicaRequest::Coordinate(SiblingWrite {
                 table: TableId(1),
                 key: key.clone(),
                 rows: smallvec::smallvec![RowWrite {
@@ -417,7 +417,7 @@ mod tests {
                 request_id: Some([8; 16]),
                 consistency: Consistency::EachQuorum,
                 durability: Durability::Buffered,
-            })),
+            }),
             ReplicaRequest::Read(ReadRequest {
                 at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
                 wanted: ReplicaReadKind::Digest,

@@ -15,6 +15,7 @@ use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, MonoTime, ReplicaOutcome};
 use smallvec::SmallVec;
 use std::future::poll_fn;
+use std::iter::repeat_n;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -66,25 +67,17 @@ impl<'a, C: Call> Fanout<'a, C> {
             0,
             "a replica counts once, so it gets one call at a time"
         );
-        let mut own_index = None;
-        // The request is encoded once, and only if a replica is remote.
-        let mut encoded = None;
-        for index in indexes(replicas & set.alive) {
-            let host = set.hosts[index];
-            if host == self.core.me() {
-                own_index = Some(index);
-                continue;
+        let called = replicas & set.alive;
+        let own_index = set.index_of(self.core.me()).filter(|own| called & 1 << own != 0);
+        let others = own_index.map_or(called, |own| called & !(1 << own));
+        // The request is encoded once, and only if a replica is remote. The last one gets it without a clone.
+        if others != 0 {
+            let bodies = repeat_n(call.encode(view), others.count_ones() as usize);
+            for (index, body) in indexes(others).zip(bodies) {
+                let to = (index, set.hosts[index]);
+                self.responses.record_call(index);
+                self.calls.push(OutstandingCall::remote(self.core, view, to, body, now, self.deadline));
             }
-            let body = encoded.get_or_insert_with(|| call.encode(view)).clone();
-            self.responses.record_call(index);
-            self.calls.push(OutstandingCall::remote(
-                self.core,
-                view,
-                (index, host),
-                body,
-                now,
-                self.deadline,
-            ));
         }
         // This node is last, so that the other calls are in flight while it works.
         if let Some(index) = own_index

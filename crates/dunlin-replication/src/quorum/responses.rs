@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 pub struct Responses<'a> {
     /// Replicas and requirements of the request.
     pub target: &'a RequestTarget,
-    tally: QuorumTally,
+    tally: QuorumTally<'a>,
     /// Last outcome by replica index; `None` until there is one.
     pub(crate) outcomes: SmallVec<[Option<ReplicaOutcome>; 6]>,
     /// Replicas that were called, or have an outcome without a call.
@@ -21,28 +21,32 @@ pub struct Responses<'a> {
 
 impl<'a> Responses<'a> {
     /// Creates the state of a request that has not been sent.
+    #[inline]
     pub fn new(target: &'a RequestTarget) -> Responses<'a> {
         let outcomes = SmallVec::from_elem(None, target.replicas.hosts.len());
         Responses { target, tally: target.tally(), outcomes, called: 0 }
     }
 
     /// Returns the successes and failures.
-    pub fn tally(&self) -> &QuorumTally {
+    pub fn tally(&self) -> &QuorumTally<'a> {
         &self.tally
     }
 
     /// Returns whether the level is met, still pending or no longer achievable.
+    #[inline]
     pub fn progress(&self) -> QuorumProgress {
         self.tally.progress()
     }
 
     /// Records that a replica is called. An earlier result of it no longer counts.
+    #[inline]
     pub(super) fn record_call(&mut self, index: usize) {
         self.called |= 1 << index;
         self.tally.reopen(index);
     }
 
     /// Records the outcome at a replica, in place of any earlier one.
+    #[inline]
     pub fn record(&mut self, index: usize, outcome: ReplicaOutcome) {
         self.record_call(index);
         self.outcomes[index] = Some(outcome);

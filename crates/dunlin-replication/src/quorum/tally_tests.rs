@@ -129,7 +129,8 @@ fn level_is_achievable_exactly_when_live_replicas_satisfy_it() {
     let mut checked = 0u64;
     every_case(|case| {
         for level in Consistency::ALL {
-            let tally = QuorumTally::new(case.needs(level));
+            let needs = case.needs(level);
+            let tally = QuorumTally::new(&needs);
             for alive in 0..1u32 << case.size() {
                 let expected = case.holds(level, |i| alive & 1 << i != 0);
                 assert_eq!(tally.possible_with(Mask::from(alive)), expected, "{level} with {alive:b}");
@@ -158,7 +159,7 @@ fn every_state(case: &Case, mut visit: impl FnMut(&[ReplicaCallState])) {
     });
 }
 
-fn check_progress(case: &Case, level: Consistency, tally: &QuorumTally, states: &[ReplicaCallState]) {
+fn check_progress(case: &Case, level: Consistency, tally: &QuorumTally<'_>, states: &[ReplicaCallState]) {
     let expected = match () {
         () if case.holds(level, |i| states[i] == 1) => QuorumProgress::Enough,
         () if case.holds(level, |i| states[i] != 2) => QuorumProgress::Pending,
@@ -167,12 +168,12 @@ fn check_progress(case: &Case, level: Consistency, tally: &QuorumTally, states: 
     assert_eq!(tally.progress(), expected, "{level}, {states:?}, {:?} in {:?}", case.layouts, case.centers);
 }
 
-fn tally_of(
-    needs: &QuorumRequirements,
+fn tally_of<'a>(
+    needs: &'a QuorumRequirements,
     states: &[ReplicaCallState],
     order: impl Iterator<Item = usize>,
-) -> QuorumTally {
-    let mut tally = QuorumTally::new(needs.clone());
+) -> QuorumTally<'a> {
+    let mut tally = QuorumTally::new(needs);
     for i in order {
         match states[i] {
             1 => tally.add_success(i),
@@ -213,7 +214,7 @@ fn progress_matches_the_specification_in_any_response_order() {
 }
 
 /// Checks that the chosen replicas suffice whenever all replicas that have not responded would.
-fn check_choice(case: &Case, level: Consistency, tally: &QuorumTally, states: &[ReplicaCallState]) {
+fn check_choice(case: &Case, level: Consistency, tally: &QuorumTally<'_>, states: &[ReplicaCallState]) {
     let chosen = tally.choose((0..states.len()).filter(|i| states[*i] == 0));
     assert!((0..states.len()).all(|i| chosen & 1 << i == 0 || states[i] == 0));
     let with_chosen = case.holds(level, |i| states[i] == 1 || chosen & 1 << i != 0);
@@ -238,7 +239,7 @@ fn progress_is_correct_after_each_response_in_every_order() {
             every_list(&vec![2; case.size()], |outcomes| {
                 for order in orders(case.size()) {
                     let mut states = vec![0; case.size()];
-                    let mut tally = QuorumTally::new(needs.clone());
+                    let mut tally = QuorumTally::new(&needs);
                     for &i in &order {
                         states[i] = 1 + outcomes[i];
                         if outcomes[i] == 0 {
@@ -258,7 +259,8 @@ fn progress_is_correct_after_each_response_in_every_order() {
 fn shortfall_reports_the_requirement_furthest_from_met() {
     every_list(&[4, 4], |done| {
         let case = case(&[3, 3], Some(&[3, 1]), false);
-        let tally = QuorumTally::new(case.needs(Consistency::EachQuorum));
+        let needs = case.needs(Consistency::EachQuorum);
+        let tally = QuorumTally::new(&needs);
         let mask = (0..3).filter(|i| *i < done[0]).chain((3..6).filter(|i| i - 3 < done[1]));
         let mask = mask.fold(0, |mask: Mask, i| mask | 1 << i);
         let (required, received) = tally.shortfall(mask);
@@ -270,7 +272,8 @@ fn shortfall_reports_the_requirement_furthest_from_met() {
 
 #[test]
 fn success_is_final_and_reopen_clears_a_failure() {
-    let mut tally = QuorumTally::new(case(&[2], None, true).needs(Consistency::All));
+    let needs = case(&[2], None, true).needs(Consistency::All);
+    let mut tally = QuorumTally::new(&needs);
     tally.add_success(0);
     tally.add_failure(0);
     assert_eq!(tally.progress(), QuorumProgress::Pending);

@@ -82,6 +82,7 @@ impl RequestTarget {
 
     /// Returns whether this node's newest ring layout has changed since the request's replicas were chosen
     /// (invariant L2).
+    #[inline]
     pub fn is_layout_stale(&self, core: &ReplicationCore) -> bool {
         core.views.peek().fence.newest != self.view.fence.newest
     }
@@ -89,6 +90,7 @@ impl RequestTarget {
     /// Returns whether a read must be repeated because of a ring layout change while it ran. At any level
     /// that is so if another layout serves reads now, because the local replica may have deleted the range.
     /// A strong read must also have met its level in the newest layout.
+    #[inline]
     pub fn is_read_stale(&self, core: &ReplicationCore) -> bool {
         let then = self.view.fence;
         let now = core.views.peek().fence;
@@ -106,8 +108,9 @@ impl RequestTarget {
     }
 
     /// Returns a counter of responses, initially empty, for the request's quorum requirements.
-    pub fn tally(&self) -> QuorumTally {
-        QuorumTally::new(self.needs.clone())
+    #[inline]
+    pub fn tally(&self) -> QuorumTally<'_> {
+        QuorumTally::new(&self.needs)
     }
 
     /// Returns whether the replicas with the selected indexes meet the consistency level.
@@ -165,10 +168,10 @@ impl FallbackReplicas {
     /// Chooses a live fallback for each down replica, as long as candidates remain.
     fn choose(view: &View, table: &TableView, replicas: &ReplicaSet, token: Token) -> FallbackReplicas {
         let mut chosen = FallbackReplicas::default();
-        let mut down: SmallVec<[usize; 2]> = indexes(replicas.all() & !replicas.alive).collect();
         let Some(layout) = view.newest_layout().filter(|_| table.keyspace.def.sloppy_quorum) else {
             return chosen;
         };
+        let mut down: SmallVec<[usize; 2]> = indexes(replicas.all() & !replicas.alive).collect();
         let center = |host: &HostId| view.peers.get(host).map(|peer| peer.data_center.as_str());
         let mut walk =
             layout.walk(token).filter(|host| view.is_alive(*host) && replicas.index_of(*host).is_none());

@@ -2,7 +2,7 @@
 //! need repair.
 
 use crate::message::RecordDigest;
-use crate::quorum::levels::{Mask, QuorumRequirement, QuorumRequirements};
+use crate::quorum::levels::{Mask, QuorumRequirement};
 use dunlin_types::RecordBytes;
 use smallvec::SmallVec;
 
@@ -19,15 +19,15 @@ pub enum QuorumProgress {
 
 /// Counts replica successes and failures against the requirements of a consistency level.
 #[derive(Clone, Debug)]
-pub struct QuorumTally {
-    needs: QuorumRequirements,
+pub struct QuorumTally<'a> {
+    needs: &'a [QuorumRequirement],
     done: Mask,
     failed: Mask,
 }
 
-impl QuorumTally {
+impl<'a> QuorumTally<'a> {
     /// Creates a tally with no responses.
-    pub fn new(needs: QuorumRequirements) -> QuorumTally {
+    pub fn new(needs: &'a [QuorumRequirement]) -> QuorumTally<'a> {
         QuorumTally { needs, done: 0, failed: 0 }
     }
 
@@ -59,10 +59,11 @@ impl QuorumTally {
     }
 
     /// Returns whether the level is met, still pending or no longer achievable.
+    #[inline]
     pub fn progress(&self) -> QuorumProgress {
         assert_eq!(self.done & self.failed, 0, "a replica cannot have both succeeded and failed");
         let mut progress = QuorumProgress::Enough;
-        for need in &self.needs {
+        for need in self.needs {
             if count_members(need, self.done) < need.required {
                 progress = QuorumProgress::Pending;
                 if count_members(need, !self.failed) < need.required {
@@ -74,6 +75,7 @@ impl QuorumTally {
     }
 
     /// Returns whether `replicas` alone could meet every requirement.
+    #[inline]
     pub fn possible_with(&self, replicas: Mask) -> bool {
         self.needs.iter().all(|need| count_members(need, replicas) >= need.required)
     }
@@ -152,7 +154,7 @@ impl ReadTracker {
     }
 
     /// Returns the next action of the read. The successes in `tally` must be the replicas that have a reply here.
-    pub fn step(&self, tally: &QuorumTally) -> ReadStep {
+    pub fn step(&self, tally: &QuorumTally<'_>) -> ReadStep {
         debug_assert_eq!(
             self.replies.iter().fold(0, |mask: Mask, r| mask | 1 << r.0),
             tally.done(),

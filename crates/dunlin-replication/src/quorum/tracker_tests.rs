@@ -89,7 +89,7 @@ fn read_tracker_matches_the_reference_implementation() {
 
 fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], pattern: &[usize]) {
     let mut tracker = ReadTracker::default();
-    let mut tally = QuorumTally::new(needs.clone());
+    let mut tally = QuorumTally::new(needs);
     for (i, state) in pattern.iter().enumerate() {
         if *state >= 2 {
             tally.add_success(i);
@@ -134,7 +134,8 @@ fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], patter
 #[test]
 fn refetch_discards_the_earlier_reply() {
     let mut tracker = ReadTracker::default();
-    let mut tally = QuorumTally::new(needs(Consistency::Quorum, &[vec![0, 1, 2]], 3, 3));
+    let quorum = needs(Consistency::Quorum, &[vec![0, 1, 2]], 3, 3);
+    let mut tally = QuorumTally::new(&quorum);
     for (index, reply) in [ReadReply::Record(None), ReadReply::Digest(None)].into_iter().enumerate() {
         tracker.add_reply(index, reply);
         tally.add_success(index);
@@ -151,7 +152,8 @@ fn refetch_discards_the_earlier_reply() {
 
 #[test]
 fn choose_skips_responded_and_non_member_replicas() {
-    let mut tally = QuorumTally::new(needs(Consistency::Quorum, &[vec![1, 2, 3]], 3, 4));
+    let quorum = needs(Consistency::Quorum, &[vec![1, 2, 3]], 3, 4);
+    let mut tally = QuorumTally::new(&quorum);
     tally.add_success(1);
     assert_eq!(tally.choose(0..4), 0b0100);
 }

@@ -24,7 +24,6 @@ use dunlin_types::{
     ClusterError, Consistency, Context as Seen, ErrorCode, Key, KeyAddress, MonoTime, Record, RecordBytes,
     ReplicaOutcome,
 };
-use futures::TryFutureExt;
 use smallvec::SmallVec;
 use std::ops::Range;
 use std::pin::Pin;
@@ -47,11 +46,8 @@ impl Coordinator {
     ///
     /// Fails if the level is ANY, the node has not joined a cluster, the table was dropped, too few replicas
     /// are up or respond in time, or the result does not cover `request.after` (STALE).
-    pub fn get(
-        &self,
-        request: &GetRequest,
-    ) -> impl Future<Output = Result<Option<RecordBytes>, Box<ClusterError>>> {
-        self.read_key(request).map_err(|failure| failure.into_read_error())
+    pub async fn get(&self, request: &GetRequest) -> Result<Option<RecordBytes>, Box<ClusterError>> {
+        self.read_key(request).await.map_err(|failure| failure.into_read_error())
     }
 
     /// Like [`Coordinator::get`], for callers that word the error themselves.
@@ -113,6 +109,7 @@ struct LocalRead(MaybeReady<Result<Option<RecordBytes>, StoreError>>);
 impl Future for LocalRead {
     type Output = CallResult<ReadReply>;
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.0).poll(context).map(|record| Ok(ReadReply::Record(record?)))
     }
@@ -128,6 +125,7 @@ impl Call for ReadCall<'_> {
         RequestRef::Read { at: self.at, wanted: self.wanted, slice: self.slice }.encode(view.me, view.fence)
     }
 
+    #[inline]
     fn decode(response: ReplicaResponse) -> Option<ReadReply> {
         match response {
             ReplicaResponse::Record(record) => Some(ReadReply::Record(record)),

@@ -1,9 +1,11 @@
 //! The local replica as used by both coordinator and replica: the store combined with the hybrid clock.
 
-use crate::message::ScanReplicaRequest;
 use crate::message::index::{IndexStepReply, IndexStepRequest};
 use crate::message::scan::{ScanStepReply, ScanStepRequest};
-use crate::replica::store::{ClientWrite, PinGuard, RecordPage, ReplicaStore, SnapshotRequest, StoreError};
+use crate::message::{MergeReason, MergeRequest, ScanReplicaRequest};
+use crate::replica::store::{
+    ClientWrite, DurabilityFuture, PinGuard, RecordPage, ReplicaStore, SnapshotRequest, StoreError,
+};
 use crate::trace::local_span;
 use dunlin_types::partition::Slice;
 use dunlin_types::record::RawBundle;
@@ -124,29 +126,37 @@ impl LocalReplica {
     /// # Errors
     ///
     /// Fails if the store rejects the record or cannot make it durable.
-    pub fn merge(
-        &self,
-        at: KeyRef<'_>,
-        record: &RecordBytes,
-        durability: Durability,
-    ) -> BoxFuture<'static, Result<(), StoreError>> {
+    pub fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> DurabilityFuture {
         // Undecodable bytes are rejected by the store.
         if let Ok(view) = record.view() {
             self.observe(view.written_max);
         }
+        self.apply(at, record, durability)
+    }
+
+    /// Like [`LocalReplica::merge`], for a request whose record has been parsed into `view`. A client's write with
+    /// elements fails, and applies nothing, if a row has reached the [size limit](RawRow::size_limit) for it.
+    pub(crate) fn merge_request(&self, request: &MergeRequest, view: &RecordView) -> DurabilityFuture {
+        let MergeRequest { at, record, durability, reason, .. } = request;
+        if view.has_elements && *reason != MergeReason::Repair {
+            return self.merge_elements(at.borrowed(), record, *durability);
+        }
+        self.observe(view.written_max);
+        self.apply(at.borrowed(), record, *durability)
+    }
+
+    fn apply(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> DurabilityFuture {
         // The caller has checked the ring layout, which may change before the record is applied.
         self.runtime.preemption_point("local_merge");
         local_span("commit log write", || self.store.merge(at, record, durability))
     }
 
-    /// Like [`LocalReplica::merge`] for a client's write with elements, but fails, and applies nothing, if a row
-    /// has reached the [size limit](RawRow::size_limit) for it.
-    pub(crate) fn merge_elements(
+    fn merge_elements(
         &self,
         at: KeyRef<'_>,
         record: &RecordBytes,
         durability: Durability,
-    ) -> BoxFuture<'static, Result<(), StoreError>> {
+    ) -> DurabilityFuture {
         let mut checks = Vec::new();
         let mut check = |key: &[u8], limit| match self.store.check_row_size(KeyRef { key, ..at }, limit) {
             MaybeReady::Ready(result) if result.clone().into_inner().is_ok() => {}
@@ -192,6 +202,7 @@ impl LocalReplica {
     }
 
     /// Advances the hybrid clock to a write's timestamp.
+    #[inline]
     pub fn observe(&self, written: Hlc) {
         if self.clock.is_behind(written) {
             self.clock.observe(written, self.runtime.wall());

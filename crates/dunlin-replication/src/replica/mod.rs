@@ -11,7 +11,7 @@ use crate::message::hints::BatchLogRequest;
 use crate::message::rows::added_cells;
 use crate::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
-    ReplicaRequest, ReplicaResponse, ScanReplicaRequest, SiblingWrite,
+    ReplicaRequest, ReplicaResponse, ScanReplicaRequest,
 };
 use crate::readiness::Readiness;
 use crate::replica::checks::{check_read, check_write, store_rejection};
@@ -118,6 +118,7 @@ impl Replica {
     }
 
     /// Returns whether each table of a request is known either to exist or to be dropped.
+    #[inline]
     pub fn knows_tables(&self, request: &ReplicaRequest) -> bool {
         self.unknown.are_resolved(&self.core, tables_of(request))
     }
@@ -129,6 +130,7 @@ impl Replica {
 
     /// Starts a request whose tables are resolved, performing the part that needs no waiting. Requests of Paxos,
     /// `WATCH` and repair have other receivers, and are rejected as malformed.
+    #[inline]
     pub fn start(
         &self,
         Envelope { from, fence, request }: Envelope,
@@ -181,9 +183,14 @@ impl Replica {
         timeout: Duration,
     ) -> Result<ReplicaResponse, ReplicaRejection> {
         match request {
-            ReplicaRequest::Coordinate(write) => {
+            ReplicaRequest::Coordinate(ref write) => {
                 self.check_serving()?;
-                self.coordinate(*write, (from, fence), timeout).await
+                let deadline = self.forwarded_deadline(timeout);
+                match self.coordinator.coordinate_forwarded(write, (from, fence), deadline).await {
+                    Ok(context) => Ok(ReplicaResponse::Coordinated(Ok(context))),
+                    Err(CoordinateError::Failed(error)) => Ok(ReplicaResponse::Coordinated(Err(error))),
+                    Err(CoordinateError::Rejected(rejection)) => Err(rejection),
+                }
             }
             ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
             ReplicaRequest::Ping => self.check_serving().map(|()| ReplicaResponse::Pong),
@@ -247,6 +254,7 @@ impl Replica {
     /// # Errors
     ///
     /// Fails with the reason why it is not.
+    #[inline]
     pub fn check_serving(&self) -> Result<(), ReplicaRejection> {
         self.readiness.not_ready_reason().map_or(Ok(()), |reason| Err(ReplicaRejection::NotServing(reason)))
     }
@@ -256,27 +264,13 @@ impl Replica {
         self.core.runtime.mono().after(timeout - (timeout / 10).min(Duration::from_millis(50)))
     }
 
-    async fn coordinate(
-        &self,
-        write: SiblingWrite,
-        sender: (HostId, Fence),
-        timeout: Duration,
-    ) -> Result<ReplicaResponse, ReplicaRejection> {
-        let deadline = self.forwarded_deadline(timeout);
-        match self.coordinator.coordinate_forwarded(write, sender, deadline).await {
-            Ok(context) => Ok(ReplicaResponse::Coordinated(Ok(context))),
-            Err(CoordinateError::Failed(error)) => Ok(ReplicaResponse::Coordinated(Err(error))),
-            Err(CoordinateError::Rejected(rejection)) => Err(rejection),
-        }
-    }
-
     fn merge(
         &self,
         from: HostId,
         fence: Fence,
         request: MergeRequest,
     ) -> Result<StartedRequest<'_>, ReplicaRejection> {
-        let MergeRequest { at, record, durability, reason, idempotent } = request;
+        let MergeRequest { at, record, reason, .. } = &request;
         let local = &self.core.local;
         let table = at.table;
         let token = at.token;
@@ -288,18 +282,15 @@ impl Replica {
         let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
         // Begun before the merge: afterwards the write would find its own timestamp. The earliest time counts,
         // because a batch may mix the coordinator's timestamp with later ones of the client.
-        let superseded_by = match reason == MergeReason::Write && record.is_last_write_wins() {
+        let superseded_by = match *reason == MergeReason::Write && record.is_last_write_wins() {
             true => local.store.written_since(at.borrowed(), times.written_min),
             false => MaybeReady::ready(Ok(None)),
         };
-        if reason != MergeReason::Repair {
+        if *reason != MergeReason::Repair {
             local.check_space_for(&times).map_err(|error| store_rejection(&self.core, error))?;
         }
-        let merged = match times.has_elements && reason != MergeReason::Repair {
-            true => local.merge_elements(at.borrowed(), &record, durability),
-            false => local.merge(at.borrowed(), &record, durability),
-        };
-        let idempotent = idempotent.map(|write| Box::new((write, at.key)));
+        let merged = local.merge_request(&request, &times);
+        let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));
         Ok(StartedRequest::Merge(PendingMerge {
             merged,
             from,

@@ -52,6 +52,7 @@ pub async fn within<F: Future>(trace: Option<&Arc<RequestTrace>>, mut future: Pi
 }
 
 /// Returns the trace of the future being polled.
+#[inline]
 pub fn current() -> Option<Arc<RequestTrace>> {
     CURRENT.with_borrow(Clone::clone)
 }

@@ -300,14 +300,6 @@ impl View {
         ReplicaSet::of(layouts, table.keyspace.read, |host| self.is_alive(host))
     }
 
-    /// Returns the replicas of a token in the ring layout that serves reads.
-    pub fn read_replicas(&self, table: &TableView, token: Token) -> ReplicaSet {
-        let placed = table.keyspace.placements.get(table.keyspace.read);
-        ReplicaSet::of([placed.map_or(&[][..], |placed| placed.replicas(token))], 0, |host| {
-            self.is_alive(host)
-        })
-    }
-
     /// Returns the other owners of a token in any active ring layout. Unlike [`View::replicas`], it never
     /// omits an owner, because purging tombstones requires repair against all of them.
     pub fn other_owners(&self, table: &TableView, token: Token) -> BTreeSet<HostId> {
@@ -344,7 +336,8 @@ impl View {
     /// Returns whether `host` is currently read from for the token: it is an owner in the ring layout that
     /// serves reads, and so has finished streaming it.
     pub fn is_read_from(&self, table: TableId, token: Token, host: HostId) -> bool {
-        self.table(table).is_some_and(|table| self.read_replicas(table, token).hosts.contains(&host))
+        let placed = self.table(table).and_then(|table| table.keyspace.placements.get(table.keyspace.read));
+        placed.is_some_and(|placed| placed.replicas(token).contains(&host))
     }
 
     /// Returns the quorum requirements of `level` for the given replicas.

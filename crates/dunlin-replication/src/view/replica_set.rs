@@ -56,6 +56,7 @@ impl ReplicaSet {
     }
 
     /// Returns the index of `host` in the replica list.
+    #[inline]
     pub fn index_of(&self, host: HostId) -> Option<usize> {
         self.hosts.iter().position(|h| *h == host)
     }
@@ -75,6 +76,7 @@ impl ReplicaSet {
     }
 
     /// Returns the owners in all ring layouts.
+    #[inline]
     pub fn all(&self) -> Mask {
         self.layouts.iter().fold(0, |all, mask| all | mask)
     }

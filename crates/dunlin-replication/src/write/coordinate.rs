@@ -32,7 +32,7 @@ impl Coordinator {
     /// Coordinates a write forwarded by another node, which waits for the response until `deadline`.
     pub(crate) async fn coordinate_forwarded(
         &self,
-        request: SiblingWrite,
+        request: &SiblingWrite,
         sender: (HostId, Fence),
         deadline: MonoTime,
     ) -> Result<Context, CoordinateError> {
@@ -49,7 +49,7 @@ impl Coordinator {
             return Err(CoordinateError::Rejected(ReplicaRejection::NotServing(NotReadyReason::Joining)));
         };
         let target = RequestTarget::of_write(view, table, token, request.consistency);
-        let write = CoordinatedWrite { request: &request, sender: Some(&sender), deadline };
+        let write = CoordinatedWrite { request, sender: Some(&sender), deadline };
         self.coordinate(write, Arc::new(target)).await
     }
 
@@ -139,7 +139,7 @@ impl Coordinator {
     /// replicas as the level requires.
     pub(crate) async fn put_hinted(
         &self,
-        request: SiblingWrite,
+        request: &SiblingWrite,
         target: &Arc<RequestTarget>,
         deadline: MonoTime,
     ) -> Result<Context, Box<ClusterError>> {
@@ -159,17 +159,12 @@ impl Coordinator {
         }
         let now = core.clock.tick(core.runtime.wall());
         let nothing = request.rows.iter().map(|_| PriorRow::default()).collect();
-        let (record, dot) = Versioner::new(core, &target.table.def).add_sibling(
-            &request,
-            nothing,
-            Author::NonReplica,
-            now,
-        )?;
+        let (record, dot) =
+            Versioner::new(core, &target.table.def).add_sibling(request, nothing, Author::NonReplica, now)?;
         let last = request.rows.last().and_then(|row| SiblingWrite::siblings_in(&record, row));
         let context = last.map(SiblingSet::seen).cloned().unwrap_or_default();
         let idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: WriteMark::Dot(dot) });
-        let table_id = request.table;
-        let key = request.key.clone();
+        let key = &request.key;
         if level == Consistency::Any {
             let others: SmallVec<[HostId; 6]> =
                 target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();
@@ -178,14 +173,14 @@ impl Coordinator {
             require_durable_hint(stored, level)?;
         } else {
             count(&core.stats.writes);
-            let write = (&key, RecordBytes::from_record(&record));
+            let write = (key, RecordBytes::from_record(&record));
             let mut fanout = WriteFanout::new(self, Arc::clone(target), write, request.durability, deadline);
             fanout.write.idempotent = idempotent;
             fanout.run().await?;
         }
         // Cache the request id only after success: a cache hit above is reported as an acknowledged write.
         if let Some(write) = idempotent {
-            self.requests.record(write, table_id, &key);
+            self.requests.record(write, request.table, key);
         }
 
         Ok(context)

@@ -41,12 +41,12 @@ impl Coordinator {
         let mut layout_retry = LayoutRetry::new(&self.core, deadline);
         let mut view = self.core.views.load();
         loop {
-            let target = self.target(Arc::clone(&view), def, &request.key, level)?;
+            let target = self.target(view, def, &request.key, level)?;
             let (rejection, reasons) = match self.attempt(&target, request, &layout_retry, deadline).await {
                 Attempt::Done(result) => return result,
                 Attempt::Rejected(rejection, reasons) => (rejection, reasons),
             };
-            let Some(next) = layout_retry.next(&view, &reasons).await else {
+            let Some(next) = boxed(layout_retry.next(&target.view, &reasons)).await else {
                 return Err(rejection_error(&rejection, level, self.retry_after_ms()));
             };
             view = next;
@@ -117,7 +117,7 @@ impl Coordinator {
             // No replica coordinated, but the availability check passed: hints or fallback replicas can
             // satisfy the level.
             _ if target.level == Consistency::Any || replicas.alive == 0 => {
-                return Attempt::Done(boxed(self.put_hinted(request.clone(), target, deadline)).await);
+                return Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await);
             }
             _ => {}
         }

@@ -264,8 +264,7 @@ impl Coordinator {
         loop {
             let table =
                 self.table_view(&view, &target.table.def).map_err(|error| write_error(error.into()))?;
-            let target =
-                RequestTarget::of_read_before_write(Arc::clone(&view), table, target.token, read.level);
+            let target = RequestTarget::of_read_before_write(view, table, target.token, read.level);
             let purpose = ReadPurpose::BeforeWrite(read.wanted());
             let mut executor =
                 ReadExecutor::new(self, &target, &write.key, purpose, core.runtime.mono()..deadline);
@@ -281,6 +280,7 @@ impl Coordinator {
                     // The write seemed complete only because this node has not heard of an added column.
                     PriorState::Versions(set) if write.omits_added_cells(&set, &target.table.def) => {
                         read.needs_rows = true;
+                        view = Arc::clone(&target.view);
                         continue;
                     }
                     prior => return Ok(prior),
@@ -288,7 +288,7 @@ impl Coordinator {
                 Ok(_) => executor.failure(FailureCause::LayoutChanged),
                 Err(failure) => failure,
             };
-            view = layout_retry.after(&view, failure).await.map_err(write_error)?;
+            view = layout_retry.after(&target.view, failure).await.map_err(write_error)?;
         }
     }
 }

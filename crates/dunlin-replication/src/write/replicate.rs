@@ -2,7 +2,7 @@
 //! acknowledgements that the consistency level requires. Merging a record is idempotent, so the fanout is
 //! repeated if the layout changes during the write.
 
-use super::write_call::{Acknowledgement, LocalWriteFuture, PendingWrite, store_on_fallback};
+use super::write_call::{Acknowledgement, PendingWrite, store_on_fallback};
 use crate::batch::peers::has_enough_copies;
 use crate::coordinator::Coordinator;
 use crate::core::count;
@@ -18,7 +18,7 @@ use crate::quorum::responses::is_success;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
-use crate::replica::store::StoreError;
+use crate::replica::store::{DurabilityFuture, StoreError};
 use crate::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{BoxFuture, boxed};
@@ -43,7 +43,7 @@ pub(crate) struct WriteFanout<'a> {
     /// this, because a hint expires with its oldest value.
     pub detached_write: Option<RecordBytes>,
     /// Pending commit log write of the local replica, if the record was already applied locally.
-    pub durable: Option<LocalWriteFuture>,
+    pub durable: Option<DurabilityFuture>,
     /// Whether an earlier attempt or round may have applied the write somewhere.
     pub maybe_applied: bool,
     /// Signalled once the record no longer needs the batch log, which may be after the level was met. Dropped if
@@ -172,7 +172,7 @@ impl<'a> WriteFanout<'a> {
     fn start_round(
         &self,
         acked: &[HostId],
-        durable: Option<LocalWriteFuture>,
+        durable: Option<DurabilityFuture>,
         now: MonoTime,
     ) -> WriteRound<'_> {
         let RequestTarget { view, replicas, fallbacks, .. } = &*self.target;
@@ -206,20 +206,14 @@ impl<'a> WriteFanout<'a> {
     }
 
     /// Merges the record into the local replica, unless the disk is too full or the row too large for it.
-    fn merge_locally(&self) -> LocalWriteFuture {
-        let (local, MergeRequest { at, record, durability, reason, .. }) =
-            (&self.coordinator.core.local, &self.write);
-        match record
-            .view()
-            .map_err(StoreError::from)
-            .and_then(|view| local.check_space_for(&view).map(|()| view))
-        {
-            Ok(view) if view.has_elements && *reason != MergeReason::Repair => {
-                local.merge_elements(at.borrowed(), record, *durability)
-            }
-            Ok(_) => local.merge(at.borrowed(), record, *durability),
-            Err(error) => Box::pin(std::future::ready(Err(error))),
-        }
+    fn merge_locally(&self) -> DurabilityFuture {
+        let local = &self.coordinator.core.local;
+        let merge = || {
+            let view = self.write.record.view()?;
+            local.check_space_for(&view)?;
+            Ok(local.merge_request(&self.write, &view))
+        };
+        merge().unwrap_or_else(|error: StoreError| boxed(std::future::ready(Err(error))))
     }
 
     fn hint_source(&self) -> HintSource {

@@ -118,11 +118,11 @@ impl VersionedWrite {
 }
 
 /// A new version of a row.
-struct NewSibling {
+struct NewSibling<'a> {
     dot: Dot,
     value: RecordValue,
     /// Versions that it replaces.
-    supersedes: Context,
+    supersedes: Cow<'a, Context>,
 }
 
 /// Assigns this node's versions to writes to one table.
@@ -296,10 +296,11 @@ impl<'a> Versioner<'a> {
                 Author::Batch { .. } if !prior.is_from_all => None,
                 _ => self.folded_rows.get(self.table, &row.key),
             };
-            let mut supersedes = row.context.as_ref().unwrap_or(prior.set.seen()).clone();
+            let mut supersedes =
+                row.context.as_ref().map_or_else(|| Cow::Owned(prior.set.seen().clone()), Cow::Borrowed);
             let value = self.complete_row(row, &prior.set, &supersedes, (dot, written), folded);
             if let Some(versions) = prior.versions {
-                supersedes.join(versions.seen());
+                supersedes.to_mut().join(versions.seen());
             }
             let new = NewSibling { dot, value, supersedes };
             let surviving = match author {
@@ -389,7 +390,7 @@ impl<'a> Versioner<'a> {
         &self,
         write: &SiblingWrite,
         row: &RowWrite,
-        new: &NewSibling,
+        new: &NewSibling<'_>,
         set: &SiblingSet,
     ) -> Result<SiblingSetSize, Box<ClusterError>> {
         let size = new.value.data_bytes();
@@ -422,7 +423,7 @@ impl<'a> Versioner<'a> {
     /// Returns the siblings to write: the new one alone, or with those that survive it.
     fn insert(
         &self,
-        new: NewSibling,
+        new: NewSibling<'_>,
         row: &RowWrite,
         prior: PriorRow<'_>,
         surviving: SiblingSetSize,
@@ -470,7 +471,7 @@ impl<'a> Versioner<'a> {
                     .filter(|other| !supersedes.covers(*other));
                 let own = survivors.filter(|other| other.actor == dot.actor);
                 let last = own.map(|other| other.counter.saturating_sub(1)).fold(finished, u64::min);
-                supersedes.advance(dot.actor, last);
+                supersedes.to_mut().advance(dot.actor, last);
                 debug_assert_eq!(
                     prior.set.values().iter().filter(|(other, _)| !supersedes.covers(*other)).count(),
                     surviving.siblings,

@@ -12,7 +12,7 @@ use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use crate::message::{MergeReason, MergeRequest, ReplicaRequest, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
 use crate::quorum::errors::rejection_of;
-use crate::replica::store::StoreError;
+use crate::replica::store::DurabilityFuture;
 use crate::view::View;
 use bytes::Bytes;
 use dunlin_transport::Lane;
@@ -22,9 +22,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-
-/// Future that completes when the write is durable on the coordinator's local replica.
-pub(crate) type LocalWriteFuture = BoxFuture<'static, Result<(), StoreError>>;
 
 /// Acknowledgement of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,7 +38,7 @@ pub enum Acknowledgement {
 /// A write that is not a `Merge` request to the replica.
 pub enum PendingWrite {
     /// A write to the local replica.
-    Local(BoxFuture<'static, Result<(), StoreError>>),
+    Local(DurabilityFuture),
     /// A hint for the replica, on its fallback.
     Fallback(BoxFuture<'static, Result<(), ReplicaOutcome>>),
 }
@@ -49,6 +46,7 @@ pub enum PendingWrite {
 impl Future for PendingWrite {
     type Output = CallResult<Acknowledgement>;
 
+    #[inline]
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.get_mut() {
             PendingWrite::Local(durable) => (durable.as_mut().poll(context))
@@ -71,6 +69,7 @@ impl Call for MergeRequest {
         RequestRef::Merge(self).encode(view.me, view.fence)
     }
 
+    #[inline]
     fn decode(response: ReplicaResponse) -> Option<Acknowledgement> {
         let ReplicaResponse::Merged { superseded_by } = response else { return None };
         Some(Acknowledgement::Merged { superseded_by })
@@ -82,6 +81,7 @@ impl Call for MergeRequest {
         (self.reason == MergeReason::Repair).then(merge).map(PendingWrite::Local)
     }
 
+    #[inline]
     fn outcome(reply: &Acknowledgement) -> ReplicaOutcome {
         if *reply == Acknowledgement::Hinted { ReplicaOutcome::Hinted } else { ReplicaOutcome::Ok }
     }
