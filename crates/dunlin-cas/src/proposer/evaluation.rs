@@ -11,8 +11,7 @@ use dunlin_paxos::NextProposal;
 use dunlin_replication::coordinator::{PutRequest, WriteTime};
 use dunlin_replication::core::count;
 use dunlin_replication::message::propose::{ProposeOutcome, ProposedOperation, ProposedWrite};
-use dunlin_replication::quorum::errors::rejection_error;
-use dunlin_replication::replica::checks::store_rejection;
+use dunlin_replication::quorum::errors::{store_error, with_applied};
 use dunlin_replication::replica::store::ClientWrite;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
@@ -186,11 +185,8 @@ impl<'a> BatchEvaluation<'a> {
     fn check_space(&self, record: &Record) -> Result<(), Box<ClusterError>> {
         let core = &*self.proposer.core;
         let kind = if record.is_tombstone() { ClientWrite::Deletion } else { ClientWrite::Value };
-        core.local.store.check_client_write(kind).map_err(|error| {
-            let rejection = store_rejection(core, error);
-            let level = self.voters.target.level;
-            rejection_error(&rejection, level, self.proposer.coordinator.retry_after_ms())
-        })
+        let checked = core.local.store.check_client_write(kind);
+        checked.map_err(|error| store_error(error, self.voters.target.level, core.config.retry_after_ms()))
     }
 
     /// Invariant P5: a statement that is not applied gets a receipt too. A delayed attempt of it might otherwise be.
@@ -254,9 +250,8 @@ impl<'a> BatchEvaluation<'a> {
     }
 }
 
-fn failed(mut error: Box<ClusterError>) -> ProposeOutcome {
-    error.applied = Some(WriteApplied::No);
-    ProposeOutcome::Failed(error)
+fn failed(error: Box<ClusterError>) -> ProposeOutcome {
+    ProposeOutcome::Failed(with_applied(error, WriteApplied::No))
 }
 
 /// Encodes an error for a receipt (`docs/formats.md`).

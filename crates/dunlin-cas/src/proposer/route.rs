@@ -9,7 +9,7 @@ use dunlin_replication::core::{CallError, count, decode_response};
 use dunlin_replication::message::propose::{ProposeRequest, ProposeResult};
 use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::quorum::calls::ReplicaCalls;
-use dunlin_replication::quorum::errors::{not_applied, rejection_error};
+use dunlin_replication::quorum::errors::{not_applied, outcome_unknown, rejection_error, with_applied};
 use dunlin_replication::quorum::liveness::probe_in_background;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::view::peer::PeerNode;
@@ -63,21 +63,16 @@ impl Proposer {
             last_error: None,
             is_unknown: false,
         };
-        let mut error = match attempts.run(voters).await {
+        let result = attempts.run(voters).await;
+        let error = match result {
             Ok(outcome) => return Ok(outcome),
+            Err(error) if attempts.is_unknown || !attempts.running.is_empty() => outcome_unknown(*error),
             Err(error) => error,
         };
-        if attempts.is_unknown || !attempts.running.is_empty() {
-            (error.code, error.applied) = (ErrorCode::WriteTimeout, Some(WriteApplied::Maybe));
-        }
-        error.consistency = Some(voters.target.level);
         if error.code == ErrorCode::WriteTimeout {
-            if error.replicas.is_empty() {
-                voters.add_counts(&mut error);
-            }
             count(&self.core.stats.timeouts);
         }
-        Err(error)
+        Err(voters.describe(error))
     }
 
     /// Returns how long an operation waits for a response before it tries another way. That leaves half
@@ -129,21 +124,14 @@ impl Proposer {
                 if let ReplicaRejection::StaleLayout(stamp) = rejection {
                     core.views.report(peer.host, stamp);
                 }
-                return Err(rejection_error(
-                    &rejection,
-                    Consistency::Serial,
-                    self.coordinator.retry_after_ms(),
-                ));
+                return Err(rejection_error(&rejection, Consistency::Serial, core.config.retry_after_ms()));
             }
             Err(CallError::NotSent(outcome)) => (outcome.name(), WriteApplied::No),
             Err(CallError::Unknown(outcome)) => (outcome.name(), WriteApplied::Maybe),
             Ok(_) => ("unexpected response", WriteApplied::Maybe),
         };
         let message = format!("no response from {}, the partition's proposer: {what}", peer.name);
-        Err(Box::new(ClusterError {
-            applied: Some(applied),
-            ..ClusterError::new(ErrorCode::WriteTimeout, message)
-        }))
+        Err(with_applied(ClusterError::new(ErrorCode::WriteTimeout, message).into(), applied))
     }
 }
 

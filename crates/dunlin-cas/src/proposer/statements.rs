@@ -9,6 +9,7 @@ use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::message::propose::{
     ProposeOutcome, ProposeRequest, ProposedOperation, ProposedWrite,
 };
+use dunlin_replication::quorum::errors::outcome_unknown;
 use dunlin_replication::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::{PaxosScope, ReceiptId};
@@ -64,16 +65,15 @@ impl Proposer {
         match self.route(&voters, request_for(&voters, ProposedOperation::Write(write)), deadline).await? {
             ProposeOutcome::Applied { written, rows } => {
                 if let Some(rows) = rows {
-                    boxed(self.commit_at(consistency, &voters, rows, deadline))
-                        .await
-                        .map_err(maybe_applied)?;
+                    let committed = boxed(self.commit_at(consistency, &voters, rows, deadline)).await;
+                    committed.map_err(|error| outcome_unknown(*error))?;
                 }
                 Ok(CasOutcome::Applied { written })
             }
             ProposeOutcome::NotApplied(result) => Ok(CasOutcome::NotApplied { result }),
             ProposeOutcome::Failed(error) => Err(error),
             ProposeOutcome::Read { .. } | ProposeOutcome::Finished => {
-                Err(maybe_applied(unexpected_outcome()))
+                Err(outcome_unknown(unexpected_outcome()))
             }
         }
     }
@@ -106,7 +106,8 @@ impl Proposer {
         let access = (KeyAccess::Read, request.table.id, &request.key);
         let _in_flight = core.foreground.enter(&*core.runtime, started, access);
         count(&self.stats.serial_reads);
-        self.read_serial(request, serial, started.after(request.timeout)).await.map_err(as_read_error)
+        let read = self.read_serial(request, serial, started.after(request.timeout)).await;
+        read.map_err(|error| as_read_error(*error))
     }
 
     async fn read_serial(
@@ -124,7 +125,7 @@ impl Proposer {
         let request = request_for(&voters, ProposedOperation::Read(slice.clone()));
         match boxed(self.route(&voters, request, deadline)).await? {
             ProposeOutcome::Read { record, now } => Ok(SerialRead { record, now }),
-            _ => Err(unexpected_outcome()),
+            _ => Err(unexpected_outcome().into()),
         }
     }
 
@@ -171,7 +172,7 @@ impl Proposer {
 ///
 /// # Errors
 ///
-/// Fails if a member has not been upgraded, or if no majority of the members agrees before `deadline`.
+/// Fails if no majority of the members agrees before `deadline`.
 async fn ensure_paxos_table(
     core: &ReplicationCore,
     base: TableId,
@@ -189,18 +190,17 @@ async fn ensure_paxos_table(
             result = core.views.create_paxos_table(base) => result,
         }
     };
-    let mut error = match boxed(timeout(&*core.runtime, core.remaining(deadline), created)).await {
+    let error = match boxed(timeout(&*core.runtime, core.remaining(deadline), created)).await {
         Some(Ok(())) => return Ok(()),
-        Some(Err(error)) if error.code != ErrorCode::WriteTimeout => error,
-        _ => Box::new(ClusterError::new(ErrorCode::Unavailable, "too few nodes voted in time")),
+        Some(Err(error)) if error.code != ErrorCode::WriteTimeout => *error,
+        _ => ClusterError::new(ErrorCode::Unavailable, "too few nodes voted in time"),
     };
     let name = core.views.peek().name_of_table(base);
-    error.message = format!(
+    let message = format!(
         "the first use of IF or SERIAL on {name} must add a Paxos table to the schema: {}",
         error.message
     );
-    error.applied = Some(WriteApplied::No);
-    Err(error)
+    Err(Box::new(ClusterError { message, applied: Some(WriteApplied::No), ..error }))
 }
 
 fn request_for(voters: &PartitionVoters, operation: ProposedOperation) -> Arc<ProposeRequest> {
@@ -210,22 +210,16 @@ fn request_for(voters: &PartitionVoters, operation: ProposedOperation) -> Arc<Pr
     Arc::new(ProposeRequest { table, schema, partition, scope, operation })
 }
 
-fn unexpected_outcome() -> Box<ClusterError> {
-    Box::new(ClusterError::new(ErrorCode::Internal, "the proposer responded to another kind of operation"))
+fn unexpected_outcome() -> ClusterError {
+    ClusterError::new(ErrorCode::Internal, "the proposer responded to another kind of operation")
 }
 
-/// Converts an error after the decision into a timeout: drivers take most others to mean that nothing happened.
-fn maybe_applied(mut error: Box<ClusterError>) -> Box<ClusterError> {
-    (error.code, error.applied) = (ErrorCode::WriteTimeout, Some(WriteApplied::Maybe));
-    error
-}
-
-fn as_read_error(mut error: Box<ClusterError>) -> Box<ClusterError> {
-    error.applied = None;
-    error.code = match error.code {
+/// Converts the error of a proposer, which words all operations as writes, into that of a serial read.
+fn as_read_error(error: ClusterError) -> Box<ClusterError> {
+    let code = match error.code {
         ErrorCode::WriteTimeout => ErrorCode::ReadTimeout,
         ErrorCode::WriteFailure => ErrorCode::ReadFailure,
         code => code,
     };
-    error
+    Box::new(ClusterError { code, applied: None, ..error })
 }

@@ -8,7 +8,7 @@ use dunlin_replication::core::count;
 use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::propose::{ProposeRequest, ProposeResult, ProposedOperation};
-use dunlin_replication::quorum::errors::{not_applied, overloaded};
+use dunlin_replication::quorum::errors::{not_applied, overloaded, with_applied};
 use dunlin_replication::trace;
 use dunlin_replication::view::unknown_tables::sync_schema_with;
 use dunlin_ring::Fence;
@@ -50,7 +50,7 @@ impl Proposer {
         let core = &*self.core;
         let (submission, result) = Submission::new(request, deadline, trace::current());
         self.enqueue(&submission)?;
-        let mut error = match timeout(&*core.runtime, core.remaining(deadline), result).await {
+        let error = match timeout(&*core.runtime, core.remaining(deadline), result).await {
             Some(Ok(Ok(outcome))) => return Ok(outcome),
             Some(Ok(Err(error))) => error,
             Some(Err(_)) | None => {
@@ -63,8 +63,7 @@ impl Proposer {
         };
         core.runtime.preemption_point("paxos_withdraw");
         // Invariant P4: after the withdrawal, no new proposal can contain the operation.
-        error.applied = Some(if submission.withdraw() { WriteApplied::Maybe } else { WriteApplied::No });
-        Err(error)
+        Err(with_applied(error, if submission.withdraw() { WriteApplied::Maybe } else { WriteApplied::No }))
     }
 
     /// Queues an operation, and starts its register's proposer unless that is running on some worker.

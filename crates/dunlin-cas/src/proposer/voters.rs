@@ -134,15 +134,18 @@ impl PartitionVoters {
 
     /// Returns the error for an operation whose deadline has passed.
     pub fn timed_out(&self, message: &str) -> Box<ClusterError> {
-        let mut error = not_applied(ErrorCode::WriteTimeout, message, self.target.level);
-        self.add_counts(&mut error);
-        error
+        self.describe(not_applied(ErrorCode::WriteTimeout, message, self.target.level))
     }
 
-    /// Sets the numbers of required and live replicas in an error.
-    pub fn add_counts(&self, error: &mut ClusterError) {
-        error.required = self.target.tally().shortfall(0).0;
-        error.alive = self.target.replicas.alive.count_ones();
+    /// Adds the level to an error of these voters and, to a timeout that lists no replicas, the numbers of required
+    /// and live ones.
+    pub fn describe(&self, mut error: Box<ClusterError>) -> Box<ClusterError> {
+        error.consistency = Some(self.target.level);
+        if error.code == ErrorCode::WriteTimeout && error.replicas.is_empty() {
+            error.required = self.target.tally().shortfall(0).0;
+            error.alive = self.target.replicas.alive.count_ones();
+        }
+        error
     }
 }
 

@@ -10,7 +10,7 @@ use crate::coordinator::{Coordinator, PutRequest};
 use crate::core::count;
 use crate::load::hot_keys::KeyAccess;
 use crate::message::hints::{Hint, LoggedBatch};
-use crate::quorum::errors::{not_started_error, rejection_error, write_error};
+use crate::quorum::errors::{not_started_error, rejection_error, with_applied, write_error};
 use crate::write::version::VersionedWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
@@ -36,13 +36,12 @@ pub struct BatchError {
 }
 
 impl BatchError {
-    fn at(index: usize) -> impl Fn(Box<ClusterError>) -> BatchError {
-        move |error| BatchError { index: Some(index), is_logged: false, error }
+    fn at(index: Option<usize>) -> impl Fn(Box<ClusterError>) -> BatchError {
+        move |error| BatchError { index, is_logged: false, error }
     }
 
-    fn logged(mut self) -> BatchError {
-        self.error.applied = Some(WriteApplied::Maybe);
-        BatchError { is_logged: true, ..self }
+    fn logged(self) -> BatchError {
+        BatchError { is_logged: true, error: with_applied(self.error, WriteApplied::Maybe), ..self }
     }
 }
 
@@ -106,7 +105,7 @@ impl Coordinator {
         for first in (0..requests.len()).step_by(PARTS_IN_PARALLEL) {
             let indexes = (first..requests.len()).take(PARTS_IN_PARALLEL);
             parts.extend(
-                try_join_all(indexes.map(|index| prepare(index).map_err(BatchError::at(index))))
+                try_join_all(indexes.map(|index| prepare(index).map_err(BatchError::at(Some(index)))))
                     .await?
                     .into_iter()
                     .flatten(),
@@ -127,7 +126,7 @@ impl Coordinator {
         let Some(first) = parts.first() else { return Ok(None) };
         let (mut writes, mut logged) = (Vec::new(), LoggedBatch { id: batch.open.id, writes: Vec::new() });
         for part in parts {
-            let write = self.version_part(&batch, part).map_err(BatchError::at(part.index))?;
+            let write = self.version_part(&batch, part).map_err(BatchError::at(Some(part.index)))?;
             logged.writes.push(Hint {
                 created: batch.time.wall,
                 at: part.target.address(part.key.clone()),
@@ -139,11 +138,7 @@ impl Coordinator {
             }
         }
         // Invariant V5: the batch has its final versions, and is logged, before any replica sees a part of it.
-        let peers = self.log(Arc::new(logged), first.request, end).await.map_err(|error| BatchError {
-            index: None,
-            is_logged: false,
-            error,
-        })?;
+        let peers = self.log(Arc::new(logged), first.request, end).await.map_err(BatchError::at(None))?;
         let mut superseded_by = None;
         let mut copied = Vec::with_capacity(parts.len());
         for writes in writes.chunks(PARTS_IN_PARALLEL) {
@@ -199,7 +194,7 @@ impl Coordinator {
         end: MonoTime,
     ) -> Result<(Option<Hlc>, oneshot::Receiver<()>), BatchError> {
         let deadline = self.step_deadline(part.request, end);
-        let failed = BatchError::at(part.index);
+        let failed = BatchError::at(Some(part.index));
         if self.core.remaining(deadline).is_zero() {
             return Err(failed(not_started_error(part.request.consistency)));
         }

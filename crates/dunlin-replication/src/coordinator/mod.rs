@@ -186,9 +186,13 @@ impl Coordinator {
     }
 }
 
-/// Returns the error for a read or scan at consistency level ANY.
-pub(crate) fn read_at_any_error() -> Box<ClusterError> {
-    Box::new(ClusterError::new(ErrorCode::Invalid, "consistency level ANY is only supported for writes"))
+/// Fails if `level` is ANY, at which nothing can be read.
+#[inline]
+pub(crate) fn check_read_level(level: Consistency) -> Result<(), Box<ClusterError>> {
+    if level != Consistency::Any {
+        return Ok(());
+    }
+    Err(ClusterError::new(ErrorCode::Invalid, "consistency level ANY is only supported for writes").into())
 }
 
 /// Timeout for one member's snapshot. It is long because memtables are flushed first.

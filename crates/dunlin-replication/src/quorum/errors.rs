@@ -53,6 +53,17 @@ pub fn write_error(
     })
 }
 
+/// Returns the error of one step as that of the whole write, which has been `applied` or not.
+pub fn with_applied(mut error: Box<ClusterError>, applied: WriteApplied) -> Box<ClusterError> {
+    error.applied = Some(applied);
+    error
+}
+
+/// Converts an error into a timeout with `applied=maybe`. Drivers take most other codes to mean that nothing happened.
+pub fn outcome_unknown(error: ClusterError) -> Box<ClusterError> {
+    Box::new(ClusterError { code: ErrorCode::WriteTimeout, applied: Some(WriteApplied::Maybe), ..error })
+}
+
 /// Returns OVERLOADED with `applied=no`.
 pub fn overloaded(message: impl Into<String>, level: Consistency, retry_after_ms: u32) -> Box<ClusterError> {
     let error = not_applied(ErrorCode::Overloaded, message, level);
@@ -87,6 +98,11 @@ pub fn rejection_error(
     };
     let error = not_applied(code, format!("no replica accepted the write: {rejection}"), level);
     Box::new(ClusterError { retry_after_ms, ..*error })
+}
+
+/// Converts the local store's refusal of a write into the client's error, with `applied=no`.
+pub fn store_error(error: StoreError, level: Consistency, retry_after_ms: u32) -> Box<ClusterError> {
+    rejection_error(&rejection_of(error, retry_after_ms), level, retry_after_ms)
 }
 
 /// Converts a store error into a replica rejection. Callers handle `StoreError::Rejected` first, because it

@@ -52,6 +52,7 @@ pub enum FailureCause {
 /// Counts and outcomes of the replicas of a failed request.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaReport {
+    /// `None` if the failure was not counted from responses, and the rest of the report is empty.
     pub level: Option<Consistency>,
     /// Number of replicas required from the set that is furthest from meeting the level.
     pub required: u32,
@@ -109,16 +110,9 @@ impl RetryReasons {
 }
 
 impl From<Box<ClusterError>> for Box<Failure> {
-    fn from(mut error: Box<ClusterError>) -> Box<Failure> {
-        let replicas = ReplicaReport {
-            level: error.consistency,
-            required: error.required,
-            available: error.received,
-            alive: error.alive,
-            outcomes: std::mem::take(&mut error.replicas),
-            ..ReplicaReport::default()
-        };
-        Box::new(Failure { cause: FailureCause::Other(error), replicas, retry: RetryReasons::default() })
+    fn from(error: Box<ClusterError>) -> Box<Failure> {
+        let (replicas, retry) = Default::default();
+        Box::new(Failure { cause: FailureCause::Other(error), replicas, retry })
     }
 }
 
@@ -220,6 +214,7 @@ impl Failure {
                 ErrorCode::ReadTimeout,
                 "the ring topology changed during the read, and the read timed out before it could be retried",
             ),
+            FailureCause::Other(error) if replicas.level.is_none() => return *error,
             FailureCause::Other(error) => *error,
         };
         let ReplicaReport { level, required, alive, outcomes, .. } = replicas;

@@ -3,7 +3,7 @@
 //! requested context.
 
 use super::read_repair::ReadRepair;
-use crate::coordinator::{Coordinator, GetRequest, read_at_any_error};
+use crate::coordinator::{Coordinator, GetRequest, check_read_level};
 use crate::core::{ReplicationCore, count};
 use crate::load::hot_keys::KeyAccess;
 use crate::message::{ReplicaReadKind, ReplicaResponse, RequestRef};
@@ -21,8 +21,7 @@ use dunlin_types::partition::Slice;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::runtime::{MaybeReady, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Context as Seen, ErrorCode, Key, KeyAddress, MonoTime, Record, RecordBytes,
-    ReplicaOutcome,
+    ClusterError, Context as Seen, ErrorCode, Key, KeyAddress, MonoTime, Record, RecordBytes, ReplicaOutcome,
 };
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -52,9 +51,7 @@ impl Coordinator {
 
     /// Like [`Coordinator::get`], for callers that word the error themselves.
     pub(crate) async fn read_key(&self, request: &GetRequest) -> Result<Option<RecordBytes>, Box<Failure>> {
-        if request.consistency == Consistency::Any {
-            return Err(read_at_any_error().into());
-        }
+        check_read_level(request.consistency)?;
         let core = &*self.core;
         let mut started = core.runtime.mono();
         let access = (KeyAccess::Read, request.table.id, &request.key);

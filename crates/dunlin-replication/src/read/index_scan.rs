@@ -4,7 +4,7 @@
 
 use super::index_merge::{CandidateMerge, ReplicaCandidates};
 use super::scan_calls::{ScanAssignment, StepCall, gather};
-use crate::coordinator::{Coordinator, IndexScanRequest, read_at_any_error};
+use crate::coordinator::{Coordinator, IndexScanRequest, check_read_level};
 use crate::core::count;
 use crate::message::index::IndexStepRequest;
 use crate::message::scan::{ScanBatch, ScanSource, ScanStepRequest};
@@ -12,7 +12,7 @@ use crate::quorum::failure::Failure;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::view::View;
-use dunlin_types::{ClusterError, Consistency, MonoTime, TokenRange, TokenRanges};
+use dunlin_types::{ClusterError, MonoTime, TokenRange, TokenRanges};
 use std::sync::Arc;
 
 /// Number of candidates that a node is asked for beyond its share of a step. The step ends where the first node
@@ -31,9 +31,7 @@ impl Coordinator {
         &self,
         request: &IndexScanRequest,
     ) -> Result<(ScanBatch, bool), Box<ClusterError>> {
-        if request.consistency == Consistency::Any {
-            return Err(read_at_any_error());
-        }
+        check_read_level(request.consistency)?;
         let core = &*self.core;
         let deadline = self.core.runtime.mono().after(request.timeout);
         let mut view = core.views.load();

@@ -5,7 +5,7 @@
 //! is the replica filtering protection. Otherwise the records are read unfiltered, merged and repaired.
 
 use super::scan_calls::ScanExecutor;
-use crate::coordinator::{Coordinator, ScanRequest, read_at_any_error};
+use crate::coordinator::{Coordinator, ScanRequest, check_read_level};
 use crate::core::count;
 use crate::message::ScanReplicaRequest;
 use crate::message::scan::{ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepRequest};
@@ -36,9 +36,7 @@ impl Coordinator {
     /// Fails if the level is ANY, the node has not joined a cluster, the table was dropped, or too few
     /// replicas of a sub-range are up or respond in time.
     pub async fn scan(&self, request: ScanRequest) -> Result<ScanBatch, Box<ClusterError>> {
-        if request.consistency == Consistency::Any {
-            return Err(read_at_any_error());
-        }
+        check_read_level(request.consistency)?;
         let core = &*self.core;
         let limit = request.limit.max(1);
         let deadline = core.runtime.mono().after(request.timeout);
@@ -108,9 +106,7 @@ impl Coordinator {
         consistency: Consistency,
         timeout: Duration,
     ) -> Result<Option<ScanBatch>, Box<ClusterError>> {
-        if consistency == Consistency::Any {
-            return Err(read_at_any_error());
-        }
+        check_read_level(consistency)?;
         let view = self.core.views.load();
         let deadline = self.core.runtime.mono().after(timeout);
         let table = self.table_view(&view, table)?;

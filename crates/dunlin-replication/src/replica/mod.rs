@@ -13,6 +13,7 @@ use crate::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
     ReplicaRequest, ReplicaResponse, ScanReplicaRequest,
 };
+use crate::quorum::errors::outcome_of;
 use crate::readiness::Readiness;
 use crate::replica::checks::{check_read, check_write, store_rejection};
 use crate::replica::local::later_write;
@@ -22,7 +23,8 @@ use crate::write::local_update::CoordinateError;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
 use dunlin_types::{
-    Hlc, HostId, Key, MonoTime, Record, RecordBytes, TableDef, TableId, Token, TokenRange, runtime,
+    Hlc, HostId, Key, MonoTime, Record, RecordBytes, ReplicaOutcome, TableDef, TableId, Token, TokenRange,
+    runtime,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -165,10 +167,7 @@ impl Replica {
     }
 
     fn reject(&self, rejection: ReplicaRejection) -> ReplicaResponse {
-        if matches!(
-            rejection,
-            ReplicaRejection::StaleLayout(_) | ReplicaRejection::Behind(_) | ReplicaRejection::NotOwner(_)
-        ) {
+        if outcome_of(&rejection) == ReplicaOutcome::StaleLayout {
             count(&self.core.stats.stale_layouts);
         }
         ReplicaResponse::Rejected(rejection)

@@ -14,7 +14,7 @@ use crate::hints::HintDurability;
 use crate::message::hints::Hint;
 use crate::message::rows::RowWrite;
 use crate::message::{IdempotentWrite, ReplicaRejection, SiblingWrite, WriteMark};
-use crate::quorum::errors::not_applied;
+use crate::quorum::errors::{not_applied, write_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::Updated;
 use crate::trace;
@@ -38,16 +38,13 @@ impl Coordinator {
     ) -> Result<Context, CoordinateError> {
         let core = &self.core;
         let view = core.views.load();
-        core.views.check(&view, sender, Fence::check_forwarded_write).map_err(CoordinateError::Rejected)?;
-        let Some(table) = view.table(request.table).cloned() else {
-            return Err(CoordinateError::Rejected(ReplicaRejection::UnknownTable));
-        };
+        core.views.check(&view, sender, Fence::check_forwarded_write)?;
+        let table = view.table(request.table).ok_or(ReplicaRejection::UnknownTable)?.clone();
         if !request.is_valid(&table.def) {
-            return Err(CoordinateError::Rejected(ReplicaRejection::Malformed));
+            return Err(ReplicaRejection::Malformed.into());
         }
-        let Some(token) = view.newest_layout().map(|layout| layout.token(&table.def, &request.key)) else {
-            return Err(CoordinateError::Rejected(ReplicaRejection::NotServing(NotReadyReason::Joining)));
-        };
+        let layout = view.newest_layout().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?;
+        let token = layout.token(&table.def, &request.key);
         let target = RequestTarget::of_write(view, table, token, request.consistency);
         let write = CoordinatedWrite { request, sender: Some(&sender), deadline };
         self.coordinate(write, Arc::new(target)).await
@@ -65,17 +62,15 @@ impl Coordinator {
         self.admit(&write, &mut target)?;
         count(&core.stats.writes);
         let known = match request.request_id {
-            Some(id) => boxed(self.find_duplicate(&target, &request.key, &request.members(), id, deadline))
-                .await
-                .map_err(CoordinateError::Failed)?,
+            Some(id) => {
+                boxed(self.find_duplicate(&target, &request.key, &request.members(), id, deadline)).await?
+            }
             None => None,
         };
         // A retry of a known write creates no new version, so it needs no read before the write.
         let mut observed = match known {
             Some(known) => Observed::Duplicate(Box::new(known)),
-            None => Observed::Rows(
-                self.read_before_write(request, &target, deadline).await.map_err(CoordinateError::Failed)?,
-            ),
+            None => Observed::Rows(self.read_before_write(request, &target, deadline).await?),
         };
         let (updated, version) = loop {
             if let LocalUpdate::Applied(updated, version) =
@@ -84,9 +79,7 @@ impl Coordinator {
                 break (updated, version);
             }
             if let Observed::Rows(priors) = &mut observed {
-                boxed(self.read_deferred(request, priors, &target, deadline))
-                    .await
-                    .map_err(CoordinateError::Failed)?;
+                boxed(self.read_deferred(request, priors, &target, deadline)).await?;
                 debug_assert!(
                     !priors.iter().any(|prior| matches!(prior, PriorState::Deferred)),
                     "invariant V8: all reads precede the dot, so the update is repeated only once"
@@ -95,7 +88,7 @@ impl Coordinator {
             self.admit(&write, &mut target)?;
         };
         let (mut fanout, client_context) = self.fanout_of(request, target, updated, version, deadline);
-        fanout.run().await.map_err(CoordinateError::Failed)?;
+        fanout.run().await?;
         Ok(client_context)
     }
 
@@ -146,11 +139,8 @@ impl Coordinator {
         let core = &self.core;
         let level = target.level;
         if core.remaining(deadline).is_zero() {
-            return Err(not_applied(
-                ErrorCode::WriteTimeout,
-                "the write timed out before a hint could be stored",
-                level,
-            ));
+            let message = "the write timed out before a hint could be stored";
+            return Err(not_applied(ErrorCode::WriteTimeout, message, level));
         }
         // No replica is reachable, so only this node's idempotency cache can detect a duplicate.
         let known = request.request_id.and_then(|id| self.requests.get(id, request.table, &request.key));
@@ -189,17 +179,13 @@ impl Coordinator {
 
 /// Succeeds only if the hint is durable and can therefore count as the write's acknowledgement.
 fn require_durable_hint(stored: HintDurability, level: Consistency) -> Result<(), Box<ClusterError>> {
-    if stored == HintDurability::Durable {
-        return Ok(());
-    }
-    let mut error =
-        not_applied(ErrorCode::Unavailable, "no replica is up and no hint could be stored", level);
-    // A hint whose write or fsync failed may still be found after a restart and be delivered.
-    if stored == HintDurability::Unknown {
-        error.code = ErrorCode::WriteFailure;
-        error.applied = Some(WriteApplied::Maybe);
-    }
-    Err(error)
+    let (code, applied) = match stored {
+        HintDurability::Durable => return Ok(()),
+        // A hint whose write or fsync failed may still be found after a restart and be delivered.
+        HintDurability::Unknown => (ErrorCode::WriteFailure, WriteApplied::Maybe),
+        _ => (ErrorCode::Unavailable, WriteApplied::No),
+    };
+    Err(write_error(code, "no replica is up and no hint could be stored", level, applied))
 }
 
 /// Returns the client's context plus the dot of its write.

@@ -9,7 +9,7 @@ use super::version::{Author, LocalRangeState, Versioner};
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, count};
 use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WriteMark};
-use crate::quorum::errors::{not_applied, not_started_error, rejection_of};
+use crate::quorum::errors::{not_applied, not_started_error, rejection_of, write_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, Updated};
 use crate::view::{TableView, View};
@@ -27,12 +27,14 @@ use std::sync::Arc;
 const DETACH_THRESHOLD_BYTES: usize = 16 << 10;
 
 /// Failure of a replica to coordinate a write.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum CoordinateError {
     /// Nothing was applied; the write may be forwarded to another replica.
-    Rejected(ReplicaRejection),
+    #[error(transparent)]
+    Rejected(#[from] ReplicaRejection),
     /// The write failed; the error is final and is returned to the client.
-    Failed(Box<ClusterError>),
+    #[error(transparent)]
+    Failed(#[from] Box<ClusterError>),
 }
 
 /// A write that this replica coordinates.
@@ -168,19 +170,15 @@ impl Coordinator {
         if target.is_layout_stale(core) {
             let view = core.views.load();
             if let Some(sender) = write.sender {
-                let checked = core.views.check(&view, *sender, Fence::check_forwarded_write);
-                checked.map_err(CoordinateError::Rejected)?;
+                core.views.check(&view, *sender, Fence::check_forwarded_write)?;
             }
-            let now = target.with_view(view);
-            *target = Arc::new(now.ok_or(CoordinateError::Rejected(ReplicaRejection::UnknownTable))?);
+            *target = Arc::new(target.with_view(view).ok_or(ReplicaRejection::UnknownTable)?);
         }
         if target.replicas.index_of(core.me()).is_none() {
             return Err(CoordinateError::Rejected(ReplicaRejection::NotOwner(target.view.fence.newest)));
         }
         // Check availability before writing locally, so that UNAVAILABLE can report `applied=no`.
-        target
-            .check_reachable(core)
-            .map_err(|failure| CoordinateError::Failed(failure.into_write_error(WriteApplied::No)))?;
+        target.check_reachable(core).map_err(|failure| failure.into_write_error(WriteApplied::No))?;
         let has_value = write.request.rows.iter().any(|row| row.value.is_some());
         let kind = if has_value { ClientWrite::Value } else { ClientWrite::Deletion };
         core.local.store.check_client_write(kind).map_err(|error| self.update_error(error, level))
@@ -287,19 +285,15 @@ impl Coordinator {
 
     fn update_error(&self, error: StoreError, level: Consistency) -> CoordinateError {
         match error {
-            StoreError::Rejected(mut error) => {
+            StoreError::Rejected(error) => {
                 if error.code == ErrorCode::TooManySiblings {
                     self.core.runtime.event("too_many_siblings", 0, 0);
                 }
-                error.consistency = Some(level);
-                CoordinateError::Failed(error)
+                Box::new(ClusterError { consistency: Some(level), ..*error }).into()
             }
             // Not a rejection: that would let another replica coordinate, or report the write as not applied.
             StoreError::Unconfirmed(reason) => {
-                let mut error = ClusterError::new(ErrorCode::WriteFailure, reason);
-                error.consistency = Some(level);
-                error.applied = Some(WriteApplied::Maybe);
-                CoordinateError::Failed(Box::new(error))
+                write_error(ErrorCode::WriteFailure, reason, level, WriteApplied::Maybe).into()
             }
             other => CoordinateError::Rejected(rejection_of(other, self.retry_after_ms())),
         }

@@ -1,8 +1,7 @@
 //! Validation of a client's mutation, and the keys and replicas that store it.
 
 use crate::coordinator::{Coordinator, PutRequest};
-use crate::quorum::errors::{key_too_large, not_applied, ring_unknown};
-use crate::quorum::failure::Failure;
+use crate::quorum::errors::{key_too_large, not_applied, ring_unknown, with_applied};
 use crate::quorum::target::RequestTarget;
 use crate::view::View;
 use bytes::Bytes;
@@ -147,9 +146,7 @@ impl Coordinator {
         key: &Key,
         level: Consistency,
     ) -> Result<Arc<RequestTarget>, Box<ClusterError>> {
-        let table = self
-            .table_view(&view, def)
-            .map_err(|error| Box::<Failure>::from(error).into_write_error(WriteApplied::No))?;
+        let table = self.table_view(&view, def).map_err(|error| with_applied(error, WriteApplied::No))?;
         let token = view.newest_layout().ok_or_else(|| ring_unknown(level))?.token(def, key);
         let target = RequestTarget::of_write(view, table, token, level);
         target.check_reachable(&self.core).map_err(|failure| failure.into_write_error(WriteApplied::No))?;

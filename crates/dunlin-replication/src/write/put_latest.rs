@@ -5,7 +5,7 @@ use super::version::{VersionedWrite, Versioner};
 use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
 use crate::core::count;
 use crate::message::IdempotentWrite;
-use crate::quorum::errors::{not_applied, not_started_error, rejection_error, rejection_of};
+use crate::quorum::errors::{not_applied, not_started_error, store_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
 use dunlin_types::limits::{RANGE_TOMBSTONES_BYTES_MAX, RANGE_TOMBSTONES_MAX};
@@ -135,10 +135,7 @@ impl Coordinator {
                 .await
                 .ok_or_else(|| not_started_error(level))?,
         };
-        later_write(found).map_err(|error| {
-            let retry_after_ms = self.retry_after_ms();
-            rejection_error(&rejection_of(error, retry_after_ms), level, retry_after_ms)
-        })
+        later_write(found).map_err(|error| store_error(error, level, self.retry_after_ms()))
     }
 
     /// Fails with TOO_LARGE if a request would raise the number or size of a partition's range tombstones beyond

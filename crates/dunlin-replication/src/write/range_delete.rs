@@ -7,7 +7,7 @@ use super::sibling_write::PerRow;
 use crate::coordinator::{Coordinator, GetRequest, PutRequest};
 use crate::message::SiblingWrite;
 use crate::message::rows::RowWrite;
-use crate::quorum::errors::not_applied;
+use crate::quorum::errors::{not_applied, with_applied};
 use dunlin_types::error::WriteApplied;
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::{Bundle, RangeTombstones};
@@ -118,15 +118,12 @@ impl Coordinator {
                     has_applied = true;
                 }
                 if reader.is_done() {
-                    return Ok(());
+                    return Ok::<_, Box<ClusterError>>(());
                 }
             }
         };
-        pages.await.map_err(|mut error: Box<ClusterError>| {
-            if has_applied {
-                error.applied = Some(WriteApplied::Maybe);
-            }
-            error
-        })
+        pages
+            .await
+            .map_err(|error| if has_applied { with_applied(error, WriteApplied::Maybe) } else { error })
     }
 }

@@ -10,7 +10,7 @@ use crate::hints::{HintDurability, HintStore};
 use crate::message::hints::Hint;
 use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
 use crate::quorum::calls::ReplicaError;
-use crate::quorum::errors::row_too_large;
+use crate::quorum::errors::{row_too_large, with_applied};
 use crate::quorum::failure::FailureCause;
 use crate::quorum::fanout::{Event, Fanout};
 use crate::quorum::levels::indexes;
@@ -162,7 +162,7 @@ impl<'a> WriteFanout<'a> {
             // The write may have been read from the table before it was dropped.
             let error =
                 ClusterError::new(ErrorCode::Invalid, "the table was dropped while the write was running");
-            return Err(Box::new(ClusterError { applied: Some(WriteApplied::Maybe), ..error }));
+            return Err(with_applied(error.into(), WriteApplied::Maybe));
         };
         self.target = Arc::new(target);
         Ok(())
@@ -278,7 +278,7 @@ impl<'a> WriteFanout<'a> {
             let is_declined =
                 !self.maybe_applied && too_large >= (replicas.alive | fallbacks.mask()).count_ones();
             let applied = if is_declined { WriteApplied::No } else { WriteApplied::Maybe };
-            return Box::new(ClusterError { applied: Some(applied), ..*row_too_large(&table.def, *level) });
+            return with_applied(row_too_large(&table.def, *level), applied);
         }
         let outcomes = &fanout.responses.outcomes;
         let is_declined =

@@ -412,10 +412,9 @@ impl<'a> Versioner<'a> {
         // Only surviving siblings count, so a write that supersedes them all is always accepted and can
         // resolve a key that has reached the limits.
         if siblings >= SIBLINGS_MAX || (siblings > 0 && all.bytes > SIBLINGS_BYTES_MAX) {
-            let mut error = too_many_siblings(set);
             // Contexts in responses belong to the last row. That of another row would supersede unread versions.
-            error.context = write.rows.last().filter(|last| last.key == row.key).map(|_| set.seen().clone());
-            return Err(error);
+            let context = write.rows.last().filter(|last| last.key == row.key).map(|_| set.seen().clone());
+            return Err(too_many_siblings(set, context));
         }
         Ok(SiblingSetSize { siblings, bytes })
     }
@@ -523,15 +522,14 @@ fn close_ended_incarnations(set: &mut SiblingSet, actor: Actor, local: &dyn Loca
     }
 }
 
-fn too_many_siblings(set: &SiblingSet) -> Box<ClusterError> {
+fn too_many_siblings(set: &SiblingSet, context: Option<Context>) -> Box<ClusterError> {
     let message = format!(
         "the key has {} siblings, too many or too large to add another; read the key, merge the siblings, \
          and write the result with the returned context",
         set.values().len()
     );
-    let mut error = ClusterError::new(ErrorCode::TooManySiblings, message);
-    error.applied = Some(WriteApplied::No);
-    Box::new(error)
+    let error = ClusterError::new(ErrorCode::TooManySiblings, message);
+    Box::new(ClusterError { applied: Some(WriteApplied::No), context, ..error })
 }
 
 #[cfg(test)]
