@@ -26,11 +26,10 @@ const BYTES_PER_TIMEOUT: usize = 8 << 20;
 /// Runs the hint service: writes pending hints to files, delivers those whose targets are up, and replays logged
 /// batches. Never returns; drop the future to stop it. Undelivered hints and batches remain for the next run.
 pub async fn run(core: Arc<ReplicationCore>, hints: Arc<HintStore>) {
-    futures::future::join(deliver_hints(Arc::clone(&core), Arc::clone(&hints)), hints.replay_batches(&core))
-        .await;
+    futures::future::join(deliver_hints(&core, &hints), hints.replay_batches(&core)).await;
 }
 
-async fn deliver_hints(core: Arc<ReplicationCore>, hints: Arc<HintStore>) {
+async fn deliver_hints(core: &ReplicationCore, hints: &Arc<HintStore>) {
     let mut active = FuturesUnordered::new();
     let backoff = Backoff { initial: hints.config.tick * 2, max: hints.config.backoff_max };
     // For each target whose last delivery failed: the end of its backoff and the number of retries so far.
@@ -45,7 +44,7 @@ async fn deliver_hints(core: Arc<ReplicationCore>, hints: Arc<HintStore>) {
             // progress.
             if !backing_off && !busy.contains(&host) {
                 busy.push(host);
-                active.push(hints.deliver(&core, host));
+                active.push(hints.deliver(core, host));
             }
         }
         // With nothing to do, wait for a new hint instead of ticking.
@@ -71,6 +70,7 @@ async fn deliver_hints(core: Arc<ReplicationCore>, hints: Arc<HintStore>) {
 }
 
 /// All hints for one key in one segment, merged into one.
+#[derive(Default)]
 struct MergedHints {
     hint: Option<Hint>,
     count: u64,
@@ -92,8 +92,7 @@ fn merge_by_key(
         if after.as_ref().is_some_and(|after| address <= *after) {
             continue;
         }
-        let merged =
-            all.entry(address).or_insert(MergedHints { hint: None, count: 0, gc_grace: 0, table: 0 });
+        let merged = all.entry(address).or_default();
         merged.count += 1;
         if view.table(hint.at.table).is_none() {
             merged.table += 1;
@@ -125,7 +124,7 @@ fn take_batch(merged: &mut BTreeMap<HintKey, MergedHints>) -> Vec<(HintKey, Merg
     let mut batch = Vec::new();
     let mut bytes = 0;
     while let Some(entry) = merged.first_entry() {
-        bytes += entry.get().hint.as_ref().map_or(0, |hint| weight(&hint.at.key, &hint.record));
+        bytes += entry.get().hint.as_ref().map_or(0, weight);
         // An oversized hint is still sent, in a batch of its own.
         if batch.len() == HINTS_MAX || (bytes > HINTS_BYTES_MAX && !batch.is_empty()) {
             break;
@@ -135,32 +134,25 @@ fn take_batch(merged: &mut BTreeMap<HintKey, MergedHints>) -> Vec<(HintKey, Merg
     batch
 }
 
-/// Destination of a hint.
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum HintRoute {
-    /// Deliver to the original target only.
-    Direct,
-    /// Deliver to the live owners, listed per active ring layout. At least one host of each list must accept
-    /// the hint.
-    Owners(Vec<SmallVec<[HostId; 6]>>),
-}
+/// The live owners of a token in one ring layout. At least one of them must accept a hint.
+type LiveOwners = SmallVec<[HostId; 6]>;
 
-/// Returns the destination of a hint that was stored for `target`: that node if it is up and owns the token in every
-/// active ring layout, and otherwise the owners in each layout.
+/// Returns the owners, by active ring layout, to which a hint for `target` goes instead of that node. Returns `None`
+/// if `target` is up and owns the token in every active layout.
 ///
 /// A hint may be the only record of a write (level ANY), so it counts as delivered only when every active layout has
 /// it (invariant L1). Delivering it only to an owner that is about to lose the token would not be enough.
-fn route(view: &View, table: &TableView, hint: &Hint, target: HostId) -> HintRoute {
+fn redirect(view: &View, table: &TableView, hint: &Hint, target: HostId) -> Option<Vec<LiveOwners>> {
     let placed = &table.keyspace.placements;
     let is_owner = |placed: &LayoutPlacement| placed.replicas(hint.at.token).contains(&target);
     if view.is_alive(target) && placed.iter().all(is_owner) {
-        return HintRoute::Direct;
+        return None;
     }
     let owners = placed.iter().map(|placed| {
         let alive = placed.replicas(hint.at.token).iter().filter(|host| view.is_alive(**host));
         alive.copied().collect()
     });
-    HintRoute::Owners(owners.collect())
+    Some(owners.collect())
 }
 
 /// Result of a fully processed batch of hints.
@@ -237,22 +229,19 @@ impl HintStore {
         let is_up = view.is_alive(host) || !view.peers.contains_key(&host);
         let (mut direct, mut to_move) = (Vec::new(), Vec::new());
         for (index, (_, merged)) in batch.iter().enumerate() {
-            let (Some(hint), Some(table)) =
-                (&merged.hint, merged.hint.as_ref().and_then(|h| view.table(h.at.table)))
-            else {
-                continue;
-            };
-            match route(&view, table, hint, host) {
-                HintRoute::Direct => direct.push(hint.clone()),
-                HintRoute::Owners(_) if !is_up => to_move.push((index, hint)),
-                HintRoute::Owners(owners) => {
-                    sent.bytes += weight(&hint.at.key, &hint.record);
+            let Some(hint) = &merged.hint else { continue };
+            let Some(table) = view.table(hint.at.table) else { continue };
+            match redirect(&view, table, hint, host) {
+                None => direct.push(hint.clone()),
+                Some(_) if !is_up => to_move.push((index, hint)),
+                Some(owners) => {
+                    sent.bytes += weight(hint);
                     self.deliver_to_owners(core, &view, hint, &owners).await?;
                 }
             }
         }
         if !direct.is_empty() {
-            sent.bytes += direct.iter().map(|hint| weight(&hint.at.key, &hint.record)).sum::<u64>();
+            sent.bytes += direct.iter().map(weight).sum::<u64>();
             let response = self.call(core, &view, host, HintsPurpose::Deliver, direct).await?;
             // Progress is a single position, so the whole batch is retried. Merging a hint twice is harmless.
             if response.outcomes.iter().any(|fate| *fate != HintOutcome::Accepted) {
@@ -266,7 +255,7 @@ impl HintStore {
                 return None;
             }
             let hints: Vec<Hint> = to_move.iter().map(|(_, hint)| (*hint).clone()).collect();
-            sent.bytes += hints.iter().map(|hint| weight(&hint.at.key, &hint.record)).sum::<u64>();
+            sent.bytes += hints.iter().map(weight).sum::<u64>();
             sent.rate_bytes = Some(self.move_elsewhere(core, &view, host, hints).await?);
             to_move.iter().for_each(|(index, _)| sent.moved[*index] = true);
         }
@@ -280,7 +269,7 @@ impl HintStore {
         core: &ReplicationCore,
         view: &View,
         hint: &Hint,
-        owners: &[SmallVec<[HostId; 6]>],
+        owners: &[LiveOwners],
     ) -> Option<()> {
         let hosts: BTreeSet<HostId> = owners.iter().flatten().copied().collect();
         let mut accepted: BTreeSet<HostId> = BTreeSet::new();
@@ -290,7 +279,7 @@ impl HintStore {
                 accepted.insert(host);
             }
         }
-        let enough = |owners: &SmallVec<[HostId; 6]>| owners.iter().any(|host| accepted.contains(host));
+        let enough = |owners: &LiveOwners| owners.iter().any(|host| accepted.contains(host));
         owners.iter().all(enough).then_some(())
     }
 

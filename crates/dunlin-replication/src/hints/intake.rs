@@ -1,6 +1,6 @@
 //! Receiving side of hinted handoff: accepts hints from other nodes and grants each sender a delivery rate.
 
-use super::{HintDurability, HintOrigin, HintStore};
+use super::{HintOrigin, HintStore};
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
 use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
@@ -32,29 +32,16 @@ impl HintStore {
         }
         let outcomes = match request.purpose {
             HintsPurpose::Deliver => apply_locally(core, from, fence, request.hints).await?,
-            HintsPurpose::Fallback(target) => self.store_all(target, request.hints, HintOrigin::Write).await,
+            HintsPurpose::Fallback(target) => {
+                self.store_synced(target, request.hints, HintOrigin::Write).await
+            }
             HintsPurpose::Move(target) => {
-                self.store_all(target, request.hints, HintOrigin::LeavingNode).await
+                self.store_synced(target, request.hints, HintOrigin::LeavingNode).await
             }
         };
         let now = core.runtime.mono();
         let rate_bytes = self.intake.grant(from, now, self.config.rate_bytes.get(), &core.foreground);
         Ok(HintsResponse { outcomes, rate_bytes })
-    }
-
-    async fn store_all(
-        self: &Arc<Self>,
-        target: HostId,
-        hints: Vec<Hint>,
-        origin: HintOrigin,
-    ) -> Vec<HintOutcome> {
-        let stored = self.store_synced(target, hints, origin).await;
-        let outcome_of = |stored| match stored {
-            HintDurability::Durable => HintOutcome::Accepted,
-            HintDurability::Rejected => HintOutcome::Rejected,
-            HintDurability::Unknown => HintOutcome::Failed,
-        };
-        stored.into_iter().map(outcome_of).collect()
     }
 }
 

@@ -23,7 +23,7 @@ pub use stats::{HintStats, HintsDropped};
 use crate::batch::log::BatchLog;
 use crate::config::Reloadable;
 use crate::load::foreground::ForegroundLoad;
-use crate::message::hints::Hint;
+use crate::message::hints::{Hint, HintOutcome};
 use dunlin_storage::fs::Fs;
 use dunlin_types::runtime::{SharedRuntime, blocking};
 use dunlin_types::{Durability, HostId, MonoTime};
@@ -73,17 +73,6 @@ impl Default for HintConfig {
             backoff_max: Duration::from_secs(30),
         }
     }
-}
-
-/// Result of storing a hint that is to count as an acknowledgement.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum HintDurability {
-    /// The hint was not stored and will never be delivered.
-    Rejected,
-    /// A write or fsync failed; the hint may still be found after a restart.
-    Unknown,
-    /// The hint is fsynced and survives a crash.
-    Durable,
 }
 
 /// Source of a hint.
@@ -187,14 +176,15 @@ impl HintStore {
         true
     }
 
-    /// Stores and fsyncs hints that count as acknowledgements, and returns the result for each. Concurrent
-    /// callers share one fsync. If the future is dropped, the hints may or may not be stored.
+    /// Stores and fsyncs hints that count as acknowledgements, and returns the result for each. An accepted hint
+    /// survives a crash, a rejected one is never delivered, and one that failed may still be found after a restart.
+    /// Concurrent callers share one fsync. If the future is dropped, the hints may or may not be stored.
     pub(crate) async fn store_synced(
         self: &Arc<Self>,
         target: HostId,
         hints: Vec<Hint>,
         origin: HintOrigin,
-    ) -> Vec<HintDurability> {
+    ) -> Vec<HintOutcome> {
         if self.is_space_check_due() {
             self.off_worker(HintStore::check_disk_space).await;
         }
@@ -214,26 +204,24 @@ impl HintStore {
         } else {
             false
         };
-        let durability_of = |accepted| match (accepted, written) {
-            (false, _) => HintDurability::Rejected,
-            (true, false) => HintDurability::Unknown,
-            (true, true) => HintDurability::Durable,
+        let outcome_of = |accepted| match (accepted, written) {
+            (false, _) => HintOutcome::Rejected,
+            (true, false) => HintOutcome::Failed,
+            (true, true) => HintOutcome::Accepted,
         };
-        accepted.into_iter().map(durability_of).collect()
+        accepted.into_iter().map(outcome_of).collect()
     }
 
     /// Stores and fsyncs a hint for each of `targets`. Returns the best result, since one durable hint
     /// suffices.
-    pub(crate) async fn add_synced(self: &Arc<Self>, targets: &[HostId], hint: &Hint) -> HintDurability {
-        let mut best = HintDurability::Rejected;
+    pub(crate) async fn add_synced(self: &Arc<Self>, targets: &[HostId], hint: &Hint) -> HintOutcome {
+        let mut outcomes = Vec::new();
         for &target in targets {
-            best = self
-                .store_synced(target, vec![hint.clone()], HintOrigin::Write)
-                .await
-                .into_iter()
-                .fold(best, HintDurability::max);
+            outcomes.extend(self.store_synced(target, vec![hint.clone()], HintOrigin::Write).await);
         }
-        best
+        let best =
+            [HintOutcome::Accepted, HintOutcome::Failed].into_iter().find(|one| outcomes.contains(one));
+        best.unwrap_or(HintOutcome::Rejected)
     }
 
     fn failed_count(&self, target: HostId) -> u64 {

@@ -2,7 +2,7 @@
 
 use super::segment;
 use crate::message::hints::Hint;
-use dunlin_types::{Key, KeyAddress, Micros, Record};
+use dunlin_types::{KeyAddress, Micros, Record};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -18,7 +18,7 @@ pub(super) fn hint_key(hint: &Hint, number: usize) -> HintKey {
 /// Hints not yet written to a segment, one per key. Sizes are estimates until the hints are encoded.
 #[derive(Default)]
 pub(super) struct PendingHints {
-    records: BTreeMap<HintKey, (Micros, Record)>,
+    hints: BTreeMap<HintKey, Hint>,
     bytes: u64,
     oldest: Option<Micros>,
 }
@@ -35,12 +35,10 @@ pub(super) struct EncodedHints {
 impl PendingHints {
     /// Adds a hint. Returns `false` if it was merged into an existing hint for the same key.
     pub(super) fn add(&mut self, hint: Hint) -> bool {
-        let weight = weight(&hint.at.key, &hint.record);
         self.oldest = Some(self.oldest.map_or(hint.created, |oldest| oldest.min(hint.created)));
-        match self.records.entry(hint_key(&hint, self.records.len())) {
+        match self.hints.entry(hint_key(&hint, self.hints.len())) {
             Entry::Vacant(entry) => {
-                entry.insert((hint.created, hint.record));
-                self.bytes += weight;
+                self.bytes += weight(entry.insert(hint));
                 true
             }
             Entry::Occupied(mut entry) => {
@@ -48,24 +46,23 @@ impl PendingHints {
                     !matches!(hint.record, Record::Bundle(_)),
                     "invariant V2: bundles are not merged"
                 );
-                let key_weight = weight_of_key(&hint.at.key);
-                let (created, record) = entry.get_mut();
-                let before = key_weight + weight_of_record(record);
+                let merged = entry.get_mut();
+                let before = weight(merged);
                 // Use the oldest creation time, because data older than `gc_grace` must not be delivered.
-                *created = (*created).min(hint.created);
-                record.merge(&hint.record);
-                self.bytes = self.bytes - before + key_weight + weight_of_record(record);
+                merged.created = merged.created.min(hint.created);
+                merged.record.merge(&hint.record);
+                self.bytes = self.bytes - before + weight(merged);
                 false
             }
         }
     }
 
     pub(super) fn len(&self) -> u64 {
-        self.records.len() as u64
+        self.hints.len() as u64
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.records.is_empty()
+        self.hints.is_empty()
     }
 
     /// Returns the estimated encoded size in bytes.
@@ -77,17 +74,13 @@ impl PendingHints {
         self.oldest
     }
 
-    pub(super) fn clear(&mut self) {
-        *self = PendingHints::default();
-    }
-
     /// Removes all pending hints and encodes them in segment format.
     pub(super) fn take(&mut self) -> EncodedHints {
         let taken = std::mem::take(self);
         let oldest = taken.oldest.unwrap_or_default();
         let mut bytes = Vec::with_capacity(usize::try_from(taken.bytes).unwrap_or(0));
         let count = taken.len();
-        for ((at, _), (created, record)) in &taken.records {
+        for Hint { created, at, record } in taken.hints.values() {
             segment::put_hint(&mut bytes, *created, at.borrowed(), record);
         }
         EncodedHints { bytes, count, oldest, estimate: taken.bytes }
@@ -95,31 +88,21 @@ impl PendingHints {
 }
 
 /// Returns the approximate size of a hint in a segment or message, in bytes.
-pub(super) fn weight(key: &Key, record: &Record) -> u64 {
-    weight_of_key(key) + weight_of_record(record)
-}
-
-fn weight_of_key(key: &Key) -> u64 {
-    36 + key.as_bytes().len() as u64
-}
-
-fn weight_of_record(record: &Record) -> u64 {
+pub(super) fn weight(hint: &Hint) -> u64 {
     let data = |value: &dunlin_types::RecordValue| value.data.as_ref().map_or(0, |data| data.len() as u64);
-    match record {
+    let record = match &hint.record {
         Record::Siblings(set) => 24 + set.values().iter().map(|(_, value)| 40 + data(value)).sum::<u64>(),
         Record::Latest(latest) => 28 + data(&latest.value),
-        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {
-            28 + record.approximate_size() as u64
-        }
-    }
+        other => 28 + other.approximate_size() as u64,
+    };
+    36 + hint.at.key.as_bytes().len() as u64 + record
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use dunlin_types::record::LwwRecord;
-    use dunlin_types::{HostId, RecordValue};
-    use dunlin_types::{TableId, Token};
+    use dunlin_types::{HostId, Key, RecordValue, TableId, Token};
 
     fn hint(key: &str, created: u64, value: &str) -> Hint {
         let value = RecordValue {

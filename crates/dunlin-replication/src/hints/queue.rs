@@ -235,7 +235,7 @@ impl HintQueue {
         self.dropped.truncated += self.count;
         self.open = None;
         self.unsynced.clear();
-        self.pending.clear();
+        self.pending = PendingHints::default();
         self.count = 0;
         self.bytes = 0;
         self.segments.drain(..).map(|segment| segment.number).collect()

@@ -10,8 +10,7 @@ use super::replicate::WriteFanout;
 use super::version::{Author, PriorRow, Versioner};
 use crate::coordinator::Coordinator;
 use crate::core::count;
-use crate::hints::HintDurability;
-use crate::message::hints::Hint;
+use crate::message::hints::{Hint, HintOutcome};
 use crate::message::rows::RowWrite;
 use crate::message::{IdempotentWrite, ReplicaRejection, SiblingWrite, WriteMark};
 use crate::quorum::errors::{not_applied, write_error};
@@ -178,11 +177,11 @@ impl Coordinator {
 }
 
 /// Succeeds only if the hint is durable and can therefore count as the write's acknowledgement.
-fn require_durable_hint(stored: HintDurability, level: Consistency) -> Result<(), Box<ClusterError>> {
+fn require_durable_hint(stored: HintOutcome, level: Consistency) -> Result<(), Box<ClusterError>> {
     let (code, applied) = match stored {
-        HintDurability::Durable => return Ok(()),
+        HintOutcome::Accepted => return Ok(()),
         // A hint whose write or fsync failed may still be found after a restart and be delivered.
-        HintDurability::Unknown => (ErrorCode::WriteFailure, WriteApplied::Maybe),
+        HintOutcome::Failed => (ErrorCode::WriteFailure, WriteApplied::Maybe),
         _ => (ErrorCode::Unavailable, WriteApplied::No),
     };
     Err(write_error(code, "no replica is up and no hint could be stored", level, applied))

@@ -6,8 +6,8 @@ use super::write_call::{Acknowledgement, PendingWrite, store_on_fallback};
 use crate::batch::peers::has_enough_copies;
 use crate::coordinator::Coordinator;
 use crate::core::count;
-use crate::hints::{HintDurability, HintStore};
-use crate::message::hints::Hint;
+use crate::hints::HintStore;
+use crate::message::hints::{Hint, HintOutcome};
 use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
 use crate::quorum::calls::ReplicaError;
 use crate::quorum::errors::{row_too_large, with_applied};
@@ -261,7 +261,7 @@ impl<'a> WriteFanout<'a> {
         boxed(async move {
             match hint {
                 Some(hint)
-                    if coordinator.hints.add_synced(&missing, &hint).await == HintDurability::Durable =>
+                    if coordinator.hints.add_synced(&missing, &hint).await == HintOutcome::Accepted =>
                 {
                     Ok(())
                 }

@@ -7,7 +7,7 @@
 
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, decode_response};
-use crate::hints::{HintDurability, HintOrigin};
+use crate::hints::HintOrigin;
 use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use crate::message::{MergeReason, MergeRequest, ReplicaRequest, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
@@ -100,7 +100,7 @@ pub(crate) fn store_on_fallback(
         let hints = Arc::clone(&coordinator.hints);
         return PendingWrite::Fallback(Box::pin(async move {
             let stored = hints.store_synced(target, vec![hint], HintOrigin::Write).await;
-            if stored == [HintDurability::Durable] { Ok(()) } else { Err(ReplicaOutcome::Failed) }
+            if stored == [HintOutcome::Accepted] { Ok(()) } else { Err(ReplicaOutcome::Failed) }
         }));
     }
     let core = Arc::clone(&coordinator.core);
