@@ -9,15 +9,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Traffic class of a message. Lanes do not block one another.
+/// Traffic class of a message. Lanes do not block one another. The discriminants are sent in QUIC streams.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Lane {
     /// Heartbeats, membership, ring changes and schema. Highest priority.
-    Gossip,
+    Gossip = 0,
     /// Client reads and writes.
-    Request,
+    Request = 1,
     /// Hints, Merkle tree exchange and range transfer. Lowest priority, rate-limited.
-    Bulk,
+    Bulk = 2,
 }
 
 /// Reason why a call got no response. Unless the variant says otherwise, the peer may or may not have

@@ -1,6 +1,5 @@
 //! Table of the calls in flight to one peer, indexed by id, with their deadlines. Performs no I/O.
 
-use super::frame::lane_index;
 use crate::interface::Lane;
 use tokio::time::Instant;
 
@@ -54,13 +53,13 @@ impl<T> CallTable<T> {
     /// Returns whether the calls and bytes in flight on `lane` are below their limits, so that it can accept
     /// another call.
     pub fn has_capacity(&self, lane: Lane) -> bool {
-        let load = self.load[lane_index(lane)];
+        let load = self.load[lane as usize];
         load.calls < CALLS_MAX && load.bytes < bytes_max(lane)
     }
 
     /// Adds a call and returns its id.
     pub fn insert(&mut self, call: PendingCall<T>) -> u64 {
-        let load = &mut self.load[lane_index(call.lane)];
+        let load = &mut self.load[call.lane as usize];
         load.calls += 1;
         load.bytes += call.bytes;
         self.earliest = Some(self.earliest.map_or(call.deadline, |earliest| earliest.min(call.deadline)));
@@ -90,7 +89,7 @@ impl<T> CallTable<T> {
         let call = slot.call.take()?;
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(index);
-        let load = &mut self.load[lane_index(call.lane)];
+        let load = &mut self.load[call.lane as usize];
         load.calls -= 1;
         load.bytes -= call.bytes;
         debug_assert_eq!(

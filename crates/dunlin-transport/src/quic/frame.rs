@@ -52,14 +52,25 @@ pub(super) struct ResponseFrame {
     pub body: Bytes,
 }
 
-pub(super) fn lane_index(lane: Lane) -> usize {
-    match lane {
-        Lane::Gossip => 0,
-        Lane::Request => 1,
-        Lane::Bulk => 2,
+/// Encoded frames of one lane that are sent in one write.
+#[derive(Default)]
+pub(super) struct FrameBatch {
+    pub bytes: Vec<u8>,
+    pub frames: u64,
+}
+
+impl FrameBatch {
+    /// Appends a frame, and returns whether it is the first. The writer takes all queued frames at once, so only the
+    /// first needs to wake it.
+    pub fn push(&mut self, head: &[u8], body: &[u8]) -> bool {
+        self.bytes.extend_from_slice(head);
+        self.bytes.extend_from_slice(body);
+        self.frames += 1;
+        self.frames == 1
     }
 }
 
+/// All lanes, each at the index of its discriminant.
 pub(super) const LANES: [Lane; 3] = [Lane::Gossip, Lane::Request, Lane::Bulk];
 
 /// Returns a lane's QUIC stream priority; higher values are sent first.
@@ -73,7 +84,7 @@ pub(super) fn priority(lane: Lane) -> i32 {
 
 /// Returns the first byte of a stream, which encodes its lane and whether it is dedicated to one message.
 pub(super) fn stream_kind(lane: Lane, own: bool) -> u8 {
-    lane_index(lane) as u8 | if own { OWN } else { 0 }
+    lane as u8 | if own { OWN } else { 0 }
 }
 
 /// Parses a stream's first byte into its lane and whether it is dedicated to one message.

@@ -7,7 +7,7 @@
 use super::calls::PendingCall;
 use super::cert_rotation;
 use super::dial::{self, Cause, ConnectionFailure, Dialled};
-use super::frame::{self, LANE_BODY_MAX, LANE_FRAME_MAX, LANES, OWN_STREAM_MAX, ResponseStatus, lane_index};
+use super::frame::{self, FrameBatch, LANE_BODY_MAX, LANE_FRAME_MAX, LANES, OWN_STREAM_MAX, ResponseStatus};
 use super::peer_state::{CallOutcome, LargeRequest, OutboundLink, OutboundPeer, OutboundState};
 use super::shared::TransportShared;
 use super::stats::TransportCounters;
@@ -16,7 +16,7 @@ use crate::tls::{self, TlsIdentity};
 use bytes::{Bytes, BytesMut};
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use parking_lot::MutexGuard;
-use quinn::{Connection, RecvStream, SendStream, VarInt};
+use quinn::{Connection, RecvStream, SendStream, VarInt, WriteError};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of unsent bytes per lane, including those of timed-out calls.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
 /// Maximum capacity that a write buffer retains between writes.
-pub(super) const BUFFER_KEPT_BYTES: usize = 1 << 20;
+const BUFFER_KEPT_BYTES: usize = 1 << 20;
 /// Buffer space reserved for reading from a stream, in bytes.
 const READ_BYTES: usize = 64 << 10;
 
@@ -65,7 +65,7 @@ impl OutboundPeer {
         let now = Instant::now();
         // Also keeps `now + timeout` from overflowing, which would panic.
         let timeout = timeout.min(CALL_TIMEOUT_MAX);
-        let index = lane_index(lane);
+        let index = lane as usize;
         if let OutboundLink::Idle { retry_at, last_attempt } = state.link {
             let backed_off = retry_at.is_some_and(|at| now < at);
             let gossip_may_try =
@@ -95,19 +95,14 @@ impl OutboundPeer {
             let large = LargeRequest { id, lane, deadline, body };
             match &state.link {
                 OutboundLink::Up(connection) => {
-                    shared.runtime.spawn(send_large(shared.clone(), self.clone(), connection.clone(), large));
+                    let connection = connection.clone();
+                    let session = OutboundSession { shared: shared.clone(), peer: self.clone(), connection };
+                    shared.runtime.spawn(send_large(session, large));
                 }
                 _ => state.large.push(large),
             }
-        } else {
-            let unsent = &mut state.unsent[index];
-            // Only the first frame of a batch needs to wake the writer.
-            if unsent.frames == 0 {
-                self.wake[index].notify_one();
-            }
-            unsent.frames += 1;
-            unsent.bytes.extend_from_slice(&frame::request_head(id, timeout, body.len()));
-            unsent.bytes.extend_from_slice(&body);
+        } else if state.unsent[index].push(&frame::request_head(id, timeout, body.len()), &body) {
+            self.wake[index].notify_one();
         }
         drop(state);
         shared.call_started();
@@ -126,25 +121,43 @@ impl OutboundPeer {
         let calls = self.state.lock().take_all_calls();
         finish(shared, calls, error);
     }
+}
 
-    fn complete(&self, shared: &TransportShared, id: u64, outcome: CallOutcome) {
+/// Outgoing connection, shared by the tasks that use its streams.
+#[derive(Clone)]
+struct OutboundSession {
+    shared: Arc<TransportShared>,
+    peer: Arc<OutboundPeer>,
+    connection: Connection,
+}
+
+impl OutboundSession {
+    fn complete(&self, id: u64, outcome: CallOutcome) {
         // The call is missing if it has already timed out.
-        let call = self.state.lock().calls.take(id);
+        let call = self.peer.state.lock().calls.take(id);
         if let Some(call) = call {
-            shared.calls_ended(1);
+            self.shared.calls_ended(1);
             // Sending fails only if the caller has stopped waiting.
             let _ = call.responder.send(outcome);
         }
     }
 
-    fn complete_with(&self, shared: &TransportShared, response: frame::ResponseFrame) {
+    fn complete_with(&self, response: frame::ResponseFrame) {
         let outcome = match response.status {
             ResponseStatus::Handled => Ok(response.body),
             ResponseStatus::Rejected => {
                 Err(TransportError::Unreachable("the peer is not accepting calls yet".to_owned()))
             }
         };
-        self.complete(shared, response.id, outcome);
+        self.complete(response.id, outcome);
+    }
+
+    /// Completes the calls of all whole frames in `buffer`.
+    fn complete_frames(&self, buffer: &mut BytesMut) -> Result<(), frame::MalformedFrame> {
+        while let Some(content) = frame::split_frame(buffer, LANE_FRAME_MAX)? {
+            self.complete_with(frame::parse_response(content)?);
+        }
+        Ok(())
     }
 }
 
@@ -190,33 +203,20 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
             (state.name, state.failures, state.last_failure) = (name.clone(), 0, None);
             std::mem::take(&mut state.large)
         };
+        let session =
+            OutboundSession { shared: shared.clone(), peer: peer.clone(), connection: connection.clone() };
         for large in waiting {
-            shared.runtime.spawn(send_large(shared.clone(), peer.clone(), connection.clone(), large));
+            shared.runtime.spawn(send_large(session.clone(), large));
         }
         let (signal_replaced, replaced) = watch::channel(false);
         let (mut writers, mut readers) = (Vec::new(), Vec::new());
         for (lane, (send, receive)) in LANES.into_iter().zip(lanes) {
-            writers.push(shared.runtime.spawn(write_loop(
-                shared.clone(),
-                peer.clone(),
-                lane,
-                send,
-                replaced.clone(),
-            )));
-            readers.push(shared.runtime.spawn(read_loop(
-                shared.clone(),
-                peer.clone(),
-                connection.clone(),
-                receive,
-            )));
+            writers.push(shared.runtime.spawn(write_loop(session.clone(), lane, send, replaced.clone())));
+            readers.push(shared.runtime.spawn(read_loop(session.clone(), receive)));
         }
-        readers.push(shared.runtime.spawn(receive_large_responses(
-            shared.clone(),
-            peer.clone(),
-            connection.clone(),
-        )));
+        readers.push(shared.runtime.spawn(receive_large_responses(session.clone())));
 
-        let next = wait_for_end(shared, peer, &connection, &tls).await;
+        let next = wait_for_end(&session, &tls).await;
         // Queued calls must not move to another node that has taken the address.
         let Some(next) = next.filter(|next| connection.close_reason().is_none() && next.name == name) else {
             writers.iter().for_each(JoinHandle::abort);
@@ -252,12 +252,8 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
 
 /// Waits until a replacement connection with renewed certificates is ready, and returns it. Returns `None` if
 /// the connection is closed first, by either side or for being idle.
-async fn wait_for_end(
-    shared: &TransportShared,
-    peer: &OutboundPeer,
-    connection: &Connection,
-    tls: &Arc<TlsIdentity>,
-) -> Option<Dialled> {
+async fn wait_for_end(session: &OutboundSession, tls: &Arc<TlsIdentity>) -> Option<Dialled> {
+    let OutboundSession { shared, peer, connection } = session;
     let mut rejected =
         pin!(cert_rotation::close_when_untrusted(connection, tls::PeerRole::Dialled, || tls.clone()));
     let mut replaced = pin!(async {
@@ -306,25 +302,21 @@ async fn wait_for_end(
 /// Sends a lane's queued frames, batching all that are waiting into one write. When the connection is
 /// replaced, returns the stream still open, because closing it would stop the outstanding responses.
 async fn write_loop(
-    shared: Arc<TransportShared>,
-    peer: Arc<OutboundPeer>,
+    session: OutboundSession,
     lane: Lane,
     mut stream: SendStream,
     mut replaced: watch::Receiver<bool>,
 ) -> SendStream {
-    let index = lane_index(lane);
-    let mut buffer = Vec::new();
+    let OutboundSession { shared, peer, .. } = &session;
+    let index = lane as usize;
+    let mut batch = FrameBatch::default();
     loop {
         if *replaced.borrow() {
             return stream;
         }
-        let frames = {
-            let unsent = &mut peer.state.lock().unsent[index];
-            // Swapping keeps the lock out of the write and lets both buffers be reused.
-            std::mem::swap(&mut unsent.bytes, &mut buffer);
-            std::mem::take(&mut unsent.frames)
-        };
-        if frames == 0 {
+        // Swapping keeps the lock out of the write and lets both buffers be reused.
+        std::mem::swap(&mut peer.state.lock().unsent[index], &mut batch);
+        if batch.frames == 0 {
             tokio::select! {
                 biased;
                 _ = replaced.changed() => {}
@@ -336,26 +328,30 @@ async fn write_loop(
                     }
                 }
             }
-            continue;
-        }
-        TransportCounters::add(&shared.counters.frames, frames);
-        TransportCounters::add(&shared.counters.writes, 1);
-        if stream.write_all(&buffer).await.is_err() {
+        } else if write_batch(&mut stream, &mut batch, &shared.counters).await.is_err() {
             return stream;
         }
-        buffer.clear();
-        // One burst must not hold its memory for the life of the connection.
-        buffer.shrink_to(BUFFER_KEPT_BYTES);
     }
 }
 
+/// Sends the frames of `batch` in one write, and empties it.
+pub(super) async fn write_batch(
+    stream: &mut SendStream,
+    batch: &mut FrameBatch,
+    counters: &TransportCounters,
+) -> Result<(), WriteError> {
+    TransportCounters::add(&counters.frames, std::mem::take(&mut batch.frames));
+    TransportCounters::add(&counters.writes, 1);
+    stream.write_all(&batch.bytes).await?;
+    batch.bytes.clear();
+    // One burst must not hold its memory for the life of the connection.
+    batch.bytes.shrink_to(BUFFER_KEPT_BYTES);
+    Ok(())
+}
+
 /// Reads responses from a lane's stream and completes the matching calls.
-async fn read_loop(
-    shared: Arc<TransportShared>,
-    peer: Arc<OutboundPeer>,
-    connection: Connection,
-    mut stream: RecvStream,
-) {
+async fn read_loop(session: OutboundSession, mut stream: RecvStream) {
+    let connection = &session.connection;
     let mut buffer = BytesMut::new();
     loop {
         reserve_read_space(&mut buffer);
@@ -366,15 +362,8 @@ async fn read_loop(
             Err(_) if connection.close_reason().is_some() => return,
             Err(_) => break,
         }
-        loop {
-            match frame::split_frame(&mut buffer, LANE_FRAME_MAX) {
-                Ok(None) => break,
-                Ok(Some(content)) => match frame::parse_response(content) {
-                    Ok(response) => peer.complete_with(&shared, response),
-                    Err(error) => return close_malformed(&connection, &error),
-                },
-                Err(error) => return close_malformed(&connection, &error),
-            }
+        if let Err(error) = session.complete_frames(&mut buffer) {
+            return close_malformed(connection, &error);
         }
     }
     // The peer closed one lane, which makes the whole connection unusable.
@@ -396,35 +385,25 @@ pub(super) fn close_malformed(connection: &Connection, error: &frame::MalformedF
 }
 
 /// Receives the responses that are too large for a lane's stream.
-async fn receive_large_responses(
-    shared: Arc<TransportShared>,
-    peer: Arc<OutboundPeer>,
-    connection: Connection,
-) {
+async fn receive_large_responses(session: OutboundSession) {
     // The transport parameters limit the number of concurrent streams, and thus of tasks.
-    while let Ok(mut stream) = connection.accept_uni().await {
-        let (shared, peer, connection) = (shared.clone(), peer.clone(), connection.clone());
-        shared.clone().runtime.spawn(async move {
+    while let Ok(mut stream) = session.connection.accept_uni().await {
+        let own = session.clone();
+        session.shared.runtime.spawn(async move {
             let Ok(content) = stream.read_to_end(OWN_STREAM_MAX).await else { return };
             match frame::only_frame(content).and_then(frame::parse_response) {
-                Ok(response) => peer.complete_with(&shared, response),
-                Err(error) => close_malformed(&connection, &error),
+                Ok(response) => own.complete_with(response),
+                Err(error) => close_malformed(&own.connection, &error),
             }
         });
     }
 }
 
 /// Sends a large request on a dedicated stream and completes the call with the response from that stream.
-async fn send_large(
-    shared: Arc<TransportShared>,
-    peer: Arc<OutboundPeer>,
-    connection: Connection,
-    large: LargeRequest,
-) {
+async fn send_large(session: OutboundSession, large: LargeRequest) {
     let LargeRequest { id, lane, deadline, body } = large;
-    TransportCounters::add(&shared.counters.large_messages, 1);
     let exchange = async {
-        let (mut send, mut receive) = connection.open_bi().await.ok()?;
+        let (mut send, mut receive) = session.connection.open_bi().await.ok()?;
         let timeout = deadline.saturating_duration_since(Instant::now());
         // Lower priority than the lane's shared stream, so that small messages go first.
         let _ = send.set_priority(frame::priority(lane) - 1);
@@ -442,8 +421,8 @@ async fn send_large(
         frame::only_frame(content).and_then(frame::parse_response).ok().filter(|response| response.id == id)
     };
     match timeout_at(deadline, exchange).await {
-        Ok(Some(response)) => peer.complete_with(&shared, response),
-        Ok(None) => peer.complete(&shared, id, Err(TransportError::Broken)),
+        Ok(Some(response)) => session.complete_with(response),
+        Ok(None) => session.complete(id, Err(TransportError::Broken)),
         // The timeout sweeper has failed the call, or will do so within its interval.
         Err(_) => {}
     }

@@ -2,6 +2,7 @@
 
 use super::calls::{CallTable, PendingCall};
 use super::endpoint::jittered;
+use super::frame::FrameBatch;
 use super::stats::PeerStats;
 use crate::interface::{Lane, TransportError};
 use bytes::Bytes;
@@ -32,7 +33,7 @@ pub(super) struct OutboundState {
     /// Node name in the certificate of the current or last connection.
     pub(super) name: Option<Arc<str>>,
     pub(super) calls: CallTable<oneshot::Sender<CallOutcome>>,
-    pub(super) unsent: [Unsent; 3],
+    pub(super) unsent: [FrameBatch; 3],
     /// Large messages waiting for the connection to be established.
     pub(super) large: Vec<LargeRequest>,
     pub(super) last_used: Instant,
@@ -45,13 +46,6 @@ pub(super) enum OutboundLink {
     Idle { retry_at: Option<Instant>, last_attempt: Option<Instant> },
     Connecting,
     Up(Connection),
-}
-
-/// Encoded frames of one lane that are waiting for its writer.
-#[derive(Default)]
-pub(super) struct Unsent {
-    pub(super) bytes: Vec<u8>,
-    pub(super) frames: u64,
 }
 
 pub(super) struct LargeRequest {

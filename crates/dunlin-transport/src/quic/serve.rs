@@ -6,17 +6,18 @@
 //! responses, and QUIC flow control propagates that backpressure to the peer.
 
 use super::dial::{Cause, ConnectionFailure, chain};
-use super::frame::{self, LANE_BODY_MAX, LANE_FRAME_MAX, OWN_STREAM_MAX, RequestFrame, ResponseStatus};
+use super::frame::{
+    self, FrameBatch, LANE_BODY_MAX, LANE_FRAME_MAX, OWN_STREAM_MAX, RequestFrame, ResponseStatus,
+};
 use super::log_limiter::PeerLogLimiter;
-use super::peer::{BUFFER_KEPT_BYTES, close_malformed, reserve_read_space};
+use super::peer::{close_malformed, reserve_read_space, write_batch};
 use super::shared::TransportShared;
 use super::stats::TransportCounters;
 use super::{calls, cert_rotation};
 use crate::interface::{Incoming, Lane};
 use crate::tls::{PeerRole, peer_name};
 use bytes::{Bytes, BytesMut};
-use dunlin_types::runtime::BoxFuture;
-use dunlin_types::runtime::Tagged;
+use dunlin_types::runtime::{BoxFuture, Tagged};
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
@@ -259,7 +260,6 @@ impl InboundSession {
         let session = self.clone();
         let outbox = outbox.clone();
         self.shared.runtime.spawn(async move {
-            TransportCounters::add(&session.shared.counters.large_messages, 1);
             if let Ok(stream) = session.connection.open_uni().await {
                 let _ = send_response(stream, lane, id, ResponseStatus::Handled, body).await;
             }
@@ -321,8 +321,7 @@ struct ResponseQueue {
 
 #[derive(Default)]
 struct ResponseQueueState {
-    bytes: Vec<u8>,
-    frames: u64,
+    unsent: FrameBatch,
     /// Number of calls whose responses are still outstanding.
     unfinished: usize,
     closed: bool,
@@ -330,23 +329,25 @@ struct ResponseQueueState {
 
 impl ResponseQueueState {
     fn is_full(&self) -> bool {
-        self.unfinished >= calls::CALLS_MAX || self.bytes.len() >= UNSENT_BYTES_MAX
+        self.unfinished >= calls::CALLS_MAX || self.unsent.bytes.len() >= UNSENT_BYTES_MAX
     }
 }
 
 impl ResponseQueue {
     fn append(&self, id: u64, status: ResponseStatus, body: &[u8]) {
         let mut state = self.state.lock();
-        if state.closed {
-            return;
-        }
-        // The writer takes all queued frames at once, so only the first needs to wake it.
-        if state.frames == 0 {
+        if !state.closed && state.unsent.push(&frame::response_head(id, status, body.len()), body) {
             self.wake.notify_one();
         }
-        state.frames += 1;
-        state.bytes.extend_from_slice(&frame::response_head(id, status, body.len()));
-        state.bytes.extend_from_slice(body);
+    }
+
+    /// Exchanges the queued frames for an empty batch.
+    fn swap_unsent(&self, batch: &mut FrameBatch) {
+        let mut state = self.state.lock();
+        if state.is_full() {
+            self.capacity_freed.notify_one();
+        }
+        std::mem::swap(&mut state.unsent, batch);
     }
 
     fn call_started(&self) {
@@ -365,7 +366,7 @@ impl ResponseQueue {
     fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
-        state.bytes = Vec::new();
+        state.unsent = FrameBatch::default();
         self.capacity_freed.notify_one();
     }
 
@@ -380,34 +381,19 @@ impl ResponseQueue {
 
 /// Sends a lane's queued responses, batching all that are waiting into one write.
 async fn write_loop(shared: Arc<TransportShared>, outbox: Arc<ResponseQueue>, mut stream: SendStream) {
-    let mut buffer = Vec::new();
+    let mut batch = FrameBatch::default();
     loop {
-        let frames = {
-            let mut state = outbox.state.lock();
-            let was_full = state.is_full();
-            std::mem::swap(&mut state.bytes, &mut buffer);
-            if was_full {
-                outbox.capacity_freed.notify_one();
-            }
-            std::mem::take(&mut state.frames)
-        };
-        if frames == 0 {
+        outbox.swap_unsent(&mut batch);
+        if batch.frames == 0 {
             outbox.wake.notified().await;
             // As on the request path: if several frames are queued, yield so that more can join the batch.
-            if outbox.state.lock().frames > 1 {
+            if outbox.state.lock().unsent.frames > 1 {
                 tokio::task::yield_now().await;
             }
-            continue;
-        }
-        TransportCounters::add(&shared.counters.frames, frames);
-        TransportCounters::add(&shared.counters.writes, 1);
-        if stream.write_all(&buffer).await.is_err() {
+        } else if write_batch(&mut stream, &mut batch, &shared.counters).await.is_err() {
             // A reader that waits for capacity would otherwise never see that the connection has closed.
-            outbox.close();
-            return;
+            return outbox.close();
         }
-        buffer.clear();
-        buffer.shrink_to(BUFFER_KEPT_BYTES);
     }
 }
 
@@ -418,7 +404,7 @@ mod tests {
     #[test]
     fn closing_a_full_queue_wakes_the_reader() {
         let outbox = ResponseQueue::default();
-        outbox.state.lock().bytes.resize(UNSENT_BYTES_MAX, 0);
+        outbox.state.lock().unsent.bytes.resize(UNSENT_BYTES_MAX, 0);
         let mut context = Context::from_waker(Waker::noop());
         let mut reader = pin!(outbox.wait_for_capacity());
         assert!(reader.as_mut().poll(&mut context).is_pending());

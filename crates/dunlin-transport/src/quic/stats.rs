@@ -42,8 +42,6 @@ counters! {
     frames,
     /// Number of writes on shared lane streams; `frames / writes` is the average batch size.
     writes,
-    /// Number of large messages sent on dedicated streams.
-    large_messages,
     /// Number of outgoing connections established.
     connections,
     /// Number of failed outgoing connection attempts.
