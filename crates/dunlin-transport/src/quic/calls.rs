@@ -1,6 +1,7 @@
 //! Table of the calls in flight to one peer, indexed by id, with their deadlines. Performs no I/O.
 
 use crate::interface::Lane;
+use slab::Slab;
 use tokio::time::Instant;
 
 /// Maximum number of calls in flight per peer and traffic class ([`Lane`]).
@@ -24,22 +25,19 @@ pub(super) struct PendingCall<T> {
     pub responder: T,
 }
 
-struct CallSlot<T> {
-    generation: u32,
-    call: Option<PendingCall<T>>,
-}
-
 #[derive(Clone, Copy, Default)]
 struct LaneLoad {
     calls: usize,
     bytes: usize,
 }
 
-/// Slab of in-flight calls. Invariant: call ids are not reused. A slot's generation is incremented when its
-/// call is removed, so a late response matches no call.
+/// Slab of in-flight calls. The id of a call is a sequence number in the upper half, and its index in the lower. An
+/// index is reused with another sequence number, so a late response matches no call.
 pub(super) struct CallTable<T> {
-    slots: Vec<CallSlot<T>>,
-    free: Vec<u32>,
+    /// The calls with their ids.
+    calls: Slab<(u64, PendingCall<T>)>,
+    /// Sequence number of the latest call.
+    sequence: u32,
     load: [LaneLoad; 3],
     /// Lower bound on the deadlines of all calls in the slab.
     earliest: Option<Instant>,
@@ -47,7 +45,7 @@ pub(super) struct CallTable<T> {
 
 impl<T> CallTable<T> {
     pub fn new() -> Self {
-        CallTable { slots: Vec::new(), free: Vec::new(), load: [LaneLoad::default(); 3], earliest: None }
+        CallTable { calls: Slab::new(), sequence: 0, load: [LaneLoad::default(); 3], earliest: None }
     }
 
     /// Returns whether the calls and bytes in flight on `lane` are below their limits, so that it can accept
@@ -63,40 +61,21 @@ impl<T> CallTable<T> {
         load.calls += 1;
         load.bytes += call.bytes;
         self.earliest = Some(self.earliest.map_or(call.deadline, |earliest| earliest.min(call.deadline)));
-        let index = match self.free.pop() {
-            Some(index) => index,
-            None => {
-                self.slots.push(CallSlot { generation: 0, call: None });
-                (self.slots.len() - 1) as u32
-            }
-        };
-        let slot = &mut self.slots[index as usize];
-        debug_assert!(
-            slot.call.is_none(),
-            "a free slot holds no call, whose response would go to the new one"
-        );
-        slot.call = Some(call);
-        u64::from(slot.generation) << 32 | u64::from(index)
+        self.sequence = self.sequence.wrapping_add(1);
+        let id = u64::from(self.sequence) << 32 | self.calls.vacant_key() as u64;
+        let index = self.calls.insert((id, call));
+        debug_assert_eq!(index_of(id), index, "the response to a call finds it by its id");
+        id
     }
 
     /// Removes and returns the call with the given id, if it is still pending.
     pub fn take(&mut self, id: u64) -> Option<PendingCall<T>> {
-        let index = id as u32;
-        let slot = self.slots.get_mut(index as usize)?;
-        if slot.generation != (id >> 32) as u32 {
-            return None;
-        }
-        let call = slot.call.take()?;
-        slot.generation = slot.generation.wrapping_add(1);
-        self.free.push(index);
+        self.calls.get(index_of(id)).filter(|(pending, _)| *pending == id)?;
+        let (_, call) = self.calls.remove(index_of(id));
         let load = &mut self.load[call.lane as usize];
         load.calls -= 1;
         load.bytes -= call.bytes;
-        debug_assert_eq!(
-            self.len() + self.free.len(),
-            self.slots.len(),
-            "the load of the lanes counts every pending call"
-        );
+        debug_assert_eq!(self.len(), self.calls.len(), "the load of the lanes counts every pending call");
         Some(call)
     }
 
@@ -108,8 +87,7 @@ impl<T> CallTable<T> {
             return Vec::new();
         }
         let expired = self.take_where(|call| call.deadline <= now);
-        self.earliest =
-            self.slots.iter().filter_map(|slot| slot.call.as_ref()).map(|call| call.deadline).min();
+        self.earliest = self.calls.iter().map(|(_, (_, call))| call.deadline).min();
         expired
     }
 
@@ -120,11 +98,8 @@ impl<T> CallTable<T> {
     }
 
     fn take_where(&mut self, wanted: impl Fn(&PendingCall<T>) -> bool) -> Vec<PendingCall<T>> {
-        let ids: Vec<u64> = (0..)
-            .zip(&self.slots)
-            .filter(|(_, slot)| slot.call.as_ref().is_some_and(&wanted))
-            .map(|(index, slot): (u64, _)| u64::from(slot.generation) << 32 | index)
-            .collect();
+        let ids: Vec<u64> =
+            self.calls.iter().filter_map(|(_, (id, call))| wanted(call).then_some(*id)).collect();
         ids.into_iter().filter_map(|id| self.take(id)).collect()
     }
 
@@ -137,6 +112,10 @@ impl<T> CallTable<T> {
     pub fn bytes(&self) -> usize {
         self.load.iter().map(|load| load.bytes).sum()
     }
+}
+
+fn index_of(id: u64) -> usize {
+    (id & u64::from(u32::MAX)) as usize
 }
 
 #[cfg(test)]

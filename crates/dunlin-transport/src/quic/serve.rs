@@ -25,11 +25,10 @@ use quinn::{Connection, RecvStream, SendStream};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of concurrent handshakes. One costs as much CPU as a thousand requests.
@@ -45,17 +44,15 @@ const UNSENT_BYTES_MAX: usize = 8 << 20;
 
 /// Accepts incoming connections until the endpoint is closed.
 pub(super) async fn accept_loop(shared: Arc<TransportShared>) {
-    let handshakes = Arc::new(AtomicUsize::new(0));
+    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     let log_limiter = Arc::new(PeerLogLimiter::default());
     while let Some(incoming) = shared.endpoint.accept().await {
-        let at_limit = handshakes.load(Ordering::Relaxed) >= HANDSHAKES_MAX
-            || shared.endpoint.open_connections() >= CONNECTIONS_MAX;
-        if at_limit {
+        let permit = handshakes.clone().try_acquire_owned().ok();
+        let Some(permit) = permit.filter(|_| shared.endpoint.open_connections() < CONNECTIONS_MAX) else {
             TransportCounters::add(&shared.counters.rejected, 1);
             incoming.refuse();
             continue;
-        }
-        let handshake_guard = HandshakeGuard::new(handshakes.clone());
+        };
         let (shared, log_limiter) = (shared.clone(), log_limiter.clone());
         shared.clone().runtime.spawn(async move {
             let from = incoming.remote_address();
@@ -73,7 +70,7 @@ pub(super) async fn accept_loop(shared: Arc<TransportShared>) {
             let handshake = async { incoming.accept_with(config)?.await };
             let result = timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, handshake).await;
             // The limit is on handshakes, so release the slot before serving the connection.
-            drop(handshake_guard);
+            drop(permit);
             match result {
                 Ok(Ok(connection)) => {
                     log_limiter.reset(from);
@@ -94,22 +91,6 @@ pub(super) async fn accept_loop(shared: Arc<TransportShared>) {
                 Err(_) => tracing::debug!(peer = %from, "a peer's handshake timed out"),
             }
         });
-    }
-}
-
-/// Guard that counts one handshake in progress until it is dropped.
-struct HandshakeGuard(Arc<AtomicUsize>);
-
-impl HandshakeGuard {
-    fn new(count: Arc<AtomicUsize>) -> HandshakeGuard {
-        count.fetch_add(1, Ordering::Relaxed);
-        HandshakeGuard(count)
-    }
-}
-
-impl Drop for HandshakeGuard {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -220,7 +220,7 @@ const NARROWING_CASTS: &[(&str, usize)] = &[
     ("ring", 0),
     ("gossip", 0),
     ("storage", 22),
-    ("transport", 5),
+    ("transport", 2),
     ("ranges", 0),
     ("replication", 10),
     ("repair", 5),
