@@ -15,6 +15,7 @@ use std::fs::OpenOptions;
 use std::io::Write;
 use std::net::IpAddr;
 use std::ops::Range;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -23,6 +24,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 pub const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Validity period of a new node certificate (two years).
 pub const NODE_VALIDITY: Duration = Duration::from_secs(2 * 365 * 24 * 3600);
+/// Permissions of a private key, and of a certificate before the umask applies.
+const SECRET_MODE: u32 = 0o600;
+const PUBLIC_MODE: u32 = 0o666;
 
 /// Error from creating a CA or a certificate. Files written before the failure are left in place.
 #[derive(Debug, thiserror::Error)]
@@ -85,8 +89,8 @@ pub fn init_ca(dir: &Path) -> Result<(), CertsError> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let cert = params.self_signed(&key)?;
-    write_secret(&key_path, &key.serialize_pem())?;
-    write_public(&cert_path, &cert.pem())
+    write(&key_path, &key.serialize_pem(), SECRET_MODE)?;
+    write(&cert_path, &cert.pem(), PUBLIC_MODE)
 }
 
 /// Issues or renews the certificate of node `name`, signed by the CA in `dir`. `hosts` lists additional IP
@@ -137,8 +141,8 @@ pub fn issue_valid(
     let cert = params.signed_by(&key, &issuer)?;
 
     let files = NodeFiles { ca, cert: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) };
-    write_secret(&files.key, &key.serialize_pem())?;
-    write_public(&files.cert, &cert.pem())?;
+    write(&files.key, &key.serialize_pem(), SECRET_MODE)?;
+    write(&files.cert, &cert.pem(), PUBLIC_MODE)?;
     Ok(files)
 }
 
@@ -193,26 +197,9 @@ fn read(path: &Path) -> Result<String, CertsError> {
     std::fs::read_to_string(path).map_err(failed("read", path))
 }
 
-fn write_secret(path: &Path, text: &str) -> Result<(), CertsError> {
-    let mut options = OpenOptions::new();
-    options.write(true);
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::OpenOptionsExt;
-        options.mode(0o600);
-    }
-    write_with(options, path, text)
-}
-
-fn write_public(path: &Path, text: &str) -> Result<(), CertsError> {
-    let mut options = OpenOptions::new();
-    options.write(true);
-    write_with(options, path, text)
-}
-
 /// Writes a temporary file and renames it over `path`, so that readers see either the old or the new contents
 /// in full.
-fn write_with(mut options: OpenOptions, path: &Path, text: &str) -> Result<(), CertsError> {
+fn write(path: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     let temporary = path.with_file_name(name);
@@ -223,7 +210,8 @@ fn write_with(mut options: OpenOptions, path: &Path, text: &str) -> Result<(), C
         }
         _ => {}
     }
-    let mut file = options.create_new(true).open(&temporary).map_err(failed("write", &temporary))?;
+    let created = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary);
+    let mut file = created.map_err(failed("write", &temporary))?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed("write", &temporary))?;
     std::fs::rename(&temporary, path).map_err(failed("write", path))
 }

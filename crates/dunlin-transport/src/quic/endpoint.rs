@@ -1,8 +1,7 @@
 //! QUIC endpoint setup: the socket and all transport parameters that Dunlin sets.
 
-use super::error::QuicError;
 use super::tasks::TransportSpawner;
-use crate::tls::{CertRejection, TlsIdentity};
+use crate::tls::{CertRejection, TlsIdentity, TlsIdentityError};
 use quinn::congestion::CubicConfig;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
@@ -34,6 +33,26 @@ const INCOMING_MAX: usize = 64;
 /// Maximum bytes of early packets buffered for one pending handshake, and (below) for all of them.
 const INCOMING_BUFFER_BYTES: u64 = 64 << 10;
 const INCOMING_BUFFERS_BYTES: u64 = 1 << 20;
+
+/// Error from starting or reconfiguring a [`QuicTransport`](super::QuicTransport).
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum QuicError {
+    /// The UDP socket could not be bound.
+    #[error("cannot listen on {listen}/udp: {source}")]
+    Bind {
+        /// Address that could not be bound.
+        listen: SocketAddr,
+        /// Underlying operating system error.
+        source: std::io::Error,
+    },
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsIdentityError),
+    /// Called outside of a tokio runtime.
+    #[error("the QUIC transport must be started inside a tokio runtime")]
+    NoRuntime,
+}
 
 /// Opens an endpoint. `worker` is the number of the worker that it belongs to.
 pub(super) fn open(
@@ -97,7 +116,7 @@ fn transport_config(keep_alive: Option<Duration>) -> TransportConfig {
 }
 
 fn socket(listen: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
-    let domain = if listen.is_ipv4() { socket2::Domain::IPV4 } else { socket2::Domain::IPV6 };
+    let domain = socket2::Domain::for_address(listen);
     let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, Some(socket2::Protocol::UDP))?;
     // Best effort: smaller buffers reduce throughput but do not affect correctness.
     for result in

@@ -18,7 +18,6 @@ mod calls;
 mod cert_rotation;
 mod dial;
 mod endpoint;
-mod error;
 mod frame;
 mod log_limiter;
 mod peer;
@@ -29,7 +28,7 @@ mod socket;
 mod stats;
 mod tasks;
 
-pub use error::QuicError;
+pub use endpoint::QuicError;
 pub use stats::{PeerStats, TransportStats};
 pub use tasks::TransportObservers;
 
@@ -41,7 +40,7 @@ use endpoint::random_u64;
 use log_limiter::PeerLogLimiter;
 use parking_lot::Mutex;
 use peer_state::{CallOutcome, OutboundPeer};
-use shared::{TransportShared, closed_error};
+use shared::TransportShared;
 use stats::TransportCounters;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -49,6 +48,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tasks::TransportSpawner;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -116,7 +116,8 @@ impl QuicTransport {
         tls: Arc<Mutex<Arc<TlsIdentity>>>,
         observers: TransportObservers,
     ) -> Result<QuicTransport, QuicError> {
-        let runtime = TransportSpawner::current(observers)?;
+        let runtime = Handle::try_current().map_err(|_| QuicError::NoRuntime)?;
+        let runtime = TransportSpawner { runtime, observers };
         let identity = tls.lock().clone();
         let server_config = endpoint::server_config(&identity)?;
         let endpoint = endpoint::open(listen, worker, &identity, server_config.clone(), &runtime)?;
@@ -182,7 +183,9 @@ impl Transport for QuicTransport {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         if self.shared.closed.load(Ordering::Relaxed) {
-            return response_of(Err(closed_error()));
+            return response_of(Err(TransportError::Unreachable(
+                "this node's transport is closed".to_owned(),
+            )));
         }
         let peer = self.shared.peer(to);
         let state = peer.state.lock();

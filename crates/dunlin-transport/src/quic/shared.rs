@@ -71,7 +71,3 @@ impl TransportShared {
         self.in_flight.fetch_sub(count, Ordering::Relaxed);
     }
 }
-
-pub(super) fn closed_error() -> TransportError {
-    TransportError::Unreachable("this node's transport is closed".to_owned())
-}

@@ -1,7 +1,6 @@
 //! Task spawning for the transport. Its tasks share a thread with the rest of the node, so every poll is
 //! instrumented.
 
-use super::error::QuicError;
 use super::socket::Socket;
 use dunlin_types::runtime::{TaskObserver, instrumented};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
@@ -38,17 +37,11 @@ impl fmt::Debug for TransportObservers {
 /// Spawner of instrumented tasks on the transport's tokio runtime.
 #[derive(Clone, Debug)]
 pub(super) struct TransportSpawner {
-    runtime: Handle,
-    observers: TransportObservers,
+    pub(super) runtime: Handle,
+    pub(super) observers: TransportObservers,
 }
 
 impl TransportSpawner {
-    /// Creates a spawner for the current tokio runtime.
-    pub(super) fn current(observers: TransportObservers) -> Result<TransportSpawner, QuicError> {
-        let runtime = Handle::try_current().map_err(|_| QuicError::NoRuntime)?;
-        Ok(TransportSpawner { runtime, observers })
-    }
-
     pub(super) fn spawn<F>(&self, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
