@@ -31,9 +31,7 @@ impl SyntaxError {
             column: count(before[line_start..].chars().count() + 1),
         }
     }
-}
 
-impl SyntaxError {
     /// Creates the error for input that ends inside an unterminated construct, which starts at byte `offset`
     /// of `text`.
     pub fn unfinished(text: &str, offset: usize, part: ConstructKind) -> SyntaxError {

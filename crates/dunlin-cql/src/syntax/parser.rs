@@ -11,9 +11,7 @@ mod options;
 mod relation;
 mod role;
 mod schema;
-mod select;
 mod session;
-mod shell;
 mod term;
 #[cfg(test)]
 mod tests;
@@ -166,9 +164,7 @@ impl<'a> StatementParser<'a> {
     }
 
     fn statement_end(&mut self) -> ParseResult<()> {
-        while self.current.kind == TokenKind::Symbol(";") {
-            self.advance()?;
-        }
+        while self.accept_unlisted_symbol(";")? {}
         if self.current.kind == TokenKind::End { Ok(()) } else { self.fail(ExpectedSyntax::End) }
     }
 
@@ -176,6 +172,14 @@ impl<'a> StatementParser<'a> {
         self.tried.clear();
         let next = self.lexer.next_token()?;
         Ok(std::mem::replace(&mut self.current, next))
+    }
+
+    /// Consumes the current token if `found` is set, and returns `found`.
+    fn advance_if(&mut self, found: bool) -> ParseResult<bool> {
+        if found {
+            self.advance()?;
+        }
+        Ok(found)
     }
 
     /// Consumes the keyword that the caller has recognised.
@@ -230,7 +234,7 @@ impl<'a> StatementParser<'a> {
 
     fn is_keyword(&mut self, keyword: &'static str) -> bool {
         self.record_expected(ExpectedSyntax::Keyword(keyword));
-        matches!(self.current.kind, TokenKind::Word(word) if word.eq_ignore_ascii_case(keyword))
+        self.is_unlisted_keyword(keyword)
     }
 
     /// Returns whether the current token is `keyword`, without listing it in errors or completions. Used for
@@ -240,17 +244,19 @@ impl<'a> StatementParser<'a> {
     }
 
     fn accept_unlisted_keyword(&mut self, keyword: &str) -> ParseResult<bool> {
-        let found = self.is_unlisted_keyword(keyword);
-        if found {
-            self.advance()?;
-        }
-        Ok(found)
+        self.advance_if(self.is_unlisted_keyword(keyword))
     }
 
     fn accept_keyword(&mut self, keyword: &'static str) -> ParseResult<bool> {
-        let found = self.is_keyword(keyword);
+        self.record_expected(ExpectedSyntax::Keyword(keyword));
+        self.accept_unlisted_keyword(keyword)
+    }
+
+    /// Accepts a sequence such as `ORDER BY`. If its first keyword is present, the others are required.
+    fn accept_keywords(&mut self, first: &'static str, others: &[&'static str]) -> ParseResult<bool> {
+        let found = self.accept_keyword(first)?;
         if found {
-            self.advance()?;
+            others.iter().try_for_each(|keyword| self.expect_keyword(keyword))?;
         }
         Ok(found)
     }
@@ -259,13 +265,14 @@ impl<'a> StatementParser<'a> {
         if self.accept_keyword(keyword)? { Ok(()) } else { self.fail(ExpectedSyntax::Keyword(keyword)) }
     }
 
+    /// Accepts `symbol` without listing it in errors or completions.
+    fn accept_unlisted_symbol(&mut self, symbol: &'static str) -> ParseResult<bool> {
+        self.advance_if(self.current.kind == TokenKind::Symbol(symbol))
+    }
+
     fn accept_symbol(&mut self, symbol: &'static str) -> ParseResult<bool> {
         self.record_expected(ExpectedSyntax::Symbol(symbol));
-        let found = self.current.kind == TokenKind::Symbol(symbol);
-        if found {
-            self.advance()?;
-        }
-        Ok(found)
+        self.accept_unlisted_symbol(symbol)
     }
 
     fn expect_symbol(&mut self, symbol: &'static str) -> ParseResult<()> {
@@ -305,31 +312,23 @@ impl<'a> StatementParser<'a> {
     /// Parses `name` or `keyspace.name`.
     fn qualified_name(&mut self, expected: ExpectedSyntax) -> ParseResult<TableName> {
         let first = self.name(expected)?;
-        if self.current.kind == TokenKind::Symbol(".") {
-            self.advance()?;
+        if self.accept_unlisted_symbol(".")? {
             return Ok(TableName { keyspace: Some(first), table: self.name(expected)? });
         }
         Ok(TableName { keyspace: None, table: first })
     }
 
     fn text(&mut self) -> ParseResult<String> {
-        match self.current.kind {
-            TokenKind::Text(_) => match self.advance()?.kind {
-                TokenKind::Text(text) => Ok(text.into_owned()),
-                _ => self.fail(ExpectedSyntax::Text),
-            },
-            _ => self.fail(ExpectedSyntax::Text),
-        }
+        let TokenKind::Text(text) = &mut self.current.kind else { return self.fail(ExpectedSyntax::Text) };
+        let text = std::mem::take(text).into_owned();
+        self.advance()?;
+        Ok(text)
     }
 
     fn integer(&mut self) -> ParseResult<i128> {
-        match self.current.kind {
-            TokenKind::Integer(n) => {
-                self.advance()?;
-                Ok(n)
-            }
-            _ => self.fail(ExpectedSyntax::Integer),
-        }
+        let TokenKind::Integer(n) = self.current.kind else { return self.fail(ExpectedSyntax::Integer) };
+        self.advance()?;
+        Ok(n)
     }
 
     fn literal(&mut self) -> ParseResult<Literal> {
@@ -399,6 +398,23 @@ impl<'a> StatementParser<'a> {
                 return Ok(items);
             }
         }
+    }
+
+    /// Parses `item (AND item)*`.
+    fn conjunction<T>(
+        &mut self,
+        max: usize,
+        what: &str,
+        item: fn(&mut Self) -> ParseResult<T>,
+    ) -> ParseResult<Vec<T>> {
+        let mut items = vec![item(self)?];
+        while self.accept_keyword("AND")? {
+            if items.len() == max {
+                return Err(self.error(format!("more than {max} {what}")));
+            }
+            items.push(item(self)?);
+        }
+        Ok(items)
     }
 }
 

@@ -1,18 +1,19 @@
-//! Parsing of `INSERT`, `UPDATE`, `DELETE` and `BEGIN BATCH`.
+//! Parsing of `SELECT`, `WATCH`, `INSERT`, `UPDATE`, `DELETE` and `BEGIN BATCH`.
 
 use super::term::{TermPosition, is_name};
 use super::{ParseResult, StatementParser};
-use crate::limits::COLUMNS_MAX;
+use crate::limits::{COLUMNS_MAX, SELECT_ITEMS_MAX};
 use crate::syntax::error::{ExpectedSyntax, SyntaxError};
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
-    ColumnPart, ColumnUpdate, IfClause, IfCondition, IfPredicate, Predicate, Statement, WriteAction,
-    WriteStatement,
+    ColumnPart, ColumnUpdate, IfClause, IfCondition, IfPredicate, OrderItem, Predicate, SelectStatement,
+    Statement, WriteAction, WriteStatement,
 };
 use crate::syntax::term::{Operator, Term};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::mutation::BatchKind;
+use dunlin_types::schema::SortOrder;
 
 /// Returns whether one statement cannot make both changes to a column.
 fn conflict(a: &ColumnUpdate, b: &ColumnUpdate) -> bool {
@@ -24,6 +25,55 @@ fn conflict(a: &ColumnUpdate, b: &ColumnUpdate) -> bool {
 }
 
 impl StatementParser<'_> {
+    /// Parses the rest of a statement after an already consumed `SELECT` or `WATCH`.
+    pub(super) fn select(&mut self) -> ParseResult<SelectStatement> {
+        let json = self.accept_modifier("JSON")?;
+        let distinct = self.accept_modifier("DISTINCT")?;
+        let items = match self.accept_symbol("*")? {
+            true => Vec::new(),
+            false => self.separated(SELECT_ITEMS_MAX, "items", Self::selector)?,
+        };
+        self.expect_keyword("FROM")?;
+        let mut select = SelectStatement { json, distinct, ..SelectStatement::new(self.table()?, items) };
+        if self.accept_keyword("WHERE")? {
+            select.relations = self.relations()?;
+        }
+        if self.accept_keywords("GROUP", &["BY"])? {
+            select.group_by = self.separated(COLUMNS_MAX, "columns", Self::selectable)?;
+        }
+        if self.accept_keywords("ORDER", &["BY"])? {
+            select.order = self.separated(COLUMNS_MAX, "columns", Self::ordering)?;
+        }
+        if self.accept_keywords("PER", &["PARTITION", "LIMIT"])? {
+            select.per_partition_limit = Some(self.bindable(Self::integer)?);
+        }
+        if self.accept_keyword("LIMIT")? {
+            select.limit = Some(self.bindable(Self::integer)?);
+        }
+        select.allow_filtering = self.accept_keywords("ALLOW", &["FILTERING"])?;
+        select.using = self.using()?;
+        Ok(select)
+    }
+
+    /// Consumes `JSON` or `DISTINCT`, unless the following token shows that it is a column name.
+    fn accept_modifier(&mut self, keyword: &'static str) -> ParseResult<bool> {
+        let is_modifier = self.is_keyword(keyword)
+            && match self.peek() {
+                TokenKind::Word(next) => !["FROM", "AS"].iter().any(|word| next.eq_ignore_ascii_case(word)),
+                TokenKind::Symbol(symbol) => !matches!(symbol, "," | "." | "+" | "/" | "%"),
+                _ => true,
+            };
+        self.advance_if(is_modifier)
+    }
+
+    fn ordering(&mut self) -> ParseResult<OrderItem> {
+        let column = self.name(ExpectedSyntax::Column)?;
+        let ann_of = if self.accept_keywords("ANN", &["OF"])? { Some(self.term()?) } else { None };
+        let is_descending = !self.accept_keyword("ASC")? && self.accept_keyword("DESC")?;
+        let direction = if is_descending { SortOrder::Descending } else { SortOrder::Ascending };
+        Ok(OrderItem { column, ann_of, direction })
+    }
+
     /// Parses an `INSERT`, `UPDATE` or `DELETE`, starting at its keyword.
     pub(super) fn write(&mut self) -> ParseResult<WriteStatement> {
         if self.accept_keyword("INSERT")? {
@@ -160,11 +210,8 @@ impl StatementParser<'_> {
         let start = self.current.start;
         let using = self.using()?;
         if using.ttl_s.is_some() {
-            return Err(SyntaxError::at(
-                self.text,
-                start,
-                "TTL applies only to INSERT and UPDATE, not to DELETE",
-            ));
+            let message = "TTL applies only to INSERT and UPDATE, not to DELETE";
+            return Err(SyntaxError::at(self.text, start, message));
         }
         self.expect_keyword("WHERE")?;
         let action = WriteAction::Delete { columns, relations: self.relations()? };
@@ -207,9 +254,7 @@ impl StatementParser<'_> {
         self.expect_keyword("BATCH")?;
         Ok(Statement::Batch { kind, using, writes })
     }
-}
 
-impl StatementParser<'_> {
     /// Parses an optional `IF EXISTS` or `IF conditions`.
     pub(super) fn if_clause(&mut self) -> ParseResult<Option<IfClause>> {
         if !self.accept_keyword("IF")? {
@@ -223,7 +268,7 @@ impl StatementParser<'_> {
             self.advance()?;
             return Ok(Some(IfClause::Exists));
         }
-        self.conjunction(Self::if_condition).map(|conditions| Some(IfClause::Columns(conditions)))
+        Ok(Some(IfClause::Columns(self.conjunction(COLUMNS_MAX, "conditions", Self::if_condition)?)))
     }
 
     fn if_condition(&mut self) -> ParseResult<IfCondition> {

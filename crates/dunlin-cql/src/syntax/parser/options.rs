@@ -1,8 +1,8 @@
 //! Parsing of `WITH name = value AND ...` and `USING name value AND ...` clauses.
 
 use super::{KEYWORD_BYTES_MAX, ParseResult, StatementParser, upper};
-use crate::limits;
-use crate::syntax::error::ExpectedSyntax;
+use crate::limits::OPTIONS_MAX;
+use crate::syntax::error::{ExpectedSyntax, SyntaxError};
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::statement::{Bindable, OptionValue, Since, UsingOptions, WithOption};
 use crate::value::duration::CqlDuration;
@@ -13,55 +13,41 @@ use uuid::Uuid;
 impl StatementParser<'_> {
     /// Parses the options after an already consumed `WITH`.
     pub(super) fn with_options(&mut self) -> ParseResult<Vec<WithOption>> {
-        let mut options = Vec::new();
-        loop {
-            if options.len() == limits::OPTIONS_MAX {
-                return Err(self.error(format!("more than {} options", limits::OPTIONS_MAX)));
-            }
-            let name = self.name(ExpectedSyntax::Option)?;
-            self.expect_symbol("=")?;
-            let value = self.option_value()?;
-            options.push(WithOption { name, value });
-            if !self.accept_keyword("AND")? {
-                return Ok(options);
-            }
-        }
+        self.conjunction(OPTIONS_MAX, "options", Self::with_option)
     }
 
-    pub(super) fn option_value(&mut self) -> ParseResult<OptionValue> {
+    /// Parses `name = value`.
+    pub(super) fn with_option(&mut self) -> ParseResult<WithOption> {
+        let name = self.name(ExpectedSyntax::Option)?;
+        self.expect_symbol("=")?;
+        Ok(WithOption { name, value: self.option_value()? })
+    }
+
+    fn option_value(&mut self) -> ParseResult<OptionValue> {
         if !self.accept_symbol("{")? {
             return self.literal().map(OptionValue::Literal);
         }
-        let mut entries = Vec::new();
         if self.accept_symbol("}")? {
-            return Ok(OptionValue::Map(entries));
+            return Ok(OptionValue::Map(Vec::new()));
         }
-        loop {
-            if entries.len() == limits::OPTIONS_MAX {
-                return Err(self.error(format!("more than {} entries", limits::OPTIONS_MAX)));
-            }
-            let key = self.literal()?;
-            self.expect_symbol(":")?;
-            entries.push((key, self.literal()?));
-            if !self.accept_symbol(",")? {
-                self.expect_symbol("}")?;
-                return Ok(OptionValue::Map(entries));
-            }
-        }
+        let entries = self.separated(OPTIONS_MAX, "entries", |parser| {
+            let key = parser.literal()?;
+            parser.expect_symbol(":")?;
+            Ok((key, parser.literal()?))
+        })?;
+        self.expect_symbol("}")?;
+        Ok(OptionValue::Map(entries))
     }
 
     /// Parses an optional `USING` clause.
     pub(super) fn using(&mut self) -> ParseResult<UsingOptions> {
         let mut using = UsingOptions::default();
-        if !self.accept_keyword("USING")? {
-            return Ok(using);
-        }
-        loop {
+        let mut keyword = "USING";
+        while self.accept_keyword(keyword)? {
             self.using_option(&mut using)?;
-            if !self.accept_keyword("AND")? {
-                return Ok(using);
-            }
+            keyword = "AND";
         }
+        Ok(using)
     }
 
     fn using_option(&mut self, using: &mut UsingOptions) -> ParseResult<()> {
@@ -98,11 +84,7 @@ impl StatementParser<'_> {
             _ => return self.fail_only(ExpectedSyntax::UsingOption),
         };
         if twice {
-            return Err(crate::SyntaxError::at(
-                self.text,
-                start,
-                format!("{name} is specified more than once"),
-            ));
+            return Err(SyntaxError::at(self.text, start, format!("{name} is specified more than once")));
         }
         Ok(())
     }
@@ -155,31 +137,18 @@ impl StatementParser<'_> {
             TokenKind::Text(text) if text.len() == 36 => Uuid::parse_str(text).ok(),
             _ => None,
         };
-        match id {
-            Some(id) => {
-                self.advance()?;
-                Ok(id)
-            }
-            None => self.fail(ExpectedSyntax::Uuid),
-        }
+        let Some(id) = id else { return self.fail(ExpectedSyntax::Uuid) };
+        self.advance()?;
+        Ok(id)
     }
 
     /// Parses an optional `IF NOT EXISTS` and returns whether it was present.
     pub(super) fn if_not_exists(&mut self) -> ParseResult<bool> {
-        let found = self.accept_keyword("IF")?;
-        if found {
-            self.expect_keyword("NOT")?;
-            self.expect_keyword("EXISTS")?;
-        }
-        Ok(found)
+        self.accept_keywords("IF", &["NOT", "EXISTS"])
     }
 
     /// Parses an optional `IF EXISTS` and returns whether it was present.
     pub(super) fn if_exists(&mut self) -> ParseResult<bool> {
-        let found = self.accept_keyword("IF")?;
-        if found {
-            self.expect_keyword("EXISTS")?;
-        }
-        Ok(found)
+        self.accept_keywords("IF", &["EXISTS"])
     }
 }

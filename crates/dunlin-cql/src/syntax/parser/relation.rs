@@ -11,29 +11,13 @@ use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 impl StatementParser<'_> {
     /// Parses the relations after an already consumed `WHERE`.
     pub(super) fn relations(&mut self) -> ParseResult<Vec<Relation>> {
-        self.conjunction(Self::relation)
-    }
-
-    /// Parses conditions that are separated by `AND`.
-    pub(super) fn conjunction<T>(
-        &mut self,
-        condition: fn(&mut Self) -> ParseResult<T>,
-    ) -> ParseResult<Vec<T>> {
-        let mut conditions = vec![condition(self)?];
-        while self.accept_keyword("AND")? {
-            if conditions.len() == COLUMNS_MAX {
-                return Err(self.error(format!("more than {COLUMNS_MAX} conditions")));
-            }
-            conditions.push(condition(self)?);
-        }
-        Ok(conditions)
+        self.conjunction(COLUMNS_MAX, "conditions", Self::relation)
     }
 
     /// Parses one relation, which may be in parentheses.
     fn relation(&mut self) -> ParseResult<Relation> {
         let mut open = 0usize;
-        while self.current.kind == TokenKind::Symbol("(") {
-            self.advance()?;
+        while self.accept_unlisted_symbol("(")? {
             open += 1;
         }
         let relation = if self.accept_unlisted_keyword("TOKEN")? {
@@ -57,8 +41,7 @@ impl StatementParser<'_> {
             return Err(self.unsupported("custom index expressions"));
         }
         let name = self.name(ExpectedSyntax::Column)?;
-        let predicate = if self.current.kind == TokenKind::Symbol("[") {
-            self.advance()?;
+        let predicate = if self.accept_unlisted_symbol("[")? {
             let key = self.term()?;
             self.expect_symbol("]")?;
             match self.comparison()? {
@@ -92,8 +75,8 @@ impl StatementParser<'_> {
         self.expect_keyword("IN")?;
         let values = self.bindable(|parser| {
             parser.expect_symbol("(")?;
-            if parser.current.kind == TokenKind::Symbol(")") {
-                return parser.advance().map(|_| Vec::new());
+            if parser.accept_unlisted_symbol(")")? {
+                return Ok(Vec::new());
             }
             parser.list(KEYS_PER_STATEMENT_MAX, "keys", value)
         });

@@ -56,9 +56,7 @@ impl StatementParser<'_> {
             return Ok(None);
         }
         let role = self.role()?;
-        if self.is_unlisted_keyword("NORECURSIVE") {
-            self.advance()?;
-        }
+        self.accept_unlisted_keyword("NORECURSIVE")?;
         Ok(Some(role))
     }
 
@@ -79,16 +77,13 @@ impl StatementParser<'_> {
                 break;
             }
         }
-        if self.is_unlisted_keyword("PERMISSION") || self.is_unlisted_keyword("PERMISSIONS") {
-            self.advance()?;
-        }
+        self.advance_if(self.is_unlisted_keyword("PERMISSION") || self.is_unlisted_keyword("PERMISSIONS"))?;
         Ok(permissions)
     }
 
     fn fail_expected_permission<T>(&mut self) -> ParseResult<T> {
-        let next = self.lexer.clone().next_token().map(|token| token.kind);
-        match next {
-            Ok(TokenKind::Word(word)) if ["TO", "FROM"].iter().any(|to| word.eq_ignore_ascii_case(to)) => {
+        match self.peek() {
+            TokenKind::Word(word) if ["TO", "FROM"].iter().any(|to| word.eq_ignore_ascii_case(to)) => {
                 let message = "granting a role to another role is not supported: use GRANT permissions ON a keyspace \
                      or table TO each role";
                 Err(self.error(message))
@@ -98,8 +93,7 @@ impl StatementParser<'_> {
     }
 
     fn scope(&mut self) -> ParseResult<Scope> {
-        if self.accept_keyword("ALL")? {
-            self.expect_keyword("KEYSPACES")?;
+        if self.accept_keywords("ALL", &["KEYSPACES"])? {
             return Ok(Scope::AllKeyspaces);
         }
         if self.accept_keyword("KEYSPACE")? {

@@ -7,7 +7,7 @@ use crate::syntax::lexer::TokenKind;
 use crate::syntax::name::TableName;
 use crate::syntax::statement::{
     ColumnDeclaration, CreateIndex, CreateTable, CreateType, FieldDeclaration, IndexColumnDeclaration,
-    PrimaryKey, SchemaStatement, Statement, TableAlteration, TypeAlteration, WithOption,
+    PrimaryKey, SchemaStatement, Statement, TableAlteration, TypeAlteration,
 };
 use dunlin_types::schema::{IndexTarget, SortOrder};
 
@@ -23,6 +23,14 @@ const UNSUPPORTED_OBJECTS: [(&str, &str); 6] = [
 
 /// The unsupported kinds of object that `DROP ... IF EXISTS` accepts.
 const DROPPABLE_OBJECTS: [&str; 3] = ["MATERIALIZED VIEW", "FUNCTION", "AGGREGATE"];
+
+/// The keywords that select which part of a collection is indexed.
+const TARGETS: [(&str, IndexTarget); 4] = [
+    ("KEYS", IndexTarget::Keys),
+    ("VALUES", IndexTarget::Values),
+    ("ENTRIES", IndexTarget::Entries),
+    ("FULL", IndexTarget::Full),
+];
 
 /// Kind of object that can be created, altered and dropped.
 enum ObjectKind {
@@ -171,16 +179,13 @@ impl StatementParser<'_> {
 
     /// Parses a column definition, a `PRIMARY KEY` clause, or the empty item after a stray comma.
     fn table_item(&mut self, create: &mut CreateTable) -> ParseResult<()> {
-        if self.accept_keyword("PRIMARY")? {
-            self.expect_keyword("KEY")?;
+        if self.accept_keywords("PRIMARY", &["KEY"])? {
             create.primary_keys.push(self.primary_key()?);
         } else if create.columns.is_empty() || !matches!(self.current.kind, TokenKind::Symbol("," | ")")) {
             let column = self.column_definition()?;
-            if self.accept_keyword("PRIMARY")? {
-                self.expect_keyword("KEY")?;
-                create
-                    .primary_keys
-                    .push(PrimaryKey { partition: vec![column.name.clone()], clustering: Vec::new() });
+            if self.accept_keywords("PRIMARY", &["KEY"])? {
+                let partition = vec![column.name.clone()];
+                create.primary_keys.push(PrimaryKey { partition, clustering: Vec::new() });
             }
             create.columns.push(column);
         }
@@ -191,19 +196,15 @@ impl StatementParser<'_> {
         if create.options.len() == OPTIONS_MAX {
             return Err(self.error(format!("more than {OPTIONS_MAX} options")));
         }
-        if self.is_unlisted_keyword("COMPACT") {
-            return Err(self.unsupported("COMPACT STORAGE tables"));
-        }
-        if create.clustering_order.len() < COLUMNS_MAX && self.accept_keyword("CLUSTERING")? {
-            self.expect_keyword("ORDER")?;
-            self.expect_keyword("BY")?;
+        self.reject_keyword("COMPACT", "COMPACT STORAGE tables")?;
+        if create.clustering_order.len() < COLUMNS_MAX
+            && self.accept_keywords("CLUSTERING", &["ORDER", "BY"])?
+        {
             self.expect_symbol("(")?;
             create.clustering_order.extend(self.list(COLUMNS_MAX, "columns", Self::clustering_order)?);
             return Ok(());
         }
-        let name = self.name(ExpectedSyntax::Option)?;
-        self.expect_symbol("=")?;
-        create.options.push(WithOption { name, value: self.option_value()? });
+        create.options.push(self.with_option()?);
         Ok(())
     }
 
@@ -220,9 +221,7 @@ impl StatementParser<'_> {
         let name = self.name(ExpectedSyntax::Column)?;
         let type_name = self.type_name()?;
         let is_static = self.accept_keyword("STATIC")?;
-        if self.is_unlisted_keyword("MASKED") {
-            return Err(self.unsupported("masked columns"));
-        }
+        self.reject_keyword("MASKED", "masked columns")?;
         Ok(ColumnDeclaration { name, type_name, is_static })
     }
 
@@ -259,11 +258,10 @@ impl StatementParser<'_> {
 
     /// Parses `(a, b)` or `((a, b), c)`.
     fn primary_key(&mut self) -> ParseResult<PrimaryKey> {
-        let name = |parser: &mut Self| parser.name(ExpectedSyntax::Column);
         self.expect_symbol("(")?;
-        let partition = self.one_or_list(name)?;
+        let partition = self.one_or_list(|parser| parser.name(ExpectedSyntax::Column))?;
         if self.accept_symbol(",")? {
-            return Ok(PrimaryKey { partition, clustering: self.list(COLUMNS_MAX, "columns", name)? });
+            return Ok(PrimaryKey { partition, clustering: self.column_list()? });
         }
         self.expect_symbol(")")?;
         Ok(PrimaryKey { partition, clustering: Vec::new() })
@@ -294,43 +292,25 @@ impl StatementParser<'_> {
             }
             let if_exists = self.if_exists()?;
             let columns = self.one_or_list(|parser| parser.name(ExpectedSyntax::Column))?;
-            if self.is_unlisted_keyword("USING") {
-                return Err(self.unsupported("column drops with USING TIMESTAMP"));
-            }
+            self.reject_keyword("USING", "column drops with USING TIMESTAMP")?;
             return Ok(TableAlteration::Drop { if_exists, columns });
         }
         if self.accept_keyword("RENAME")? {
             return Ok(TableAlteration::Rename { if_exists: self.if_exists()?, columns: self.renames()? });
         }
-        if self.is_unlisted_keyword("ALTER") {
-            return Err(self.unsupported("changes to the type or mask of a column"));
-        }
+        self.reject_keyword("ALTER", "changes to the type or mask of a column")?;
         self.expect_keyword("WITH")?;
         self.with_options().map(TableAlteration::Options)
     }
 
     fn renames(&mut self) -> ParseResult<Vec<(String, String)>> {
-        let mut renames = Vec::new();
-        while renames.len() < OPTIONS_MAX {
-            let from = self.name(ExpectedSyntax::Column)?;
-            self.expect_keyword("TO")?;
-            renames.push((from, self.name(ExpectedSyntax::Column)?));
-            if !self.accept_keyword("AND")? {
-                return Ok(renames);
-            }
-        }
-        Err(self.error(format!("more than {OPTIONS_MAX} columns to rename")))
+        self.conjunction(OPTIONS_MAX, "columns to rename", |parser| {
+            let from = parser.name(ExpectedSyntax::Column)?;
+            parser.expect_keyword("TO")?;
+            Ok((from, parser.name(ExpectedSyntax::Column)?))
+        })
     }
-}
 
-const TARGETS: [(&str, IndexTarget); 4] = [
-    ("KEYS", IndexTarget::Keys),
-    ("VALUES", IndexTarget::Values),
-    ("ENTRIES", IndexTarget::Entries),
-    ("FULL", IndexTarget::Full),
-];
-
-impl StatementParser<'_> {
     /// Parses the statement after its `CREATE`.
     pub(super) fn create_index(&mut self) -> ParseResult<CreateIndex> {
         let is_custom = self.accept_keyword("CUSTOM")?;

@@ -1,7 +1,8 @@
 //! Parsing of session and informational statements: `USE`, `CONSISTENCY`, `DESCRIBE`, `EXPLAIN` and others.
+//! The commands of the shell are recognised here too.
 
 use super::{ParseResult, StatementParser};
-use crate::limits::PAGE_ROWS_MAX;
+use crate::limits::{OPTIONS_MAX, PAGE_ROWS_MAX};
 use crate::syntax::error::ExpectedSyntax;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::statement::{DescribeStatement, SessionStatement, Statement};
@@ -101,10 +102,7 @@ impl StatementParser<'_> {
             DescribeStatement::Tables
         } else if self.accept_keyword("CLUSTER")? {
             DescribeStatement::Cluster
-        } else if self.accept_keyword("SCHEMA")? {
-            DescribeStatement::Schema
-        } else if self.accept_keyword("FULL")? {
-            self.expect_keyword("SCHEMA")?;
+        } else if self.accept_keyword("SCHEMA")? || self.accept_keywords("FULL", &["SCHEMA"])? {
             DescribeStatement::Schema
         } else if self.is_keyword("KEYSPACE")
             || self.is_unlisted_keyword("ONLY") && matches!(self.peek(), TokenKind::Word(_))
@@ -139,5 +137,71 @@ impl StatementParser<'_> {
         };
         self.reject_keyword("WITH", "descriptions WITH INTERNALS")?;
         Ok(Statement::Describe(what))
+    }
+
+    /// Parses a shell-only command, starting at its keyword. Always fails, so that the server rejects it with a
+    /// clear message; the arguments are parsed only to collect completions.
+    pub(super) fn shell_command(&mut self, word: &str) -> ParseResult<Statement> {
+        let rejection =
+            self.error(format!("{word} is a shell command (dunlin shell) and cannot be sent to the server"));
+        if self.completing {
+            self.advance()?;
+            match word {
+                "COPY" => self.copy()?,
+                "SOURCE" => self.file()?,
+                "EXPAND" => {
+                    let _ = self.accept_keyword("ON")? || self.accept_keyword("OFF")?;
+                }
+                _ => {}
+            }
+        }
+        Err(rejection)
+    }
+
+    /// Parses the arguments of `COPY`: `t [(k, v)] FROM|TO 'file' [WITH option = value AND ...]`.
+    fn copy(&mut self) -> ParseResult<()> {
+        self.table()?;
+        if self.accept_symbol("(")? {
+            self.column_list()?;
+        }
+        let stream = if self.accept_keyword("FROM")? {
+            "STDIN"
+        } else {
+            self.expect_keyword("TO")?;
+            "STDOUT"
+        };
+        if !self.accept_keyword(stream)? {
+            self.file()?;
+        }
+        if !self.accept_keyword("WITH")? {
+            return Ok(());
+        }
+        for _ in 0..OPTIONS_MAX {
+            let name = self.name(ExpectedSyntax::CopyOption)?;
+            self.expect_symbol("=")?;
+            match name.as_str() {
+                "rejects" => self.file()?,
+                "header" => {
+                    let _ = self.accept_keyword("TRUE")?
+                        || self.accept_keyword("FALSE")?
+                        || self.literal().is_ok();
+                }
+                _ => {
+                    self.literal()?;
+                }
+            }
+            if !self.accept_keyword("AND")? {
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+
+    fn file(&mut self) -> ParseResult<()> {
+        self.record_expected(ExpectedSyntax::File);
+        match self.current.kind {
+            TokenKind::Text(_) => self.advance().map(|_| ()),
+            _ => self.fail(ExpectedSyntax::File),
+        }
     }
 }

@@ -46,10 +46,9 @@ impl StatementParser<'_> {
     /// Parses an item of a `SELECT` clause.
     pub(super) fn selector(&mut self) -> ParseResult<Selector> {
         let term = self.selectable()?;
-        if !self.is_unlisted_keyword("AS") {
+        if !self.accept_unlisted_keyword("AS")? {
             return Ok(Selector { term, alias: None });
         }
-        self.advance()?;
         Ok(Selector { term, alias: Some(self.name(ExpectedSyntax::Column)?) })
     }
 
@@ -199,8 +198,7 @@ impl StatementParser<'_> {
     fn column_or_call(&mut self, position: TermPosition) -> ParseResult<Term> {
         let start = self.current.start;
         let mut name = self.column_or_function_name()?;
-        if self.current.kind == TokenKind::Symbol(".") {
-            self.advance()?;
+        if self.accept_unlisted_symbol(".")? {
             let member = self.column_or_function_name()?;
             if self.current.kind != TokenKind::Symbol("(") && position.allows_columns {
                 return Ok(Term::Field(Box::new(Term::Column(name)), member));
