@@ -211,17 +211,13 @@ impl ClientListener {
         services.stats.connections.fetch_add(1, Ordering::AcqRel);
         // Created outside the task, so that the count is restored even if the task is dropped before it runs.
         let guard = OpenConnectionGuard { services: Arc::clone(&services) };
-        let setup = ConnectionSetup {
-            protocol: self.protocol.clone(),
-            peer,
-            receiving: Arc::clone(&self.receiving),
-            drain,
-        };
-        let tls = self.tls.clone();
         let runtime = Arc::clone(services.runtime());
+        let receiving = Arc::clone(&self.receiving);
+        let setup = ConnectionSetup { services, protocol: self.protocol.clone(), peer, receiving, drain };
+        let tls = self.tls.clone();
         let task = async move {
             let _open = guard;
-            match serve_connection(stream, peer, services, tls, setup).await {
+            match setup.serve(stream, tls).await {
                 Ok(None) => {}
                 Ok(Some(foreign)) => {
                     debug!(%peer, protocol = foreign.name(), "client uses an unsupported protocol");
@@ -245,8 +241,9 @@ fn reject_connection(stream: TcpStream, message: &[u8]) {
     let _ = stream.into_std().and_then(|mut socket| socket.write(message));
 }
 
-/// Parameters for serving a connection once its stream is established.
+/// Everything but the stream that is needed to serve a connection.
 struct ConnectionSetup {
+    services: Arc<ClientServices>,
     protocol: Protocol,
     peer: SocketAddr,
     receiving: Arc<ReceiveBudget>,
@@ -254,13 +251,24 @@ struct ConnectionSetup {
 }
 
 impl ConnectionSetup {
-    async fn run(
+    async fn serve(
         self,
-        stream: impl ClientStream,
-        services: Arc<ClientServices>,
-        is_tls: bool,
+        stream: std::net::TcpStream,
+        tls: Option<Arc<ListenerTls>>,
     ) -> io::Result<Option<ForeignProtocol>> {
-        let ConnectionSetup { protocol, peer, receiving, drain } = self;
+        let stream = TcpStream::from_std(stream)?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = tls else { return self.run(stream, false).await };
+        // Boxed, so that the future of a plaintext connection does not reserve space for TLS state.
+        let accepted = boxed(accept_tls(stream, self.peer, &self.services, tls)).await?;
+        match accepted {
+            Some(stream) => boxed(self.run(stream, true)).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn run(self, stream: impl ClientStream, is_tls: bool) -> io::Result<Option<ForeignProtocol>> {
+        let ConnectionSetup { services, protocol, peer, receiving, drain } = self;
         let all = Arc::clone(&services);
         let enter = |protocol, client| all.connected.register(peer.ip(), protocol, is_tls, client);
         match protocol {
@@ -275,25 +283,6 @@ impl ConnectionSetup {
                 boxed(connection.run(drained(drain))).await.map(|()| None)
             }
         }
-    }
-}
-
-async fn serve_connection(
-    stream: std::net::TcpStream,
-    peer: SocketAddr,
-    services: Arc<ClientServices>,
-    tls: Option<Arc<ListenerTls>>,
-    setup: ConnectionSetup,
-) -> io::Result<Option<ForeignProtocol>> {
-    let stream = TcpStream::from_std(stream)?;
-    stream.set_nodelay(true)?;
-    let Some(tls) = tls else {
-        return setup.run(stream, services, false).await;
-    };
-    // Boxed, so that the future of a plaintext connection does not reserve space for TLS state.
-    match boxed(accept_tls(stream, peer, &services, tls)).await? {
-        Some(stream) => boxed(setup.run(stream, services, true)).await,
-        None => Ok(None),
     }
 }
 
