@@ -10,7 +10,6 @@ use dunlin_query::{ClientServices, PlannedStatement, QueryError, execute};
 use dunlin_types::runtime::blocking;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -42,16 +41,6 @@ impl TextSession {
             ..SessionState::default()
         };
         TextSession { services, state, login: None, number, client: Arc::default(), ended: false }
-    }
-
-    /// Returns the session's settings, such as keyspace and consistency level.
-    pub fn state(&self) -> &SessionState {
-        &self.state
-    }
-
-    /// Returns the state shared with the node's other sessions.
-    pub fn services(&self) -> &Arc<ClientServices> {
-        &self.services
     }
 
     /// Returns the identity and statistics of the session's client.

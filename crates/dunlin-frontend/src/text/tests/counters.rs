@@ -5,8 +5,8 @@ use crate::text::TextSession;
 
 const REQUEST: &str = "USING REQUEST '00000000-0000-4000-8000-000000000001'";
 
-async fn start() -> TextSession {
-    let mut session = TextSession::new(TestNode::start().await.services);
+async fn start(node: &TestNode) -> TextSession {
+    let mut session = TextSession::new(node.services.clone());
     let create = "CREATE TABLE t (k int, c int, s counter STATIC, n counter, m counter, PRIMARY KEY (k, c))";
     assert_eq!(execute(&mut session, create).await, "");
     session
@@ -26,7 +26,7 @@ async fn execute(session: &mut TextSession, statement: &str) -> String {
 /// Runs each statement, and compares its rows or error, or else the selected items afterwards.
 fn check(items: &str, steps: &[(&str, &str)]) {
     run(async {
-        let session = &mut start().await;
+        let session = &mut start(&TestNode::start().await).await;
         for (statement, expected) in steps {
             let mut found = execute(session, statement).await;
             if found.is_empty() {
@@ -183,8 +183,9 @@ fn serial_reads_take_every_clause() {
 #[test]
 fn serial_read_of_several_slices_sees_no_part_of_a_batch() {
     run(async {
-        let reader = &mut start().await;
-        let writer = &mut TextSession::new(reader.services().clone());
+        let node = TestNode::start().await;
+        let reader = &mut start(&node).await;
+        let writer = &mut TextSession::new(node.services.clone());
         for rows in [0..400, 400..800, 800..1200] {
             let rows = Vec::from_iter(rows.map(|c| c.to_string())).join(", ");
             let fill = format!("UPDATE t USING TIMEOUT 60s SET n += 1 WHERE k = 1 AND c IN ({rows})");
