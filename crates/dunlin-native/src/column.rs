@@ -1,9 +1,9 @@
 //! Columns of results and of bind markers, and their types (section 4.2.5.2 of the native protocol
 //! specification).
 
-use crate::column_type::put_type;
 use crate::frame::ProtocolVersion;
-use crate::wire::{put_int, put_short, put_string};
+use crate::wire::{put_int, put_short, put_short_count, put_string};
+use bytes::Bytes;
 
 pub use dunlin_types::schema::ColumnType;
 
@@ -14,13 +14,6 @@ pub struct Column {
     pub name: String,
     /// Column type.
     pub column_type: ColumnType,
-}
-
-impl Column {
-    /// Creates a column.
-    pub fn new(name: impl Into<String>, column_type: ColumnType) -> Column {
-        Column { name: name.into(), column_type }
-    }
 }
 
 /// Column metadata of a result or of a statement's bind markers. All columns belong to one table.
@@ -40,6 +33,17 @@ const MORE_PAGES: i32 = 0x02;
 const NO_METADATA: i32 = 0x04;
 
 impl ColumnSpecs {
+    /// Creates the metadata from the name and type of each column.
+    pub fn new<N: Into<String>>(
+        keyspace: &str,
+        table: &str,
+        columns: impl IntoIterator<Item = (N, ColumnType)>,
+    ) -> ColumnSpecs {
+        let columns =
+            columns.into_iter().map(|(name, column_type)| Column { name: name.into(), column_type });
+        ColumnSpecs { keyspace: keyspace.to_owned(), table: table.to_owned(), columns: columns.collect() }
+    }
+
     /// Appends the `<metadata>` of a `Rows` result. `page` is the paging state of the next page.
     pub(crate) fn put(&self, out: &mut Vec<u8>, page: Option<&[u8]>, version: ProtocolVersion) {
         put_int(out, self.global_table_flag() | if page.is_some() { MORE_PAGES } else { 0 });
@@ -89,5 +93,116 @@ impl ColumnSpecs {
             put_string(out, &column.name);
             put_type(out, &column.column_type, version);
         }
+    }
+}
+
+/// Id of the types that are identified by the name of Cassandra's Java class.
+const CUSTOM: u16 = 0;
+/// Package of those classes.
+const PACKAGE: &str = "org.apache.cassandra.db.marshal";
+
+/// Returns the id of a type in protocol version 4, and the simple name of its class.
+fn id_and_class(ty: &ColumnType) -> (u16, &'static str) {
+    match ty {
+        ColumnType::Ascii => (0x01, "AsciiType"),
+        ColumnType::Bigint => (0x02, "LongType"),
+        ColumnType::Blob => (0x03, "BytesType"),
+        ColumnType::Boolean => (0x04, "BooleanType"),
+        ColumnType::Counter => (0x05, "CounterColumnType"),
+        ColumnType::Decimal => (0x06, "DecimalType"),
+        ColumnType::Double => (0x07, "DoubleType"),
+        ColumnType::Float => (0x08, "FloatType"),
+        ColumnType::Int => (0x09, "Int32Type"),
+        ColumnType::Timestamp => (0x0b, "TimestampType"),
+        ColumnType::Uuid => (0x0c, "UUIDType"),
+        ColumnType::Text => (0x0d, "UTF8Type"),
+        ColumnType::Varint => (0x0e, "IntegerType"),
+        ColumnType::Timeuuid => (0x0f, "TimeUUIDType"),
+        ColumnType::Inet => (0x10, "InetAddressType"),
+        ColumnType::Date => (0x11, "SimpleDateType"),
+        ColumnType::Time => (0x12, "TimeType"),
+        ColumnType::Smallint => (0x13, "ShortType"),
+        ColumnType::Tinyint => (0x14, "ByteType"),
+        ColumnType::List(_) => (0x20, "ListType"),
+        ColumnType::Map(_) => (0x21, "MapType"),
+        ColumnType::Set(_) => (0x22, "SetType"),
+        ColumnType::User(_) => (0x30, "UserType"),
+        ColumnType::Tuple(_) => (0x31, "TupleType"),
+        ColumnType::Duration => (CUSTOM, "DurationType"),
+        ColumnType::Vector(_) => (CUSTOM, "VectorType"),
+    }
+}
+
+/// Returns the class of a type with its parameters, as Cassandra prints it and drivers parse it.
+fn class_name(ty: &ColumnType) -> String {
+    let hex = |name: &str| format!("{:x}", Bytes::copy_from_slice(name.as_bytes()));
+    let class = format!("{PACKAGE}.{}", id_and_class(ty).1);
+    match ty {
+        ColumnType::Vector(vector) => {
+            let (element, dimension) = &**vector;
+            match element {
+                ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::User(_) => {
+                    format!("{class}({PACKAGE}.FrozenType({}) , {dimension})", class_name(element))
+                }
+                _ => format!("{class}({} , {dimension})", class_name(element)),
+            }
+        }
+        ColumnType::User(def) => {
+            let fields =
+                def.fields.iter().map(|field| format!("{}:{}", hex(&field.name), class_name(&field.ty)));
+            format!("{class}({},{},{})", def.keyspace, hex(&def.name), fields.collect::<Vec<_>>().join(","))
+        }
+        _ if ty.is_scalar() => class,
+        _ => format!("{class}({})", ty.children().map(class_name).collect::<Vec<_>>().join(",")),
+    }
+}
+
+/// Appends a type as an `[option]`.
+fn put_type(out: &mut Vec<u8>, ty: &ColumnType, version: ProtocolVersion) {
+    let is_since_v4 =
+        matches!(ty, ColumnType::Date | ColumnType::Time | ColumnType::Smallint | ColumnType::Tinyint);
+    let id = if is_since_v4 && version == ProtocolVersion::V3 { CUSTOM } else { id_and_class(ty).0 };
+    put_short(out, id);
+    match ty {
+        _ if id == CUSTOM => put_string(out, &class_name(ty)),
+        ColumnType::User(def) => {
+            put_string(out, &def.keyspace);
+            put_string(out, &def.name);
+            put_short_count(out, def.fields.len());
+            for field in &def.fields {
+                put_string(out, &field.name);
+                put_type(out, &field.ty, version);
+            }
+        }
+        ColumnType::Tuple(fields) => {
+            put_short_count(out, fields.len());
+            fields.iter().for_each(|field| put_type(out, field, version));
+        }
+        _ => ty.children().for_each(|child| put_type(out, child, version)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_types::schema::{FieldDef, UserType};
+    use std::sync::Arc;
+
+    #[test]
+    fn user_types_and_vectors_are_encoded_as_by_cassandra() {
+        let encoded = |ty: &ColumnType| {
+            let mut out = Vec::new();
+            put_type(&mut out, ty, ProtocolVersion::V4);
+            out.escape_ascii().to_string().replace(PACKAGE, "")
+        };
+        let vector = |element| encoded(&ColumnType::Vector(Arc::new((element, 2))));
+        let fields = vec![FieldDef { name: "a".into(), ty: ColumnType::Int, is_multi_cell: false }];
+        let user = ColumnType::User(Arc::new(UserType { keyspace: "app".into(), name: "z".into(), fields }));
+        assert_eq!(encoded(&user), r"\x000\x00\x03app\x00\x01z\x00\x01\x00\x01a\x00\t");
+        assert_eq!(vector(ColumnType::Float), r"\x00\x00\x00Y.VectorType(.FloatType , 2)");
+        assert_eq!(
+            vector(user),
+            r"\x00\x00\x00\xb9.VectorType(.FrozenType(.UserType(app,7a,61:.Int32Type)) , 2)"
+        );
     }
 }

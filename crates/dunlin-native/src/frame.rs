@@ -143,11 +143,11 @@ pub fn take(
     if *format.negotiated.get_or_insert(version) != version {
         return Err(NativeFrameError::VersionChanged);
     }
-    let Some(header) = input.get(..HEADER_BYTES) else { return Ok(None) };
-    let [_, flags, high, low, opcode, length @ ..] = header else { return Ok(None) };
-    let stream = i16::from_be_bytes([*high, *low]);
-    let (flags, opcode) = (*flags, *opcode);
-    let length = length.iter().fold(0usize, |length, byte| length << 8 | usize::from(*byte));
+    let Some(&[_, flags, high, low, opcode, length @ ..]) = input.first_chunk::<HEADER_BYTES>() else {
+        return Ok(None);
+    };
+    let stream = i16::from_be_bytes([high, low]);
+    let length = u32::from_be_bytes(length) as usize;
     if length > bytes_max {
         return Err(NativeFrameError::TooLong { length, max: bytes_max, stream });
     }
@@ -179,13 +179,8 @@ pub fn put(
     }
     let length = out.len() - body;
     let [high, low] = stream.to_be_bytes();
-    out[start..start + 5].copy_from_slice(&[
-        format.version().number() | RESPONSE_BIT,
-        flags,
-        high,
-        low,
-        opcode,
-    ]);
+    let version = format.version().number() | RESPONSE_BIT;
+    out[start..start + 5].copy_from_slice(&[version, flags, high, low, opcode]);
     let length = u32::try_from(length).expect("the response length fits in a u32");
     out[start + 5..start + HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
 }

@@ -5,7 +5,6 @@
 //! [`response`].
 
 pub mod column;
-mod column_type;
 pub mod compression;
 pub mod frame;
 pub mod request;
@@ -15,5 +14,5 @@ pub mod wire;
 pub use column::{Column, ColumnSpecs, ColumnType};
 pub use compression::FrameCompression;
 pub use frame::{FrameFormat, NativeFrame, NativeFrameError, ProtocolVersion};
-pub use request::{NativeRequest, RequestError};
+pub use request::NativeRequest;
 pub use response::NativeResponse;

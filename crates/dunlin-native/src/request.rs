@@ -1,14 +1,11 @@
 //! Native protocol requests (section 4.1).
 
-use crate::frame::ProtocolVersion;
-use crate::frame::{FrameFormat, NativeFrame, flags};
-use crate::wire::{BodyReader, Malformed, WireValue};
+use crate::frame::{FrameFormat, NativeFrame, ProtocolVersion, flags};
+use crate::response::NativeError;
+use crate::wire::{BodyReader, Malformed, WireValue, consistency_code};
 use bytes::Bytes;
 use dunlin_types::Consistency;
 use dunlin_types::mutation::BatchKind;
-
-/// The statements of one batch. Their 16-bit count field limits them to 65,535.
-type BatchStatements = Vec<BatchStatement>;
 
 /// Maximum number of values in all statements of a batch. Limits memory use: a null takes four bytes on the
 /// wire, less if compressed, and ten times as much once decoded.
@@ -23,26 +20,19 @@ pub enum NativeRequest {
     AuthResponse(Option<Bytes>),
     /// `OPTIONS`: requests the supported `STARTUP` options. Drivers also use it as a heartbeat.
     Options,
-    /// `QUERY`: executes a statement given as text.
+    /// `QUERY` or `EXECUTE`: executes a statement that is given as text, or was prepared.
     Query {
-        /// Statement text.
-        text: String,
-        /// Consistency level, bound values and paging options.
+        /// The statement and its bound values.
+        statement: RequestStatement,
+        /// Consistency level and paging options.
         parameters: Parameters,
     },
     /// `PREPARE`: prepares a statement.
     Prepare(String),
-    /// `EXECUTE`: executes a prepared statement.
-    Execute {
-        /// Id of the prepared statement.
-        id: Bytes,
-        /// Consistency level, bound values and paging options.
-        parameters: Parameters,
-    },
     /// `BATCH`: executes several writes.
     Batch {
-        /// The write statements.
-        statements: BatchStatements,
+        /// The write statements. Their 16-bit count field limits them to 65,535.
+        statements: Vec<RequestStatement>,
         /// Logged, unlogged or counter batch.
         kind: BatchKind,
         /// Consistency level and timestamp for all statements.
@@ -52,18 +42,18 @@ pub enum NativeRequest {
     Register(Vec<String>),
 }
 
-/// A statement of a batch.
+/// A statement to execute, alone or in a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BatchStatement {
+pub struct RequestStatement {
     /// Statement text or prepared statement id.
-    pub query: BatchQuery,
+    pub query: QueryOrId,
     /// Values for the statement's bind markers.
     pub values: Vec<WireValue>,
 }
 
-/// A statement in a batch, given as text or as a prepared statement id.
+/// A statement given as text or as a prepared statement id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BatchQuery {
+pub enum QueryOrId {
     /// Statement text.
     Text(String),
     /// Id of a prepared statement.
@@ -77,9 +67,7 @@ pub struct Parameters {
     pub consistency: Consistency,
     /// Serial consistency level, for a conditional statement. Drivers may send any level with other statements.
     pub serial: Option<Consistency>,
-    /// Values for the bind markers.
-    pub values: Vec<WireValue>,
-    /// One name per value, or empty if the values are positional.
+    /// One name per bound value, or empty if the values are positional.
     pub names: Vec<String>,
     /// Maximum rows per page; `None` disables paging.
     pub page_size: Option<u32>,
@@ -102,24 +90,8 @@ pub struct DecodedRequest {
     pub bytes: usize,
 }
 
-/// An error in a single request. The connection stays open.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RequestError {
-    /// The request violates the protocol.
-    #[error("{0}")]
-    Protocol(String),
-    /// The request is well-formed but not supported by this server.
-    #[error("{0}")]
-    Invalid(String),
-}
-
-impl From<Malformed> for RequestError {
-    fn from(error: Malformed) -> RequestError {
-        RequestError::Protocol(error.to_string())
-    }
-}
-
-type RequestResult<T> = Result<T, RequestError>;
+/// An error here concerns a single request, and the connection stays open.
+type RequestResult<T> = Result<T, NativeError>;
 
 /// Opcodes of request messages.
 #[allow(missing_docs, reason = "named as in section 2.4")]
@@ -146,65 +118,17 @@ impl DecodedRequest {
             (0, _) => frame.body,
             (_, Some(algorithm)) => algorithm.decompress(&frame.body, bytes_max)?,
             (_, None) => {
-                let message = "the frame is compressed, but STARTUP chose no compression";
-                return Err(RequestError::Protocol(message.to_owned()));
+                return Err(NativeError::protocol(
+                    "the frame is compressed, but STARTUP chose no compression",
+                ));
             }
         };
         let bytes = body.len();
-        let mut reader = BodyReader::new(body);
-        let payload =
-            if frame.flags & flags::PAYLOAD != 0 { reader.bytes_map("payload")? } else { Vec::new() };
-        let mut request = NativeRequest::read(frame.opcode, &mut reader)?;
-        if let NativeRequest::Query { parameters, .. }
-        | NativeRequest::Execute { parameters, .. }
-        | NativeRequest::Batch { parameters, .. } = &mut request
-        {
-            parameters.payload = payload;
-        }
-        if format.version() == ProtocolVersion::V3 {
-            request.unset_to_null();
-        }
+        let mut body = BodyReader::new(body);
+        let payload = if frame.flags & flags::PAYLOAD != 0 { body.bytes_map("payload")? } else { Vec::new() };
+        let parameters = Parameters { payload, ..Parameters::default() };
+        let request = RequestDecoder { body, version: format.version(), parameters }.request(frame.opcode)?;
         Ok(DecodedRequest { request, tracing: frame.flags & flags::TRACING != 0, bytes })
-    }
-}
-
-impl NativeRequest {
-    /// Replaces unset values with nulls: in version 3, every negative length means null.
-    fn unset_to_null(&mut self) {
-        let replace = |values: &mut [WireValue]| {
-            for value in values.iter_mut().filter(|value| **value == WireValue::Unset) {
-                *value = WireValue::Null;
-            }
-        };
-        match self {
-            NativeRequest::Query { parameters, .. } | NativeRequest::Execute { parameters, .. } => {
-                replace(&mut parameters.values);
-            }
-            NativeRequest::Batch { statements, .. } => {
-                statements.iter_mut().for_each(|statement| replace(&mut statement.values));
-            }
-            _ => {}
-        }
-    }
-
-    fn read(code: u8, reader: &mut BodyReader) -> RequestResult<NativeRequest> {
-        Ok(match code {
-            opcode::STARTUP => NativeRequest::Startup(reader.string_map("options")?),
-            opcode::AUTH_RESPONSE => NativeRequest::AuthResponse(reader.bytes("token")?),
-            opcode::OPTIONS => NativeRequest::Options,
-            opcode::QUERY => NativeRequest::Query {
-                text: reader.long_string("statement")?,
-                parameters: Parameters::read(reader)?,
-            },
-            opcode::PREPARE => NativeRequest::Prepare(reader.long_string("statement")?),
-            opcode::EXECUTE => NativeRequest::Execute {
-                id: reader.short_bytes("id")?,
-                parameters: Parameters::read(reader)?,
-            },
-            opcode::BATCH => read_batch(reader)?,
-            opcode::REGISTER => NativeRequest::Register(reader.string_list("events")?),
-            other => return Err(RequestError::Protocol(format!("unknown request opcode {other:#04x}"))),
-        })
     }
 }
 
@@ -218,75 +142,107 @@ mod query {
     pub const NAMES: u8 = 0x40;
 }
 
-impl Parameters {
-    fn read(reader: &mut BodyReader) -> RequestResult<Parameters> {
-        let level = reader.short("consistency")?;
-        let flags = reader.byte("flags")?;
+/// Decoder of the message that follows the custom payload in a frame's body.
+struct RequestDecoder {
+    body: BodyReader,
+    version: ProtocolVersion,
+    /// The parameters that have been read so far.
+    parameters: Parameters,
+}
+
+impl RequestDecoder {
+    fn request(mut self, code: u8) -> RequestResult<NativeRequest> {
+        Ok(match code {
+            opcode::STARTUP => NativeRequest::Startup(self.body.string_map("options")?),
+            opcode::AUTH_RESPONSE => NativeRequest::AuthResponse(self.body.bytes("token")?),
+            opcode::OPTIONS => NativeRequest::Options,
+            opcode::QUERY | opcode::EXECUTE => self.query(code == opcode::EXECUTE)?,
+            opcode::PREPARE => NativeRequest::Prepare(self.body.long_string("statement")?),
+            opcode::BATCH => self.batch()?,
+            opcode::REGISTER => NativeRequest::Register(self.body.string_list("events")?),
+            other => return Err(NativeError::protocol(format!("unknown request opcode {other:#04x}"))),
+        })
+    }
+
+    fn query(mut self, is_prepared: bool) -> RequestResult<NativeRequest> {
+        let query = self.query_or_id(is_prepared)?;
+        let level = self.body.short("consistency")?;
+        let flags = self.body.byte("flags")?;
         let has = |bit: u8| flags & bit != 0;
-        let mut parameters = Parameters::default();
+        let mut values = Vec::new();
         if has(query::VALUES) {
-            for _ in 0..reader.short("values")? {
+            for _ in 0..self.body.short("values")? {
                 if has(query::NAMES) {
-                    parameters.names.push(reader.string("value name")?);
+                    self.parameters.names.push(self.body.string("value name")?);
                 }
-                parameters.values.push(reader.value("value")?);
+                values.push(self.value()?);
             }
         }
         if has(query::PAGE_SIZE) {
             // Drivers also disable paging with a page size of zero or less.
-            parameters.page_size = u32::try_from(reader.int("page size")?).ok().filter(|size| *size > 0);
+            self.parameters.page_size =
+                u32::try_from(self.body.int("page size")?).ok().filter(|size| *size > 0);
         }
         if has(query::PAGE) {
-            parameters.page = reader.bytes("paging state")?;
+            self.parameters.page = self.body.bytes("paging state")?;
         }
-        parameters.read_common_fields(flags, reader)?;
-        parameters.consistency = consistency(level)?;
-        Ok(parameters)
+        let statement = RequestStatement { query, values };
+        Ok(NativeRequest::Query { statement, parameters: self.finish(level, flags)? })
     }
 
-    /// Reads the trailing fields that `QUERY` and `BATCH` share.
-    fn read_common_fields(&mut self, flags: u8, reader: &mut BodyReader) -> RequestResult<()> {
+    fn batch(mut self) -> RequestResult<NativeRequest> {
+        let kind = match self.body.byte("batch type")? {
+            0 => BatchKind::Logged,
+            1 => BatchKind::Unlogged,
+            2 => BatchKind::Counter,
+            _ => return Err(Malformed("batch type").into()),
+        };
+        let mut statements = Vec::new();
+        let mut all_values = 0;
+        for _ in 0..self.body.short("statements")? {
+            let query = match self.body.byte("statement kind")? {
+                is_prepared @ (0 | 1) => self.query_or_id(is_prepared == 1)?,
+                _ => return Err(Malformed("statement kind").into()),
+            };
+            let count = self.body.short("values")?;
+            all_values += usize::from(count);
+            if all_values > BATCH_VALUES_MAX {
+                let message = format!("too many values in batch: the maximum is {BATCH_VALUES_MAX}");
+                return Err(NativeError::invalid(message));
+            }
+            let values = (0..count).map(|_| self.value()).collect::<Result<_, _>>()?;
+            statements.push(RequestStatement { query, values });
+        }
+        let level = self.body.short("consistency")?;
+        let flags = self.body.byte("flags")?;
+        Ok(NativeRequest::Batch { statements, kind, parameters: self.finish(level, flags)? })
+    }
+
+    fn query_or_id(&mut self, is_prepared: bool) -> Result<QueryOrId, Malformed> {
+        match is_prepared {
+            true => self.body.short_bytes("id").map(QueryOrId::Prepared),
+            false => self.body.long_string("statement").map(QueryOrId::Text),
+        }
+    }
+
+    fn value(&mut self) -> Result<WireValue, Malformed> {
+        Ok(match self.body.value("value")? {
+            // Version 3 has no unset values: every negative length means null.
+            WireValue::Unset if self.version == ProtocolVersion::V3 => WireValue::Null,
+            value => value,
+        })
+    }
+
+    /// Reads the trailing fields that `QUERY`, `EXECUTE` and `BATCH` share, and returns all parameters.
+    fn finish(mut self, level: u16, flags: u8) -> RequestResult<Parameters> {
         if flags & query::SERIAL != 0 {
-            self.serial = Some(consistency(reader.short("serial consistency")?)?);
+            self.parameters.serial = Some(consistency(self.body.short("serial consistency")?)?);
         }
         if flags & query::TIMESTAMP != 0 {
-            self.timestamp = Some(reader.long("timestamp")?);
+            self.parameters.timestamp = Some(self.body.long("timestamp")?);
         }
-        Ok(())
+        Ok(Parameters { consistency: consistency(level)?, ..self.parameters })
     }
-}
-
-fn read_batch(reader: &mut BodyReader) -> RequestResult<NativeRequest> {
-    let kind = match reader.byte("batch type")? {
-        0 => BatchKind::Logged,
-        1 => BatchKind::Unlogged,
-        2 => BatchKind::Counter,
-        _ => return Err(Malformed("batch type").into()),
-    };
-    let mut statements = BatchStatements::new();
-    let mut all_values = 0;
-    for _ in 0..reader.short("statements")? {
-        let query = match reader.byte("statement kind")? {
-            0 => BatchQuery::Text(reader.long_string("statement")?),
-            1 => BatchQuery::Prepared(reader.short_bytes("id")?),
-            _ => return Err(Malformed("statement kind").into()),
-        };
-        let count = reader.short("values")?;
-        all_values += usize::from(count);
-        if all_values > BATCH_VALUES_MAX {
-            return Err(RequestError::Invalid(format!(
-                "too many values in batch: the maximum is {BATCH_VALUES_MAX}"
-            )));
-        }
-        let values = (0..count).map(|_| reader.value("value")).collect::<Result<_, _>>()?;
-        statements.push(BatchStatement { query, values });
-    }
-    let level = reader.short("consistency")?;
-    let flags = reader.byte("flags")?;
-    let mut parameters = Parameters::default();
-    parameters.read_common_fields(flags, reader)?;
-    parameters.consistency = consistency(level)?;
-    Ok(NativeRequest::Batch { statements, kind, parameters })
 }
 
 /// Decodes a consistency level (section 3, `[consistency]`).
@@ -294,24 +250,7 @@ fn consistency(code: u16) -> RequestResult<Consistency> {
     Consistency::ALL
         .into_iter()
         .find(|level| consistency_code(*level) == code)
-        .ok_or_else(|| RequestError::Protocol(format!("unknown consistency level code {code}")))
-}
-
-/// Returns the protocol code of a consistency level.
-pub fn consistency_code(level: Consistency) -> u16 {
-    match level {
-        Consistency::Any => 0x0,
-        Consistency::One => 0x1,
-        Consistency::Two => 0x2,
-        Consistency::Three => 0x3,
-        Consistency::Quorum => 0x4,
-        Consistency::All => 0x5,
-        Consistency::LocalQuorum => 0x6,
-        Consistency::EachQuorum => 0x7,
-        Consistency::LocalOne => 0xa,
-        Consistency::Serial => 0x8,
-        Consistency::LocalSerial => 0x9,
-    }
+        .ok_or_else(|| NativeError::protocol(format!("unknown consistency level code {code}")))
 }
 
 #[cfg(test)]
@@ -319,6 +258,7 @@ mod tests {
     use super::*;
     use crate::compression::FrameCompression;
     use crate::frame;
+    use crate::response::NativeErrorKind;
     use proptest::prelude::*;
 
     const LZ4: FrameFormat = FrameFormat { negotiated: None, compression: Some(FrameCompression::Lz4) };
@@ -336,7 +276,6 @@ mod tests {
         body.extend_from_slice(&5i64.to_be_bytes());
         let parameters = Parameters {
             consistency: Consistency::LocalQuorum,
-            values: vec![WireValue::Bytes(Bytes::from_static(&[9])), WireValue::Unset],
             names: vec!["a".to_owned(), "b".to_owned()],
             page_size: Some(100),
             page: Some(Bytes::from_static(&[7, 8])),
@@ -344,9 +283,11 @@ mod tests {
             serial: Some(Consistency::Serial),
             ..Parameters::default()
         };
-        assert_eq!(read(7, &body), Ok(NativeRequest::Query { text: "x".to_owned(), parameters }));
+        let values = vec![WireValue::Bytes(Bytes::from_static(&[9])), WireValue::Unset];
+        let statement = RequestStatement { query: QueryOrId::Text("x".to_owned()), values };
+        assert_eq!(read(7, &body), Ok(NativeRequest::Query { statement, parameters }));
         for end in 0..body.len() {
-            assert!(matches!(read(7, &body[..end]), Err(RequestError::Protocol(_))), "{end} bytes");
+            assert_eq!(read(7, &body[..end]).unwrap_err().kind, NativeErrorKind::Protocol, "{end} bytes");
         }
     }
 
@@ -357,8 +298,8 @@ mod tests {
         else {
             panic!("expected a batch request")
         };
-        assert_eq!(statements[0].query, BatchQuery::Text("x".to_owned()));
-        assert_eq!(statements[1].query, BatchQuery::Prepared(Bytes::from_static(&[5])));
+        assert_eq!(statements[0].query, QueryOrId::Text("x".to_owned()));
+        assert_eq!(statements[1].query, QueryOrId::Prepared(Bytes::from_static(&[5])));
         assert_eq!(statements[1].values, [WireValue::Null]);
         assert_eq!(parameters.consistency, Consistency::Quorum);
         let counters = [&[2][..], &body[1..]].concat();
@@ -385,7 +326,7 @@ mod tests {
             assert_eq!(consistency(consistency_code(level)), Ok(level));
         }
         assert_eq!(consistency(9), Ok(Consistency::LocalSerial));
-        assert!(matches!(consistency(99), Err(RequestError::Protocol(_))));
+        assert_eq!(consistency(99).unwrap_err().kind, NativeErrorKind::Protocol);
     }
 
     #[test]
@@ -408,9 +349,7 @@ mod tests {
             let frame = NativeFrame { flags: 0, stream: 1, opcode: opcode::QUERY, body: body.clone() };
             let format = FrameFormat { negotiated: Some(version), compression: None };
             let request = DecodedRequest::read(frame, format, 100).unwrap().request;
-            assert!(
-                matches!(request, NativeRequest::Query { parameters, .. } if parameters.values == [value])
-            );
+            assert!(matches!(request, NativeRequest::Query { statement, .. } if statement.values == [value]));
         }
     }
 

@@ -1,10 +1,11 @@
 //! Native protocol responses (section 4.2), errors (section 9) and events.
 
 use crate::column::ColumnSpecs;
-use crate::frame::ProtocolVersion;
-use crate::frame::{self, FrameFormat, flags};
-use crate::request::consistency_code;
-use crate::wire::{put_bytes, put_inet, put_int, put_short, put_short_bytes, put_string, put_string_list};
+use crate::frame::{self, FrameFormat, ProtocolVersion, flags};
+use crate::wire::{
+    Malformed, consistency_code, put_bytes, put_inet, put_int, put_short, put_short_bytes, put_short_count,
+    put_string, put_string_list,
+};
 use bytes::Bytes;
 use dunlin_types::Consistency;
 use std::net::SocketAddr;
@@ -135,12 +136,32 @@ pub struct NativeError {
     pub message: String,
 }
 
+impl NativeError {
+    /// Creates an error of any kind.
+    pub fn new(kind: NativeErrorKind, message: impl Into<String>) -> NativeError {
+        NativeError { kind, message: message.into() }
+    }
+
+    /// Creates the error for a request that violates the protocol.
+    pub fn protocol(message: impl Into<String>) -> NativeError {
+        NativeError::new(NativeErrorKind::Protocol, message)
+    }
+
+    /// Creates the error for a request that is well-formed but not supported by this server.
+    pub fn invalid(message: impl Into<String>) -> NativeError {
+        NativeError::new(NativeErrorKind::Invalid, message)
+    }
+}
+
+impl From<Malformed> for NativeError {
+    fn from(error: Malformed) -> NativeError {
+        NativeError::protocol(error.to_string())
+    }
+}
+
 /// Native protocol error codes, each with its code-specific fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NativeErrorKind {
-    /// An internal error, or one that fits no other code. Use it only if nothing was applied, because drivers
-    /// resend the statement.
-    Server,
     /// The client violated the protocol.
     Protocol,
     /// Authentication failed.
@@ -187,7 +208,7 @@ pub enum NativeErrorKind {
     Unprepared(Bytes),
 }
 
-/// Replica counts reported in a timeout or failure error.
+/// Replica counts reported in a timeout or failure error. A failure reports each missing response as failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaCounts {
     /// Requested consistency level.
@@ -196,8 +217,6 @@ pub struct ReplicaCounts {
     pub received: u32,
     /// Number of replica responses required.
     pub required: u32,
-    /// Number of replicas that failed.
-    pub failures: u32,
     /// Kind of the failed write; not sent for a read.
     pub write_type: WriteType,
 }
@@ -224,7 +243,6 @@ impl NativeErrorKind {
     /// Returns the protocol's numeric error code.
     pub fn code(&self) -> i32 {
         match self {
-            NativeErrorKind::Server => 0x0000,
             NativeErrorKind::Protocol => 0x000a,
             NativeErrorKind::BadCredentials => 0x0100,
             NativeErrorKind::Unavailable { .. } => 0x1000,
@@ -246,14 +264,11 @@ impl NativeErrorKind {
 
     /// Returns the closest error that `version` defines. Drivers retry neither a failure nor these timeouts.
     fn for_version(&self, version: ProtocolVersion) -> NativeErrorKind {
-        match (version, self) {
-            (ProtocolVersion::V3, NativeErrorKind::ReadFailure(counts)) => {
-                NativeErrorKind::ReadTimeout(*counts)
-            }
-            (ProtocolVersion::V3, NativeErrorKind::WriteFailure(counts)) => {
-                NativeErrorKind::WriteTimeout(*counts)
-            }
-            (ProtocolVersion::V3, NativeErrorKind::FunctionFailure) => NativeErrorKind::Invalid,
+        match self {
+            _ if version >= ProtocolVersion::V4 => self.clone(),
+            NativeErrorKind::ReadFailure(counts) => NativeErrorKind::ReadTimeout(*counts),
+            NativeErrorKind::WriteFailure(counts) => NativeErrorKind::WriteTimeout(*counts),
+            NativeErrorKind::FunctionFailure => NativeErrorKind::Invalid,
             _ => self.clone(),
         }
     }
@@ -271,7 +286,7 @@ impl NativeErrorKind {
             }
             NativeErrorKind::WriteFailure(replies) => {
                 replies.put(out);
-                put_count(out, replies.failures);
+                put_count(out, replies.required.saturating_sub(replies.received));
                 put_string(out, replies.write_type());
             }
             // Always report `data_present`; otherwise drivers retry the read.
@@ -281,7 +296,7 @@ impl NativeErrorKind {
             }
             NativeErrorKind::ReadFailure(replies) => {
                 replies.put(out);
-                put_count(out, replies.failures);
+                put_count(out, replies.required.saturating_sub(replies.received));
                 out.push(1);
             }
             NativeErrorKind::AlreadyExists { keyspace, table } => {
@@ -326,19 +341,17 @@ fn put_count(out: &mut Vec<u8>, n: u32) {
 
 impl SchemaChangeNotice {
     fn put(&self, out: &mut Vec<u8>) {
-        put_string(
-            out,
-            match self.change_type {
-                SchemaChangeType::Created => "CREATED",
-                SchemaChangeType::Updated => "UPDATED",
-                SchemaChangeType::Dropped => "DROPPED",
-            },
-        );
+        let change_type = match self.change_type {
+            SchemaChangeType::Created => "CREATED",
+            SchemaChangeType::Updated => "UPDATED",
+            SchemaChangeType::Dropped => "DROPPED",
+        };
         let (target, name) = match &self.target {
             SchemaChangeTarget::Keyspace => ("KEYSPACE", None),
             SchemaChangeTarget::Table(name) => ("TABLE", Some(name)),
             SchemaChangeTarget::Type(name) => ("TYPE", Some(name)),
         };
+        put_string(out, change_type);
         put_string(out, target);
         put_string(out, &self.keyspace);
         if let Some(name) = name {
@@ -348,18 +361,24 @@ impl SchemaChangeNotice {
 }
 
 impl NativeEvent {
+    /// Returns the type of the event, by which clients register for it.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            NativeEvent::NewNode(_) | NativeEvent::RemovedNode(_) => "TOPOLOGY_CHANGE",
+            NativeEvent::Up(_) | NativeEvent::Down(_) => "STATUS_CHANGE",
+            NativeEvent::Schema(_) => "SCHEMA_CHANGE",
+        }
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
-        let (kind, change, address) = match self {
-            NativeEvent::NewNode(at) => ("TOPOLOGY_CHANGE", "NEW_NODE", at),
-            NativeEvent::RemovedNode(at) => ("TOPOLOGY_CHANGE", "REMOVED_NODE", at),
-            NativeEvent::Up(at) => ("STATUS_CHANGE", "UP", at),
-            NativeEvent::Down(at) => ("STATUS_CHANGE", "DOWN", at),
-            NativeEvent::Schema(change) => {
-                put_string(out, "SCHEMA_CHANGE");
-                return change.put(out);
-            }
+        put_string(out, self.kind());
+        let (change, address) = match self {
+            NativeEvent::NewNode(at) => ("NEW_NODE", at),
+            NativeEvent::RemovedNode(at) => ("REMOVED_NODE", at),
+            NativeEvent::Up(at) => ("UP", at),
+            NativeEvent::Down(at) => ("DOWN", at),
+            NativeEvent::Schema(change) => return change.put(out),
         };
-        put_string(out, kind);
         put_string(out, change);
         put_inet(out, *address);
     }
@@ -401,11 +420,7 @@ impl NativeResponse {
                 put_string_list(out, &extras.warnings);
             }
             if payload_flag != 0 {
-                put_short(
-                    out,
-                    u16::try_from(extras.payload.len())
-                        .expect("a custom payload has fewer than 65,536 entries"),
-                );
+                put_short_count(out, extras.payload.len());
                 for (name, value) in &extras.payload {
                     put_string(out, name);
                     put_bytes(out, Some(value));
@@ -421,10 +436,7 @@ impl NativeResponse {
             NativeResponse::Authenticate(class) => put_string(out, class),
             NativeResponse::Authenticated => put_bytes(out, None),
             NativeResponse::Supported(options) => {
-                put_short(
-                    out,
-                    u16::try_from(options.len()).expect("there are fewer than 65,536 supported options"),
-                );
+                put_short_count(out, options.len());
                 for (name, choices) in options {
                     put_string(out, name);
                     put_string_list(out, choices);
@@ -477,7 +489,7 @@ impl RowsResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::column::{Column, ColumnType};
+    use crate::column::ColumnType;
 
     fn body(response: &NativeResponse, warnings: &[String]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -489,11 +501,7 @@ mod tests {
 
     #[test]
     fn rows_encoding_matches_specification() {
-        let columns = ColumnSpecs {
-            keyspace: "k".to_owned(),
-            table: "t".to_owned(),
-            columns: vec![Column::new("a", ColumnType::Int)],
-        };
+        let columns = ColumnSpecs::new("k", "t", [("a", ColumnType::Int)]);
         let mut rows = RowsResult { columns: columns.into(), count: 2, ..RowsResult::default() };
         rows.put_cell(Some(&[0, 0, 0, 5]));
         rows.put_cell(None);
@@ -508,7 +516,6 @@ mod tests {
             consistency: Consistency::Quorum,
             received: 1,
             required: 2,
-            failures: 1,
             write_type: WriteType::Simple,
         };
         let failure = |kind| NativeResponse::Error(NativeError { kind, message: "m".to_owned() });
@@ -534,8 +541,7 @@ mod tests {
             assert_eq!(out[..2], [0x83, 0]);
             out.split_off(frame::HEADER_BYTES)
         };
-        let markers =
-            ColumnSpecs { columns: vec![Column::new("a", ColumnType::Time)], ..ColumnSpecs::default() };
+        let markers = ColumnSpecs::new("", "", [("a", ColumnType::Time)]);
         let prepared = PreparedResult { id: Bytes::new(), markers, keys: vec![0], result: None };
         let expected =
             b"\0\0\0\x01\0\0\0\x01\0\0\0\0\0\x01a\0\0\0\x28org.apache.cassandra.db.marshal.TimeType";

@@ -1,6 +1,7 @@
 //! Encoding and decoding of the native protocol's primitive types (section 3).
 
 use bytes::{Buf, Bytes};
+use dunlin_types::Consistency;
 use std::net::SocketAddr;
 
 /// A truncated or invalid message. Carries the name of the field that could not be decoded.
@@ -168,14 +169,31 @@ impl BodyReader {
     }
 }
 
-/// Returns the longest prefix of `text` that has at most `bytes_max` bytes and ends on a character boundary.
-fn truncate(text: &str, bytes_max: usize) -> &str {
-    &text[..text.floor_char_boundary(bytes_max)]
+/// Returns the code of a consistency level (`[consistency]`).
+pub fn consistency_code(level: Consistency) -> u16 {
+    match level {
+        Consistency::Any => 0x0,
+        Consistency::One => 0x1,
+        Consistency::Two => 0x2,
+        Consistency::Three => 0x3,
+        Consistency::Quorum => 0x4,
+        Consistency::All => 0x5,
+        Consistency::LocalQuorum => 0x6,
+        Consistency::EachQuorum => 0x7,
+        Consistency::LocalOne => 0xa,
+        Consistency::Serial => 0x8,
+        Consistency::LocalSerial => 0x9,
+    }
 }
 
 /// Appends a `[short]`.
 pub fn put_short(out: &mut Vec<u8>, n: u16) {
     out.extend_from_slice(&n.to_be_bytes());
+}
+
+/// Appends the length of a list that the server defines or limits, as a `[short]`.
+pub(crate) fn put_short_count(out: &mut Vec<u8>, count: usize) {
+    put_short(out, u16::try_from(count).expect("payloads, options and types have fewer than 65,536 entries"));
 }
 
 /// Appends an `[int]`.
@@ -185,7 +203,7 @@ pub fn put_int(out: &mut Vec<u8>, n: i32) {
 
 /// Appends a `[string]`, truncated to 65,535 bytes. Only human-readable messages can be that long.
 pub fn put_string(out: &mut Vec<u8>, text: &str) {
-    let text = truncate(text, u16::MAX.into());
+    let text = &text[..text.floor_char_boundary(u16::MAX.into())];
     put_short(out, u16::try_from(text.len()).unwrap_or(u16::MAX));
     out.extend_from_slice(text.as_bytes());
 }

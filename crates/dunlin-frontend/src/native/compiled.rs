@@ -1,12 +1,12 @@
 //! Statements that are parsed and validated, but not yet bound to values.
 
-use super::reply::context_column;
+use super::reply::{context_column, invalid};
 use dunlin_cql::expression::ColumnSpec;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::{
     ClientProtocol, InMemorySelect, PreparedStatement, SessionState, Statement, parse_with_markers,
 };
-use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
+use dunlin_native::column::{ColumnSpecs, ColumnType};
 use dunlin_query::QueryError;
 use dunlin_query::system::{self, SystemTable, is_system_keyspace};
 use dunlin_types::schema::Schema;
@@ -52,19 +52,14 @@ impl CompiledStatement {
             return Ok(CompiledStatement { kind: CompiledKind::System(table, select), columns });
         }
         if matches!(&statement, Statement::Watch(watch) if system_keyspace(&watch.table).is_some()) {
-            return Err(QueryError::new(
-                ErrorCode::Invalid,
-                "WATCH does not support system tables: use SELECT",
-            ));
+            return Err(invalid("WATCH does not support system tables: use SELECT"));
         }
         if !matches!(
             statement,
             Statement::Select(_) | Statement::Watch(_) | Statement::Write(_) | Statement::Batch { .. }
         ) {
-            return Ok(CompiledStatement {
-                kind: CompiledKind::Other(statement, state.keyspace.clone()),
-                columns: None,
-            });
+            let kind = CompiledKind::Other(statement, state.keyspace.clone());
+            return Ok(CompiledStatement { kind, columns: None });
         }
         let prepared = PreparedStatement::new(statement, schema, state)?;
         check_metadata_size(prepared.markers(), prepared.columns().unwrap_or_default())?;
@@ -96,6 +91,12 @@ impl CompiledStatement {
         }
     }
 
+    /// Returns the indexes of the bind markers that form the partition key.
+    pub fn key_markers(&self) -> Vec<u16> {
+        let keys = self.data().into_iter().flat_map(PreparedStatement::partition_markers);
+        keys.filter_map(|index| u16::try_from(index).ok()).collect()
+    }
+
     /// Returns the metadata of the bind markers. Those of a batch are all attributed to its first table.
     pub fn marker_specs(&self) -> ColumnSpecs {
         match (&self.kind, self.tables().next()) {
@@ -117,8 +118,7 @@ fn check_metadata_size(markers: &[ColumnSpec], columns: &[ColumnSpec]) -> Result
 }
 
 fn specs(keyspace: &str, table: &str, columns: &[ColumnSpec]) -> ColumnSpecs {
-    let columns = columns.iter().map(|column| Column::new(&column.name, column.ty.clone())).collect();
-    ColumnSpecs { keyspace: keyspace.to_owned(), table: table.to_owned(), columns }
+    ColumnSpecs::new(keyspace, table, columns.iter().map(|column| (&column.name, column.ty.clone())))
 }
 
 #[cfg(test)]

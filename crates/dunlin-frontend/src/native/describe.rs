@@ -3,7 +3,7 @@
 use dunlin_cql::operation::Describe;
 use dunlin_cql::schema::describe;
 use dunlin_cql::syntax::name::Quoted;
-use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
+use dunlin_native::column::{ColumnSpecs, ColumnType};
 use dunlin_native::response::RowsResult;
 use dunlin_replication::view::View;
 use dunlin_types::schema::{IndexDef, TableDef, UserType};
@@ -23,15 +23,16 @@ pub(super) fn rows(view: &View, what: &Describe) -> RowsResult {
             let row = |name: &String| vec![name.clone(), "keyspace".to_owned(), name.clone()];
             (&LISTED, schema.keyspaces().map(|def| row(&def.name)).collect())
         }
-        Describe::Tables(keyspace) => {
-            (&LISTED, tables(view, keyspace.as_deref()).map(listed_table).collect())
-        }
+        Describe::Tables(keyspace) => (
+            &LISTED,
+            tables(view, keyspace.as_deref()).map(|def| listed(&def.keyspace, "table", &def.name)).collect(),
+        ),
         Describe::Types(keyspace) => {
             let types =
                 schema.user_types().filter(|def| keyspace.as_ref().is_none_or(|name| def.keyspace == *name));
             let mut types: Vec<_> = types.collect();
             types.sort_by_key(|def| (&def.keyspace, def.name.to_lowercase()));
-            (&LISTED, types.into_iter().map(|def| user_type(def)[..LISTED.len()].to_vec()).collect())
+            (&LISTED, types.into_iter().map(|def| listed(&def.keyspace, "type", &def.name)).collect())
         }
         Describe::Type(def) => (&DESCRIBED, vec![user_type(def)]),
         Describe::Schema => {
@@ -44,9 +45,8 @@ pub(super) fn rows(view: &View, what: &Describe) -> RowsResult {
         Describe::Table(def) => (&DESCRIBED, table(def)),
         Describe::Index(table, def) => (&DESCRIBED, vec![index(table, def)]),
     };
-    let headings = columns.iter().map(|name| Column::new(*name, ColumnType::Text)).collect();
     let columns =
-        ColumnSpecs { keyspace: "system".to_owned(), table: "describe".to_owned(), columns: headings };
+        ColumnSpecs::new("system", "describe", columns.iter().map(|name| (*name, ColumnType::Text)));
     let mut out = RowsResult { columns: Arc::new(columns), count: rows.len(), ..RowsResult::default() };
     rows.iter().flatten().for_each(|cell| out.put_cell(Some(cell.as_bytes())));
     out
@@ -68,12 +68,7 @@ fn only_keyspace(def: &dunlin_types::KeyspaceDef) -> Vec<String> {
 }
 
 fn user_type(def: &UserType) -> Vec<String> {
-    vec![
-        def.keyspace.clone(),
-        "type".to_owned(),
-        Quoted(&def.name).to_string(),
-        describe::cassandra_type(def),
-    ]
+    described(&def.keyspace, "type", &def.name, describe::cassandra_type(def))
 }
 
 /// Returns the tables of one keyspace or of all, in Cassandra's order.
@@ -84,24 +79,24 @@ fn tables<'a>(view: &'a View, keyspace: Option<&str>) -> impl Iterator<Item = &'
     tables.into_iter()
 }
 
-fn listed_table(def: &TableDef) -> Vec<String> {
-    vec![def.keyspace.clone(), "table".to_owned(), Quoted(&def.name).to_string()]
+fn listed(keyspace: &str, kind: &str, name: &str) -> Vec<String> {
+    vec![keyspace.to_owned(), kind.to_owned(), Quoted(name).to_string()]
+}
+
+fn described(keyspace: &str, kind: &str, name: &str, statement: String) -> Vec<String> {
+    let mut row = listed(keyspace, kind, name);
+    row.push(statement);
+    row
 }
 
 /// Returns the rows that describe a table and its indexes.
 fn table(def: &TableDef) -> Vec<Vec<String>> {
-    let mut row = listed_table(def);
-    row.push(describe::cassandra_table(def));
+    let row = described(&def.keyspace, "table", &def.name, describe::cassandra_table(def));
     let mut indexes: Vec<_> = def.indexes.iter().collect();
     indexes.sort_by_key(|index| index.name.to_lowercase());
     [row].into_iter().chain(indexes.into_iter().map(|each| index(def, each))).collect()
 }
 
 fn index(table: &TableDef, def: &IndexDef) -> Vec<String> {
-    vec![
-        table.keyspace.clone(),
-        "index".to_owned(),
-        Quoted(&def.name).to_string(),
-        describe::index(table, def),
-    ]
+    described(&table.keyspace, "index", &def.name, describe::index(table, def))
 }

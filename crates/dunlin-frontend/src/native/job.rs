@@ -2,8 +2,9 @@
 
 use super::compiled::CompiledStatement;
 use super::payload;
-use super::plan::{self, NativePlan, invalid};
+use super::plan::{self, NativePlan};
 use super::prepared::CachedStatement;
+use super::reply::invalid;
 use dunlin_cql::expression::ColumnSpec;
 use dunlin_cql::value::BoundValue;
 use dunlin_cql::{BatchBuilder, SessionState};
@@ -108,7 +109,7 @@ impl PlanningJob {
             if let Some(micros) = self.parameters.timestamp {
                 plan::apply_timestamp(operation, micros);
             }
-            payload::apply(&self.parameters.payload, operation, shape).map_err(invalid)?;
+            payload::apply(&self.parameters.payload, operation, shape)?;
         }
         Ok(work)
     }

@@ -18,7 +18,7 @@ mod payload;
 mod plan;
 mod prepared;
 mod reply;
-pub mod session;
+mod session;
 mod statement_id;
 #[cfg(test)]
 mod tests;

@@ -1,43 +1,45 @@
 //! Custom payloads that carry causal contexts and request ids alongside plain CQL statements.
 
-use super::reply::{CONTEXT_KEY, ResponseFormat};
+use super::reply::{CONTEXT_KEY, ResponseFormat, invalid};
 use bytes::Bytes;
 use dunlin_cql::Operation;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_cql::operation::{SelectOperation, SiblingRows, WriteOperation};
+use dunlin_query::QueryError;
 use dunlin_types::ConflictMode;
 use dunlin_types::mutation::ChangeKind;
 use uuid::Uuid;
 
 const REQUEST_KEY: &str = "dunlin.request";
 
-/// Applies a request's custom payload to its operation. Ignores keys without the `dunlin.` prefix. On
-/// failure, returns the error message for the client.
+/// Applies a request's custom payload to its operation. Ignores keys without the `dunlin.` prefix.
 pub(super) fn apply(
     payload: &[(String, Option<Bytes>)],
     operation: &mut Operation,
     shape: &mut ResponseFormat,
-) -> Result<(), String> {
+) -> Result<(), QueryError> {
     for (key, value) in payload.iter().filter(|(key, _)| key.starts_with("dunlin.")) {
         shape.context_in_payload = true;
         match (key.as_str(), value.as_deref().unwrap_or_default(), &mut *operation) {
             (_, [], _) => {}
             (CONTEXT_KEY, _, Operation::Write(write)) if write.is_conditional() => {
-                return Err(format!("custom payload {key} cannot be used with IF"));
+                return Err(invalid(format!("custom payload {key} cannot be used with IF")));
             }
             (CONTEXT_KEY, value, Operation::Write(write)) => {
                 if write.table.conflicts != ConflictMode::Siblings || !write.contexts.is_empty() {
-                    return Err(format!(
+                    return Err(invalid(format!(
                         "custom payload {key} is valid only for a write to a siblings table without USING \
                          CONTEXT"
-                    ));
+                    )));
                 }
                 let text = str::from_utf8(value).ok().filter(|text| text.len() <= TOKEN_TEXT_BYTES_MAX);
-                let text =
-                    text.ok_or_else(|| format!("custom payload {key} is not a valid context token"))?;
+                let text = text
+                    .ok_or_else(|| invalid(format!("custom payload {key} is not a valid context token")))?;
                 let changes = &write.mutation.changes;
                 if changes.iter().any(|change| matches!(change.kind, ChangeKind::DeleteRange(_))) {
-                    return Err(format!("custom payload {key} applies to a single row, not to a range"));
+                    return Err(invalid(format!(
+                        "custom payload {key} applies to a single row, not to a range"
+                    )));
                 }
                 write.contexts.extend(changes.len().checked_sub(1).map(|row| (row, text.to_owned())));
             }
@@ -46,14 +48,14 @@ pub(super) fn apply(
                 batch.writes.iter_mut().try_for_each(|write| set_request_id(write, value))?;
             }
             (CONTEXT_KEY | REQUEST_KEY, ..) => {
-                return Err(format!(
+                return Err(invalid(format!(
                     "custom payload {key} may have a value only for a single INSERT, UPDATE or DELETE"
-                ));
+                )));
             }
             _ => {
-                return Err(format!(
+                return Err(invalid(format!(
                     "unknown custom payload {key}: the supported keys are {CONTEXT_KEY} and {REQUEST_KEY}"
-                ));
+                )));
             }
         }
     }
@@ -65,14 +67,14 @@ pub(super) fn apply(
     Ok(())
 }
 
-fn set_request_id(write: &mut WriteOperation, value: &[u8]) -> Result<(), String> {
+fn set_request_id(write: &mut WriteOperation, value: &[u8]) -> Result<(), QueryError> {
     let id = Uuid::from_slice(value)
-        .map_err(|_| format!("custom payload {REQUEST_KEY} must be a 16-byte UUID"))?;
+        .map_err(|_| invalid(format!("custom payload {REQUEST_KEY} must be a 16-byte UUID")))?;
     if !write.accepts_request_id() {
-        return Err(format!(
+        return Err(invalid(format!(
             "custom payload {REQUEST_KEY} cannot deduplicate a write whose key comes from a function such as \
              uuid(), or that changes a list by index without IF"
-        ));
+        )));
     }
     write.request = Some(id);
     Ok(())

@@ -2,13 +2,13 @@
 
 use super::compiled::{CompiledKind, CompiledStatement};
 use super::prepared::CachedStatement;
-use super::reply::ResponseFormat;
+use super::reply::{ResponseFormat, invalid};
 use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::syntax::statement::Statement as Parsed;
 use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement, Since};
 use dunlin_cql::value::BoundValue;
-use dunlin_cql::{Operation, PreparedStatement, SessionState, plan};
-use dunlin_native::column::{Column, ColumnSpecs};
+use dunlin_cql::{Operation, SessionState, plan};
+use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::Parameters;
 use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType, WriteType};
 use dunlin_query::QueryError;
@@ -17,7 +17,7 @@ use dunlin_query::roles;
 use dunlin_query::system::{SystemRead, is_system_keyspace};
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::schema::{Schema, UserType};
-use dunlin_types::{ConflictMode, ErrorCode, Micros, TableDef};
+use dunlin_types::{ConflictMode, Micros, TableDef};
 use std::sync::Arc;
 
 /// The plan for one native protocol statement.
@@ -30,10 +30,6 @@ pub(super) enum NativePlan {
     Describe(Describe),
     /// A cluster operation, and the format of its response.
     Run(Operation, ResponseFormat),
-}
-
-pub(super) fn invalid(message: impl Into<String>) -> QueryError {
-    QueryError::new(ErrorCode::Invalid, message)
 }
 
 /// Plans one execution of a statement.
@@ -79,8 +75,7 @@ fn plan_other(
         Operation::Use(keyspace) => Ok(NativePlan::Use(keyspace)),
         Operation::Describe(what) => Ok(NativePlan::Describe(what)),
         Operation::Session(_) => Err(invalid(
-            "this session statement is available only in the text protocol: use the corresponding \
-                 driver setting",
+            "this session statement is available only in the text protocol: use the corresponding driver setting",
         )),
         operation => Ok(run(operation, parameters, None)),
     }
@@ -136,9 +131,9 @@ fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseForm
         }
         Operation::Watch(watch) => ResponseFormat { is_paged: watch.is_paged, ..shape },
         Operation::ListRoles { .. } => {
-            let columns = roles::COLUMNS.iter().map(|(name, ty)| Column::new(*name, ty.clone())).collect();
-            let (keyspace, table) = ("system_auth".to_owned(), "roles".to_owned());
-            ResponseFormat { columns: Some(Arc::new(ColumnSpecs { keyspace, table, columns })), ..shape }
+            let columns = roles::COLUMNS.iter().map(|(name, ty)| (*name, ty.clone()));
+            let specs = ColumnSpecs::new("system_auth", "roles", columns);
+            ResponseFormat { columns: Some(Arc::new(specs)), ..shape }
         }
         Operation::SetRole { .. } => ResponseFormat { writes: true, ..shape },
         Operation::Schema(change) | Operation::SchemaIfNeeded(change) => {
@@ -236,21 +231,17 @@ fn schema_change_notice(change: &SchemaChange) -> Option<response::SchemaChangeN
     Some(response::SchemaChangeNotice { change_type, keyspace, target })
 }
 
-/// Prepares a statement. Returns it with the column specs of its bind markers and the indexes of the markers
-/// that form the key.
+/// Prepares a statement.
 pub(super) fn prepare(
     text: &str,
     state: &SessionState,
     schema: &Schema,
-) -> Result<(CachedStatement, ColumnSpecs, Vec<u16>), QueryError> {
+) -> Result<CachedStatement, QueryError> {
     let mut compiled = CompiledStatement::new(text, state, schema)?;
-    let markers = compiled.marker_specs();
     if matches!(compiled.kind, CompiledKind::Other(..))
         && let NativePlan::Run(_, shape) = bind(&compiled, &[], &Parameters::default(), state, schema)?
     {
         compiled.columns = shape.columns;
     }
-    let keys = compiled.data().into_iter().flat_map(PreparedStatement::partition_markers);
-    let keys = keys.filter_map(|index| u16::try_from(index).ok()).collect();
-    Ok((CachedStatement { text: text.to_owned(), keyspace: state.keyspace.clone(), compiled }, markers, keys))
+    Ok(CachedStatement { text: text.to_owned(), keyspace: state.keyspace.clone(), compiled })
 }

@@ -6,11 +6,11 @@
 
 use dunlin_cql::ReplyCell;
 use dunlin_native::NativeResponse;
-use dunlin_native::column::{Column, ColumnSpecs, ColumnType};
+use dunlin_native::column::{ColumnSpecs, ColumnType};
 use dunlin_native::response::{
     self, NativeError, NativeErrorKind, ReplicaCounts, ResponseExtras, RowsResult, WriteType,
 };
-use dunlin_query::error::{BatchLogState, ErrorDetail, QuorumCounts};
+use dunlin_query::error::{BatchLogState, ErrorDetail};
 use dunlin_query::{ConditionResult, QueryError, QueryResponse, QueryResult, QueryRows};
 use dunlin_types::{Consistency, ErrorCode};
 use std::sync::Arc;
@@ -67,12 +67,21 @@ impl From<NativeResponse> for ResponseEnvelope {
 
 /// Creates an error response that does not come from a statement.
 pub(super) fn failure(kind: NativeErrorKind, message: impl Into<String>) -> ResponseEnvelope {
-    NativeResponse::Error(NativeError { kind, message: message.into() }).into()
+    NativeResponse::Error(NativeError::new(kind, message)).into()
+}
+
+pub(super) fn invalid(message: impl Into<String>) -> QueryError {
+    QueryError::new(ErrorCode::Invalid, message)
+}
+
+/// Converts the error of a statement that was rejected before it had a plan.
+pub(super) fn native_error(error: QueryError) -> NativeError {
+    ResponseFormat::default().failure(error)
 }
 
 /// Creates the response to a statement that was rejected before it had a plan.
 pub(super) fn error_response(error: QueryError) -> ResponseEnvelope {
-    NativeResponse::Error(ResponseFormat::default().failure(error)).into()
+    NativeResponse::Error(native_error(error)).into()
 }
 
 /// Returns the response with the rows of a system table.
@@ -119,10 +128,7 @@ impl ResponseFormat {
         if page.is_some() && !self.is_paged {
             // The client would mistake a partial result for the complete one.
             let message = "result too large for one response: enable paging (set a fetch size)";
-            return NativeResponse::Error(NativeError {
-                kind: NativeErrorKind::Invalid,
-                message: message.to_owned(),
-            });
+            return NativeResponse::Error(NativeError::invalid(message));
         }
         if let (true, true, Some(context)) = (self.only_context, cells.is_empty(), context) {
             cells.push(vec![ReplyCell::text(context)]);
@@ -131,7 +137,7 @@ impl ResponseFormat {
         let bytes = cells.iter().flatten().map(length).sum::<usize>();
         if bytes > CELLS_BYTES_MAX {
             let message = format!("response too large: {bytes} bytes do not fit in one frame");
-            return NativeResponse::Error(NativeError { kind: NativeErrorKind::Invalid, message });
+            return NativeResponse::Error(NativeError::invalid(message));
         }
         let columns = self.columns.clone().unwrap_or_else(|| texts(headings));
         let page = page.map(Into::into);
@@ -148,7 +154,13 @@ impl ResponseFormat {
         let level = error.replicas().and_then(|replicas| replicas.consistency);
         let serial = level.filter(|level| level.serial().is_some() && self.write_type != WriteType::Counter);
         let consistency = serial.unwrap_or(self.consistency);
-        let replies = self.replies(consistency, counts, error.batch.map(|batch| batch.log));
+        let write_type = match error.batch.map(|batch| batch.log) {
+            Some(BatchLogState::Logged) => WriteType::Batch,
+            Some(BatchLogState::SafeToRetry) => WriteType::BatchLog,
+            _ => self.write_type,
+        };
+        let replies =
+            ReplicaCounts { consistency, received: counts.received, required: counts.required, write_type };
         let kind = match error.code {
             ErrorCode::Syntax => NativeErrorKind::Syntax,
             ErrorCode::Config => NativeErrorKind::Config,
@@ -183,31 +195,11 @@ impl ResponseFormat {
         };
         NativeError { kind, message: full_message(error) }
     }
-
-    fn replies(
-        &self,
-        consistency: Consistency,
-        QuorumCounts { required, received, .. }: QuorumCounts,
-        log: Option<BatchLogState>,
-    ) -> ReplicaCounts {
-        ReplicaCounts {
-            consistency,
-            received,
-            required,
-            failures: required.saturating_sub(received),
-            write_type: match log {
-                Some(BatchLogState::Logged) => WriteType::Batch,
-                Some(BatchLogState::SafeToRetry) => WriteType::BatchLog,
-                _ => self.write_type,
-            },
-        }
-    }
 }
 
 /// Converts the result of a conditional statement, whose columns were not known when it was prepared.
 fn conditional_rows(ConditionResult { table, columns, rows, .. }: ConditionResult) -> NativeResponse {
-    let columns = columns.into_iter().map(|(name, ty)| Column::new(name, ty)).collect();
-    let specs = ColumnSpecs { keyspace: table.keyspace.clone(), table: table.name.clone(), columns };
+    let specs = ColumnSpecs::new(&table.keyspace, &table.name, columns);
     ResponseFormat { columns: Some(Arc::new(specs)), ..ResponseFormat::default() }
         .rows(QueryRows::new(Vec::new(), rows))
 }
@@ -251,8 +243,7 @@ pub(super) fn context_column() -> Arc<ColumnSpecs> {
 }
 
 fn texts(headings: Vec<String>) -> Arc<ColumnSpecs> {
-    let columns = headings.into_iter().map(|name| Column::new(name, ColumnType::Text)).collect();
-    Arc::new(ColumnSpecs { keyspace: "system".to_owned(), table: "answer".to_owned(), columns })
+    Arc::new(ColumnSpecs::new("system", "answer", headings.into_iter().map(|name| (name, ColumnType::Text))))
 }
 
 /// Returns the number of bytes that [`put`] appends for a cell.

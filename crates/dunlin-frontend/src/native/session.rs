@@ -4,26 +4,23 @@ use super::job::{JobStatement, JobStatements, PlanningJob, StatementSource};
 use super::order::Access;
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, TABLE_REPLACED};
-use super::reply::{ResponseEnvelope, ResponseFormat, error_response, failure, rows_response};
+use super::reply::{ResponseEnvelope, ResponseFormat, error_response, native_error, rows_response};
 use super::statement_id::{StatementAliases, accepts_values_of, id_of};
 use super::{NativeServices, describe};
 use bytes::Bytes;
 use dunlin_cql::limits::PAGE_ROWS_MAX;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::{ClientProtocol, FunctionSources, Operation, SessionState};
-use dunlin_native::request::{BatchQuery, BatchStatement, DecodedRequest, Parameters};
-use dunlin_native::response::{NativeErrorKind, NativeEvent, PreparedResult as Ready};
+use dunlin_native::request::{DecodedRequest, Parameters, QueryOrId, RequestStatement};
+use dunlin_native::response::{NativeError, NativeErrorKind, NativeEvent, PreparedResult};
 use dunlin_native::{
-    ColumnSpecs, FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, ProtocolVersion,
-    RequestError,
+    FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, ProtocolVersion,
 };
-use dunlin_query::PlannedStatement;
-use dunlin_query::QueryError;
 use dunlin_query::budget::BudgetReservation;
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::system::{CQL_VERSION, fetch_traces, store_trace};
-use dunlin_query::{ClientServices, execute};
+use dunlin_query::{ClientServices, PlannedStatement, QueryError, execute};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking};
 use dunlin_types::schema::role::Secret;
@@ -47,6 +44,10 @@ const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
 const EVENTS: [&str; 3] = ["TOPOLOGY_CHANGE", "STATUS_CHANGE", "SCHEMA_CHANGE"];
 
 /// State of one native protocol session: keyspace, login, compression and event registrations.
+///
+/// Work on a large statement outlives the call that starts it, so it takes a clone, which shares the login and
+/// the aliases.
+#[derive(Clone)]
 pub struct NativeSession {
     services: Arc<ClientServices>,
     native: Arc<NativeServices>,
@@ -90,6 +91,7 @@ pub enum RequestOutcome {
     },
 }
 
+#[cfg(test)]
 impl RequestOutcome {
     /// Runs any remaining work and returns the response.
     pub async fn into_response(mut self) -> ResponseEnvelope {
@@ -102,12 +104,6 @@ impl RequestOutcome {
                 RequestOutcome::Planning(planned) => self = planned.await,
             }
         }
-    }
-}
-
-impl From<ResponseEnvelope> for RequestOutcome {
-    fn from(response: ResponseEnvelope) -> RequestOutcome {
-        RequestOutcome::Done(response)
     }
 }
 
@@ -144,12 +140,7 @@ impl NativeSession {
 
     /// Returns whether the client registered for this event's type.
     pub fn wants(&self, event: &NativeEvent) -> bool {
-        let kind = match event {
-            NativeEvent::NewNode(_) | NativeEvent::RemovedNode(_) => "TOPOLOGY_CHANGE",
-            NativeEvent::Up(_) | NativeEvent::Down(_) => "STATUS_CHANGE",
-            NativeEvent::Schema(_) => "SCHEMA_CHANGE",
-        };
-        self.registered.contains(kind)
+        self.registered.contains(event.kind())
     }
 
     /// Returns whether the client registered for any events.
@@ -172,70 +163,41 @@ impl NativeSession {
 
     /// Decodes a request frame and either responds to it or returns the work to run.
     pub fn handle_frame(&mut self, frame: NativeFrame) -> RequestOutcome {
+        self.handle_request(frame).unwrap_or_else(|error| NativeResponse::Error(error).into())
+    }
+
+    fn handle_request(&mut self, frame: NativeFrame) -> Result<RequestOutcome, NativeError> {
         let DecodedRequest { request, tracing, bytes } =
-            match DecodedRequest::read(frame, self.format, self.max_request_bytes()) {
-                Ok(decoded) => decoded,
-                Err(RequestError::Protocol(message)) => {
-                    return failure(NativeErrorKind::Protocol, message).into();
-                }
-                Err(RequestError::Invalid(message)) => {
-                    return failure(NativeErrorKind::Invalid, message).into();
-                }
-            };
-        if !self.is_started && !matches!(request, NativeRequest::Startup(_) | NativeRequest::Options) {
-            return failure(
-                NativeErrorKind::Protocol,
-                "unexpected request: the connection must begin with STARTUP",
-            )
-            .into();
+            DecodedRequest::read(frame, self.format, self.max_request_bytes())?;
+        let is_handshake = matches!(request, NativeRequest::Startup(_) | NativeRequest::Options);
+        if !is_handshake && !self.is_started {
+            return Err(NativeError::protocol("unexpected request: the connection must begin with STARTUP"));
         }
-        if !matches!(
-            request,
-            NativeRequest::Startup(_) | NativeRequest::Options | NativeRequest::AuthResponse(_)
-        ) && let Err(rejection) = self.services.authorize(self.user(), || vec![AuthRequirement::Login])
-        {
-            return self.rejection_response(rejection).into();
+        if !is_handshake && !matches!(request, NativeRequest::AuthResponse(_)) {
+            let authorized = self.services.authorize(self.user(), || vec![AuthRequirement::Login]);
+            authorized.map_err(|error| self.rejection(error))?;
         }
         match request {
-            NativeRequest::Options => supported().into(),
-            NativeRequest::Startup(options) => self.startup(&options).into(),
-            NativeRequest::AuthResponse(token) => match std::mem::take(&mut self.awaits_credentials) {
-                true => self.login(token),
-                false => failure(
-                    NativeErrorKind::Protocol,
-                    "unexpected AUTH_RESPONSE: the server did not request credentials",
-                )
-                .into(),
-            },
+            NativeRequest::Options => Ok(supported().into()),
+            NativeRequest::Startup(options) => Ok(self.startup(&options)?.into()),
+            NativeRequest::AuthResponse(token) => self.login(token),
             NativeRequest::Register(kinds) => {
                 let is_requested = |known: &&str| kinds.iter().any(|kind| kind == known);
                 self.registered.extend(EVENTS.into_iter().filter(is_requested));
-                NativeResponse::Ready.into()
+                Ok(NativeResponse::Ready.into())
             }
             NativeRequest::Prepare(text) => self.prepare(text, bytes),
-            NativeRequest::Query { text, mut parameters } => {
-                let statement =
-                    JobStatement::new(StatementSource::Text(text), std::mem::take(&mut parameters.values));
-                self.run(JobStatements::Single(statement), parameters, tracing, bytes)
+            NativeRequest::Query { statement, parameters } => {
+                self.run(JobStatements::Single(self.resolve(statement)?), parameters, tracing, bytes)
             }
-            NativeRequest::Execute { id, mut parameters } => match self.lookup_prepared(&id) {
-                Ok(cached) => {
-                    let values = std::mem::take(&mut parameters.values);
-                    let statement = JobStatement::new(StatementSource::Prepared(cached), values);
-                    self.run(JobStatements::Single(statement), parameters, tracing, bytes)
-                }
-                Err(unknown) => (*unknown).into(),
-            },
-            NativeRequest::Batch { statements, kind, parameters } => match self.resolve_batch(statements) {
-                Ok(statements) => {
-                    self.run(JobStatements::Batch { statements, kind }, parameters, tracing, bytes)
-                }
-                Err(wrong) => (*wrong).into(),
-            },
+            NativeRequest::Batch { statements, kind, parameters } => {
+                let statements = self.resolve_batch(statements)?;
+                self.run(JobStatements::Batch { statements, kind }, parameters, tracing, bytes)
+            }
         }
     }
 
-    fn startup(&mut self, options: &[(String, String)]) -> ResponseEnvelope {
+    fn startup(&mut self, options: &[(String, String)]) -> Result<NativeResponse, NativeError> {
         let option = |name: &str| options.iter().find(|o| o.0 == name).map(|(_, value)| value.as_str());
         self.client.set_driver(
             option("DRIVER_NAME").unwrap_or_default(),
@@ -244,19 +206,17 @@ impl NativeSession {
         // In the Node.js driver, `for await` silently ends at the first empty page.
         self.allows_empty_pages = !option("DRIVER_NAME").is_some_and(|name| name.contains("Node.js"));
         if let Some(name) = option("COMPRESSION").filter(|name| !name.is_empty()) {
-            let Some(algorithm) = FrameCompression::from_name(name) else {
-                let message = format!("unsupported compression {name}: use lz4 or snappy");
-                return failure(NativeErrorKind::Protocol, message);
-            };
-            self.format.compression = Some(algorithm);
+            let unsupported =
+                || NativeError::protocol(format!("unsupported compression {name}: use lz4 or snappy"));
+            self.format.compression = Some(FrameCompression::from_name(name).ok_or_else(unsupported)?);
         }
         self.awaits_credentials = !self.is_started && self.services.requires_login();
         self.is_started = true;
-        if self.awaits_credentials {
-            NativeResponse::Authenticate(AUTHENTICATOR).into()
+        Ok(if self.awaits_credentials {
+            NativeResponse::Authenticate(AUTHENTICATOR)
         } else {
-            NativeResponse::Ready.into()
-        }
+            NativeResponse::Ready
+        })
     }
 
     fn user(&self) -> Option<&AuthenticatedUser> {
@@ -265,54 +225,58 @@ impl NativeSession {
 
     /// Authenticates the client. Allows one attempt per connection, so that password guessing requires many
     /// connections.
-    fn login(&self, token: Option<Bytes>) -> RequestOutcome {
+    fn login(&mut self, token: Option<Bytes>) -> Result<RequestOutcome, NativeError> {
+        if !std::mem::take(&mut self.awaits_credentials) {
+            let message = "unexpected AUTH_RESPONSE: the server did not request credentials";
+            return Err(NativeError::protocol(message));
+        }
         let Some((name, password)) = token.as_deref().and_then(credentials) else {
             let message = "malformed credentials: expected a user name and a password, each preceded by a zero byte \
                  (SASL PLAIN)";
-            return failure(NativeErrorKind::BadCredentials, message).into();
+            return Err(NativeError::new(NativeErrorKind::BadCredentials, message));
         };
-        let (services, user) = (Arc::clone(&self.services), Arc::clone(&self.user));
-        let client = Arc::clone(&self.client);
-        RequestOutcome::Running(Box::pin(async move {
-            match services.login(name, password).await {
+        let session = self.clone();
+        Ok(RequestOutcome::Running(Box::pin(async move {
+            match session.services.login(name, password).await {
                 Ok(login) => {
-                    client.set_user(&user.get_or_init(|| login).name);
+                    session.client.set_user(&session.user.get_or_init(|| login).name);
                     NativeResponse::Authenticated.into()
                 }
                 Err(rejected) => error_response(rejected),
             }
-        }))
+        })))
     }
 
-    fn lookup_prepared(&self, id: &Bytes) -> Result<Arc<CachedStatement>, Box<ResponseEnvelope>> {
+    fn lookup_prepared(&self, id: &Bytes) -> Result<Arc<CachedStatement>, NativeError> {
         let schema = &self.services.coordinator.core().views.peek().schema;
         self.native.statements.get(self.services.worker, &self.aliases.resolve(id), schema).ok_or_else(|| {
             // A driver that ignores the new id would otherwise loop forever between PREPARE and EXECUTE.
             if !self.aliases.note_unknown(id) {
-                return Box::new(failure(NativeErrorKind::Invalid, TABLE_REPLACED));
+                return NativeError::invalid(TABLE_REPLACED);
             }
             let message =
                 "unknown prepared statement: it is not cached on this node, or its table has changed";
-            Box::new(failure(NativeErrorKind::Unprepared(id.clone()), message))
+            NativeError::new(NativeErrorKind::Unprepared(id.clone()), message)
         })
     }
 
-    fn resolve_batch(
+    fn resolve(
         &self,
-        statements: Vec<BatchStatement>,
-    ) -> Result<Vec<JobStatement>, Box<ResponseEnvelope>> {
+        RequestStatement { query, values }: RequestStatement,
+    ) -> Result<JobStatement, NativeError> {
+        let text = match query {
+            QueryOrId::Text(text) => StatementSource::Text(text),
+            QueryOrId::Prepared(id) => StatementSource::Prepared(self.lookup_prepared(&id)?),
+        };
+        Ok(JobStatement::new(text, values))
+    }
+
+    fn resolve_batch(&self, statements: Vec<RequestStatement>) -> Result<Vec<JobStatement>, NativeError> {
         if statements.len() > KEYS_PER_STATEMENT_MAX {
             let message = format!("too many statements in batch: the maximum is {KEYS_PER_STATEMENT_MAX}");
-            return Err(Box::new(failure(NativeErrorKind::Invalid, message)));
+            return Err(NativeError::invalid(message));
         }
-        let piece = |BatchStatement { query: what, values }| {
-            let text = match what {
-                BatchQuery::Text(text) => StatementSource::Text(text),
-                BatchQuery::Prepared(id) => StatementSource::Prepared(self.lookup_prepared(&id)?),
-            };
-            Ok(JobStatement::new(text, values))
-        };
-        statements.into_iter().map(piece).collect()
+        statements.into_iter().map(|statement| self.resolve(statement)).collect()
     }
 
     fn state(&self, parameters: &Parameters) -> SessionState {
@@ -329,57 +293,48 @@ impl NativeSession {
         }
     }
 
-    fn prepare(&self, text: String, bytes: usize) -> RequestOutcome {
+    fn prepare(&self, text: String, bytes: usize) -> Result<RequestOutcome, NativeError> {
         if text.len() > PREPARED_BYTES_MAX {
-            return failure(
-                NativeErrorKind::Invalid,
-                "statement too large to prepare: use bind markers (?) for its values",
-            )
-            .into();
+            let message = "statement too large to prepare: use bind markers (?) for its values";
+            return Err(NativeError::invalid(message));
         }
         let state = self.state(&Parameters::default());
         let schema = Arc::clone(&self.services.coordinator.core().views.peek().schema);
         if bytes < LONG_BYTES {
-            return self.finish_prepare(plan::prepare(&text, &state, &schema)).into();
+            return Ok(self.finish_prepare(plan::prepare(&text, &state, &schema)).into());
         }
-        let held = match self.services.reserve_work(bytes) {
-            Ok(held) => held,
-            Err(error) => return error_response(error).into(),
-        };
-        // The future must be 'static, so it uses a detached session that shares this one's aliases.
-        let mut session = NativeSession::new(Arc::clone(&self.services), Arc::clone(&self.native));
-        session.aliases = Arc::clone(&self.aliases);
-        RequestOutcome::Running(Box::pin(async move {
+        let held = self.services.reserve_work(bytes).map_err(native_error)?;
+        let session = self.clone();
+        Ok(RequestOutcome::Running(Box::pin(async move {
             let _held = held;
             let runtime = Arc::clone(session.services.runtime());
-            let prepared = blocking(&*runtime, move || plan::prepare(&text, &state, &schema)).await;
-            prepared.map_or_else(stopping, |prepared| session.finish_prepare(prepared))
-        }))
-    }
-
-    fn finish_prepare(
-        &self,
-        prepared: Result<(CachedStatement, ColumnSpecs, Vec<u16>), QueryError>,
-    ) -> ResponseEnvelope {
-        match prepared {
-            Ok((statement, markers, keys)) => {
-                let id = id_of(&statement, &markers);
-                let result = statement.compiled.columns.clone();
-                let keyspace = statement.keyspace.clone();
-                self.native.statements.add(self.services.worker, id.clone(), statement);
-                let accepts = |earlier: &[u8]| accepts_values_of(earlier, &keyspace, &markers);
-                let id = self.aliases.on_prepared(&id, accepts);
-                NativeResponse::Prepared(Ready { id, markers, keys, result }).into()
+            match blocking(&*runtime, move || plan::prepare(&text, &state, &schema)).await {
+                Some(prepared) => session.finish_prepare(prepared).into(),
+                None => error_response(QueryError::stopping()),
             }
-            Err(error) => self.rejection_response(error),
-        }
+        })))
     }
 
-    /// Returns the response to a statement rejected before execution.
-    fn rejection_response(&self, error: QueryError) -> ResponseEnvelope {
+    fn finish_prepare(&self, prepared: Result<CachedStatement, QueryError>) -> NativeResponse {
+        let statement = match prepared {
+            Ok(statement) => statement,
+            Err(error) => return NativeResponse::Error(self.rejection(error)),
+        };
+        let markers = statement.compiled.marker_specs();
+        let keys = statement.compiled.key_markers();
+        let id = id_of(&statement, &markers);
+        let result = statement.compiled.columns.clone();
+        let keyspace = statement.keyspace.clone();
+        self.native.statements.add(self.services.worker, id.clone(), statement);
+        let id = self.aliases.on_prepared(&id, |earlier| accepts_values_of(earlier, &keyspace, &markers));
+        NativeResponse::Prepared(PreparedResult { id, markers, keys, result })
+    }
+
+    /// Records that a statement was rejected before execution, and returns the error for the client.
+    fn rejection(&self, error: QueryError) -> NativeError {
         let error = self.services.planning_error(error);
         self.services.backend.record_rejection(error.code);
-        error_response(error)
+        native_error(error)
     }
 
     fn run(
@@ -388,118 +343,83 @@ impl NativeSession {
         parameters: Parameters,
         tracing: bool,
         bytes: usize,
-    ) -> RequestOutcome {
+    ) -> Result<RequestOutcome, NativeError> {
         let services = &self.services;
         let started = services.runtime().mono();
         services.stats.statements.fetch_add(1, Ordering::Relaxed);
         self.client.count_statement();
         // A prepared statement's id is short, but binding it takes time in proportion to its text.
-        let bytes = bytes
-            + statements
-                .all()
-                .iter()
-                .filter_map(JobStatement::prepared)
-                .map(|known| known.text.len())
-                .sum::<usize>();
+        let prepared = statements.all().iter().filter_map(JobStatement::prepared);
+        let bytes = bytes + prepared.map(|statement| statement.text.len()).sum::<usize>();
         let max = services.settings.statement_bytes;
         if bytes > max {
-            let message = format!(
-                "request too large: {bytes} bytes including the text of its prepared statements, the \
-                     maximum is {max}"
-            );
-            return failure(NativeErrorKind::Invalid, message).into();
+            return Err(NativeError::invalid(format!(
+                "request too large: {bytes} bytes including the text of its prepared statements, the maximum is {max}"
+            )));
         }
         let state = self.state(&parameters);
         let job = PlanningJob { statements, parameters, state };
-        let run = NativeExecution {
-            started,
-            session: self.number,
-            client: Arc::clone(&self.client),
-            user: self.user.get().cloned(),
-            tracing,
-            bytes,
-            held: None,
-        };
+        let mut request = AcceptedRequest { started, tracing, bytes, held: None };
         if bytes < LONG_BYTES {
             let planned = job.work(&services.coordinator.core().views.peek().schema);
-            return match planned {
-                Ok(NativePlan::Use(keyspace)) => {
-                    self.keyspace.clone_from(&keyspace);
-                    NativeResponse::Keyspace(keyspace).into()
-                }
-                Ok(work) => self.execute_plan(work, run, &job),
-                Err(error) => self.rejection_response(error).into(),
-            };
+            if let Ok(NativePlan::Use(keyspace)) = planned {
+                self.keyspace.clone_from(&keyspace);
+                return Ok(NativeResponse::Keyspace(keyspace).into());
+            }
+            return self.execute_plan(planned, request, &job);
         }
-        let held = match services.reserve_work(bytes) {
-            Ok(held) => held,
-            Err(error) => return error_response(error).into(),
-        };
-        let services = Arc::clone(services);
-        let native = Arc::clone(&self.native);
-        let session = NativeSession::new(services, native);
-        let run = NativeExecution { held: Some(held), ..run };
-        RequestOutcome::Planning(Box::pin(async move {
+        request.held = Some(services.reserve_work(bytes).map_err(native_error)?);
+        let session = self.clone();
+        Ok(RequestOutcome::Planning(Box::pin(async move {
             let schema = Arc::clone(&session.services.coordinator.core().views.peek().schema);
             let runtime = Arc::clone(session.services.runtime());
-            let planned = blocking(&*runtime, move || (job.work(&schema), job)).await;
-            match planned {
-                Some((Ok(work), job)) => session.execute_plan(work, run, &job),
-                Some((Err(error), _)) => session.rejection_response(error).into(),
-                None => stopping().into(),
-            }
-        }))
+            let outcome = match blocking(&*runtime, move || (job.work(&schema), job)).await {
+                Some((planned, job)) => session.execute_plan(planned, request, &job),
+                None => Err(native_error(QueryError::stopping())),
+            };
+            outcome.unwrap_or_else(|error| NativeResponse::Error(error).into())
+        })))
     }
 
-    fn execute_plan(&self, work: NativePlan, run: NativeExecution, job: &PlanningJob) -> RequestOutcome {
-        let view = || self.services.coordinator.core().views.load();
-        match work {
+    fn execute_plan(
+        &self,
+        planned: Result<NativePlan, QueryError>,
+        request: AcceptedRequest,
+        job: &PlanningJob,
+    ) -> Result<RequestOutcome, NativeError> {
+        Ok(match planned.map_err(|error| self.rejection(error))? {
             // A large request is planned outside its session, so it cannot change the session's keyspace.
-            NativePlan::Use(_) => failure(
-                NativeErrorKind::Invalid,
-                format!("USE statement too large: it must be shorter than {LONG_BYTES} bytes"),
-            )
-            .into(),
+            NativePlan::Use(_) => {
+                let message = format!("USE statement too large: it must be shorter than {LONG_BYTES} bytes");
+                return Err(NativeError::invalid(message));
+            }
             NativePlan::System(read, columns) if read.reads_traces() => {
                 let services = Arc::clone(&self.services);
+                let user = self.user.get().cloned();
                 RequestOutcome::Running(Box::pin(async move {
-                    let NativeExecution { user, held: _held, .. } = run;
+                    let _held = request.held;
                     let traces = fetch_traces(&services, read.query.partition_keys().as_deref()).await;
                     let rows = read.rows(&services, user.as_deref(), &traces);
                     rows.map_or_else(error_response, |rows| rows_response(columns, rows))
                 }))
             }
-            NativePlan::System(read, columns) => match read.rows(&self.services, run.user.as_deref(), &[]) {
-                Ok(rows) => rows_response(columns, rows).into(),
-                Err(error) => self.rejection_response(error).into(),
-            },
-            NativePlan::Describe(what) => NativeResponse::Rows(describe::rows(&view(), &what)).into(),
+            NativePlan::System(read, columns) => {
+                let rows =
+                    read.rows(&self.services, self.user(), &[]).map_err(|error| self.rejection(error))?;
+                RequestOutcome::Done(rows_response(columns, rows))
+            }
+            NativePlan::Describe(what) => {
+                NativeResponse::Rows(describe::rows(&self.services.view(), &what)).into()
+            }
             NativePlan::Run(operation, shape) => {
                 let text = match &operation {
-                    _ if !run.tracing => String::new(),
-                    Operation::SetRole { .. } => {
-                        "(role statement redacted: it may contain a password)".to_owned()
-                    }
-                    _ => job.statements.all().first().map_or("", JobStatement::text).to_owned(),
+                    _ if !request.tracing => "",
+                    Operation::SetRole { .. } => "(role statement redacted: it may contain a password)",
+                    _ => job.statements.all().first().map_or("", JobStatement::text),
                 };
                 let access = Access::of(&operation);
-                let bytes = match &operation {
-                    Operation::Select(select) => {
-                        let keys = select
-                            .partitions
-                            .keys()
-                            .iter()
-                            .map(|key| size_of_val(key) + key.as_bytes().len());
-                        let rows = select
-                            .rows
-                            .iter()
-                            .map(|rows| size_of_val(rows) + rows.start.len() + rows.end.len());
-                        keys.chain(rows).sum::<usize>().max(run.bytes)
-                    }
-                    Operation::Batch(batch) => batch.bytes.max(run.bytes),
-                    _ => run.bytes,
-                };
-                let response = Box::pin(run.run(Arc::clone(&self.services), operation, shape, text));
+                let bytes = planned_bytes(&operation).max(request.bytes);
+                let response = Box::pin(self.execute(request, operation, shape, text.to_owned()));
                 match access {
                     Some(access) => {
                         RequestOutcome::Data { bytes: bytes + size_of_val(&*response), access, response }
@@ -507,44 +427,31 @@ impl NativeSession {
                     None => RequestOutcome::Running(response),
                 }
             }
-        }
+        })
     }
-}
 
-fn stopping() -> ResponseEnvelope {
-    error_response(QueryError::stopping())
-}
-
-/// Per-request execution context: start time, session, user and memory reservation.
-struct NativeExecution {
-    started: MonoTime,
-    session: u64,
-    client: Arc<ConnectedClient>,
-    user: Option<Arc<AuthenticatedUser>>,
-    tracing: bool,
-    /// Request size in bytes.
-    bytes: usize,
-    /// Reservation from the memory budget for large statements.
-    held: Option<BudgetReservation>,
-}
-
-impl NativeExecution {
     /// Not an `async fn`, whose future would hold the operation twice.
-    fn run(
-        self,
-        services: Arc<ClientServices>,
+    fn execute(
+        &self,
+        AcceptedRequest { started, tracing, held, .. }: AcceptedRequest,
         operation: Operation,
         shape: ResponseFormat,
         text: String,
-    ) -> impl Future<Output = ResponseEnvelope> {
-        let NativeExecution { started, session, client, user, tracing, held, .. } = self;
-        // The native protocol has no retry-after delay: many drivers send a rejected request straight to the
-        // next node, and tools abort. So queue for up to half the write timeout, leaving the rest for
-        // execution.
-        let wait = services.settings.write_timeout.get() / 2;
-        let name = user.as_ref().filter(|_| tracing).map(|user| user.name.clone());
-        let mut prepared =
-            PlannedStatement { operation, started, session, wait, reservation: held, client, login: user };
+    ) -> impl Future<Output = ResponseEnvelope> + use<> {
+        let services = Arc::clone(&self.services);
+        let name = self.user().filter(|_| tracing).map(|user| user.name.clone());
+        let mut prepared = PlannedStatement {
+            operation,
+            started,
+            session: self.number,
+            // The native protocol has no retry-after delay: many drivers send a rejected request straight to the
+            // next node, and tools abort. So queue for up to half the write timeout, leaving the rest for
+            // execution.
+            wait: services.settings.write_timeout.get() / 2,
+            reservation: held,
+            client: Arc::clone(&self.client),
+            login: self.user.get().cloned(),
+        };
         async move {
             let mut executed = execute::run(&services, &mut prepared, tracing).await;
             let lines = std::mem::take(&mut executed.trace);
@@ -552,6 +459,29 @@ impl NativeExecution {
             response.extras.trace = tracing.then(|| store_trace(&services, started, name, &text, lines));
             response
         }
+    }
+}
+
+/// The start time, tracing flag, size and memory reservation of a request with statements.
+struct AcceptedRequest {
+    started: MonoTime,
+    tracing: bool,
+    /// Request size in bytes.
+    bytes: usize,
+    /// Reservation from the memory budget for large statements.
+    held: Option<BudgetReservation>,
+}
+
+/// Returns the approximate size in bytes of the parts of an operation that can be larger than its request.
+fn planned_bytes(operation: &Operation) -> usize {
+    match operation {
+        Operation::Select(select) => {
+            let keys = select.partitions.keys().iter().map(|key| size_of_val(key) + key.as_bytes().len());
+            let rows = select.rows.iter().map(|rows| size_of_val(rows) + rows.start.len() + rows.end.len());
+            keys.chain(rows).sum()
+        }
+        Operation::Batch(batch) => batch.bytes,
+        _ => 0,
     }
 }
 

@@ -5,8 +5,8 @@ use crate::table_options::COUNTERS_TABLE;
 use bytes::Bytes;
 use dunlin_check::oracle::TableMode;
 use dunlin_native::frame::flags;
-use dunlin_native::request::{consistency_code, opcode};
-use dunlin_native::wire::{put_bytes, put_int, put_short, put_short_bytes, put_string};
+use dunlin_native::request::opcode;
+use dunlin_native::wire::{consistency_code, put_bytes, put_int, put_short, put_short_bytes, put_string};
 use dunlin_types::Consistency;
 
 /// Default page size, kept small so that scans span several pages.
