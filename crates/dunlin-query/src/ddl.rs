@@ -56,7 +56,7 @@ pub(crate) async fn change_schema(
 ) -> Result<QueryResult, QueryError> {
     if let Some(layout) = services.view().newest_layout() {
         expand_replication(&mut change, layout)
-            .map_err(|message| QueryError::not_applied(ErrorCode::Config, message))?;
+            .map_err(|error| QueryError::not_applied(ErrorCode::Config, error.to_string()))?;
     }
     let change = with_creator(login, change);
     let advice = match change.inner() {

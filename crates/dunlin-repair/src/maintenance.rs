@@ -28,7 +28,7 @@ pub trait ClusterState: Send + Sync {
     /// # Errors
     ///
     /// Fails if `system/runs` cannot be written.
-    fn save_runs(&self) -> BoxFuture<'_, Result<(), String>>;
+    fn save_runs(&self) -> BoxFuture<'_, io::Result<()>>;
 }
 
 /// The components that the tasks work with.

@@ -7,6 +7,7 @@ use dunlin_types::runtime::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -17,15 +18,15 @@ pub trait NameResolver: Send + Sync {
     /// # Errors
     ///
     /// Fails with a human-readable reason if the name cannot be resolved.
-    fn addresses(&self, name: &str) -> BoxFuture<'static, Result<Vec<SocketAddr>, String>>;
+    fn addresses(&self, name: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 }
 
 /// Resolver that fails for every host name, so that only literal addresses work.
 pub struct NoNameResolver;
 
 impl NameResolver for NoNameResolver {
-    fn addresses(&self, _: &str) -> BoxFuture<'static, Result<Vec<SocketAddr>, String>> {
-        Box::pin(std::future::ready(Err("host name resolution is disabled".to_owned())))
+    fn addresses(&self, _: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        Box::pin(std::future::ready(Err(io::Error::other("host name resolution is disabled"))))
     }
 }
 
@@ -108,7 +109,7 @@ impl Seeds {
                     seed.addresses = found.into_iter().collect();
                     None
                 }
-                Err(error) => Some(error),
+                Err(error) => Some(error.to_string()),
             };
         }
     }

@@ -3,6 +3,7 @@
 
 use crate::data_directory::LAYOUTS;
 use crate::membership::shared::MembershipCore;
+use crate::membership::state::join_request::LEFT;
 use crate::schema::keyspaces_with_tables;
 use dunlin_ring::{ChangeSubject, LayoutChain, StageError};
 use dunlin_types::HostId;
@@ -32,6 +33,21 @@ pub enum OperateError {
     /// The keyspace has no pending replication change.
     #[error("no replication change of keyspace {0} is staged or in progress")]
     NotAltered(String),
+    /// This node has permanently left the cluster.
+    #[error("{}", LEFT)]
+    Left,
+    /// This node has a cluster already, or does not have the given name of the member that it is to replace.
+    #[error(
+        "this command is for a new node named {0} that is waiting to be admitted: start such a node with an empty \
+         data directory, or start a node of any name with `dunlin server --replace {0}`"
+    )]
+    NotReplacement(String),
+    /// The text is neither the name of a known node nor a host id.
+    #[error("no node has the name or host id {0:?}")]
+    UnknownNode(String),
+    /// Several nodes have this name; contains their host ids too.
+    #[error("several nodes are named {0:?}; specify the host id: {ids}", ids = .1.join(" or "))]
+    AmbiguousName(String, Vec<String>),
     /// The topology change is invalid or would lose data.
     #[error(transparent)]
     Stage(#[from] StageError),

@@ -2,7 +2,7 @@
 
 use crate::layout::store::{self, OperateError};
 use crate::membership::shared::MembershipCore;
-use crate::membership::state::join_request::{JoinMode, LEFT};
+use crate::membership::state::join_request::JoinMode;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, StageError, StagedChange};
 use dunlin_types::HostId;
@@ -26,10 +26,10 @@ impl Topology {
     /// # Errors
     ///
     /// Fails if the node has permanently left the cluster.
-    pub fn retry_join(&self) -> Result<(), &'static str> {
+    pub fn retry_join(&self) -> Result<(), OperateError> {
         self.core.update_state(|state| {
             state.join_request.staged_for = None;
-            if state.join_request.has_left { Err(LEFT) } else { Ok(()) }
+            if state.join_request.has_left { Err(OperateError::Left) } else { Ok(()) }
         })
     }
 
@@ -39,8 +39,8 @@ impl Topology {
     ///
     /// # Errors
     ///
-    /// Fails, with a message for the operator, if this node already has a cluster or is not named `dead`.
-    pub fn replace_same_name(&self, dead: &str) -> Result<(), String> {
+    /// Fails if this node already has a cluster or is not named `dead`.
+    pub fn replace_same_name(&self, dead: &str) -> Result<(), OperateError> {
         self.core.update_state(|state| {
             let me = state.me();
             let replaced = state.chain.as_ref().and_then(|chain| chain.replacement_target(me));
@@ -48,11 +48,7 @@ impl Topology {
                 return Ok(());
             }
             if state.chain.is_some() || state.member.name != dead {
-                return Err(format!(
-                    "this command is for a new node named {dead} that is waiting to be admitted: start such \
-                     a node with an empty data directory, or start a node of any name with `dunlin server \
-                     --replace {dead}`"
-                ));
+                return Err(OperateError::NotReplacement(dead.to_owned()));
             }
             state.join_request.mode = JoinMode::Replace(dead.to_owned());
             Ok(())

@@ -41,6 +41,7 @@ use shared::{MembershipCore, SyncControl};
 use state::MembershipState;
 use state::join_request::JoinMode;
 use status::ClusterStatus;
+use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -234,8 +235,8 @@ impl ClusterState for Membership {
         self.status().lacks_resync_source(table, lost)
     }
 
-    fn save_runs(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async { self.rollback.save_runs().await.map_err(|error| error.to_string()) })
+    fn save_runs(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async { self.rollback.save_runs().await.map_err(io::Error::other) })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Read-only queries about the cluster as this node sees it, and the warnings that it logs.
 
 use crate::clocks::Skew;
+use crate::layout::store::OperateError;
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
 use crate::membership::state::loss_check::BlockedChangeReport;
@@ -124,15 +125,15 @@ impl ClusterStatus {
     /// # Errors
     ///
     /// Fails if several nodes have that name, or if the text is neither a known name nor a valid host id.
-    pub fn host_of(&self, text: &str) -> Result<HostId, String> {
+    pub fn host_of(&self, text: &str) -> Result<HostId, OperateError> {
         let named: Vec<HostId> =
             self.nodes().into_iter().filter(|n| n.name == text).map(|n| n.host).collect();
         match named.as_slice() {
-            [] => text.parse().map_err(|_| format!("no node has the name or host id {text:?}")),
+            [] => text.parse().map_err(|_| OperateError::UnknownNode(text.to_owned())),
             [host] => Ok(*host),
             several => {
-                let ids: Vec<String> = several.iter().map(ToString::to_string).collect();
-                Err(format!("several nodes are named {text:?}; specify the host id: {}", ids.join(" or ")))
+                let ids = several.iter().map(ToString::to_string).collect();
+                Err(OperateError::AmbiguousName(text.to_owned(), ids))
             }
         }
     }

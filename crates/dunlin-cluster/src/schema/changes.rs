@@ -63,7 +63,7 @@ impl SchemaChanges {
     ) -> Result<Vec<String>, Box<ClusterError>> {
         let view = self.core.views.load();
         schema::check_data_centers(&view.schema, &change, &view.layouts)
-            .map_err(|message| schema_error(ErrorCode::Config, message))?;
+            .map_err(|error| schema_error(ErrorCode::Config, error.to_string()))?;
         match change {
             SchemaChange::AlterKeyspace { from, to, sets_replication: true }
                 if from.replication != to.replication || self.is_altering(&from) =>

@@ -18,6 +18,29 @@ use dunlin_types::schema::{Replication, Schema};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// Reason why a keyspace's replication does not suit the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReplicationError {
+    /// The replication names a data center that has no member.
+    #[error(
+        "unknown data center '{unknown}' in the replication of keyspace {keyspace}; the cluster has '{}'. Names are \
+         case-sensitive, and the nodes of a new data center must join first",
+        .known.join("', '")
+    )]
+    UnknownDataCenter {
+        /// Name of the keyspace.
+        keyspace: String,
+        /// Name of the data center without members.
+        unknown: String,
+        /// Names of the data centers that have members, in ascending order.
+        known: Vec<String>,
+    },
+    /// The replication gives no replicas or too many.
+    #[error("a key needs 1 to {max} replicas across all data centers", max = REPLICATION_FACTORS_SUM_MAX)]
+    ReplicaCount,
+}
+
 /// Returns a message for the cluster, or each data centre, in which `replication` requires more replicas than
 /// there are nodes. A member whose weight is too small for one vnode stores no replicas and is not counted.
 pub fn too_few_nodes(replication: &Replication, layout: &Layout) -> Vec<String> {
@@ -58,12 +81,12 @@ pub fn keyspaces_with_tables(schema: &Schema) -> Vec<KeyspaceDef> {
 ///
 /// # Errors
 ///
-/// A message that names the unknown data center and lists the known ones.
+/// Returns [`ReplicationError::UnknownDataCenter`] otherwise.
 pub fn check_data_centers(
     schema: &Schema,
     change: &SchemaChange,
     layouts: &[Arc<Layout>],
-) -> Result<(), String> {
+) -> Result<(), ReplicationError> {
     let def = match change.inner() {
         SchemaChange::CreateKeyspace(def) if schema.keyspace(&def.name).is_none() => def,
         SchemaChange::AlterKeyspace { from, to, .. } if from.replication != to.replication => to,
@@ -77,13 +100,8 @@ pub fn check_data_centers(
     else {
         return Ok(());
     };
-    let known: Vec<String> = known.iter().map(|name| format!("'{name}'")).collect();
-    Err(format!(
-        "unknown data center '{unknown}' in the replication of keyspace {}; the cluster has {}. Names are \
-         case-sensitive, and the nodes of a new data center must join first",
-        def.name,
-        known.join(", ")
-    ))
+    let known = known.into_iter().map(str::to_owned).collect();
+    Err(ReplicationError::UnknownDataCenter { keyspace: def.name.clone(), unknown: unknown.clone(), known })
 }
 
 /// Expands the `replication_factor` of a `NetworkTopologyStrategy` keyspace to every data center of `layout`
@@ -91,8 +109,8 @@ pub fn check_data_centers(
 ///
 /// # Errors
 ///
-/// A message if that gives no replicas or too many.
-pub fn expand_replication(change: &mut SchemaChange, layout: &Layout) -> Result<(), String> {
+/// Fails if that gives no replicas or too many.
+pub fn expand_replication(change: &mut SchemaChange, layout: &Layout) -> Result<(), ReplicationError> {
     let (def, before) = match change {
         SchemaChange::CreateKeyspace(def) => (def, None),
         SchemaChange::AlterKeyspace { from, to, .. } => (to, Some(&from.replication)),
@@ -110,6 +128,6 @@ pub fn expand_replication(change: &mut SchemaChange, layout: &Layout) -> Result<
     factors.retain(|_, count| *count > 0);
     match factors.values().sum() {
         1..=REPLICATION_FACTORS_SUM_MAX => Ok(()),
-        _ => Err(format!("a key needs 1 to {REPLICATION_FACTORS_SUM_MAX} replicas across all data centers")),
+        _ => Err(ReplicationError::ReplicaCount),
     }
 }

@@ -5,6 +5,7 @@ use anyhow::{Context, bail};
 use dunlin_cluster::NameResolver;
 use dunlin_node::config::Config;
 use dunlin_types::runtime::BoxFuture;
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::lookup_host;
@@ -18,12 +19,9 @@ const RETRY: Duration = Duration::from_millis(200);
 pub(super) struct SystemResolver;
 
 impl NameResolver for SystemResolver {
-    fn addresses(&self, name: &str) -> BoxFuture<'static, Result<Vec<SocketAddr>, String>> {
+    fn addresses(&self, name: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let name = name.to_owned();
-        Box::pin(async move {
-            let found = lookup_host(name).await.map_err(|error| error.to_string())?;
-            Ok(found.collect())
-        })
+        Box::pin(async move { Ok(lookup_host(name).await?.collect()) })
     }
 }
 
@@ -58,7 +56,7 @@ async fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
                 Some(first) => return Ok(*first),
                 None => "the name has no address".to_owned(),
             },
-            Err(error) => error,
+            Err(error) => error.to_string(),
         };
         if Instant::now() >= until {
             bail!("cannot resolve {address}: {reason}");

@@ -98,7 +98,7 @@ fn only_one_of_several_forced_nodes_bootstraps() {
 struct SlowResolver;
 
 impl NameResolver for SlowResolver {
-    fn addresses(&self, name: &str) -> BoxFuture<'static, Result<Vec<SocketAddr>, String>> {
+    fn addresses(&self, name: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         assert_eq!(name, "db:7000");
         Box::pin(async {
             sleep(Duration::from_millis(300)).await;

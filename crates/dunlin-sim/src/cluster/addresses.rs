@@ -6,6 +6,7 @@ use dunlin_cluster::NameResolver;
 use dunlin_testkit::executor::SimWorld;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::time::SECOND;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -74,9 +75,9 @@ struct SimResolver {
 }
 
 impl NameResolver for SimResolver {
-    fn addresses(&self, name: &str) -> BoxFuture<'static, Result<Vec<SocketAddr>, String>> {
+    fn addresses(&self, name: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let known = name == NAME && self.world.now() >= NAME_RESOLVES_AT;
         let found = self.cluster.upgrade().filter(|_| known).map(|c| c.seed_addresses(self.number));
-        Box::pin(std::future::ready(found.ok_or_else(|| "no such name".to_owned())))
+        Box::pin(std::future::ready(found.ok_or_else(|| io::Error::other("no such name"))))
     }
 }

@@ -174,7 +174,8 @@ fn stage_replication(
     let change = format!("keyspace {name} gets replication {}", describe::replication(&replication));
     let to = KeyspaceDef { replication: replication.clone(), ..keyspace.clone() };
     let alter = SchemaChange::AlterKeyspace { from: keyspace.clone(), to, sets_replication: true };
-    obstacles.extend(check_data_centers(&view.schema, &alter, &view.layouts).err());
+    obstacles
+        .extend(check_data_centers(&view.schema, &alter, &view.layouts).err().map(|error| error.to_string()));
     chain.stage_keyspace(view.me, keyspace, replication);
     Ok(change)
 }

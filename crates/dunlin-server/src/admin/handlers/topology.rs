@@ -27,7 +27,7 @@ pub(super) async fn replace(node: &Node, params: &ChangeParams) -> Result<Staged
     node.membership
         .topology()
         .replace_same_name(required(params.host.as_deref(), "host")?)
-        .map_err(AdminError::Conflict)?;
+        .map_err(AdminError::conflict)?;
     join(node, params).await
 }
 

@@ -92,7 +92,7 @@ pub(super) async fn off_worker<T: Send + 'static>(
 
 /// Resolves a node's name or host id.
 pub(super) fn host(node: &Node, name: &str) -> Result<HostId, AdminError> {
-    node.membership.status().host_of(name).map_err(AdminError::BadRequest)
+    node.membership.status().host_of(name).map_err(|error| AdminError::BadRequest(error.to_string()))
 }
 
 /// Returns the whole seconds since `at`; 0 if it is in the future.
