@@ -182,7 +182,7 @@ fn layout_chain(data: &[u8]) {
     for host in chain.required(chain.newest()) {
         merged.acknowledge(host);
         merged.advance(host);
-        merged.fence(host);
+        merged.layouts_of(host);
     }
     assert!(LayoutChain::decode(&merged.encode()).is_ok(), "the modified chain must decode");
 }

@@ -16,9 +16,9 @@
 #[path = "../tests/integration/ring.rs"]
 mod ring;
 
-use dunlin_ring::{Layout, Placement, moves};
+use dunlin_ring::{Layout, Placement};
 use dunlin_types::schema::Replication;
-use ring::{bootstrap, grow, loads, primaries};
+use ring::{bootstrap, grow, loads, moves, primaries};
 
 const PARTITIONS: usize = 1024;
 const REPLICAS: usize = 3;

@@ -38,7 +38,7 @@ mod guard;
 mod stage;
 
 use crate::altered::ReplicationOverride;
-use crate::fence::{Fence, LayoutStamp};
+use crate::data_loss::DataLoss;
 use crate::layout::{Layout, LayoutDigest};
 use crate::staging::{StagedChange, Staging, leaves_majority};
 use crate::watermarks::Watermarks;
@@ -49,7 +49,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 pub use bytes::ChainError;
-pub use guard::BlockedChange;
 pub use guard::LayoutPreview;
 
 /// Maximum number of competing proposals for the next ring layout; a node that knows this many proposes no
@@ -219,16 +218,6 @@ impl LayoutChain {
         layout.members.iter().chain(old).map(|m| m.host)
     }
 
-    /// Returns the ring layout versions that node `me` attaches to its requests and checks incoming requests
-    /// against, to detect an outdated ring.
-    pub fn fence(&self, me: HostId) -> Fence {
-        let newest = self.layouts_of(me).pop();
-        Fence {
-            newest: LayoutStamp::of(newest.as_ref().unwrap_or(&self.base)),
-            read: self.read_layout(me).version,
-        }
-    }
-
     /// Returns whether the proposed ring layout can never complete, because a member that it needs has
     /// committed to a competing proposal.
     fn is_blocked(&self, layout: &Layout) -> bool {
@@ -369,7 +358,7 @@ impl LayoutChain {
     /// Only the live member with the lowest host id proposes, and only if no change is in progress or the
     /// current candidate has been superseded by an abort or a removal. `live` lists every host known to be
     /// up: members, joining hosts and this node. Changes that would lose data in `keyspaces` are left out
-    /// ([`BlockedChange`]).
+    /// ([`crate::BlockedChange`]).
     pub fn propose(&mut self, me: HostId, live: &BTreeSet<HostId>, keyspaces: &[KeyspaceDef]) -> bool {
         let removing = |host: &HostId| self.staging.is_declared_dead(*host);
         let proposer =
@@ -381,7 +370,7 @@ impl LayoutChain {
         if top.is_some_and(|top| !self.is_superseded(top, keyspaces)) {
             return false;
         }
-        let (folded, _) = self.apply_safe_changes(&self.base, live, keyspaces);
+        let (folded, _) = self.staging.apply_safe_changes(&self.base, live, keyspaces);
         let unchanged = top.is_some_and(|top| {
             top.members == folded.members && top.removed == folded.removed && top.altered == folded.altered
         });
@@ -426,6 +415,19 @@ impl LayoutChain {
             || removed
             || replication_changed
             || !self.unaccepted_loss(candidate, keyspaces).is_empty()
+    }
+
+    /// Returns the data that moving from the last completed ring layout to the proposed `candidate` would
+    /// lose, excluding losses that an operator has accepted.
+    ///
+    /// Returns nothing once a member has committed to `candidate`. Every member had passed this check by then,
+    /// and the change must complete even if a late abort has withdrawn the acceptance.
+    pub fn unaccepted_loss(&self, candidate: &Layout, keyspaces: &[KeyspaceDef]) -> Vec<DataLoss> {
+        let digest = candidate.digest();
+        if self.watermarks.values().any(|marks| marks.committed(&digest)) {
+            return Vec::new();
+        }
+        self.staging.unaccepted_loss(&self.base, candidate, keyspaces)
     }
 
     /// Acknowledges the highest-ranked proposed ring layout that needs node `me`, which promises that `me`

@@ -6,11 +6,9 @@ use crate::member::{Member, read_text, read_u32};
 use crate::partitioner::Partitioner;
 use crate::vnode::{BadVnodeCount, Vnode, VnodeCount};
 use crate::walk::Walker;
-use bytes::Bytes;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use dunlin_types::schema::{KeyspaceDef, Replication, TableDef};
 use dunlin_types::{ClusterId, HostId, Key, PartitionerKey, Token, TokenRange};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -52,8 +50,7 @@ pub const MEMBERS_MAX: usize = u16::MAX as usize;
 /// assert_eq!(second.parent, first.digest());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(try_from = "Bytes", into = "Bytes")]
+#[derive(Clone)]
 pub struct Layout {
     /// Version number of the ring, which increases with every topology change; a new cluster starts at 1.
     pub version: u64,
@@ -161,21 +158,8 @@ impl Layout {
         let previous: Vec<HostId> =
             previous.map(|host| replaced.get(&host).copied().unwrap_or(host)).collect();
         let owners = assign(&previous, &members, self.vnodes);
-        Layout {
-            version,
-            parent: self.digest,
-            cluster: self.cluster,
-            cluster_name: self.cluster_name.clone(),
-            partitioner: self.partitioner,
-            partitioner_key: self.partitioner_key,
-            vnodes: self.vnodes,
-            members,
-            removed,
-            altered,
-            owners,
-            digest: LayoutDigest::default(),
-        }
-        .with_digest()
+        Layout { version, parent: self.digest, members, removed, altered, owners, ..self.clone() }
+            .with_digest()
     }
 
     fn with_digest(mut self) -> Layout {
@@ -259,13 +243,6 @@ impl Layout {
     /// if there are too few nodes. For many lookups, build a [`crate::Placement`] once instead.
     pub fn replicas(&self, token: Token, replication: &Replication) -> Vec<HostId> {
         self.hosts(&Walker::new(&self.members, &self.owners, replication).replicas(self.vnode_of(token)))
-    }
-
-    /// Returns the fallback replicas of a token for sloppy quorums, best first: all other members that own
-    /// vnodes, in ring order.
-    pub fn fallbacks(&self, token: Token, replication: &Replication) -> Vec<HostId> {
-        let replicas = self.replicas(token, replication);
-        self.walk(token).filter(|host| !replicas.contains(host)).collect()
     }
 
     /// Iterates over the members that own vnodes, in ring order starting at `token`. The iterator is lazy and
@@ -394,24 +371,6 @@ impl Layout {
 
 /// Format version, stored in the first byte.
 const FORMAT: u8 = 1;
-
-impl From<Layout> for Bytes {
-    fn from(layout: Layout) -> Bytes {
-        let mut bytes = Vec::new();
-        layout.encode(&mut bytes);
-        Bytes::from(bytes)
-    }
-}
-
-impl TryFrom<Bytes> for Layout {
-    type Error = LayoutError;
-    fn try_from(bytes: Bytes) -> Result<Layout, LayoutError> {
-        let mut reader = ByteReader::new(&bytes);
-        let layout = Layout::decode(&mut reader)?;
-        reader.finish("layout: end")?;
-        Ok(layout)
-    }
-}
 
 impl PartialEq for Layout {
     fn eq(&self, other: &Layout) -> bool {

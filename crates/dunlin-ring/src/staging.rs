@@ -3,8 +3,8 @@
 
 mod changes;
 
-use crate::altered::{AlteredKeyspaces, ReplicationOverride};
-use crate::data_loss::{DataLoss, LossCause, describe_losses};
+use crate::altered::ReplicationOverride;
+use crate::data_loss::{DataLoss, LossCause, data_loss, describe_losses};
 use crate::layout::{Layout, LayoutSpec};
 use crate::member::{Member, MemberConflict, read_text};
 use changes::{Changes, Ranked};
@@ -59,6 +59,16 @@ pub enum ChangeSubject {
     Host(HostId),
     /// The replication setting of the named keyspace.
     Keyspace(String),
+}
+
+/// A requested topology or replication change that is held back because it would lose data.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BlockedChange {
+    /// Host or keyspace that the change applies to.
+    pub subject: ChangeSubject,
+    /// Data that this change would lose if applied together with the changes that are not held back; never
+    /// empty.
+    pub losses: Vec<DataLoss>,
 }
 
 /// Reason why a requested membership or replication change is rejected.
@@ -211,7 +221,7 @@ impl Staging {
     }
 
     /// Returns the hosts and keyspaces with a staged change that `layout` does not reflect yet.
-    pub(crate) fn subjects(&self, layout: &Layout) -> BTreeSet<ChangeSubject> {
+    fn subjects(&self, layout: &Layout) -> BTreeSet<ChangeSubject> {
         let hosts = self.pending(layout).map(|(host, _)| ChangeSubject::Host(host));
         hosts
             .chain(self.pending_keyspaces(layout).map(|(name, _)| ChangeSubject::Keyspace(name.to_owned())))
@@ -290,6 +300,57 @@ impl Staging {
         hosts || keyspaces || accepted
     }
 
+    /// Returns the data that a change from `before` to `after` would lose, except what an operator has accepted.
+    pub(crate) fn unaccepted_loss(
+        &self,
+        before: &Layout,
+        after: &Layout,
+        keyspaces: &[KeyspaceDef],
+    ) -> Vec<DataLoss> {
+        data_loss(before, after, keyspaces, |def, cause, holders| self.accepts(before, def, cause, holders))
+    }
+
+    /// Applies the staged topology changes to the ring layout `before`. Returns the result, and the changes
+    /// left out because they would lose data.
+    ///
+    /// If applying all of them would lose data, they are admitted one at a time until no more can be. One
+    /// unsafe change therefore does not delay the others, and a change that another one makes safe proceeds
+    /// with it.
+    pub(crate) fn apply_safe_changes(
+        &self,
+        before: &Layout,
+        live: &BTreeSet<HostId>,
+        keyspaces: &[KeyspaceDef],
+    ) -> (LayoutSpec, Vec<BlockedChange>) {
+        let try_without = |excluded: &BTreeSet<ChangeSubject>| {
+            let folded = self.apply_pending(before, live, excluded);
+            if !folded.differs || keyspaces.is_empty() {
+                return Ok(folded);
+            }
+            let after = before.next_from_spec(before.version + 1, folded.clone());
+            let losses = self.unaccepted_loss(before, &after, keyspaces);
+            if losses.is_empty() { Ok(folded) } else { Err(losses) }
+        };
+        if let Ok(folded) = try_without(&BTreeSet::new()) {
+            return (folded, Vec::new());
+        }
+        let mut excluded = self.subjects(before);
+        loop {
+            let mut blocked = Vec::new();
+            let waiting = excluded.clone();
+            for subject in waiting.iter().cloned() {
+                excluded.remove(&subject);
+                if let Err(losses) = try_without(&excluded) {
+                    excluded.insert(subject.clone());
+                    blocked.push(BlockedChange { subject, losses });
+                }
+            }
+            if excluded == waiting {
+                return (self.apply_pending(before, live, &excluded), blocked);
+            }
+        }
+    }
+
     /// Applies to `layout` all staged changes that can take effect now, except those in `excluded`:
     ///
     /// - Joins and leaves apply if the host is live. Of two new nodes with the same name or address, the
@@ -300,7 +361,7 @@ impl Staging {
     ///   meanwhile.
     /// - Replication changes also wait until all members are up, because a key's only new replica could be a
     ///   node that is down.
-    pub(crate) fn apply_pending(
+    fn apply_pending(
         &self,
         layout: &Layout,
         live: &BTreeSet<HostId>,
@@ -361,23 +422,14 @@ impl Staging {
             return LayoutSpec::unchanged(layout);
         }
         let members: Vec<Member> = members.into_values().collect();
-        let altered =
-            if all_live { self.apply_pending_keyspaces(layout, excluded) } else { layout.altered.clone() };
+        let mut altered = layout.altered.clone();
+        for (name, wanted) in self.pending_keyspaces(layout) {
+            if all_live && !excluded.contains(&ChangeSubject::Keyspace(name.to_owned())) {
+                altered.insert(name.to_owned(), wanted.clone());
+            }
+        }
         let differs = members != layout.members || altered != layout.altered;
         LayoutSpec { members, removed, altered, replaced, differs }
-    }
-
-    /// Returns the layout's replication overrides with the pending ones applied, except those in `excluded`.
-    fn apply_pending_keyspaces(
-        &self,
-        layout: &Layout,
-        excluded: &BTreeSet<ChangeSubject>,
-    ) -> AlteredKeyspaces {
-        let mut altered = layout.altered.clone();
-        let wanted = self.pending_keyspaces(layout);
-        let wanted = wanted.map(|(name, wanted)| (name.to_owned(), wanted.clone()));
-        altered.extend(wanted.filter(|(name, _)| !excluded.contains(&ChangeSubject::Keyspace(name.clone()))));
-        altered
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {

@@ -66,8 +66,9 @@ fn fallback_replicas_meet_the_level_and_deliver_their_hints() {
             cluster.put(4, all).await.unwrap();
             let stored = hints(&cluster);
             assert_eq!(stored.iter().map(|(_, targets)| targets.len()).sum::<usize>(), 2, "{stored:?}");
-            let next =
-                cluster.layout.fallbacks(cluster.layout.token(&text_table(), &key), &Replication::Simple(3));
+            let token = cluster.layout.token(&text_table(), &key);
+            let replicas = cluster.layout.replicas(token, &Replication::Simple(3));
+            let next: Vec<_> = cluster.layout.walk(token).filter(|host| !replicas.contains(host)).collect();
             assert!(
                 stored.iter().all(|(node, _)| next[..2].contains(&host(*node))),
                 "the next two nodes on the ring are the fallbacks: {stored:?}"

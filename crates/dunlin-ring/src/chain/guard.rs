@@ -9,43 +9,26 @@
 
 use super::LayoutChain;
 use crate::data_loss::{DataLoss, LossCause, data_loss};
-use crate::layout::{Layout, LayoutSpec};
-use crate::staging::{ChangeSubject, StageError, StagedChange};
+use crate::layout::Layout;
+use crate::staging::{BlockedChange, ChangeSubject, StageError, StagedChange};
 use dunlin_types::HostId;
 use dunlin_types::schema::KeyspaceDef;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A requested topology or replication change that is held back because it would lose data.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BlockedChange {
-    /// Host or keyspace that the change applies to.
-    pub subject: ChangeSubject,
-    /// Data that this change would lose if applied together with the changes that are not held back; never
-    /// empty.
-    pub losses: Vec<DataLoss>,
+/// Preview of a topology change: the ring layouts before and after it, which determine all data movement.
+#[derive(Clone, Debug)]
+pub struct LayoutPreview {
+    /// Ring layout to start from: the target of the topology change in progress, unless that is obsolete or
+    /// there is none; otherwise the last completed layout.
+    pub before: Arc<Layout>,
+    /// Ring layout that results from the staged topology changes; equal to `before` if there are none.
+    pub after: Arc<Layout>,
+    /// The staged changes that `after` leaves out because they would lose data.
+    pub blocked: Vec<BlockedChange>,
 }
 
 impl LayoutChain {
-    /// Returns the data that moving from the last completed ring layout to the proposed `candidate` would
-    /// lose, excluding losses that an operator has accepted.
-    ///
-    /// Returns nothing once a member has committed to `candidate`. Every member had passed this check by then,
-    /// and the change must complete even if a late abort has withdrawn the acceptance.
-    pub fn unaccepted_loss(&self, candidate: &Layout, keyspaces: &[KeyspaceDef]) -> Vec<DataLoss> {
-        let digest = candidate.digest();
-        if self.watermarks.values().any(|marks| marks.committed(&digest)) {
-            return Vec::new();
-        }
-        self.loss_between(&self.base, candidate, keyspaces)
-    }
-
-    fn loss_between(&self, before: &Layout, after: &Layout, keyspaces: &[KeyspaceDef]) -> Vec<DataLoss> {
-        data_loss(before, after, keyspaces, |def, cause, holders| {
-            self.staging.accepts(before, def, cause, holders)
-        })
-    }
-
     /// Stages a topology or replication change for `subject` (a host or keyspace) by calling `stage`, unless
     /// the change would lose data in `keyspaces`.
     ///
@@ -140,71 +123,13 @@ impl LayoutChain {
         if losses.is_empty() { Ok(()) } else { Err(StageError::DataLoss(losses)) }
     }
 
-    /// Applies the staged topology changes to the ring layout `before`. Returns the result, and the changes
-    /// left out because they would lose data.
-    ///
-    /// If applying all of them would lose data, they are admitted one at a time until no more can be. One
-    /// unsafe change therefore does not delay the others, and a change that another one makes safe proceeds
-    /// with it.
-    pub(super) fn apply_safe_changes(
-        &self,
-        before: &Layout,
-        live: &BTreeSet<HostId>,
-        keyspaces: &[KeyspaceDef],
-    ) -> (LayoutSpec, Vec<BlockedChange>) {
-        let try_without = |excluded: &BTreeSet<ChangeSubject>| {
-            let folded = self.staging.apply_pending(before, live, excluded);
-            let losses = match folded.differs && !keyspaces.is_empty() {
-                true => self.loss_between(
-                    before,
-                    &before.next_from_spec(before.version + 1, folded.clone()),
-                    keyspaces,
-                ),
-                false => Vec::new(),
-            };
-            if losses.is_empty() { Ok(folded) } else { Err(losses) }
-        };
-        if let Ok(folded) = try_without(&BTreeSet::new()) {
-            return (folded, Vec::new());
-        }
-        let mut excluded = self.staging.subjects(before);
-        loop {
-            let mut blocked = Vec::new();
-            let waiting = excluded.clone();
-            for subject in waiting.iter().cloned() {
-                excluded.remove(&subject);
-                if let Err(losses) = try_without(&excluded) {
-                    excluded.insert(subject.clone());
-                    blocked.push(BlockedChange { subject, losses });
-                }
-            }
-            if excluded == waiting {
-                return (self.staging.apply_pending(before, live, &excluded), blocked);
-            }
-        }
-    }
-}
-
-/// Preview of a topology change: the ring layouts before and after it, which determine all data movement.
-#[derive(Clone, Debug)]
-pub struct LayoutPreview {
-    /// Ring layout to start from: the target of the topology change in progress, unless that is obsolete or
-    /// there is none; otherwise the last completed layout.
-    pub before: Arc<Layout>,
-    /// Ring layout that results from the staged topology changes; equal to `before` if there are none.
-    pub after: Arc<Layout>,
-    /// The staged changes that `after` leaves out because they would lose data.
-    pub blocked: Vec<BlockedChange>,
-}
-
-impl LayoutChain {
     /// Returns the ring layout that [`Self::propose`] will build from the staged changes if the hosts in
     /// `live` are up. It uses the same code as the proposer, so the preview is exact.
     pub fn preview(&self, live: &BTreeSet<HostId>, keyspaces: &[KeyspaceDef]) -> LayoutPreview {
         let newest = self.newest();
         let before =
             if self.in_transition() && self.is_superseded(newest, keyspaces) { &self.base } else { newest };
-        let (folded, blocked) = self.apply_safe_changes(before, live, keyspaces);
+        let (folded, blocked) = self.staging.apply_safe_changes(before, live, keyspaces);
         let version = 1 + self.candidates.last().unwrap_or(before).version;
         let after = match folded.differs {
             true => Arc::new(before.next_from_spec(version, folded)),

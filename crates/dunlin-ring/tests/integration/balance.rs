@@ -1,10 +1,10 @@
 //! Tests of the documented bounds on ownership balance, replica load and data movement.
 
 use crate::ring::{
-    assert_replicas_spread, bootstrap, bootstrap_with, grow, join, loads, member, member_in, primaries,
-    shrink,
+    assert_replicas_spread, bootstrap, bootstrap_with, grow, join, loads, member, member_in, moves,
+    primaries, shrink,
 };
-use dunlin_ring::{Layout, Member, Placement, moves};
+use dunlin_ring::{Layout, Member, Placement};
 use dunlin_types::HostId;
 use dunlin_types::schema::Replication;
 use proptest::prelude::*;

@@ -11,6 +11,12 @@ use dunlin_types::schema::Replication;
 use dunlin_types::{ClusterId, HostId, PartitionerKey};
 use std::collections::BTreeSet;
 
+fn encoded(layout: &Layout) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    layout.encode(&mut bytes);
+    bytes
+}
+
 fn layout_decodes(bytes: &[u8]) -> bool {
     Layout::decode(&mut ByteReader::from_slice(bytes)).is_ok()
 }
@@ -36,7 +42,10 @@ fn layout_round_trips_with_partitioner_and_altered_keyspaces() {
     for layout in [bootstrap(4), with_altered()] {
         for partitioner in [Partitioner::SipHash, Partitioner::Murmur3] {
             let layout = layout.clone().with_partitioner(partitioner);
-            let read = Layout::try_from(Bytes::from(layout.clone())).unwrap();
+            let bytes = encoded(&layout);
+            let mut reader = ByteReader::from_slice(&bytes);
+            let read = Layout::decode(&mut reader).unwrap();
+            assert_eq!(reader.remaining(), 0);
             assert_eq!(
                 (read.digest(), read.partitioner, read.altered),
                 (layout.digest(), partitioner, layout.altered)
@@ -48,7 +57,7 @@ fn layout_round_trips_with_partitioner_and_altered_keyspaces() {
 
 #[test]
 fn duplicate_or_unsorted_names_are_rejected() {
-    let bytes = Bytes::from(with_altered());
+    let bytes = encoded(&with_altered());
     for name in [b"ks-b", b"dc-b"] {
         let at = bytes.windows(4).position(|window| window == name).unwrap() + 3;
         for (letter, is_read) in [(b'c', true), (b'a', false), (b'A', false)] {
@@ -60,7 +69,7 @@ fn duplicate_or_unsorted_names_are_rejected() {
 #[test]
 fn inconsistent_layout_is_rejected() {
     let layout = grow(&bootstrap(4), [2]);
-    let reads = |change: fn(&mut Layout)| layout_decodes(&Bytes::from(changed(&layout, change)));
+    let reads = |change: fn(&mut Layout)| layout_decodes(&encoded(&changed(&layout, change)));
     assert!(reads(|layout| layout.removed = vec![HostId([1; 16]), HostId([2; 16])]));
     assert!(!reads(|layout| layout.removed = vec![HostId([2; 16]), HostId([1; 16])]));
     assert!(!reads(|layout| layout.removed = vec![HostId([1; 16]); 2]));
@@ -79,7 +88,7 @@ fn member_count_is_limited_to_members_max() {
         let members =
             (0..count as u128).map(|n| Member { host: HostId(n.to_be_bytes()), ..member(1) }).collect();
         assert_eq!(
-            layout_decodes(&Bytes::from(changed(&bootstrap(4), |layout| layout.members = members))),
+            layout_decodes(&encoded(&changed(&bootstrap(4), |layout| layout.members = members))),
             is_read
         );
     }

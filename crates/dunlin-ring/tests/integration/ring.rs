@@ -1,6 +1,8 @@
 //! Test helpers: layout builders and invariant checks.
 
-use dunlin_ring::{Layout, Member, Placement, Vnode, VnodeCount};
+use dunlin_ring::{
+    Fence, Layout, LayoutChain, LayoutStamp, Member, Move, Placement, Vnode, VnodeCount, moves_between,
+};
 use dunlin_types::schema::{KeyspaceDef, Replication};
 use dunlin_types::{ClusterId, HostId, PartitionerKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,4 +127,15 @@ fn assert_spread_in_center(
         );
     }
     here.len()
+}
+
+/// Returns the range transfers needed to go from `old` to `new`.
+pub fn moves(old: &Layout, new: &Layout, replication: &Replication) -> Vec<Move> {
+    moves_between(old, &Placement::new(old, replication), &Placement::new(new, replication))
+}
+
+/// Returns the fence of the view that node `me` builds from its chain.
+pub fn fence(chain: &LayoutChain, me: HostId) -> Fence {
+    let newest = LayoutStamp::of(chain.layouts_of(me).last().unwrap());
+    Fence { newest, read: chain.read_layout(me).version }
 }

@@ -2,8 +2,8 @@
 
 use crate::ring;
 
-use crate::ring::{assert_replicas_spread, bootstrap_with, join, member_in};
-use dunlin_ring::{Layout, Placement, Vnode, moves};
+use crate::ring::{assert_replicas_spread, bootstrap_with, join, member_in, moves};
+use dunlin_ring::{Layout, Placement, Vnode};
 use dunlin_types::schema::Replication;
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ fn the_owner_comes_first_and_the_rest_in_ring_order() {
         assert_eq!(placement.replicas(vnode), expected);
         let token = layout.range_of(vnode).last;
         assert_eq!(layout.replicas(token, &Replication::Simple(3)), expected);
-        let fallbacks = layout.fallbacks(token, &Replication::Simple(3));
+        let fallbacks: Vec<_> = layout.walk(token).skip(3).collect();
         assert_eq!(fallbacks.len(), 1);
         assert!(!expected.contains(&fallbacks[0]));
     }

@@ -6,9 +6,9 @@ mod histories;
 use crate::ring;
 mod rivals;
 
-use crate::ring::member;
+use crate::ring::{fence, member, moves};
 use cluster::{ChainCluster, THREE};
-use dunlin_ring::{FenceMismatch, LayoutChain, Member, StageError, StagedChange, moves};
+use dunlin_ring::{FenceMismatch, LayoutChain, Member, StageError, StagedChange};
 use dunlin_types::schema::Replication;
 
 #[test]
@@ -101,7 +101,7 @@ fn dead_node_can_be_removed_during_a_change() {
     assert_eq!(cluster.chains[0].stage(by, cluster.hosts[2], StagedChange::Remove), Ok(true));
     cluster.converge();
     cluster.assert_members(&[0, 1, 3]);
-    let [known, removed] = [0, 2].map(|at| cluster.chains[at].fence(cluster.hosts[at]));
+    let [known, removed] = [0, 2].map(|at| fence(&cluster.chains[at], cluster.hosts[at]));
     assert_eq!(known.check_write(removed), Err(FenceMismatch::SenderStale));
     cluster.down.clear();
     cluster.converge();

@@ -8,7 +8,7 @@
 
 mod scenarios;
 
-use crate::ring::keyspace;
+use crate::ring::{fence, keyspace};
 use dunlin_ring::{Fence, Layout, LayoutChain, LayoutDigest, Placement, StagedChange};
 use dunlin_types::HostId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -376,7 +376,7 @@ impl Model {
     /// rules.
     fn routing(&mut self, world: &ModelState, node: usize, copies: u32, vnode: usize) -> RequestRouting {
         let fences: Vec<Fence> =
-            self.hosts.iter().zip(&world.chains).map(|(host, chain)| chain.fence(*host)).collect();
+            self.hosts.iter().zip(&world.chains).map(|(host, chain)| fence(chain, *host)).collect();
         let layouts = world.chains[node].write_layouts();
         let owners = layouts.iter().map(|layout| self.owners(layout, copies, vnode)).collect();
         let (mut takers, mut servers) = (0, 0);
