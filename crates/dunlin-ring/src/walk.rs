@@ -68,28 +68,18 @@ impl<'a> Walker<'a> {
 
     /// Returns a vnode's replicas in preference order, as indexes into the ring layout's member list.
     pub(crate) fn replicas(&self, vnode: Vnode) -> Vec<u16> {
-        // Count the passes that each group needs; each pass may use every rack once more.
-        let mut rounds: Vec<usize> = vec![1; self.wanted.len()];
-        for (group, round) in rounds.iter_mut().enumerate() {
-            while self.rack_members[group].values().map(|&n| n.min(*round)).sum::<usize>()
-                < self.wanted[group]
-            {
-                *round += 1;
-            }
-        }
         let mut left = self.wanted.clone();
         let mut found: Vec<u16> = Vec::with_capacity(left.iter().sum());
-        for pass in 1..=rounds.iter().copied().max().unwrap_or(0) {
-            let owners = self.owners;
-            let start = vnode.0 as usize;
+        let owners = self.owners;
+        let start = vnode.0 as usize;
+        let mut pass = 0;
+        while left.iter().any(|&n| n > 0) {
+            // Each pass may use every rack once more.
+            pass += 1;
             // Number of replicas that this pass can add in each group. The pass ends when all are found.
-            let mut open: Vec<usize> = (0..left.len())
-                .map(|group| {
-                    let here: usize =
-                        self.rack_members[group].values().map(|&n| usize::from(n >= pass)).sum();
-                    if pass <= rounds[group] { here.min(left[group]) } else { 0 }
-                })
-                .collect();
+            let racks_left = |group: usize| self.rack_members[group].values().filter(|&&n| n >= pass).count();
+            let mut open: Vec<usize> =
+                (0..left.len()).map(|group| racks_left(group).min(left[group])).collect();
             for step in 0..owners.len() {
                 if open.iter().all(|&n| n == 0) {
                     break;
@@ -109,6 +99,7 @@ impl<'a> Walker<'a> {
                     left[group] -= 1;
                 }
             }
+            debug_assert!(open.iter().all(|&n| n == 0), "a pass meets every rack that has an unused node");
         }
         found
     }
