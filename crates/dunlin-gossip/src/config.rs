@@ -7,6 +7,12 @@ use std::time::Duration;
 
 /// Maximum [`GossipConfig::interval`]. A dead node is detected after about ten intervals.
 pub const INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// [`PhiSettings::acceptable_pause`] at short gossip intervals. It and the two deviations are scaled up for long ones.
+const ACCEPTABLE_PAUSE: Duration = Duration::from_secs(2);
+const DEVIATION_MIN: Duration = Duration::from_millis(300);
+const DEVIATION_MAX: Duration = Duration::from_millis(500);
+/// Number of heartbeat intervals that the failure detector keeps per peer.
+const WINDOW: usize = 100;
 
 /// Gossip settings of one node. They may differ between nodes.
 #[derive(Clone, Debug)]
@@ -27,21 +33,6 @@ pub struct GossipConfig {
     /// Phi value at which a peer is marked down. 8 means one false positive in 10^8 under the detector's
     /// model.
     pub phi_threshold: f64,
-    /// Extra heartbeat delay that is always tolerated, to absorb scheduling delays, pauses and a busy disk.
-    /// Like the two deviation bounds, it is scaled up for long gossip intervals; see
-    /// [`GossipConfig::phi_settings`].
-    pub acceptable_pause: Duration,
-    /// Lower bound on the standard deviation of heartbeat intervals, so that a very regular peer is not
-    /// marked down after one brief delay.
-    pub deviation_min: Duration,
-    /// Upper bound on the standard deviation of heartbeat intervals, so that a very irregular peer is still
-    /// marked down eventually.
-    pub deviation_max: Duration,
-    /// Number of heartbeat intervals that the failure detector keeps per peer.
-    pub window: usize,
-    /// Lateness of this node's own gossip round beyond which it assumes that its process was paused, and does
-    /// not count that time as silence of its peers.
-    pub own_pause: Duration,
     /// Maximum number of peers listed in one digest, at least 4. In larger clusters, digests list a rotating
     /// subset.
     pub digest_nodes_max: usize,
@@ -61,11 +52,6 @@ impl GossipConfig {
             interval: Duration::from_millis(200),
             fanout: 3,
             phi_threshold: 8.0,
-            acceptable_pause: Duration::from_secs(2),
-            deviation_min: Duration::from_millis(300),
-            deviation_max: Duration::from_millis(500),
-            window: 100,
-            own_pause: Duration::from_millis(600),
             digest_nodes_max: 64,
             delta_bytes_max: 64 << 10,
         }
@@ -78,10 +64,10 @@ impl GossipConfig {
         let interval = interval.clamp(self.interval, INTERVAL_MAX.max(self.interval));
         PhiSettings {
             interval,
-            acceptable_pause: self.acceptable_pause.max(interval * 4),
-            deviation_min: self.deviation_min.max(interval / 2),
-            deviation_max: self.deviation_max.max(interval),
-            window: self.window,
+            acceptable_pause: ACCEPTABLE_PAUSE.max(interval * 4),
+            deviation_min: DEVIATION_MIN.max(interval / 2),
+            deviation_max: DEVIATION_MAX.max(interval),
+            window: WINDOW,
         }
     }
 }

@@ -26,9 +26,7 @@ pub mod state;
 
 pub use config::GossipConfig;
 pub use membership::{Gossip, PeerView};
-pub use message::Delta;
-pub use message::GossipDigest;
-pub use message::{Ack, GossipHeader, GossipRejection, Syn, SynAck};
+pub use message::{Ack, Delta, GossipDigest, GossipHeader, GossipRejection, Syn, SynAck};
 pub use peer::GossipEvent;
 pub use reachability::{REACHABILITY_PEERS_MAX, UnreachablePeer};
 pub use state::{NodeDelta, NodeDigest};

@@ -6,10 +6,8 @@ mod merge;
 
 use crate::config::GossipConfig;
 use crate::key;
-use crate::message::Delta;
-use crate::message::{Ack, GossipHeader, GossipRejection, Syn, SynAck};
-use crate::peer::GossipEvent;
-use crate::peer::GossipPeer;
+use crate::message::{Ack, Delta, GossipDigest, GossipHeader, GossipRejection, Syn, SynAck};
+use crate::peer::{GossipEvent, GossipPeer};
 use crate::peers;
 use crate::reachability::{self, ReachabilityTracker, UnreachablePeer};
 use crate::state::NodeState;
@@ -26,6 +24,10 @@ use std::time::Duration;
 /// forming, a lack of relayed heartbeats alone does not show that the peer is dead.
 const SUSPECT_PHI: f64 = std::f64::consts::LOG10_2;
 
+/// Lateness of this node's own gossip round beyond which it assumes that its process was paused, and does not count
+/// that time as silence of its peers.
+const OWN_PAUSE: Duration = Duration::from_millis(600);
+
 /// Snapshot of this node's knowledge of one peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerView {
@@ -33,8 +35,6 @@ pub struct PeerView {
     pub host: HostId,
     /// Latest known generation of the peer.
     pub generation: Generation,
-    /// Latest known heartbeat in that generation.
-    pub heartbeat: u64,
     /// Whether the peer is believed to be up.
     pub up: bool,
     /// Whether the peer has announced its shutdown.
@@ -181,8 +181,7 @@ impl Gossip {
     ///
     /// Fails if the message is malformed, comes from another cluster, or carries this node's own host id.
     pub fn handle_syn(&mut self, syn: Syn, now: MonoTime) -> Result<SynAck, GossipRejection> {
-        syn.check()?;
-        self.admit(&syn.header)?;
+        self.admit(&syn.header, Some(&syn.digest), None)?;
         self.compensate_local_pause(now);
         self.learn_digest(&syn.digest, &syn.header, now);
         self.learn_sender(&syn.header, now);
@@ -196,8 +195,7 @@ impl Gossip {
     ///
     /// Fails if the message is malformed, comes from another cluster, or carries this node's own host id.
     pub fn handle_syn_ack(&mut self, syn_ack: SynAck, now: MonoTime) -> Result<Ack, GossipRejection> {
-        syn_ack.check()?;
-        self.admit(&syn_ack.header)?;
+        self.admit(&syn_ack.header, Some(&syn_ack.digest), Some(&syn_ack.delta))?;
         self.compensate_local_pause(now);
         // The delta goes first: it may introduce a node or generation, and heartbeats are ignored for unknown
         // ones.
@@ -214,8 +212,7 @@ impl Gossip {
     ///
     /// Fails if the message is malformed, comes from another cluster, or carries this node's own host id.
     pub fn handle_ack(&mut self, ack: Ack, now: MonoTime) -> Result<(), GossipRejection> {
-        ack.check()?;
-        self.admit(&ack.header)?;
+        self.admit(&ack.header, None, Some(&ack.delta))?;
         self.compensate_local_pause(now);
         self.learn_delta(ack.delta, &ack.header, now);
         self.learn_sender(&ack.header, now);
@@ -276,7 +273,6 @@ impl Gossip {
         let view = |(&host, peer): (&HostId, &GossipPeer)| PeerView {
             host,
             generation: peer.state.generation(),
-            heartbeat: peer.state.heartbeat(),
             up: peer.up,
             shut_down: peer.state.is_shut_down(),
             address: peer.state.address(),
@@ -319,8 +315,16 @@ impl Gossip {
         }
     }
 
-    /// Checks that a message comes from another node of the same cluster.
-    fn admit(&mut self, header: &GossipHeader) -> Result<(), GossipRejection> {
+    /// Checks that the parts of a message are well formed, and that it comes from another node of the same cluster.
+    fn admit(
+        &mut self,
+        header: &GossipHeader,
+        digest: Option<&GossipDigest>,
+        delta: Option<&Delta>,
+    ) -> Result<(), GossipRejection> {
+        header.check()?;
+        digest.map_or(Ok(()), GossipDigest::check)?;
+        delta.map_or(Ok(()), Delta::check)?;
         if header.cluster_name != self.config.cluster_name {
             return Err(GossipRejection::OtherName {
                 from: header.from,
@@ -353,7 +357,7 @@ impl Gossip {
     fn compensate_local_pause(&mut self, now: MonoTime) {
         let elapsed = now.since(self.last_tick);
         let interval = self.config.interval;
-        if elapsed <= interval + self.config.own_pause.max(interval * 3) {
+        if elapsed <= interval + OWN_PAUSE.max(interval * 3) {
             return;
         }
         let pause = elapsed - interval;

@@ -89,20 +89,20 @@ pub enum GossipRejection {
 }
 
 impl GossipHeader {
-    fn check(&self) -> Result<(), GossipRejection> {
+    pub(crate) fn check(&self) -> Result<(), GossipRejection> {
         ensure(self.cluster_name.len() <= key::CLUSTER_NAME_BYTES_MAX, "cluster name too long")
     }
 }
 
 impl GossipDigest {
-    fn check(&self) -> Result<(), GossipRejection> {
+    pub(crate) fn check(&self) -> Result<(), GossipRejection> {
         ensure(self.nodes.len() <= key::NODES_MAX, "too many nodes in a digest")?;
         ensure(self.nodes.windows(2).all(|w| w[0].host < w[1].host), "digest out of order")
     }
 }
 
 impl Delta {
-    fn check(&self) -> Result<(), GossipRejection> {
+    pub(crate) fn check(&self) -> Result<(), GossipRejection> {
         ensure(self.nodes.len() <= key::NODES_MAX, "too many nodes in a delta")?;
         for node in &self.nodes {
             ensure(node.values.len() <= key::VALUES_MAX, "too many values for one node")?;
@@ -115,43 +115,6 @@ impl Delta {
             }
         }
         Ok(())
-    }
-}
-
-impl Syn {
-    /// Validates the message. `Gossip` calls this on receipt.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the header or digest exceeds a size limit or is out of order.
-    pub fn check(&self) -> Result<(), GossipRejection> {
-        self.header.check()?;
-        self.digest.check()
-    }
-}
-
-impl SynAck {
-    /// Validates the message. `Gossip` calls this on receipt.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the header, digest or delta exceeds a size limit or is out of order.
-    pub fn check(&self) -> Result<(), GossipRejection> {
-        self.header.check()?;
-        self.digest.check()?;
-        self.delta.check()
-    }
-}
-
-impl Ack {
-    /// Validates the message. `Gossip` calls this on receipt.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the header or delta exceeds a size limit or is out of order.
-    pub fn check(&self) -> Result<(), GossipRejection> {
-        self.header.check()?;
-        self.delta.check()
     }
 }
 

@@ -9,16 +9,18 @@ use dunlin_types::MonoTime;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Parameters of the failure detector. See [`crate::GossipConfig`] for the purpose of each.
+/// Parameters of the failure detector.
 #[derive(Clone, Copy, Debug)]
 pub struct PhiSettings {
     /// Heartbeat interval assumed before any has been observed.
     pub interval: Duration,
-    /// Extra heartbeat delay that is always tolerated.
+    /// Extra heartbeat delay that is always tolerated, to absorb scheduling delays, pauses and a busy disk.
     pub acceptable_pause: Duration,
-    /// Lower bound on the standard deviation of heartbeat intervals.
+    /// Lower bound on the standard deviation of heartbeat intervals, so that a very regular peer is not marked down
+    /// after one brief delay.
     pub deviation_min: Duration,
-    /// Upper bound on the standard deviation of heartbeat intervals.
+    /// Upper bound on the standard deviation of heartbeat intervals, so that a very irregular peer is still marked
+    /// down eventually.
     pub deviation_max: Duration,
     /// Number of recent heartbeat intervals kept.
     pub window: usize,

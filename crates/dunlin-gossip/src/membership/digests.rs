@@ -1,8 +1,7 @@
 //! Builds the digests and deltas that [`Gossip`] sends in an exchange.
 
 use super::Gossip;
-use crate::message::Delta;
-use crate::message::GossipDigest;
+use crate::message::{Delta, GossipDigest};
 use crate::state::{NodeDigest, NodeState};
 use dunlin_types::{Generation, HostId};
 

@@ -2,11 +2,8 @@
 
 use super::Gossip;
 use crate::key;
-use crate::message::Delta;
-use crate::message::GossipDigest;
-use crate::message::GossipHeader;
-use crate::peer::GossipEvent;
-use crate::peer::GossipPeer;
+use crate::message::{Delta, GossipDigest, GossipHeader};
+use crate::peer::{GossipEvent, GossipPeer};
 use crate::phi::PhiDetector;
 use crate::state::{NodeDelta, NodeState};
 use dunlin_types::{ClusterId, Generation, HostId, MonoTime};
