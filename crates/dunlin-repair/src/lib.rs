@@ -26,6 +26,6 @@ pub mod streaming;
 
 pub use exchange::initiator::{RepairError, RepairOutcome};
 pub use exchange::repairer::{RepairStats, Repairer};
-pub use exchange::report::{Divergence, PairOutcome, PairReport, RepairProgress, RepairReport};
+pub use exchange::report::{Divergence, PairOutcome, PairReport, RepairProgress};
 pub use exchange::respond::Responder;
 pub use exchange::schedule::RepairScope;

@@ -1,16 +1,13 @@
 //! The repairer and its connections to peers, and the construction of the responder.
 
 use super::diff::RecordNaming;
-use super::initiator::ExchangePeer;
-use super::initiator::RepairError;
+use super::initiator::{ExchangePeer, RepairError};
 use super::report::Divergence;
-use super::respond::RepairClusterInfo;
-use super::respond::Responder;
+use super::respond::{RepairClusterInfo, Responder};
 use crate::merkle::read::RepairReader;
 use crate::merkle::tree_cache::TreeCache;
-use dunlin_ranges::RangeEvent;
-use dunlin_ranges::RangeStates;
 use dunlin_ranges::purge::OwnedVnode;
+use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::{ReplicationCore, decode_response};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
@@ -83,7 +80,19 @@ impl Repairer {
     /// Creates a repairer with the settings in `core.config.repair`. `trees` must already be the
     /// [`dunlin_storage::TableObserver`] of the replica's storage.
     pub fn new(core: Arc<ReplicationCore>, trees: Arc<TreeCache>) -> Arc<Repairer> {
-        let reader = reader(&core, trees);
+        let config = &core.config.repair;
+        let reader = RepairReader {
+            runtime: core.runtime.clone(),
+            store: core.local.store.clone(),
+            trees,
+            foreground: core.foreground.clone(),
+            page_records: config.page_records,
+            page_bytes: config.page_bytes,
+            page_pause: config.page_pause,
+            chunk_bits: config.chunk_bits,
+            unfinished: core.unfinished.clone(),
+            records_read: Arc::default(),
+        };
         let stats = RepairStats { records_read: reader.records_read.clone(), ..RepairStats::default() };
         Arc::new(Repairer {
             core,
@@ -143,12 +152,8 @@ impl Repairer {
     }
 
     /// Returns a handle for sending repair requests to `host`.
-    pub(crate) fn peer(&self, host: HostId) -> RemoteExchangePeer {
-        RemoteExchangePeer {
-            core: Arc::clone(&self.core),
-            host,
-            bytes: Arc::clone(&self.stats.message_bytes),
-        }
+    pub(crate) fn peer(&self, host: HostId) -> RemoteExchangePeer<'_> {
+        RemoteExchangePeer { core: &self.core, host, bytes: &self.stats.message_bytes }
     }
 
     /// Returns how messages name a table's records. Naming by key suits every table, so it is used for one that
@@ -163,35 +168,17 @@ impl Repairer {
 
     /// Returns the cluster's partitioner key, which keys the record hashes.
     pub(super) fn partitioner(&self) -> Result<PartitionerKey, RepairError> {
-        let view = self.core.views.peek();
-        let layout = view
-            .newest_layout()
-            .ok_or(RepairError::Rejected(ReplicaRejection::NotServing(NotReadyReason::Joining)))?;
-        Ok(layout.partitioner_key)
-    }
-}
-
-fn reader(core: &ReplicationCore, trees: Arc<TreeCache>) -> RepairReader {
-    let config = &core.config.repair;
-    RepairReader {
-        runtime: core.runtime.clone(),
-        store: core.local.store.clone(),
-        trees,
-        foreground: core.foreground.clone(),
-        page_records: config.page_records,
-        page_bytes: config.page_bytes,
-        page_pause: config.page_pause,
-        chunk_bits: config.chunk_bits,
-        unfinished: core.unfinished.clone(),
-        records_read: Arc::default(),
+        self.core
+            .views
+            .partitioner()
+            .ok_or(RepairError::Rejected(ReplicaRejection::NotServing(NotReadyReason::Joining)))
     }
 }
 
 impl Responder {
     /// Creates the responder of the node that has `repairer`.
     pub fn of(Repairer { core, reader, .. }: &Repairer) -> Responder {
-        let cluster = Arc::new(ViewClusterInfo(Arc::clone(&core.views)));
-        Responder::new(reader.clone(), core.local.clone(), core.ranges.clone(), cluster)
+        Responder::new(reader.clone(), core.local.clone(), core.ranges.clone(), core.views.clone())
     }
 
     /// Serves the request of another node, on the worker that has `core`.
@@ -210,40 +197,38 @@ impl Responder {
     }
 }
 
-struct ViewClusterInfo(Arc<Views>);
-
-impl RepairClusterInfo for ViewClusterInfo {
+impl RepairClusterInfo for Views {
     fn newest_layout(&self) -> LayoutStamp {
-        self.0.peek().fence.newest
+        self.peek().fence.newest
     }
 
     fn tables(&self) -> Vec<TableId> {
-        self.0.peek().tables().map(|t| t.def.id).collect()
+        self.peek().tables().map(|t| t.def.id).collect()
     }
 
     fn owns(&self, table: TableId, token: Token) -> bool {
-        let view = self.0.peek();
+        let view = self.peek();
         view.table(table).is_some_and(|t| view.owns(t, token, view.me))
     }
 
     fn is_vnode(&self, range: TokenRange) -> bool {
-        let view = self.0.peek();
+        let view = self.peek();
         view.newest_layout().is_some_and(|l| l.range_of(l.vnode_of(range.first)) == range)
     }
 
     fn partitioner(&self) -> Option<PartitionerKey> {
-        self.0.peek().newest_layout().map(|layout| layout.partitioner_key)
+        self.peek().newest_layout().map(|layout| layout.partitioner_key)
     }
 }
 
 /// A cluster member that is sent repair requests on the `Bulk` lane.
-pub(crate) struct RemoteExchangePeer {
-    core: Arc<ReplicationCore>,
+pub(crate) struct RemoteExchangePeer<'a> {
+    core: &'a ReplicationCore,
     host: HostId,
-    bytes: Arc<AtomicU64>,
+    bytes: &'a AtomicU64,
 }
 
-impl RemoteExchangePeer {
+impl RemoteExchangePeer<'_> {
     /// Sends a request and returns the response; a rejection is returned as an error.
     pub(super) async fn call(&self, request: ReplicaRequest) -> Result<ReplicaResponse, RepairError> {
         let view = self.core.views.load();
@@ -267,7 +252,7 @@ impl RemoteExchangePeer {
     }
 }
 
-impl ExchangePeer for RemoteExchangePeer {
+impl ExchangePeer for RemoteExchangePeer<'_> {
     fn request(&self, request: RepairRequest) -> BoxFuture<'_, Result<RepairResponse, RepairError>> {
         Box::pin(async move {
             match self.call(ReplicaRequest::Repair(request)).await? {

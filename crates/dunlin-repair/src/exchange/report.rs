@@ -28,32 +28,6 @@ pub struct PairReport {
     pub result: Option<Result<PairOutcome, RepairError>>,
 }
 
-/// Result of [`super::repairer::Repairer::run_once`]: one report per table and co-replica.
-#[derive(Clone, Debug, Default)]
-pub struct RepairReport {
-    /// Reports in execution order.
-    pub pairs: Vec<PairReport>,
-}
-
-impl RepairReport {
-    /// Returns whether the repair succeeded with every co-replica.
-    pub fn is_complete(&self) -> bool {
-        self.pairs.iter().all(|p| matches!(p.result, Some(Ok(_))))
-    }
-
-    /// Returns the summed counts of all successful repairs.
-    pub fn total(&self) -> PairOutcome {
-        let mut total = PairOutcome::default();
-        for pair in self.pairs.iter().filter_map(|p| p.result.as_ref()?.as_ref().ok()) {
-            total.ranges += pair.ranges;
-            total.ranges_differing += pair.ranges_differing;
-            total.ranges_needing_resync += pair.ranges_needing_resync;
-            total.outcome.add(pair.outcome);
-        }
-        total
-    }
-}
-
 /// Progress of a running repair.
 #[derive(Clone, Debug)]
 pub struct RepairProgress<'a> {

@@ -66,10 +66,7 @@ impl Responder {
 
     /// Handles one repair request from `from`. A request that exceeds a size limit is rejected.
     pub async fn handle(&self, from: HostId, request: RepairRequest) -> RepairResponse {
-        match self.dispatch(from, request).await {
-            Ok(response) => response,
-            Err(rejection) => RepairResponse::Rejected(rejection),
-        }
+        self.dispatch(from, request).await.unwrap_or_else(RepairResponse::Rejected)
     }
 
     async fn dispatch(

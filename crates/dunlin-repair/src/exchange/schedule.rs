@@ -1,9 +1,8 @@
 //! Repair scheduling: decides which ranges to repair with which peers, and when.
 
-use super::initiator::RangeRepairResult;
-use super::initiator::RepairError;
+use super::initiator::{RangeRepairResult, RepairError};
 use super::repairer::{ExchangeParams, Repairer};
-use super::report::{Divergence, PairOutcome, PairReport, RepairProgress, RepairReport};
+use super::report::{Divergence, PairOutcome, PairReport, RepairProgress};
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_replication::message::repair::RepairPurpose;
 use dunlin_replication::view::{TableView, View};
@@ -66,16 +65,17 @@ fn initiates(me: HostId, other: HostId) -> bool {
 impl Repairer {
     /// Repairs everything in `scope` and waits for completion. Peers that are down are skipped and reported
     /// as such. A peer that is marked up but unreachable, such as one that has just restarted, is retried for
-    /// a few seconds. `progress` is called after each range, and after each table and peer.
+    /// a few seconds. `progress` is called after each range, and after each table and peer. Returns one
+    /// report per table and peer, in execution order.
     pub async fn run_once(
         &self,
         scope: &RepairScope,
         progress: &(dyn Fn(RepairProgress<'_>) + Send + Sync),
-    ) -> RepairReport {
+    ) -> Vec<PairReport> {
         let requested = self.resolve_scope(scope);
         let total = requested.iter().map(|pair| pair.ranges.len() as u64).sum();
         let purpose = if scope.preview { RepairPurpose::Preview } else { RepairPurpose::Repair };
-        let mut report = RepairReport::default();
+        let mut reports = Vec::new();
         let mut before = 0;
         for RequestedRepair { table, name, peer, ranges } in requested {
             let params = ExchangeParams { table, host: peer, layout: 0, purpose };
@@ -98,10 +98,10 @@ impl Repairer {
                 self.core.runtime.sleep(self.core.config.repair.retry_pause * attempt).await;
             }
             before += ranges.len() as u64;
-            report.pairs.push(PairReport { table: name, peer, result });
-            progress(RepairProgress { done: before, total, pair: report.pairs.last() });
+            reports.push(PairReport { table: name, peer, result });
+            progress(RepairProgress { done: before, total, pair: reports.last() });
         }
-        report
+        reports
     }
 
     /// Returns the tables, peers and ranges that `scope` selects.

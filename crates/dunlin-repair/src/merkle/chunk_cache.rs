@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 /// First byte of the parts of a checkpoint that hold chunks.
 pub const CHUNKS_PART: u8 = 0xff;
-/// Number of leading token bits that select the lock of a partition.
-const STRIPE_BITS: u32 = 6;
+/// Number of leading token bits that select the lock of a partition or of a tree.
+pub const STRIPE_BITS: u32 = 6;
 /// Number of average chunks from which a partition is wide.
 const WIDE_CHUNKS: u64 = 4;
 /// Base-2 logarithm of the largest average number of records per chunk.
@@ -181,6 +181,7 @@ impl ChunkCache {
     }
 }
 
-fn stripe_of(token: Token) -> usize {
+/// Returns the index of the lock that covers `token`, which is below `2^STRIPE_BITS`.
+pub fn stripe_of(token: Token) -> usize {
     (token.0 >> (u64::BITS - STRIPE_BITS)) as usize
 }

@@ -10,7 +10,7 @@
 
 use super::Mutex;
 use super::cached_tree::{CachedLeaf, CachedTree};
-use super::chunk_cache::{CHUNKS_PART, ChunkCache};
+use super::chunk_cache::{CHUNKS_PART, ChunkCache, STRIPE_BITS, stripe_of};
 use super::leaf::LeafRead;
 use super::tree::LEAF_RECORDS;
 use dunlin_storage::{ObserverState, TableObserver};
@@ -25,8 +25,6 @@ use std::sync::Arc;
 const LEAVES_MAX: usize = 1 << 20;
 /// Memory for the chunks of wide partitions, in bytes for each leaf that may be cached.
 const CHUNK_BYTES_PER_LEAF: usize = 32;
-/// Number of leading token bits that select the stripe in which a write looks for its tree.
-const STRIPE_BITS: u32 = 6;
 /// Largest number of foldings that raise the target number of records per leaf.
 const FOLDED_MAX: u8 = 32;
 
@@ -288,10 +286,6 @@ impl TreeCache {
             index.unsaved.remove(&table);
         }
     }
-}
-
-fn stripe_of(token: Token) -> usize {
-    (token.0 >> (u64::BITS - STRIPE_BITS)) as usize
 }
 
 impl TableObserver for TreeCache {

@@ -7,8 +7,7 @@ mod paxos;
 
 use crate::maintenance::{ClusterState, Maintenance};
 use dunlin_ranges::RangeEvent;
-use dunlin_ranges::purge::OwnedVnode;
-use dunlin_ranges::purge::VnodeRepairStatus;
+use dunlin_ranges::purge::{OwnedVnode, VnodeRepairStatus};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::View;
 use dunlin_storage::PurgeRule;

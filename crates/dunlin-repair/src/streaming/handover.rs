@@ -16,7 +16,6 @@
 
 use super::{OwnershipChange, ownership_changes};
 use crate::exchange::initiator::RangeRepairResult;
-use crate::exchange::initiator::RepairError;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_replication::message::repair::RepairPurpose;
 use dunlin_replication::view::View;
@@ -93,36 +92,26 @@ impl Handover {
             }
         }
         for ((owner, table), ranges) in work {
-            if let Err(error) = self.send(repairer, table, &ranges, owner, version).await {
-                tracing::debug!(peer = %owner, version, %error, "sending a range to its new owner failed and will be retried");
+            let mut finished = |done: RangeRepairResult| {
+                // An owner rejects records while its ring or schema differs from this node's.
+                if done.outcome.records_rejected == 0 {
+                    self.done.insert((table, done.range.first, owner));
+                }
+            };
+            let params =
+                ExchangeParams { table, host: owner, layout: version, purpose: RepairPurpose::Handover };
+            let result = repairer.compare(params, &ranges, None, &mut finished).await;
+            if !result.as_ref().is_ok_and(|sent| sent.outcome.records_rejected == 0) {
                 *self.failures.entry(owner).or_default() += 1;
             }
-        }
-    }
-
-    async fn send(
-        &mut self,
-        repairer: &Repairer,
-        table: TableId,
-        ranges: &[TokenRange],
-        owner: HostId,
-        version: u64,
-    ) -> Result<(), RepairError> {
-        let mut finished = |done: RangeRepairResult| {
-            // An owner rejects records while its ring or schema differs from this node's.
-            if done.outcome.records_rejected == 0 {
-                self.done.insert((table, done.range.first, owner));
+            match result.map(|sent| sent.outcome.records_sent) {
+                Ok(0) => {}
+                Ok(records) => repairer.core.runtime.event("range_sent_to_new_owner", version, records),
+                Err(error) => {
+                    tracing::debug!(peer = %owner, version, %error, "sending a range to its new owner failed and will be retried");
+                }
             }
-        };
-        let with = ExchangeParams { table, host: owner, layout: version, purpose: RepairPurpose::Handover };
-        let outcome = repairer.compare(with, ranges, None, &mut finished).await?.outcome;
-        if outcome.records_rejected > 0 {
-            *self.failures.entry(owner).or_default() += 1;
         }
-        if outcome.records_sent > 0 {
-            repairer.core().runtime.event("range_sent_to_new_owner", version, outcome.records_sent);
-        }
-        Ok(())
     }
 
     fn has(&self, loss: &LostOwnership, owner: &HostId) -> bool {

@@ -61,16 +61,6 @@ struct DeletionEvidence {
     purged: Micros,
 }
 
-impl DeletionEvidence {
-    fn add(&mut self, host: HostId, done: RangeRepairResult) {
-        if done.needs_resync {
-            return;
-        }
-        self.intact_owners.insert(host, done.lacking);
-        self.purged = self.purged.max(done.purged);
-    }
-}
-
 /// Refetches the vnodes of a table that overlap `lost` from all their other owners, and deletes the local
 /// values whose tombstones those owners have already purged. Afterwards the replica is fully usable.
 /// The lost ranges of a Paxos table must have been emptied.
@@ -98,8 +88,20 @@ pub async fn resync(
     for _ in 0..PASSES_MAX {
         evidence.clear();
         let before = result.outcome.records_received;
-        for (host, ranges) in &shared {
-            pull_from(repairer, table, *host, ranges, &mut evidence, &mut result).await?;
+        for (&host, ranges) in &shared {
+            let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Resync };
+            let mut finished = |done: RangeRepairResult| {
+                result.outcome.add(done.outcome);
+                if !done.needs_resync {
+                    let (_, found) = evidence
+                        .entry(done.range.first)
+                        .or_insert_with(|| (done.range, DeletionEvidence::default()));
+                    found.intact_owners.insert(host, done.lacking);
+                    found.purged = found.purged.max(done.purged);
+                }
+            };
+            repairer.compare(params, ranges, None, &mut finished).await?;
+            repairer.inherit_ballot_floors(params, ranges).await?;
         }
         if result.outcome.records_received == before {
             break;
@@ -120,27 +122,6 @@ pub async fn resync(
         repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
     }
     Ok(result)
-}
-
-async fn pull_from(
-    repairer: &Repairer,
-    table: TableId,
-    host: HostId,
-    ranges: &[TokenRange],
-    evidence: &mut BTreeMap<Token, (TokenRange, DeletionEvidence)>,
-    result: &mut ResyncOutcome,
-) -> Result<(), RepairError> {
-    let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Resync };
-    let mut finished = |done: RangeRepairResult| {
-        result.outcome.add(done.outcome);
-        evidence
-            .entry(done.range.first)
-            .or_insert_with(|| (done.range, DeletionEvidence::default()))
-            .1
-            .add(host, done);
-    };
-    repairer.compare(params, ranges, None, &mut finished).await?;
-    repairer.inherit_ballot_floors(params, ranges).await
 }
 
 /// Deletion of the local data of one range whose tombstones the other owners have purged.

@@ -27,8 +27,7 @@
 
 use super::handover::{Handover, losses};
 use super::{OwnershipChange, ownership_changes};
-use crate::exchange::initiator::RangeRepairResult;
-use crate::exchange::initiator::{ExchangePeer, RepairError, RepairOutcome};
+use crate::exchange::initiator::{ExchangePeer, RangeRepairResult, RepairError, RepairOutcome};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
@@ -134,15 +133,20 @@ impl CompletedPulls {
     }
 }
 
-/// Tracks the progress of a transfer and reports it after each range.
-struct TransferTracker<'a> {
+/// The pulls for one layout. Their progress is reported after each range.
+struct Transfer<'a> {
+    repairer: &'a Repairer,
+    /// Version of the new layout.
+    version: u64,
+    /// Members being removed, whose data an operator has abandoned.
+    lost: &'a BTreeSet<HostId>,
     progress: Mutex<TransferProgress>,
     /// Ranges pulled from at least one owner.
     copied: Mutex<BTreeSet<(TableId, Token)>>,
     on_progress: &'a (dyn Fn(&TransferProgress) + Send + Sync),
 }
 
-impl TransferTracker<'_> {
+impl Transfer<'_> {
     fn update(&self, change: impl FnOnce(&mut TransferProgress)) {
         let progress = {
             let mut progress = self.progress.lock();
@@ -153,8 +157,8 @@ impl TransferTracker<'_> {
         (self.on_progress)(&progress);
     }
 
-    fn recompute(&self, gains: &[GainedRange], pulled: &CompletedPulls, lost: &BTreeSet<HostId>) {
-        let missing: Vec<BTreeSet<HostId>> = gains.iter().map(|g| pulled.missing(g, lost)).collect();
+    fn recompute(&self, gains: &[GainedRange], pulled: &CompletedPulls) {
+        let missing: Vec<BTreeSet<HostId>> = gains.iter().map(|g| pulled.missing(g, self.lost)).collect();
         let copied = {
             let copied = self.copied.lock();
             gains.iter().filter(|gain| copied.contains(&(gain.table, gain.range.first))).count() as u64
@@ -165,6 +169,122 @@ impl TransferTracker<'_> {
             progress.ranges_done = missing.iter().filter(|m| m.is_empty()).count() as u64;
             progress.waiting_for = missing.into_iter().flatten().collect();
         });
+    }
+
+    /// Pulls every gained range once from each of its old owners. An owner is skipped for the rest of the call
+    /// after its first failure.
+    async fn pull_all(
+        &self,
+        view: &View,
+        gains: &[GainedRange],
+        pulled: &mut CompletedPulls,
+        failures: &mut BTreeMap<HostId, u32>,
+    ) -> Result<(), TransferError> {
+        let mut sources: BTreeSet<HostId> = gains.iter().flat_map(|g| &g.owners).copied().collect();
+        sources.retain(|host| view.is_alive(*host) && !self.lost.contains(host));
+        // Clear the failures of sources with nothing left to pull, because a table was dropped or the source went
+        // down.
+        let is_left =
+            |host: &HostId| gains.iter().any(|g| g.owners.contains(host) && !pulled.contains(g, *host));
+        failures.retain(|host, _| sources.contains(host) && is_left(host));
+        let mut requested = pulled.clone();
+        loop {
+            let assignments = assign_sources(gains, &requested, &sources);
+            if assignments.is_empty() {
+                return Ok(());
+            }
+            let pulls = assignments.into_iter().map(|(source, gains)| {
+                requested.0.extend(gains.iter().map(|gain| (gain.table, gain.range.first, source)));
+                async move {
+                    let mut done = Vec::new();
+                    let result = self.pull(view, gains, source, &mut done).await;
+                    (source, done, result)
+                }
+            });
+            let mut pulls: FuturesUnordered<_> = pulls.collect();
+            while let Some((source, done, result)) = pulls.next().await {
+                // Ranges completed before a failure are kept, so that a retry does not pull them again.
+                pulled.0.extend(done.into_iter().map(|(table, first)| (table, first, source)));
+                self.recompute(gains, pulled);
+                match result {
+                    Ok(()) => drop(failures.remove(&source)),
+                    // These failures are local, so another source would not help.
+                    Err(RepairError::Store(
+                        error @ (StoreError::ReadOnly(_) | StoreError::Stopping | StoreError::DiskFull(_)),
+                    )) => {
+                        return Err(TransferError::Store(error));
+                    }
+                    Err(error) => {
+                        tracing::debug!(peer = %source, version = self.version, %error, "streaming ranges from a previous owner failed and will be retried");
+                        *failures.entry(source).or_default() += 1;
+                        sources.remove(&source);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Pulls the given ranges from one source. Adds the table and first token of each completed range to `done`, even
+    /// if it fails.
+    async fn pull(
+        &self,
+        view: &View,
+        gains: Vec<&GainedRange>,
+        source: HostId,
+        done: &mut Vec<(TableId, Token)>,
+    ) -> Result<(), RepairError> {
+        let request = RepairRequest::Tables { layout: self.version };
+        let RepairResponse::Tables(tables) = self.repairer.peer(source).request(request).await? else {
+            return Err(RepairError::Protocol("wrong response type for Tables"));
+        };
+        // The source has a table that this node lacks: fail, and retry once the schema has arrived.
+        if let Some(unknown) = tables.into_iter().find(|t| view.table(*t).is_none()) {
+            return Err(RepairError::Store(StoreError::UnknownTable(unknown)));
+        }
+        let mut by_table: BTreeMap<TableId, Vec<TokenRange>> = BTreeMap::new();
+        for gain in gains {
+            by_table.entry(gain.table).or_default().push(gain.range);
+        }
+        let pull = |table, ranges| -> BoxFuture<'_, _> { Box::pin(self.pull_table(source, table, ranges)) };
+        let parts = TABLE_CONCURRENCY.div_ceil(by_table.len().max(1));
+        let mut pulls = Vec::new();
+        for (table, ranges) in by_table {
+            pulls.extend(ranges.chunks(ranges.len().div_ceil(parts)).map(|part| pull(table, part.to_vec())));
+        }
+        let mut pulls = futures::stream::iter(pulls).buffer_unordered(TABLE_CONCURRENCY);
+        let mut failed = Ok(());
+        while let Some((mut ranges, result)) = pulls.next().await {
+            done.append(&mut ranges);
+            // No early return: dropping the other pulls would lose the list of ranges that they completed.
+            failed = failed.and(result);
+        }
+        failed
+    }
+
+    async fn pull_table(
+        &self,
+        source: HostId,
+        table: TableId,
+        ranges: Vec<TokenRange>,
+    ) -> (Vec<(TableId, Token)>, Result<(), RepairError>) {
+        let mut done = Vec::new();
+        let mut finished = |range: RangeRepairResult| {
+            done.push(range.range);
+            // The streamed data lacks the tombstones that the source purged, so its horizon applies here too.
+            self.repairer.core().ranges.apply(table, RangeEvent::HorizonInherited(range.range, range.purged));
+            let first = self.copied.lock().insert((table, range.range.first));
+            self.update(|progress| {
+                progress.outcome.add(range.outcome);
+                progress.ranges_copied += u64::from(first);
+            });
+        };
+        let params =
+            ExchangeParams { table, host: source, layout: self.version, purpose: RepairPurpose::Transfer };
+        let result = self.repairer.compare(params, &ranges, None, &mut finished).await;
+        if let Err(error) = self.repairer.inherit_ballot_floors(params, &done).await {
+            return (Vec::new(), Err(error));
+        }
+        (done.iter().map(|range| (table, range.first)).collect(), result.map(drop))
     }
 }
 
@@ -191,20 +311,20 @@ pub async fn sync_layout(
     let mut handover = Handover::default();
     let mut failures: BTreeMap<HostId, u32> = BTreeMap::new();
     let progress = Mutex::new(TransferProgress { version, ..TransferProgress::default() });
-    let tracker = TransferTracker { progress, copied: Mutex::default(), on_progress };
+    let transfer = Transfer { repairer, version, lost, progress, copied: Mutex::default(), on_progress };
     loop {
         let view = core.views.load();
         if !view.layouts.iter().any(|l| LayoutStamp::of(l) == layout) {
             return Err(TransferError::Superseded(version));
         }
         let gains = gains(&view, layout);
-        tracker.recompute(&gains, &pulled, lost);
-        pull_all(repairer, &view, &gains, lost, version, &mut pulled, &mut failures, &tracker).await?;
+        transfer.recompute(&gains, &pulled);
+        transfer.pull_all(&view, &gains, &mut pulled, &mut failures).await?;
         let losses = losses(&view, layout);
         handover.advance(repairer, &view, &losses, version).await;
-        tracker.recompute(&gains, &pulled, lost);
-        tracker.update(|progress| progress.waiting_for.extend(handover.waiting_for(&losses)));
-        let state = tracker.progress.lock().clone();
+        transfer.recompute(&gains, &pulled);
+        transfer.update(|progress| progress.waiting_for.extend(handover.waiting_for(&losses)));
+        let state = transfer.progress.lock().clone();
         // A majority suffices for QUORUM, but a write at a lower level may exist only on a source that
         // failed, so each live source gets a few tries.
         let retries_exhausted = failures.values().all(|count| *count >= SPARE_TRIES_MAX);
@@ -220,12 +340,6 @@ pub async fn sync_layout(
         }
         core.runtime.sleep(core.config.repair.retry_pause).await;
     }
-}
-
-/// Returns the old owners that are up and not declared lost.
-fn sources(gains: &[GainedRange], view: &View, lost: &BTreeSet<HostId>) -> BTreeSet<HostId> {
-    let owners = gains.iter().flat_map(|g| &g.owners).copied();
-    owners.filter(|h| view.is_alive(*h) && !lost.contains(h)).collect()
 }
 
 /// Assigns each gained range to one old owner that it has not been pulled from yet, balancing the number of
@@ -244,136 +358,6 @@ fn assign_sources<'a>(
         }
     }
     assignments
-}
-
-/// Pulls every gained range once from each of its old owners. An owner is skipped for the rest of the call
-/// after its first failure.
-async fn pull_all(
-    repairer: &Repairer,
-    view: &View,
-    gains: &[GainedRange],
-    lost: &BTreeSet<HostId>,
-    version: u64,
-    pulled: &mut CompletedPulls,
-    failures: &mut BTreeMap<HostId, u32>,
-    tracker: &TransferTracker<'_>,
-) -> Result<(), TransferError> {
-    let mut sources = sources(gains, view, lost);
-    // Clear the failures of sources with nothing left to pull, because a table was dropped or the source went
-    // down.
-    let is_left = |host: &HostId| gains.iter().any(|g| g.owners.contains(host) && !pulled.contains(g, *host));
-    failures.retain(|host, _| sources.contains(host) && is_left(host));
-    let mut requested = pulled.clone();
-    loop {
-        let assignments = assign_sources(gains, &requested, &sources);
-        if assignments.is_empty() {
-            return Ok(());
-        }
-        let pulls = assignments.into_iter().map(|(source, gains)| {
-            requested.0.extend(gains.iter().map(|gain| (gain.table, gain.range.first, source)));
-            async move { (source, pull(repairer, view, gains, source, version, tracker).await) }
-        });
-        let mut pulls: FuturesUnordered<_> = pulls.collect();
-        while let Some((source, PullResult { done, result })) = pulls.next().await {
-            // Ranges completed before a failure are kept, so that a retry does not pull them again.
-            pulled.0.extend(done.into_iter().map(|(table, first)| (table, first, source)));
-            tracker.recompute(gains, pulled, lost);
-            match result {
-                Ok(()) => drop(failures.remove(&source)),
-                // These failures are local, so another source would not help.
-                Err(RepairError::Store(
-                    error @ (StoreError::ReadOnly(_) | StoreError::Stopping | StoreError::DiskFull(_)),
-                )) => {
-                    return Err(TransferError::Store(error));
-                }
-                Err(error) => {
-                    tracing::debug!(peer = %source, version, %error, "streaming ranges from a previous owner failed and will be retried");
-                    *failures.entry(source).or_default() += 1;
-                    sources.remove(&source);
-                }
-            }
-        }
-    }
-}
-
-/// Result of pulling from one source, possibly partial.
-struct PullResult {
-    /// Table and first token of each completed range.
-    done: Vec<(TableId, Token)>,
-    result: Result<(), RepairError>,
-}
-
-/// Pulls the given ranges from one source.
-async fn pull(
-    repairer: &Repairer,
-    view: &View,
-    gains: Vec<&GainedRange>,
-    source: HostId,
-    version: u64,
-    tracker: &TransferTracker<'_>,
-) -> PullResult {
-    let mut done = Vec::new();
-    let result = async {
-        let RepairResponse::Tables(tables) =
-            repairer.peer(source).request(RepairRequest::Tables { layout: version }).await?
-        else {
-            return Err(RepairError::Protocol("wrong response type for Tables"));
-        };
-        // The source has a table that this node lacks: fail, and retry once the schema has arrived.
-        if let Some(unknown) = tables.into_iter().find(|t| view.table(*t).is_none()) {
-            return Err(RepairError::Store(StoreError::UnknownTable(unknown)));
-        }
-        let mut by_table: BTreeMap<TableId, Vec<TokenRange>> = BTreeMap::new();
-        for gain in gains {
-            by_table.entry(gain.table).or_default().push(gain.range);
-        }
-        let pull = |(table, ranges)| -> BoxFuture<'_, _> {
-            Box::pin(pull_table(repairer, source, version, table, ranges, tracker))
-        };
-        let parts = TABLE_CONCURRENCY.div_ceil(by_table.len().max(1));
-        let mut pulls = Vec::new();
-        for (table, ranges) in by_table {
-            pulls
-                .extend(ranges.chunks(ranges.len().div_ceil(parts)).map(|part| pull((table, part.to_vec()))));
-        }
-        let mut pulls = futures::stream::iter(pulls).buffer_unordered(TABLE_CONCURRENCY);
-        let mut failed = Ok(());
-        while let Some((mut ranges, result)) = pulls.next().await {
-            done.append(&mut ranges);
-            // No early return: dropping the other pulls would lose the list of ranges that they completed.
-            failed = failed.and(result);
-        }
-        failed
-    };
-    let result = result.await;
-    PullResult { done, result }
-}
-
-async fn pull_table(
-    repairer: &Repairer,
-    source: HostId,
-    version: u64,
-    table: TableId,
-    ranges: Vec<TokenRange>,
-    tracker: &TransferTracker<'_>,
-) -> (Vec<(TableId, Token)>, Result<(), RepairError>) {
-    let mut done = Vec::new();
-    let mut finished = |range: RangeRepairResult| {
-        done.push(range.range);
-        // The streamed data lacks the tombstones that the source purged, so its horizon applies here too.
-        repairer.core().ranges.apply(table, RangeEvent::HorizonInherited(range.range, range.purged));
-        let first = tracker.copied.lock().insert((table, range.range.first));
-        tracker.update(|progress| {
-            progress.outcome.add(range.outcome);
-            progress.ranges_copied += u64::from(first);
-        });
-    };
-    let params = ExchangeParams { table, host: source, layout: version, purpose: RepairPurpose::Transfer };
-    let result = repairer.compare(params, &ranges, None, &mut finished).await;
-    if let Err(error) = repairer.inherit_ballot_floors(params, &done).await {
-        return (Vec::new(), Err(error));
-    }
-    (done.iter().map(|range| (table, range.first)).collect(), result.map(drop))
 }
 
 #[cfg(test)]

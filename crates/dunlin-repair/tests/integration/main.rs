@@ -7,9 +7,9 @@ mod partitions;
 
 use cluster::{RepairTestCluster, TABLE, address, host, schema, text_table, view};
 use dunlin_ranges::RangeEvent;
-use dunlin_repair::RepairScope;
 use dunlin_repair::streaming::resync::ResyncOutcome;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
+use dunlin_repair::{PairOutcome, PairReport, RepairScope};
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
@@ -25,6 +25,31 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+/// Summaries of the reports of a requested repair.
+trait RepairSummary {
+    /// Returns whether the repair succeeded with every co-replica.
+    fn is_complete(&self) -> bool;
+    /// Returns the summed counts of all successful repairs.
+    fn total(&self) -> PairOutcome;
+}
+
+impl RepairSummary for Vec<PairReport> {
+    fn is_complete(&self) -> bool {
+        self.iter().all(|pair| matches!(pair.result, Some(Ok(_))))
+    }
+
+    fn total(&self) -> PairOutcome {
+        let mut total = PairOutcome::default();
+        for pair in self.iter().filter_map(|pair| pair.result.as_ref()?.as_ref().ok()) {
+            total.ranges += pair.ranges;
+            total.ranges_differing += pair.ranges_differing;
+            total.ranges_needing_resync += pair.ranges_needing_resync;
+            total.outcome.add(pair.outcome);
+        }
+        total
+    }
+}
 
 /// Time for which a transfer has to wait, and to retry many times.
 const OUTAGE: Nanos = 20 * SECOND;
@@ -287,9 +312,9 @@ fn a_peer_that_cannot_be_reached_is_reported() {
     cluster.set_down(2);
     let report = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
     assert!(!report.is_complete());
-    assert_eq!(report.pairs.iter().filter(|p| matches!(p.result, Some(Ok(_)))).count(), 1);
+    assert_eq!(report.iter().filter(|p| matches!(p.result, Some(Ok(_)))).count(), 1);
     let scope = RepairScope { keyspace: Some("other".to_owned()), ..RepairScope::default() };
-    assert!(cluster.sim.run(cluster.nodes[0].repairer.run_once(&scope, &|_| {})).pairs.is_empty());
+    assert!(cluster.sim.run(cluster.nodes[0].repairer.run_once(&scope, &|_| {})).is_empty());
 }
 
 #[test]

@@ -34,7 +34,8 @@ async fn repaired(verify_interval_s: u64) -> (Arc<Hub>, [MemFs; 3], Vec<Arc<Node
         .await;
     }
     nodes[0].flush().await.expect("flush");
-    assert!(nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}).await.is_complete());
+    let reports = nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}).await;
+    assert!(reports.iter().all(|pair| matches!(pair.result, Some(Ok(_)))));
     let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
     (hub, disks, nodes, table)
 }
