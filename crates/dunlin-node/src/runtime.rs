@@ -2,6 +2,7 @@
 // This module implements the interface that the lint bans on clocks, tasks and timers refer to.
 #![allow(clippy::disallowed_methods)]
 
+use dunlin_admin::AsyncTaskStats;
 use dunlin_types::runtime::{
     BoxFuture, Clock, Rng, Runtime, TaskControl, TaskHandle, TaskObserver, instrumented,
 };
@@ -25,12 +26,10 @@ pub struct TokioRuntime {
     /// Creation time on the system's monotonic clock, in nanoseconds.
     started: u64,
     random: Mutex<Random>,
-    tasks: TaskCountsByName,
+    /// Task statistics by task name, reported to operators.
+    tasks: Mutex<BTreeMap<&'static str, Arc<TaskCounts>>>,
     flush_log: fn(),
 }
-
-/// Task statistics by task name, reported to operators.
-type TaskCountsByName = Arc<Mutex<BTreeMap<&'static str, Arc<TaskCounts>>>>;
 
 /// Counters for all tasks with one name, since the process started.
 #[derive(Debug, Default)]
@@ -56,27 +55,6 @@ const CPU_TIME_RESOLUTION_NS: u64 = 200_000;
 /// Maximum runtime overhead assumed between two task polls, in nanoseconds; the rest of a longer gap counts
 /// as sleep.
 const BETWEEN_STEPS_NS: u64 = 20_000;
-
-/// Statistics of all tasks with one name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TaskReport {
-    /// Task name.
-    pub name: &'static str,
-    /// Number of tasks currently running.
-    pub running: u64,
-    /// Number of tasks started since the process started.
-    pub started: u64,
-    /// Number of steps, that is, polls of the tasks.
-    pub steps: u64,
-    /// Number of task polls that took longer than [`LONG_STEP`].
-    pub long_steps: u64,
-    /// Number of task polls that used more CPU time than [`STEP_WORK_MAX`].
-    pub long_work: u64,
-    /// Longest task poll in elapsed time, including any wait for the disk or for other processes.
-    pub longest_step: Duration,
-    /// Highest CPU time of any task poll, overestimated by up to 0.2 ms.
-    pub longest_work: Duration,
-}
 
 /// Random number generator: BLAKE3 in counter mode, keyed by the operating system.
 struct Random {
@@ -110,29 +88,7 @@ impl TokioRuntime {
         seed[16..].copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         let stream = blake3::Hasher::new_keyed(&seed).finalize_xof();
         let random = Random { stream, bytes: [0; RANDOM_BYTES], used: RANDOM_BYTES };
-        TokioRuntime {
-            tokio,
-            started,
-            random: Mutex::new(random),
-            tasks: TaskCountsByName::default(),
-            flush_log,
-        }
-    }
-
-    /// Returns statistics for every task name used so far, in name order.
-    pub fn tasks(&self) -> Vec<TaskReport> {
-        let read = |c: &AtomicU64| c.load(Ordering::Relaxed);
-        let report = |(&name, counts): (&&'static str, &Arc<TaskCounts>)| TaskReport {
-            name,
-            running: read(&counts.running),
-            started: read(&counts.started),
-            steps: read(&counts.steps),
-            long_steps: read(&counts.long_steps),
-            long_work: read(&counts.long_work),
-            longest_step: Duration::from_nanos(read(&counts.longest_step_ns)),
-            longest_work: Duration::from_nanos(read(&counts.longest_work_ns)),
-        };
-        self.tasks.lock().iter().map(report).collect()
+        TokioRuntime { tokio, started, random: Mutex::new(random), tasks: Mutex::default(), flush_log }
     }
 
     /// Returns the total elapsed time of all task polls since the start.
@@ -141,19 +97,20 @@ impl TokioRuntime {
     }
 
     /// Returns the statistics of several workers' runtimes, combined by task name, in name order.
-    pub fn tasks_of_all(runtimes: &[Arc<TokioRuntime>]) -> Vec<TaskReport> {
-        let mut all = BTreeMap::new();
-        for task in runtimes.iter().flat_map(|runtime| runtime.tasks()) {
-            let combine = |sum: &mut TaskReport| {
-                sum.running += task.running;
-                sum.started += task.started;
-                sum.steps += task.steps;
-                sum.long_steps += task.long_steps;
-                sum.long_work += task.long_work;
-                sum.longest_step = sum.longest_step.max(task.longest_step);
-                sum.longest_work = sum.longest_work.max(task.longest_work);
-            };
-            all.entry(task.name).and_modify(combine).or_insert(task);
+    pub fn tasks_of_all(runtimes: &[Arc<TokioRuntime>]) -> Vec<AsyncTaskStats> {
+        let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        let read_ms = |nanos: &AtomicU64| (read(nanos) / 1000) as f64 / 1000.0;
+        let mut all: BTreeMap<&str, AsyncTaskStats> = BTreeMap::new();
+        for (name, counts) in runtimes.iter().flat_map(|runtime| runtime.tasks.lock().clone()) {
+            let sum = all.entry(name).or_default();
+            name.clone_into(&mut sum.task);
+            sum.running += read(&counts.running);
+            sum.started += read(&counts.started);
+            sum.steps += read(&counts.steps);
+            sum.steps_over_10_ms += read(&counts.long_steps);
+            sum.steps_over_1_ms_of_work += read(&counts.long_work);
+            sum.longest_step_ms = sum.longest_step_ms.max(read_ms(&counts.longest_step_ns));
+            sum.longest_work_ms = sum.longest_work_ms.max(read_ms(&counts.longest_work_ns));
         }
         all.into_values().collect()
     }
@@ -347,17 +304,19 @@ mod tests {
     fn tasks_are_counted_and_aborted() {
         let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio.block_on(async {
-            let runtime = TokioRuntime::new();
+            let runtime = Arc::new(TokioRuntime::new());
             let task = runtime.spawn("waits", Box::pin(std::future::pending()));
             runtime.sleep(Duration::from_millis(1)).await;
-            let counts =
-                || runtime.tasks().iter().map(|t| (t.name, t.running, t.started)).collect::<Vec<_>>();
-            assert_eq!(counts(), [("waits", 1, 1)]);
+            let counts = || {
+                let tasks = TokioRuntime::tasks_of_all(std::slice::from_ref(&runtime));
+                tasks.into_iter().map(|t| (t.task, t.running, t.started)).collect::<Vec<_>>()
+            };
+            assert_eq!(counts(), [("waits".to_owned(), 1, 1)]);
             task.abort();
             while !task.is_finished() {
                 runtime.sleep(Duration::from_millis(1)).await;
             }
-            assert_eq!(counts(), [("waits", 0, 1)]);
+            assert_eq!(counts(), [("waits".to_owned(), 0, 1)]);
         });
     }
 
@@ -377,9 +336,10 @@ mod tests {
             while !task.is_finished() {
                 runtime.yield_now().await;
             }
-            let report = runtime.tasks()[0];
-            assert!(report.long_steps >= 1 && report.longest_step > LONG_STEP, "{report:?}");
-            assert!(report.longest_work < LONG_STEP, "sleeping must not count as CPU time: {report:?}");
+            let report = TokioRuntime::tasks_of_all(&[runtime]).remove(0);
+            let long_ms = LONG_STEP.as_millis() as f64;
+            assert!(report.steps_over_10_ms >= 1 && report.longest_step_ms > long_ms, "{report:?}");
+            assert!(report.longest_work_ms < long_ms, "sleeping must not count as CPU time: {report:?}");
         });
     }
 }

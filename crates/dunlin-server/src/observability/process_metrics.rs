@@ -4,7 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: never runs in the simulator")]
 
-use dunlin_node::observability::metrics::MetricSample;
+use dunlin_node::observability::metrics::{MetricSample, SampleWriter};
 use rustix::time::{ClockId, clock_gettime};
 use std::fs;
 use std::sync::OnceLock;
@@ -17,19 +17,16 @@ const TICKS: f64 = 100.0;
 /// Returns the memory use, file descriptors, CPU time and start time of this process.
 pub(crate) fn samples() -> Vec<MetricSample> {
     let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
-    let help = "CPU time used by this process, in seconds";
-    let mut all = vec![MetricSample::counter("process_cpu_seconds", help, cpu.as_secs_f64())];
+    let mut samples = Vec::new();
+    let mut out = SampleWriter::new(&mut samples);
+    out.counter("process_cpu_seconds", "CPU time used by this process, in seconds", cpu.as_secs_f64());
     if let Some(stat) = stat() {
         static BOOT: OnceLock<Option<f64>> = OnceLock::new();
         if let Some(boot) = BOOT.get_or_init(boot_time) {
             let help = "Start time of this process, in seconds since 1970";
-            all.push(MetricSample::gauge(
-                "process_start_time_seconds",
-                help,
-                boot + stat.start_ticks / TICKS,
-            ));
+            out.gauge("process_start_time_seconds", help, boot + stat.start_ticks / TICKS);
         }
-        all.push(MetricSample::gauge("process_threads", "Number of threads in this process", stat.threads));
+        out.gauge("process_threads", "Number of threads in this process", stat.threads);
     }
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     for (field, name, help) in [
@@ -37,16 +34,17 @@ pub(crate) fn samples() -> Vec<MetricSample> {
         ("VmSize:", "process_virtual_memory_bytes", "Virtual memory size of this process"),
     ] {
         let line = status.lines().find_map(|line| line.strip_prefix(field));
-        let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-        all.extend(kib.map(|kib| MetricSample::gauge(name, help, kib << 10)));
+        if let Some(kib) = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()) {
+            out.gauge(name, help, kib << 10);
+        }
     }
     if let Some(open) = open_files() {
-        all.push(MetricSample::gauge("process_open_fds", "File descriptors in use", open));
+        out.gauge("process_open_fds", "File descriptors in use", open);
         let max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let help = "Maximum number of file descriptors for this process";
-        all.push(MetricSample::gauge("process_max_fds", help, max.unwrap_or(u64::MAX)));
+        out.gauge("process_max_fds", help, max.unwrap_or(u64::MAX));
     }
-    all
+    samples
 }
 
 struct Stat {

@@ -9,7 +9,7 @@ mod requests;
 mod sample;
 
 pub use requests::{ByOperation, RequestMetrics};
-pub use sample::{MetricSample, SampleValue};
+pub use sample::{MetricSample, SampleValue, SampleWriter};
 
 use dunlin_store::Meters;
 use dunlin_types::MonoTime;
@@ -121,14 +121,15 @@ mod tests {
             worker.client_request("get", None, Duration::from_millis(1), Some(ErrorCode::Unavailable));
         }
         workers[1].replica_request(Lane::Request, Duration::from_millis(1));
-        let node = vec![
-            MetricSample::counter("commitlog_syncs", "Syncs of the commit log", 7_u64),
-            MetricSample::gauge("hints", "Hints kept", 3_u64).with("target", "n2"),
-            MetricSample::gauge("phi", "Suspicion", 0.5).with("peer", "n\"2"),
-            MetricSample::gauge("hints", "Hints kept", 4_u64).with("target", "n3"),
-        ];
-        let text = metrics
-            .render(node, vec![MetricSample::counter("process_cpu_seconds", "Time on processors", 1.5)]);
+        let mut node = Vec::new();
+        let mut out = SampleWriter::new(&mut node);
+        out.counter("commitlog_syncs", "Syncs of the commit log", 7_u64);
+        out.with("target", "n2").gauge("hints", "Hints kept", 3_u64);
+        out.with("peer", "n\"2").gauge("phi", "Suspicion", 0.5);
+        out.with("target", "n3").gauge("hints", "Hints kept", 4_u64);
+        let mut process = Vec::new();
+        SampleWriter::new(&mut process).counter("process_cpu_seconds", "Time on processors", 1.5);
+        let text = metrics.render(node, process);
         for line in [
             "dunlin_client_request_seconds_count{operation=\"put\",consistency=\"QUORUM\"} 2",
             "dunlin_client_request_seconds_sum{operation=\"put\",consistency=\"QUORUM\"} 0.004",

@@ -6,25 +6,18 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Current value of one counter or gauge series.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Debug)]
 pub struct MetricSample {
     /// Metric name without the prefix; `_total` is appended for counters.
     name: &'static str,
     help: &'static str,
-    kind: SampleKind,
+    kind: MetricType,
     /// Labels that distinguish samples with the same name.
     labels: Vec<(&'static str, String)>,
     value: SampleValue,
-}
-
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum SampleKind {
-    /// A value that only increases while the node runs.
-    Counter,
-    /// A value that can increase or decrease.
-    Gauge,
 }
 
 /// Numeric value of a metric sample.
@@ -48,33 +41,60 @@ impl From<f64> for SampleValue {
     }
 }
 
+impl From<usize> for SampleValue {
+    fn from(value: usize) -> SampleValue {
+        SampleValue::Integer(value as u64)
+    }
+}
+
+impl From<&AtomicU64> for SampleValue {
+    fn from(counter: &AtomicU64) -> SampleValue {
+        SampleValue::Integer(counter.load(Ordering::Relaxed))
+    }
+}
+
+/// Appends samples to a list, and gives each the same labels.
+pub struct SampleWriter<'a> {
+    samples: &'a mut Vec<MetricSample>,
+    labels: Vec<(&'static str, String)>,
+}
+
+impl<'a> SampleWriter<'a> {
+    /// Creates a writer of samples without labels.
+    pub fn new(samples: &'a mut Vec<MetricSample>) -> SampleWriter<'a> {
+        SampleWriter { samples, labels: Vec::new() }
+    }
+
+    /// Returns a writer to the same list whose samples have one more label.
+    pub fn with(&mut self, label: &'static str, value: impl Into<String>) -> SampleWriter<'_> {
+        let mut labels = self.labels.clone();
+        labels.push((label, value.into()));
+        SampleWriter { samples: &mut *self.samples, labels }
+    }
+
+    /// Appends a value that only increases while the node runs.
+    pub fn counter(&mut self, name: &'static str, help: &'static str, value: impl Into<SampleValue>) {
+        self.append(MetricType::Counter, name, help, value.into());
+    }
+
+    /// Appends a value that can increase or decrease.
+    pub fn gauge(&mut self, name: &'static str, help: &'static str, value: impl Into<SampleValue>) {
+        self.append(MetricType::Gauge, name, help, value.into());
+    }
+
+    fn append(&mut self, kind: MetricType, name: &'static str, help: &'static str, value: SampleValue) {
+        self.samples.push(MetricSample { name, help, kind, labels: self.labels.clone(), value });
+    }
+}
+
 impl MetricSample {
-    /// Creates a counter sample without labels.
-    pub fn counter(name: &'static str, help: &'static str, value: impl Into<SampleValue>) -> MetricSample {
-        MetricSample { name, help, kind: SampleKind::Counter, labels: Vec::new(), value: value.into() }
-    }
-
-    /// Creates a gauge sample without labels.
-    pub fn gauge(name: &'static str, help: &'static str, value: impl Into<SampleValue>) -> MetricSample {
-        MetricSample { name, help, kind: SampleKind::Gauge, labels: Vec::new(), value: value.into() }
-    }
-
-    /// Adds a label to the sample.
-    pub fn with(mut self, label: &'static str, value: impl Into<String>) -> MetricSample {
-        self.labels.push((label, value.into()));
-        self
-    }
-
     fn encode(&self, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
-        match (self.kind, self.value) {
-            (SampleKind::Counter, SampleValue::Integer(n)) => {
-                encoder.encode_counter::<NoLabelSet, _, u64>(&n, None)
-            }
-            (SampleKind::Counter, SampleValue::Float(x)) => {
-                encoder.encode_counter::<NoLabelSet, _, u64>(&x, None)
-            }
-            (SampleKind::Gauge, SampleValue::Integer(n)) => encoder.encode_gauge(&n),
-            (SampleKind::Gauge, SampleValue::Float(x)) => encoder.encode_gauge(&x),
+        let is_counter = matches!(self.kind, MetricType::Counter);
+        match self.value {
+            SampleValue::Integer(n) if is_counter => encoder.encode_counter::<NoLabelSet, _, u64>(&n, None),
+            SampleValue::Float(x) if is_counter => encoder.encode_counter::<NoLabelSet, _, u64>(&x, None),
+            SampleValue::Integer(n) => encoder.encode_gauge(&n),
+            SampleValue::Float(x) => encoder.encode_gauge(&x),
         }
     }
 }
@@ -97,29 +117,14 @@ impl Collector for SampleCollector {
             by_name.entry(sample.name).or_default().push(sample);
         }
         for (name, samples) in by_name {
-            encode_metric(&mut encoder, name, samples[0].help, &samples)?;
+            let mut encoder = encoder.encode_descriptor(name, samples[0].help, None, samples[0].kind)?;
+            for sample in samples {
+                match sample.labels.is_empty() {
+                    true => sample.encode(&mut encoder)?,
+                    false => sample.encode(&mut encoder.encode_family(&sample.labels)?)?,
+                }
+            }
         }
         Ok(())
     }
-}
-
-/// Encodes the descriptor and the samples of one metric.
-fn encode_metric(
-    encoder: &mut DescriptorEncoder<'_>,
-    name: &str,
-    help: &str,
-    samples: &[&MetricSample],
-) -> fmt::Result {
-    let kind = match samples[0].kind {
-        SampleKind::Counter => MetricType::Counter,
-        SampleKind::Gauge => MetricType::Gauge,
-    };
-    let mut encoder = encoder.encode_descriptor(name, help, None, kind)?;
-    for sample in samples {
-        match sample.labels.is_empty() {
-            true => sample.encode(&mut encoder)?,
-            false => sample.encode(&mut encoder.encode_family(&sample.labels)?)?,
-        }
-    }
-    Ok(())
 }

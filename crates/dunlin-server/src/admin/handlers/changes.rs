@@ -7,7 +7,7 @@ use dunlin_cluster::{BlockedChangeReport, StreamProgress, TopologySnapshot};
 use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
 use dunlin_node::Node;
-use dunlin_node::observability::metrics::MetricSample;
+use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, Layout, LayoutChain, ReplicationOverride, StagedChange};
 use dunlin_types::HostId;
@@ -189,11 +189,11 @@ fn describe_progress(progress: &StreamingStatus) -> String {
     format!("{node} is streaming data: {ranges_copied} of {ranges} ranges, {size} at {rate}/s{left}")
 }
 
-/// Returns the metrics of pending topology changes and streaming progress.
-pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
+/// Writes the metrics of pending topology changes and streaming progress.
+pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
     let transition = transition(node);
     let help = "Membership and replication changes that have not completed yet";
-    let mut all = vec![MetricSample::gauge("changes_pending", help, transition.changes.len() as u64)];
+    out.gauge("changes_pending", help, transition.changes.len());
     let mut copying = transition.copying;
     // Export this node's series before it streams anything, so that their first change is visible.
     let own = &node.config.node.name;
@@ -201,33 +201,18 @@ pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
         copying.push(streaming_status(own.clone(), StreamProgress::default()));
     }
     for progress in copying {
-        for (name, help, value) in [
-            ("streaming_ranges", "Ranges that a node gains in the current topology change", progress.ranges),
-            (
-                "streaming_ranges_copied",
-                "Ranges that a node has received in the current topology change",
-                progress.ranges_copied,
-            ),
-            (
-                "streaming_received_bytes",
-                "Bytes that a node has received in the current topology change",
-                progress.bytes,
-            ),
-            (
-                "streaming_left_bytes",
-                "Estimated bytes that a node has yet to receive; 0 until an estimate is available",
-                progress.bytes_left.unwrap_or(0),
-            ),
-            (
-                "streaming_left_seconds",
-                "Estimated time until a node finishes streaming; 0 until an estimate is available",
-                progress.eta_s.unwrap_or(0),
-            ),
-        ] {
-            all.push(MetricSample::gauge(name, help, value).with("peer", progress.node.clone()));
-        }
+        let mut out = out.with("peer", progress.node);
+        let help = "Ranges that a node gains in the current topology change";
+        out.gauge("streaming_ranges", help, progress.ranges);
+        let help = "Ranges that a node has received in the current topology change";
+        out.gauge("streaming_ranges_copied", help, progress.ranges_copied);
+        let help = "Bytes that a node has received in the current topology change";
+        out.gauge("streaming_received_bytes", help, progress.bytes);
+        let help = "Estimated bytes that a node has yet to receive; 0 until an estimate is available";
+        out.gauge("streaming_left_bytes", help, progress.bytes_left.unwrap_or(0));
+        let help = "Estimated time until a node finishes streaming; 0 until an estimate is available";
+        out.gauge("streaming_left_seconds", help, progress.eta_s.unwrap_or(0));
     }
-    all
 }
 
 #[cfg(test)]

@@ -4,11 +4,10 @@ use super::work::{self, age_s};
 use crate::admin::AdminError;
 use dunlin_admin::{HintAction, HintParams, HintStatusResponse, HintTarget};
 use dunlin_node::Node;
-use dunlin_node::observability::metrics::MetricSample;
+use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_replication::hints::{HintStats, HintsDropped};
 use dunlin_types::HostId;
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 /// Returns the hint statistics of each target node.
 pub(super) fn show(node: &Node) -> HintStatusResponse {
@@ -68,58 +67,35 @@ pub(super) fn control(node: &Node, params: &HintParams) -> Result<HintStatusResp
     Ok(show(node))
 }
 
-/// Returns the hint metrics. Every peer gets its series, whether or not it has ever missed a write.
-pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
+/// Writes the metrics of hints and of the batch log. Every peer gets its series, even if it never missed a write.
+pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
     let view = node.view();
     let stats = node.hints.stats();
     let peers = view.peers.keys().copied().filter(|host| *host != node.host());
     let targets: BTreeSet<HostId> = peers.chain(stats.iter().map(|h| h.target)).collect();
-    let mut all = Vec::new();
     for host in targets {
         let h = stats.iter().find(|h| h.target == host);
         let of = |value: fn(&HintStats) -> u64| h.map_or(0, value);
-        let mut put = |sample: MetricSample| all.push(sample.with("target", view.name_of(host)));
-        put(MetricSample::gauge("hints", "Pending hints for a node that missed writes", of(|h| h.count)));
-        put(MetricSample::gauge("hints_bytes", "Size of the pending hints", of(|h| h.bytes)));
+        let mut out = out.with("target", view.name_of(host));
+        out.gauge("hints", "Pending hints for a node that missed writes", of(|h| h.count));
+        out.gauge("hints_bytes", "Size of the pending hints", of(|h| h.bytes));
         let oldest = h.and_then(|h| h.oldest).map_or(0, |at| age_s(node, at));
-        put(MetricSample::gauge("hints_oldest_seconds", "Age of the oldest hint", oldest));
-        put(MetricSample::counter("hints_delivered", "Hints delivered", of(|h| h.delivered)));
-        put(MetricSample::counter(
-            "hints_moved",
-            "Hints reassigned to another node when their target left",
-            of(|h| h.moved),
-        ));
+        out.gauge("hints_oldest_seconds", "Age of the oldest hint", oldest);
+        out.counter("hints_delivered", "Hints delivered", of(|h| h.delivered));
+        let help = "Hints reassigned to another node when their target left";
+        out.counter("hints_moved", help, of(|h| h.moved));
     }
-    all.extend(batch_log_samples(node));
     for (index, (rule, _)) in HintsDropped::default().by_rule().into_iter().enumerate() {
         let help = "Hints not stored or not delivered, over all targets, by the rule that dropped them";
         let count: u64 = stats.iter().map(|h| h.dropped.by_rule()[index].1).sum();
-        all.push(MetricSample::counter("hints_dropped", help, count).with("rule", rule));
+        out.with("rule", rule).counter("hints_dropped", help, count);
     }
-    all
-}
-
-fn batch_log_samples(node: &Node) -> [MetricSample; 5] {
     let log = &node.hints.batches;
-    let [coordinated, replayed, expired] = [&log.stats.coordinated, &log.stats.replayed, &log.stats.expired]
-        .map(|counter| counter.load(Ordering::Relaxed));
-    [
-        MetricSample::gauge(
-            "batchlog_batches",
-            "Logged batches that may not have reached their replicas",
-            log.count(),
-        ),
-        MetricSample::gauge("batchlog_bytes", "Size of the logged batches", log.bytes()),
-        MetricSample::counter(
-            "batchlog_coordinated",
-            "Batches that this node logged as their coordinator",
-            coordinated,
-        ),
-        MetricSample::counter(
-            "batchlog_expired",
-            "Logged batches that were too old to be replayed in full",
-            expired,
-        ),
-        MetricSample::counter("batchlog_replayed", "Logged batches that this node replayed", replayed),
-    ]
+    out.gauge("batchlog_batches", "Logged batches that may not have reached their replicas", log.count());
+    out.gauge("batchlog_bytes", "Size of the logged batches", log.bytes());
+    let help = "Batches that this node logged as their coordinator";
+    out.counter("batchlog_coordinated", help, &log.stats.coordinated);
+    let help = "Logged batches that were too old to be replayed in full";
+    out.counter("batchlog_expired", help, &log.stats.expired);
+    out.counter("batchlog_replayed", "Logged batches that this node replayed", &log.stats.replayed);
 }

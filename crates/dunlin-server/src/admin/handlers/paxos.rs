@@ -7,7 +7,7 @@ use dunlin_admin::{PaxosStatsResponse, StalledPartition, TopParams};
 use dunlin_cas::PaxosStats;
 use dunlin_node::Node;
 use dunlin_node::observability::keys::partition_text;
-use dunlin_node::observability::metrics::MetricSample;
+use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::unfinished_registers::StalledRegister;
 use std::sync::atomic::AtomicU64;
@@ -15,47 +15,37 @@ use std::sync::atomic::AtomicU64;
 /// Maximum number of stalled partitions that are listed.
 const LISTED_MAX: usize = 10;
 
-/// Returns the metric name, description and value of each counter.
-fn counters(node: &Node) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
-    let total = |counter: fn(&PaxosStats) -> &AtomicU64| node.total(|w| counter(&w.clients.proposer.stats));
-    [
-        (
-            "paxos_applied",
-            "Conditional statements and counter updates that were applied",
-            total(|s| &s.applied),
-        ),
-        (
-            "paxos_not_applied",
-            "Conditional statements whose condition did not hold",
-            total(|s| &s.not_applied),
-        ),
-        (
-            "paxos_unknown_outcomes",
-            "Conditional statements and counter updates that failed with applied=maybe",
-            total(|s| &s.unknown_outcomes),
-        ),
-        ("paxos_serial_reads", "Reads at SERIAL or LOCAL_SERIAL", total(|s| &s.serial_reads)),
-        ("paxos_quick_reads", "Serial reads that needed no proposer", total(|s| &s.quick_reads)),
-        ("paxos_failovers", "Requests resent to another proposer", total(|s| &s.failovers)),
-        ("paxos_rounds", "Prepare and Accept rounds of this node's proposers", total(|s| &s.rounds)),
-        ("paxos_preemptions", "Ballots that were preempted by another proposer", total(|s| &s.preemptions)),
-        ("paxos_contended", "Requests that waited for others on their partition", total(|s| &s.contended)),
-        ("paxos_duplicates", "Retries that got the result of an earlier attempt", total(|s| &s.duplicates)),
-        (
-            "paxos_recoveries",
-            "Ballots that found unfinished changes of an earlier one",
-            total(|s| &s.recoveries),
-        ),
-    ]
-    .into_iter()
+/// The metric name, description and field of each counter.
+const COUNTERS: [(&str, &str, fn(&PaxosStats) -> &AtomicU64); 11] = [
+    ("paxos_applied", "Conditional statements and counter updates that were applied", |s| &s.applied),
+    ("paxos_not_applied", "Conditional statements whose condition did not hold", |s| &s.not_applied),
+    (
+        "paxos_unknown_outcomes",
+        "Conditional statements and counter updates that failed with applied=maybe",
+        |s| &s.unknown_outcomes,
+    ),
+    ("paxos_serial_reads", "Reads at SERIAL or LOCAL_SERIAL", |s| &s.serial_reads),
+    ("paxos_quick_reads", "Serial reads that needed no proposer", |s| &s.quick_reads),
+    ("paxos_failovers", "Requests resent to another proposer", |s| &s.failovers),
+    ("paxos_rounds", "Prepare and Accept rounds of this node's proposers", |s| &s.rounds),
+    ("paxos_preemptions", "Ballots that were preempted by another proposer", |s| &s.preemptions),
+    ("paxos_contended", "Requests that waited for others on their partition", |s| &s.contended),
+    ("paxos_duplicates", "Retries that got the result of an earlier attempt", |s| &s.duplicates),
+    ("paxos_recoveries", "Ballots that found unfinished changes of an earlier one", |s| &s.recoveries),
+];
+
+/// Returns the sum of a counter over all workers.
+fn total(node: &Node, counter: fn(&PaxosStats) -> &AtomicU64) -> u64 {
+    node.total(|worker| counter(&worker.clients.proposer.stats))
 }
 
-/// Returns the Paxos metrics.
-pub(super) fn samples(node: &Node) -> impl Iterator<Item = MetricSample> {
+/// Writes the Paxos metrics.
+pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
+    for (name, help, counter) in COUNTERS {
+        out.counter(name, help, total(node, counter));
+    }
     let help = "Partitions with unfinished Paxos changes, including those of running statements";
-    let unfinished =
-        MetricSample::gauge("paxos_unfinished", help, node.coordinator().core().unfinished.count() as u64);
-    counters(node).map(|(name, help, value)| MetricSample::counter(name, help, value)).chain([unfinished])
+    out.gauge("paxos_unfinished", help, node.coordinator().core().unfinished.count());
 }
 
 /// Handles `paxosstats`.
@@ -70,10 +60,10 @@ pub(super) fn stats(node: &Node, params: &TopParams) -> Result<PaxosStatsRespons
         })
     };
     let (contended, over_s) = traffic::most_frequent(node, params, KeyAccess::Contended)?;
+    let counts = COUNTERS
+        .map(|(name, _, counter)| (name.trim_start_matches("paxos_").to_owned(), total(node, counter)));
     Ok(PaxosStatsResponse {
-        counts: counters(node)
-            .map(|(name, _, value)| (name.trim_start_matches("paxos_").to_owned(), value))
-            .collect(),
+        counts: counts.into(),
         contended,
         over_s,
         unfinished: unfinished.count() as u64,

@@ -2,21 +2,20 @@
 
 use super::tasks::OperatorTasks;
 use dunlin_admin::{
-    AsyncTaskStats, BlockCacheUse, CompactionReport, FilterUse, HandledRequests, IndexStatus, LargePartition,
-    NetworkStats, PeerConnection, QueueLengths, ReadQueueStats, RunningCompaction, TableReport, TableSizes,
+    BlockCacheUse, CompactionReport, FilterUse, HandledRequests, IndexStatus, LargePartition, NetworkStats,
+    PeerConnection, QueueLengths, ReadQueueStats, RunningCompaction, TableReport, TableSizes,
     ThreadPoolStats, TransportCounts, WorkerStats,
 };
 use dunlin_node::observability::keys::partition_text;
 use dunlin_node::runtime::TokioRuntime;
 use dunlin_node::{Node, Worker};
-use dunlin_storage::{CompactionReason, EngineStats, IndexStats, PartitionSize, ReadMode};
+use dunlin_storage::{CompactionReason, EngineStats, PartitionSize, ReadMode};
 use dunlin_store::{ReadPool, ReadPoolStats, ReadPriority};
 use dunlin_transport::quic::{PeerStats, QuicTransport, TransportStats};
 use dunlin_types::{TableDef, TableId};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// Handles `netstats`: internode request counters, peer connections and streaming progress.
 pub(super) fn network(node: &Node, transports: &[Arc<QuicTransport>]) -> NetworkStats {
@@ -88,20 +87,9 @@ fn peer_stats(transports: &[Arc<QuicTransport>], is_main: impl Fn(SocketAddr) ->
 
 /// Handles `tpstats`: task statistics and queue lengths.
 pub(super) fn tasks(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> ThreadPoolStats {
-    let ms = |time: Duration| time.as_micros() as f64 / 1000.0;
-    let tasks = TokioRuntime::tasks_of_all(runtimes).into_iter().map(|task| AsyncTaskStats {
-        task: task.name.to_owned(),
-        running: task.running,
-        started: task.started,
-        steps: task.steps,
-        steps_over_10_ms: task.long_steps,
-        steps_over_1_ms_of_work: task.long_work,
-        longest_step_ms: ms(task.longest_step),
-        longest_work_ms: ms(task.longest_work),
-    });
     let admission = node.admission();
     ThreadPoolStats {
-        tasks: tasks.collect(),
+        tasks: TokioRuntime::tasks_of_all(runtimes),
         read_pool: read_pool(node.store.reads()),
         workers: workers(node, runtimes),
         queues: QueueLengths {
@@ -236,19 +224,15 @@ pub(super) fn indexes(node: &Node) -> Vec<IndexStatus> {
     let view = node.view();
     let all = view.schema.indexes().map(|(table, index)| {
         let stats = node.store.engine().index_stats(table.id, index.id).unwrap_or_default();
-        let IndexStats { data_bytes, indexed_bytes, disk_bytes, entries } = stats;
-        let keyspace = table.keyspace.clone();
-        let table = table.name.clone();
-        let name = index.name.clone();
         IndexStatus {
-            keyspace,
-            table,
-            name,
+            keyspace: table.keyspace.clone(),
+            table: table.name.clone(),
+            name: index.name.clone(),
             is_built: stats.is_built(),
-            data_bytes,
-            indexed_bytes,
-            disk_bytes,
-            entries,
+            data_bytes: stats.data_bytes,
+            indexed_bytes: stats.indexed_bytes,
+            disk_bytes: stats.disk_bytes,
+            entries: stats.entries,
         }
     });
     all.collect()

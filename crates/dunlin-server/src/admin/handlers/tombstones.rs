@@ -1,16 +1,15 @@
 //! `nodetool tombstones`: the tombstones of each table and the reasons they cannot be purged yet. Also the
 //! repair metrics.
 
-use super::work;
+use super::work::{self, age_s};
 use crate::admin::AdminError;
 use dunlin_admin::{TableScope, TableTombstones, TombstoneReport};
 use dunlin_node::Node;
-use dunlin_node::observability::metrics::MetricSample;
+use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_replication::view::{TableView, View};
 use dunlin_types::{HostId, Micros};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Repair progress and tombstone purge state of a table, aggregated over the vnodes that this node owns.
 struct TableRepairState {
@@ -61,15 +60,10 @@ impl TableRepairState {
     }
 }
 
-fn age_s(now: Micros, at: Micros) -> u64 {
-    now.0.saturating_sub(at.0) / 1_000_000
-}
-
 /// Handles `tombstones`: per table, the tombstone count, the age of the oldest, and the reasons it is still
 /// kept.
 pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneReport, AdminError> {
     let view = node.view();
-    let now = node.runtime.wall();
     let wanted = work::tables(node, scope)?;
     let stats = node.store.engine().stats();
     let margin_s = node.config.repair.purge_margin_s;
@@ -81,7 +75,7 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
         let oldest = found.and_then(|t| t.tombstone_oldest);
         let kept_s = u64::from(def.gc_grace_s) + margin_s;
         let mut kept_by = Vec::new();
-        if oldest.is_some_and(|at| age_s(now, at) < kept_s) {
+        if oldest.is_some_and(|at| age_s(node, at) < kept_s) {
             kept_by
                 .push(format!("gc_grace_seconds plus a safety margin ({kept_s} s in total) has not elapsed"));
         }
@@ -113,18 +107,18 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
         if node.repairer.interval().is_zero() {
             kept_by.push("repair.interval_s is 0: repair runs only through `nodetool repair`".to_owned());
         }
-        let repaired_s = state.repaired_at.filter(|at| *at < Micros(u64::MAX)).map(|at| age_s(now, at));
+        let repaired_s = state.repaired_at.filter(|at| *at < Micros(u64::MAX)).map(|at| age_s(node, at));
         let has_horizon = state.allowed > Micros(0) && state.allowed < Micros(u64::MAX);
         tables.push(TableTombstones {
             table: format!("{}.{}", def.keyspace, def.name),
             tombstones: found.map_or(0, |t| t.tombstones),
             tombstones_or_expiring: found.map_or(0, |t| t.dead_or_expiring),
-            oldest_s: oldest.map(|at| age_s(now, at)),
+            oldest_s: oldest.map(|at| age_s(node, at)),
             gc_grace_s: def.gc_grace_s,
             margin_s,
             vnodes: state.vnodes,
             repaired_s_ago: repaired_s,
-            purgeable_if_older_s: has_horizon.then(|| age_s(now, state.allowed)),
+            purgeable_if_older_s: has_horizon.then(|| age_s(node, state.allowed)),
             kept_by,
         });
     }
@@ -132,73 +126,48 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
     Ok(TombstoneReport { tables, note: note.to_owned() })
 }
 
-/// Returns the repair gauges: divergence from peers, repair age and Merkle tree size.
-pub(super) fn samples(node: &Node) -> Vec<MetricSample> {
+/// Writes the metrics of repair: its exchanges, divergence from peers, repair age, and the Merkle trees.
+pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
     let view = node.view();
-    let now = node.runtime.wall();
-    let mut all = Vec::new();
     for ((table, peer), last) in node.repairer.divergence() {
-        let Some(table) = view.table(table) else { continue };
-        let found = last.found;
-        for (name, help, value) in [
-            ("repair_divergent_ranges", "Vnodes that differed at the last repair", found.ranges_differing),
-            (
-                "repair_divergent_records",
-                "Keys that differed at the last repair",
-                found.outcome.records_differing,
-            ),
-            (
-                "repair_compared_age_seconds",
-                "Time since a table was last repaired against a peer",
-                age_s(now, last.at),
-            ),
-        ] {
-            let name = MetricSample::gauge(name, help, value).with("peer", view.name_of(peer));
-            all.push(name.with("table", format!("{}.{}", table.def.keyspace, table.def.name)));
+        if view.table(table).is_none() {
+            continue;
         }
+        let found = last.found;
+        let mut out = out.with("peer", view.name_of(peer));
+        let mut out = out.with("table", view.name_of_table(table));
+        let help = "Vnodes that differed at the last repair";
+        out.gauge("repair_divergent_ranges", help, found.ranges_differing);
+        let help = "Keys that differed at the last repair";
+        out.gauge("repair_divergent_records", help, found.outcome.records_differing);
+        let help = "Time since a table was last repaired against a peer";
+        out.gauge("repair_compared_age_seconds", help, age_s(node, last.at));
     }
     // Use the purge task's cached result: a ring may have many vnodes, and client requests share this thread.
     for (table, proved) in node.purge.coverage().iter().filter(|(table, _)| view.table(**table).is_some()) {
-        let name = || view.name_of_table(*table);
-        let help = "Vnodes not yet repaired against every other owner";
-        all.push(MetricSample::gauge("unrepaired_vnodes", help, proved.missing).with("table", name()));
+        let mut out = out.with("table", view.name_of_table(*table));
+        out.gauge("unrepaired_vnodes", "Vnodes not yet repaired against every other owner", proved.missing);
         if let Some(at) = proved.since.filter(|at| *at < Micros(u64::MAX)) {
             let help = "Longest time since any vnode was last found equal on all its owners";
-            all.push(MetricSample::gauge("repaired_age_seconds", help, age_s(now, at)).with("table", name()));
+            out.gauge("repaired_age_seconds", help, age_s(node, at));
         }
     }
-    all.extend(tree_samples(node));
-    all
-}
-
-/// Returns the metrics of the Merkle trees and of their rolling verification.
-fn tree_samples(node: &Node) -> [MetricSample; 6] {
-    let leaves = node.repairer.trees().leaves() as u64;
     let stats = &node.repairer.stats;
-    let counter =
-        |name, help, count: &AtomicU64| MetricSample::counter(name, help, count.load(Ordering::Relaxed));
-    [
-        MetricSample::gauge("merkle_leaves", "Merkle tree leaves in memory", leaves),
-        counter("repair_records_read", "Records that repair read to hash or list them", &stats.records_read),
-        counter(
-            "repair_message_bytes",
-            "Bytes of all messages in the repair exchanges that this node started",
-            &stats.message_bytes,
-        ),
-        counter(
-            "merkle_leaves_verified",
-            "Merkle tree leaves read by rolling verification",
-            &stats.leaves_verified,
-        ),
-        counter(
-            "merkle_leaves_wrong",
-            "Merkle tree leaves that did not match their data",
-            &stats.leaves_wrong,
-        ),
-        counter(
-            "merkle_leaves_unreadable",
-            "Merkle tree leaves whose data could not be read",
-            &stats.leaves_unreadable,
-        ),
-    ]
+    out.counter("repair_comparisons", "Repair exchanges of one table with one peer", &stats.comparisons);
+    out.counter("repair_failures", "Repair exchanges that failed", &stats.failures);
+    let help = "Ranges in which repair found differences";
+    out.counter("repair_ranges_differing", help, &stats.ranges_differing);
+    out.counter("repair_records_sent", "Records sent by repair", &stats.records_sent);
+    out.counter("repair_records_received", "Records received by repair", &stats.records_received);
+    out.counter("repair_bytes", "Bytes of records transferred by repair", &stats.bytes);
+    out.counter("repair_records_read", "Records that repair read to hash or list them", &stats.records_read);
+    let help = "Bytes of all messages in the repair exchanges that this node started";
+    out.counter("repair_message_bytes", help, &stats.message_bytes);
+    out.gauge("merkle_leaves", "Merkle tree leaves in memory", node.repairer.trees().leaves());
+    let help = "Merkle tree leaves read by rolling verification";
+    out.counter("merkle_leaves_verified", help, &stats.leaves_verified);
+    let help = "Merkle tree leaves that did not match their data";
+    out.counter("merkle_leaves_wrong", help, &stats.leaves_wrong);
+    let help = "Merkle tree leaves whose data could not be read";
+    out.counter("merkle_leaves_unreadable", help, &stats.leaves_unreadable);
 }

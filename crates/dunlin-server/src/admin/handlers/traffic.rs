@@ -10,7 +10,7 @@ use dunlin_admin::{
 };
 use dunlin_node::Node;
 use dunlin_node::observability::keys::partition_text;
-use dunlin_node::observability::metrics::MetricSample;
+use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_replication::load::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::load::latencies::LatencyBuckets;
 use dunlin_storage::{Engine, EngineError, ReadMode};
@@ -232,31 +232,17 @@ fn watch_resets(node: &Node) -> impl Iterator<Item = (&'static str, u64)> {
     reasons.map(|(at, reason)| (reason.name(), watch_total(node, |stats| &stats.resets[at])))
 }
 
-/// Returns the metrics of `WATCH`.
-pub(super) fn watch_samples(node: &Node) -> impl Iterator<Item = MetricSample> {
-    let help = "Times that a watcher had to start again with all rows";
-    let resets = watch_resets(node)
-        .map(|(reason, count)| MetricSample::counter("watch_resets", help, count).with("reason", reason));
-    resets.chain([
-        MetricSample::gauge(
-            "watch_polls_waiting",
-            "WATCH statements that are waiting for a change",
-            polls_waiting(node),
-        ),
-        MetricSample::counter(
-            "watch_rows_delivered",
-            "Rows that WATCH returned, including deleted ones",
-            watch_total(node, |stats| &stats.rows_delivered),
-        ),
-        MetricSample::counter(
-            "watch_duplicates_skipped",
-            "Changes that WATCH skipped because it had delivered them from another replica",
-            watch_total(node, |stats| &stats.duplicates_skipped),
-        ),
-        MetricSample::counter(
-            "watch_quorum_reads",
-            "Changes that WATCH had to repair because no quorum had the same record",
-            watch_total(node, |stats| &stats.quorum_reads),
-        ),
-    ])
+/// Writes the metrics of `WATCH`.
+pub(super) fn watch_samples(node: &Node, out: &mut SampleWriter<'_>) {
+    for (reason, count) in watch_resets(node) {
+        let help = "Times that a watcher had to start again with all rows";
+        out.with("reason", reason).counter("watch_resets", help, count);
+    }
+    out.gauge("watch_polls_waiting", "WATCH statements that are waiting for a change", polls_waiting(node));
+    let help = "Rows that WATCH returned, including deleted ones";
+    out.counter("watch_rows_delivered", help, watch_total(node, |stats| &stats.rows_delivered));
+    let help = "Changes that WATCH skipped because it had delivered them from another replica";
+    out.counter("watch_duplicates_skipped", help, watch_total(node, |stats| &stats.duplicates_skipped));
+    let help = "Changes that WATCH had to repair because no quorum had the same record";
+    out.counter("watch_quorum_reads", help, watch_total(node, |stats| &stats.quorum_reads));
 }
