@@ -38,10 +38,9 @@ pub struct KeyParams {
 /// Selects the most requested partitions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TopParams {
-    /// As in [`TableScope`].
-    pub keyspace: Option<String>,
-    /// As in [`TableScope`].
-    pub table: Option<String>,
+    /// The tables.
+    #[serde(flatten)]
+    pub scope: TableScope,
     /// Number of partitions in each list; 10 by default.
     pub top: Option<usize>,
 }
@@ -89,10 +88,9 @@ pub struct TaskParams {
 /// Starts a repair.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RepairParams {
-    /// As in [`TableScope`].
-    pub keyspace: Option<String>,
-    /// As in [`TableScope`].
-    pub table: Option<String>,
+    /// The tables.
+    #[serde(flatten)]
+    pub scope: TableScope,
     /// Name or host id of the only node to repair against.
     pub peer: Option<String>,
     /// Repairs only the vnodes whose first replica is this node.

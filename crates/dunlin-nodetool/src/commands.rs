@@ -9,7 +9,7 @@ use dunlin_admin::client::AdminClient;
 use dunlin_admin::endpoint as api;
 use dunlin_admin::{
     ClearSnapshotParams, ClusterSnapshot, InfoResponse, LevelParams, LoggingLevel, RestoreParams,
-    SettingChange, SettingKey, SnapshotParams, TableScope, TaskParams, TopParams, VerifyResult,
+    SettingChange, SettingKey, SnapshotParams, TaskParams, TopParams, VerifyResult,
 };
 use std::collections::BTreeMap;
 
@@ -85,8 +85,7 @@ pub async fn execute(cli: &NodetoolCli, mut node: NodeSession) -> anyhow::Result
         Command::Tombstones(scope) => Report::fields(admin.call(api::Tombstones, scope).await?),
         Command::Clientstats => Report::new(admin.call(api::ClientStats, &()).await?, traffic::clients),
         Command::Toppartitions { scope, top } => {
-            let TableScope { keyspace, table } = scope.clone();
-            let request = TopParams { keyspace, table, top: Some(*top) };
+            let request = TopParams { scope: scope.clone(), top: Some(*top) };
             Report::new(admin.call(api::HotPartitions, &request).await?, traffic::partitions)
         }
         Command::Proxyhistograms => Report::new(admin.call(api::ProxyLatencies, &()).await?, traffic::proxy),

@@ -8,8 +8,8 @@ use anyhow::{bail, ensure};
 use dunlin_admin::client::{AdminReply, AdminResult};
 use dunlin_admin::endpoint::{self as api, TaskEndpoint};
 use dunlin_admin::{
-    CancelRepairParams, CancelResponse, RepairCounts, RepairParams, RepairStatus, TaskList, TaskParams,
-    TaskStatus,
+    CancelRepairParams, CancelResponse, RepairCounts, RepairParams, RepairStatus, TableScope, TaskList,
+    TaskParams, TaskStatus,
 };
 use serde_json::json;
 use std::fmt::Write as _;
@@ -80,13 +80,9 @@ pub async fn repair(node: &mut NodeSession, args: &RepairArgs) -> anyhow::Result
 }
 
 fn repair_params(args: &RepairArgs) -> RepairParams {
-    RepairParams {
-        keyspace: args.keyspace.clone().or(args.only_keyspace.clone()),
-        table: args.table.clone().or(args.only_table.clone()),
-        peer: args.peer.clone(),
-        primary: args.primary,
-        preview: args.preview,
-    }
+    let keyspace = args.keyspace.clone().or(args.only_keyspace.clone());
+    let scope = TableScope { keyspace, table: args.table.clone().or(args.only_table.clone()) };
+    RepairParams { scope, peer: args.peer.clone(), primary: args.primary, preview: args.preview }
 }
 
 /// Reports how many repairs were cancelled.

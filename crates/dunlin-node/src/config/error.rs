@@ -30,6 +30,14 @@ pub enum ConfigError {
         /// Spelling suggestion (`; did you mean ...?`), or empty.
         hint: String,
     },
+    /// An unknown key in an operator's request.
+    #[error("unknown key {key}; {advice}")]
+    UnknownSetting {
+        /// The key, with its section.
+        key: String,
+        /// Spelling suggestion, or the command that lists the keys.
+        advice: String,
+    },
     /// An environment variable whose value does not fit its key.
     #[error("{variable}: {message}")]
     Environment {

@@ -1,6 +1,6 @@
 //! Parser for `log.level`. It is strict, so that a misspelt level cannot silently disable logging.
 
-use super::error::nearest;
+use super::error::{ConfigError, nearest};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 
@@ -44,36 +44,41 @@ const LOG_TARGETS: &[&str] = &[
 
 /// Parses a default level followed by comma-separated per-target levels, such as `info,dunlin_gossip=debug`.
 /// The error message lists the allowed values.
-pub fn parse_log_levels(text: &str) -> Result<Targets, String> {
+pub fn parse_log_levels(text: &str) -> Result<Targets, ConfigError> {
     let mut directives = text.split(',').map(str::trim);
     let all = directives.next().unwrap_or_default();
     if all.contains('=') {
-        return Err(format!("the default level must come first, as in \"info,{all}\""));
+        return Err(invalid(format!("the default level must come first, as in \"info,{all}\"")));
     }
     let mut targets = Targets::new().with_default(level(all)?);
     for directive in directives {
         let Some((part, wanted)) = directive.split_once('=') else {
-            return Err(format!(
+            return Err(invalid(format!(
                 "{directive:?} is not of the form TARGET=LEVEL, as in \"info,dunlin_gossip=debug\""
-            ));
+            )));
         };
         if !LOG_TARGETS.contains(&part) {
             let hint =
                 nearest(part, LOG_TARGETS.iter().copied()).map(|near| format!("did you mean {near}? "));
             let hint = hint.unwrap_or_default();
-            return Err(format!(
+            return Err(invalid(format!(
                 "unknown log target {part:?}; {hint}Valid targets are {}",
                 LOG_TARGETS.join(", ")
-            ));
+            )));
         }
         targets = targets.with_target(part, level(wanted)?);
     }
     Ok(targets)
 }
 
-fn level(text: &str) -> Result<LevelFilter, String> {
+fn level(text: &str) -> Result<LevelFilter, ConfigError> {
     let known = LEVELS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
-    known.map(|(_, level)| level).ok_or_else(|| format!("{text:?} is not a log level: use {LEVEL_NAMES}"))
+    let unknown = || invalid(format!("{text:?} is not a log level: use {LEVEL_NAMES}"));
+    known.map(|(_, level)| level).ok_or_else(unknown)
+}
+
+fn invalid(message: String) -> ConfigError {
+    ConfigError::Invalid { key: "log.level", message }
 }
 
 #[cfg(test)]
@@ -102,7 +107,7 @@ mod tests {
             ("info,dunlin_gossip=verbose", "\"verbose\" is not a log level"),
             ("dunlin_gossip=debug", "\"info,dunlin_gossip=debug\""),
         ] {
-            let error = parse_log_levels(text).unwrap_err();
+            let error = parse_log_levels(text).unwrap_err().to_string();
             assert!(error.contains(said), "{text:?}: {error}");
         }
     }

@@ -2,15 +2,47 @@
 
 use super::error::ConfigError;
 use super::sections::{WORKERS_MAX, port_of};
-use super::{Config, Size, StorageSection, parse_log_levels};
+use super::{AdminSection, ClientSection, Config, Size, StorageSection, parse_log_levels};
 use dunlin_types::limits;
 use std::net::{IpAddr, SocketAddr};
 
 /// One mebibyte, in bytes.
 const MIB: u64 = 1 << 20;
 
-fn invalid(key: &'static str, message: impl Into<String>) -> Result<(), ConfigError> {
-    Err(ConfigError::Invalid { key, message: message.into() })
+/// The errors that validation has found, in the order of the checks.
+#[derive(Default)]
+struct InvalidValues(Vec<ConfigError>);
+
+impl InvalidValues {
+    fn reject(&mut self, key: &'static str, message: String) {
+        self.0.push(ConfigError::Invalid { key, message });
+    }
+
+    /// Records an error for `key` unless it `is_valid`.
+    fn require(&mut self, key: &'static str, is_valid: bool, message: impl Into<String>) {
+        if !is_valid {
+            self.reject(key, message.into());
+        }
+    }
+
+    fn check_text(&mut self, key: &'static str, value: &str, bytes_max: usize) {
+        let fits = (1..=bytes_max).contains(&value.len());
+        self.require(key, fits, format!("must have 1 to {bytes_max} bytes"));
+        self.require(key, !fits || !value.contains(char::is_control), "must not contain control characters");
+    }
+
+    fn check_address(&mut self, key: &'static str, value: &str) {
+        let is_valid = value.parse::<SocketAddr>().is_ok()
+            || value.rsplit_once(':').is_some_and(|(host, port)| {
+                !host.is_empty() && !host.contains([':', '/', ' ']) && port.parse::<u16>().is_ok()
+            });
+        let message = format!("{value:?} is not an address such as \"10.0.0.1:7000\" or \"n1:7000\"");
+        self.require(key, is_valid, message);
+    }
+
+    fn check_count(&mut self, key: &'static str, value: u64, max: u64) {
+        self.require(key, (1..=max).contains(&value), format!("must be 1 to {max}"));
+    }
 }
 
 impl Config {
@@ -25,35 +57,32 @@ impl Config {
 
     /// Returns an error for each invalid value.
     pub fn errors(&self) -> Vec<ConfigError> {
-        let mut checked = vec![
-            check_text("cluster.name", &self.cluster.name, 256),
-            check_text("node.name", &self.node.name, 253),
-            check_text("node.rack", &self.node.rack, 256),
-        ];
+        let mut found = InvalidValues::default();
+        found.check_text("cluster.name", &self.cluster.name, 256);
+        found.check_text("node.name", &self.node.name, 253);
+        found.check_text("node.rack", &self.node.rack, 256);
         if !self.node.data_center.is_empty() {
-            checked.push(check_text("node.data_center", &self.node.data_center, 256));
+            found.check_text("node.data_center", &self.node.data_center, 256);
         }
-        checked.extend(self.cluster.seeds.iter().map(|seed| check_address("cluster.seeds", seed)));
-        checked.extend([
-            check_address("internode.address", &self.internode.address),
-            check_address("client.address", &self.client.address),
-            check_address("admin.address", &self.admin.address),
-        ]);
-        let advertised = [
+        self.cluster.seeds.iter().for_each(|seed| found.check_address("cluster.seeds", seed));
+        found.check_address("internode.address", &self.internode.address);
+        found.check_address("client.address", &self.client.address);
+        found.check_address("admin.address", &self.admin.address);
+        let optional = [
             ("internode.advertise", &self.internode.advertise),
             ("client.advertise", &self.client.advertise),
             ("tracing.otlp_address", &self.tracing.otlp_address),
         ];
-        checked.extend(
-            advertised.into_iter().filter(|(_, at)| !at.is_empty()).map(|(key, at)| check_address(key, at)),
-        );
-        checked
-            .push(parse_log_levels(&self.log.level).map(drop).or_else(|wrong| invalid("log.level", wrong)));
-        check_numbers(self, &mut checked);
-        checked.push(check_workers(self));
-        check_storage(&self.storage, &mut checked);
-        checked.extend([check_client_exposure(self), check_admin_exposure(self)]);
-        checked.into_iter().filter_map(Result::err).collect()
+        for (key, address) in optional.into_iter().filter(|(_, address)| !address.is_empty()) {
+            found.check_address(key, address);
+        }
+        found.0.extend(parse_log_levels(&self.log.level).err());
+        check_numbers(self, &mut found);
+        check_workers(self, &mut found);
+        check_storage(&self.storage, &mut found);
+        check_client_exposure(&self.client, &mut found);
+        check_admin_exposure(&self.admin, &mut found);
+        found.0
     }
 
     /// Returns warnings about settings that are valid but possibly unintended.
@@ -87,52 +116,21 @@ impl Config {
     }
 }
 
-fn check_text(key: &'static str, value: &str, bytes_max: usize) -> Result<(), ConfigError> {
-    if value.is_empty() || value.len() > bytes_max {
-        return invalid(key, format!("must have 1 to {bytes_max} bytes"));
-    }
-    if value.chars().any(char::is_control) {
-        return invalid(key, "must not contain control characters");
-    }
-    Ok(())
-}
-
-fn check_address(key: &'static str, value: &str) -> Result<(), ConfigError> {
-    let good = value.parse::<SocketAddr>().is_ok()
-        || value.rsplit_once(':').is_some_and(|(host, port)| {
-            !host.is_empty() && !host.contains([':', '/', ' ']) && port.parse::<u16>().is_ok()
-        });
-    if good {
-        Ok(())
-    } else {
-        invalid(key, format!("{value:?} is not an address such as \"10.0.0.1:7000\" or \"n1:7000\""))
-    }
-}
-
-type CheckResults = Vec<Result<(), ConfigError>>;
-
-fn check_numbers(config: &Config, checked: &mut CheckResults) {
+fn check_numbers(config: &Config, found: &mut InvalidValues) {
     let vnodes = config.cluster.vnodes;
-    if !vnodes.is_power_of_two() || vnodes > limits::VNODES_MAX {
-        let message = format!("must be a power of two up to {}, not {vnodes}", limits::VNODES_MAX);
-        checked.push(invalid("cluster.vnodes", message));
-    }
+    let message = format!("must be a power of two up to {}, not {vnodes}", limits::VNODES_MAX);
+    found.require("cluster.vnodes", vnodes.is_power_of_two() && vnodes <= limits::VNODES_MAX, message);
     let factor = config.cluster.default_replication_factor;
     let factor_max = u64::from(limits::REPLICATION_FACTOR_MAX);
-    checked.push(check_count("cluster.default_replication_factor", u64::from(factor), factor_max));
-    if config.node.weight == 0 {
-        checked.push(invalid("node.weight", "must be 1 or more: a node with weight 0 would store no data"));
-    }
-    if !(10..=10_000).contains(&config.gossip.interval_ms) {
-        let message = "must be 10 to 10000: detecting that a node is down takes about ten intervals";
-        checked.push(invalid("gossip.interval_ms", message));
-    }
-    if !(1.0..=64.0).contains(&config.gossip.phi_threshold) {
-        checked.push(invalid("gossip.phi_threshold", "must be 1 to 64; 8 is usual"));
-    }
-    if !(0.0..=1.0).contains(&config.tracing.probability) {
-        checked.push(invalid("tracing.probability", "must be 0 to 1"));
-    }
+    found.check_count("cluster.default_replication_factor", u64::from(factor), factor_max);
+    let message = "must be 1 or more: a node with weight 0 would store no data";
+    found.require("node.weight", config.node.weight > 0, message);
+    let gossip = &config.gossip;
+    let message = "must be 10 to 10000: detecting that a node is down takes about ten intervals";
+    found.require("gossip.interval_ms", (10..=10_000).contains(&gossip.interval_ms), message);
+    let message = "must be 1 to 64; 8 is usual";
+    found.require("gossip.phi_threshold", (1.0..=64.0).contains(&gossip.phi_threshold), message);
+    found.require("tracing.probability", (0.0..=1.0).contains(&config.tracing.probability), "must be 0 to 1");
     let bounds = &config.limits;
     for (key, value, max) in [
         ("replication.read_timeout_ms", config.replication.read_timeout_ms, 120_000),
@@ -149,30 +147,29 @@ fn check_numbers(config: &Config, checked: &mut CheckResults) {
         ("limits.watch_polls", bounds.watch_polls as u64, 1 << 16),
         ("limits.admin_requests", bounds.admin_requests as u64, 1 << 16),
     ] {
-        checked.push(check_count(key, value, max));
+        found.check_count(key, value, max);
     }
 }
 
-fn check_workers(config: &Config) -> Result<(), ConfigError> {
+fn check_workers(config: &Config, found: &mut InvalidValues) {
     if config.node.workers > WORKERS_MAX.into() {
         let message = format!("must be 1 to {WORKERS_MAX}, or 0 for three quarters of the cores");
-        return invalid("node.workers", message);
+        return found.reject("node.workers", message);
     }
     let first = config.internode.worker_port;
     let main = port_of(&config.internode.address);
     // Room for the most workers, so that the file is valid on a machine of any size.
     let count = WORKERS_MAX - 1;
-    match first.checked_add(count - 1) {
-        None => invalid("internode.worker_port", format!("must leave room for {count} ports below 65536")),
-        Some(last) if first > 0 && (first..=last).contains(&main) => invalid(
-            "internode.worker_port",
-            format!("the workers' ports, {first} to {last}, must not include that of internode.address"),
-        ),
-        Some(_) => Ok(()),
-    }
+    let Some(last) = first.checked_add(count - 1) else {
+        return found
+            .reject("internode.worker_port", format!("must leave room for {count} ports below 65536"));
+    };
+    let message =
+        format!("the workers' ports, {first} to {last}, must not include that of internode.address");
+    found.require("internode.worker_port", first == 0 || !(first..=last).contains(&main), message);
 }
 
-fn check_storage(storage: &StorageSection, checked: &mut CheckResults) {
+fn check_storage(storage: &StorageSection, found: &mut InvalidValues) {
     const KIB: u64 = 1 << 10;
     const GIB: u64 = 1 << 30;
     const TIB: u64 = 1 << 40;
@@ -184,7 +181,8 @@ fn check_storage(storage: &StorageSection, checked: &mut CheckResults) {
         ("storage.archive_size_max", storage.archive_size_max, MIB, TIB),
         ("storage.block_cache_size", storage.block_cache_size, MIB, TIB),
     ] {
-        checked.push(check_size(key, size, min, max));
+        let message = format!("must be {} to {}, not {size}", Size(min), Size(max));
+        found.require(key, (min..=max).contains(&size.0), message);
     }
     let twice = [
         (
@@ -199,64 +197,38 @@ fn check_storage(storage: &StorageSection, checked: &mut CheckResults) {
         ),
     ];
     for ((key, all), (part, one), why) in twice {
-        if all.0 / 2 < one.0 {
-            checked.push(invalid(key, format!("must be at least twice {part} ({one}): {why}")));
-        }
+        found.require(key, all.0 / 2 >= one.0, format!("must be at least twice {part} ({one}): {why}"));
     }
-    checked.push(check_count("storage.read_threads", storage.read_threads as u64, 256));
-    checked.push(check_count("storage.compaction_threads", storage.compaction_threads as u64, 64));
-    if (1..MIB).contains(&storage.compaction_bytes_per_second.0) {
-        checked.push(invalid(
-            "storage.compaction_bytes_per_second",
-            "must be at least 1 MiB, or 0 for no limit: SSTables would accumulate until writes are rejected",
-        ));
-    }
-}
-
-fn check_size(key: &'static str, size: Size, min: u64, max: u64) -> Result<(), ConfigError> {
-    match (min..=max).contains(&size.0) {
-        true => Ok(()),
-        false => invalid(key, format!("must be {} to {}, not {size}", Size(min), Size(max))),
-    }
-}
-
-fn check_count(key: &'static str, value: u64, max: u64) -> Result<(), ConfigError> {
-    if value == 0 || value > max { invalid(key, format!("must be 1 to {max}")) } else { Ok(()) }
+    found.check_count("storage.read_threads", storage.read_threads as u64, 256);
+    found.check_count("storage.compaction_threads", storage.compaction_threads as u64, 64);
+    let rate = storage.compaction_bytes_per_second.0;
+    let message =
+        "must be at least 1 MiB, or 0 for no limit: SSTables would accumulate until writes are rejected";
+    found.require("storage.compaction_bytes_per_second", rate == 0 || rate >= MIB, message);
 }
 
 /// Rejects an unencrypted client port on a non-loopback address unless it is explicitly allowed.
-fn check_client_exposure(config: &Config) -> Result<(), ConfigError> {
-    let client = &config.client;
-    if client.tls || client.allow_plaintext || is_loopback(&client.address) {
-        return Ok(());
-    }
-    invalid(
-        "client.address",
-        format!(
-            "{} is not a loopback address: set client.tls = true, or client.allow_plaintext = true if the network between \
-             clients and this node is trusted",
-            client.address
-        ),
-    )
+fn check_client_exposure(client: &ClientSection, found: &mut InvalidValues) {
+    let address = &client.address;
+    let message = format!(
+        "{address} is not a loopback address: set client.tls = true, or client.allow_plaintext = true if the \
+         network between clients and this node is trusted"
+    );
+    found.require("client.address", client.tls || client.allow_plaintext || is_loopback(address), message);
 }
 
 /// Rejects an admin port on a wildcard address without a token or `allow_open`, because it is exposed to
 /// every network of the machine. A specific address is allowed: the admin API then accepts
 /// changes only from the local machine.
-fn check_admin_exposure(config: &Config) -> Result<(), ConfigError> {
-    let admin = &config.admin;
-    if admin.allow_open || !admin.token_file.as_os_str().is_empty() || !is_wildcard(&admin.address) {
-        return Ok(());
-    }
-    invalid(
-        "admin.address",
-        format!(
-            "{} is open to every network of this machine, so anyone who can reach it can send admin \
-             requests: listen on a specific address, set admin.token_file, or admin.allow_open = true to \
-             allow any client",
-            admin.address
-        ),
-    )
+fn check_admin_exposure(admin: &AdminSection, found: &mut InvalidValues) {
+    let address = &admin.address;
+    let has_token = !admin.token_file.as_os_str().is_empty();
+    let message = format!(
+        "{address} is open to every network of this machine, so anyone who can reach it can send admin \
+         requests: listen on a specific address, set admin.token_file, or admin.allow_open = true to \
+         allow any client"
+    );
+    found.require("admin.address", admin.allow_open || has_token || !is_wildcard(address), message);
 }
 
 fn is_loopback(address: &str) -> bool {

@@ -38,33 +38,34 @@ pub(super) fn unknown(file: &str, text: &str) -> Vec<ConfigError> {
     found.into_iter().map(|(_, error)| error).collect()
 }
 
+/// Returns `SECTION.KEY` for the first section that has a key of this name.
+fn find_key(name: &str, known: &toml::Table) -> Option<String> {
+    let (section, _) = known.iter().find(|(_, keys)| keys.get(name).is_some())?;
+    Some(format!("{section}.{name}"))
+}
+
 /// Suggests a replacement for an unknown section: a key with that name, or a section with a similar name.
 fn suggest_section(name: &str, known: &toml::Table) -> Option<String> {
-    let holder = known.iter().find(|(_, keys)| keys.as_table().is_some_and(|k| k.contains_key(name)));
-    holder
-        .map(|(section, _)| format!("{section}.{name}"))
-        .or_else(|| nearest(name, known.keys().map(String::as_str)).map(str::to_owned))
+    find_key(name, known).or_else(|| nearest(name, known.keys().map(String::as_str)).map(str::to_owned))
 }
 
 /// Suggests a replacement for an unknown key: the same key in another section, or a similar key in this
 /// section.
 pub(super) fn suggest_key(section: &str, key_name: &str, known: &toml::Table) -> Option<String> {
-    let keys = |s: &str| known.get(s).and_then(toml::Value::as_table);
-    if let Some((other, _)) =
-        known.iter().find(|(s, k)| *s != section && k.as_table().is_some_and(|k| k.contains_key(key_name)))
-    {
-        return Some(format!("{other}.{key_name}"));
-    }
-    nearest(key_name, keys(section)?.keys().map(String::as_str)).map(|key| format!("{section}.{key}"))
+    find_key(key_name, known).or_else(|| {
+        let keys = known.get(section)?.as_table()?.keys();
+        nearest(key_name, keys.map(String::as_str)).map(|key| format!("{section}.{key}"))
+    })
 }
 
-/// Returns the value of `SECTION.KEY`, or a message for the operator if the key is unknown.
-pub(crate) fn value_of(config: &Config, key: &str) -> Result<serde_json::Value, String> {
+/// Returns the value of `SECTION.KEY`. Fails if the key is unknown.
+pub(crate) fn value_of(config: &Config, key: &str) -> Result<serde_json::Value, ConfigError> {
     let (section, key_name) = key.split_once('.').unwrap_or(("", key));
     let all = serde_json::to_value(config).unwrap_or_default();
-    all[section].get(key_name).cloned().ok_or_else(|| match suggest_key(section, key_name, &known()) {
-        Some(near) => format!("unknown key {key}; did you mean {near}?"),
-        None => format!("unknown key {key}; `nodetool config` lists all keys"),
+    all[section].get(key_name).cloned().ok_or_else(|| {
+        let near = suggest_key(section, key_name, &known()).map(|near| format!("did you mean {near}?"));
+        let advice = near.unwrap_or_else(|| "`nodetool config` lists all keys".to_owned());
+        ConfigError::UnknownSetting { key: key.to_owned(), advice }
     })
 }
 

@@ -19,11 +19,11 @@ use toml::de::DeTable;
 ///
 /// Returns the first syntax error, unknown key, invalid override or invalid value.
 pub fn parse(file: &str, text: &str, overrides: &[(String, String)]) -> Result<Config, ConfigError> {
-    let (config, errors) = parse_with_errors(file, text, overrides);
-    match errors.into_iter().next() {
-        Some(error) => Err(error),
-        None => Ok(config),
-    }
+    first_error(parse_with_errors(file, text, overrides))
+}
+
+fn first_error((config, errors): (Config, Vec<ConfigError>)) -> Result<Config, ConfigError> {
+    errors.into_iter().next().map_or(Ok(config), Err)
 }
 
 /// Like [`parse`], but returns all errors together with a best-effort configuration.
@@ -66,8 +66,7 @@ pub fn parse_with_errors(
 ///
 /// Fails if the file is unreadable or the resulting configuration is invalid.
 pub fn load(file: &Path) -> Result<Config, ConfigError> {
-    let (name, text) = read(file)?;
-    parse(&name, &text, &env::from_process()?)
+    load_with_errors(file).and_then(first_error)
 }
 
 /// Loads a file with the environment overrides and returns all configuration errors; see
@@ -76,29 +75,26 @@ pub fn load(file: &Path) -> Result<Config, ConfigError> {
 /// # Errors
 ///
 /// Fails if the file is unreadable or an override is not UTF-8.
+#[allow(clippy::disallowed_methods, reason = "I/O boundary: read before the node and its I/O traits exist")]
 pub fn load_with_errors(file: &Path) -> Result<(Config, Vec<ConfigError>), ConfigError> {
-    let (name, text) = read(file)?;
+    let name = file.display().to_string();
+    let text = std::fs::read_to_string(file)
+        .map_err(|error| ConfigError::Unreadable { file: name.clone(), reason: error.to_string() })?;
     Ok(parse_with_errors(&name, &text, &env::from_process()?))
 }
 
-/// Returns a copy with one key set to `value`, written as in an environment variable. Returns a message
-/// for the operator if the key or value is invalid.
-pub(crate) fn with_value(config: &Config, key: &str, value: &str) -> Result<Config, String> {
+/// Returns a copy with one key set to `value`, written as in an environment variable. Fails if the key or
+/// value is invalid.
+pub(crate) fn with_value(config: &Config, key: &str, value: &str) -> Result<Config, ConfigError> {
+    const SOURCE: &str = "the current configuration";
     value_of(config, key)?;
-    let text = toml::to_string(config).map_err(|error| error.to_string())?;
-    let set = [(key.replace('.', "__"), value.to_owned())];
-    parse("the current configuration", &text, &set).map_err(|error| match error {
-        ConfigError::Environment { message, .. } => format!("{key}: {message}"),
-        other => other.to_string(),
+    let malformed = |message: String| ConfigError::Malformed { file: SOURCE.to_owned(), message };
+    let text = toml::to_string(config).map_err(|error| malformed(error.to_string()))?;
+    parse(SOURCE, &text, &[(key.replace('.', "__"), value.to_owned())]).map_err(|mut error| {
+        // The operator gave a key, not the variable that stands for it.
+        if let ConfigError::Environment { variable, .. } = &mut error {
+            key.clone_into(variable);
+        }
+        error
     })
-}
-
-/// Reads a file and returns its name, for error messages, and its contents.
-#[allow(clippy::disallowed_methods, reason = "I/O boundary: read before the node and its I/O traits exist")]
-fn read(file: &Path) -> Result<(String, String), ConfigError> {
-    let name = file.display().to_string();
-    match std::fs::read_to_string(file) {
-        Ok(text) => Ok((name, text)),
-        Err(error) => Err(ConfigError::Unreadable { file: name, reason: error.to_string() }),
-    }
 }

@@ -79,11 +79,7 @@ pub(crate) fn current_config() -> Option<LogSection> {
 }
 
 pub(crate) fn apply_levels(handle: &LogLevelHandle, section: &LogSection) -> anyhow::Result<()> {
-    Ok(handle.reload(levels_of(section)?)?)
-}
-
-fn levels_of(section: &LogSection) -> anyhow::Result<Targets> {
-    parse_log_levels(&section.level).map_err(|wrong| anyhow::anyhow!("log.level: {wrong}"))
+    Ok(handle.reload(parse_log_levels(&section.level)?)?)
 }
 
 /// Builds the subscriber that formats events into `lines`, and the handle for changing its levels.
@@ -91,7 +87,7 @@ pub(crate) fn subscriber(
     section: &LogSection,
     lines: &LogQueue,
 ) -> anyhow::Result<(Dispatch, LogLevelHandle)> {
-    let (levels, handle) = reload::Layer::new(levels_of(section)?);
+    let (levels, handle) = reload::Layer::new(parse_log_levels(&section.level)?);
     let events = tracing_subscriber::registry().with(levels);
     let written = fmt::layer().with_writer(lines.clone()).with_ansi(false).log_internal_errors(false);
     let subscriber = match section.format {

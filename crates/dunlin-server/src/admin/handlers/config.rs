@@ -11,7 +11,7 @@ pub(super) fn effective_config(node: &Node) -> Config {
 }
 
 pub(super) fn setting(node: &Node, key: &str) -> Result<Setting, AdminError> {
-    let value = crate::config::value_of(&effective_config(node), key).map_err(AdminError::BadRequest)?;
+    let value = crate::config::value_of(&effective_config(node), key)?;
     Ok(Setting { key: key.to_owned(), value, was: None, live: reload::keys().any(|live| live == key) })
 }
 
@@ -19,8 +19,7 @@ pub(super) fn setting(node: &Node, key: &str) -> Result<Setting, AdminError> {
 /// reloadable.
 pub(super) fn set(node: &Node, SettingChange { key, value }: &SettingChange) -> Result<Setting, AdminError> {
     let was = Some(setting(node, key)?.value);
-    let new =
-        crate::config::with_value(&effective_config(node), key, value).map_err(AdminError::BadRequest)?;
+    let new = crate::config::with_value(&effective_config(node), key, value)?;
     if !reload::apply(node, key, &new) {
         let remedy = if key == "log.file" { "send SIGHUP" } else { "restart the node" };
         return Err(AdminError::Conflict(format!(

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 /// Handles `plan`. Without a change, reports on the changes that are already requested or running.
 pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, AdminError> {
     let view = node.view();
-    let mut chain = chain(node)?;
+    let mut chain = node.membership.chain().ok_or_else(AdminError::no_cluster)?;
     let staged = changes::pending(&chain, &view).iter().map(TopologyChange::describe).collect();
     let mut obstacles = Vec::new();
     let change = match &params.change {
@@ -52,15 +52,13 @@ pub(super) fn plan(node: &Node, params: &PlanParams) -> Result<PlanResponse, Adm
     Ok(PlanResponse { change, staged, obstacles, nodes, keyspaces })
 }
 
-fn chain(node: &Node) -> Result<LayoutChain, AdminError> {
-    let none = || AdminError::conflict("this node is not part of a cluster yet");
-    node.membership.chain().ok_or_else(none)
-}
-
 /// Returns whether removing `host` would leave no majority of the members, in which case the operator must
 /// confirm that the removed nodes will never return.
+///
+/// Staging checks the majority of the last completed layout, and only for a member. The forecast also covers the
+/// layout of a change in progress, which may have other members.
 pub(super) fn leaves_no_majority(node: &Node, host: HostId) -> Result<bool, AdminError> {
-    let mut chain = chain(node)?;
+    let mut chain = node.membership.chain().ok_or_else(AdminError::no_cluster)?;
     let staged = chain.stage(node.host(), host, StagedChange::Remove);
     Ok(matches!(staged, Err(StageError::NoMajority { .. })) || chain.forecast(&[]).after.contains(host))
 }
@@ -74,7 +72,7 @@ pub(super) fn replica_shortfall(
     change: StagedChange,
     accepted: &[String],
 ) -> Result<Vec<String>, AdminError> {
-    let mut chain = chain(node)?;
+    let mut chain = node.membership.chain().ok_or_else(AdminError::no_cluster)?;
     // Other staging errors are reported when the change is really staged.
     let staged = chain.stage(node.host(), host, change);
     let mut keyspaces = keyspaces_with_tables(&node.view().schema);

@@ -1,10 +1,10 @@
 //! Registry of operator-started repairs, with the progress and outcome of each by id.
 
-use super::tasks::{OperatorTasks, eta_s};
+use super::tasks::{OperatorTasks, eta_s, make_room};
 use super::work;
 use crate::admin::AdminError;
 use dunlin_admin::{
-    CancelResponse, RepairCounts, RepairList, RepairParams, RepairPeer, RepairStatus, TableScope, TaskStatus,
+    CancelResponse, RepairCounts, RepairList, RepairParams, RepairPeer, RepairStatus, TaskStatus,
 };
 use dunlin_node::Node;
 use dunlin_repair::{PairOutcome, RepairProgress, RepairScope};
@@ -15,10 +15,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of repairs kept in the registry, including finished ones.
-const REPAIRS_MAX: usize = 64;
-/// Maximum number of concurrent repairs.
-const RUNNING_MAX: usize = 8;
 /// Maximum number of tables listed per failure reason.
 const TABLES_NAMED_MAX: usize = 3;
 
@@ -37,6 +33,8 @@ fn add(all: &mut RepairCounts, more: &PairOutcome) {
 struct RepairJob {
     status: RepairStatus,
     started: MonoTime,
+    /// The task that runs the repair, once it has been spawned.
+    task: Option<TaskHandle>,
     /// Tables that were not repaired, by peer and reason.
     failures: BTreeMap<(String, String), Vec<String>>,
 }
@@ -98,7 +96,6 @@ impl RepairJob {
 #[derive(Default)]
 pub(super) struct Repairs {
     states: Mutex<BTreeMap<u64, RepairJob>>,
-    tasks: Mutex<BTreeMap<u64, TaskHandle>>,
 }
 
 impl Repairs {
@@ -107,9 +104,8 @@ impl Repairs {
         self: &Arc<Self>,
         node: &Arc<Node>,
         others: &OperatorTasks,
-        RepairParams { keyspace, table, peer, primary, preview }: RepairParams,
+        RepairParams { scope: tables, peer, primary, preview }: RepairParams,
     ) -> Result<RepairStatus, AdminError> {
-        let tables = TableScope { keyspace, table };
         work::tables(node, &tables)?;
         let (keyspace, table) = work::keyspace_and_table(&tables);
         let scope = RepairScope {
@@ -119,32 +115,8 @@ impl Repairs {
             primary,
             preview,
         };
-        let (id, first) = {
-            let mut states = self.states.lock();
-            if states.values().filter(|s| s.status.running).count() >= RUNNING_MAX {
-                return Err(AdminError::conflict("too many repairs are running; wait for one to finish"));
-            }
-            while states.len() >= REPAIRS_MAX {
-                let Some(oldest) = states.iter().find(|(_, s)| !s.status.running).map(|(id, _)| *id) else {
-                    break;
-                };
-                states.remove(&oldest);
-            }
-            // Repairs and maintenance tasks share one id space, so that `tasks` and `cancel` cover both.
-            let id = others.next_id();
-            let shown = RepairStatus {
-                id,
-                running: true,
-                preview: scope.preview,
-                total: 1,
-                ..RepairStatus::default()
-            };
-            states.insert(
-                id,
-                RepairJob { status: shown.clone(), started: node.runtime.mono(), ..RepairJob::default() },
-            );
-            (id, shown)
-        };
+        let first = self.add(others, preview, node.runtime.mono())?;
+        let id = first.id;
         let repairs = Arc::clone(self);
         let repairer = node.repairer.clone();
         let view = node.view();
@@ -155,19 +127,33 @@ impl Repairs {
             repairs.with(id, |state| state.finish(state.error()));
         };
         let task = node.runtime.spawn("repair-manual", Box::pin(task));
-        let mut tasks = self.tasks.lock();
-        tasks.retain(|_, task| !task.is_finished());
-        tasks.insert(id, task);
+        self.with(id, |state| state.task = Some(task));
         Ok(first)
+    }
+
+    fn add(
+        &self,
+        others: &OperatorTasks,
+        preview: bool,
+        started: MonoTime,
+    ) -> Result<RepairStatus, AdminError> {
+        let mut states = self.states.lock();
+        if !make_room(&mut *states, |job| job.status.running) {
+            return Err(AdminError::conflict("too many repairs are running; wait for one to finish"));
+        }
+        // Repairs and maintenance tasks share one id space, so that `tasks` and `cancel` cover both.
+        let id = others.next_id();
+        let status = RepairStatus { id, running: true, preview, total: 1, ..RepairStatus::default() };
+        states.insert(id, RepairJob { status: status.clone(), started, ..RepairJob::default() });
+        Ok(status)
     }
 
     /// Cancels one repair, or all that are running. Data already transferred is kept.
     pub(super) fn cancel(&self, only: Option<u64>) -> CancelResponse {
         let mut cancelled = 0;
-        for (id, state) in
-            self.states.lock().iter_mut().filter(|(id, s)| s.status.running && only.is_none_or(|o| o == **id))
-        {
-            if let Some(task) = self.tasks.lock().remove(id) {
+        let is_selected = |status: &RepairStatus| status.running && only.is_none_or(|id| id == status.id);
+        for state in self.states.lock().values_mut().filter(|state| is_selected(&state.status)) {
+            if let Some(task) = state.task.take() {
                 task.abort();
             }
             state.finish(Some("the repair was cancelled; the ranges repaired so far are in sync".to_owned()));

@@ -4,7 +4,7 @@
 //! the table no longer exists, it is recreated from the definition in the snapshot.
 
 use super::define;
-use super::tasks::{OperatorTasks, TaskBody};
+use super::tasks::{OperatorTasks, TaskBody, TaskTable};
 use super::work::{failed, reason};
 use crate::admin::AdminError;
 use bytes::Bytes;
@@ -39,7 +39,7 @@ const FORWARD_BYTES_MAX: usize = 4 << 20;
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A batch of rows now owned by other nodes, with the channel for the result of forwarding them.
-type ForwardBatch = (Vec<(Key, Record)>, oneshot::Sender<Result<(), String>>);
+type ForwardBatch = (Vec<(Key, Record)>, oneshot::Sender<Result<(), EngineError>>);
 
 /// Contents of a snapshot for one table name: table ids, size, definition and the snapshot's metadata.
 struct RestoreSource {
@@ -73,9 +73,9 @@ pub(super) async fn start(
         }
     }
     let target = define::table(node, &definition).await?;
-    let sizes = vec![(table.clone(), bytes)];
+    let restored = vec![TaskTable { id: target.id, name: table.clone(), bytes }];
     let work = restore_job(node, name, table, tables, bytes, target);
-    tasks.start(node, api::Restore, sizes, work)
+    tasks.start(node, api::Restore, restored, work)
 }
 
 fn find(engine: &Engine, name: &str, table: &str) -> Result<RestoreSource, EngineError> {
@@ -112,7 +112,12 @@ async fn forward(node: Weak<Node>, table: Arc<TableDef>, mut batches: mpsc::Rece
         let put = |(key, record)| node.coordinator().restore_record(&table, key, record, FORWARD_TIMEOUT);
         let sent = stream::iter(rows).map(put).buffer_unordered(FORWARD_ROWS_MAX).try_collect::<()>().await;
         // The receiver is gone if the restore was cancelled.
-        let _ = done.send(sent.map_err(|error| error.message));
+        let _ = done.send(sent.map_err(|error| {
+            EngineError::Rejected(format!(
+                "failed to write rows that other nodes now own ({}): repeat the restore when all nodes are up",
+                error.message
+            ))
+        }));
     }
 }
 
@@ -145,12 +150,7 @@ impl RowForwarder {
         self.batches
             .try_send((std::mem::take(&mut self.rows), done))
             .map_err(|_| EngineError::Interrupted)?;
-        result.blocking_recv().map_err(|_| EngineError::Interrupted)?.map_err(|error| {
-            EngineError::Rejected(format!(
-                "failed to write rows that other nodes now own ({error}): repeat the restore when all nodes \
-                 are up"
-            ))
-        })
+        result.blocking_recv().map_err(|_| EngineError::Interrupted)?
     }
 }
 
@@ -168,7 +168,7 @@ fn restore_job(
     drop(node.runtime.spawn("operator", Box::pin(forward(Arc::downgrade(node), to.clone(), received))));
     let mut forwarder = RowForwarder { batches, rows: Vec::new(), bytes: 0 };
     let node = Arc::downgrade(node);
-    Box::new(move |engine, report| {
+    Box::new(move |engine, _, report| {
         let gone = || EngineError::UnknownTable(to.id);
         let (mut rows, mut elsewhere, mut bytes) = (0u64, 0u64, 0u64);
         for from in from {

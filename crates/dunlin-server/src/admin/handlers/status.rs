@@ -27,17 +27,17 @@ pub(super) fn status(node: &Node) -> StatusResponse {
     let seen = &topology.nodes;
     let layout = view.read_layout();
     let own_load = load_bytes(node.store.engine());
+    let member_of = |n: &ObservedNode| view.layouts.iter().rev().find_map(|l| l.member(n.host));
     let internode = |n: &ObservedNode| {
-        let member = view.layouts.iter().rev().find_map(|l| l.member(n.host));
         let gossiped = || -> Option<SocketAddr> { n.value(key::INTERNODE)?.parse().ok() };
-        member.map(|m| m.internode).or_else(gossiped)
+        member_of(n).map(|m| m.internode).or_else(gossiped)
     };
     // Show the port for nodes that share an IP address.
     let ips: Vec<IpAddr> = seen.iter().filter_map(|n| Some(internode(n)?.ip())).collect();
     let shared = |ip: IpAddr| ips.iter().filter(|other| **other == ip).count() > 1;
     let mut nodes = Vec::new();
     for n in seen.iter().filter(|n| n.state != "left" || n.up) {
-        let member = view.layouts.iter().rev().find_map(|l| l.member(n.host));
+        let member = member_of(n);
         let value = |name: &str| n.value(name).map(str::to_owned);
         let load = if n.host == me { Some(own_load) } else { value(key::LOAD).and_then(|l| l.parse().ok()) };
         nodes.push(NodeStatusEntry {
@@ -257,8 +257,7 @@ pub(super) fn named_key(
 ) -> Result<(TableDef, KeyArgument, Token), AdminError> {
     let def = named_table(node, &params.keyspace, &params.table)?;
     let view = node.view();
-    let layout =
-        view.read_layout().ok_or_else(|| AdminError::conflict("this node is not part of a cluster yet"))?;
+    let layout = view.read_layout().ok_or_else(AdminError::no_cluster)?;
     let key = KeyArgument::parse(&def, columns(&def), &params.key).map_err(AdminError::BadRequest)?;
     let token = layout.token(&def, &key.key);
     Ok((def, key, token))
@@ -281,8 +280,7 @@ pub(super) fn sstables_of(node: &Node, params: &KeyParams) -> Result<SstablesRes
 pub(super) fn endpoints(node: &Node, params: &KeyParams) -> Result<EndpointsResponse, AdminError> {
     let (def, _, token) = named_key(node, params, TableDef::partition_key)?;
     let view = node.view();
-    let layout =
-        view.read_layout().ok_or_else(|| AdminError::conflict("this node is not part of a cluster yet"))?;
+    let layout = view.read_layout().ok_or_else(AdminError::no_cluster)?;
     let keyspace = view.schema.keyspace(&def.keyspace);
     let replication = keyspace.map_or(&Replication::Simple(1), |k| layout.replication_of(k));
     let placement = Placement::new(layout, replication);

@@ -1,12 +1,12 @@
 //! Maintenance operations on this node's data: flush, drain, compact, verify, scrub, cleanup and snapshots.
 
-use super::tasks::{OperatorTasks, Sizes, TaskBody};
+use super::tasks::{OperatorTasks, TaskBody, TaskTable};
 use super::work::{self, age_s};
 use crate::admin::AdminError;
 use dunlin_admin::{
     CleanupResult, ClearSnapshotParams, ClusterSnapshot, CompactResult, CorruptRegionInfo, DrainResponse,
-    FlushResponse, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList, SnapshotMetadata, SnapshotParams,
-    SnapshotSummary, SnapshotsCleared, TableScope, TaskStatus, VerifyResult, endpoint as api,
+    FlushResponse, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList, SnapshotParams, SnapshotSummary,
+    SnapshotsCleared, TableScope, TaskStatus, VerifyResult, endpoint as api,
 };
 use dunlin_node::Node;
 use dunlin_node::maintenance::scrub::scrub_table;
@@ -23,16 +23,6 @@ use std::sync::Arc;
 
 /// Maximum number of corrupt regions listed in a response.
 const CORRUPTION_MAX: usize = 1000;
-
-/// Table ids with their `KEYSPACE.TABLE` names.
-type NamedTables = Vec<(TableId, String)>;
-
-/// Returns the tables in a scope.
-fn tables(node: &Node, scope: &TableScope) -> Result<NamedTables, AdminError> {
-    let tables = work::tables(node, scope)?;
-    let view = node.view();
-    Ok(tables.into_iter().map(|id| (id, view.name_of_table(id))).collect())
-}
 
 /// Handles `flush`: writes the memtables of the selected tables to SSTables.
 pub(super) async fn flush(node: &Node, scope: &TableScope) -> Result<FlushResponse, AdminError> {
@@ -53,16 +43,24 @@ pub(super) async fn drain(node: &Node) -> Result<DrainResponse, AdminError> {
     Ok(DrainResponse { drained: true })
 }
 
-async fn sizes(node: &Arc<Node>, tables: &NamedTables) -> Result<Sizes, AdminError> {
+/// Returns the tables in a scope, with their names and the sizes of their SSTables.
+async fn task_tables(node: &Arc<Node>, scope: &TableScope) -> Result<Vec<TaskTable>, AdminError> {
+    let ids = work::tables(node, scope)?;
     let stats = work::off_worker(node, |node| Ok(node.store.engine().stats())).await?;
-    let all: BTreeMap<TableId, u64> = stats.tables.iter().map(|t| (t.table, t.sstable_bytes)).collect();
-    Ok(tables.iter().map(|(id, name)| (name.clone(), all.get(id).copied().unwrap_or_default())).collect())
+    let sizes: BTreeMap<TableId, u64> = stats.tables.iter().map(|t| (t.table, t.sstable_bytes)).collect();
+    let view = node.view();
+    let table = |id: TableId| TaskTable {
+        id,
+        name: view.name_of_table(id),
+        bytes: sizes.get(&id).copied().unwrap_or(0),
+    };
+    Ok(ids.into_iter().map(table).collect())
 }
 
 /// Returns the tables that may store elements: those with a multi-cell column or a dropped column.
-fn with_elements(node: &Node, tables: &NamedTables) -> Vec<TableId> {
+fn with_elements(node: &Node, tables: &[TaskTable]) -> Vec<TableId> {
     let view = node.view();
-    let defs = tables.iter().filter_map(|(id, _)| view.schema.table_by_id(*id));
+    let defs = tables.iter().filter_map(|table| view.schema.table_by_id(table.id));
     defs.filter(|def| {
         def.has_multi_cell_columns() || (1..=def.columns.last_id()).any(|id| def.columns.is_dropped(id))
     })
@@ -76,19 +74,18 @@ pub(super) async fn compact(
     tasks: &Arc<OperatorTasks>,
     scope: &TableScope,
 ) -> Result<TaskStatus, AdminError> {
-    let tables = tables(node, scope)?;
-    let sizes = sizes(node, &tables).await?;
+    let tables = task_tables(node, scope).await?;
     let folded = with_elements(node, &tables);
     let fold = Box::pin(fold_tables(node.coordinator().clone(), folded.clone()));
-    let work: TaskBody<_> = Box::new(move |engine, report| {
+    let work: TaskBody<_> = Box::new(move |engine, tables, report| {
         // The rows that were just folded are in the memtables.
         folded.into_iter().try_for_each(|table| engine.flush(Some(table)))?;
-        for (table, name) in &tables {
-            engine.compact_with_progress(Some(*table), &mut |step| report(name, step))?;
+        for TaskTable { id, name, .. } in tables {
+            engine.compact_with_progress(Some(*id), &mut |step| report(name, step))?;
         }
         Ok(CompactResult { tables_compacted: tables.len() })
     });
-    tasks.start_after(fold, node, api::Compact, sizes, work)
+    tasks.start_after(fold, node, api::Compact, tables, work)
 }
 
 /// Handles `verify`.
@@ -97,19 +94,18 @@ pub(super) async fn verify(
     tasks: &Arc<OperatorTasks>,
     scope: &TableScope,
 ) -> Result<TaskStatus, AdminError> {
-    let tables = tables(node, scope)?;
-    let sizes = sizes(node, &tables).await?;
-    let work: TaskBody<_> = Box::new(move |engine, report| {
+    let tables = task_tables(node, scope).await?;
+    let work: TaskBody<_> = Box::new(move |engine, tables, report| {
         let mut corruption = Vec::new();
-        for (table, name) in &tables {
-            let found = engine.verify(*table, &mut |step| report(name, step))?;
+        for TaskTable { id, name, .. } in tables {
+            let found = engine.verify(*id, &mut |step| report(name, step))?;
             corruption.extend(found.into_iter().map(|d| corrupt_region(name, d)));
         }
         let corrupt_locations = corruption.len();
         corruption.truncate(CORRUPTION_MAX);
         Ok(VerifyResult { tables_verified: tables.len(), corrupt_locations, corruption })
     });
-    tasks.start(node, api::Verify, sizes, work)
+    tasks.start(node, api::Verify, tables, work)
 }
 
 fn corrupt_region(table: &str, corruption: FileCorruption) -> CorruptRegionInfo {
@@ -130,14 +126,13 @@ pub(super) async fn scrub(
     tasks: &Arc<OperatorTasks>,
     scope: &TableScope,
 ) -> Result<TaskStatus, AdminError> {
-    let tables = tables(node, scope)?;
-    let sizes = sizes(node, &tables).await?;
+    let tables = task_tables(node, scope).await?;
     // The reference is weak, so that a queued scrub does not keep a stopped node alive.
     let weak = Arc::downgrade(node);
-    let work: TaskBody<_> = Box::new(move |engine, report| {
+    let work: TaskBody<_> = Box::new(move |engine, tables, report| {
         let mut done = Vec::new();
-        for (table, name) in &tables {
-            let found = scrub_table(&weak, engine, *table, name, &mut |step| report(name, step))?;
+        for TaskTable { id, name, .. } in tables {
+            let found = scrub_table(&weak, engine, *id, name, &mut |step| report(name, step))?;
             let Some((corrupt_locations, scrubbed)) = found else { continue };
             done.push(ScrubbedTable {
                 table: name.clone(),
@@ -150,7 +145,7 @@ pub(super) async fn scrub(
         }
         Ok(ScrubResult { tables_checked: tables.len(), scrubbed: done })
     });
-    tasks.start(node, api::Scrub, sizes, work)
+    tasks.start(node, api::Scrub, tables, work)
 }
 
 /// Handles `cleanup`: starts deleting the token ranges that this node no longer owns, provided that their
@@ -160,7 +155,7 @@ pub(super) async fn cleanup(
     tasks: &Arc<OperatorTasks>,
     scope: &TableScope,
 ) -> Result<TaskStatus, AdminError> {
-    let tables = tables(node, scope)?;
+    let tables = task_tables(node, scope).await?;
     if node.membership.chain().is_none_or(|chain| chain.in_transition()) {
         let message =
             "a topology change is in progress: run cleanup when `nodetool layout` shows in_transition false";
@@ -168,13 +163,12 @@ pub(super) async fn cleanup(
     }
     let view = node.view();
     let mut removals = Vec::new();
-    for (table, name) in &tables {
-        let removal = CleanupPlan::prepare(&node.maintenance(), &view, *table).await;
-        removals.extend(removal.map(|removal| (*table, name.clone(), removal)));
+    for TaskTable { id, name, .. } in &tables {
+        let removal = CleanupPlan::prepare(&node.maintenance(), &view, *id).await;
+        removals.extend(removal.map(|removal| (*id, name.clone(), removal)));
     }
-    let sizes = sizes(node, &tables).await?;
     let weak = Arc::downgrade(node);
-    let work: TaskBody<_> = Box::new(move |engine, report| {
+    let work: TaskBody<_> = Box::new(move |engine, _, report| {
         let mut cleaned = 0;
         for (table, name, removal) in &removals {
             // Evaluated when the engine needs it, because the layout may have changed while the task was
@@ -192,7 +186,7 @@ pub(super) async fn cleanup(
             ranges_kept_unconfirmed: (unconfirmed > 0).then_some(unconfirmed),
         })
     });
-    tasks.start(node, api::Cleanup, sizes, work)
+    tasks.start(node, api::Cleanup, tables, work)
 }
 
 /// Handles `snapshot` for this node.
@@ -225,16 +219,12 @@ pub(super) async fn take_snapshot(
         );
         return Err(AdminError::BadRequest(message));
     }
-    let request = |origin: &SnapshotMetadata| -> Result<SnapshotRequest, AdminError> {
-        let about = serde_json::to_vec_pretty(origin).map_err(|e| AdminError::Failed(e.to_string()))?;
-        Ok(SnapshotRequest { name: name.clone(), created: now, metadata: about.into() })
-    };
+    let mut members = snapshot_metadata::metadata_by_member(&node.view(), &node.config);
+    members.retain(|(host, _)| is_selected(*host));
     let mut requests = Vec::new();
-    for (host, origin) in snapshot_metadata::metadata_by_member(&node.view(), &node.config)
-        .into_iter()
-        .filter(|(host, _)| is_selected(*host))
-    {
-        requests.push((host, request(&origin)?));
+    for (host, origin) in members {
+        let about = serde_json::to_vec_pretty(&origin).map_err(|e| AdminError::Failed(e.to_string()))?;
+        requests.push((host, SnapshotRequest { name: name.clone(), created: now, metadata: about.into() }));
     }
     let done = snapshot_cluster(node.coordinator().core(), requests).await;
     let view = node.view();

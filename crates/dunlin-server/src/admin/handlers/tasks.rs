@@ -8,6 +8,7 @@ use dunlin_admin::endpoint::TaskEndpoint;
 use dunlin_node::Node;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, EngineProgress};
+use dunlin_types::TableId;
 use dunlin_types::runtime::{BoxFuture, timeout};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -17,9 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Maximum number of tasks kept in the registry, including finished ones.
+/// Maximum number of tasks, and of repairs, that are kept, including finished ones.
 const TASKS_MAX: usize = 64;
-/// Maximum number of running and queued tasks.
+/// Maximum number of running and queued tasks, and of running repairs.
 const RUNNING_MAX: usize = 8;
 /// Interval at which a task checks for cancellation during its preparation.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,7 +30,8 @@ const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) type ProgressCallback<'a> = &'a mut dyn FnMut(&str, EngineProgress) -> ControlFlow<()>;
 
 /// The work of an operator task (such as compact, scrub or restore), run on the store's thread.
-pub(super) type TaskBody<T> = Box<dyn FnOnce(&Engine, ProgressCallback<'_>) -> Result<T, EngineError> + Send>;
+pub(super) type TaskBody<T> =
+    Box<dyn FnOnce(&Engine, &[TaskTable], ProgressCallback<'_>) -> Result<T, EngineError> + Send>;
 
 /// Operator tasks of this node, by id.
 #[derive(Default)]
@@ -38,15 +40,33 @@ pub(super) struct OperatorTasks {
     last_id: AtomicU64,
 }
 
-/// Names and sizes of the tables that a task processes, in processing order.
-pub(super) type Sizes = Vec<(String, u64)>;
+/// A table that a task processes.
+pub(super) struct TaskTable {
+    pub(super) id: TableId,
+    /// Name of the table, as `KEYSPACE.TABLE`.
+    pub(super) name: String,
+    /// Size of its data, which is its weight in the task's progress.
+    pub(super) bytes: u64,
+}
 
-/// Returns the completed fraction of a task, given its progress within `table` and weighting tables by size.
-fn share(sizes: &Sizes, table: &str, step: &EngineProgress) -> f64 {
-    let sum = |sizes: &[(String, u64)]| sizes.iter().map(|(_, bytes)| *bytes as f64).sum::<f64>();
-    let Some(at) = sizes.iter().position(|(name, _)| name == table) else { return 0.0 };
-    let within = sizes[at].1 as f64 * step.bytes_done as f64 / step.bytes_total.max(1) as f64;
-    ((sum(&sizes[..at]) + within) / sum(sizes).max(1.0)).min(1.0)
+/// Returns the completed fraction of a task that processes `tables` in order, given its progress within `name`.
+fn share(tables: &[TaskTable], name: &str, step: &EngineProgress) -> f64 {
+    let sum = |tables: &[TaskTable]| tables.iter().map(|table| table.bytes as f64).sum::<f64>();
+    let Some(at) = tables.iter().position(|table| table.name == name) else { return 0.0 };
+    let within = tables[at].bytes as f64 * step.bytes_done as f64 / step.bytes_total.max(1) as f64;
+    ((sum(&tables[..at]) + within) / sum(tables).max(1.0)).min(1.0)
+}
+
+/// Evicts the oldest finished tasks or repairs until one more fits. Returns false if too many are running.
+pub(super) fn make_room<T>(states: &mut BTreeMap<u64, T>, is_running: fn(&T) -> bool) -> bool {
+    if states.values().filter(|state| is_running(state)).count() >= RUNNING_MAX {
+        return false;
+    }
+    while states.len() >= TASKS_MAX {
+        let Some(oldest) = states.iter().find(|(_, s)| !is_running(s)).map(|(id, _)| *id) else { break };
+        states.remove(&oldest);
+    }
+    true
 }
 
 /// Estimates the remaining seconds from the average rate so far.
@@ -61,10 +81,10 @@ impl OperatorTasks {
         self: &Arc<Self>,
         node: &Arc<Node>,
         endpoint: E,
-        sizes: Sizes,
+        tables: Vec<TaskTable>,
         work: TaskBody<E::Result>,
     ) -> Result<TaskStatus, AdminError> {
-        self.start_after(Box::pin(async {}), node, endpoint, sizes, work)
+        self.start_after(Box::pin(async {}), node, endpoint, tables, work)
     }
 
     /// Like [`OperatorTasks::start`], but runs `preparation` on the worker before the task is queued.
@@ -73,7 +93,7 @@ impl OperatorTasks {
         mut preparation: BoxFuture<'static, ()>,
         node: &Arc<Node>,
         _: E,
-        sizes: Sizes,
+        tables: Vec<TaskTable>,
         work: TaskBody<E::Result>,
     ) -> Result<TaskStatus, AdminError> {
         let first = self.add(E::PATH)?;
@@ -88,7 +108,7 @@ impl OperatorTasks {
             }
             let mut report = |table: &str, step: EngineProgress| {
                 tasks.with(id, |state| {
-                    state.share = share(&sizes, table, &step);
+                    state.share = share(&tables, table, &step);
                     state.eta_s = eta_s(runtime.mono().since(began), state.share);
                     table.clone_into(&mut state.table);
                     (state.file, state.bytes_done, state.bytes_total) =
@@ -99,7 +119,7 @@ impl OperatorTasks {
                     false => ControlFlow::Continue(()),
                 }
             };
-            let result = work(engine, &mut report)?;
+            let result = work(engine, &tables, &mut report)?;
             tasks.with(id, |state| (state.result, state.share) = (json!(result), 1.0));
             Ok(())
         });
@@ -125,13 +145,9 @@ impl OperatorTasks {
 
     fn add(&self, operation: &'static str) -> Result<TaskStatus, AdminError> {
         let mut states = self.states.lock();
-        if states.values().filter(|s| s.running).count() >= RUNNING_MAX {
+        if !make_room(&mut *states, |task| task.running) {
             let message = "too many tasks are queued; wait for one to finish (nodetool tasks lists them)";
             return Err(AdminError::conflict(message));
-        }
-        while states.len() >= TASKS_MAX {
-            let Some(oldest) = states.iter().find(|(_, s)| !s.running).map(|(id, _)| *id) else { break };
-            states.remove(&oldest);
         }
         let id = self.next_id();
         let task = TaskStatus { id, verb: operation.to_owned(), running: true, ..TaskStatus::default() };
@@ -191,8 +207,11 @@ mod tests {
 
     #[test]
     fn progress_weights_tables_by_size() {
-        let sizes =
-            [("a", 100), ("b", 200), ("c", 500)].map(|(name, bytes)| (name.to_owned(), bytes)).to_vec();
+        let sizes = [("a", 100), ("b", 200), ("c", 500)].map(|(name, bytes)| TaskTable {
+            id: TableId(bytes),
+            name: name.to_owned(),
+            bytes,
+        });
         let half = EngineProgress { file: String::new(), bytes_done: 7, bytes_total: 14 };
         assert_eq!(eta_s(Duration::from_secs(10), share(&sizes, "b", &half)), Some(30));
         assert_eq!(eta_s(Duration::from_secs(10), 0.0), None);

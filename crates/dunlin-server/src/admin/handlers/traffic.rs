@@ -6,7 +6,7 @@ use super::work;
 use crate::admin::AdminError;
 use dunlin_admin::{
     ClientGroup, ClientStatsResponse, PartitionCount, Percentiles, ProxyHistograms, TableHistograms,
-    TableParams, TableScope, TopParams, TopPartitions,
+    TableParams, TopParams, TopPartitions,
 };
 use dunlin_node::Node;
 use dunlin_node::observability::keys::partition_text;
@@ -70,8 +70,7 @@ pub(super) fn most_frequent(
     params: &TopParams,
     access: KeyAccess,
 ) -> Result<(Vec<PartitionCount>, u64), AdminError> {
-    let scope = TableScope { keyspace: params.keyspace.clone(), table: params.table.clone() };
-    let tables = work::tables(node, &scope)?;
+    let tables = work::tables(node, &params.scope)?;
     let view = node.view();
     let partition = |((table, key), found): (SampledKey, Frequency)| {
         let def = view.schema.table_by_id(table)?;

@@ -3,6 +3,7 @@
 use dunlin_admin::TableScope;
 use dunlin_admin::params::ParamError;
 use dunlin_node::Node;
+use dunlin_node::config::ConfigError;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::runtime::blocking;
 use dunlin_types::{HostId, Micros, TableId};
@@ -31,6 +32,11 @@ impl AdminError {
         AdminError::Conflict(reason.to_string())
     }
 
+    /// Returns the error for a request that needs a ring layout, on a node that has none.
+    pub(crate) fn no_cluster() -> AdminError {
+        AdminError::conflict("this node is not part of a cluster yet")
+    }
+
     /// Returns the error for work that was not done because the process is exiting.
     pub(crate) fn stopping() -> AdminError {
         AdminError::conflict("the node is shutting down")
@@ -39,6 +45,12 @@ impl AdminError {
 
 impl From<ParamError> for AdminError {
     fn from(error: ParamError) -> AdminError {
+        AdminError::BadRequest(error.to_string())
+    }
+}
+
+impl From<ConfigError> for AdminError {
+    fn from(error: ConfigError) -> AdminError {
         AdminError::BadRequest(error.to_string())
     }
 }
