@@ -22,11 +22,11 @@ use dunlin_cluster::identity::Identity;
 use dunlin_frontend::text::TextSession;
 use dunlin_query::admission::AdmissionStats;
 use dunlin_ranges::{RangeEvent, RangeFile, RangeStates, Ranges};
-use dunlin_repair::Repairer;
 use dunlin_repair::cleanup::Cleanup;
 use dunlin_repair::maintenance::Maintenance;
 use dunlin_repair::purge::TombstonePurger;
 use dunlin_repair::streaming::lost;
+use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::hints::{HintStore, delivery};
@@ -43,7 +43,7 @@ use dunlin_transport::routing::WorkerRoutes;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
 use dunlin_types::{HlcClock, HostId, MonoTime, NotReadyReason, TableId, TokenRange};
 use parking_lot::Mutex;
-use startup::{LocalData, ReplicationServices};
+use startup::LocalData;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -112,12 +112,12 @@ impl Node {
         let (local, runs) = LocalData::open(&parts)?;
         let clock = Arc::new(HlcClock::default());
         let membership = local.open_membership(&parts, clock.clone(), clocks, runs)?;
-        let ReplicationServices { core, coordinator, repairer, responder } =
-            ReplicationServices::new(&parts, &local, &membership, clock)?;
+        let (coordinator, repairer) = local.open_replication(&parts, &membership, clock);
+        let responder = Arc::new(Responder::of(&repairer));
         let workers = Worker::build_all(&parts, &local, &membership, &coordinator, &responder);
         let NodeParts { config, fs, certificates, .. } = parts;
         let LocalData { readiness, identity, started, ranges, store, hints, .. } = local;
-        let runtime = core.runtime.clone();
+        let runtime = coordinator.core().runtime.clone();
         let metrics =
             Arc::new(Metrics::new(store.meters(), workers.iter().map(|w| w.metrics.clone()).collect()));
         let purge = TombstonePurger::new(Maintenance { repairer: repairer.clone(), store: store.clone() });
@@ -142,11 +142,12 @@ impl Node {
             tasks: Mutex::new(Vec::new()),
             stopped: AtomicBool::new(false),
         });
-        node.start_tasks(core);
+        node.start_tasks();
         Ok(node)
     }
 
-    fn start_tasks(self: &Arc<Self>, core: Arc<ReplicationCore>) {
+    fn start_tasks(&self) {
+        let core = self.coordinator().core();
         tracing::info!(
             name = self.config.node.name, host = %self.identity.host(), generation = self.identity.generation().0,
             incarnation = self.identity.actor().generation.0, version = VERSION, "node starting"
@@ -156,7 +157,7 @@ impl Node {
         // Invariant R3: registered first, because it marks the gained ranges that no request may read.
         self.membership.observe_views(move |view| following.follow(view));
         debug_assert!(
-            self.coordinator().core().dots.load(Ordering::Relaxed) == 0,
+            core.dots.load(Ordering::Relaxed) == 0,
             "invariant V1: an incarnation writes nothing before it has started"
         );
         self.workers.iter().for_each(|worker| worker.transport.listen(worker.handler.clone()));
@@ -278,16 +279,13 @@ impl Node {
         }
         self.drain();
         self.membership.stop().await;
-        for task in self.tasks.lock().drain(..) {
-            task.abort();
-        }
-        self.workers.iter().for_each(|worker| worker.handler.stop());
+        self.stop_tasks();
         // Requests from peers may still write, so they must finish before the store closes.
         let handlers: Vec<&NodeHandler> = self.workers.iter().map(|worker| &*worker.handler).collect();
         NodeHandler::wait_idle(&self.runtime, &handlers).await;
         let hints = self.hints.clone();
         blocking(&*self.runtime, move || hints.close()).await;
-        save_trees(&self.store).await;
+        save_trees(&self.store, || true).await;
         match self.store.close().await {
             Ok(()) => blocking(&*self.runtime, self.final_save()).await.unwrap_or_default(),
             Err(error) => tracing::error!(%error, "failed to make the last writes durable"),
@@ -295,6 +293,12 @@ impl Node {
         self.workers.iter().for_each(|worker| worker.transport.close());
         // Released last, so that no other process opens the data directory while this one still writes to it.
         self.identity.release();
+    }
+
+    /// Aborts the background tasks, and rejects further requests from other nodes.
+    fn stop_tasks(&self) {
+        self.tasks.lock().drain(..).for_each(|task| task.abort());
+        self.workers.iter().for_each(|worker| worker.handler.stop());
     }
 
     /// Returns the work that saves the node's state and records a clean shutdown, blocking on disk I/O. The
@@ -370,10 +374,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.membership.abort();
-        for task in self.tasks.lock().drain(..) {
-            task.abort();
-        }
-        self.workers.iter().for_each(|worker| worker.handler.stop());
+        self.stop_tasks();
     }
 }
 

@@ -63,18 +63,14 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) async fn save_trees_loop(store: Arc<StoreHandle>, runtime: SharedRuntime) {
     let mut log_limiter = LogLimiter::every(LOG_INTERVAL);
     loop {
-        save_changed(&store, || log_limiter.record(runtime.mono()).is_some()).await;
+        save_trees(&store, || log_limiter.record(runtime.mono()).is_some()).await;
         runtime.sleep(CHECKPOINT_INTERVAL).await;
     }
 }
 
-/// Saves the trees that have changed. A failure only means that a restart may have to read their data again.
-pub(crate) async fn save_trees(store: &StoreHandle) {
-    save_changed(store, || true).await;
-}
-
-/// Saves the trees that have changed, and logs each failure for which `should_log` returns `true`.
-async fn save_changed(store: &StoreHandle, mut should_log: impl FnMut() -> bool) {
+/// Saves the trees that have changed, and logs each failure for which `should_log` returns `true`. A failure only
+/// means that a restart may have to read their data again.
+pub(crate) async fn save_trees(store: &StoreHandle, mut should_log: impl FnMut() -> bool) {
     // One job per table, so that flushes can run in between. If the store rejects the job, the table stays due.
     for table in store.engine().tables_to_checkpoint() {
         if let Ok(Err(error)) = run_job(store, move |engine| engine.checkpoint(table)).await

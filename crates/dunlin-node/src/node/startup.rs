@@ -8,18 +8,15 @@ use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
 use dunlin_cluster::{Membership, MembershipParts, RunLog};
 use dunlin_ranges::{LastRun, RangeStates, Ranges, StoredRanges};
+use dunlin_repair::Repairer;
 use dunlin_repair::merkle::tree_cache::TreeCache;
-use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::readiness::Readiness;
-use dunlin_storage::Engine;
-use dunlin_storage::fs::Fs;
-use dunlin_storage::fs::create_dirs;
+use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
 use dunlin_store::{Disk, StoreHandle, StoreMode};
-use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{HlcClock, MonoTime};
 use std::io;
 use std::sync::Arc;
@@ -69,7 +66,13 @@ impl LocalData {
         };
         let ranges =
             Arc::new(Ranges::new(RangeStates::new(StoredRanges::load(&**fs, last_run).map_err(failed)?)));
-        let store = start_store(parts.store_mode, config, engine, ranges.clone(), disk, runtime)?;
+        let store = match parts.store_mode {
+            StoreMode::Threads => {
+                StoreHandle::start_threaded(engine, ranges.clone(), disk, runtime, settings::threads(config))
+                    .map_err(StartError::Threads)?
+            }
+            StoreMode::Inline => StoreHandle::start_inline(engine, ranges.clone(), disk, runtime),
+        };
         let hints = HintStore::open(fs.clone(), runtime.clone(), settings::hints(config))
             .map_err(StartError::Hints)?;
         Ok((LocalData { readiness, identity, started, ranges, store, hints, trees }, runs))
@@ -132,28 +135,18 @@ impl LocalData {
         }
         Ok(membership)
     }
-}
 
-/// The components that replicate and repair the node's data.
-pub(super) struct ReplicationServices {
-    pub(super) core: Arc<ReplicationCore>,
-    pub(super) coordinator: Coordinator,
-    pub(super) repairer: Arc<Repairer>,
-    pub(super) responder: Arc<Responder>,
-}
-
-impl ReplicationServices {
-    /// Builds the coordinator and the repairer, and loads the request ids that were
-    /// saved at the last shutdown.
-    pub(super) fn new(
+    /// Builds the main worker's coordinator and the repairer, and loads the request ids that were saved at the last
+    /// shutdown.
+    pub(super) fn open_replication(
+        &self,
         parts: &NodeParts,
-        local: &LocalData,
         membership: &Arc<Membership>,
         clock: Arc<HlcClock>,
-    ) -> Result<ReplicationServices, StartError> {
+    ) -> (Coordinator, Arc<Repairer>) {
         let NodeParts { config, fs, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
-        let LocalData { identity, ranges, store, hints, .. } = local;
+        let LocalData { identity, ranges, store, hints, .. } = self;
         let core = ReplicationCore::new(CoreParts {
             runtime: runtime.clone(),
             views: membership.views().clone(),
@@ -165,40 +158,21 @@ impl ReplicationServices {
             dots: Arc::default(),
             config: settings::replication(config, parts.store_mode),
         });
-        let repairer = Repairer::new(core.clone(), local.trees.clone());
+        let repairer = Repairer::new(core.clone(), self.trees.clone());
         // A checkpoint may have restored Merkle trees from before a range was lost.
         for (table, ranges) in core.ranges.untrusted() {
             repairer.invalidate(table, &ranges);
         }
-        let coordinator = Coordinator::new(core.clone(), hints.clone());
+        let coordinator = Coordinator::new(core, hints.clone());
         if identity.clean_predecessor().is_some() {
             load_request_ids(&**fs, &coordinator);
         }
-        let responder = Arc::new(Responder::of(&repairer));
-        Ok(ReplicationServices { core, coordinator, repairer, responder })
+        (coordinator, repairer)
     }
 }
 
 fn lost_error(config: &Config, source: io::Error) -> StartError {
     StartError::Lost { dir: config.node.data_dir.display().to_string(), source }
-}
-
-/// Starts the store over an open engine.
-fn start_store(
-    mode: StoreMode,
-    config: &Config,
-    engine: Engine,
-    ranges: Arc<Ranges>,
-    disk: Disk,
-    runtime: &SharedRuntime,
-) -> Result<Arc<StoreHandle>, StartError> {
-    Ok(match mode {
-        StoreMode::Threads => {
-            StoreHandle::start_threaded(engine, ranges, disk, runtime, settings::threads(config))
-                .map_err(StartError::Threads)?
-        }
-        StoreMode::Inline => StoreHandle::start_inline(engine, ranges, disk, runtime),
-    })
 }
 
 /// Request ids of recent writes, kept across a clean shutdown so that a retry is not applied twice.

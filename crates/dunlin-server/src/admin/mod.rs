@@ -5,4 +5,4 @@ mod http;
 
 pub use handlers::{AdminApi, AdminError};
 pub(crate) use http::host_names;
-pub use http::{AdminGuard, AdminLimits, serve};
+pub use http::{AdminGuard, serve};

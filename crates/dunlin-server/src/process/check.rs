@@ -49,12 +49,8 @@ pub fn check(file: &Path, text_only: bool) -> ConfigReport {
             log_file(&config, &mut report);
             certificates(&config, &mut report);
             let runs = data_dir(&config, &mut report);
-            if let Err(error) = AdminGuard::new(&config) {
-                report.problems.push(format!("{error:#}"));
-            }
-            if let Err(error) = super::superuser(&config) {
-                report.problems.push(format!("{error:#}"));
-            }
+            let secrets = [AdminGuard::new(&config).err(), super::superuser(&config).err()];
+            report.problems.extend(secrets.into_iter().flatten().map(|error| format!("{error:#}")));
             let seeds = seeds(&config, &mut report);
             addresses(&config, runs, &mut report);
             workers(&config, runs, &mut report);
@@ -150,7 +146,7 @@ fn seeds(config: &Config, report: &mut ConfigReport) -> Vec<SocketAddr> {
 /// Checks that the ports can be bound. The TCP ports are held open together, so that duplicates are detected
 /// too.
 fn addresses(config: &Config, runs: bool, report: &mut ConfigReport) {
-    let mut open: Vec<Box<dyn Send>> = Vec::new();
+    let mut open = Vec::new();
     for (key, address) in
         [("client.address", &config.client.address), ("admin.address", &config.admin.address)]
     {
@@ -158,7 +154,7 @@ fn addresses(config: &Config, runs: bool, report: &mut ConfigReport) {
             Err(error) => report.problem(key, error),
             Ok(_) if runs => {}
             Ok(addr) => match TcpListener::bind(addr) {
-                Ok(listener) => open.push(Box::new(listener)),
+                Ok(listener) => open.push(listener),
                 Err(error) => report.problem(key, format!("cannot listen on {addr}: {error}")),
             },
         }
@@ -167,7 +163,7 @@ fn addresses(config: &Config, runs: bool, report: &mut ConfigReport) {
         && let Some(addr) = settings::cql(config, client)
     {
         match TcpListener::bind(addr) {
-            Ok(listener) => open.push(Box::new(listener)),
+            Ok(listener) => open.push(listener),
             Err(error) if settings::is_cql_port_optional(config, &error) => {
                 report.notes.push(format!(
                     "client.cql_port: {addr} is already in use; this node will not serve Cassandra drivers"
@@ -226,11 +222,12 @@ fn check_reachability(config: &Config, seeds: &[SocketAddr], report: &mut Config
     let advertised = advertised(config);
     // An unresolvable name has already been reported.
     let Ok(address) = resolve(&advertised.text) else { return };
-    report.problems.extend(check_advertised(&advertised, address, &config.cluster.seeds, seeds).err());
+    let checked = check_advertised(&advertised, address, &config.cluster.seeds, seeds);
+    report.problems.extend(checked.err().map(|error| error.to_string()));
 }
 
-fn resolve(address: &str) -> Result<SocketAddr, String> {
-    let cannot = |reason: String| format!("cannot resolve {address}: {reason}");
+fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
+    let cannot = |reason: String| anyhow::anyhow!("cannot resolve {address}: {reason}");
     let mut resolved = address.to_socket_addrs().map_err(|error| cannot(error.to_string()))?;
     resolved.next().ok_or_else(|| cannot("the name has no address".to_owned()))
 }

@@ -28,7 +28,6 @@ use dunlin_node::{Node, NodeParts, settings};
 use dunlin_query::{ClientServices, FileSecret};
 use dunlin_storage::fs::OsFs;
 use dunlin_store::StoreMode;
-use dunlin_types::runtime::{Runtime as _, TaskHandle, TaskObserver};
 use futures::future::join_all;
 use sighup::SighupHandler;
 use std::net::SocketAddr;
@@ -37,7 +36,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use stop::ShutdownSignal;
-use tls::{ClientPortTls, Credentials};
+use tls::Credentials;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use workers::WorkerThreads;
@@ -121,15 +120,10 @@ pub struct Server {
     pub cql_addr: Option<SocketAddr>,
     /// Bound address of the admin port.
     pub admin_addr: SocketAddr,
-    listener: ClientListener,
-    cql: Option<ClientListener>,
+    /// The text protocol's listener, and the native protocol's if its port is open.
+    listeners: Vec<ClientListener>,
     admin: tokio::net::TcpListener,
-    admin_api: Arc<AdminApi>,
-    /// Task that monitors certificate expiry.
-    watch: TaskHandle,
     guard: Arc<AdminGuard>,
-    /// Task monitor for admin port connections.
-    admin_watch: Arc<dyn TaskObserver>,
     workers: WorkerThreads,
 }
 
@@ -150,30 +144,27 @@ impl Server {
             address => Some(parse("internode.advertise", address)?),
         };
         let credentials = Credentials::read(&config).map_err(|wrong| anyhow::anyhow!(wrong.join("\n")))?;
-        let mut tls_endpoints = ClientPortTls::new(&credentials)?;
-        let client_tls = tls_endpoints.acceptor.take();
-        let Credentials { identity: tls, loaded: known, .. } = credentials;
+        let (client_tls, resolver) = credentials.clients.map(tls::acceptor).transpose()?.unzip();
         let guard = Arc::new(AdminGuard::new(&config)?);
         let superuser = superuser(&config)?;
         let client: SocketAddr = parse("client.address", &config.client.address)?;
         let admin_address: SocketAddr = parse("admin.address", &config.admin.address)?;
-        let workers = WorkerThreads::start(&config, internode, advertise, tls)?;
-        let runtime = workers.runtimes[0].clone();
+        let workers = WorkerThreads::start(&config, internode, advertise, credentials.identity)?;
         let admin = std::net::TcpListener::bind(admin_address)
             .with_context(|| format!("cannot listen on admin.address {admin_address}"))?;
         admin.set_nonblocking(true)?;
         let admin = tokio::net::TcpListener::from_std(admin)?;
-        let certificates = Arc::new(tls_endpoints.certificates(&config, known, &workers.transports[0]));
-        let watch = runtime.spawn("certificates", Box::pin(certificates.clone().watch(runtime.clone())));
+        let certificates = tls::reloadable(&config, credentials.loaded, resolver, &workers.transports[0]);
         let node = Node::start(NodeParts {
             config,
-            certificates,
+            certificates: Arc::new(certificates),
             workers: workers.parts(),
             fs: Arc::new(fs),
             store_mode: StoreMode::Threads,
             names: Arc::new(resolve::SystemResolver),
             entry,
         })?;
+        node.spawn_background("certificates", node.certificates.clone().watch(workers.runtimes[0].clone()));
         if let Some(password) = superuser {
             node.main().clients.superuser.get_or_init(|| password);
         }
@@ -189,55 +180,27 @@ impl Server {
             workers = node.workers.len(), worker_ports, "ports are open"
         );
         otlp::start(&node);
-        let admin_watch = runtime.watch("admin");
-        let admin_api =
-            Arc::new(AdminApi::new(node.clone(), workers.runtimes.clone(), workers.transports.clone()));
-        Ok(Server {
-            node,
-            client_addr,
-            cql_addr,
-            admin_addr,
-            listener,
-            cql,
-            admin,
-            admin_api,
-            watch,
-            guard,
-            admin_watch,
-            workers,
-        })
+        let listeners = std::iter::once(listener).chain(cql).collect();
+        Ok(Server { node, client_addr, cql_addr, admin_addr, listeners, admin, guard, workers })
     }
 
     /// Serves until `stop` completes or an operator requests a shutdown, then drains the clients and stops
     /// the node.
     pub async fn serve_until(self, stop: impl Future<Output = ()>) {
-        let Server {
-            node,
-            workers,
-            listener,
-            cql,
-            admin,
-            admin_api,
-            watch,
-            guard,
-            admin_watch: operators,
-            ..
-        } = self;
-        let (drain, draining) = watch::channel(false);
+        let Server { node, listeners, admin, guard, workers, .. } = self;
+        let admin_api = AdminApi::new(node.clone(), workers.runtimes.clone(), workers.transports.clone());
         let requests_max = node.config.limits.admin_requests;
-        let bounds =
-            admin::AdminLimits { requests_max, connections_max: descriptors::admin_connections_max() };
-        let admin = tokio::spawn(admin::serve(admin, admin_api.clone(), guard, bounds, operators));
-        let clients = [Some(listener), cql].into_iter().flatten();
-        let clients: Vec<_> =
-            clients.map(|listener| tokio::spawn(listener.serve(draining.clone(), DRAIN_TIMEOUT))).collect();
+        let observer = workers.runtimes[0].watch("admin");
+        let admin = tokio::spawn(admin::serve(admin, admin_api.clone(), guard, requests_max, observer));
+        let (drain, draining) = watch::channel(false);
+        let serve = |listener: ClientListener| tokio::spawn(listener.serve(draining.clone(), DRAIN_TIMEOUT));
+        let clients: Vec<_> = listeners.into_iter().map(serve).collect();
         tokio::select! {
             biased;
             () = stop => {}
             () = admin_api.stop_requested() => tracing::info!("shutdown requested by an operator"),
         }
         tracing::info!("stopping");
-        watch.abort();
         // Sending fails only if the listeners have already exited.
         let _ = drain.send(true);
         let mut closed = join_all(clients);

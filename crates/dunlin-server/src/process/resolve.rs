@@ -1,7 +1,7 @@
 //! Host name resolution. The node's own addresses are resolved once at startup; seeds are resolved repeatedly
 //! ([`SystemResolver`]).
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use dunlin_cluster::NameResolver;
 use dunlin_node::config::Config;
 use dunlin_types::runtime::BoxFuture;
@@ -41,7 +41,7 @@ pub(super) async fn addresses(mut config: Config) -> anyhow::Result<Config> {
     }
     let literal = advertised(&config).text.parse().context("internode.address")?;
     let seeds: Vec<SocketAddr> = config.cluster.seeds.iter().filter_map(|seed| seed.parse().ok()).collect();
-    check_advertised(&configured, literal, &config.cluster.seeds, &seeds).map_err(anyhow::Error::msg)?;
+    check_advertised(&configured, literal, &config.cluster.seeds, &seeds)?;
     Ok(config)
 }
 
@@ -88,33 +88,30 @@ pub(super) fn check_advertised(
     address: SocketAddr,
     seeds: &[String],
     known: &[SocketAddr],
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let Advertised { key, text } = advertised;
-    if address.ip().is_unspecified() {
-        return Err(format!(
-            "{key} is {text}, a wildcard address: set internode.advertise to the address at which other \
-             nodes can reach this node"
-        ));
-    }
-    if address.port() == 0 {
-        return Err(format!("{key} is {text}: other nodes need a fixed port; specify one, such as 7000"));
-    }
+    ensure!(
+        !address.ip().is_unspecified(),
+        "{key} is {text}, a wildcard address: set internode.advertise to the address at which other nodes can \
+         reach this node"
+    );
+    ensure!(address.port() != 0, "{key} is {text}: other nodes need a fixed port; specify one, such as 7000");
     if !address.ip().is_loopback() {
         return Ok(());
     }
     let local = |name: &str| name.parse::<SocketAddr>().is_ok() || name.starts_with("localhost:");
     if !local(text) && !seeds.is_empty() {
-        return Err(format!(
+        bail!(
             "{key} is {text}, which this machine resolves to {address}, a loopback address that other \
              machines cannot reach (Debian's /etc/hosts has such an entry): set internode.advertise, or \
              {key}, to the machine's network address"
-        ));
+        );
     }
     if let Some(seed) = known.iter().find(|seed| !seed.ip().is_loopback()) {
-        return Err(format!(
+        bail!(
             "{key} is {text}, a loopback address, but the seed {seed} is not, so the two cannot reach each \
              other: set internode.advertise, or {key}, to this machine's network address"
-        ));
+        );
     }
     Ok(())
 }
@@ -127,7 +124,10 @@ mod tests {
         let advertised = Advertised { key: "internode.address", text: text.into() };
         let known: Vec<SocketAddr> = seeds.iter().filter_map(|seed| seed.parse().ok()).collect();
         let seeds: Vec<String> = seeds.iter().map(|seed| (*seed).to_owned()).collect();
-        check_advertised(&advertised, address.parse().unwrap(), &seeds, &known).err().unwrap_or_default()
+        check_advertised(&advertised, address.parse().unwrap(), &seeds, &known)
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default()
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! Shutdown triggers: SIGTERM, SIGINT and, optionally, the end of standard input.
 
-use std::io::Read as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
@@ -54,16 +53,8 @@ impl ShutdownSignal {
 fn watch_input() -> std::io::Result<watch::Receiver<()>> {
     let (open, input) = watch::channel(());
     std::thread::Builder::new().name("input".into()).spawn(move || {
-        let mut rest = [0; 256];
-        let mut stdin = std::io::stdin().lock();
-        loop {
-            match stdin.read(&mut rest) {
-                Ok(0) => break,
-                Ok(_) => {}
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                Err(_) => break,
-            }
-        }
+        // An error ends the input too.
+        let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
         drop(open);
     })?;
     Ok(input)

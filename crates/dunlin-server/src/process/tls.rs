@@ -1,5 +1,6 @@
 //! Loads the configured TLS certificates, at startup and whenever an operator requests a reload.
 
+use anyhow::anyhow;
 use dunlin_node::certificates::{Certificate, CertificateRole, Certificates, LoadedCertificates};
 use dunlin_node::config::Config;
 use dunlin_transport::quic::QuicTransport;
@@ -20,7 +21,7 @@ use tokio_rustls::rustls::{self, crypto::aws_lc_rs};
 pub(super) struct Credentials {
     pub identity: TlsIdentity,
     /// Certificate and key of the client ports, if they use TLS.
-    clients: Option<Arc<CertifiedKey>>,
+    pub clients: Option<Arc<CertifiedKey>>,
     pub loaded: LoadedCertificates,
 }
 
@@ -110,24 +111,24 @@ fn readable_by_others(key: &Path) -> Option<String> {
     })
 }
 
-fn load_client_certificate(certificate: &Path, key: &Path) -> Result<(CertifiedKey, Validity), String> {
-    let validity = Validity::read("certificate", certificate).map_err(|error| error.to_string())?;
+fn load_client_certificate(certificate: &Path, key: &Path) -> anyhow::Result<(CertifiedKey, Validity)> {
+    let validity = Validity::read("certificate", certificate)?;
     let chain =
         CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(
-            |error| format!("cannot read the certificate from {}: {error}", certificate.display()),
+            |error| anyhow!("cannot read the certificate from {}: {error}", certificate.display()),
         )?;
     let secret = PrivateKeyDer::from_pem_file(key)
-        .map_err(|error| format!("cannot read the key from {}: {error}", key.display()))?;
+        .map_err(|error| anyhow!("cannot read the key from {}: {error}", key.display()))?;
     let certified =
         CertifiedKey::from_der(chain, secret, &aws_lc_rs::default_provider()).map_err(|error| {
-            format!("certificate {} and key {} do not match: {error}", certificate.display(), key.display())
+            anyhow!("certificate {} and key {} do not match: {error}", certificate.display(), key.display())
         })?;
     Ok((certified, validity))
 }
 
 /// Certificate presented to new client connections; replaceable at runtime.
 #[derive(Debug)]
-struct ClientCertResolver(RwLock<Arc<CertifiedKey>>);
+pub(super) struct ClientCertResolver(RwLock<Arc<CertifiedKey>>);
 
 impl ResolvesServerCert for ClientCertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
@@ -135,63 +136,53 @@ impl ResolvesServerCert for ClientCertResolver {
     }
 }
 
-/// TLS acceptor of the client ports, with the handle for replacing its certificate.
-pub(super) struct ClientPortTls {
-    pub acceptor: Option<TlsAcceptor>,
-    resolver: Option<Arc<ClientCertResolver>>,
+/// Builds the TLS acceptor of the client ports, and the handle for replacing its certificate. Internode TLS is set
+/// up by the transport.
+///
+/// # Errors
+///
+/// Fails if the crypto provider does not support TLS 1.3.
+pub(super) fn acceptor(
+    certified: Arc<CertifiedKey>,
+) -> anyhow::Result<(TlsAcceptor, Arc<ClientCertResolver>)> {
+    let resolver = Arc::new(ClientCertResolver(RwLock::new(certified)));
+    let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_no_client_auth()
+        .with_cert_resolver(resolver.clone());
+    // Disable session resumption: a resumed session would skip checking the certificate and its dates.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok((TlsAcceptor::from(Arc::new(config)), resolver))
 }
 
-impl ClientPortTls {
-    /// Builds the TLS configuration of the client ports. Internode TLS is set up by the transport.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the crypto provider does not support TLS 1.3.
-    pub fn new(credentials: &Credentials) -> anyhow::Result<ClientPortTls> {
-        let Some(certified) = credentials.clients.clone() else {
-            return Ok(ClientPortTls { acceptor: None, resolver: None });
-        };
-        let resolver = Arc::new(ClientCertResolver(RwLock::new(certified)));
-        let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_no_client_auth()
-            .with_cert_resolver(resolver.clone());
-        // Disable session resumption: a resumed session would skip checking the certificate and its dates.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-        Ok(ClientPortTls { acceptor: Some(TlsAcceptor::from(Arc::new(config))), resolver: Some(resolver) })
-    }
-
-    /// Builds the node's [`Certificates`], with a callback that reloads them for the client ports and the
-    /// main worker's transport, whose certificates the other workers share.
-    pub fn certificates(
-        self,
-        config: &Config,
-        loaded: LoadedCertificates,
-        transport: &Arc<QuicTransport>,
-    ) -> Certificates {
-        let config = config.clone();
-        let transport = transport.clone();
-        let resolver = self.resolver;
-        let reload = move |before: &LoadedCertificates| {
-            let Credentials { identity, clients, loaded } =
-                Credentials::read(&config).map_err(|errors| errors.join("; "))?;
-            // Ignore problems that the current certificates have too, so that they do not block a partial
-            // fix.
-            let (mut rejections, present) =
-                (loaded.rejection_reasons(now()), before.rejection_reasons(now()));
-            rejections.retain(|rejection| !present.contains(rejection));
-            if !rejections.is_empty() {
-                return Err(rejections.join("; "));
-            }
-            transport.reload(identity).map_err(|error| error.to_string())?;
-            if let (Some(resolver), Some(clients)) = (&resolver, clients) {
-                *resolver.0.write() = clients;
-            }
-            Ok(loaded)
-        };
-        Certificates::new(loaded, Box::new(reload))
-    }
+/// Builds the node's [`Certificates`], with a callback that reloads them for the client ports and the
+/// main worker's transport, whose certificates the other workers share.
+pub(super) fn reloadable(
+    config: &Config,
+    loaded: LoadedCertificates,
+    resolver: Option<Arc<ClientCertResolver>>,
+    transport: &Arc<QuicTransport>,
+) -> Certificates {
+    let config = config.clone();
+    let transport = transport.clone();
+    let reload = move |before: &LoadedCertificates| {
+        let Credentials { identity, clients, loaded } =
+            Credentials::read(&config).map_err(|errors| errors.join("; "))?;
+        // Ignore problems that the current certificates have too, so that they do not block a partial
+        // fix.
+        let (mut rejections, present) = (loaded.rejection_reasons(now()), before.rejection_reasons(now()));
+        rejections.retain(|rejection| !present.contains(rejection));
+        if !rejections.is_empty() {
+            return Err(rejections.join("; "));
+        }
+        transport.reload(identity).map_err(|error| error.to_string())?;
+        if let (Some(resolver), Some(clients)) = (&resolver, clients) {
+            *resolver.0.write() = clients;
+        }
+        Ok(loaded)
+    };
+    Certificates::new(loaded, Box::new(reload))
 }
 
 /// Returns the local system time, without the correction towards the other nodes' clocks.

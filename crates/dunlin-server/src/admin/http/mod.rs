@@ -91,26 +91,18 @@ impl AdminServer {
     }
 }
 
-/// Concurrency limits of the admin HTTP server.
-#[derive(Clone, Copy, Debug)]
-pub struct AdminLimits {
-    /// Maximum number of concurrent requests; further requests get status 503.
-    pub requests_max: usize,
-    /// Maximum number of connections; further connections are closed immediately.
-    pub connections_max: usize,
-}
-
 /// Serves the admin requests that `guard` allows, until the future is dropped. Connection tasks are reported
-/// to `watch`.
+/// to `watch`. Beyond `requests_max` concurrent requests the status is 503, and connections beyond the admin port's
+/// share of the file descriptors are closed immediately.
 pub async fn serve(
     listener: TcpListener,
-    api: Arc<AdminApi>,
+    api: AdminApi,
     guard: Arc<AdminGuard>,
-    AdminLimits { requests_max, connections_max }: AdminLimits,
+    requests_max: usize,
     watch: Arc<dyn TaskObserver>,
 ) {
     let admin = Arc::new(AdminServer {
-        api,
+        api: Arc::new(api),
         request_permits: Semaphore::new(requests_max),
         query_permits: Arc::new(Semaphore::new(QUERIES_MAX)),
     });
@@ -131,6 +123,7 @@ pub async fn serve(
         .with_state(admin);
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+    let connections_max = dunlin_frontend::descriptors::admin_connections_max();
     let mut connections = JoinSet::new();
     let mut is_full = false;
     loop {
