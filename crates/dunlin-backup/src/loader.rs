@@ -6,13 +6,13 @@
     reason = "I/O boundary: the CLI reads real files and sleeps in real time"
 )]
 
-use crate::options::AdminOptions;
+use crate::options::RestoreOptions;
 use crate::output::BackupOutput;
 use crate::store::BackupStore;
 use anyhow::Context;
 use bytes::Bytes;
 use dunlin_admin::client::AdminClient;
-use dunlin_admin::{LoadParams, endpoint as api};
+use dunlin_admin::{LoadParams, SnapshotTableDef, endpoint as api};
 use dunlin_storage::EngineError;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{self, SstFile, UnreadableSstRanges};
@@ -51,14 +51,83 @@ pub struct RestoreCheckpoint {
 /// Snapshot time of each host in a backup, in microseconds since the Unix epoch.
 pub type SnapshotTimes = BTreeMap<String, u64>;
 
-/// Admin API connection to the node that receives the restored records.
-pub struct RestoreConnection {
-    /// Kept for reconnecting.
-    pub options: AdminOptions,
-    pub admin: AdminClient,
+/// A table being restored.
+pub struct RestoreTable {
+    /// The destination table, as `KEYSPACE.TABLE`.
+    pub name: String,
+    /// Definition of the table in the backup.
+    pub source: SnapshotTableDef,
+    /// The SSTables that hold the table's records.
+    pub files: Vec<SstFile>,
+    /// Path of the table's checkpoint file in the store, kept until all tables are restored.
+    pub checkpoint_path: String,
 }
 
-impl RestoreConnection {
+/// A restore in progress, from a backup store to the node that receives the records.
+pub struct RestoreRun<'a> {
+    pub store: &'a BackupStore,
+    pub options: &'a RestoreOptions,
+    pub out: &'a dyn BackupOutput,
+    pub admin: AdminClient,
+    /// Whether checkpoints are saved. The store may be read-only; the restore then runs without them.
+    pub has_checkpoints: bool,
+}
+
+impl RestoreRun<'_> {
+    /// Loads a table's records from its SSTables into the cluster, resuming at `checkpoint` and saving
+    /// its progress. Returns the number of records sent.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the SSTables cannot be read, the node keeps rejecting a batch, or a checkpoint cannot be saved.
+    pub async fn load_table(
+        &mut self,
+        table: &RestoreTable,
+        mut checkpoint: RestoreCheckpoint,
+    ) -> anyhow::Result<u64> {
+        let name = &table.name;
+        let request = LoadParams { table: name.clone(), of: table.source.id.clone() };
+        let (batches, mut ready) = mpsc::channel(READ_AHEAD_BATCHES);
+        let fs = self.store.fs.clone();
+        let files = table.files.clone();
+        let from = Token(checkpoint.token);
+        let reader = std::thread::Builder::new().name("backup".to_owned());
+        let lost = self.options.partial.then(UnreadableSstRanges::default);
+        let corrupt_ranges = lost.clone();
+        let reader =
+            reader.spawn(move || read_batches(&*fs, &files, from, corrupt_ranges.as_ref(), &batches))?;
+        let mut count = 0;
+        let mut last_checkpoint = Instant::now();
+        let mut progress = ProgressReporter::start();
+        while let Some(RecordBatch { body, count: more, token }) = ready.recv().await {
+            self.send(&request, body.into()).await?;
+            count += more;
+            // Advance the checkpoint only after the node has accepted the batch.
+            checkpoint.token = token;
+            progress.show(&format!("{name}: {count} keys"), Some(token as f64 / u64::MAX as f64));
+            if last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
+                self.save_checkpoint(table, &checkpoint)?;
+                last_checkpoint = Instant::now();
+            }
+        }
+        // The channel also closes when the reader fails, so check its result before marking the table done.
+        reader.join().map_err(|_| anyhow::anyhow!("the SSTable reader thread panicked"))??;
+        drop(progress);
+        for (path, range) in lost.iter().flat_map(|lost| lost.lock().clone()) {
+            self.out.warn(&format!(
+                "{path} is corrupt: rows or tombstones of {name} with tokens {} to {} may be missing",
+                range.first.0, range.last.0
+            ));
+        }
+        checkpoint.done = true;
+        self.save_checkpoint(table, &checkpoint)?;
+        Ok(count)
+    }
+
+    fn save_checkpoint(&self, table: &RestoreTable, checkpoint: &RestoreCheckpoint) -> anyhow::Result<()> {
+        if self.has_checkpoints { self.store.write(&table.checkpoint_path, checkpoint) } else { Ok(()) }
+    }
+
     /// Sends a batch of records, retrying for up to `RETRY_TIMEOUT` because a node may be briefly down or
     /// overloaded.
     async fn send(&mut self, request: &LoadParams, body: Bytes) -> anyhow::Result<()> {
@@ -71,23 +140,11 @@ impl RestoreConnection {
             }
             tokio::time::sleep(RETRY_DELAY).await;
             // Reconnect in case the connection itself was lost.
-            if let Ok(admin) = self.options.connect().await {
+            if let Ok(admin) = self.options.node.connect().await {
                 self.admin = admin;
             }
         }
     }
-}
-
-/// Source SSTables and destination of one table's restore.
-pub struct TableLoad<'r> {
-    /// The destination table, as `KEYSPACE.TABLE`.
-    pub table: &'r str,
-    /// Id of the source table in the backup.
-    pub of: &'r str,
-    /// The SSTables that hold the table's records.
-    pub files: Vec<SstFile>,
-    /// Whether to skip corrupt data instead of failing.
-    pub partial: bool,
 }
 
 /// A batch of records encoded for the admin API's load endpoint.
@@ -97,56 +154,6 @@ struct RecordBatch {
     count: u64,
     /// Token of the last record in the batch.
     token: u64,
-}
-
-/// Loads a table's records from its SSTables into the cluster, resuming at `checkpoint` and saving progress
-/// through `save_checkpoint`. Returns the number of records sent.
-///
-/// # Errors
-///
-/// Fails if the SSTables cannot be read, the node keeps rejecting a batch, or a checkpoint cannot be saved.
-pub async fn load_table(
-    store: &BackupStore,
-    connection: &mut RestoreConnection,
-    TableLoad { table, of, files, partial }: TableLoad<'_>,
-    checkpoint: &mut RestoreCheckpoint,
-    save_checkpoint: &mut dyn FnMut(&RestoreCheckpoint) -> anyhow::Result<()>,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<u64> {
-    let request = LoadParams { table: table.to_owned(), of: of.to_owned() };
-    let (batches, mut ready) = mpsc::channel(READ_AHEAD_BATCHES);
-    let fs = store.fs.clone();
-    let from = Token(checkpoint.token);
-    let reader = std::thread::Builder::new().name("backup".to_owned());
-    let lost = partial.then(UnreadableSstRanges::default);
-    let corrupt_ranges = lost.clone();
-    let reader = reader.spawn(move || read_batches(&*fs, &files, from, corrupt_ranges.as_ref(), &batches))?;
-    let mut count = 0;
-    let mut last_checkpoint = Instant::now();
-    let mut progress = ProgressReporter::start();
-    while let Some(RecordBatch { body, count: more, token }) = ready.recv().await {
-        connection.send(&request, body.into()).await?;
-        count += more;
-        // Advance the checkpoint only after the node has accepted the batch.
-        checkpoint.token = token;
-        progress.show(&format!("{table}: {count} keys"), Some(token as f64 / u64::MAX as f64));
-        if last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
-            save_checkpoint(checkpoint)?;
-            last_checkpoint = Instant::now();
-        }
-    }
-    // The channel also closes when the reader fails, so check its result before marking the table done.
-    reader.join().map_err(|_| anyhow::anyhow!("the SSTable reader thread panicked"))??;
-    drop(progress);
-    for (path, range) in lost.iter().flat_map(|lost| lost.lock().clone()) {
-        out.warn(&format!(
-            "{path} is corrupt: rows or tombstones of {table} with tokens {} to {} may be missing",
-            range.first.0, range.last.0
-        ));
-    }
-    checkpoint.done = true;
-    save_checkpoint(checkpoint)?;
-    Ok(count)
 }
 
 /// Reads records from the SSTables, starting at token `from`, and sends them to the channel in batches.

@@ -7,7 +7,7 @@
 use crate::catalog;
 use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::forward::RollForward;
-use crate::loader::{RestoreCheckpoint, RestoreConnection, SnapshotTimes, TableLoad, load_table};
+use crate::loader::{RestoreCheckpoint, RestoreRun, RestoreTable, SnapshotTimes};
 use crate::options::RestoreOptions;
 use crate::output::{BackupOutput, format_count};
 use crate::part::{BackupPart, StoredSstable};
@@ -15,29 +15,15 @@ use crate::sstables::Inventory;
 use crate::store::BackupStore;
 use anyhow::{Context, bail};
 use dunlin_admin::client::AdminReply;
-use dunlin_admin::{
-    DefineParams, DefineResponse, SnapshotGrant, SnapshotMetadata, SnapshotTableDef, endpoint as api,
-};
+use dunlin_admin::{DefineParams, DefineResponse, SnapshotGrant, SnapshotMetadata, endpoint as api};
 use dunlin_cql::syntax::name::TableName;
 use dunlin_storage::archive::ArchiveSorter;
 use dunlin_storage::fs::remove_tree;
-use dunlin_storage::snapshot::SstFile;
 use dunlin_types::TableId;
 use std::collections::BTreeMap;
 
 /// Memory budget in bytes for sorting commit log records.
 const SORT_BYTES: usize = 256 << 20;
-
-/// A table being restored.
-struct RestoreTable {
-    /// Name of the destination table.
-    name: String,
-    /// Definition of the table in the backup.
-    source: SnapshotTableDef,
-    files: Vec<SstFile>,
-    /// Path of the table's checkpoint file in the store, kept until all tables are restored.
-    checkpoint_path: String,
-}
 
 /// Restores a backup, or resumes an interrupted restore. All SSTables of a table are open at the same time,
 /// so the caller should first raise the limit on file descriptors.
@@ -54,14 +40,10 @@ pub async fn restore(
     let backup = completeness::check(&catalog::find(store, &options.name)?, &mut Inventory::new(store))?;
     let parts = &backup.parts;
     let schema = schema_to_restore(options, &backup, out)?;
-    let forward = options
-        .until
-        .map(|until| roll_forward(store, parts, schema, until, options.partial, out))
-        .transpose()?;
+    let forward = roll_forward(store, options, parts, schema, out)?;
     let schema = forward.as_ref().map_or(schema, |forward| &forward.schema.origin);
-    let mut connection =
-        RestoreConnection { options: options.node.clone(), admin: options.node.connect().await? };
-    let info = connection.admin.call(api::Info, &()).await?.read()?;
+    let mut admin = options.node.connect().await?;
+    let info = admin.call(api::Info, &()).await?.read()?;
     let cluster = info.cluster_id.with_context(|| format!("{} has not joined a cluster yet", info.name))?;
     // Restores to different target times have separate checkpoints.
     let until = options.until.map(|until| format!("@{until}")).unwrap_or_default();
@@ -75,32 +57,32 @@ pub async fn restore(
     let mut tables = tables(options, schema, &backup, &checkpoint_prefix)?;
     let mut snapshot_times: SnapshotTimes =
         parts.iter().map(|part| (part.of.host_id.clone(), part.created_us)).collect();
+    let mut run = RestoreRun { store, options, out, admin, has_checkpoints: false };
     let load = async {
         if let Some(forward) = &forward {
             sort_logs(store, forward, &sorted, &mut tables)?;
             snapshot_times
                 .extend(forward.logs.iter().map(|(host, log)| (format!("log of {host}"), log.reached_us)));
         }
-        define_keyspaces(&mut connection, options, schema, &tables, out).await?;
+        run.define_keyspaces(schema, &tables).await?;
         // Create all tables first, so that a rejected table is detected before any row is written.
         let mut checkpoints = Vec::new();
         for table in &tables {
-            let saved = store.read(&table.checkpoint_path)?;
-            checkpoints
-                .push(prepare(&mut connection, table, saved, &snapshot_times, options.merge, out).await?);
+            checkpoints.push(run.prepare(table, &snapshot_times).await?);
         }
         // Restore roles before rows, so that the rows are never readable without the logins that protected them.
-        restore_roles(&mut connection, options, schema, out).await?;
-        load_tables(store, &mut connection, &tables, checkpoints, options.partial, out).await
+        run.restore_roles(schema).await?;
+        run.load_tables(&tables, checkpoints).await
     };
-    let has_checkpoints = load.await;
+    let loaded = load.await;
     // Also after a failure, because every attempt sorts the logs again.
     if forward.is_some()
         && let Err(error) = remove_tree(&*store.fs, &sorted)
     {
         out.warn(&format!("cannot remove {sorted}: {error}"));
     }
-    if !has_checkpoints? {
+    loaded?;
+    if !run.has_checkpoints {
         return Ok(());
     }
     // Checkpoints are removed only now: without its checkpoint, a resumed restore would reject a finished
@@ -108,88 +90,166 @@ pub async fn restore(
     tables.iter().try_for_each(|table| store.remove(&table.checkpoint_path))
 }
 
-/// Creates the keyspaces and user types of the backup or, for a single table, only its keyspace.
-async fn define_keyspaces(
-    connection: &mut RestoreConnection,
-    options: &RestoreOptions,
-    schema: &SnapshotMetadata,
-    tables: &[RestoreTable],
-    out: &dyn BackupOutput,
-) -> anyhow::Result<()> {
-    for (keyspace, definition) in &schema.keyspaces {
-        let tables = || tables.iter().filter(|table| table.name.split('.').next() == Some(keyspace));
-        if options.table.is_none() || tables().next().is_some() {
-            // A keyspace without rows may require more replicas than this cluster has nodes.
-            let has_rows = tables().any(|table| !table.files.is_empty());
-            define(connection, definition, has_rows, out).await?;
+impl RestoreRun<'_> {
+    /// Creates the keyspaces and user types of the backup or, for a single table, only its keyspace.
+    async fn define_keyspaces(
+        &mut self,
+        schema: &SnapshotMetadata,
+        tables: &[RestoreTable],
+    ) -> anyhow::Result<()> {
+        let is_whole = self.options.table.is_none();
+        for (keyspace, definition) in &schema.keyspaces {
+            let tables = || tables.iter().filter(|table| table.name.split('.').next() == Some(keyspace));
+            if is_whole || tables().next().is_some() {
+                // A keyspace without rows may require more replicas than this cluster has nodes.
+                let has_rows = tables().any(|table| !table.files.is_empty());
+                self.define(definition, has_rows).await?;
+            }
         }
+        // The definition of a single table includes the types that it needs.
+        for definition in schema.types.iter().filter(|_| is_whole) {
+            self.define(definition, false).await?;
+        }
+        Ok(())
     }
-    // The definition of a single table includes the types that it needs.
-    for definition in schema.types.iter().filter(|_| options.table.is_none()) {
-        define(connection, definition, false, out).await?;
-    }
-    Ok(())
-}
 
-/// Loads the rows of each table into the cluster, resuming at the table's checkpoint. Returns whether
-/// progress checkpoints could be saved to the backup store.
-async fn load_tables(
-    store: &BackupStore,
-    connection: &mut RestoreConnection,
-    tables: &[RestoreTable],
-    checkpoints: Vec<RestoreCheckpoint>,
-    partial: bool,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<bool> {
-    // The store may be read-only; the restore then runs without checkpoints.
-    let saved = tables
-        .iter()
-        .zip(&checkpoints)
-        .try_for_each(|(table, checkpoint)| store.write(&table.checkpoint_path, checkpoint));
-    if let Err(error) = &saved {
-        out.warn(&format!(
-            "{error:#}: cannot save checkpoints, so an interrupted restore must be restarted from the \
-             beginning with --merge"
-        ));
-    }
-    let has_checkpoints = saved.is_ok();
-    for (table, mut checkpoint) in tables.iter().zip(checkpoints) {
-        if checkpoint.done {
-            out.line(&format!("{}: already restored", table.name))?;
-            continue;
-        }
+    /// Creates the destination table and returns the checkpoint to start or resume from. Rejects a table that
+    /// already holds rows, unless this restore wrote them or `--merge` is given.
+    async fn prepare(
+        &mut self,
+        table: &RestoreTable,
+        snapshot_times: &SnapshotTimes,
+    ) -> anyhow::Result<RestoreCheckpoint> {
         let name = &table.name;
-        let noun = if checkpoint.token > 0 { "more key" } else { "key" };
-        let mut save_checkpoint = |checkpoint: &RestoreCheckpoint| {
-            if has_checkpoints { store.write(&table.checkpoint_path, checkpoint) } else { Ok(()) }
-        };
-        let rows = TableLoad { table: name, of: &table.source.id, files: table.files.clone(), partial };
-        let count = load_table(store, connection, rows, &mut checkpoint, &mut save_checkpoint, out)
-            .await
-            .with_context(|| {
+        let saved: Option<RestoreCheckpoint> = self.store.read(&table.checkpoint_path)?;
+        let (_, columns) = table
+            .source
+            .definition
+            .split_once(" (")
+            .context("the table definition in the backup has no column list")?;
+        let (keyspace, plain) = name
+            .split_once('.')
+            .with_context(|| format!("invalid destination table {name}: expected KEYSPACE.TABLE"))?;
+        let quoted = TableName { keyspace: Some(keyspace.to_owned()), table: plain.to_owned() };
+        let defined = self.define(&format!("CREATE TABLE {quoted} ({columns}"), true).await?;
+        // A different id means that the table was recreated, so the checkpointed rows are gone.
+        if let Some(mut checkpoint) = saved.filter(|checkpoint| checkpoint.id == defined.id) {
+            // Start over if a part was added or replaced since the checkpoint: it also has rows before the
+            // checkpoint's token.
+            if snapshot_times.iter().any(|(host, created_us)| checkpoint.parts.get(host) != Some(created_us))
+            {
+                (checkpoint.token, checkpoint.done) = (0, false);
+            }
+            checkpoint.parts.clone_from(snapshot_times);
+            return Ok(checkpoint);
+        }
+        if defined.holds_rows && !self.options.merge {
+            bail!(
+                "{name} already holds rows, so nothing was restored: use --merge to merge the backup into it \
+                 (newer writes are kept), or --table {name} --as KEYSPACE.TABLE to restore into another table"
+            );
+        }
+        Ok(RestoreCheckpoint { id: defined.id, token: 0, done: false, parts: snapshot_times.clone() })
+    }
+
+    /// Creates the backup's roles and grants, or warns why they are skipped. Existing roles are left unchanged.
+    async fn restore_roles(&mut self, schema: &SnapshotMetadata) -> anyhow::Result<()> {
+        let RestoreRun { options, out, .. } = *self;
+        if let Some(table) = &options.table {
+            let name = table.split_once('.');
+            let is_on_it =
+                |grant: &SnapshotGrant| grant.keyspace.as_deref().zip(grant.table.as_deref()) == name;
+            for role in schema.roles.iter().filter(|role| role.grants.iter().any(is_on_it)) {
+                out.warn(&format!(
+                    "role {} had grants on {table}: --table restores no roles and no grants",
+                    role.name
+                ));
+            }
+            return Ok(());
+        }
+        if options.without_roles {
+            return Ok(());
+        }
+        for role in &schema.roles {
+            let defined = self.admin.upload(api::LoadRole, &(), serde_json::to_vec(role)?.into()).await;
+            let defined = defined.and_then(|reply| self.warn_of(&reply));
+            let context = || format!("cannot restore role {} (--without-roles skips all roles)", role.name);
+            if defined.with_context(context)?.warning.is_none() {
+                out.line(&format!(
+                    "role {}: {}",
+                    role.name,
+                    format_count(role.grants.len() as u64, "grant")
+                ))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads the rows of each table into the cluster, resuming at the table's checkpoint.
+    async fn load_tables(
+        &mut self,
+        tables: &[RestoreTable],
+        checkpoints: Vec<RestoreCheckpoint>,
+    ) -> anyhow::Result<()> {
+        let saved = tables
+            .iter()
+            .zip(&checkpoints)
+            .try_for_each(|(table, checkpoint)| self.store.write(&table.checkpoint_path, checkpoint));
+        if let Err(error) = &saved {
+            self.out.warn(&format!(
+                "{error:#}: cannot save checkpoints, so an interrupted restore must be restarted from the \
+                 beginning with --merge"
+            ));
+        }
+        self.has_checkpoints = saved.is_ok();
+        for (table, checkpoint) in tables.iter().zip(checkpoints) {
+            let name = &table.name;
+            if checkpoint.done {
+                self.out.line(&format!("{name}: already restored"))?;
+                continue;
+            }
+            let noun = if checkpoint.token > 0 { "more key" } else { "key" };
+            let count = self.load_table(table, checkpoint).await.with_context(|| {
                 format!(
                     "the restore of {name} is incomplete: run the same command to resume it, or DROP TABLE \
-                 {name} to undo it"
+                     {name} to undo it"
                 )
             })?;
-        out.line(&format!("{name}: {}", format_count(count, noun)))?;
+            self.out.line(&format!("{name}: {}", format_count(count, noun)))?;
+        }
+        Ok(())
     }
-    Ok(has_checkpoints)
+
+    async fn define(&mut self, statement: &str, has_rows: bool) -> anyhow::Result<DefineResponse> {
+        // The statement is the body, because a URL has at most 64 KiB.
+        let request = DefineParams { statement: None, for_rows: has_rows };
+        let reply = self.admin.upload(api::Define, &request, statement.to_owned().into()).await?;
+        self.warn_of(&reply)
+    }
+
+    /// Reads the response to a schema or role definition, and reports its warning if it has one.
+    fn warn_of(&self, reply: &AdminReply<DefineResponse>) -> anyhow::Result<DefineResponse> {
+        let defined = reply.read()?;
+        if let Some(warning) = &defined.warning {
+            self.out.warn(warning);
+        }
+        Ok(defined)
+    }
 }
 
-/// Finds the archived commit logs up to `until_us`. Fails if any are missing, unless `partial` is set.
+/// Finds the archived commit logs up to `--until`, if it is given. Fails if any are missing, unless `--partial` is.
 fn roll_forward(
     store: &BackupStore,
+    options: &RestoreOptions,
     parts: &[BackupPart],
     schema: &SnapshotMetadata,
-    until_us: u64,
-    partial: bool,
     out: &dyn BackupOutput,
-) -> anyhow::Result<RollForward> {
+) -> anyhow::Result<Option<RollForward>> {
+    let Some(until_us) = options.until else { return Ok(None) };
     let forward = RollForward::find(store, parts, schema, until_us)?;
     let problems = forward.problems();
     problems.iter().for_each(|problem| out.warn(problem));
-    if !problems.is_empty() && !partial {
+    if !problems.is_empty() && !options.partial {
         bail!(
             "commit logs are incomplete, so nothing was restored: run `dunlin backup archive --once` on \
              nodes with logs not yet uploaded, choose an earlier time, or use --partial (a QUORUM write is \
@@ -197,7 +257,7 @@ fn roll_forward(
         );
     }
     forward.log_ends().try_for_each(|line| out.line(&line))?;
-    Ok(forward)
+    Ok(Some(forward))
 }
 
 /// Sorts the archived commit logs into SSTables under `dir` in the store, and adds those to each table's
@@ -258,38 +318,6 @@ fn schema_to_restore<'b>(
     Ok(schema)
 }
 
-/// Creates the backup's roles and grants, or warns why they are skipped. Existing roles are left unchanged.
-async fn restore_roles(
-    connection: &mut RestoreConnection,
-    options: &RestoreOptions,
-    schema: &SnapshotMetadata,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<()> {
-    if let Some(table) = &options.table {
-        let name = table.split_once('.');
-        let is_on_it = |grant: &SnapshotGrant| grant.keyspace.as_deref().zip(grant.table.as_deref()) == name;
-        for role in schema.roles.iter().filter(|role| role.grants.iter().any(is_on_it)) {
-            out.warn(&format!(
-                "role {} had grants on {table}: --table restores no roles and no grants",
-                role.name
-            ));
-        }
-        return Ok(());
-    }
-    if options.without_roles {
-        return Ok(());
-    }
-    for role in &schema.roles {
-        let defined = connection.admin.upload(api::LoadRole, &(), serde_json::to_vec(role)?.into()).await;
-        let defined = defined.and_then(|reply| warn_of(&reply, out));
-        let context = || format!("cannot restore role {} (--without-roles skips all roles)", role.name);
-        if defined.with_context(context)?.warning.is_none() {
-            out.line(&format!("role {}: {}", role.name, format_count(role.grants.len() as u64, "grant")))?;
-        }
-    }
-    Ok(())
-}
-
 fn tables(
     options: &RestoreOptions,
     schema: &SnapshotMetadata,
@@ -312,64 +340,4 @@ fn tables(
         bail!("backup {} has no table {table}; it has {}", options.name, names.join(", "));
     }
     Ok(tables)
-}
-
-async fn define(
-    connection: &mut RestoreConnection,
-    statement: &str,
-    has_rows: bool,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<DefineResponse> {
-    // The statement is the body, because a URL has at most 64 KiB.
-    let request = DefineParams { statement: None, for_rows: has_rows };
-    warn_of(&connection.admin.upload(api::Define, &request, statement.to_owned().into()).await?, out)
-}
-
-/// Reads the response to a schema or role definition, and reports its warning if it has one.
-fn warn_of(reply: &AdminReply<DefineResponse>, out: &dyn BackupOutput) -> anyhow::Result<DefineResponse> {
-    let defined = reply.read()?;
-    if let Some(warning) = &defined.warning {
-        out.warn(warning);
-    }
-    Ok(defined)
-}
-
-/// Creates the destination table and returns the checkpoint to start or resume from. Rejects a table that
-/// already holds rows, unless this restore wrote them or `merge` is set.
-async fn prepare(
-    connection: &mut RestoreConnection,
-    table: &RestoreTable,
-    saved: Option<RestoreCheckpoint>,
-    snapshot_times: &SnapshotTimes,
-    merge: bool,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<RestoreCheckpoint> {
-    let name = &table.name;
-    let (_, columns) = table
-        .source
-        .definition
-        .split_once(" (")
-        .context("the table definition in the backup has no column list")?;
-    let (keyspace, plain) = name
-        .split_once('.')
-        .with_context(|| format!("invalid destination table {name}: expected KEYSPACE.TABLE"))?;
-    let quoted = TableName { keyspace: Some(keyspace.to_owned()), table: plain.to_owned() };
-    let defined = define(connection, &format!("CREATE TABLE {quoted} ({columns}"), true, out).await?;
-    // A different id means that the table was recreated, so the checkpointed rows are gone.
-    if let Some(mut checkpoint) = saved.filter(|checkpoint| checkpoint.id == defined.id) {
-        // Start over if a part was added or replaced since the checkpoint: it also has rows before the
-        // checkpoint's token.
-        if snapshot_times.iter().any(|(host, created_us)| checkpoint.parts.get(host) != Some(created_us)) {
-            (checkpoint.token, checkpoint.done) = (0, false);
-        }
-        checkpoint.parts.clone_from(snapshot_times);
-        return Ok(checkpoint);
-    }
-    if defined.holds_rows && !merge {
-        bail!(
-            "{name} already holds rows, so nothing was restored: use --merge to merge the backup into it \
-             (newer writes are kept), or --table {name} --as KEYSPACE.TABLE to restore into another table"
-        );
-    }
-    Ok(RestoreCheckpoint { id: defined.id, token: 0, done: false, parts: snapshot_times.clone() })
 }
