@@ -1,4 +1,5 @@
-//! The parameters of the endpoints. The first three are also arguments of `nodetool`, whose help shows their comments.
+//! The parameters of the endpoints. Those that derive `clap::Args` are also arguments of `nodetool`,
+//! whose help shows their comments.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,17 +48,19 @@ pub struct TopParams {
 
 /// Names one setting.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "client", derive(clap::Args))]
 pub struct SettingKey {
-    /// Configuration key, as `SECTION.KEY`.
+    /// Configuration key, as SECTION.KEY
     pub key: String,
 }
 
 /// Changes a reloadable setting until the next SIGHUP or restart.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "client", derive(clap::Args))]
 pub struct SettingChange {
-    /// Configuration key, as `SECTION.KEY`.
+    /// Configuration key, as SECTION.KEY
     pub key: String,
-    /// The new value, without TOML quotes.
+    /// New value, without TOML quotes: 2000, 128MiB, debug
     pub value: String,
 }
 

@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand, ValueEnum};
 use dunlin_admin::client::AdminAddress;
-use dunlin_admin::{KeyParams, TableParams, TableScope};
+use dunlin_admin::{KeyParams, SettingChange, SettingKey, TableParams, TableScope};
 use dunlin_terminal::Format;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -285,18 +285,10 @@ pub enum NodetoolCommand {
 #[derive(Subcommand, Debug)]
 pub enum ConfigCommand {
     /// Show the effective value of one key, and whether changing it requires a restart
-    Get {
-        /// Configuration key, as SECTION.KEY
-        key: String,
-    },
+    Get(SettingKey),
     /// Change a key immediately, until SIGHUP or a restart; the file is not modified. Keys that require a
     /// restart are rejected
-    Set {
-        /// Configuration key, as SECTION.KEY
-        key: String,
-        /// New value, without TOML quotes: 2000, 128MiB, debug
-        value: String,
-    },
+    Set(SettingChange),
 }
 
 /// Node state that `nodetool wait` waits for.

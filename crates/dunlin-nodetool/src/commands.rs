@@ -9,7 +9,7 @@ use dunlin_admin::client::AdminClient;
 use dunlin_admin::endpoint as api;
 use dunlin_admin::{
     ClearSnapshotParams, ClusterSnapshot, InfoResponse, LevelParams, LoggingLevel, RestoreParams,
-    SettingChange, SettingKey, SnapshotParams, TaskParams, TopParams, VerifyResult,
+    SnapshotParams, TaskParams, TopParams, VerifyResult,
 };
 use std::collections::BTreeMap;
 
@@ -156,12 +156,8 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
 async fn config(admin: &mut AdminClient, command: Option<&ConfigCommand>) -> anyhow::Result<Report> {
     let setting = match command {
         None => return Ok(Report::new(admin.call(api::AllSettings, &()).await?, render::toml)),
-        Some(ConfigCommand::Get { key }) => {
-            admin.call(api::GetSetting, &SettingKey { key: key.clone() }).await?
-        }
-        Some(ConfigCommand::Set { key, value }) => {
-            admin.call(api::SetSetting, &SettingChange { key: key.clone(), value: value.clone() }).await?
-        }
+        Some(ConfigCommand::Get(key)) => admin.call(api::GetSetting, key).await?,
+        Some(ConfigCommand::Set(change)) => admin.call(api::SetSetting, change).await?,
     };
     Ok(Report::new(setting, render::setting))
 }

@@ -1,6 +1,6 @@
 //! Output about the members: Cassandra's node table with the warnings, the reachability matrix, and versions.
 
-use super::format::{age, lines, or_dash, plain_table, rounded, size};
+use super::format::{age, grid, lines, or_dash, plain_table, rounded, size};
 use dunlin_admin::{FailureDetectorResponse, NodeStatusEntry, StatusResponse, VersionResponse};
 use dunlin_terminal::printable;
 use std::collections::BTreeMap;
@@ -22,6 +22,21 @@ fn status_code(node: &NodeStatusEntry) -> String {
     format!("{up}{state}")
 }
 
+const COLUMNS: [&str; 8] = ["--", "Address", "Load", "Vnodes", "Owns", "Host ID", "Rack", "Name"];
+
+fn row(node: &NodeStatusEntry) -> [String; 8] {
+    [
+        status_code(node),
+        or_dash(&node.address),
+        node.load_bytes.map_or("?".to_owned(), size),
+        node.vnodes.to_string(),
+        format!("{:.1}%", node.owns * 100.0),
+        printable(&node.host_id),
+        or_dash(&node.rack),
+        printable(&node.name),
+    ]
+}
+
 /// Renders the complete `status` report.
 pub fn text(status: &StatusResponse) -> String {
     let mut centres: BTreeMap<String, Vec<&NodeStatusEntry>> = BTreeMap::new();
@@ -33,27 +48,7 @@ pub fn text(status: &StatusResponse) -> String {
         let title = format!("Datacenter: {centre}");
         let _ = writeln!(out, "{title}\n{}", "=".repeat(title.chars().count()));
         out.push_str("Status=Up/Down\n|/ State=Normal/Leaving/Joining\n");
-        let mut rows =
-            vec![["--", "Address", "Load", "Vnodes", "Owns", "Host ID", "Rack", "Name"].map(str::to_owned)];
-        for node in &nodes {
-            rows.push([
-                status_code(node),
-                or_dash(&node.address),
-                node.load_bytes.map_or("?".to_owned(), size),
-                node.vnodes.to_string(),
-                format!("{:.1}%", node.owns * 100.0),
-                printable(&node.host_id),
-                or_dash(&node.rack),
-                printable(&node.name),
-            ]);
-        }
-        let widths: Vec<usize> =
-            (0..8).map(|i| rows.iter().map(|row| row[i].chars().count()).max().unwrap_or(0)).collect();
-        for row in rows {
-            let cells: Vec<String> =
-                row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-            let _ = writeln!(out, "{}", cells.join("  ").trim_end());
-        }
+        out += &grid(COLUMNS, nodes.iter().copied().map(row));
         out += &balance(&nodes).unwrap_or_default();
         out.push('\n');
     }

@@ -19,12 +19,13 @@ const ESTIMATE_THRESHOLD_DIVISOR: u64 = 20;
 
 /// Returns the pending topology changes and their progress; empty if there are none.
 pub(super) fn transition(node: &Node) -> Transition {
-    transition_in(&node.membership.status().topology(), &node.view())
+    transition_in(&node.membership.status().topology(), &node.view()).unwrap_or_default()
 }
 
-/// Returns the pending topology changes of a snapshot, and their progress.
-pub(super) fn transition_in(topology: &TopologySnapshot, view: &View) -> Transition {
-    let Some(chain) = &topology.chain else { return Transition::default() };
+/// Returns the pending topology changes of a snapshot, and their progress; `None` unless a change is pending or
+/// data is moving.
+pub(super) fn transition_in(topology: &TopologySnapshot, view: &View) -> Option<Transition> {
+    let chain = topology.chain.as_ref()?;
     let mut changes = pending(chain, view);
     for BlockedChangeReport { subject, reason } in &topology.blocked {
         let is_subject = |change: &&mut TopologyChange| match subject {
@@ -36,14 +37,14 @@ pub(super) fn transition_in(topology: &TopologySnapshot, view: &View) -> Transit
         }
     }
     if changes.is_empty() && !is_moving(chain, view) {
-        return Transition::default();
+        return None;
     }
     let seen = topology.nodes.iter().filter(|n| n.up);
     let copying = seen.filter_map(|n| {
         let progress = n.value(key::COPYING)?.parse().ok()?;
         Some(streaming_status(n.name.clone(), progress)).filter(|copying| copying.ranges > 0)
     });
-    Transition { waits_for: waits_for(chain, view), copying: copying.collect(), changes }
+    Some(Transition { waits_for: waits_for(chain, view), copying: copying.collect(), changes })
 }
 
 /// Returns whether a topology change is moving data: some ring layout that receives writes differs in
@@ -57,14 +58,6 @@ fn is_moving(chain: &LayoutChain, view: &View) -> bool {
             || keyspaces.any(|def| new.replication_of(def) != old.replication_of(def))
     };
     chain.write_layouts().iter().any(differs)
-}
-
-/// Returns the number of ring layouts (versions of the token ring) to report as in effect: all of them while
-/// a topology change is pending or data is moving, otherwise at most one.
-pub(super) fn active(topology: &TopologySnapshot, view: &View) -> usize {
-    let chain = topology.chain.as_ref();
-    let waits = chain.is_some_and(|chain| !pending(chain, view).is_empty() || is_moving(chain, view));
-    if waits { view.layouts.len() } else { view.layouts.len().min(1) }
 }
 
 /// Returns the topology changes that have not completed yet.

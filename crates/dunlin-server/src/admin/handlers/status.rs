@@ -60,11 +60,14 @@ pub(super) fn status(node: &Node) -> StatusResponse {
         });
     }
     let version = view.newest_layout().map_or(0, |l| l.version);
+    let transition = super::changes::transition_in(&topology, &view);
+    // Without a transition, further layouts only wait for every node to learn that a change was aborted.
+    let active = if transition.is_some() { view.layouts.len() } else { view.layouts.len().min(1) };
     StatusResponse {
         nodes,
         attention: super::warnings::lines(node),
-        transition: super::changes::transition_in(&topology, &view),
-        layout: LayoutSummary { version, active: super::changes::active(&topology, &view) },
+        transition: transition.unwrap_or_default(),
+        layout: LayoutSummary { version, active },
         cluster_name: node.config.cluster.name.clone(),
     }
 }
