@@ -265,7 +265,7 @@ mod tests {
         }
 
         fn yield_now(&self) -> BoxFuture<'static, ()> {
-            dunlin_types::runtime::yield_once()
+            Box::pin(dunlin_types::runtime::reschedule())
         }
 
         fn abort_process(&self, reason: &str) {

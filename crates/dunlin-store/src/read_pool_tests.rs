@@ -4,7 +4,7 @@ use super::read_pool::{ReadPool, ReadPoolStats, ReadPriority};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineOptions, ReadMode};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskHandle, yield_once};
+use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskHandle, reschedule};
 use dunlin_types::{Micros, MonoTime};
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ impl Rng for ManualRuntime {
 
 impl Runtime for ManualRuntime {
     fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
-        yield_once()
+        Box::pin(reschedule())
     }
 
     fn spawn(&self, name: &'static str, _: BoxFuture<'static, ()>) -> TaskHandle {
@@ -43,12 +43,12 @@ impl Runtime for ManualRuntime {
     }
 
     fn yield_now(&self) -> BoxFuture<'static, ()> {
-        yield_once()
+        Box::pin(reschedule())
     }
 
     fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
         self.threads.lock().push_back(work);
-        yield_once()
+        Box::pin(reschedule())
     }
 
     fn abort_process(&self, reason: &str) {

@@ -1,6 +1,6 @@
 //! Test runtime whose sleeps complete immediately.
 
-use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskHandle, yield_once};
+use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, TaskHandle, reschedule};
 use dunlin_types::{Micros, MonoTime};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ impl Runtime for InstantRuntime {
     }
 
     fn yield_now(&self) -> BoxFuture<'static, ()> {
-        yield_once()
+        Box::pin(reschedule())
     }
 
     fn abort_process(&self, reason: &str) {

@@ -219,11 +219,6 @@ pub fn reschedule() -> impl Future<Output = ()> + Send {
     })
 }
 
-/// Implements [`Runtime::yield_now`] with [`reschedule`], for executors with no external I/O to poll.
-pub fn yield_once() -> BoxFuture<'static, ()> {
-    Box::pin(reschedule())
-}
-
 /// Reference-counted handle to a [`Runtime`].
 pub type SharedRuntime = Arc<dyn Runtime>;
 

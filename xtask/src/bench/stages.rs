@@ -17,7 +17,7 @@ const STAGES: &[(&str, &[&str])] = &[
     ("framing and parsing", &["cql::syntax::", "::input::"]),
     ("planning and response encoding", &["dunlin_cql::", "dunlin_protocol::"]),
     ("storage engine", &["dunlin_storage::", "dunlin_store::"]),
-    ("digests", &["Record::digest", "blake3"]),
+    ("digests", &["RecordBytes::digest", "blake3"]),
     ("internode message encoding", &["transport::codec", "bincode", "replication::message"]),
     ("QUIC", &["quinn", "rustls", "aws_lc"]),
     ("internode calls", &["dunlin_transport::", "NodeHandler"]),

@@ -61,7 +61,7 @@ impl RecordHasher {
         RecordHasher { records, boundaries }
     }
 
-    /// Returns the hash of a record; `digest` is [`dunlin_types::Record::digest`].
+    /// Returns the hash of a record; `digest` is [`dunlin_types::RecordBytes::digest`].
     pub fn hash(&self, token: Token, key: &Key, digest: RepairDigest) -> HashSum {
         let mut hasher = blake3::Hasher::new_keyed(&self.records);
         hasher.update(&token.0.to_be_bytes());

@@ -105,7 +105,7 @@ pub struct RecordSummary {
     pub token: Token,
     /// Truncated BLAKE3 hash of the key.
     pub key_hash: RepairDigest,
-    /// Digest of the record (`Record::digest`).
+    /// Digest of the record (`RecordBytes::digest`).
     pub digest: RepairDigest,
     /// Whether the whole record was deleted or expired so long ago that compaction may purge it. Such a
     /// record is sent only to a replica whose own record for the key is not purgeable.

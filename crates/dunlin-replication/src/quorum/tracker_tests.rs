@@ -97,7 +97,12 @@ fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], patter
         match state {
             0 => {}
             1 => tally.add_failure(i),
-            2..5 => tracker.add_reply(i, ReadReply::Digest(held(*state).as_ref().map(Record::digest))),
+            2..5 => tracker.add_reply(
+                i,
+                ReadReply::Digest(
+                    held(*state).as_ref().map(|record| RecordBytes::from_record(record).digest()),
+                ),
+            ),
             _ => tracker.add_reply(i, ReadReply::Record(held(*state).as_ref().map(RecordBytes::from_record))),
         }
     }

@@ -90,7 +90,7 @@ impl Runtime for SimRuntime {
     }
 
     fn yield_now(&self) -> BoxFuture<'static, ()> {
-        dunlin_types::runtime::yield_once()
+        Box::pin(dunlin_types::runtime::reschedule())
     }
 
     fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {

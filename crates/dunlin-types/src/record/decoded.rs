@@ -253,12 +253,6 @@ impl Record {
         }
         result
     }
-
-    /// Returns the BLAKE3 hash of the canonical encoding, truncated to 16 bytes. Digest reads and Merkle tree
-    /// leaves compare this value.
-    pub fn digest(&self) -> [u8; 16] {
-        self.with_bytes(digest)
-    }
 }
 
 impl BundleMember for Record {
@@ -284,11 +278,6 @@ impl BundleMember for Record {
         }
         true
     }
-}
-
-/// Computes [`Record::digest`] from an already encoded record.
-pub(super) fn digest(bytes: &[u8]) -> [u8; 16] {
-    blake3::hash(bytes).as_bytes()[..16].try_into().expect("a BLAKE3 hash has 32 bytes")
 }
 
 impl Serialize for Record {

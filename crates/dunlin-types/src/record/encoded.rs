@@ -1,7 +1,7 @@
 //! Encoded records that can be forwarded or compared without being decoded.
 
 use super::bundle::{BundleWriter, RawBundle};
-use super::decoded::{Record, RecordVisitor, digest};
+use super::decoded::{Record, RecordVisitor};
 use super::raw::{self, JoinResult, RecordView};
 use super::value::RawValue;
 use crate::codec::DecodeError;
@@ -58,15 +58,6 @@ impl RecordBytes {
         raw::is_last_write_wins(&self.0)
     }
 
-    /// Returns whether the record has more than one sibling, without building the record.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the start of the encoding is malformed.
-    pub fn has_siblings(&self) -> Result<bool, DecodeError> {
-        raw::has_siblings(&self.0)
-    }
-
     /// Returns the reference-counted buffer of the encoded bytes.
     pub fn bytes(&self) -> &Bytes {
         &self.0
@@ -118,9 +109,10 @@ impl RecordBytes {
         (!missing.is_empty()).then(|| RecordBytes(missing.finish(None)))
     }
 
-    /// Returns the same hash as [`Record::digest`], without decoding.
+    /// Returns the BLAKE3 hash of the encoding, truncated to 16 bytes. Digest reads and Merkle tree leaves compare
+    /// this value.
     pub fn digest(&self) -> [u8; 16] {
-        digest(&self.0)
+        *blake3::hash(&self.0).as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes")
     }
 
     /// Returns the encoded size in bytes.

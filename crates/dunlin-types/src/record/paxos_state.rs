@@ -149,15 +149,6 @@ impl PaxosRecord {
         PaxosRecord(out.into())
     }
 
-    /// Validates an encoded record, without copying it.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`PaxosView::parse`].
-    pub fn decode(bytes: &Bytes) -> Result<PaxosRecord, DecodeError> {
-        bytes.clone().try_into()
-    }
-
     /// Returns the encoding, including the kind byte.
     pub fn bytes(&self) -> &Bytes {
         &self.0
@@ -205,6 +196,7 @@ impl Default for PaxosRecord {
     }
 }
 
+/// Validates an encoded record like [`PaxosView::parse`], without copying it.
 impl TryFrom<Bytes> for PaxosRecord {
     type Error = DecodeError;
 

@@ -231,12 +231,6 @@ pub fn for_each_value<'a>(bytes: &'a [u8], mut visitor: impl FnMut(RawValue<'a>)
     Ok(())
 }
 
-/// Returns whether an encoded record has more than one sibling. Reads only as far as their count.
-pub(super) fn has_siblings(bytes: &[u8]) -> Result<bool, DecodeError> {
-    let mut reader = ByteReader::from_slice(bytes);
-    Ok(reader.u8("record kind")? == Record::SIBLINGS && skip_context(&mut reader)? > 1)
-}
-
 /// Result of merging two encoded records with [`join`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JoinResult {

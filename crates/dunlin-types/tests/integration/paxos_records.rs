@@ -76,7 +76,7 @@ fn merged(a: &PaxosRecord, b: &PaxosRecord) -> PaxosRecord {
     record.merge(&Record::Paxos(b.clone()));
     raw.join(&encoded(b)).unwrap();
     assert_eq!(raw.decode(), Ok(record));
-    PaxosRecord::decode(raw.bytes()).unwrap()
+    PaxosRecord::try_from(raw.bytes().clone()).unwrap()
 }
 
 proptest! {

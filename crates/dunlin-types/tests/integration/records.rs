@@ -137,7 +137,7 @@ proptest! {
         let bytes = record.to_bytes();
         let decoded = Record::decode(&bytes).unwrap();
         prop_assert_eq!(&decoded, &record);
-        prop_assert_eq!(decoded.digest(), record.digest());
+        prop_assert_eq!(RecordBytes::from_record(&decoded).digest(), RecordBytes::from_record(&record).digest());
         prop_assert!(Record::decode(&bytes.slice(..bytes.len() - 1)).is_err());
         let longer: Bytes = [&bytes[..], &[0]].concat().into();
         prop_assert!(Record::decode(&longer).is_err());

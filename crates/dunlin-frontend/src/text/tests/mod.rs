@@ -111,7 +111,7 @@ impl Runtime for TestRuntime {
         Box::new(TokioTestTask(tokio::spawn(future)))
     }
     fn yield_now(&self) -> BoxFuture<'static, ()> {
-        dunlin_types::runtime::yield_once()
+        Box::pin(dunlin_types::runtime::reschedule())
     }
     fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
         if !self.ending.load(Ordering::Relaxed) {

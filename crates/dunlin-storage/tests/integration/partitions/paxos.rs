@@ -27,7 +27,7 @@ fn write(engine: &Engine, state: &PaxosRecord) {
 
 /// Returns the promised round, and the round and step of the proposal.
 fn read(engine: &Engine, mode: ReadMode) -> Option<[u64; 3]> {
-    let record = PaxosRecord::decode(&engine.read(STATE, mode).expect("read").record?).expect("a state");
+    let record = PaxosRecord::try_from(engine.read(STATE, mode).expect("read").record?).expect("a state");
     let state = record.summary();
     Some([state.promised.round, state.accepted.ballot.round, state.accepted.step])
 }
