@@ -14,10 +14,7 @@ macro_rules! id128 {
         impl $name {
             /// Builds an id from two random 64-bit integers (big-endian, `high` first).
             pub fn from_words(high: u64, low: u64) -> Self {
-                let mut bytes = [0; 16];
-                bytes[..8].copy_from_slice(&high.to_be_bytes());
-                bytes[8..].copy_from_slice(&low.to_be_bytes());
-                Self(bytes)
+                Self((u128::from(high) << 64 | u128::from(low)).to_be_bytes())
             }
 
             /// Returns the first four bytes as a short tag for logs and trace hashes. The tag is not unique.
@@ -145,11 +142,9 @@ impl Actor {
     /// another table. Counters are shared across tables, so without a new actor, later writes in the target
     /// table would appear to supersede the restored rows.
     pub(crate) fn restored_from(self, table: TableId) -> Actor {
-        let mut host = self.host;
-        let (first, last) = host.0.split_at_mut(8);
-        first.iter_mut().zip(table.0.to_le_bytes()).for_each(|(byte, mask)| *byte ^= mask);
-        last.iter_mut().zip(*b"restored").for_each(|(byte, mask)| *byte ^= mask);
-        Actor { host, generation: self.generation }
+        let mut masks = *b"........restored";
+        masks[..8].copy_from_slice(&table.0.to_le_bytes());
+        self.masked(masks)
     }
 }
 

@@ -9,7 +9,7 @@ use std::fmt;
 use std::hash::Hasher;
 
 /// Key of a record: 1 to 65535 bytes. Cheap to clone.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Bytes")]
 pub struct Key(Bytes);
 
@@ -54,13 +54,6 @@ impl Key {
 impl AsRef<[u8]> for Key {
     fn as_ref(&self) -> &[u8] {
         &self.0
-    }
-}
-
-/// Serialises the key as bytes. Implemented by hand to avoid the clone that a serde conversion needs.
-impl Serialize for Key {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
     }
 }
 

@@ -353,14 +353,7 @@ fn join<T: Clone>(registers: &mut RegisterMap<T>, others: &RegisterMap<T>) {
 }
 
 fn set<T>(registers: &mut RegisterMap<T>, name: String, register: Register<T>) {
-    match registers.entry(name) {
-        std::collections::btree_map::Entry::Vacant(entry) => {
-            entry.insert(register);
-        }
-        std::collections::btree_map::Entry::Occupied(mut entry) => {
-            if entry.get().stamp < register.stamp {
-                entry.insert(register);
-            }
-        }
+    if registers.get(&name).is_none_or(|present| present.stamp < register.stamp) {
+        registers.insert(name, register);
     }
 }

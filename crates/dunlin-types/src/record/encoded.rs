@@ -6,14 +6,15 @@ use super::raw::{self, JoinResult, RecordView};
 use super::value::RawValue;
 use crate::codec::DecodeError;
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Upper bound of the bytes that precede the data in the record of a single cell.
 const SINGLE_CELL_OVERHEAD_BYTES: usize = 64;
 
 /// A record in its canonical encoding, as replicas store and send it. Equal records have equal bytes. Bytes
-/// received from another node may be invalid, which is detected only when they are decoded.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// received from another node may be invalid, which is detected only when they are decoded. It is
+/// serialised in the same form as [`Record`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct RecordBytes(Bytes);
 
 impl RecordBytes {
@@ -118,13 +119,6 @@ impl RecordBytes {
     /// Returns the encoded size in bytes.
     pub fn length(&self) -> usize {
         self.0.len()
-    }
-}
-
-/// Serialises to the same form as [`Record`].
-impl Serialize for RecordBytes {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::limits::KEY_BYTES_MAX;
 use crate::paxos::{AcceptorState, Ballot, ChangeSet, PaxosScope, Proposal};
 use crate::time::Micros;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 /// Kind byte that starts the encoding.
 pub(super) const PAXOS_KIND: u8 = 6;
@@ -117,7 +117,7 @@ pub(super) fn merged_parts<'a>(first: &'a [u8], second: &'a [u8]) -> [&'a [u8]; 
 ///
 /// Without changes it counts as a tombstone of its [latest time](AcceptorState::latest_time), and is purged
 /// like one. With changes it is never purged.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Bytes")]
 pub struct PaxosRecord(Bytes);
 
@@ -203,11 +203,5 @@ impl TryFrom<Bytes> for PaxosRecord {
     fn try_from(bytes: Bytes) -> Result<PaxosRecord, DecodeError> {
         PaxosView::parse(&bytes)?;
         Ok(PaxosRecord(bytes))
-    }
-}
-
-impl Serialize for PaxosRecord {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
     }
 }

@@ -11,7 +11,7 @@ use super::paxos_state::{PaxosView, merged_parts, parts};
 use super::range_tombstones::RangeTombstones;
 use super::row::{RawRow, is_single_cell, overwrites, put_insert};
 use super::siblings::{SiblingSet, SiblingValue};
-use super::value::{Origin, RawValue};
+use super::value::{Origin, RawValue, RecordValue};
 use crate::codec::{ByteReader, DecodeError};
 use crate::time::{Hlc, Micros};
 use crate::version::{DOT_BYTES_MIN, skip_dot};
@@ -86,23 +86,14 @@ impl RecordView {
                 let ranges = RangeTombstones::read(&mut reader)?;
                 view.dead_at = Some(ranges.local_deletion_time);
                 for (_, written) in ranges.intervals() {
-                    view.add(RawValue {
-                        origin: Origin::Client,
-                        written: *written,
-                        expires: None,
-                        data: None,
-                    });
+                    view.add(RawValue::new(Origin::Client, &RecordValue::tombstone(*written)));
                 }
             }
             Record::PAXOS => {
                 let state = PaxosView::parse(bytes)?.state;
                 let data = state.has_changes().then_some(bytes);
-                view.add(RawValue {
-                    origin: Origin::Client,
-                    written: state.latest_time(),
-                    expires: None,
-                    data,
-                });
+                let written = state.latest_time();
+                view.add(RawValue { origin: Origin::Client, written, expires: None, data });
                 return Ok(view);
             }
             Record::BUNDLE => {
