@@ -251,7 +251,8 @@ fn exists(fs: &dyn Fs, name: &str) -> io::Result<bool> {
 }
 
 fn parse(dir: &Path, host: &str) -> Result<HostId, IdentityError> {
-    host.parse().map_err(|reason| IdentityError::Corrupt { file: dir.join(FILE), reason })
+    host.parse::<HostId>()
+        .map_err(|error| IdentityError::Corrupt { file: dir.join(FILE), reason: error.to_string() })
 }
 
 fn read(fs: &dyn Fs, dir: &Path, cluster_name: &str) -> Result<Option<NodeFile>, IdentityError> {

@@ -157,24 +157,31 @@ impl fmt::Display for SerialConsistency {
     }
 }
 
+/// Error for text that is not the name of a level.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum UnknownLevel {
+    /// The text names no [`Consistency`].
+    #[error(
+        "unknown consistency level {0:?}; expected one of ANY, ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, \
+         LOCAL_QUORUM, EACH_QUORUM, SERIAL, LOCAL_SERIAL"
+    )]
+    Consistency(String),
+    /// The text names no [`SerialConsistency`].
+    #[error("unknown serial consistency level {0:?}; expected SERIAL or LOCAL_SERIAL")]
+    Serial(String),
+}
+
 impl FromStr for SerialConsistency {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let level = text.parse().ok().and_then(Consistency::serial);
-        level.ok_or_else(|| {
-            format!("unknown serial consistency level {text:?}; expected SERIAL or LOCAL_SERIAL")
-        })
+    type Err = UnknownLevel;
+    fn from_str(text: &str) -> Result<Self, UnknownLevel> {
+        text.parse().ok().and_then(Consistency::serial).ok_or_else(|| UnknownLevel::Serial(text.to_owned()))
     }
 }
 
 impl FromStr for Consistency {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        Consistency::ALL.into_iter().find(|level| level.name().eq_ignore_ascii_case(text)).ok_or_else(|| {
-            format!(
-                "unknown consistency level {text:?}; expected one of ANY, ONE, TWO, THREE, QUORUM, ALL, \
-                 LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, SERIAL, LOCAL_SERIAL"
-            )
-        })
+    type Err = UnknownLevel;
+    fn from_str(text: &str) -> Result<Self, UnknownLevel> {
+        let level = Consistency::ALL.into_iter().find(|level| level.name().eq_ignore_ascii_case(text));
+        level.ok_or_else(|| UnknownLevel::Consistency(text.to_owned()))
     }
 }

@@ -5,6 +5,11 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
+/// Error for text that is not a host id or cluster id.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("invalid id {0:?}: expected a UUID (8-4-4-4-12 hex digits)")]
+pub struct InvalidId(String);
+
 macro_rules! id128 {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -51,11 +56,10 @@ macro_rules! id128 {
         }
 
         impl FromStr for $name {
-            type Err = String;
-            fn from_str(text: &str) -> Result<Self, String> {
-                uuid::Uuid::parse_str(text)
-                    .map(|id| Self(id.into_bytes()))
-                    .map_err(|_| format!("invalid id {text:?}: expected a UUID (8-4-4-4-12 hex digits)"))
+            type Err = InvalidId;
+            fn from_str(text: &str) -> Result<Self, InvalidId> {
+                let id = uuid::Uuid::parse_str(text).map_err(|_| InvalidId(text.to_owned()))?;
+                Ok(Self(id.into_bytes()))
             }
         }
     };
