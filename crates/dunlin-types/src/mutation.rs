@@ -135,13 +135,6 @@ impl ChangeKind {
     }
 }
 
-impl Mutation {
-    /// Creates a mutation with a single change.
-    pub fn single(partition: Key, change: Change) -> Mutation {
-        Mutation { partition, changes: SmallVec::from_buf([change]) }
-    }
-}
-
 /// Creates a change without timestamp, TTL or context.
 impl From<ChangeKind> for Change {
     fn from(kind: ChangeKind) -> Change {

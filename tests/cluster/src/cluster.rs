@@ -255,7 +255,10 @@ impl RequestTestCluster {
     pub fn write(&self, key: &Key, value: &str, level: Consistency) -> PutRequest {
         PutRequest {
             table: Arc::clone(&self.siblings),
-            mutation: Mutation::single(key.clone(), insert(value.to_owned().into()).into()),
+            mutation: Mutation {
+                partition: key.clone(),
+                changes: [Change::from(insert(value.to_owned().into()))].into(),
+            },
             request_id: None,
             consistency: level,
             timeout: Duration::from_millis(500),

@@ -85,7 +85,10 @@ fn key(text: &str) -> Key {
 
 #[test]
 fn writes_take_their_defaults_from_session_table_and_keyspace() {
-    let mutation = |kind: ChangeKind, ttl_s| Mutation::single(key("alice"), Change { ttl_s, ..kind.into() });
+    let mutation = |kind: ChangeKind, ttl_s| Mutation {
+        partition: key("alice"),
+        changes: [Change { ttl_s, ..kind.into() }].into(),
+    };
     let cells = [(0, Some(Bytes::new())), (1, Some(Bytes::from_static(b"3 apples")))];
     let write =
         |cells: &[_]| ChangeKind::Write { row: Bytes::new(), cells: cells.into(), elements: Vec::new() };

@@ -111,7 +111,15 @@ impl Model {
             // A new round replaces the current one, as after a crash or a timeout.
             0..=1 => self.prepare(node),
             2 => self.send(node, Request::Read, None),
-            3..=4 => _ = self.disks[node].state.merge(&self.disks[other].state.clone()),
+            3..=4 => {
+                // The rule by which the records of two states merge.
+                let theirs = self.disks[other].state.clone();
+                let state = &mut self.disks[node].state;
+                state.promised = state.promised.max(theirs.promised);
+                if theirs.accepted.rank() > state.accepted.rank() {
+                    state.accepted = theirs.accepted;
+                }
+            }
             5 => self.disks[node].data |= self.disks[other].data,
             6..=15 => self.purge(node),
             16..=40 if self.network.is_empty() => self.prepare(node),

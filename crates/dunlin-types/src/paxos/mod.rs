@@ -83,17 +83,6 @@ pub struct AcceptorState<C> {
 }
 
 impl<C: ChangeSet> AcceptorState<C> {
-    /// Keeps the higher promise and the higher proposal of both states, and returns whether `self` changed.
-    /// Because states merge, they can be repaired and streamed like rows.
-    pub fn merge(&mut self, other: &AcceptorState<C>) -> bool {
-        let before = (self.promised, self.accepted.rank());
-        self.promised = self.promised.max(other.promised);
-        if other.accepted.rank() > self.accepted.rank() {
-            self.accepted = other.accepted.clone();
-        }
-        before != (self.promised, self.accepted.rank())
-    }
-
     /// Returns whether the accepted proposal has changes. Such a state must never be purged.
     pub fn has_changes(&self) -> bool {
         self.accepted.has_changes()

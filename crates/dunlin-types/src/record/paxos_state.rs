@@ -170,7 +170,8 @@ impl PaxosRecord {
         Some((Key::new(partition.to_vec()).ok()?, scope))
     }
 
-    /// Merges another state of the register, like [`AcceptorState::merge`].
+    /// Keeps the higher promise and the higher proposal of both states of a register. Because states merge, they can
+    /// be repaired and streamed like rows.
     pub fn merge(&mut self, other: &PaxosRecord) {
         match merged_parts(&self.0, &other.0) {
             merged if merged == parts(&self.0) => {}
