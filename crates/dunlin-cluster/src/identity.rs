@@ -100,7 +100,6 @@ pub struct Identity {
     host: HostId,
     generation: Generation,
     clean_predecessor: Option<Generation>,
-    first_start: bool,
     rolled_back: bool,
     file: Mutex<NodeFile>,
     lock: Mutex<Option<Box<dyn LockGuard>>>,
@@ -131,7 +130,6 @@ impl Identity {
         // Seconds since 1970 as a lower bound keep generations increasing even after a rollback.
         let generation = (previous + 1).max(runtime.wall().0 / 1_000_000) + skipped;
         debug_assert!(generation > previous, "invariant V1: every start opens a new incarnation");
-        let first_start = old.is_none();
         let mut file = old.unwrap_or_else(|| NodeFile {
             host_id: HostId::from_words(runtime.random(), runtime.random()).to_string(),
             cluster_name: cluster_name.to_owned(),
@@ -141,11 +139,8 @@ impl Identity {
         file.data_format = FORMAT;
         file.written_by = env!("CARGO_PKG_VERSION").to_owned();
         file.generation = generation;
-        if rolled_back {
-            file.clean = false;
-        }
         let host = parse(dir, &file.host_id)?;
-        let clean_predecessor = file.clean.then_some(Generation(previous));
+        let clean_predecessor = (file.clean && !rolled_back).then_some(Generation(previous));
         // Persisted as unclean, so that only an orderly shutdown leaves the flag set.
         file.clean = false;
         write(&*fs, dir, &file)?;
@@ -156,7 +151,6 @@ impl Identity {
             host,
             generation: Generation(generation),
             clean_predecessor,
-            first_start,
             rolled_back,
             file: Mutex::new(file),
             lock: Mutex::new(Some(lock)),
@@ -183,11 +177,6 @@ impl Identity {
     /// start, even after a clean shutdown, because a rolled-back directory may have used its next dots already.
     pub fn actor(&self) -> Actor {
         Actor { host: self.host, generation: self.generation }
-    }
-
-    /// Returns whether this is the first start in the data directory.
-    pub fn first_start(&self) -> bool {
-        self.first_start
     }
 
     /// Returns whether the data directory was restored to an earlier state, as shown by the marker file

@@ -127,8 +127,8 @@ impl Bootstrap {
             unreachable: self.core.seeds.unresolved(),
             ..DiscoveryRound::default()
         };
-        let mut calls: FuturesUnordered<_> =
-            responses.queried.iter().map(|at| self.query_address(*at)).collect();
+        let query = |address| async move { (address, self.query_address(address).await) };
+        let mut calls: FuturesUnordered<_> = responses.queried.iter().copied().map(query).collect();
         let mut deadline = self.core.runtime.sleep(within);
         let mut completed = BTreeSet::new();
         while !self.core.has_cluster() {
@@ -146,7 +146,7 @@ impl Bootstrap {
                     responses.candidates.insert(candidate.from, (address, candidate.nominee));
                     for seed in candidate.seeds {
                         if responses.queried.len() < ADDRESSES_MAX && responses.queried.insert(seed) {
-                            calls.push(self.query_address(seed));
+                            calls.push(query(seed));
                         }
                     }
                 }
@@ -166,26 +166,22 @@ impl Bootstrap {
     }
 
     /// Asks the node at `address` for its cluster, and makes that this node's cluster if it has one.
-    async fn query_address(&self, address: SocketAddr) -> (SocketAddr, Result<ChainMessage, ContactFailure>) {
+    async fn query_address(&self, address: SocketAddr) -> Result<ChainMessage, ContactFailure> {
         let request = MembershipMessage::Chain(exchange::chain_message(&self.core));
+        let unreachable = |why: &str| ContactFailure::Unreachable(why.to_owned());
         let response = match self.core.send_request(address, &request).await {
             Some(MembershipMessage::Chain(response)) => response,
-            Some(_) => return (address, Err(ContactFailure::Unreachable("unexpected response".to_owned()))),
+            Some(_) => return Err(unreachable("unexpected response")),
             None => {
                 let failure = self.core.contacts.failure(address);
-                return (
-                    address,
-                    Err(failure.unwrap_or_else(|| ContactFailure::Unreachable("no response".to_owned()))),
-                );
+                return Err(failure.unwrap_or_else(|| unreachable("no response")));
             }
         };
-        match exchange::merge_chain(&self.core, response.clone(), true).await {
-            Ok(()) => (address, Ok(response)),
-            Err(reason) => {
-                self.core.contacts.log_rejection(address, &reason);
-                (address, Err(ContactFailure::Rejected(reason.to_string())))
-            }
+        if let Err(reason) = exchange::merge_chain(&self.core, response.clone(), true).await {
+            self.core.contacts.log_rejection(address, &reason);
+            return Err(ContactFailure::Rejected(reason.to_string()));
         }
+        Ok(response)
     }
 
     /// After a round of querying the seeds, updates which node this one nominates to create the cluster.

@@ -10,13 +10,11 @@ fn open(fs: &MemFs) -> Result<Identity, IdentityError> {
 fn every_start_opens_a_new_incarnation() {
     let fs = MemFs::new();
     let first = open(&fs).unwrap();
-    assert!(first.first_start());
     let (host, generation) = (first.host(), first.generation());
     assert_eq!(first.actor(), Actor { host, generation });
     drop(first);
 
     let second = open(&fs).unwrap();
-    assert!(!second.first_start());
     assert_eq!((second.host(), second.clean_predecessor()), (host, None));
     assert!(second.generation() > generation);
     let actor = second.actor();

@@ -80,16 +80,14 @@ pub(crate) async fn merge_chain(
     })
 }
 
-/// Exchanges chains with the node at `address`, and returns whether it responded.
-pub(crate) async fn fetch_chain(core: &Arc<MembershipCore>, address: SocketAddr) -> bool {
+/// Exchanges chains with the node at `address`.
+pub(crate) async fn fetch_chain(core: &Arc<MembershipCore>, address: SocketAddr) {
     let message = MembershipMessage::Chain(chain_message(core));
-    let Some(MembershipMessage::Chain(response)) = core.send_request(address, &message).await else {
-        return false;
-    };
-    if let Err(reason) = merge_chain(core, response, true).await {
+    if let Some(MembershipMessage::Chain(response)) = core.send_request(address, &message).await
+        && let Err(reason) = merge_chain(core, response, true).await
+    {
         core.contacts.log_rejection(address, &reason);
     }
-    true
 }
 
 /// Pushes each change of the chain to live peers immediately, and merges their responses.

@@ -164,14 +164,6 @@ impl MembershipState {
         }
     }
 
-    /// Describes the members that this node cannot reach.
-    fn describe_isolation(&self) -> String {
-        match self.unreachable().join(", ") {
-            missing if missing.is_empty() => "it is searching for the other members".to_owned(),
-            missing => format!("it is searching for the other members; no response from {missing}"),
-        }
-    }
-
     /// Returns the reason why this node is isolated, or `None` if it reaches another member or is the only
     /// member.
     pub(crate) fn isolation_reason(&self) -> Option<String> {
@@ -180,7 +172,10 @@ impl MembershipState {
         let members = &chain.completed().members;
         let others = || members.iter().filter(|member| member.host != me);
         let alone = others().next().is_some() && !others().any(|member| self.gossip.is_up(member.host));
-        alone.then(|| self.describe_isolation())
+        alone.then(|| match self.unreachable().join(", ") {
+            missing if missing.is_empty() => "it is searching for the other members".to_owned(),
+            missing => format!("it is searching for the other members; no response from {missing}"),
+        })
     }
 
     /// Describes the other members that are down, each with its last failure, and any seeds whose names do

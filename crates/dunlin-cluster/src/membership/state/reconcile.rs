@@ -197,8 +197,6 @@ impl MembershipState {
                     self.down_peers.insert(host, down);
                     effects.liveness_changes.push(self.liveness_change(host, kind));
                 }
-                // Rebuild the view so that requests use the new address.
-                GossipEvent::Changed(_, name) if name == key::INTERNODE => changed = true,
                 GossipEvent::Restarted(host) => {
                     // The node may now run another build, and must pass the rollback check again.
                     changed = true;
@@ -213,8 +211,10 @@ impl MembershipState {
                     );
                     effects.superseded = Some(generation);
                 }
+                // These are the gossip values that the view depends on.
                 GossipEvent::Changed(_, name) => {
-                    changed |= name == key::NOT_READY_REASONS || name == key::REVISION
+                    changed |=
+                        [key::INTERNODE, key::NOT_READY_REASONS, key::REVISION].contains(&name.as_str())
                 }
                 _ => {}
             }
@@ -223,8 +223,7 @@ impl MembershipState {
     }
 
     fn liveness_change(&self, host: HostId, kind: LivenessChangeKind) -> LivenessChange {
-        let peer = self.find_peer(|peer| peer.host == host);
-        LivenessChange { host, name: self.name(host), address: peer.and_then(|peer| peer.address), kind }
+        LivenessChange { host, name: self.name(host), address: self.address(host), kind }
     }
 
     /// Returns the required change to the streaming task (start, switch ring layout or stop), if any.
