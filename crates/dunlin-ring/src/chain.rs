@@ -48,7 +48,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-pub use bytes::ChainError;
 pub use guard::LayoutPreview;
 
 /// Maximum number of competing proposals for the next ring layout; a node that knows this many proposes no

@@ -78,7 +78,7 @@ pub struct Layout {
     digest: LayoutDigest,
 }
 
-/// Error for an invalid encoded layout.
+/// Error for an invalid encoded layout or chain of layouts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LayoutError {
@@ -91,6 +91,9 @@ pub enum LayoutError {
     /// The fields contradict each other.
     #[error("invalid ring layout: {0}")]
     Inconsistent(&'static str),
+    /// The parts of a chain contradict each other, or its format is unknown.
+    #[error("invalid ring metadata: {0}")]
+    Chain(&'static str),
 }
 
 impl Layout {

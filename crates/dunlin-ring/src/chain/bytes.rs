@@ -6,28 +6,13 @@ use crate::staging::Staging;
 use crate::watermarks::Watermarks;
 use bytes::Bytes;
 use dunlin_types::HostId;
-use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
+use dunlin_types::codec::{ByteReader, put_varint};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 /// Format version, stored in the first byte.
 const FORMAT: u8 = 1;
-
-/// Error for bytes that are not a valid encoding of a [`LayoutChain`], a node's ring and topology state.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ChainError {
-    /// The input is truncated or a field has an invalid value.
-    #[error(transparent)]
-    Decode(#[from] DecodeError),
-    /// One of the encoded ring layouts is invalid.
-    #[error(transparent)]
-    Layout(#[from] LayoutError),
-    /// The decoded parts contradict each other or the format is unknown; the text names the problem.
-    #[error("invalid ring metadata: {0}")]
-    Inconsistent(&'static str),
-}
 
 impl LayoutChain {
     /// Returns the canonical encoding, in which equal chains have equal bytes.
@@ -61,10 +46,10 @@ impl LayoutChain {
     ///
     /// Fails if the input is truncated or malformed, has an unknown format, or contains an invalid layout or
     /// inconsistent parts.
-    pub fn decode(bytes: &Bytes) -> Result<LayoutChain, ChainError> {
+    pub fn decode(bytes: &Bytes) -> Result<LayoutChain, LayoutError> {
         let mut reader = ByteReader::new(bytes);
         if reader.u8("chain: format")? != FORMAT {
-            return Err(ChainError::Inconsistent("unknown format"));
+            return Err(LayoutError::Chain("unknown format"));
         }
         let base = Arc::new(Layout::decode(&mut reader)?);
         let mut candidates: Vec<Arc<Layout>> = Vec::new();
@@ -76,7 +61,7 @@ impl LayoutChain {
                 || candidate.version <= base.version
                 || candidate.cluster != base.cluster
             {
-                return Err(ChainError::Inconsistent("a proposed ring does not follow the current one"));
+                return Err(LayoutError::Chain("a proposed ring does not follow the current one"));
             }
             // `merge` searches the candidates by binary search, so it depends on this order.
             let after = candidates
@@ -84,7 +69,7 @@ impl LayoutChain {
                 .is_none_or(|l| (l.version, l.digest()) < (candidate.version, candidate.digest()));
             let ring = |layout: &Layout| (layout.vnodes, layout.partitioner, layout.partitioner_key);
             if !after || ring(&candidate) != ring(&base) {
-                return Err(ChainError::Inconsistent(
+                return Err(LayoutError::Chain(
                     "proposed layouts are out of order or belong to a different ring",
                 ));
             }
@@ -94,7 +79,7 @@ impl LayoutChain {
         let watermarks = decode_watermarks(&mut reader, base.digest())?;
         let abandoned = decode_abandoned(&mut reader)?;
         if candidates.iter().any(|candidate| abandoned.contains(&candidate.digest())) {
-            return Err(ChainError::Inconsistent("an abandoned ring proposal is still listed"));
+            return Err(LayoutError::Chain("an abandoned ring proposal is still listed"));
         }
         reader.finish("chain: end")?;
         let (active, digest) = (Vec::new(), OnceLock::new());
@@ -113,7 +98,7 @@ impl LayoutChain {
 fn decode_watermarks(
     reader: &mut ByteReader<'_>,
     base: LayoutDigest,
-) -> Result<BTreeMap<HostId, Watermarks>, ChainError> {
+) -> Result<BTreeMap<HostId, Watermarks>, LayoutError> {
     let mut watermarks: BTreeMap<HostId, Watermarks> = BTreeMap::new();
     for _ in 0..reader.count(54, "chain: watermarks")? {
         let host = HostId(reader.array("watermarks: host")?);
@@ -131,19 +116,19 @@ fn decode_watermarks(
         let ordered = watermarks.last_key_value().is_none_or(|(last, _)| *last < host);
         // A revision of `u64::MAX` would overflow at the member's next update.
         if !ordered || marks.revision == u64::MAX || !steps.is_sorted() {
-            return Err(ChainError::Inconsistent("topology change progress is out of order"));
+            return Err(LayoutError::Chain("topology change progress is out of order"));
         }
         watermarks.insert(host, marks);
     }
     Ok(watermarks)
 }
 
-fn decode_abandoned(reader: &mut ByteReader<'_>) -> Result<BTreeSet<LayoutDigest>, ChainError> {
+fn decode_abandoned(reader: &mut ByteReader<'_>) -> Result<BTreeSet<LayoutDigest>, LayoutError> {
     let mut abandoned = BTreeSet::new();
     for _ in 0..reader.count(32, "chain: abandoned candidates")? {
         let digest = reader.array("chain: abandoned candidates")?;
         if abandoned.last().is_some_and(|last| *last >= digest) {
-            return Err(ChainError::Inconsistent("abandoned ring proposals are out of order"));
+            return Err(LayoutError::Chain("abandoned ring proposals are out of order"));
         }
         abandoned.insert(digest);
     }
@@ -181,8 +166,8 @@ impl From<LayoutChain> for Bytes {
 }
 
 impl TryFrom<Bytes> for LayoutChain {
-    type Error = ChainError;
-    fn try_from(bytes: Bytes) -> Result<LayoutChain, ChainError> {
+    type Error = LayoutError;
+    fn try_from(bytes: Bytes) -> Result<LayoutChain, LayoutError> {
         LayoutChain::decode(&bytes)
     }
 }
