@@ -72,6 +72,7 @@ pub fn is_reserved(word: &str) -> bool {
 }
 
 /// Formats a name for use in a statement, quoting it only if necessary.
+#[derive(Clone, Copy)]
 pub struct Quoted<'a>(pub &'a str);
 
 impl fmt::Display for Quoted<'_> {

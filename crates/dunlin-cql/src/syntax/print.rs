@@ -11,9 +11,8 @@ use crate::syntax::statement::{
 };
 use crate::syntax::type_name::TypeName;
 use dunlin_types::mutation::BatchKind;
-use dunlin_types::schema::SortOrder;
 use dunlin_types::schema::role::Permission;
-use std::fmt::{Display, Formatter, Result};
+use std::fmt::{Display, Formatter, Result, from_fn};
 
 impl Display for Statement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -40,8 +39,7 @@ impl Display for Statement {
             Statement::Describe(what) => what.fmt(f),
             Statement::ShowVersion => f.write_str("SHOW VERSION"),
             Statement::Explain(select) => write!(f, "EXPLAIN {select}"),
-            Statement::Help(None) => f.write_str("HELP"),
-            Statement::Help(Some(topic)) => write!(f, "HELP {topic}"),
+            Statement::Help(topic) => write!(f, "HELP{}", optional(" ", topic.as_ref())),
         }
     }
 }
@@ -49,10 +47,10 @@ impl Display for Statement {
 impl Display for SessionStatement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            SessionStatement::Consistency(None) => f.write_str("CONSISTENCY"),
-            SessionStatement::Consistency(Some(level)) => write!(f, "CONSISTENCY {level}"),
-            SessionStatement::SerialConsistency(None) => f.write_str("SERIAL CONSISTENCY"),
-            SessionStatement::SerialConsistency(Some(level)) => write!(f, "SERIAL CONSISTENCY {level}"),
+            SessionStatement::Consistency(level) => write!(f, "CONSISTENCY{}", optional(" ", level.as_ref())),
+            SessionStatement::SerialConsistency(level) => {
+                write!(f, "SERIAL CONSISTENCY{}", optional(" ", level.as_ref()))
+            }
             SessionStatement::Tracing(on) => write!(f, "TRACING {}", if *on { "ON" } else { "OFF" }),
             SessionStatement::ShowTracing => f.write_str("TRACING"),
             SessionStatement::ShowPaging => f.write_str("PAGING"),
@@ -75,25 +73,42 @@ fn exists(given: bool) -> &'static str {
     if given { "IF EXISTS " } else { "" }
 }
 
-fn write_names(f: &mut Formatter<'_>, names: &[String]) -> Result {
-    for (i, name) in names.iter().enumerate() {
-        write!(f, "{}{}", if i > 0 { ", " } else { "" }, Quoted(name))?;
-    }
-    Ok(())
+/// Formats `keyword` and then the items with `separator` between them, or nothing if there are no items.
+fn clause(
+    keyword: &'static str,
+    separator: &'static str,
+    items: impl IntoIterator<Item: Display> + Clone,
+) -> impl Display {
+    from_fn(move |f| {
+        for (at, item) in items.clone().into_iter().enumerate() {
+            write!(f, "{}{item}", if at == 0 { keyword } else { separator })?;
+        }
+        Ok(())
+    })
 }
 
-fn write_list<T: Display>(f: &mut Formatter<'_>, items: &[T]) -> Result {
-    for (i, item) in items.iter().enumerate() {
-        write!(f, "{}{item}", if i > 0 { ", " } else { "" })?;
-    }
-    Ok(())
+/// Formats `keyword` and the value, or nothing if there is no value.
+fn optional(keyword: &'static str, value: Option<impl Display + Clone>) -> impl Display {
+    clause(keyword, "", value)
 }
 
-fn write_with(f: &mut Formatter<'_>, options: &[WithOption]) -> Result {
-    for (i, option) in options.iter().enumerate() {
-        write!(f, " {} {} = {}", if i > 0 { "AND" } else { "WITH" }, Quoted(&option.name), option.value)?;
+/// Formats items with commas between them.
+fn list(items: impl IntoIterator<Item: Display> + Clone) -> impl Display {
+    clause("", ", ", items)
+}
+
+fn names(names: &[String]) -> impl Display {
+    list(names.iter().map(|name| Quoted(name)))
+}
+
+fn with(options: &[WithOption]) -> impl Display {
+    clause(" WITH ", " AND ", options)
+}
+
+impl Display for WithOption {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        write!(f, "{} = {}", Quoted(&self.name), self.value)
     }
-    Ok(())
 }
 
 impl Display for OptionValue {
@@ -101,16 +116,13 @@ impl Display for OptionValue {
         match self {
             OptionValue::Literal(literal) => literal.fmt(f),
             OptionValue::Map(entries) => {
-                f.write_str("{")?;
-                for (i, (key, value)) in entries.iter().enumerate() {
-                    write!(f, "{}{key}: {value}", if i > 0 { ", " } else { "" })?;
-                }
-                f.write_str("}")
+                write!(f, "{{{}}}", list(entries.iter().map(|(key, value)| format!("{key}: {value}"))))
             }
         }
     }
 }
 
+#[derive(Clone, Copy)]
 struct StringLiteral<'a>(&'a str);
 
 impl Display for StringLiteral<'_> {
@@ -129,8 +141,8 @@ impl Display for DescribeStatement {
             DescribeStatement::Cluster => f.write_str("DESCRIBE CLUSTER"),
             DescribeStatement::Schema => f.write_str("DESCRIBE SCHEMA"),
             DescribeStatement::Keyspace { name, only } => {
-                write!(f, "DESCRIBE {}KEYSPACE", if *only { "ONLY " } else { "" })?;
-                name.iter().try_for_each(|name| write!(f, " {}", Quoted(name)))
+                let only = if *only { "ONLY " } else { "" };
+                write!(f, "DESCRIBE {only}KEYSPACE{}", optional(" ", name.as_deref().map(Quoted)))
             }
             DescribeStatement::Unsupported(kind) => write!(f, "DESCRIBE {kind}"),
             // Always quote the name, because `cluster` and similar names are keywords of `DESCRIBE`.
@@ -159,46 +171,34 @@ impl Display for RoleStatement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             RoleStatement::Create { if_not_exists, name, options } => {
-                write!(f, "CREATE ROLE {}{}", not_exists(*if_not_exists), Quoted(name))?;
-                write_with(f, options)
+                write!(f, "CREATE ROLE {}{}{}", not_exists(*if_not_exists), Quoted(name), with(options))
             }
             RoleStatement::Alter { name, options } => {
-                write!(f, "ALTER ROLE {}", Quoted(name))?;
-                write_with(f, options)
+                write!(f, "ALTER ROLE {}{}", Quoted(name), with(options))
             }
             RoleStatement::Drop { if_exists, name } => {
                 write!(f, "DROP ROLE {}{}", exists(*if_exists), Quoted(name))
             }
-            RoleStatement::Grant { is_grant: gives, permissions, on, role } => {
-                let (keyword, to) = if *gives { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
-                write!(f, "{keyword} {} ON {on} {to} {}", names(permissions), Quoted(role))
+            RoleStatement::Grant { is_grant, permissions, on, role } => {
+                let (keyword, to) = if *is_grant { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
+                write!(f, "{keyword} {} ON {on} {to} {}", permission_names(permissions), Quoted(role))
             }
             RoleStatement::List { of } => {
-                f.write_str("LIST ROLES")?;
-                write_of(f, of)
+                write!(f, "LIST ROLES{}", optional(" OF ", of.as_deref().map(Quoted)))
             }
             RoleStatement::ListPermissions { permissions, on, of } => {
-                write!(f, "LIST {} PERMISSIONS", names(permissions))?;
-                if let Some(on) = on {
-                    write!(f, " ON {on}")?;
-                }
-                write_of(f, of)
+                let on = optional(" ON ", on.as_ref());
+                let of = optional(" OF ", of.as_deref().map(Quoted));
+                write!(f, "LIST {} PERMISSIONS{on}{of}", permission_names(permissions))
             }
         }
     }
 }
 
-fn names(permissions: &[Permission]) -> String {
+fn permission_names(permissions: &[Permission]) -> String {
     match permissions == Permission::ALL {
         true => "ALL".to_owned(),
-        false => permissions.iter().map(|permission| permission.name()).collect::<Vec<_>>().join(", "),
-    }
-}
-
-fn write_of(f: &mut Formatter<'_>, of: &Option<String>) -> Result {
-    match of {
-        Some(role) => write!(f, " OF {}", Quoted(role)),
-        None => Ok(()),
+        false => list(permissions.iter().map(|permission| permission.name())).to_string(),
     }
 }
 
@@ -208,51 +208,31 @@ fn write_select(select: &SelectStatement, keyword: &str, f: &mut Formatter<'_>) 
     if select.distinct {
         f.write_str("DISTINCT ")?;
     }
-    if select.items.is_empty() {
-        f.write_str("*")?;
-    }
-    for (i, item) in select.items.iter().enumerate() {
-        match i {
-            0 => write_first_item(f, &item.to_string())?,
-            _ => write!(f, ", {item}")?,
+    match select.items.split_first() {
+        Some((first, others)) => {
+            write!(f, "{}{}", first_item(first.to_string()), clause(", ", ", ", others))?
         }
+        None => f.write_str("*")?,
     }
-    write!(f, " FROM {}", select.table)?;
-    write_where(f, &select.relations)?;
-    if !select.group_by.is_empty() {
-        f.write_str(" GROUP BY ")?;
-        write_list(f, &select.group_by)?;
-    }
-    for (i, item) in select.order.iter().enumerate() {
-        write!(f, "{} {}", if i > 0 { "," } else { " ORDER BY" }, Quoted(&item.column))?;
-        if let Some(vector) = &item.ann_of {
-            write!(f, " ANN OF {vector}")?;
-        }
-        f.write_str(if item.direction == SortOrder::Descending { " DESC" } else { " ASC" })?;
-    }
-    if let Some(limit) = &select.per_partition_limit {
-        write!(f, " PER PARTITION LIMIT {limit}")?;
-    }
-    if let Some(limit) = &select.limit {
-        write!(f, " LIMIT {limit}")?;
-    }
+    write!(f, " FROM {}{}", select.table, where_clause(&select.relations))?;
+    clause(" GROUP BY ", ", ", &select.group_by).fmt(f)?;
+    clause(" ORDER BY ", ", ", &select.order).fmt(f)?;
+    optional(" PER PARTITION LIMIT ", select.per_partition_limit.as_ref()).fmt(f)?;
+    optional(" LIMIT ", select.limit.as_ref()).fmt(f)?;
     if select.allow_filtering {
         f.write_str(" ALLOW FILTERING")?;
     }
     select.using.fmt(f)
 }
 
-/// Writes the first item of a `SELECT`, quoting a leading name that would be read as a keyword there.
-fn write_first_item(f: &mut Formatter<'_>, item: &str) -> Result {
+/// Quotes a leading name in the first item of a `SELECT`, if it would be read as a keyword there.
+fn first_item(item: String) -> String {
     match item.split_at(item.find([' ', '(', '[', '.']).unwrap_or(item.len())) {
-        (name @ ("json" | "distinct" | "as"), rest) => write!(f, "\"{name}\"{rest}"),
-        _ => f.write_str(item),
+        (name @ ("json" | "distinct" | "as"), rest) => format!("\"{name}\"{rest}"),
+        _ => item,
     }
 }
 
-fn write_where(f: &mut Formatter<'_>, relations: &[Relation]) -> Result {
-    for (i, relation) in relations.iter().enumerate() {
-        write!(f, " {} {relation}", if i > 0 { "AND" } else { "WHERE" })?;
-    }
-    Ok(())
+fn where_clause(relations: &[Relation]) -> impl Display {
+    clause(" WHERE ", " AND ", relations)
 }

@@ -1,10 +1,8 @@
 //! Syntax tree of expressions: the values in statements and the items of `SELECT`.
 
 use crate::syntax::literal::Literal;
-use crate::syntax::name::Quoted;
 use crate::syntax::type_name::TypeName;
 use dunlin_types::schema::ColumnType;
-use std::fmt;
 
 /// Placeholder for a value that is sent separately from the statement: `?` or `:name`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +41,7 @@ impl Operator {
     }
 }
 
-/// Expression as written. The [`fmt::Display`] output of a parsed term parses back to the same term.
+/// Expression as written. The [`std::fmt::Display`] output of a parsed term parses back to the same term.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Term {
     /// A constant.
@@ -126,77 +124,4 @@ pub struct Selector {
     pub term: Term,
     /// Name after `AS`.
     pub alias: Option<String>,
-}
-
-impl fmt::Display for BindMarker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.name {
-            Some(name) => write!(f, ":{}", Quoted(name)),
-            None => f.write_str("?"),
-        }
-    }
-}
-
-impl fmt::Display for Term {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Term::Literal(literal) => literal.fmt(f),
-            Term::Marker(marker) => marker.fmt(f),
-            Term::Column(name) => Quoted(name).fmt(f),
-            Term::Call { name, arguments } => {
-                // The only function whose name is a keyword.
-                if name == "token" { f.write_str(name) } else { Quoted(name).fmt(f) }?;
-                write_list(f, "(", arguments, ")")
-            }
-            Term::CountRows => f.write_str("COUNT(*)"),
-            Term::Cast(term, ty) => write!(f, "CAST({term} AS {ty})"),
-            Term::Hint(ty, term) => write!(f, "({ty}) {term}"),
-            // Without the space, the sign would become part of a number, or start a comment.
-            Term::Negation(term) => write!(f, "- {term}"),
-            Term::Arithmetic(left, operator, right) => write!(f, "{left} {} {right}", operator.symbol()),
-            Term::Tuple(terms) => match &terms[..] {
-                // Without the quotes, this would be a type hint.
-                [Term::Column(name)] if ColumnType::from_name(name).is_some() => write!(f, "(\"{name}\")"),
-                _ => write_list(f, "(", terms, ")"),
-            },
-            Term::List(terms) => write_list(f, "[", terms, "]"),
-            Term::Set(terms) => write_list(f, "{", terms, "}"),
-            Term::Map(entries) => {
-                write_list(f, "{", entries.iter().map(|(key, value)| format!("{key}: {value}")), "}")
-            }
-            Term::Fields(fields) => write_list(
-                f,
-                "{",
-                fields.iter().map(|(name, value)| format!("{}: {value}", Quoted(name))),
-                "}",
-            ),
-            Term::Element(term, key) => write!(f, "{term}[{key}]"),
-            Term::Slice(term, first, last) => {
-                let [first, last] =
-                    [first, last].map(|bound| bound.as_deref().map(Term::to_string).unwrap_or_default());
-                write!(f, "{term}[{first}..{last}]")
-            }
-            Term::Field(term, name) => write!(f, "{term}.{}", Quoted(name)),
-        }
-    }
-}
-
-fn write_list(
-    f: &mut fmt::Formatter<'_>,
-    open: &str,
-    items: impl IntoIterator<Item: fmt::Display>,
-    close: &str,
-) -> fmt::Result {
-    f.write_str(open)?;
-    for (at, item) in items.into_iter().enumerate() {
-        write!(f, "{}{item}", if at == 0 { "" } else { ", " })?;
-    }
-    f.write_str(close)
-}
-
-impl fmt::Display for Selector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.term.fmt(f)?;
-        self.alias.iter().try_for_each(|alias| write!(f, " AS {}", Quoted(alias)))
-    }
 }

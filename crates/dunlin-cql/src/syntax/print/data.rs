@@ -1,82 +1,81 @@
-//! Formats `SELECT`, `INSERT`, `UPDATE` and `DELETE`.
+//! Formats `SELECT`, `INSERT`, `UPDATE` and `DELETE`, and their expressions.
 
-use super::{StringLiteral, write_list, write_names, write_select, write_where};
+use super::{StringLiteral, clause, list, names, optional, where_clause, write_select};
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
-    Bindable, ColumnPart, ColumnUpdate, ElementPredicate, IfClause, IfCondition, IfPredicate, Predicate,
-    Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
+    Bindable, ColumnPart, ColumnUpdate, ElementPredicate, IfClause, IfCondition, IfPredicate, OrderItem,
+    Predicate, Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
 };
-use std::fmt::{Display, Formatter, Result};
+use crate::syntax::term::{BindMarker, Selector, Term};
+use dunlin_types::schema::{ColumnType, SortOrder};
+use std::fmt::{Display, Formatter, Result, from_fn};
 use std::time::Duration;
 use uuid::Uuid;
 
 impl Display for WriteStatement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let WriteStatement { table, action, condition, using } = self;
-        let condition: &dyn Display = match condition {
-            Some(clause) => clause,
-            None => &"",
-        };
+        let condition = optional("", condition.as_ref());
         match action {
             WriteAction::Insert { columns, values } => {
-                write!(f, "INSERT INTO {table} (")?;
-                write_names(f, columns)?;
-                f.write_str(") VALUES (")?;
-                write_list(f, values)?;
-                write!(f, "){condition}{using}")
+                write!(
+                    f,
+                    "INSERT INTO {table} ({}) VALUES ({}){condition}{using}",
+                    names(columns),
+                    list(values)
+                )
             }
             WriteAction::InsertJson { document, default_unset } => {
                 let default = if *default_unset { " DEFAULT UNSET" } else { "" };
                 write!(f, "INSERT INTO {table} JSON {document}{default}{condition}{using}")
             }
             WriteAction::Update { assignments, relations } => {
-                write!(f, "UPDATE {table}{using} SET ")?;
-                for (i, (column, update)) in assignments.iter().enumerate() {
-                    let column = Quoted(column);
-                    write!(f, "{}{column}", if i > 0 { ", " } else { "" })?;
-                    match update {
-                        ColumnUpdate::Set(value) => write!(f, " = {value}"),
-                        ColumnUpdate::Add(value) => write!(f, " += {value}"),
-                        ColumnUpdate::Subtract(value) => write!(f, " -= {value}"),
-                        ColumnUpdate::Prepend(value) => write!(f, " = {value} + {column}"),
-                        ColumnUpdate::SetPart(part, value) => write!(f, "{part} = {value}"),
-                    }?;
-                }
-                write_where(f, relations)?;
-                condition.fmt(f)
+                let assignments = list(assignments.iter().map(|(column, update)| assignment(column, update)));
+                write!(f, "UPDATE {table}{using} SET {assignments}{}{condition}", where_clause(relations))
             }
             WriteAction::Delete { columns, relations } => {
-                f.write_str("DELETE ")?;
-                for (i, (column, part)) in columns.iter().enumerate() {
-                    write!(f, "{}{}", if i > 0 { ", " } else { "" }, Quoted(column))?;
-                    part.iter().try_for_each(|part| part.fmt(f))?;
-                }
-                write!(f, "{}FROM {table}{using}", if columns.is_empty() { "" } else { " " })?;
-                write_where(f, relations)?;
-                condition.fmt(f)
+                let columns =
+                    clause(" ", ", ", columns.iter().map(|(column, part)| with_part(column, part.as_ref())));
+                write!(f, "DELETE{columns} FROM {table}{using}{}{condition}", where_clause(relations))
             }
         }
     }
 }
 
+fn assignment(column: &str, update: &ColumnUpdate) -> impl Display {
+    let column = Quoted(column);
+    from_fn(move |f| match update {
+        ColumnUpdate::Set(value) => write!(f, "{column} = {value}"),
+        ColumnUpdate::Add(value) => write!(f, "{column} += {value}"),
+        ColumnUpdate::Subtract(value) => write!(f, "{column} -= {value}"),
+        ColumnUpdate::Prepend(value) => write!(f, "{column} = {value} + {column}"),
+        ColumnUpdate::SetPart(part, value) => write!(f, "{column}{part} = {value}"),
+    })
+}
+
+fn with_part(column: &str, part: Option<&ColumnPart>) -> impl Display {
+    from_fn(move |f| write!(f, "{}{}", Quoted(column), optional("", part)))
+}
+
 impl Display for IfClause {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let conditions = match self {
-            IfClause::NotExists => return f.write_str(" IF NOT EXISTS"),
-            IfClause::Exists => return f.write_str(" IF EXISTS"),
-            IfClause::Columns(conditions) => conditions,
-        };
-        for (i, IfCondition { column, part, predicate }) in conditions.iter().enumerate() {
-            write!(f, " {} {}", if i > 0 { "AND" } else { "IF" }, Quoted(column))?;
-            part.iter().try_for_each(|part| part.fmt(f))?;
-            match predicate {
-                IfPredicate::Value(predicate) => write!(f, " {predicate}"),
-                IfPredicate::NotEqual(value) => write!(f, " != {value}"),
-                IfPredicate::Contains(value) => write!(f, " CONTAINS {value}"),
-                IfPredicate::ContainsKey(key) => write!(f, " CONTAINS KEY {key}"),
-            }?;
+        match self {
+            IfClause::NotExists => f.write_str(" IF NOT EXISTS"),
+            IfClause::Exists => f.write_str(" IF EXISTS"),
+            IfClause::Columns(conditions) => clause(" IF ", " AND ", conditions).fmt(f),
         }
-        Ok(())
+    }
+}
+
+impl Display for IfCondition {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let column = with_part(&self.column, self.part.as_ref());
+        match &self.predicate {
+            IfPredicate::Value(predicate) => write!(f, "{column} {predicate}"),
+            IfPredicate::NotEqual(value) => write!(f, "{column} != {value}"),
+            IfPredicate::Contains(value) => write!(f, "{column} CONTAINS {value}"),
+            IfPredicate::ContainsKey(key) => write!(f, "{column} CONTAINS KEY {key}"),
+        }
     }
 }
 
@@ -95,15 +94,18 @@ impl Display for SelectStatement {
     }
 }
 
+impl Display for OrderItem {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let direction = if self.direction == SortOrder::Descending { "DESC" } else { "ASC" };
+        write!(f, "{}{} {direction}", Quoted(&self.column), optional(" ANN OF ", self.ann_of.as_ref()))
+    }
+}
+
 impl Display for Relation {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Relation::Column(column, predicate) => write!(f, "{} {predicate}", Quoted(column)),
-            Relation::Columns(columns, predicate) => {
-                f.write_str("(")?;
-                write_names(f, columns)?;
-                write!(f, ") {predicate}")
-            }
+            Relation::Columns(columns, predicate) => write!(f, "({}) {predicate}", names(columns)),
             Relation::Elements(column, predicate) => {
                 let column = Quoted(column);
                 match predicate {
@@ -113,9 +115,7 @@ impl Display for Relation {
                 }
             }
             Relation::Token(columns, comparison, value) => {
-                f.write_str("TOKEN(")?;
-                write_names(f, columns)?;
-                write!(f, ") {} {value}", comparison.symbol())
+                write!(f, "TOKEN({}) {} {value}", names(columns), comparison.symbol())
             }
         }
     }
@@ -126,11 +126,7 @@ impl Display for Predicate {
         match self {
             Predicate::Compare(comparison, value) => write!(f, "{} {value}", comparison.symbol()),
             Predicate::In(Bindable::Marker(marker)) => write!(f, "IN {marker}"),
-            Predicate::In(Bindable::Given(values)) => {
-                f.write_str("IN (")?;
-                write_list(f, values)?;
-                f.write_str(")")
-            }
+            Predicate::In(Bindable::Given(values)) => write!(f, "IN ({})", list(values)),
         }
     }
 }
@@ -216,5 +212,60 @@ impl Display for Timeout {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let micros = self.0.as_micros();
         if micros.is_multiple_of(1000) { write!(f, "{}ms", micros / 1000) } else { write!(f, "{micros}us") }
+    }
+}
+
+impl Display for BindMarker {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match &self.name {
+            Some(name) => write!(f, ":{}", Quoted(name)),
+            None => f.write_str("?"),
+        }
+    }
+}
+
+impl Display for Term {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Term::Literal(literal) => literal.fmt(f),
+            Term::Marker(marker) => marker.fmt(f),
+            Term::Column(name) => Quoted(name).fmt(f),
+            Term::Call { name, arguments } => {
+                // The only function whose name is a keyword.
+                if name == "token" { f.write_str(name) } else { Quoted(name).fmt(f) }?;
+                write!(f, "({})", list(arguments))
+            }
+            Term::CountRows => f.write_str("COUNT(*)"),
+            Term::Cast(term, ty) => write!(f, "CAST({term} AS {ty})"),
+            Term::Hint(ty, term) => write!(f, "({ty}) {term}"),
+            // Without the space, the sign would become part of a number, or start a comment.
+            Term::Negation(term) => write!(f, "- {term}"),
+            Term::Arithmetic(left, operator, right) => write!(f, "{left} {} {right}", operator.symbol()),
+            Term::Tuple(terms) => match &terms[..] {
+                // Without the quotes, this would be a type hint.
+                [Term::Column(name)] if ColumnType::from_name(name).is_some() => write!(f, "(\"{name}\")"),
+                _ => write!(f, "({})", list(terms)),
+            },
+            Term::List(terms) => write!(f, "[{}]", list(terms)),
+            Term::Set(terms) => write!(f, "{{{}}}", list(terms)),
+            Term::Map(entries) => {
+                write!(f, "{{{}}}", list(entries.iter().map(|(key, value)| format!("{key}: {value}"))))
+            }
+            Term::Fields(fields) => {
+                let fields = fields.iter().map(|(name, value)| format!("{}: {value}", Quoted(name)));
+                write!(f, "{{{}}}", list(fields))
+            }
+            Term::Element(term, key) => write!(f, "{term}[{key}]"),
+            Term::Slice(term, first, last) => {
+                write!(f, "{term}[{}..{}]", optional("", first.as_ref()), optional("", last.as_ref()))
+            }
+            Term::Field(term, name) => write!(f, "{term}.{}", Quoted(name)),
+        }
+    }
+}
+
+impl Display for Selector {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        write!(f, "{}{}", self.term, optional(" AS ", self.alias.as_deref().map(Quoted)))
     }
 }

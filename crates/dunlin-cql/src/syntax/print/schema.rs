@@ -1,6 +1,6 @@
 //! Formats the statements that change keyspaces, tables, indexes and user types.
 
-use super::{StringLiteral, exists, not_exists, write_list, write_names, write_with};
+use super::{StringLiteral, clause, exists, list, names, not_exists, optional, with};
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
     ColumnDeclaration, CreateIndex, CreateTable, CreateType, FieldDeclaration, IndexColumnDeclaration,
@@ -13,20 +13,17 @@ impl Display for SchemaStatement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             SchemaStatement::CreateKeyspace { if_not_exists, name, options } => {
-                write!(f, "CREATE KEYSPACE {}{}", not_exists(*if_not_exists), Quoted(name))?;
-                write_with(f, options)
+                write!(f, "CREATE KEYSPACE {}{}{}", not_exists(*if_not_exists), Quoted(name), with(options))
             }
             SchemaStatement::AlterKeyspace { if_exists, name, options } => {
-                write!(f, "ALTER KEYSPACE {}{}", exists(*if_exists), Quoted(name))?;
-                write_with(f, options)
+                write!(f, "ALTER KEYSPACE {}{}{}", exists(*if_exists), Quoted(name), with(options))
             }
             SchemaStatement::DropKeyspace { if_exists, name } => {
                 write!(f, "DROP KEYSPACE {}{}", exists(*if_exists), Quoted(name))
             }
             SchemaStatement::CreateTable(create) => create.fmt(f),
             SchemaStatement::AlterTable { if_exists, table, alteration } => {
-                write!(f, "ALTER TABLE {}{table}", exists(*if_exists))?;
-                write_alteration(f, alteration)
+                write!(f, "ALTER TABLE {}{table}{alteration}", exists(*if_exists))
             }
             SchemaStatement::DropTable { if_exists, table } => {
                 write!(f, "DROP TABLE {}{table}", exists(*if_exists))
@@ -36,9 +33,8 @@ impl Display for SchemaStatement {
                 write!(f, "DROP INDEX {}{name}", exists(*if_exists))
             }
             SchemaStatement::CreateType(CreateType { if_not_exists, name, fields }) => {
-                write!(f, "CREATE TYPE {}{} (", not_exists(*if_not_exists), TypeName::User(name.clone()))?;
-                write_list(f, fields)?;
-                f.write_str(")")
+                let name = TypeName::User(name.clone());
+                write!(f, "CREATE TYPE {}{name} ({})", not_exists(*if_not_exists), list(fields))
             }
             SchemaStatement::AlterType { if_exists, name, alteration } => {
                 write!(f, "ALTER TYPE {}{}", exists(*if_exists), TypeName::User(name.clone()))?;
@@ -60,17 +56,16 @@ impl Display for SchemaStatement {
 
 impl Display for CreateTable {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let columns = self.columns.iter().map(ColumnDeclaration::to_string);
-        let items: Vec<_> = columns.chain(self.primary_keys.iter().map(PrimaryKey::to_string)).collect();
-        write!(f, "CREATE TABLE {}{} ({})", not_exists(self.if_not_exists), self.table, items.join(", "))?;
-        write_with(f, &self.options)?;
+        let keys = clause(if self.columns.is_empty() { "" } else { ", " }, ", ", &self.primary_keys);
+        write!(f, "CREATE TABLE {}{} ", not_exists(self.if_not_exists), self.table)?;
+        write!(f, "({}{keys}){}", list(&self.columns), with(&self.options))?;
         if self.clustering_order.is_empty() {
             return Ok(());
         }
         let order =
             self.clustering_order.iter().map(|(name, order)| format!("{} {}", Quoted(name), order.name()));
         let keyword = if self.options.is_empty() { "WITH" } else { "AND" };
-        write!(f, " {keyword} CLUSTERING ORDER BY ({})", order.collect::<Vec<_>>().join(", "))
+        write!(f, " {keyword} CLUSTERING ORDER BY ({})", list(order))
     }
 }
 
@@ -79,11 +74,8 @@ impl Display for CreateIndex {
         let custom = if self.is_custom { "CUSTOM " } else { "" };
         write!(f, "CREATE {custom}INDEX {}", not_exists(self.if_not_exists))?;
         self.name.iter().try_for_each(|name| write!(f, "{} ", Quoted(name)))?;
-        write!(f, "ON {} (", self.table)?;
-        write_list(f, &self.columns)?;
-        f.write_str(")")?;
-        self.class.iter().try_for_each(|class| write!(f, " USING {}", StringLiteral(class)))?;
-        write_with(f, &self.options)
+        let class = optional(" USING ", self.class.as_deref().map(StringLiteral));
+        write!(f, "ON {} ({}){class}{}", self.table, list(&self.columns), with(&self.options))
     }
 }
 
@@ -111,33 +103,27 @@ impl Display for FieldDeclaration {
 impl Display for PrimaryKey {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let (open, close) = if self.partition.len() > 1 { ("(", ")") } else { ("", "") };
-        write!(f, "PRIMARY KEY ({open}")?;
-        write_names(f, &self.partition)?;
-        f.write_str(close)?;
-        self.clustering.iter().try_for_each(|name| write!(f, ", {}", Quoted(name)))?;
-        f.write_str(")")
+        let clustering = clause(", ", ", ", self.clustering.iter().map(|name| Quoted(name)));
+        write!(f, "PRIMARY KEY ({open}{}{close}{clustering})", names(&self.partition))
     }
 }
 
-fn write_alteration(f: &mut Formatter<'_>, alteration: &TableAlteration) -> Result {
-    match alteration {
-        TableAlteration::Options(options) => write_with(f, options),
-        TableAlteration::Add { if_not_exists, columns } => {
-            write!(f, " ADD {}(", not_exists(*if_not_exists))?;
-            write_list(f, columns)?;
-            f.write_str(")")
+impl Display for TableAlteration {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            TableAlteration::Options(options) => with(options).fmt(f),
+            TableAlteration::Add { if_not_exists, columns } => {
+                write!(f, " ADD {}({})", not_exists(*if_not_exists), list(columns))
+            }
+            TableAlteration::Drop { if_exists, columns } => {
+                write!(f, " DROP {}({})", exists(*if_exists), names(columns))
+            }
+            TableAlteration::Rename { if_exists, columns } => write_renames(f, *if_exists, columns),
         }
-        TableAlteration::Drop { if_exists, columns } => {
-            write!(f, " DROP {}(", exists(*if_exists))?;
-            write_names(f, columns)?;
-            f.write_str(")")
-        }
-        TableAlteration::Rename { if_exists, columns } => write_renames(f, *if_exists, columns),
     }
 }
 
 fn write_renames(f: &mut Formatter<'_>, if_exists: bool, pairs: &[(String, String)]) -> Result {
-    let pairs: Vec<_> =
-        pairs.iter().map(|(from, to)| format!("{} TO {}", Quoted(from), Quoted(to))).collect();
-    write!(f, " RENAME {}{}", exists(if_exists), pairs.join(" AND "))
+    let pairs = pairs.iter().map(|(from, to)| format!("{} TO {}", Quoted(from), Quoted(to)));
+    write!(f, " RENAME {}{}", exists(if_exists), clause("", " AND ", pairs))
 }
