@@ -72,22 +72,16 @@ enum BatchPhase {
     Start,
     /// The statement started with `HELP`, so batch keywords have no effect.
     Help,
-    /// Not in a batch.
+    /// Within a statement, which may be one of a batch.
     Plain,
-    /// Not in a batch, directly after `BEGIN`.
+    /// Directly after `BEGIN`.
     Begin,
-    /// Not in a batch, after `BEGIN` followed by `UNLOGGED`, `LOGGED` or `COUNTER`.
+    /// After `BEGIN` followed by `UNLOGGED`, `LOGGED` or `COUNTER`.
     BeginKind,
     /// In a batch, at the start of one of its statements.
     Inner,
-    /// In a batch, within one of its statements.
-    Batch,
-    /// In a batch, directly after `BEGIN`.
-    BatchBegin,
-    /// In a batch, after `BEGIN` followed by `UNLOGGED`, `LOGGED` or `COUNTER`.
-    BatchBeginKind,
     /// In a batch, directly after `APPLY`.
-    BatchApply,
+    Apply,
     /// In a batch that ends at the next `;`.
     Applied,
 }
@@ -223,6 +217,7 @@ impl Splitter {
 
     /// Returns how many leading bytes can be skipped without stepping the state machine.
     fn skip(&mut self, bytes: &[u8]) -> usize {
+        let is_outside_batch = self.depth == 0 && self.phase == BatchPhase::Plain;
         let stop = match self.mode {
             LexState::Text => memchr(b'\'', bytes),
             LexState::QuotedName => memchr(b'"', bytes),
@@ -230,7 +225,7 @@ impl Splitter {
             LexState::LineComment => memchr(b'\n', bytes),
             LexState::BlockComment => memchr(b'*', bytes),
             // Outside a batch the only relevant keyword is `BEGIN`, so stop at a B.
-            LexState::Normal if self.phase == BatchPhase::Plain && matches!(self.keyword.length, 0 | 9) => {
+            LexState::Normal if is_outside_batch && matches!(self.keyword.length, 0 | 9) => {
                 let stop = bytes
                     .iter()
                     .position(|b| matches!(b, b'\'' | b'"' | b'$' | b'-' | b'/' | b';' | b'b' | b'B'))
@@ -351,6 +346,7 @@ impl Splitter {
     /// Processes a `;` and returns whether it ends the statement.
     fn on_semicolon(&mut self) -> bool {
         if self.phase == BatchPhase::Applied {
+            debug_assert!(self.depth > 0, "`APPLY` has an effect only in a batch");
             self.depth -= 1;
         }
         if self.depth == 0 {
@@ -374,15 +370,9 @@ impl Splitter {
             self.begin = self.keyword_at;
         }
         self.phase = match self.phase {
-            BatchPhase::Help => BatchPhase::Help,
-            BatchPhase::Applied => BatchPhase::Applied,
+            BatchPhase::Help | BatchPhase::Applied => self.phase,
             BatchPhase::Start if token.is(b"help") => BatchPhase::Help,
-            BatchPhase::Begin
-            | BatchPhase::BeginKind
-            | BatchPhase::BatchBegin
-            | BatchPhase::BatchBeginKind
-                if token.is(b"batch") =>
-            {
+            BatchPhase::Begin | BatchPhase::BeginKind if token.is(b"batch") => {
                 if self.depth == 0 {
                     self.batch = self.begin;
                 }
@@ -390,15 +380,11 @@ impl Splitter {
                 BatchPhase::Inner
             }
             BatchPhase::Begin if token.is_batch_type() => BatchPhase::BeginKind,
-            BatchPhase::Start | BatchPhase::Plain | BatchPhase::Begin | BatchPhase::BeginKind => {
-                if token.is(b"begin") { BatchPhase::Begin } else { BatchPhase::Plain }
-            }
-            BatchPhase::BatchBegin if token.is_batch_type() => BatchPhase::BatchBeginKind,
             BatchPhase::Inner if token.is(b"apply") => BatchPhase::Applied,
-            BatchPhase::BatchApply if token.is(b"batch") => BatchPhase::Applied,
-            _ if token.is(b"begin") => BatchPhase::BatchBegin,
-            _ if token.is(b"apply") => BatchPhase::BatchApply,
-            _ => BatchPhase::Batch,
+            BatchPhase::Apply if token.is(b"batch") => BatchPhase::Applied,
+            _ if token.is(b"begin") => BatchPhase::Begin,
+            _ if self.depth > 0 && token.is(b"apply") => BatchPhase::Apply,
+            _ => BatchPhase::Plain,
         };
     }
 }
