@@ -171,7 +171,7 @@ pub fn value_literal(value_type: &ColumnType, bytes: &[u8]) -> Option<Literal> {
         ColumnType::Double => f64::from_be_bytes(bytes.try_into().ok()?).into(),
         ColumnType::Float => f32::from_be_bytes(bytes.try_into().ok()?).into(),
         ColumnType::Varint => Literal::number(number::varint_text(bytes)?),
-        ColumnType::Decimal => Literal::number(number::decimal_text(bytes)?),
+        ColumnType::Decimal => Literal::number(decimal::Decimal::from_bytes(bytes)?.to_string()),
         ColumnType::Boolean => Literal::Boolean(match bytes {
             [0] => false,
             [1] => true,

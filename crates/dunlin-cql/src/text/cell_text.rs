@@ -6,6 +6,7 @@
 
 use crate::syntax::lexer::{LexToken, Lexer, TokenKind, shorten};
 use crate::value::build::{build, check_size};
+use crate::value::nested::entry_width;
 use crate::value::{TypeError, element_type, value_bytes, value_literal_from_text};
 use bytes::Bytes;
 use dunlin_types::limits::COLLECTION_ELEMENTS_MAX;
@@ -56,7 +57,7 @@ impl<'a> CellParser<'a> {
 
     /// Parses one or more elements and the closing bracket. A map's keys and values alternate.
     fn elements(&mut self, ty: &ColumnType, close: char) -> Result<Vec<Option<Bytes>>, TypeError> {
-        let per_entry = if matches!(ty, ColumnType::Map(_)) { 2 } else { 1 };
+        let per_entry = entry_width(ty);
         let mut elements = Vec::new();
         let mut size = 0;
         loop {

@@ -11,21 +11,24 @@ use num_bigint::BigInt;
 
 /// Encodes a numeric literal as a value of the given type.
 pub(super) fn from_literal(value_type: &ColumnType, literal: &Literal) -> Result<Bytes, TypeError> {
+    if let Some((name, width)) = fixed_width_integer(value_type) {
+        let bits = 8 * width - 1;
+        let out_of_range = |text: &str| {
+            TypeError(format!("{} is out of range for {name} (-2^{bits} to 2^{bits} - 1)", shorten(text)))
+        };
+        return match literal {
+            Literal::Integer(n) if (-(1_i128 << bits)..1_i128 << bits).contains(n) => {
+                Ok(Bytes::copy_from_slice(&n.to_be_bytes()[size_of::<i128>() - width..]))
+            }
+            Literal::Integer(n) => Err(out_of_range(&n.to_string())),
+            // An integer arrives as text only if it exceeds 128 bits, so no fixed-width type can hold it.
+            Literal::Number(text) if is_integer(text) => Err(out_of_range(text)),
+            _ => Err(mismatch(value_type, literal)),
+        };
+    }
     match (value_type, literal) {
-        (ColumnType::Bigint | ColumnType::Counter, Literal::Integer(n)) => {
-            fixed::<i64>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
-        }
-        (ColumnType::Int, Literal::Integer(n)) => {
-            fixed::<i32>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
-        }
-        (ColumnType::Smallint, Literal::Integer(n)) => {
-            fixed::<i16>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
-        }
-        (ColumnType::Tinyint, Literal::Integer(n)) => {
-            fixed::<i8>(value_type, *n).map(|n| copied(&n.to_be_bytes()))
-        }
-        (ColumnType::Double, Literal::Integer(n)) => Ok(copied(&(*n as f64).to_be_bytes())),
-        (ColumnType::Float, Literal::Integer(n)) => Ok(copied(&(*n as f32).to_be_bytes())),
+        (ColumnType::Double, Literal::Integer(n)) => Ok(double_bytes(*n as f64)),
+        (ColumnType::Float, Literal::Integer(n)) => Ok(float_bytes(*n as f32)),
         (ColumnType::Varint, Literal::Integer(n)) => Ok(BigInt::from(*n).to_signed_bytes_be().into()),
         (ColumnType::Decimal, Literal::Integer(n)) => {
             Ok(Decimal { digits: BigInt::from(*n), scale: 0 }.to_bytes())
@@ -42,16 +45,9 @@ pub(super) fn from_literal(value_type: &ColumnType, literal: &Literal) -> Result
             let decimal = parse_decimal(text)?.ok_or_else(|| mismatch(value_type, literal))?;
             Ok(decimal.to_bytes())
         }
-        // An integer arrives as text only if it exceeds 128 bits, so no fixed-width type can hold it.
-        (_, Literal::Number(text)) if is_integer(text) => match value_type {
-            ColumnType::Varint => Ok(parse_big_integer(text)?.to_signed_bytes_be().into()),
-            ColumnType::Bigint
-            | ColumnType::Counter
-            | ColumnType::Int
-            | ColumnType::Smallint
-            | ColumnType::Tinyint => Err(out_of_range(value_type, text)),
-            _ => Err(mismatch(value_type, literal)),
-        },
+        (ColumnType::Varint, Literal::Number(text)) if is_integer(text) => {
+            Ok(parse_big_integer(text)?.to_signed_bytes_be().into())
+        }
         _ => Err(mismatch(value_type, literal)),
     }
 }
@@ -68,23 +64,16 @@ pub(super) fn literal_from_text(value_type: &ColumnType, text: &str) -> Option<L
     is_number.then(|| Literal::number(text.to_owned()))
 }
 
-fn copied(bytes: &[u8]) -> Bytes {
-    Bytes::copy_from_slice(bytes)
-}
-
-fn fixed<T: TryFrom<i128>>(value_type: &ColumnType, n: i128) -> Result<T, TypeError> {
-    T::try_from(n).map_err(|_| out_of_range(value_type, &n.to_string()))
-}
-
-fn out_of_range(value_type: &ColumnType, text: &str) -> TypeError {
-    let (name, bits) = match value_type {
-        ColumnType::Bigint => ("a bigint", 63),
-        ColumnType::Counter => ("a counter", 63),
-        ColumnType::Int => ("an int", 31),
-        ColumnType::Smallint => ("a smallint", 15),
-        _ => ("a tinyint", 7),
-    };
-    TypeError(format!("{} is out of range for {name} (-2^{bits} to 2^{bits} - 1)", shorten(text)))
+/// Returns the name of a fixed-width integer type, with its article, and its width in bytes.
+fn fixed_width_integer(value_type: &ColumnType) -> Option<(&'static str, usize)> {
+    Some(match value_type {
+        ColumnType::Bigint => ("a bigint", 8),
+        ColumnType::Counter => ("a counter", 8),
+        ColumnType::Int => ("an int", 4),
+        ColumnType::Smallint => ("a smallint", 2),
+        ColumnType::Tinyint => ("a tinyint", 1),
+        _ => return None,
+    })
 }
 
 /// Rejects a finite literal that overflowed to infinity.
@@ -120,11 +109,6 @@ fn parse_big_integer(digits: &str) -> Result<BigInt, TypeError> {
 pub(super) fn varint_text(bytes: &[u8]) -> Option<String> {
     let is_valid = (1..=BYTES_MAX).contains(&bytes.len());
     is_valid.then(|| BigInt::from_signed_bytes_be(bytes).to_string())
-}
-
-/// Formats a stored `decimal`; `None` if the bytes are invalid.
-pub(super) fn decimal_text(bytes: &[u8]) -> Option<String> {
-    Decimal::from_bytes(bytes).map(|decimal| decimal.to_string())
 }
 
 /// Splits a decimal literal into its signed integer digits, fraction digits and exponent.
