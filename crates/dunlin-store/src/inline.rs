@@ -134,6 +134,10 @@ impl InlineDriver {
 }
 
 impl StoreDriver for InlineDriver {
+    fn is_inline(&self) -> bool {
+        true
+    }
+
     fn add_queue(&self) -> Arc<CommitQueue> {
         let committer = Arc::clone(&self.commit);
         self.core.add_queue(move || committer.notify_one())

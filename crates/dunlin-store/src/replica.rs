@@ -212,7 +212,7 @@ impl ReplicaStore for StoreHandle {
         durability: Durability,
     ) -> Result<Updated, StoreError> {
         let core = &*self.core;
-        simulate_miss(core)?;
+        simulate_miss(self)?;
         let admitted = self.queue.admit_write()?;
         // Invariant V9: the record is read, changed and written under one acquisition of the token's mutex.
         let mut locked = core.engine.lock(at.token);
@@ -237,7 +237,7 @@ impl ReplicaStore for StoreHandle {
         durability: Durability,
     ) -> Result<DurabilityFuture, StoreError> {
         let core = &*self.core;
-        simulate_miss(core)?;
+        simulate_miss(self)?;
         let admitted = self.queue.admit_write()?;
         let locked = core.engine.lock(token);
         let mut records = LockedRecords { core, locked, token, durability, position: LogPosition::default() };
@@ -294,8 +294,9 @@ impl ReplicaStore for StoreHandle {
 }
 
 /// Lets the simulator pretend that the record of an update is not in memory.
-fn simulate_miss(core: &StoreCore) -> Result<(), StoreError> {
-    if core.runtime.buggify("store_update_misses") { Err(StoreError::NotInMemory) } else { Ok(()) }
+fn simulate_miss(store: &StoreHandle) -> Result<(), StoreError> {
+    let misses = store.is_inline && store.core.runtime.buggify("store_update_misses");
+    if misses { Err(StoreError::NotInMemory) } else { Ok(()) }
 }
 
 struct LockedRecords<'a> {
