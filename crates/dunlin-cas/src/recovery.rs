@@ -24,7 +24,7 @@ const CONCURRENCY: usize = 32;
 
 /// Recovers abandoned proposals until the task is aborted.
 pub async fn run(proposer: Arc<Proposer>, readiness: Arc<Readiness>) {
-    let core = proposer.core();
+    let core = &*proposer.core;
     core.views.wait_until(|view| view.schema.has_paxos_tables()).await;
     futures::join!(index_tables(core), async {
         loop {
@@ -76,14 +76,14 @@ async fn index_table(core: &ReplicationCore, table: TableId) -> Result<(), Store
 }
 
 async fn run_round(proposer: &Arc<Proposer>) {
-    let core = proposer.core();
+    let core = &*proposer.core;
     let due = core.unfinished.begin_round(|table| core.views.peek().is_paxos_table(*table));
     futures::stream::iter(due).for_each_concurrent(CONCURRENCY, |at| recover(proposer, at)).await;
 }
 
 /// Reads a register and, if it still holds changes, has the partition's proposer finish them.
 async fn recover(proposer: &Arc<Proposer>, at: RegisterAddress) {
-    let core = proposer.core();
+    let core = &*proposer.core;
     core.runtime.yield_now().await;
     let view = core.views.load();
     let Some(table @ &TableView { base: Some(base), .. }) = view.table(at.table) else { return };

@@ -4,7 +4,7 @@ use crate::request::{PAGE_BYTES, PAGE_ROWS_MAX, WAIT_MAX};
 use crate::subscriptions::{Subscriber, WatchSubscriptions};
 use dunlin_replication::core::{ReplicationCore, decode_response};
 use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::checks::store_rejection;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::Fence;
@@ -22,19 +22,12 @@ const NOTIFY_PAUSES_MS: [u64; 4] = [20, 200, 1000, 0];
 
 /// Reads the local replica's changes for polls, and notifies those that wait. Each worker has one.
 pub struct WatchReplica {
-    core: Arc<ReplicationCore>,
+    pub(crate) core: Arc<ReplicationCore>,
+    /// Shared by all workers.
     pub(crate) subscriptions: Arc<WatchSubscriptions>,
 }
 
 impl WatchReplica {
-    pub(crate) fn new(core: Arc<ReplicationCore>) -> WatchReplica {
-        WatchReplica { core, subscriptions: Arc::default() }
-    }
-
-    pub(crate) fn for_worker(&self, core: Arc<ReplicationCore>) -> WatchReplica {
-        WatchReplica { core, subscriptions: self.subscriptions.clone() }
-    }
-
     /// Executes a call within `timeout`. `is_ready` tells whether this node has synchronised its layouts since it started.
     ///
     /// # Errors
@@ -161,7 +154,7 @@ async fn notify(replica: &Weak<WatchReplica>, (to, poll): Subscriber) -> Option<
             let view = core.views.load();
             let request =
                 ReplicaRequest::Watch(Box::new(WatchMessage { to, action: WatchAction::Notify(poll) }));
-            let body = Envelope { from: core.me(), fence: view.fence, request }.encode();
+            let body = view.encode(request);
             let address = view.peers.get(&to)?.address;
             (core.transport.call(address, Lane::Request, body, NOTIFY_TIMEOUT), core.runtime.clone())
         };

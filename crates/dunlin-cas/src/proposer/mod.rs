@@ -27,7 +27,7 @@ use std::sync::atomic::AtomicU64;
 /// Executes the conditional statements and serial reads of one worker, and those that other nodes forward to it.
 #[repr(align(128))]
 pub struct Proposer {
-    core: Arc<ReplicationCore>,
+    pub(crate) core: Arc<ReplicationCore>,
     coordinator: Coordinator,
     evaluator: Arc<dyn CasEvaluator>,
     /// Shared by all workers, so that they do not preempt each other.
@@ -62,11 +62,6 @@ impl Proposer {
             latency: Default::default(),
             stats: PaxosStats::default(),
         })
-    }
-
-    /// Returns the core of this proposer's worker.
-    pub(crate) fn core(&self) -> &ReplicationCore {
-        &self.core
     }
 }
 

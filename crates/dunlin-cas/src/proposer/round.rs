@@ -11,7 +11,7 @@ use dunlin_replication::core::{ReplicationCore, count};
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
-use dunlin_replication::message::{MergeReason, MergeRequest, ReplicaRejection};
+use dunlin_replication::message::{MergeRequest, ReplicaRejection};
 use dunlin_replication::paxos_table::check_may_vote;
 use dunlin_replication::quorum::calls::ReplicaError;
 use dunlin_replication::quorum::errors::{not_applied, outcome_of};
@@ -24,7 +24,7 @@ use dunlin_replication::replica::checks::store_rejection;
 use dunlin_replication::write::stragglers::BackgroundCalls;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{
-    ClusterError, Durability, ErrorCode, HostId, KeyAddress, Micros, MonoTime, RecordBytes, ReplicaOutcome,
+    ClusterError, ErrorCode, HostId, KeyAddress, Micros, MonoTime, RecordBytes, ReplicaOutcome,
 };
 use futures::FutureExt;
 use smallvec::SmallVec;
@@ -259,7 +259,8 @@ impl<'a> PaxosRound<'a> {
         let non_voters = target.replicas.alive & !self.voters.members;
         if non_voters != 0 {
             let mut writes = Fanout::new(&self.proposer.core, target, self.fanout.deadline);
-            writes.send(non_voters, &commit.as_write(), self.proposer.core.runtime.mono());
+            let write = MergeRequest::repair(commit.at.clone(), rows.clone());
+            writes.send(non_voters, &write, self.proposer.core.runtime.mono());
             worker.finish(&mut writes, commit.clone().into_hint_on_failure());
         }
         for index in indexes(self.fanout.responses.tally().failed() & !(1 << self.own)) {
@@ -279,18 +280,6 @@ struct CommittedRows {
 }
 
 impl CommittedRows {
-    fn as_write(&self) -> MergeRequest {
-        let at = self.at.clone();
-        let record = self.rows.clone();
-        MergeRequest {
-            at,
-            record,
-            durability: Durability::Synced,
-            reason: MergeReason::Repair,
-            idempotent: None,
-        }
-    }
-
     fn into_hint_on_failure(self) -> impl FnMut(&BackgroundCalls, usize, ReplicaOutcome) {
         move |worker, index, outcome| {
             if outcome != ReplicaOutcome::Ok {

@@ -187,7 +187,7 @@ async fn ensure_paxos_table(
         tokio::select! {
             biased;
             _ = core.views.wait_until(is_done) => Ok(()),
-            result = core.views.create_paxos_table(base) => result,
+            result = core.views.peer_sync().create_paxos_table(base) => result,
         }
     };
     let error = match boxed(timeout(&*core.runtime, core.remaining(deadline), created)).await {

@@ -163,7 +163,7 @@ impl Repairer {
         self.core.local.store.sync().await?;
         // Invariant R1: tombstones are purged on the basis of this repair, so a later rollback of either side to before it
         // must be detectable.
-        if !self.core.views.exchange_progress(params.host).await {
+        if !self.core.views.peer_sync().exchange_progress(params.host).await {
             return Err(RepairError::Unreachable(
                 "the peer did not report its commit log position".to_owned(),
             ));

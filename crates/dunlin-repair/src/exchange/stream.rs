@@ -9,7 +9,7 @@ use super::repairer::{ExchangeParams, Repairer};
 use super::respond::{entry_bytes, merge_all};
 use crate::merkle::tree::RecordHasher;
 use dunlin_replication::message::repair::RepairPurpose;
-use dunlin_replication::message::{ReplicaRequest, ScanReplicaRequest};
+use dunlin_replication::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
 use dunlin_replication::replica::store::{RecordPage, all_decodable};
 use dunlin_types::{Position, TokenRange};
 use futures::future::join;
@@ -71,7 +71,8 @@ impl Repairer {
         let [limit, bytes] = [records, bytes].map(|max| u32::try_from(max).unwrap_or(u32::MAX));
         let request = ScanReplicaRequest { table: params.table, range, after: after.clone(), limit, bytes };
         let requested_at = runtime.mono();
-        let Some(page) = self.peer(params.host).call(ReplicaRequest::Scan(request)).await?.into_page() else {
+        let response = self.peer(params.host).call(ReplicaRequest::Scan(request)).await?;
+        let ReplicaResponse::Page(page) = response else {
             return Err(RepairError::Protocol("wrong response type for Scan"));
         };
         // After a long delay the records may have been deleted and their tombstones purged.

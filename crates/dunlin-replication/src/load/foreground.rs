@@ -46,12 +46,7 @@ impl ForegroundLoad {
     /// Creates the handle of another worker of the same node.
     pub(crate) fn for_worker(&self) -> ForegroundLoad {
         self.node.other_workers.fetch_add(1, Ordering::Relaxed);
-        ForegroundLoad {
-            node: Arc::clone(&self.node),
-            skipped: AtomicU32::new(0),
-            reported: AtomicU64::new(0),
-            sampler: RequestSampler::default(),
-        }
+        ForegroundLoad { node: Arc::clone(&self.node), ..ForegroundLoad::default() }
     }
 
     /// Returns the number of requests that all workers of this node are coordinating.

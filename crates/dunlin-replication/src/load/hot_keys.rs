@@ -193,16 +193,10 @@ impl SampleWindows {
     fn rotate(&mut self, now: MonoTime) -> bool {
         let age = now.since(self.current.started);
         if age >= WINDOW {
-            let ended = std::mem::replace(
-                &mut self.current,
-                SampleWindow { started: now, ..SampleWindow::default() },
-            );
+            let empty = || SampleWindow { started: now, ..SampleWindow::default() };
+            let ended = std::mem::replace(&mut self.current, empty());
             // After a long idle period the ended window is too old to report.
-            self.previous = if age < 2 * WINDOW {
-                ended
-            } else {
-                SampleWindow { started: now, ..SampleWindow::default() }
-            };
+            self.previous = if age < 2 * WINDOW { ended } else { empty() };
         }
         age >= WINDOW
     }

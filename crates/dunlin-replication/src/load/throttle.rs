@@ -66,19 +66,16 @@ struct ThrottleWindow {
 
 impl Default for BackgroundThrottle {
     fn default() -> BackgroundThrottle {
-        let tail = Quantile::new(0.99);
-        let baseline = None;
-        let window = ThrottleWindow::default();
         BackgroundThrottle {
             rate: RATE_INITIAL,
             // Pauses end up to one timer tick late, which must not lower the rate.
             bucket: TokenBucket::new(PAUSE_MIN),
             paused_until: None,
             last_request: None,
-            tail,
-            baseline,
+            tail: Quantile::new(0.99),
+            baseline: None,
             baseline_confirmed: MonoTime::default(),
-            window,
+            window: ThrottleWindow::default(),
         }
     }
 }

@@ -134,6 +134,20 @@ pub struct MergeRequest {
     pub idempotent: Option<IdempotentWrite>,
 }
 
+impl MergeRequest {
+    /// Returns the request that merges a record which other replicas already store.
+    pub fn repair(at: KeyAddress, record: RecordBytes) -> MergeRequest {
+        // Invariant D1: a crash must not undo a value that a read has already returned.
+        MergeRequest {
+            at,
+            record,
+            durability: Durability::Synced,
+            reason: MergeReason::Repair,
+            idempotent: None,
+        }
+    }
+}
+
 /// Client-chosen id of one write, identical in all its retries.
 pub type RequestId = [u8; 16];
 
@@ -330,11 +344,6 @@ impl Envelope {
 }
 
 impl ReplicaResponse {
-    /// Returns the page of a response to `Scan`; `None` for any other response.
-    pub fn into_page(self) -> Option<RecordPage> {
-        if let ReplicaResponse::Page(page) = self { Some(page) } else { None }
-    }
-
     /// Encodes the response for the transport.
     pub fn encode(&self) -> Bytes {
         /// Cached encoding of the response to almost every write.

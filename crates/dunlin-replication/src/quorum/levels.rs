@@ -55,19 +55,15 @@ impl CandidateReplicas<'_> {
     pub fn needs(&self, level: Consistency) -> QuorumRequirements {
         let mut needs = QuorumRequirements::new();
         for &(members, replication) in self.layouts {
+            let of_all = |required: usize| QuorumRequirement { members, required: required as u32 };
             match level {
-                Consistency::Any | Consistency::One => needs.push(QuorumRequirement { members, required: 1 }),
-                Consistency::Two => needs.push(QuorumRequirement { members, required: 2 }),
-                Consistency::Three => needs.push(QuorumRequirement { members, required: 3 }),
+                Consistency::Any | Consistency::One => needs.push(of_all(1)),
+                Consistency::Two => needs.push(of_all(2)),
+                Consistency::Three => needs.push(of_all(3)),
                 Consistency::Quorum | Consistency::Serial => {
-                    needs.push(QuorumRequirement {
-                        members,
-                        required: majority(factor_sum(replication)) as u32,
-                    });
+                    needs.push(of_all(majority(factor_sum(replication))))
                 }
-                Consistency::All => {
-                    needs.push(QuorumRequirement { members, required: factor_sum(replication) as u32 })
-                }
+                Consistency::All => needs.push(of_all(factor_sum(replication))),
                 Consistency::LocalOne => {
                     needs.push(QuorumRequirement { members: members & self.within(self.local), required: 1 });
                 }

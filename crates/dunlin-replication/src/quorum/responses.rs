@@ -128,9 +128,8 @@ impl RequestTarget {
     ///
     /// Fails with [`FailureCause::Unavailable`] otherwise.
     pub fn check_reachable(&self, core: &ReplicationCore) -> Result<(), Box<Failure>> {
-        let available = self.replicas.alive | self.fallbacks.mask();
         // Level ANY needs no live replica: a hint on this node is enough.
-        if self.level == Consistency::Any || self.tally().possible_with(available) {
+        if self.level == Consistency::Any || self.tally().possible_with(self.reachable()) {
             return Ok(());
         }
         count(&core.stats.unavailable);

@@ -24,8 +24,8 @@ pub struct RequestTarget {
     pub replicas: ReplicaSet,
     /// Requirements of the level, each of which must be met.
     pub needs: QuorumRequirements,
-    /// Fallback replicas for a sloppy-quorum write; empty otherwise.
-    pub(crate) fallbacks: FallbackReplicas,
+    /// Fallback replicas of a sloppy-quorum write, each with the index of the down replica that it substitutes for.
+    pub(crate) fallbacks: Vec<(usize, HostId)>,
 }
 
 impl RequestTarget {
@@ -38,7 +38,7 @@ impl RequestTarget {
             needs.len() >= replicas.layouts.len(),
             "invariant L1: a write counts in every active layout"
         );
-        let fallbacks = FallbackReplicas::choose(&view, &table, &replicas, token);
+        let fallbacks = choose_fallbacks(&view, &table, &replicas, token);
         RequestTarget { view, table, token, level, replicas, needs, fallbacks }
     }
 
@@ -53,7 +53,7 @@ impl RequestTarget {
             is_strong(level) || needs.iter().all(|need| need.members & !replicas.read_mask() == 0),
             "invariant L1: a single replica that is read has finished streaming"
         );
-        RequestTarget { view, table, token, level, replicas, needs, fallbacks: FallbackReplicas::default() }
+        RequestTarget { view, table, token, level, replicas, needs, fallbacks: Vec::new() }
     }
 
     /// Like [`RequestTarget::of_read`], for the read that precedes a write. With sloppy quorums the write
@@ -113,6 +113,11 @@ impl RequestTarget {
         QuorumTally::new(&self.needs)
     }
 
+    /// Returns the replicas that are up or have a fallback replica.
+    pub(crate) fn reachable(&self) -> Mask {
+        self.fallbacks.iter().fold(self.replicas.alive, |mask, (index, _)| mask | 1 << index)
+    }
+
     /// Returns whether the replicas with the selected indexes meet the consistency level.
     pub fn is_met_by_indexes(&self, is_selected: impl Fn(&usize) -> bool) -> bool {
         let indexes = (0..self.replicas.hosts.len()).filter(is_selected);
@@ -159,41 +164,29 @@ impl RequestTarget {
     }
 }
 
-/// Fallback replicas of one write, each with the index of the replica it substitutes for. Empty without
-/// sloppy quorums.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct FallbackReplicas(Vec<(usize, HostId)>);
-
-impl FallbackReplicas {
-    /// Chooses a live fallback for each down replica, as long as candidates remain.
-    fn choose(view: &View, table: &TableView, replicas: &ReplicaSet, token: Token) -> FallbackReplicas {
-        let mut chosen = FallbackReplicas::default();
-        let Some(layout) = view.newest_layout().filter(|_| table.keyspace.def.sloppy_quorum) else {
-            return chosen;
-        };
-        let mut down: SmallVec<[usize; 2]> = indexes(replicas.all() & !replicas.alive).collect();
-        let center = |host: &HostId| view.peers.get(host).map(|peer| peer.data_center.as_str());
-        let mut walk =
-            layout.walk(token).filter(|host| view.is_alive(*host) && replicas.index_of(*host).is_none());
-        while !down.is_empty()
-            && let Some(host) = walk.next()
-        {
-            let same_center = |index: &usize| center(&replicas.hosts[*index]) == center(&host);
-            // Each node substitutes for at most one replica, so it counts only once towards the quorum.
-            if let Some(place) = down.iter().position(same_center) {
-                chosen.0.push((down.remove(place), host));
-            }
+/// Chooses a live fallback for each down replica, as long as candidates remain.
+fn choose_fallbacks(
+    view: &View,
+    table: &TableView,
+    replicas: &ReplicaSet,
+    token: Token,
+) -> Vec<(usize, HostId)> {
+    let mut chosen = Vec::new();
+    let Some(layout) = view.newest_layout().filter(|_| table.keyspace.def.sloppy_quorum) else {
+        return chosen;
+    };
+    let mut down: SmallVec<[usize; 2]> = indexes(replicas.all() & !replicas.alive).collect();
+    let center = |host: &HostId| view.peers.get(host).map(|peer| peer.data_center.as_str());
+    let mut walk =
+        layout.walk(token).filter(|host| view.is_alive(*host) && replicas.index_of(*host).is_none());
+    while !down.is_empty()
+        && let Some(host) = walk.next()
+    {
+        let same_center = |index: &usize| center(&replicas.hosts[*index]) == center(&host);
+        // Each node substitutes for at most one replica, so it counts only once towards the quorum.
+        if let Some(place) = down.iter().position(same_center) {
+            chosen.push((down.remove(place), host));
         }
-        chosen
     }
-
-    /// Returns the down replicas for which a fallback replica was chosen, as a bit set of replica indexes.
-    pub(crate) fn mask(&self) -> Mask {
-        self.0.iter().fold(0, |mask, (index, _)| mask | 1 << index)
-    }
-
-    /// Returns each down replica that has a fallback, by its index, with that fallback.
-    pub(crate) fn all(&self) -> &[(usize, HostId)] {
-        &self.0
-    }
+    chosen
 }

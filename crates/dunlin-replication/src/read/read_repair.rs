@@ -3,7 +3,7 @@
 
 use crate::coordinator::Coordinator;
 use crate::core::count;
-use crate::message::{MergeReason, MergeRequest};
+use crate::message::MergeRequest;
 use crate::quorum::failure::{Failure, FailureCause, RetryReasons, corrupt};
 use crate::quorum::fanout::{Event, Fanout};
 use crate::quorum::levels::{Mask, is_strong};
@@ -12,9 +12,7 @@ use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::{QuorumProgress, ReadReply, ReadTracker};
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{BundleWriter, RangeTombstones, RawBundle};
-use dunlin_types::{
-    Durability, HostId, Key, Micros, MonoTime, Record, RecordBytes, ReplicaOutcome, TableDef,
-};
+use dunlin_types::{HostId, Key, Micros, MonoTime, Record, RecordBytes, ReplicaOutcome, TableDef};
 
 /// Read repair of one key, or of rows of one partition.
 pub struct ReadRepair<'a> {
@@ -148,14 +146,7 @@ impl<'a> ReadRepair<'a> {
     }
 
     fn send(&self, fanout: &mut Fanout<'_, MergeRequest>, replicas: Mask, record: RecordBytes) {
-        let request = MergeRequest {
-            at: self.target.address(self.key.clone()),
-            record,
-            // Invariant D1: a crash must not undo a value that a read has already returned.
-            durability: Durability::Synced,
-            reason: MergeReason::Repair,
-            idempotent: None,
-        };
+        let request = MergeRequest::repair(self.target.address(self.key.clone()), record);
         fanout.send(replicas, &request, self.coordinator.core.runtime.mono());
     }
 }

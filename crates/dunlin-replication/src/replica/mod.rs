@@ -122,7 +122,7 @@ impl Replica {
     /// Returns whether each table of a request is known either to exist or to be dropped.
     #[inline]
     pub fn knows_tables(&self, request: &ReplicaRequest) -> bool {
-        self.unknown.are_resolved(&self.core, tables_of(request))
+        tables_of(request).all(|table| self.unknown.is_resolved(&self.core, table))
     }
 
     /// Exchanges schemas with the sender of a request, unless this node [knows its tables](Replica::knows_tables).
@@ -181,11 +181,13 @@ impl Replica {
         request: ReplicaRequest,
         timeout: Duration,
     ) -> Result<ReplicaResponse, ReplicaRejection> {
+        let sender = (from, fence);
+        let local = &self.core.local;
         match request {
             ReplicaRequest::Coordinate(ref write) => {
                 self.check_serving()?;
                 let deadline = self.forwarded_deadline(timeout);
-                match self.coordinator.coordinate_forwarded(write, (from, fence), deadline).await {
+                match self.coordinator.coordinate_forwarded(write, sender, deadline).await {
                     Ok(context) => Ok(ReplicaResponse::Coordinated(Ok(context))),
                     Err(CoordinateError::Failed(error)) => Ok(ReplicaResponse::Coordinated(Err(error))),
                     Err(CoordinateError::Rejected(rejection)) => Err(rejection),
@@ -193,43 +195,6 @@ impl Replica {
             }
             ReplicaRequest::TraceSession(id) => Ok(ReplicaResponse::TraceSession(self.core.traces.get(id))),
             ReplicaRequest::Ping => self.check_serving().map(|()| ReplicaResponse::Pong),
-            ReplicaRequest::Scan(_) | ReplicaRequest::ScanStep(_) | ReplicaRequest::IndexStep(_) => {
-                self.handle_scan((from, fence), request, timeout).await
-            }
-            ReplicaRequest::LookupRequestId(request) => {
-                let found = self.coordinator.lookup_request_id(&request, timeout).await;
-                found.map(ReplicaResponse::Lookup).map_err(|error| store_rejection(&self.core, error))
-            }
-            ReplicaRequest::Hints(request) => {
-                boxed(self.coordinator.hints.receive(&self.core, from, fence, request))
-                    .await
-                    .map(ReplicaResponse::Hints)
-            }
-            ReplicaRequest::BatchLog(request) => {
-                self.coordinator.hints.batches.receive(&self.core, request).await
-            }
-            ReplicaRequest::Snapshot(request) => {
-                Ok(ReplicaResponse::Snapshot(self.core.local.snapshot(request).await))
-            }
-            // Nested traces are invalid; merges and reads are handled in `start`; the rest has other receivers.
-            ReplicaRequest::Traced(_)
-            | ReplicaRequest::Merge(_)
-            | ReplicaRequest::Read(_)
-            | ReplicaRequest::Paxos(_)
-            | ReplicaRequest::Propose(_)
-            | ReplicaRequest::Watch(_)
-            | ReplicaRequest::Repair(_) => Err(ReplicaRejection::Malformed),
-        }
-    }
-
-    async fn handle_scan(
-        &self,
-        sender: (HostId, Fence),
-        request: ReplicaRequest,
-        timeout: Duration,
-    ) -> Result<ReplicaResponse, ReplicaRejection> {
-        let local = &self.core.local;
-        match request {
             ReplicaRequest::Scan(request) => {
                 let ranges = (request.table, &[request.range][..]);
                 self.scan(sender, ranges, timeout, |_| local.scan(request)).await.map(ReplicaResponse::Page)
@@ -244,7 +209,30 @@ impl Replica {
                 let reply = self.scan(sender, ranges, timeout, |table| local.index_step(table, *step));
                 Ok(ReplicaResponse::IndexStep(Box::new(reply.await?)))
             }
-            _ => Err(ReplicaRejection::Malformed),
+            ReplicaRequest::LookupRequestId(request) => {
+                let found = self.coordinator.lookup_request_id(&request, timeout).await;
+                found.map(ReplicaResponse::Lookup).map_err(|error| store_rejection(&self.core, error))
+            }
+            ReplicaRequest::Hints(request) => {
+                boxed(self.coordinator.hints.receive(&self.core, from, fence, request))
+                    .await
+                    .map(ReplicaResponse::Hints)
+            }
+            ReplicaRequest::BatchLog(request) => {
+                self.coordinator.hints.batches.receive(&self.core, request).await
+            }
+            ReplicaRequest::Snapshot(request) => Ok(ReplicaResponse::Snapshot(local.snapshot(request).await)),
+            // Invalid steps and nested traces are malformed; merges and reads are handled in `start`; the rest has other
+            // receivers.
+            ReplicaRequest::ScanStep(_)
+            | ReplicaRequest::IndexStep(_)
+            | ReplicaRequest::Traced(_)
+            | ReplicaRequest::Merge(_)
+            | ReplicaRequest::Read(_)
+            | ReplicaRequest::Paxos(_)
+            | ReplicaRequest::Propose(_)
+            | ReplicaRequest::Watch(_)
+            | ReplicaRequest::Repair(_) => Err(ReplicaRejection::Malformed),
         }
     }
 

@@ -50,23 +50,14 @@ pub struct Views {
 struct Published {
     current: ArcSwap<View>,
     changed: Notify,
-    peer_sync: Option<Arc<dyn PeerSync>>,
+    peer_sync: Arc<dyn PeerSync>,
     /// Highest ring layout version that any peer has been seen to have.
     peer_version_max: AtomicU64,
 }
 
 impl Views {
-    /// Creates the holder with an initial cluster view, for a node that never synchronises with its peers.
-    pub fn new(view: View) -> Views {
-        Views::build(view, None)
-    }
-
     /// Creates the holder with an initial cluster view, and the callbacks for newer ring layouts and schemas.
     pub fn with_peer_sync(view: View, peer_sync: Arc<dyn PeerSync>) -> Views {
-        Views::build(view, Some(peer_sync))
-    }
-
-    fn build(view: View, peer_sync: Option<Arc<dyn PeerSync>>) -> Views {
         let node = Published {
             current: ArcSwap::from_pointee(view),
             changed: Notify::new(),
@@ -132,33 +123,12 @@ impl Views {
     /// Reports that a peer has a ring layout unknown to this node, so that the server fetches it.
     pub fn report(&self, peer: HostId, stamp: LayoutStamp) {
         self.node.peer_version_max.fetch_max(stamp.version, Ordering::AcqRel);
-        if let Some(peer_sync) = &self.node.peer_sync {
-            peer_sync.on_newer_layout(peer, stamp);
-        }
+        self.node.peer_sync.on_newer_layout(peer, stamp);
     }
 
-    /// Exchanges schemas with a peer. Returns `false` if the exchange fails or there are no callbacks.
-    pub async fn compare_schema(&self, peer: HostId) -> bool {
-        match &self.node.peer_sync {
-            Some(peer_sync) => peer_sync.compare_schema(peer).await,
-            None => false,
-        }
-    }
-
-    /// Exchanges commit log positions with a peer; see [`PeerSync::exchange_progress`].
-    pub async fn exchange_progress(&self, peer: HostId) -> bool {
-        match &self.node.peer_sync {
-            Some(peer_sync) => peer_sync.exchange_progress(peer).await,
-            None => true,
-        }
-    }
-
-    /// Calls [`PeerSync::create_paxos_table`].
-    pub async fn create_paxos_table(&self, base: TableId) -> Result<(), Box<ClusterError>> {
-        match &self.node.peer_sync {
-            Some(peer_sync) => peer_sync.create_paxos_table(base).await,
-            None => Ok(()),
-        }
+    /// Returns the callbacks for synchronising with a peer.
+    pub fn peer_sync(&self) -> &dyn PeerSync {
+        &*self.node.peer_sync
     }
 
     /// Returns whether a peer has been seen with a newer ring layout than the current cluster view's. Writes
@@ -180,5 +150,23 @@ impl Views {
             }
             changed.await;
         }
+    }
+}
+
+#[cfg(test)]
+impl Views {
+    /// Creates the holder of a node that never synchronises with its peers.
+    pub fn new(view: View) -> Views {
+        struct NoPeers;
+
+        impl PeerSync for NoPeers {
+            fn on_newer_layout(&self, _peer: HostId, _stamp: LayoutStamp) {}
+
+            fn compare_schema(&self, _peer: HostId) -> BoxFuture<'static, bool> {
+                Box::pin(std::future::ready(false))
+            }
+        }
+
+        Views::with_peer_sync(view, Arc::new(NoPeers))
     }
 }

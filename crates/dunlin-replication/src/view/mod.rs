@@ -81,7 +81,7 @@ pub struct TableView {
 
 /// Immutable snapshot of the cluster as seen by this node: ring layouts, schema, replica placement and
 /// liveness.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct View {
     /// Host id of this node.
     pub me: HostId,
@@ -204,20 +204,12 @@ impl View {
         let keyspaces: BTreeMap<String, Arc<KeyspaceView>> =
             self.keyspaces.iter().map(|(name, k)| (name.clone(), Arc::new(KeyspaceView::clone(k)))).collect();
         View {
-            me: self.me,
-            data_center: self.data_center.clone(),
-            layouts: self.layouts.clone(),
-            read: self.read,
-            fence: self.fence,
-            alive: self.alive.clone(),
-            not_serving: self.not_serving.clone(),
             peers: self.peers.values().map(peer).collect(),
-            revision: self.revision,
-            excused: self.excused.clone(),
             tables: table_views(&schema, &keyspaces, previous),
             schema,
             keyspaces,
             original: Some(Arc::clone(self)),
+            ..View::clone(self)
         }
     }
 
@@ -383,15 +375,9 @@ impl KeyspaceView {
                     Arc::ptr_eq(&p.layout, layout) || LayoutStamp::of(&p.layout) == LayoutStamp::of(layout)
                 })
             });
-            placed.push(match reused {
-                Some(reused) => {
-                    LayoutPlacement { layout: Arc::clone(layout), placement: Arc::clone(&reused.placement) }
-                }
-                None => LayoutPlacement {
-                    layout: Arc::clone(layout),
-                    placement: Arc::new(Placement::new(layout, layout.replication_of(def))),
-                },
-            });
+            let new = || Arc::new(Placement::new(layout, layout.replication_of(def)));
+            let placement = reused.map_or_else(new, |reused| Arc::clone(&reused.placement));
+            placed.push(LayoutPlacement { layout: Arc::clone(layout), placement });
         }
         let same = |old: &&Arc<KeyspaceView>| {
             let placements = |placed: &[LayoutPlacement]| -> Vec<_> {

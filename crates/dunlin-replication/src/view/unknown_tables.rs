@@ -38,7 +38,7 @@ impl UnknownTables {
             let _guard = self.exchanging.lock().await;
             // Re-check: the exchange that held the lock may have resolved these tables.
             unresolved.retain(|table| !self.is_resolved(core, *table));
-            if unresolved.is_empty() || !core.views.compare_schema(peer).await {
+            if unresolved.is_empty() || !core.views.peer_sync().compare_schema(peer).await {
                 return;
             }
             let view = core.views.peek();
@@ -51,16 +51,8 @@ impl UnknownTables {
         boxed(timeout(&*core.runtime, within.min(WAIT_MAX), exchange)).await;
     }
 
-    /// Returns whether each table is known either to exist or to be dropped.
-    pub(crate) fn are_resolved(
-        &self,
-        core: &ReplicationCore,
-        mut tables: impl Iterator<Item = TableId>,
-    ) -> bool {
-        tables.all(|table| self.is_resolved(core, table))
-    }
-
-    fn is_resolved(&self, core: &ReplicationCore, table: TableId) -> bool {
+    /// Returns whether a table is known either to exist or to be dropped.
+    pub(crate) fn is_resolved(&self, core: &ReplicationCore, table: TableId) -> bool {
         core.views.peek().table(table).is_some() || self.dropped.lock().contains(&table)
     }
 }
@@ -69,6 +61,6 @@ impl UnknownTables {
 /// or times out, either the replica then knows the table or this node knows that it was dropped.
 pub async fn sync_schema_with(core: &ReplicationCore, replica: HostId, within: Duration) {
     if replica != core.me() {
-        timeout(&*core.runtime, within.min(WAIT_MAX), core.views.compare_schema(replica)).await;
+        timeout(&*core.runtime, within.min(WAIT_MAX), core.views.peer_sync().compare_schema(replica)).await;
     }
 }

@@ -87,7 +87,7 @@ impl Coordinator {
         let target = self.target(core.views.load(), table, &key, Consistency::All)?;
         // Fallback replicas cannot help: their hints would be dropped, since restored values are usually
         // older than `gc_grace_seconds`.
-        if target.fallbacks.mask() != 0 {
+        if !target.fallbacks.is_empty() {
             return Err(Responses::new(&target)
                 .failure(FailureCause::Unavailable)
                 .into_write_error(WriteApplied::No));

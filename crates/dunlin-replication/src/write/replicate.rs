@@ -180,7 +180,7 @@ impl<'a> WriteFanout<'a> {
         for index in acked.iter().filter_map(|host| replicas.index_of(*host)) {
             fanout.responses.record(index, ReplicaOutcome::Ok);
         }
-        for &(index, fallback) in fallbacks.all() {
+        for &(index, fallback) in fallbacks {
             let host = replicas.hosts[index];
             if !acked.contains(&host)
                 && let Some(hint) = self.hint_source().to_hint()
@@ -272,11 +272,10 @@ impl<'a> WriteFanout<'a> {
 
     /// Returns the client's error, and stores hints unless replicas have declined the write.
     fn fail(&self, WriteRound { mut fanout, too_large, .. }: WriteRound<'_>) -> Box<ClusterError> {
-        let RequestTarget { replicas, fallbacks, table, level, .. } = &*self.target;
+        let RequestTarget { table, level, .. } = &*self.target;
         if too_large > 0 {
             // No hints: they would bypass the limit.
-            let is_declined =
-                !self.maybe_applied && too_large >= (replicas.alive | fallbacks.mask()).count_ones();
+            let is_declined = !self.maybe_applied && too_large >= self.target.reachable().count_ones();
             let applied = if is_declined { WriteApplied::No } else { WriteApplied::Maybe };
             return with_applied(row_too_large(&table.def, *level), applied);
         }

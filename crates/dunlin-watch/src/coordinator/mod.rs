@@ -11,6 +11,7 @@ mod poll;
 
 use crate::replica::WatchReplica;
 use crate::request::WatchResetReason;
+use crate::subscriptions::WatchSubscriptions;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
 use std::sync::Arc;
@@ -34,22 +35,22 @@ pub struct WatchCoordinator {
 impl WatchCoordinator {
     /// Creates the coordinator of a node's main worker.
     pub fn new(coordinator: Coordinator) -> WatchCoordinator {
-        WatchCoordinator::with_replica(WatchReplica::new(coordinator.core().clone()), coordinator)
+        WatchCoordinator::with_subscriptions(coordinator, Arc::default())
     }
 
     /// Creates the coordinator of another worker of the same node.
     pub fn for_worker(&self, coordinator: Coordinator) -> WatchCoordinator {
-        WatchCoordinator::with_replica(self.replica.for_worker(coordinator.core().clone()), coordinator)
+        WatchCoordinator::with_subscriptions(coordinator, self.replica.subscriptions.clone())
     }
 
-    fn with_replica(replica: WatchReplica, coordinator: Coordinator) -> WatchCoordinator {
-        WatchCoordinator {
-            core: coordinator.core().clone(),
-            coordinator,
-            rounds: Semaphore::new(ROUNDS_MAX),
-            replica: Arc::new(replica),
-            stats: WatchStats::default(),
-        }
+    fn with_subscriptions(
+        coordinator: Coordinator,
+        subscriptions: Arc<WatchSubscriptions>,
+    ) -> WatchCoordinator {
+        let core = coordinator.core().clone();
+        let replica = Arc::new(WatchReplica { core: core.clone(), subscriptions });
+        let rounds = Semaphore::new(ROUNDS_MAX);
+        WatchCoordinator { core, coordinator, rounds, replica, stats: WatchStats::default() }
     }
 }
 
