@@ -405,26 +405,6 @@ impl HintStore {
             }
         }
     }
-
-    /// Waits until every hint stored before the call has been delivered or dropped. Returns `false` if
-    /// `timeout` expires first.
-    pub async fn wait_delivered(&self, only: Option<HostId>, timeout: Duration) -> bool {
-        let added = |stats: HintStats| (stats.target, stats.added);
-        let goal: Vec<(HostId, u64)> =
-            self.stats().into_iter().map(added).filter(|(host, _)| only.is_none_or(|o| o == *host)).collect();
-        let deadline = self.runtime.mono().after(timeout);
-        loop {
-            let reached = {
-                let targets = self.targets.lock();
-                goal.iter().all(|(host, added)| targets.get(host).is_none_or(|t| t.removed() >= *added))
-            };
-            let left = deadline.since(self.runtime.mono());
-            if reached || left.is_zero() {
-                return reached;
-            }
-            self.runtime.sleep(self.config.tick.min(left)).await;
-        }
-    }
 }
 
 /// Idle time after which a sender no longer gets a share of the rate.

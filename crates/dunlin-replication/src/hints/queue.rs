@@ -114,12 +114,6 @@ impl HintQueue {
         self.segments.iter().map(|s| s.oldest).chain(self.writing).chain(self.pending.oldest()).min()
     }
 
-    /// Returns the number of stored hints that have since been delivered or dropped. Hints are removed in
-    /// arrival order.
-    pub(super) fn removed(&self) -> u64 {
-        self.added - self.count
-    }
-
     pub(super) fn has_segments(&self) -> bool {
         !self.segments.is_empty()
     }

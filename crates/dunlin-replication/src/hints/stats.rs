@@ -79,13 +79,3 @@ pub struct HintStats {
     /// rate.
     pub eta: Duration,
 }
-
-impl HintStats {
-    /// Checks the invariant that every hint ever stored is still present, delivered, moved or counted as
-    /// dropped. A hint whose write failed may still be found in its file and be counted twice.
-    pub fn is_accounted_for(&self) -> bool {
-        let dropped = self.dropped.total() - self.dropped.rejected();
-        let accounted = self.count + self.delivered + self.moved + dropped;
-        (self.added..=self.added + self.dropped.failed).contains(&accounted)
-    }
-}

@@ -1,7 +1,7 @@
 //! Hint delivery tests: batching, one hint per key, routing to the right owners, and handover when the
 //! storing node leaves.
 
-use crate::hints::start_delivery;
+use crate::hints::{is_accounted_for, start_delivery, wait_delivered};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
@@ -49,7 +49,7 @@ fn one_key_is_sent_once_and_many_keys_in_one_message() {
         let kept = cluster.nodes[0].hints.count();
         assert!((50..1900).contains(&kept), "{kept} of 2000");
         cluster.mark_down(0, &[]);
-        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(sent(&cluster), (1, 50));
         (0..50).for_each(|name| assert_eq!(cluster.stored_values(2, &key(&format!("k{name}"))), ["v19"]));
         let stats = &cluster.nodes[0].hints.stats()[0];
@@ -77,7 +77,7 @@ fn delivery_is_limited_to_the_rate_granted_by_the_target() {
         let stats = &cluster.nodes[0].hints.stats()[0];
         assert_eq!(stats.rate_bytes, Some(16 << 20));
         assert!(stats.count > 20, "{}", stats.count);
-        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(60)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(60)).await);
         let took = cluster.sim.now_ms() - started;
         assert!((3_900..6_000).contains(&took), "{took} ms");
     });
@@ -93,11 +93,11 @@ fn pausing_one_target_does_not_affect_the_others() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::One)).await.unwrap();
         hints.set_paused(Some(host(2)), true);
         cluster.mark_down(0, &[]);
-        assert!(hints.wait_delivered(Some(host(1)), Duration::from_secs(5)).await);
-        assert!(!hints.wait_delivered(Some(host(2)), Duration::from_secs(5)).await);
+        assert!(wait_delivered(&cluster.nodes[0], Some(host(1)), Duration::from_secs(5)).await);
+        assert!(!wait_delivered(&cluster.nodes[0], Some(host(2)), Duration::from_secs(5)).await);
         assert_eq!(hints.stats().iter().map(|s| s.paused).collect::<Vec<_>>(), [false, true]);
         hints.set_paused(None, false);
-        assert!(hints.wait_delivered(None, Duration::from_secs(5)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(5)).await);
         assert_eq!(cluster.stored_values(2, &key("k")), ["v"]);
     });
 }
@@ -122,11 +122,11 @@ fn hints_older_than_gc_grace_are_dropped_and_counted() {
         );
         start_delivery(&cluster, 0);
         cluster.mark_down(0, &[]);
-        assert!(hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert!(cluster.stored_values(1, &late).is_empty());
         let dropped = hints.stats()[0].dropped;
         assert_eq!((dropped.gc_grace, dropped.window, dropped.total()), (1, 1, 2));
-        assert!(hints.stats()[0].is_accounted_for());
+        assert!(is_accounted_for(&hints.stats()[0]));
     });
 }
 
@@ -142,7 +142,7 @@ fn age_of_a_hint_counts_from_the_start_of_its_write() {
         cluster.link(2, LinkState::Up);
         start_delivery(&cluster, 0);
         let hints = &cluster.nodes[0].hints;
-        assert!(hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!((hints.stats()[0].dropped.gc_grace, hints.stats()[0].delivered), (1, 0));
     });
 }
@@ -168,7 +168,7 @@ fn hint_omits_siblings_that_would_soon_expire_it() {
         cluster.pause(grace_ms / 2 + 1000).await;
         start_delivery(&cluster, 0);
         cluster.mark_down(0, &[]);
-        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(2, &key("k")), ["new", "newer", "old"]);
         let calls = cluster.net.calls.lock().unwrap();
         let hints = calls.iter().filter_map(|(_, envelope)| match &envelope.request {
@@ -195,7 +195,7 @@ fn hint_expires_with_its_oldest_sibling() {
         cluster.pause(grace_ms * 7 / 8).await;
         start_delivery(&cluster, 0);
         cluster.mark_down(0, &[]);
-        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.nodes[0].hints.stats()[0].dropped.gc_grace, 1);
     });
 }
@@ -217,7 +217,7 @@ fn hints_that_expire_during_delivery_are_dropped() {
         // At 16 MiB per second, the third hint is due after `gc_grace` has passed.
         cluster.pause(u64::from(cluster.siblings.gc_grace_s) * 1000 - 100).await;
         start_delivery(&cluster, 0);
-        assert!(hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         let stats = &hints.stats()[0];
         assert_eq!((stats.delivered, stats.dropped.gc_grace), (2, 2));
     });
@@ -253,7 +253,7 @@ fn a_hint_for_a_node_that_loses_the_key_goes_to_the_new_owners_too() {
         start_delivery(&cluster, 0);
         cluster.pause(5_000).await;
         (1..4).for_each(|node| cluster.link(node, LinkState::Up));
-        assert!(hints.wait_delivered(None, Duration::from_secs(60)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(60)).await);
         assert_eq!(
             (cluster.stored_values(loser, &key), cluster.stored_values(3, &key)),
             (vec!["v".into()], vec!["v".into()])
@@ -317,18 +317,18 @@ fn leaving_node_delivers_its_hints_or_moves_them_to_another_node() {
         cluster.put(0, cluster.write(&key, "v", Consistency::One)).await.unwrap();
         (0..4).for_each(|node| leaving(node, &[2]));
         start_delivery(&cluster, 0);
-        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(1, &key), ["v"]);
         let stats = cluster.nodes[0].hints.stats();
         let counts: Vec<_> = stats.iter().map(|s| (s.target, s.delivered, s.moved)).collect();
         assert_eq!(counts, [(host(1), 1, 0), (host(2), 0, 1)]);
-        assert!(stats.iter().all(|s| s.is_accounted_for()));
+        assert!(stats.iter().all(is_accounted_for));
         let holder = (1..4)
             .find(|node| cluster.nodes[*node].hints.count() == 1)
             .expect("another node stores the hint");
         start_delivery(&cluster, holder);
         (1..4).for_each(|node| leaving(node, &[]));
-        assert!(cluster.nodes[holder].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[holder], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(2, &key), ["v"]);
     });
 }

@@ -1,14 +1,14 @@
 //! Hint storage tests: hints are stored for replicas that missed a write, survive a restart, and are
 //! delivered once the replica is up.
 
-use dunlin_replication::hints::{HintConfig, HintStore, delivery};
+use dunlin_replication::hints::{HintConfig, HintStats, HintStore, delivery};
 use dunlin_replication::message::hints::Hint;
 use dunlin_storage::fs::{Fs as _, OpenMode};
-use dunlin_testcluster::{RequestTestCluster, host, key, text_table};
+use dunlin_testcluster::{RequestTestCluster, TestClusterNode, host, key, text_table};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::network::LinkState;
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{Consistency, Durability, KeyAddress};
+use dunlin_types::{Consistency, Durability, HostId, KeyAddress};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,33 @@ pub fn start_delivery(cluster: &RequestTestCluster, node: usize) {
     let node = &cluster.nodes[node];
     let run = delivery::run(Arc::clone(&node.core), Arc::clone(&node.hints));
     drop(node.core.runtime.spawn("hint-delivery", Box::pin(run)));
+}
+
+/// Waits until every hint that `node` has stored for one host, or for all, has been delivered or dropped. Returns
+/// `false` if `timeout` expires first.
+pub async fn wait_delivered(node: &TestClusterNode, only: Option<HostId>, timeout: Duration) -> bool {
+    let mut before = node.hints.stats();
+    before.retain(|stats| only.is_none_or(|host| host == stats.target));
+    let deadline = node.core.runtime.mono().after(timeout);
+    loop {
+        let is_behind = |now: &HintStats| {
+            before.iter().any(|then| then.target == now.target && now.added - now.count < then.added)
+        };
+        let is_done = !node.hints.stats().iter().any(is_behind);
+        let left = node.core.remaining(deadline);
+        if is_done || left.is_zero() {
+            return is_done;
+        }
+        node.core.runtime.sleep(node.hints.config.tick.min(left)).await;
+    }
+}
+
+/// Returns whether every hint ever stored is still present, delivered, moved or counted as dropped. A hint whose
+/// write failed may still be found in its file and be counted twice.
+pub fn is_accounted_for(stats: &HintStats) -> bool {
+    let dropped = stats.dropped.total() - stats.dropped.rejected();
+    let accounted = stats.count + stats.delivered + stats.moved + dropped;
+    (stats.added..=stats.added + stats.dropped.failed).contains(&accounted)
 }
 
 #[test]
@@ -29,10 +56,10 @@ fn a_down_replica_gets_what_it_missed() {
             cluster.put(0, cluster.write(&key(&format!("k{i}")), "v", Consistency::Quorum)).await.unwrap();
         }
         assert_eq!(cluster.nodes[0].hints.count(), 100);
-        assert!(!cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(1)).await);
+        assert!(!wait_delivered(&cluster.nodes[0], None, Duration::from_secs(1)).await);
         assert!(cluster.stored_values(2, &key("k0")).is_empty());
         cluster.mark_down(0, &[]);
-        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         (0..100).for_each(|i| assert_eq!(cluster.stored_values(2, &key(&format!("k{i}"))), ["v"]));
         let stats = cluster.nodes[0].hints.stats();
         assert_eq!(
@@ -81,9 +108,9 @@ fn hints_survive_a_restart_and_a_crash_after_sync() {
     let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
     let after = hints.stats();
     assert_eq!((after[0].count, after[0].oldest), (3, before[0].oldest));
-    assert!(after[0].is_accounted_for());
+    assert!(is_accounted_for(&after[0]));
     hints.truncate(None);
-    assert!(hints.stats()[0].is_accounted_for());
+    assert!(is_accounted_for(&hints.stats()[0]));
     assert_eq!(HintStore::open(fs, runtime, HintConfig::default()).unwrap().count(), 0);
 }
 
@@ -200,14 +227,14 @@ fn hints_for_a_former_owner_go_to_the_current_owners() {
         cluster.mark_down(0, &[]);
         let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
         cluster.nodes[0].hints.add(host(12), Hint { created: cluster.wall(), at, record: record.clone() });
-        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(1, &key("k")), ["v"]);
         assert_eq!(cluster.stored_values(2, &key("k")), ["v"]);
         // A hint for a dropped table is discarded.
         let gone = dunlin_testcluster::table(77, ConflictMode::Siblings);
         let at = KeyAddress { table: gone.id, token, key: key("k") };
         cluster.nodes[0].hints.add(host(1), Hint { created: cluster.wall(), at, record: record.clone() });
-        assert!(cluster.nodes[0].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.nodes[0].hints.stats()[0].dropped.table, 1);
     });
 }
@@ -225,7 +252,7 @@ fn a_deleted_segment_does_not_block_delivery() {
         hints.flush(Durability::Synced);
         fs.remove(&fs.files()[0].0).unwrap();
         cluster.mark_down(0, &[]);
-        assert!(hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(hints.stats()[0].dropped.corrupt, 1);
     });
 }

@@ -1,7 +1,7 @@
 //! Tests in which another worker changes the node's state between a request's check and its access to the
 //! store.
 
-use crate::hints::start_delivery;
+use crate::hints::{start_delivery, wait_delivered};
 use crate::scan::scan_all;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::hints::Hint;
@@ -125,7 +125,7 @@ fn a_hint_that_reached_only_a_former_owner_is_kept() {
     assert!(hints.add(host(9), Hint { created: cluster.wall(), at: join.address(), record: join.record() }));
     join.complete_at("local_merge");
     start_delivery(cluster, join.loser);
-    assert!(!cluster.sim.run(hints.wait_delivered(None, Duration::from_secs(30))));
+    assert!(!cluster.sim.run(wait_delivered(&cluster.nodes[join.loser], None, Duration::from_secs(30))));
     assert_eq!((cluster.stored_values(join.loser, &join.key), hints.count()), (vec!["v".to_owned()], 1));
 }
 

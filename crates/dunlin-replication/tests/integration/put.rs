@@ -1,5 +1,6 @@
 //! Write tests: choice of coordinator, required acknowledgements, no duplicate forwarding, and error details.
 
+use crate::hints::is_accounted_for;
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::hints::{HintConfig, HintStore};
@@ -401,7 +402,7 @@ fn level_any_reports_maybe_applied_if_the_hint_fsync_fails() {
     cluster.sim.run(async {
         let error = cluster.put(0, cluster.write(&key, "v", Consistency::Any)).await.unwrap_err();
         let stats = cluster.nodes[0].hints.stats();
-        assert!(stats.iter().all(|s| s.is_accounted_for() && s.dropped.failed == 1), "{stats:?}");
+        assert!(stats.iter().all(|s| is_accounted_for(s) && s.dropped.failed == 1), "{stats:?}");
         let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
         let found = HintStore::open(fs, runtime, HintConfig::default()).unwrap().count();
         assert!(

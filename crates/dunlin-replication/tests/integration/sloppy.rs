@@ -1,7 +1,7 @@
 //! Sloppy quorum tests: fallback replicas store durable hints for replicas that are down, and deliver them
 //! later.
 
-use crate::hints::start_delivery;
+use crate::hints::{start_delivery, wait_delivered};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_testcluster::{EditWrite, RequestTestCluster, host, text_table};
@@ -51,7 +51,7 @@ async fn hand_off(cluster: &RequestTestCluster) {
     take_down(cluster, &[]);
     for node in 0..cluster.nodes.len() {
         start_delivery(cluster, node);
-        assert!(cluster.nodes[node].hints.wait_delivered(None, Duration::from_secs(10)).await);
+        assert!(wait_delivered(&cluster.nodes[node], None, Duration::from_secs(10)).await);
     }
 }
 

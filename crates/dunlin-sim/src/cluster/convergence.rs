@@ -245,7 +245,10 @@ impl SimCluster {
 /// reason.
 fn account_for_hints(running: &RunningNode) -> Result<(), Violation> {
     for stats in running.node.hints.stats() {
-        if !stats.is_accounted_for() {
+        let dropped = stats.dropped.total() - stats.dropped.rejected();
+        let accounted = stats.count + stats.delivered + stats.moved + dropped;
+        // A hint whose write failed may still be found in its file and be counted twice.
+        if !(stats.added..=stats.added + stats.dropped.failed).contains(&accounted) {
             let name = &running.node.config.node.name;
             let message = format!("the hint counters of {name} do not add up: {stats:?}");
             return Err(Violation { rule: Rule::HintUnaccounted, message });
