@@ -3,18 +3,37 @@
 
 use crate::coordinator::Coordinator;
 use crate::message::trace::{TraceId, TraceSession};
-use crate::message::{ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
+use crate::message::{ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::replica::store::StoreError;
 use crate::view::View;
 use dunlin_transport::Lane;
+use dunlin_types::codec::DecodeError;
 use dunlin_types::partition::Slice;
 use dunlin_types::{HostId, KeyAddress, Record, ReplicaOutcome};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Reason why a replica's copy of a key could not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum InspectError {
+    /// This node's store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The replica rejected the read.
+    #[error(transparent)]
+    Rejected(ReplicaRejection),
+    /// The replica is down, or sent no valid response.
+    #[error("{}", .0.name())]
+    NoResponse(ReplicaOutcome),
+    /// The replica returned a corrupt record.
+    #[error(transparent)]
+    Undecodable(#[from] DecodeError),
+}
+
 impl Coordinator {
     /// Reads a key or a slice from each of `hosts` concurrently, skipping those marked down. Returns each
-    /// host's record or an error message, in the order of `hosts`. Cancel-safe.
+    /// host's record or error, in the order of `hosts`. Cancel-safe.
     pub async fn read_each_replica(
         &self,
         view: &View,
@@ -22,7 +41,7 @@ impl Coordinator {
         slice: Option<&Slice>,
         hosts: &[HostId],
         timeout: Duration,
-    ) -> Vec<Result<Option<Record>, String>> {
+    ) -> Vec<Result<Option<Record>, InspectError>> {
         let read_one = |host: &HostId| {
             let request =
                 ReadRequest { at: at.clone(), wanted: ReplicaReadKind::Record, slice: slice.cloned() };
@@ -54,23 +73,21 @@ impl Coordinator {
         host: HostId,
         request: ReadRequest,
         timeout: Duration,
-    ) -> Result<Option<Record>, String> {
+    ) -> Result<Option<Record>, InspectError> {
         let core = &self.core;
         let record = if host == core.me() {
-            let read = core.local.read(request.at.borrowed(), request.slice.as_ref());
-            read.await.map_err(|error| error.to_string())?
+            core.local.read(request.at.borrowed(), request.slice.as_ref()).await?
         } else {
             let peer = view.peers.get(&host).filter(|_| view.is_alive(host));
-            let peer = peer.ok_or(ReplicaOutcome::Down.name())?;
-            let request = ReplicaRequest::Read(request);
-            let body = view.encode(request);
+            let peer = peer.ok_or(InspectError::NoResponse(ReplicaOutcome::Down))?;
+            let body = view.encode(ReplicaRequest::Read(request));
             match core.call(peer, Lane::Request, body, timeout).await {
                 Ok(ReplicaResponse::Record(record)) => record,
-                Ok(ReplicaResponse::Rejected(rejection)) => return Err(rejection.to_string()),
-                Ok(_) => return Err(ReplicaOutcome::Failed.name().to_owned()),
-                Err(error) => return Err(error.outcome().name().to_owned()),
+                Ok(ReplicaResponse::Rejected(rejection)) => return Err(InspectError::Rejected(rejection)),
+                Ok(_) => return Err(InspectError::NoResponse(ReplicaOutcome::Failed)),
+                Err(error) => return Err(InspectError::NoResponse(error.outcome())),
             }
         };
-        record.map(|record| record.decode()).transpose().map_err(|error| error.to_string())
+        Ok(record.map(|record| record.decode()).transpose()?)
     }
 }

@@ -6,7 +6,7 @@
 pub mod get;
 mod index_merge;
 mod index_scan;
-mod inspect;
+pub mod inspect;
 pub mod read_repair;
 pub mod scan;
 mod scan_calls;

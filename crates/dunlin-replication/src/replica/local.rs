@@ -192,7 +192,7 @@ impl LocalReplica {
         })
     }
 
-    /// Takes this node's part of a cluster-wide snapshot.
+    /// Takes this node's part of a cluster-wide snapshot. An error is the message that is sent to the requesting node.
     pub(crate) async fn snapshot(&self, request: SnapshotRequest) -> Result<(), String> {
         self.store.snapshot(request).await.map_err(|error| match error {
             // Pass on the store's message without the variant's prefix.
