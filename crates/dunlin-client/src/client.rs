@@ -38,7 +38,7 @@ use std::sync::Arc;
 /// So are the writes of [`Client::put`], [`Client::delete`] and [`Client::batch`], because they carry a
 /// request id that nodes use for deduplication. A retry goes to the next node after the delay that the
 /// previous node requested, and never after the timeout. If any attempt leaves it unknown whether a write was
-/// applied, the returned error says so.
+/// applied, the returned error says so. Otherwise it is the last one that a node replied with, if any did.
 ///
 /// Conditional writes and counter increments get a request id also in [`Client::execute`]
 /// ([`crate::ExactlyOnceStatement`]), and are never applied twice. Their retries end after [`crate::RETRY_WINDOW`], and

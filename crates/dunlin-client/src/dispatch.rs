@@ -310,13 +310,17 @@ fn text(statement: String) -> Bytes {
     Bytes::from(statement + ";\n")
 }
 
-/// Returns the later error, unless only the earlier one says that a write may have been applied: a later
-/// rejection does not rule that out.
+/// Returns the more informative error of two attempts, or the later one if neither is.
+///
+/// The caller must learn that a write may have been applied, which a later rejection does not rule out. Otherwise a
+/// node's error says more about the cluster than the failure to reach another node.
 fn error_to_report(earlier: Option<ClientError>, later: ClientError) -> ClientError {
-    match earlier {
-        Some(earlier) if earlier.maybe_applied() && !later.maybe_applied() => earlier,
-        _ => later,
-    }
+    let rank = |error: &ClientError| match error {
+        _ if error.maybe_applied() => 2,
+        ClientError::Failed(_) => 1,
+        _ => 0,
+    };
+    earlier.filter(|earlier| rank(earlier) > rank(&later)).unwrap_or(later)
 }
 
 /// Age at which a schema is fetched again. Nothing else reveals that another client has added a column.

@@ -3,7 +3,7 @@
 // The client is outside the deterministic core: its tests need real sockets and tasks.
 
 use crate::node::{always, closed_address, node, t};
-use dunlin_client::{Client, ClientBuilder, ClientError, Consistency};
+use dunlin_client::{Client, ClientBuilder, ClientError, Consistency, ErrorCode};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -104,6 +104,24 @@ async fn later_rejection_does_not_hide_possibly_applied_write() {
         assert!(failed.maybe_applied(), "{rejection:?}: {failed}");
         assert!(failed.to_string().contains("may have been applied"), "{failed}");
     }
+}
+
+/// The live node replies only after the dead one's backoff of a second has ended, so the last attempt goes to the
+/// dead one.
+#[tokio::test]
+async fn unreachable_node_does_not_hide_the_error_of_a_live_one() {
+    let (live, seen) = node(|_| {
+        Box::pin(async {
+            tokio::time::sleep(Duration::from_millis(1200)).await;
+            Some("ERROR\tUNAVAILABLE\tfew\n".to_owned())
+        })
+    })
+    .await;
+    let client = client([live, closed_address().await]);
+    let failed = client.get(&t(), "k").consistency(Consistency::All).await.unwrap_err();
+    let ClientError::Failed(failure) = &failed else { panic!("{failed}") };
+    assert_eq!(failure.kind(), Some(ErrorCode::Unavailable));
+    assert_eq!(seen.count(), 1, "the two other attempts went to the dead node");
 }
 
 /// The timeout applies regardless of the number of attempts and of unresponsive nodes.
