@@ -3,9 +3,9 @@
 //! A total identifies its increments. Each read is checked for those that it must and must not have, at any
 //! consistency levels. A counter with only the global shard must also be linearizable for quorum reads.
 
+use crate::history::{CounterAction, CounterOperation};
 use crate::search::{SequentialOperation, linearize};
 use dunlin_check::oracle::{CheckAssumptions, Rule, Violation, WriteOutcome};
-use dunlin_check::serial::{CounterAction, CounterOperation};
 use dunlin_types::Consistency;
 use dunlin_types::time::Nanos;
 

@@ -5,12 +5,13 @@
 //! that crate.
 
 mod counters;
+pub mod history;
 mod register_model;
 mod registers;
 mod search;
 
+use crate::history::SerialHistory;
 use dunlin_check::oracle::{CheckAssumptions, KeyId, Violation};
-use dunlin_check::serial::SerialHistory;
 use std::collections::BTreeMap;
 
 /// Returns the first violation of each partition and counter.

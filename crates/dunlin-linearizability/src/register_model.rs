@@ -3,9 +3,9 @@
 //! A value may expire within an interval. The model lets it expire only when an operation requires that, which
 //! keeps it deterministic.
 
+use crate::history::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
 use crate::search::SequentialOperation;
 use dunlin_check::oracle::Rule;
-use dunlin_check::serial::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
 use dunlin_types::time::{Nanos, SECOND};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,9 +1,9 @@
 //! Checks the conditional statements and serial reads of one partition.
 
+use crate::history::{RegisterCondition, RegisterOperation, RegisterResponse};
 use crate::register_model::RegisterStep;
 use crate::search::linearize;
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_check::serial::{RegisterCondition, RegisterOperation, RegisterResponse};
 use dunlin_types::time::Nanos;
 use std::collections::BTreeSet;
 

@@ -47,14 +47,13 @@ pub async fn run(session: &mut NodeSession, args: &SelftestArgs) -> anyhow::Resu
         mode: TableMode::Siblings,
         replicas: nodes.len().min(REPLICAS),
         disks_lost: 0,
-        serial: None,
         clients: CLIENTS,
         duration: args.seconds * SECOND,
         recovery_timeout: FINAL_READ_TIMEOUT,
     };
     let workload = CheckRun::create(ClusterUnderTest::new(&hosts, connector)?, options).await?;
-    session.progress.show(&format!("{CLIENTS} clients are writing and reading {}", workload.table()), None);
-    let report = workload.run_and_check(&Default::default(), None).await?;
+    session.progress.show(&format!("{CLIENTS} clients are writing and reading {}", workload.table), None);
+    let report = workload.run_and_check(None).await?;
     let failure = (!report.passed()).then(|| anyhow!("the cluster failed the self-test"));
     Ok(CommandReport { failure, ..CommandReport::of(&report, &report.to_string()) })
 }

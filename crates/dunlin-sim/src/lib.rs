@@ -3,7 +3,7 @@
 //! A run is fully determined by its seed. It consists of virtual time and a faulty network (both in
 //! [`dunlin_testkit`]), disks that lose data ([`disk`]), nodes that crash, pause, drift and restart, clients that
 //! record a history, and checkers that verify the history ([`oracle`], [`dunlin_check::oracle`]). The latter
-//! also verify real clusters ([`dunlin_check::real`]). This crate is a test tool; no server code depends on it.
+//! also verify real clusters ([`real`]). This crate is a test tool; no server code depends on it.
 
 pub mod bug;
 mod buggify;
@@ -21,6 +21,7 @@ pub mod oracle;
 mod paxos_options;
 pub mod planted;
 pub mod random;
+pub mod real;
 mod repair_cost;
 pub mod run;
 pub mod table_options;

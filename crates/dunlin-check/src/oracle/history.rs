@@ -30,6 +30,16 @@ pub enum TableMode {
     LastWriteWins,
 }
 
+impl TableMode {
+    /// Returns the value of the table option `conflicts`.
+    pub fn name(self) -> &'static str {
+        match self {
+            TableMode::Siblings => "siblings",
+            TableMode::LastWriteWins => "last_write_wins",
+        }
+    }
+}
+
 /// The writes that a causal context token is known to cover, as observed by the client.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ObservedContext {

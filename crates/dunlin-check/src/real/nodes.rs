@@ -1,21 +1,17 @@
 //! I/O for checks of real nodes: the only file in which they use the clock, timers, sockets (through
-//! [`dunlin_client`]), files, signals and threads. Simulated runs never use it.
+//! [`dunlin_client`]), files and signals. Simulated runs never use it.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "I/O boundary: talks to running nodes in real time, never part of a simulated run"
 )]
 
-use super::record::{Note, RunRecord};
 use anyhow::Context;
 use dunlin_client::{Client, ClientTls, Connector};
 use dunlin_types::time::Nanos;
-use parking_lot::Mutex;
 use std::fs::File;
-use std::future::Future;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -24,7 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Database clients for the cluster under test, and the clock that timestamps the history.
 pub struct ClusterUnderTest {
-    started: Instant,
+    /// Time zero of the history.
+    pub started: Instant,
     /// Client that retries a write only if it was certainly not applied.
     pub at_most_once: Client,
     /// Client that also retries writes with an unknown outcome, using a request id.
@@ -51,30 +48,12 @@ impl ClusterUnderTest {
 
     /// Returns the monotonic time since this value was created.
     pub fn now(&self) -> Nanos {
-        since(self.started)
+        self.started.elapsed().as_nanos() as Nanos
     }
 
     /// Sleeps for `time` nanoseconds.
     pub async fn sleep(&self, time: Nanos) {
         tokio::time::sleep(Duration::from_nanos(time)).await;
-    }
-
-    /// Starts a thread that records each line of standard input as a timestamped note, for the lifetime of
-    /// the process.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the thread cannot be spawned.
-    pub fn note_input(&self) -> io::Result<Arc<Mutex<Vec<Note>>>> {
-        let started = self.started;
-        let notes = Arc::new(Mutex::new(Vec::new()));
-        let noted = notes.clone();
-        std::thread::Builder::new().name("notes".to_owned()).spawn(move || {
-            for text in io::stdin().lines().map_while(Result::ok) {
-                noted.lock().push(Note { at: since(started), text });
-            }
-        })?;
-        Ok(notes)
     }
 }
 
@@ -107,30 +86,20 @@ pub(super) async fn interrupted() -> io::Result<()> {
     }
 }
 
-/// Writes a history to a file.
-pub(super) fn save(record: &RunRecord, file: &Path) -> anyhow::Result<()> {
-    let write = || {
-        let mut out = BufWriter::new(File::create(file)?);
-        record.save(&mut out)?;
-        anyhow::Ok(out.flush()?)
-    };
-    write().with_context(|| format!("cannot write {}", file.display()))
-}
-
-fn since(started: Instant) -> Nanos {
-    started.elapsed().as_nanos() as Nanos
+/// Creates or truncates a file, and fills it with `write`.
+///
+/// # Errors
+///
+/// Fails with the name of the file if it cannot be written.
+pub fn write_file(file: &Path, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> anyhow::Result<()> {
+    let written = File::create(file).map(BufWriter::new).and_then(|mut out| {
+        write(&mut out)?;
+        out.flush()
+    });
+    written.with_context(|| format!("cannot write {}", file.display()))
 }
 
 /// Returns milliseconds since the Unix epoch, used to give each check a unique keyspace name.
 pub(super) fn wall_ms() -> u128 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()
-}
-
-/// Runs `work` to completion on a new single-threaded tokio runtime.
-///
-/// # Errors
-///
-/// Fails if the runtime cannot be created.
-pub fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work))
 }

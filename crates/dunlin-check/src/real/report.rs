@@ -1,9 +1,7 @@
 //! The report of a consistency check, as JSON and as text.
 
-use super::record::{RunRecord, SerialChecker};
-use super::serial_summary::SerialSummary;
+use super::record::RunRecord;
 use super::unavailability::{Unavailability, unavailability_periods};
-use crate::oracle::CheckAssumptions;
 use dunlin_types::time::{Nanos, SECOND};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -27,9 +25,9 @@ pub struct CheckReport {
     pub reads_failed: u64,
     /// Number of reads checked against the consistency rules.
     pub reads_checked: u64,
-    /// Totals of the register, lock and counter workloads, if they ran.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub serial: Option<SerialSummary>,
+    /// A line of the text report with the totals of further workloads, if the caller ran any.
+    #[serde(skip)]
+    pub other_totals: Option<String>,
     /// Number of client failures, by error code or description.
     pub failures: BTreeMap<String, u64>,
     /// The longest periods without a successful read or write after each noted event (such as an injected
@@ -42,13 +40,9 @@ pub struct CheckReport {
 }
 
 impl CheckReport {
-    /// Checks a recorded run and builds its report. Registers, locks and counters need a `checker`.
-    pub fn of(record: &RunRecord, checker: Option<SerialChecker>) -> CheckReport {
-        let mut verdict = record.check();
-        // The nodes' clocks are unknown, so a lease may end at any time.
-        let terms = CheckAssumptions { clocks_apart: Nanos::MAX, ..record.terms };
-        verdict.violations.extend(checker.into_iter().flat_map(|check| check(&record.serial, terms)));
-        let serial = SerialSummary::of(&record.serial);
+    /// Checks a recorded run and builds its report.
+    pub fn of(record: &RunRecord) -> CheckReport {
+        let (violations, checked) = record.check();
         let [writes_acknowledged, writes_rejected, writes_unknown] = record.history.outcomes();
         CheckReport {
             writes_acknowledged,
@@ -56,11 +50,11 @@ impl CheckReport {
             writes_unknown,
             reads_succeeded: record.history.reads.len(),
             reads_failed: record.history.reads_failed,
-            reads_checked: verdict.checked.reads,
-            serial: (serial != SerialSummary::default()).then_some(serial),
+            reads_checked: checked.reads,
+            other_totals: None,
             failures: BTreeMap::new(),
             silences: unavailability_periods(record),
-            violations: verdict.violations.iter().map(ToString::to_string).collect(),
+            violations: violations.iter().map(ToString::to_string).collect(),
             table_left: None,
         }
     }
@@ -97,8 +91,8 @@ impl fmt::Display for CheckReport {
             self.reads_failed,
             self.reads_checked,
         )?;
-        if let Some(serial) = &self.serial {
-            writeln!(f, "{serial}")?;
+        if let Some(totals) = &self.other_totals {
+            writeln!(f, "{totals}")?;
         }
         for violation in self.violations.iter().take(SHOWN_MAX) {
             writeln!(f, "  {violation}")?;

@@ -2,21 +2,17 @@
 //! history.
 
 use super::client::{WorkloadClient, texts};
-use super::nodes::{ClusterUnderTest, interrupted, save, wall_ms};
+use super::nodes::{ClusterUnderTest, interrupted, wall_ms, write_file};
 use super::record::{Note, RunRecord};
 use super::report::CheckReport;
-use super::serial_client::run_serial_clients;
-use super::serial_statement::create_tables;
 use super::state::{CheckOptions, CheckRun};
-use crate::oracle::{CheckAssumptions, FinalValues, KeyId, Rule, TableMode, Violation};
+use crate::oracle::{CheckAssumptions, FinalValues, KeyId, Rule, Violation};
 use crate::workload::key_text;
-use anyhow::Context;
-use dunlin_client::TableName;
+use anyhow::{Context, bail};
 use dunlin_types::Consistency;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use futures::stream::{self, StreamExt};
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -36,51 +32,61 @@ impl CheckRun {
     /// Fails if the keyspace or table cannot be created.
     pub async fn create(nodes: ClusterUnderTest, options: CheckOptions) -> anyhow::Result<CheckRun> {
         let keyspace = format!("check_{}", wall_ms());
-        let conflicts = match options.mode {
-            TableMode::Siblings => "siblings",
-            TableMode::LastWriteWins => "last_write_wins",
-        };
+        let conflicts = options.mode.name();
         let replication =
             format!("{{'class': 'SimpleStrategy', 'replication_factor': {}}}", options.replicas);
-        let plain = [
+        let statements = [
             format!("CREATE KEYSPACE {keyspace} WITH replication = {replication}"),
             format!("CREATE TABLE {keyspace}.t (k text PRIMARY KEY, v text) WITH conflicts = '{conflicts}'"),
         ];
-        let serial = options.serial.map(|_| create_tables(&keyspace, conflicts));
-        for statement in plain.into_iter().chain(serial.into_iter().flatten()) {
+        for statement in statements {
             nodes.at_most_once.execute(&statement).await.with_context(|| statement.clone())?;
         }
         let table = format!("{keyspace}.t").parse()?;
-        let (history, serial, failures) = Default::default();
-        Ok(CheckRun { nodes, options, table, history, serial, failures })
-    }
-
-    /// Returns the table that the check writes to.
-    pub fn table(&self) -> &TableName {
-        &self.table
+        Ok(CheckRun { nodes, options, table, history: Default::default(), failures: Default::default() })
     }
 
     /// Runs the workload, checks its history, and saves the history if a file is given. Drops the keyspace,
     /// also on Ctrl-C, unless a violation was found.
     ///
+    /// Each step is public, so that `dunlin-sim check` can add workloads of its own.
+    ///
     /// # Errors
     ///
     /// Fails if interrupted, or if the history cannot be saved.
-    pub async fn run_and_check(
-        &self,
-        notes: &Mutex<Vec<Note>>,
-        history: Option<&Path>,
-    ) -> anyhow::Result<CheckReport> {
-        let record = tokio::select! {
-            biased;
-            signal = interrupted() => {
-                self.clean_up().await?;
-                signal?;
-                anyhow::bail!("interrupted: the history was not checked");
-            }
-            record = self.run(notes) => record,
+    pub async fn run_and_check(&self, history: Option<&Path>) -> anyhow::Result<CheckReport> {
+        let run = async {
+            self.run_clients(self.nodes.now() + self.options.duration).await;
+            let deadline = self.quiesce().await;
+            self.last_reads(deadline).await
         };
-        let mut report = CheckReport::of(&record, self.options.serial.map(|load| load.checker));
+        let end = self.unless_interrupted(run).await?;
+        let record = self.record(end, Vec::new());
+        let mut report = CheckReport::of(&record);
+        self.report_failures(&record, &mut report);
+        let saved = history.map_or(Ok(()), |file| write_file(file, |out| record.save(out)));
+        self.clean_up_if_passed(&mut report).await;
+        saved.map(|()| report)
+    }
+
+    /// Runs `work`, but stops it and drops the keyspace on Ctrl-C or SIGTERM.
+    ///
+    /// # Errors
+    ///
+    /// Fails if interrupted.
+    pub async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> anyhow::Result<T> {
+        let signal = tokio::select! {
+            biased;
+            signal = interrupted() => signal,
+            done = work => return Ok(done),
+        };
+        self.clean_up().await?;
+        signal?;
+        bail!("interrupted: the history was not checked")
+    }
+
+    /// Adds the clients' failures to the report, and a violation if the run could not show anything.
+    pub fn report_failures(&self, record: &RunRecord, report: &mut CheckReport) {
         report.failures = self.failures.lock().clone();
         let mut unhealed =
             |message| report.violations.push(Violation { rule: Rule::NotHealed, message }.to_string());
@@ -91,10 +97,10 @@ impl CheckRun {
         if report.writes_acknowledged == 0 {
             unhealed("no write was acknowledged, so there is nothing to check".to_owned());
         }
-        if report.serial.as_ref().is_some_and(|serial| serial.applied == 0 || serial.increments == 0) {
-            unhealed("no conditional statement was applied, or no counter was incremented".to_owned());
-        }
-        let saved = history.map_or(Ok(()), |file| save(&record, file));
+    }
+
+    /// Drops the keyspace unless the report has a violation, and notes in it a table that remains.
+    pub async fn clean_up_if_passed(&self, report: &mut CheckReport) {
         if !report.passed() {
             report.table_left = Some(self.table.to_string());
         } else if let Err(error) = self.clean_up().await {
@@ -102,19 +108,22 @@ impl CheckRun {
             report.failures.insert(format!("{error:#}"), 1);
             report.table_left = Some(self.table.to_string());
         }
-        saved.map(|()| report)
     }
 
-    /// Runs the clients, waits for the cluster to quiesce, and reads every key at ALL.
-    async fn run(&self, notes: &Mutex<Vec<Note>>) -> RunRecord {
-        let until = self.nodes.now() + self.options.duration;
-        let plain = (0..self.options.clients).map(|number| WorkloadClient::new(self, number).run(until));
-        let serial_clients = self.options.serial.map_or(0, |load| load.clients);
-        join(join_all(plain), run_serial_clients(self, serial_clients, until)).await;
+    /// Runs the clients until the time `until`.
+    pub async fn run_clients(&self, until: Nanos) {
+        join_all((0..self.options.clients).map(|number| WorkloadClient::new(self, number).run(until))).await;
+    }
+
+    /// Waits for the writes in flight, and returns the deadline of the final reads.
+    pub async fn quiesce(&self) -> Nanos {
         self.nodes.sleep(QUIESCE_TIME).await;
-        let end = self.last_reads().await;
-        let mut notes = notes.lock().clone();
-        notes.extend(end.as_ref().err().map(|reason| Note { at: self.nodes.now(), text: reason.clone() }));
+        self.nodes.now() + self.options.recovery_timeout
+    }
+
+    /// Returns the record of the run. If the final reads failed, their error becomes the last note.
+    pub fn record(&self, end: anyhow::Result<FinalValues>, mut notes: Vec<Note>) -> RunRecord {
+        notes.extend(end.as_ref().err().map(|error| Note { at: self.nodes.now(), text: error.to_string() }));
         let terms = CheckAssumptions {
             mode: self.options.mode,
             copies: [self.options.replicas, 0],
@@ -124,8 +133,7 @@ impl CheckRun {
             in_real_time: self.options.disks_lost == 0,
             fixed_replicas: false,
         };
-        let (history, serial) = (self.history.lock().clone(), self.serial.lock().clone());
-        RunRecord { terms, history, serial, end: end.ok(), notes }
+        RunRecord { terms, history: self.history.lock().clone(), end: end.ok(), notes }
     }
 
     /// Drops the keyspace that was created for this consistency check.
@@ -134,33 +142,24 @@ impl CheckRun {
         self.nodes.at_most_once.execute(&statement).await.map(drop).context(statement)
     }
 
-    /// Reads the final values of every key and counter at ALL; the error names one that could not be read in
-    /// time, and why.
-    async fn last_reads(&self) -> Result<FinalValues, String> {
-        let deadline = self.nodes.now() + self.options.recovery_timeout;
-        let counters: BTreeSet<KeyId> = self.serial.lock().counters.iter().map(|op| op.counter).collect();
-        for counter in counters {
-            while let Err(error) = self.read_counter(counter, Consistency::All).await {
-                if self.nodes.now() > deadline {
-                    return Err(format!("counter {counter}: {error}"));
-                }
-                self.nodes.sleep(RETRY_DELAY).await;
-            }
-        }
+    /// Reads the final values of every key at ALL.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a key that could not be read by `deadline`, and the reason.
+    pub async fn last_reads(&self, deadline: Nanos) -> anyhow::Result<FinalValues> {
         let keys: BTreeSet<KeyId> = self.history.lock().writes.iter().map(|write| write.key).collect();
         let reads = keys.into_iter().map(|key| self.last_read(key, deadline));
         let reads: Vec<_> = stream::iter(reads).buffer_unordered(FINAL_READ_CONCURRENCY).collect().await;
         reads.into_iter().collect()
     }
 
-    async fn last_read(&self, key: KeyId, deadline: Nanos) -> Result<(KeyId, Vec<String>), String> {
+    async fn last_read(&self, key: KeyId, deadline: Nanos) -> anyhow::Result<(KeyId, Vec<String>)> {
         loop {
             let get = self.nodes.at_most_once.get(&self.table, key_text(key)).consistency(Consistency::All);
             match get.timeout(Duration::from_secs(10)).await {
                 Ok(found) => return Ok((key, texts(&found.values))),
-                Err(error) if self.nodes.now() > deadline => {
-                    return Err(format!("{}: {error}", key_text(key)));
-                }
+                Err(error) if self.nodes.now() > deadline => bail!("{}: {error}", key_text(key)),
                 Err(error) => self.count_failure(&error),
             }
             self.nodes.sleep(RETRY_DELAY).await;

@@ -1,9 +1,7 @@
 //! Options and state of a consistency check, shared by its workload clients.
 
 use super::nodes::ClusterUnderTest;
-use super::record::SerialChecker;
 use crate::oracle::{KeyId, RunHistory, TableMode};
-use crate::serial::SerialHistory;
 use dunlin_client::{ClientError, TableName};
 use dunlin_types::time::Nanos;
 use parking_lot::Mutex;
@@ -33,31 +31,22 @@ pub struct CheckOptions {
     pub duration: Nanos,
     /// Time after the workload within which every key must be readable at ALL.
     pub recovery_timeout: Nanos,
-    /// The register, lock and counter workloads, if they are to run too.
-    pub serial: Option<SerialLoad>,
-}
-
-/// Parameters of the register, lock and counter workloads.
-#[derive(Clone, Copy, Debug)]
-pub struct SerialLoad {
-    /// Number of concurrent clients.
-    pub clients: u32,
-    /// Checks their history.
-    pub checker: SerialChecker,
 }
 
 /// A consistency check in progress against running nodes.
 pub struct CheckRun {
-    pub(super) nodes: ClusterUnderTest,
-    pub(super) options: CheckOptions,
-    pub(super) table: TableName,
+    /// The clients and the clock.
+    pub nodes: ClusterUnderTest,
+    /// The parameters of the check.
+    pub options: CheckOptions,
+    /// The table that the check writes to.
+    pub table: TableName,
     pub(super) history: Mutex<RunHistory>,
-    pub(super) serial: Mutex<SerialHistory>,
     pub(super) failures: Mutex<BTreeMap<String, u64>>,
 }
 
 /// Returns the name under which a failure is counted.
-pub(super) fn failure_kind(error: &ClientError) -> String {
+pub fn failure_kind(error: &ClientError) -> String {
     match error {
         ClientError::Failed(failure) => failure.code.clone(),
         ClientError::Connect { .. } | ClientError::Handshake { .. } => "no connection".to_owned(),
@@ -67,7 +56,8 @@ pub(super) fn failure_kind(error: &ClientError) -> String {
 }
 
 impl CheckRun {
-    pub(super) fn keyspace(&self) -> &str {
+    /// Returns the keyspace that was created for this check.
+    pub fn keyspace(&self) -> &str {
         self.table.keyspace.as_deref().unwrap_or_default()
     }
 

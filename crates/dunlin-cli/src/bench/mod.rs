@@ -105,15 +105,13 @@ async fn check(args: &BenchArgs) -> anyhow::Result<ExitCode> {
         },
         replicas: members.clamp(1, REPLICAS),
         disks_lost: 0,
-        serial: None,
         clients: args.clients,
         duration: args.seconds.as_nanos().try_into()?,
         recovery_timeout: RECOVERY_TIMEOUT,
     };
     let run = CheckRun::create(ClusterUnderTest::new(&hosts, connector)?, options).await?;
-    let text = || (format!("checking in {}", run.table()), None);
-    let notes = Default::default();
-    let report = with_progress(args.format, text, run.run_and_check(&notes, args.history.as_deref())).await?;
+    let text = || (format!("checking in {}", run.table), None);
+    let report = with_progress(args.format, text, run.run_and_check(args.history.as_deref())).await?;
     match args.format {
         Format::Text => outln!("{report}")?,
         Format::Json => outln!("{:#}", serde_json::json!(report))?,

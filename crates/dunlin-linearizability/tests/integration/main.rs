@@ -4,11 +4,11 @@ use CounterAction::{Delete, FinalRead, Increment};
 use RegisterCondition::{Absent, Equals, Exists};
 use RegisterResponse::{Applied, NotApplied, Read, Rejected, Unknown};
 use dunlin_check::oracle::{CheckAssumptions, Rule, TableMode, WriteOutcome};
-use dunlin_check::serial::{
+use dunlin_linearizability::check_serial;
+use dunlin_linearizability::history::{
     CounterAction, CounterOperation, RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow,
     SerialHistory,
 };
-use dunlin_linearizability::check_serial;
 use dunlin_types::Consistency;
 use dunlin_types::time::SECOND;
 

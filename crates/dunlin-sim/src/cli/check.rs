@@ -2,20 +2,20 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads and writes history files")]
 
+use crate::real::{JepsenFormat, SavedRun, create_serial_tables, run_and_check};
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use dunlin_check::oracle::TableMode;
-use dunlin_check::real::{
-    CheckOptions, CheckReport, CheckRun, ClusterUnderTest, JepsenFormat, RunRecord, SerialLoad, block_on,
-    connector,
-};
+use dunlin_check::real::{CheckOptions, CheckReport, CheckRun, ClusterUnderTest, Note, connector};
 use dunlin_client::NodeAddress;
-use dunlin_linearizability::check_serial;
-use dunlin_types::time::SECOND;
+use dunlin_types::time::{Nanos, SECOND};
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Instant;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 #[value(rename_all = "snake_case")]
@@ -82,12 +82,15 @@ pub struct SimCheckArgs {
 /// Fails if the history file cannot be read or written, or if the run against the cluster cannot be set up or
 /// completed.
 pub fn check(args: &SimCheckArgs) -> anyhow::Result<ExitCode> {
-    let Some(file) = &args.from else { return block_on(check_nodes(args))? };
-    let record = load(file)?;
-    if record.end.is_none() {
+    let Some(file) = &args.from else {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        return runtime.block_on(check_nodes(args));
+    };
+    let run = load(file)?;
+    if run.record.end.is_none() {
         println!("the history has no final state: only its reads are verified");
     }
-    Ok(print_report(&CheckReport::of(&record, Some(check_serial))))
+    Ok(print_report(&run.report()))
 }
 
 /// Writes a saved history to standard output in Jepsen's format.
@@ -100,18 +103,34 @@ pub fn export(file: &Path, dialect: JepsenFormat) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn load(file: &Path) -> anyhow::Result<RunRecord> {
+fn load(file: &Path) -> anyhow::Result<SavedRun> {
     let opened = File::open(file).with_context(|| format!("cannot open {}", file.display()))?;
-    RunRecord::load(BufReader::new(opened)).with_context(|| file.display().to_string())
+    SavedRun::load(BufReader::new(opened)).with_context(|| file.display().to_string())
 }
 
 async fn check_nodes(args: &SimCheckArgs) -> anyhow::Result<ExitCode> {
     let hosts: Vec<String> = args.host.iter().map(ToString::to_string).collect();
     let nodes = ClusterUnderTest::new(&hosts, connector(args.tls_ca.as_deref(), args.user.as_deref())?)?;
-    let notes = if args.notes { nodes.note_input()? } else { std::sync::Arc::default() };
+    let notes = if args.notes { note_input(nodes.started)? } else { Arc::default() };
     let trial = CheckRun::create(nodes, options(args)).await?;
-    println!("running {} read/write clients on table {} for {} s", args.clients, trial.table(), args.seconds);
-    Ok(print_report(&trial.run_and_check(&notes, args.history.as_deref()).await?))
+    if args.serial_clients > 0 {
+        create_serial_tables(&trial).await?;
+    }
+    println!("running {} read/write clients on table {} for {} s", args.clients, trial.table, args.seconds);
+    Ok(print_report(&run_and_check(&trial, args.serial_clients, &notes, args.history.as_deref()).await?))
+}
+
+/// Starts a thread that records each line of standard input as a note, with its time since `started`, for the
+/// lifetime of the process.
+fn note_input(started: Instant) -> std::io::Result<Arc<Mutex<Vec<Note>>>> {
+    let notes = Arc::new(Mutex::new(Vec::new()));
+    let noted = notes.clone();
+    std::thread::Builder::new().name("notes".to_owned()).spawn(move || {
+        for text in std::io::stdin().lines().map_while(Result::ok) {
+            noted.lock().push(Note { at: started.elapsed().as_nanos() as Nanos, text });
+        }
+    })?;
+    Ok(notes)
 }
 
 fn options(args: &SimCheckArgs) -> CheckOptions {
@@ -124,8 +143,6 @@ fn options(args: &SimCheckArgs) -> CheckOptions {
         replicas: args.replicas,
         disks_lost: args.disks_lost,
         clients: args.clients,
-        serial: (args.serial_clients > 0)
-            .then_some(SerialLoad { clients: args.serial_clients, checker: check_serial }),
         duration: args.seconds * SECOND,
         recovery_timeout: args.recovery_timeout * SECOND,
     }

@@ -34,7 +34,7 @@ use crate::native::Driver;
 use crate::options::SimOptions;
 use crate::oracle::{AtomicBatch, ElementHistory, WatchHistory};
 use dunlin_check::oracle::{KeyId, RunHistory};
-use dunlin_check::serial::SerialHistory;
+use dunlin_linearizability::history::SerialHistory;
 use dunlin_types::schema::IndexId;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{Consistency, Key};

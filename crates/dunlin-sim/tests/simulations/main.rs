@@ -14,6 +14,7 @@ mod paxos;
 mod planted;
 mod replace;
 mod rollback;
+mod saved_runs;
 mod seeds;
 mod topology;
 mod warnings;

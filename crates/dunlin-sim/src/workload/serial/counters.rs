@@ -10,7 +10,7 @@ use crate::workload::client::SimClient;
 use crate::workload::serial_log::SerialLog;
 use crate::workload::statement::{UsingClause, read_result, write_outcome};
 use dunlin_check::oracle::{KeyId, Rule, Violation, WriteOutcome};
-use dunlin_check::serial::{CounterAction, CounterOperation};
+use dunlin_linearizability::history::{CounterAction, CounterOperation};
 use dunlin_types::Consistency::{All, LocalOne, LocalQuorum, One, Quorum};
 
 impl SimClient {

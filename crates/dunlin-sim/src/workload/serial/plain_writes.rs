@@ -4,7 +4,7 @@ use super::attempts::SerialRoute;
 use crate::table_options::SimConditions;
 use crate::workload::client::SimClient;
 use dunlin_check::oracle::{TableMode, Violation};
-use dunlin_check::serial::RegisterOperation;
+use dunlin_linearizability::history::RegisterOperation;
 use dunlin_testkit::executor::WALL_START_MICROS;
 use dunlin_types::Consistency;
 

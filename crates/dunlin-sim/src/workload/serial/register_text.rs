@@ -8,8 +8,8 @@ use crate::workload::KEYSPACE;
 use crate::workload::rows::SimRow;
 use crate::workload::statement::write_outcome;
 use dunlin_check::oracle::WriteOutcome;
-use dunlin_check::serial::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
 use dunlin_cql::{Body, CqlReply, ReplyCell};
+use dunlin_linearizability::history::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
 use dunlin_types::schema::SortOrder;
 use std::collections::BTreeSet;
 

@@ -10,7 +10,7 @@ use crate::workload::client::SimClient;
 use crate::workload::serial_log::SerialLog;
 use crate::workload::statement::UsingClause;
 use dunlin_check::oracle::{KeyId, Rule, Violation};
-use dunlin_check::serial::{RegisterCondition, RegisterOperation, RegisterResponse};
+use dunlin_linearizability::history::{RegisterCondition, RegisterOperation, RegisterResponse};
 use dunlin_types::Consistency::{All, LocalOne, LocalQuorum, LocalSerial, One, Quorum, Serial};
 use dunlin_types::time::SECOND;
 

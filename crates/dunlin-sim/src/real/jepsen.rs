@@ -3,8 +3,8 @@
 //! Each key is a register and a write's value is its id; a delete writes `nil`. Every operation is its own
 //! process.
 
-use super::record::RunRecord;
-use crate::oracle::{KeyId, WriteOutcome, write_of};
+use super::saved_run::SavedRun;
+use dunlin_check::oracle::{KeyId, WriteOutcome, write_of};
 use dunlin_types::Consistency;
 use dunlin_types::time::Nanos;
 use std::io::{self, Write};
@@ -29,7 +29,7 @@ struct JepsenEvent {
     level: Consistency,
 }
 
-impl RunRecord {
+impl SavedRun {
     /// Writes the history in Jepsen format, in time order. A read that returned siblings has their set as its
     /// value, which no register can hold.
     ///
@@ -55,7 +55,7 @@ impl RunRecord {
     }
 
     fn events(&self) -> Vec<JepsenEvent> {
-        let writes = &self.history.writes;
+        let writes = &self.record.history.writes;
         let mut events = Vec::new();
         for (process, write) in writes.iter().enumerate() {
             let value = if write.is_delete { "nil".to_owned() } else { process.to_string() };
@@ -73,7 +73,7 @@ impl RunRecord {
                 events.push(JepsenEvent { at, kind, process, is_write: true, key, value, level });
             }
         }
-        for (process, read) in (writes.len()..).zip(&self.history.reads) {
+        for (process, read) in (writes.len()..).zip(&self.record.history.reads) {
             for (at, kind, value) in
                 [(read.invoked, "invoke", edn_values(&[])), (read.completed, "ok", edn_values(&read.values))]
             {
@@ -102,42 +102,5 @@ fn edn_values(values: &[String]) -> String {
         [] => "nil".to_owned(),
         [one] => one.clone(),
         several => format!("#{{{}}}", several.join(" ")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const HISTORY: &str = r#"{"terms":{"mode":"siblings","copies":[3,0],"disks_lost":0,"sloppy":false,"clocks_apart":0,"in_real_time":true}}
-{"write":[0,{"key":7,"basis":"upsert","level":"Quorum","invoked":10,"outcome":{"acknowledged":30}}]}
-{"write":[1,{"key":7,"basis":"upsert","level":"One","invoked":20,"outcome":"unknown"}]}
-{"write":[2,{"key":7,"basis":"upsert","level":"One","is_delete":true,"invoked":50,"outcome":"not_applied"}]}
-{"read":{"key":7,"level":"All","invoked":30,"completed":40,"values":["w1","w0"]}}"#;
-
-    fn exported(format: JepsenFormat) -> String {
-        let mut out = Vec::new();
-        RunRecord::load(HISTORY.as_bytes()).unwrap().export(format, &mut out).unwrap();
-        String::from_utf8(out).unwrap()
-    }
-
-    #[test]
-    fn events_are_exported_in_time_order() {
-        let expected = "\
-{:index 0 :time 10 :process 0 :type :invoke :f :write :value [7 0] :level :QUORUM}
-{:index 1 :time 20 :process 1 :type :invoke :f :write :value [7 1] :level :ONE}
-{:index 2 :time 20 :process 1 :type :info :f :write :value [7 1] :level :ONE}
-{:index 3 :time 30 :process 3 :type :invoke :f :read :value [7 nil] :level :ALL}
-{:index 4 :time 30 :process 0 :type :ok :f :write :value [7 0] :level :QUORUM}
-{:index 5 :time 40 :process 3 :type :ok :f :read :value [7 #{0 1}] :level :ALL}
-{:index 6 :time 50 :process 2 :type :invoke :f :write :value [7 nil] :level :ONE}
-{:index 7 :time 50 :process 2 :type :fail :f :write :value [7 nil] :level :ONE}
-";
-        assert_eq!(exported(JepsenFormat::Register), expected);
-        let elle = exported(JepsenFormat::Elle);
-        assert!(
-            elle.contains(":f :txn :value [[:w 7 0]]") && elle.contains(":f :txn :value [[:r 7 nil]]"),
-            "{elle}"
-        );
     }
 }

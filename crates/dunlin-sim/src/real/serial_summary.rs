@@ -1,14 +1,13 @@
 //! Operation counts and the worst latency of the register, lock and counter workloads.
 
-use crate::oracle::WriteOutcome;
-use crate::serial::{CounterAction, RegisterResponse, SerialHistory};
+use dunlin_check::oracle::WriteOutcome;
+use dunlin_linearizability::history::{CounterAction, RegisterResponse, SerialHistory};
 use dunlin_types::time::{Nanos, SECOND};
-use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Totals of a [`SerialHistory`]. A statement and its retries count as one.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SerialSummary {
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct SerialSummary {
     /// Number of conditional statements that were applied.
     pub applied: u64,
     /// Number of conditional statements whose condition failed.

@@ -4,17 +4,20 @@
 //! Clients therefore work in small groups, each of which regularly moves on to new partitions.
 
 use super::serial_statement::{ROWS, all_rows, cell, conditional, conditional_response};
-use super::state::{CheckRun, failure_kind};
-use crate::oracle::{KeyId, WriteOutcome};
-use crate::serial::{
-    CounterAction, CounterOperation, INCREMENTS_MAX, RegisterCondition, RegisterOperation, RegisterResponse,
-    RegisterRow,
-};
+use anyhow::ensure;
+use dunlin_check::oracle::{KeyId, WriteOutcome};
+use dunlin_check::real::{CheckRun, failure_kind};
 use dunlin_client::{ClientError, StatementReply};
+use dunlin_linearizability::history::{
+    CounterAction, CounterOperation, INCREMENTS_MAX, RegisterCondition, RegisterOperation, RegisterResponse,
+    RegisterRow, SerialHistory,
+};
 use dunlin_types::Consistency;
 use dunlin_types::random::SeededRng;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use futures::future::join_all;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -32,16 +35,26 @@ const TIMEOUT_SECONDS: u64 = 2;
 const RETRY_TIME: Nanos = 60 * SECOND;
 /// TTL of the locks that are leases.
 const LEASE_TIME: Nanos = SECOND;
+/// Delay before a failed final read is retried.
+const RETRY_DELAY: Nanos = 200 * MILLISECOND;
+
+/// State that the clients share. They use the keyspace and the connections of a check.
+pub(super) struct SerialRun<'a> {
+    check: &'a CheckRun,
+    pub history: Mutex<SerialHistory>,
+    /// Number of failures, by kind.
+    pub failures: Mutex<BTreeMap<String, u64>>,
+}
 
 /// Runs `clients` clients until the time `until`.
-pub(super) async fn run_serial_clients(run: &CheckRun, clients: u32, until: Nanos) {
+pub(super) async fn run_serial_clients(run: &SerialRun<'_>, clients: u32, until: Nanos) {
     let count = clients.div_ceil(GROUP_SIZE);
     let groups: Vec<_> =
         (0..count).map(|number| ContendingGroup { number, count, ..Default::default() }).collect();
     let client = |(number, group)| ContendingClient {
         run,
         group,
-        rng: SeededRng::new(run.options.seed, run.options.clients + number),
+        rng: SeededRng::new(run.check.options.seed, run.check.options.clients + number),
         seen: [None; ROWS as usize],
         held: None,
     };
@@ -65,7 +78,7 @@ impl ContendingGroup {
 }
 
 struct ContendingClient<'a> {
-    run: &'a CheckRun,
+    run: &'a SerialRun<'a>,
     group: &'a ContendingGroup,
     rng: SeededRng,
     /// The values last seen in the register's rows.
@@ -76,8 +89,8 @@ struct ContendingClient<'a> {
 
 impl ContendingClient<'_> {
     async fn run(mut self, until: Nanos) {
-        while self.run.nodes.now() < until {
-            self.run.nodes.sleep(self.rng.heavy_tail(0, PAUSE_MAX)).await;
+        while self.run.check.nodes.now() < until {
+            self.run.check.nodes.sleep(self.rng.heavy_tail(0, PAUSE_MAX)).await;
             let number = self.group.operations.fetch_add(1, Ordering::Relaxed);
             let epoch = number / OPERATIONS_PER_PARTITION;
             let register = self.group.key(2 * epoch);
@@ -147,8 +160,8 @@ impl ContendingClient<'_> {
 
     /// Runs and records a conditional statement. Returns its result, unless all attempts failed.
     async fn write(&mut self, mut operation: RegisterOperation) -> Option<RegisterResponse> {
-        let statement = conditional(self.run.keyspace(), &operation, &self.write_options());
-        operation.invoked = self.run.nodes.now();
+        let statement = conditional(self.run.check.keyspace(), &operation, &self.write_options());
+        operation.invoked = self.run.check.nodes.now();
         let mut result = None;
         for (at, reply) in self.attempts(&statement).await {
             let response = match reply {
@@ -158,20 +171,20 @@ impl ContendingClient<'_> {
             };
             operation.responses.push((at, response));
         }
-        self.run.serial.lock().registers.push(operation);
+        self.run.history.lock().registers.push(operation);
         result
     }
 
     /// Runs and records a serial read. Returns no rows if it fails.
     async fn read(&self, partition: KeyId) -> Vec<RegisterRow> {
-        let keyspace = self.run.keyspace();
-        let invoked = self.run.nodes.now();
+        let keyspace = self.run.check.keyspace();
+        let invoked = self.run.check.nodes.now();
         let select = format!("SELECT c, v FROM {keyspace}.registers WHERE k = {partition}");
         let Ok(reply) = self.run.select(&select, Consistency::Serial).await else { return Vec::new() };
         let rows = all_rows(&reply);
-        let responses = vec![(self.run.nodes.now(), RegisterResponse::Read(rows.clone()))];
+        let responses = vec![(self.run.check.nodes.now(), RegisterResponse::Read(rows.clone()))];
         let operation = RegisterOperation { partition, invoked, responses, ..Default::default() };
-        self.run.serial.lock().registers.push(operation);
+        self.run.history.lock().registers.push(operation);
         rows
     }
 
@@ -179,12 +192,12 @@ impl ContendingClient<'_> {
         let number = self.group.increments.fetch_add(1, Ordering::Relaxed);
         let counter = self.group.key(number / u32::from(INCREMENTS_MAX));
         let bit = u8::try_from(number % u32::from(INCREMENTS_MAX)).expect("the divisor is a u8");
-        let keyspace = self.run.keyspace();
+        let keyspace = self.run.check.keyspace();
         let options = self.write_options();
         let amount = 1_i64 << bit;
         let update =
             format!("UPDATE {keyspace}.counters USING {options} SET n = n + {amount} WHERE k = {counter}");
-        let invoked = self.run.nodes.now();
+        let invoked = self.run.check.nodes.now();
         let attempts = self.attempts(&update).await;
         let outcome = match (attempts.iter().find(|(_, reply)| reply.is_ok()), &attempts[0].1) {
             (Some((at, _)), _) => WriteOutcome::Acknowledged(*at),
@@ -194,7 +207,7 @@ impl ContendingClient<'_> {
         let action = CounterAction::Increment(bit);
         let level = Consistency::Quorum;
         let operation = CounterOperation { counter, action, level, center: 0, invoked, outcome };
-        self.run.serial.lock().counters.push(operation);
+        self.run.history.lock().counters.push(operation);
     }
 
     /// Returns the `USING` options of a write, with a new request id.
@@ -208,7 +221,7 @@ impl ContendingClient<'_> {
     /// Sends a write until its outcome is known. Some are sent again after a success, which must change
     /// nothing. Returns the completion time and reply of each attempt; there is at least one.
     async fn attempts(&mut self, statement: &str) -> Vec<(Nanos, Result<StatementReply, ClientError>)> {
-        let deadline = self.run.nodes.now() + RETRY_TIME;
+        let deadline = self.run.check.nodes.now() + RETRY_TIME;
         let mut attempts = Vec::new();
         loop {
             let reply = self.run.send(statement).await;
@@ -217,22 +230,38 @@ impl ContendingClient<'_> {
                 // The rejection of a retry says nothing about the earlier attempts.
                 Err(error) => attempts.is_empty() && !error.maybe_applied(),
             };
-            attempts.push((self.run.nodes.now(), reply));
-            if is_done || self.run.nodes.now() > deadline {
+            attempts.push((self.run.check.nodes.now(), reply));
+            if is_done || self.run.check.nodes.now() > deadline {
                 return attempts;
             }
         }
     }
 }
 
-impl CheckRun {
+impl<'a> SerialRun<'a> {
+    pub(super) fn new(check: &'a CheckRun) -> SerialRun<'a> {
+        SerialRun { check, history: Mutex::default(), failures: Mutex::default() }
+    }
+
+    /// Reads every counter at ALL. The error names one that could not be read by `deadline`, and the reason.
+    pub(super) async fn read_final_counters(&self, deadline: Nanos) -> anyhow::Result<()> {
+        let counters: BTreeSet<KeyId> = self.history.lock().counters.iter().map(|op| op.counter).collect();
+        for counter in counters {
+            while let Err(error) = self.read_counter(counter, Consistency::All).await {
+                ensure!(self.check.nodes.now() <= deadline, "counter {counter}: {error}");
+                self.check.nodes.sleep(RETRY_DELAY).await;
+            }
+        }
+        Ok(())
+    }
+
     /// Reads a counter and records the total.
-    pub(super) async fn read_counter(&self, counter: KeyId, level: Consistency) -> Result<(), ClientError> {
-        let select = format!("SELECT n FROM {}.counters WHERE k = {counter}", self.keyspace());
-        let invoked = self.nodes.now();
+    async fn read_counter(&self, counter: KeyId, level: Consistency) -> Result<(), ClientError> {
+        let select = format!("SELECT n FROM {}.counters WHERE k = {counter}", self.check.keyspace());
+        let invoked = self.check.nodes.now();
         let action = CounterAction::Read(cell(&self.select(&select, level).await?, 0, "n").unwrap_or(0));
-        let outcome = WriteOutcome::Acknowledged(self.nodes.now());
-        self.serial.lock().counters.push(CounterOperation {
+        let outcome = WriteOutcome::Acknowledged(self.check.nodes.now());
+        self.history.lock().counters.push(CounterOperation {
             counter,
             action,
             level,
@@ -249,10 +278,10 @@ impl CheckRun {
 
     async fn send(&self, statement: &str) -> Result<StatementReply, ClientError> {
         let timeout = Duration::from_secs(TIMEOUT_SECONDS + 1);
-        let reply = self.nodes.at_most_once.execute(statement).timeout(timeout).await;
+        let reply = self.check.nodes.at_most_once.execute(statement).timeout(timeout).await;
         if let Err(error) = &reply {
             *self.failures.lock().entry(format!("{} (serial)", failure_kind(error))).or_default() += 1;
-            self.nodes.sleep(PAUSE_FAILED).await;
+            self.check.nodes.sleep(PAUSE_FAILED).await;
         }
         reply
     }

@@ -1,10 +1,10 @@
-//! The history of conditional statements, serial reads and counters. `dunlin-linearizability` checks it.
+//! The history of conditional statements, serial reads and counters.
 //!
 //! A partition is a register of numbered rows, each absent or with one value. A lock is a row with a TTL, whose
 //! value is its holder and whose write time is the fencing token. The checks are strongest if every statement
 //! writes a value of its own.
 
-use crate::oracle::{KeyId, WriteOutcome};
+use dunlin_check::oracle::{KeyId, WriteOutcome};
 use dunlin_types::Consistency;
 use dunlin_types::time::Nanos;
 use serde::{Deserialize, Serialize};

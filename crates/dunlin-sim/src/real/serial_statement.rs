@@ -1,20 +1,31 @@
 //! Converts register operations to CQL, and replies to the responses of a history.
 
-use crate::serial::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
+use anyhow::Context;
+use dunlin_check::real::CheckRun;
 use dunlin_client::StatementReply;
+use dunlin_linearizability::history::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
 use dunlin_types::time::SECOND;
 use std::str::FromStr;
 
 /// Number of rows in the partition of a register.
 pub(super) const ROWS: u8 = 2;
 
-/// Returns the statements that create the workloads' tables.
-pub(super) fn create_tables(keyspace: &str, conflicts: &str) -> [String; 2] {
+/// Creates the tables of the registers, locks and counters in the keyspace of `check`.
+///
+/// # Errors
+///
+/// Fails if a table cannot be created.
+pub async fn create_serial_tables(check: &CheckRun) -> anyhow::Result<()> {
+    let keyspace = check.keyspace();
+    let conflicts = check.options.mode.name();
     let columns = "(k int, c int, v bigint, PRIMARY KEY (k, c))";
-    [
+    for statement in [
         format!("CREATE TABLE {keyspace}.registers {columns} WITH conflicts = '{conflicts}'"),
         format!("CREATE TABLE {keyspace}.counters (k int PRIMARY KEY, n counter)"),
-    ]
+    ] {
+        check.nodes.at_most_once.execute(&statement).await.with_context(|| statement.clone())?;
+    }
+    Ok(())
 }
 
 /// Returns the statement, or the batch, of an operation that has one condition for each write.
