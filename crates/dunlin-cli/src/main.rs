@@ -5,6 +5,7 @@
 
 // A closed pipe or a full disk must not cause a panic: print with `dunlin_terminal::outln!` instead.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
+#![allow(clippy::disallowed_methods, reason = "outside the deterministic core: it uses real time and files")]
 
 mod atomic_file;
 mod backup;

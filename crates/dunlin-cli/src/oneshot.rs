@@ -1,7 +1,5 @@
 //! `dunlin get|put|delete|scan`: subcommands that perform a single key-value operation.
 
-#![allow(clippy::disallowed_methods, reason = "CLI tool: reads files named by the user")]
-
 use crate::output::{self, members, object};
 use crate::table_client::{TableClient, TargetArgs};
 use anyhow::{Context as _, ensure};

@@ -4,8 +4,6 @@
 //! A source is consulted only if no earlier source sets the value, so a flag overrides even an invalid
 //! variable. Errors name the variable, or the file and line.
 
-#![allow(clippy::disallowed_methods, reason = "CLI tool: reads files named by the user")]
-
 mod file;
 
 use anyhow::{Context, bail};

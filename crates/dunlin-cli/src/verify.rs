@@ -1,7 +1,5 @@
 //! `dunlin verify`: reads back every key of a CSV file, one read per key, and compares the values.
 
-#![allow(clippy::disallowed_methods, reason = "CLI tool: reads the file named by the user")]
-
 use crate::copy::dialect::CsvDialect;
 use crate::copy::mapping::{Mapping, listed};
 use crate::copy::records::CsvReader;

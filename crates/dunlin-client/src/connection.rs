@@ -1,11 +1,5 @@
 //! A single connection to a node. Replies arrive in the order in which statements were sent.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the client is outside the deterministic core: it runs on the application's tokio runtime, never in \
-         the simulator"
-)]
-
 use crate::address::NodeAddress;
 use crate::error::{ClientError, timed_out};
 use crate::reply::{ErrorReply, StatementReply, outcome};

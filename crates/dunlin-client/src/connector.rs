@@ -1,11 +1,5 @@
 //! Connection setup: TCP, TLS and login.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the client is outside the deterministic core: it runs on the application's tokio runtime, never in \
-         the simulator"
-)]
-
 use crate::address::NodeAddress;
 use crate::connection::Connection;
 use crate::error::{ClientError, timed_out};

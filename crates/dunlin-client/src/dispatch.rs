@@ -1,11 +1,5 @@
 //! Sends statements to nodes and retries them, based on the error, the remaining time and node health.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the client is outside the deterministic core: it runs on the application's tokio runtime, never in \
-         the simulator"
-)]
-
 use crate::address::PEERS_QUERY;
 use crate::cluster::NodePool;
 use crate::connection::Connection;

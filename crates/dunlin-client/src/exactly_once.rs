@@ -1,7 +1,5 @@
 //! Request ids for conditional statements and counter updates that are given as text.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: request ids use real time and randomness")]
-
 use dunlin_cql::syntax::statement::{Bindable, ColumnUpdate, UsingOptions, WriteAction, WriteStatement};
 use dunlin_cql::syntax::term::Term;
 use dunlin_cql::{Literal, Statement};

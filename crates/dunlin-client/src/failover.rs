@@ -1,11 +1,5 @@
 //! A session that survives the failure of its node, for interactive tools and bulk transfers.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the client is outside the deterministic core: it runs on the application's tokio runtime, never in \
-         the simulator"
-)]
-
 use crate::address::listed_peers;
 use crate::builder::BuildError;
 use crate::connection::Connection;

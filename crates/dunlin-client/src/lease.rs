@@ -3,8 +3,6 @@
 //! A lease is a row with a TTL. Each acquisition stores a random id, on which renewal and release are conditional, so
 //! they never affect a later acquisition, even one under the same holder name.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: the client uses real time")]
-
 use crate::call::{ConditionalOutcome, WriteKeyCall};
 use crate::client::Client;
 use crate::error::ClientError;

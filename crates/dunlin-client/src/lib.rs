@@ -19,6 +19,12 @@
 //! node when its node fails. [`reply`] has the types of statement replies. A [`Lease`] is a lock that expires.
 //! [`Client::watch`] follows the changes of a table.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the client is outside the deterministic core: it runs on the application's tokio runtime, never in \
+         the simulator"
+)]
+
 mod address;
 mod builder;
 pub mod call;

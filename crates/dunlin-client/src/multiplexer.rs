@@ -6,12 +6,6 @@
 //! leave a partial statement or reply. If the oldest statement times out, the connection is closed, because
 //! all others wait behind it.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the client is outside the deterministic core: it runs on the application's tokio runtime, never in \
-         the simulator"
-)]
-
 use crate::connection::Connection;
 use crate::reply::{ErrorReply, StatementReply, outcome};
 use crate::stream::MaybeTlsStream;

@@ -1,11 +1,5 @@
 //! Per-node client state: shared connections, in-flight count and failure backoff.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the client is outside the deterministic core: it runs on the application's tokio runtime, never in \
-         the simulator"
-)]
-
 use crate::address::PEERS_QUERY;
 use crate::connection::Connection;
 use crate::connector::Connector;

@@ -95,7 +95,6 @@ pub(crate) struct DualStopwatch {
     wall: SystemTime,
 }
 
-#[allow(clippy::disallowed_methods, reason = "I/O boundary: the client uses real time")]
 impl DualStopwatch {
     pub(crate) fn start() -> DualStopwatch {
         DualStopwatch { monotonic: Instant::now(), wall: SystemTime::now() }

@@ -58,7 +58,6 @@ impl dyn NodeStream {
 pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
 
 /// Probes whether the address serves TLS. Returns false if the probe times out.
-#[allow(clippy::disallowed_methods, reason = "I/O boundary: the client uses real sockets and time")]
 pub(crate) async fn speaks_tls(node: &NodeAddress) -> bool {
     let Some(tls) = ClientTls::probe_only() else { return false };
     let Ok(name) = tls.name_for("dunlin") else { return false };

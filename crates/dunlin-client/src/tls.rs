@@ -1,10 +1,5 @@
 //! Client TLS configuration: trusted certificate authorities and the optional client certificate.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the client is outside the deterministic core: it reads the files that the application names"
-)]
-
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,5 @@
 //! The measured workload: concurrent clients, each with its own connection.
 
-#![allow(clippy::disallowed_methods, reason = "a load generator measures real time and runs tasks on tokio")]
-
 use super::args::Mix;
 use super::plan::{BenchPlan, with_progress};
 use super::stats::{MixResult, StatsRecorder};

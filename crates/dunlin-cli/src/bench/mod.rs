@@ -4,8 +4,6 @@
 //! deletes every key once; [`load`] runs the measured workload, [`stats`] collects its results, and
 //! [`report`] prints them. [`check`] verifies responses instead of timing them.
 
-#![allow(clippy::disallowed_methods, reason = "a load generator measures real time and runs tasks on tokio")]
-
 mod args;
 mod fill;
 mod load;

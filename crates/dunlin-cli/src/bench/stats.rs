@@ -1,7 +1,5 @@
 //! Latency and error statistics of one workload mix, in total and per second.
 
-#![allow(clippy::disallowed_methods, reason = "a load generator measures real time, and writes a file")]
-
 use super::args::Mix;
 use anyhow::Context;
 use hdrhistogram::Histogram;

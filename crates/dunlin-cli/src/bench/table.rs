@@ -1,8 +1,6 @@
 //! The benchmark's table: either a temporary keyspace that is dropped afterwards, or the user's table, in
 //! which only keys with a unique prefix are changed.
 
-#![allow(clippy::disallowed_methods, reason = "a load generator runs in real time")]
-
 use super::args::BenchArgs;
 use super::fill;
 use super::plan::{BenchPlan, with_progress};

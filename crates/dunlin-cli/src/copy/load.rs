@@ -1,8 +1,6 @@
 //! COPY FROM: one file reader feeding several senders. All rows of a key go to the same sender, so that a
 //! repeated key is written in file order rather than as concurrent values.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: reads the user's file and uses real time")]
-
 use super::mapping::Mapping;
 use super::progress::CopyProgress;
 use super::records::CsvReader;

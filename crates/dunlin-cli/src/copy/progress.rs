@@ -1,7 +1,5 @@
 //! Progress tracking for COPY: row counts, rejected rows and stalled connections.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: writes the rejects file and uses real time")]
-
 use anyhow::Context as _;
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};

@@ -1,7 +1,5 @@
 //! One connection of a COPY FROM: pipelines many rows while writing the rows of each key in order.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: sleeps in real time")]
-
 use super::progress::{CopyProgress, STALL_TIMEOUT};
 use super::rows::{ImportedRow, PendingRow, SiblingWrites};
 use anyhow::bail;

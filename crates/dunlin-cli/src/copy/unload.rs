@@ -1,7 +1,5 @@
 //! COPY TO: exports a table page by page into a file that appears only once it is complete.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: writes the user's file and uses real time")]
-
 use super::cqlsh;
 use super::mapping::{Mapping, listed};
 use super::progress::{CopyProgress, STALL_TIMEOUT};

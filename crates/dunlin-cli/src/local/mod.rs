@@ -4,8 +4,6 @@
 //! shutdown requests; this file waits until the cluster is ready and then supervises it. The nodes never
 //! outlive this process: each holds one end of a pipe and drains when it closes.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: starts processes and sleeps in real time")]
-
 mod plan;
 mod process;
 

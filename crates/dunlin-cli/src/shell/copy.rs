@@ -1,7 +1,5 @@
 //! The shell's COPY command: selects the input or output, runs the transfer and reports the result.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: opens the user's files and uses real time")]
-
 use super::failure::{ExecutionStatus, ShellError, StatementContext};
 use super::session::ShellSession;
 use super::state::ShellState;

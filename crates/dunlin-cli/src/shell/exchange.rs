@@ -1,7 +1,5 @@
 //! Sends one shell statement to the cluster, and reports its failure or its duration.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: the shell measures real time")]
-
 use super::classify::StatementClass;
 use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};
 use super::session::StatementOutcome;

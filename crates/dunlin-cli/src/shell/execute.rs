@@ -1,7 +1,5 @@
 //! Executes one shell statement: classifies it, runs it and prints the result.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: the shell measures real time")]
-
 use super::classify::StatementClass;
 use super::command::{self, ShellCommand};
 use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};

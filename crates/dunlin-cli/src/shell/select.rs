@@ -1,7 +1,5 @@
 //! Paged SELECT: batch mode fetches all pages, while the prompt fetches one page at a time.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: the shell measures real time")]
-
 use super::classify::StatementClass;
 use super::failure::{ExecutionStatus, ShellError, StatementContext};
 use super::response::ResponsePrinter;

@@ -1,7 +1,5 @@
 //! WATCH in the shell: polls and prints until Ctrl-C, then shows the statement that resumes.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: the shell waits in real time")]
-
 use super::classify::StatementClass;
 use super::failure::{ExecutionStatus, ShellError, StatementContext};
 use super::response::ResponsePrinter;

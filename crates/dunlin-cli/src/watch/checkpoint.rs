@@ -1,7 +1,5 @@
 //! The file in which `dunlin watch` saves its position.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: reads and writes a file named by the user")]
-
 use crate::atomic_file::AtomicFile;
 use anyhow::{Context as _, bail, ensure};
 use dunlin_client::ResumeToken;

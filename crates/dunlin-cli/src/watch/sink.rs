@@ -1,7 +1,5 @@
 //! Standard output of `dunlin watch`: JSON lines, in a file that successive runs append to, or in a pipe.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: inspects and syncs standard output")]
-
 use crate::output::{members, object};
 use anyhow::Context as _;
 use dunlin_client::{ChangeBatch, CqlKey, CqlRow, TableChange, TableSchema};

@@ -1,7 +1,5 @@
 //! The polls of a watch as a stream that fails over.
 
-#![allow(clippy::disallowed_methods, reason = "I/O boundary: the client uses real time")]
-
 use super::changes::{ChangeBatch, decode_batch};
 use super::watch::WatchCall;
 use crate::connection::Connection;
