@@ -36,11 +36,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 #[must_use = "a builder does nothing until build() is called"]
 pub struct ClientBuilder {
     nodes: Vec<String>,
-    connector: Connector,
+    pool: PoolSettings,
     timeout: Duration,
-    consistency: Option<Consistency>,
-    connections_per_node: usize,
-    in_flight_max: usize,
     idempotent_writes: bool,
     discovery: bool,
 }
@@ -68,11 +65,13 @@ impl Default for ClientBuilder {
     fn default() -> ClientBuilder {
         ClientBuilder {
             nodes: Vec::new(),
-            connector: Connector::new(TIMEOUT).with_long_query_timeout(LONG_QUERY_TIMEOUT),
+            pool: PoolSettings {
+                connector: Connector::new(TIMEOUT).with_long_query_timeout(LONG_QUERY_TIMEOUT),
+                consistency: None,
+                connections_per_node: 2,
+                in_flight_max: 512,
+            },
             timeout: TIMEOUT,
-            consistency: None,
-            connections_per_node: 2,
-            in_flight_max: 512,
             idempotent_writes: true,
             discovery: true,
         }
@@ -88,13 +87,13 @@ impl ClientBuilder {
 
     /// Enables TLS. Default: plain TCP.
     pub fn tls(mut self, tls: ClientTls) -> ClientBuilder {
-        self.connector = self.connector.tls(tls);
+        self.pool.connector = self.pool.connector.tls(tls);
         self
     }
 
     /// Logs in on every connection. Default: no login.
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> ClientBuilder {
-        self.connector = self.connector.login(name, password);
+        self.pool.connector = self.pool.connector.login(name, password);
         self
     }
 
@@ -102,14 +101,14 @@ impl ClientBuilder {
     /// the [`ClientBuilder::timeout`].
     pub fn connector(mut self, connector: Connector) -> ClientBuilder {
         self.timeout = connector.timeout();
-        self.connector = connector;
+        self.pool.connector = connector;
         self
     }
 
     /// Sets the consistency level for statements that specify none. Default: the server's session default,
     /// QUORUM. The serial levels are not valid for writes, so set them on individual reads.
     pub fn consistency(mut self, level: Consistency) -> ClientBuilder {
-        self.consistency = Some(level);
+        self.pool.consistency = Some(level);
         self
     }
 
@@ -117,21 +116,21 @@ impl ClientBuilder {
     /// Default: 10 s, and [`LONG_QUERY_TIMEOUT`] for a long query.
     pub fn timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.timeout = timeout;
-        self.connector = self.connector.with_long_query_timeout(timeout);
+        self.pool.connector = self.pool.connector.with_long_query_timeout(timeout);
         self
     }
 
     /// Sets the maximum number of connections per node. Another one is opened only when the existing ones are
     /// busy. Default: 2.
     pub fn connections_per_node(mut self, connections: usize) -> ClientBuilder {
-        self.connections_per_node = connections.max(1);
+        self.pool.connections_per_node = connections.max(1);
         self
     }
 
     /// Sets the maximum number of in-flight statements per connection; further calls wait. Default: 512.
     /// Capped at 1024, the most that a node accepts.
     pub fn in_flight_max(mut self, statements: usize) -> ClientBuilder {
-        self.in_flight_max = statements.clamp(1, 1024);
+        self.pool.in_flight_max = statements.clamp(1, 1024);
         self
     }
 
@@ -167,14 +166,10 @@ impl ClientBuilder {
         if given.is_empty() {
             return Err(BuildError::NoNodes);
         }
-        let settings = PoolSettings {
-            connector: self.connector.with_timeout(self.timeout),
-            consistency: self.consistency,
-            connections_per_node: self.connections_per_node,
-            in_flight_max: self.in_flight_max,
-        };
+        let settings =
+            PoolSettings { connector: self.pool.connector.with_timeout(self.timeout), ..self.pool };
         Ok(Client::from_dispatch(Dispatch {
-            cluster: NodePool::new(given, settings),
+            cluster: NodePool::new(given, settings.into()),
             timeout: self.timeout,
             idempotent_writes: self.idempotent_writes,
             discovery: self.discovery,

@@ -87,7 +87,7 @@ impl Client {
         table: &'a TableName,
         keys: impl IntoIterator<Item = K>,
     ) -> MultiGetCall<'a> {
-        MultiGetCall::new(&self.dispatch, table, keys.into_iter().map(Into::into).collect())
+        MultiGetCall::new(self.get(table, CqlKey::default()), keys.into_iter().map(Into::into).collect())
     }
 
     /// Writes a value. Without a causal context, it supersedes the values that the coordinating replica

@@ -12,14 +12,14 @@ const NODES_MAX: usize = 1000;
 /// The nodes that a client knows, with its round-robin position.
 #[derive(Debug)]
 pub(crate) struct NodePool {
-    pub settings: PoolSettings,
+    pub settings: Arc<PoolSettings>,
     nodes: RwLock<Vec<Arc<PooledNode>>>,
     turn: AtomicUsize,
 }
 
 impl NodePool {
     /// Creates the pool from the contact nodes, of which there must be at least one.
-    pub(crate) fn new(given: Vec<String>, settings: PoolSettings) -> NodePool {
+    pub(crate) fn new(given: Vec<String>, settings: Arc<PoolSettings>) -> NodePool {
         let nodes = given.into_iter().map(|addr| Arc::new(PooledNode::new(addr, true, &settings))).collect();
         NodePool { settings, nodes: RwLock::new(nodes), turn: AtomicUsize::new(0) }
     }
@@ -65,8 +65,7 @@ impl NodePool {
         // Vary the step, so that every pair of nodes gets compared.
         let step = 1 + (turn / nodes.len()) % (nodes.len() - 1).max(1);
         let second = nodes[(turn + step) % nodes.len()];
-        let is_less = second.in_flight(&self.settings) < first.in_flight(&self.settings);
-        Some(if is_less { second } else { first })
+        Some(if second.in_flight() < first.in_flight() { second } else { first })
     }
 
     /// Updates the pool from a node's `system.peers` rows: adds peers that are up, and removes discovered

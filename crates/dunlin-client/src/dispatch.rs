@@ -148,8 +148,8 @@ impl Dispatch {
         let on_peers = |peers: &StatementReply| self.discover(peers, node);
         let outcome = match is_long_query {
             // Boxed to keep the future of every other call small.
-            true => Box::pin(node.attempt_long_query(&self.cluster.settings, statement, limits)).await,
-            false => node.attempt(&self.cluster.settings, statement, limits, on_peers).await,
+            true => Box::pin(node.attempt_long_query(statement, limits)).await,
+            false => node.attempt(statement, limits, on_peers).await,
         };
         node.record_outcome(outcome.as_ref(), began.elapsed());
         outcome
@@ -261,7 +261,7 @@ impl Dispatch {
         node: &PooledNode,
     ) -> Result<Connection, ClientError> {
         self.start_discovery();
-        node.connect(&self.cluster.settings, |peers| self.discover(peers, node)).await
+        node.connect(|peers| self.discover(peers, node)).await
     }
 
     fn discover(&self, peers: &StatementReply, reporter: &PooledNode) {

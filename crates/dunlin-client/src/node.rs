@@ -61,6 +61,7 @@ pub(crate) struct PooledNode {
     pub is_contact: bool,
     /// The node's data centre, once a statement has needed it.
     pub data_center: OnceLock<String>,
+    settings: Arc<PoolSettings>,
     /// Socket address of the most recent connection.
     resolved_addr: Mutex<Option<SocketAddr>>,
     slots: Vec<ConnectionSlot>,
@@ -103,7 +104,7 @@ impl Drop for InFlightGuard<'_> {
 }
 
 impl PooledNode {
-    pub(crate) fn new(addr: String, is_contact: bool, settings: &PoolSettings) -> PooledNode {
+    pub(crate) fn new(addr: String, is_contact: bool, settings: &Arc<PoolSettings>) -> PooledNode {
         let slot = || ConnectionSlot {
             pipe: tokio::sync::Mutex::new(None),
             permits: Arc::new(Semaphore::new(settings.in_flight_max)),
@@ -113,6 +114,7 @@ impl PooledNode {
             addr,
             is_contact,
             data_center: OnceLock::new(),
+            settings: settings.clone(),
             resolved_addr: Mutex::new(None),
             slots: (0..settings.connections_per_node).map(|_| slot()).collect(),
             idle: Mutex::default(),
@@ -122,8 +124,8 @@ impl PooledNode {
     }
 
     /// Returns the number of statements that are in flight to this node or waiting to be sent.
-    pub(crate) fn in_flight(&self, settings: &PoolSettings) -> usize {
-        self.slots.iter().map(|slot| slot.load(settings)).sum()
+    pub(crate) fn in_flight(&self) -> usize {
+        self.slots.iter().map(|slot| slot.load(&self.settings)).sum()
     }
 
     /// Returns whether `addr` is this node's configured or resolved address.
@@ -134,11 +136,8 @@ impl PooledNode {
 
     /// Returns the end of the node's backoff, or `None` if it is not in backoff.
     pub(crate) fn backoff_until(&self) -> Option<Instant> {
-        self.backoff
-            .lock()
-            .expect("the backoff mutex is not poisoned")
-            .until
-            .filter(|until| *until > Instant::now())
+        let until = self.backoff.lock().expect("the backoff mutex is not poisoned").until;
+        until.filter(|until| *until > Instant::now())
     }
 
     /// Starts, extends or clears the time for which this node is avoided, depending on whether an attempt on
@@ -168,23 +167,19 @@ impl PooledNode {
     /// reply is discarded.
     pub(crate) async fn attempt(
         &self,
-        settings: &PoolSettings,
         statement: &OutgoingStatement,
         limits: AttemptLimits,
         on_peers: impl Fn(&StatementReply),
     ) -> Result<StatementReply, ClientError> {
-        let slot = self.choose(settings);
+        let slot = self.choose();
         let _counted = InFlightGuard::new(&slot.in_flight);
         let busy = || ClientError::Busy { addr: self.addr.clone() };
         // If the connection closes between the check and the send, replace it once.
         for _ in 0..2 {
             let permit = timeout_at(limits.response, slot.permits.clone().acquire_owned());
             let permit = permit.await.map_err(|_| busy())?.map_err(|_| busy())?;
-            let opened =
-                timeout_at(limits.connect.min(limits.response), slot.pipe(self, settings, &on_peers));
-            let pipe = opened.await.unwrap_or_else(|_| {
-                Err(ClientError::Connect { addr: self.addr.clone(), source: timed_out() })
-            })?;
+            let opened = timeout_at(limits.connect.min(limits.response), slot.pipe(self, &on_peers));
+            let pipe = opened.await.map_err(|_| self.connect_error(timed_out()))??;
             let (response, receiver) = oneshot::channel();
             pipe.send(SubmittedStatement {
                 text: statement.text.clone(),
@@ -204,14 +199,13 @@ impl PooledNode {
             std::io::ErrorKind::ConnectionReset,
             "the node closed each new connection before the statement could be sent",
         );
-        Err(ClientError::Connect { addr: self.addr.clone(), source })
+        Err(self.connect_error(source))
     }
 
     /// Like [`Self::attempt`], but on a connection that no other call uses. Replies arrive in order, so a long
     /// query would delay every call behind it. Dropping the future cancels the statement.
     pub(crate) async fn attempt_long_query(
         &self,
-        settings: &PoolSettings,
         statement: &OutgoingStatement,
         limits: AttemptLimits,
     ) -> Result<StatementReply, ClientError> {
@@ -222,8 +216,8 @@ impl PooledNode {
         let mut connection = match reused {
             Some(connection) => connection,
             None => {
-                let opened = timeout_at(limits.connect, open_session(&self.addr, settings)).await;
-                opened.map_err(|_| ClientError::Connect { addr: self.addr.clone(), source: timed_out() })??.0
+                let opened = timeout_at(limits.connect, open_session(&self.addr, &self.settings)).await;
+                opened.map_err(|_| self.connect_error(timed_out()))??.0
             }
         };
         let timeout = limits.response.saturating_duration_since(Instant::now());
@@ -239,10 +233,9 @@ impl PooledNode {
     /// Opens a connection, and calls `on_peers` with the node's peer list.
     pub(crate) async fn connect(
         &self,
-        settings: &PoolSettings,
         on_peers: impl Fn(&StatementReply),
     ) -> Result<Connection, ClientError> {
-        let (connection, peers) = open_session(&self.addr, settings).await?;
+        let (connection, peers) = open_session(&self.addr, &self.settings).await?;
         *self.resolved_addr.lock().expect("the address mutex is not poisoned") = connection.peer_addr();
         if let Some(peers) = peers {
             on_peers(&peers);
@@ -250,13 +243,17 @@ impl PooledNode {
         Ok(connection)
     }
 
+    fn connect_error(&self, source: std::io::Error) -> ClientError {
+        ClientError::Connect { addr: self.addr.clone(), source }
+    }
+
     fn no_response_error(&self, source: std::io::Error, statement: &OutgoingStatement) -> ClientError {
         ClientError::NoResponse { addr: self.addr.clone(), source, changes: statement.changes }
     }
 
     /// Returns the first connection slot that is not busy, or else the least busy one.
-    fn choose(&self, settings: &PoolSettings) -> &ConnectionSlot {
-        let loads = || self.slots.iter().map(|slot| (slot.load(settings), slot));
+    fn choose(&self) -> &ConnectionSlot {
+        let loads = || self.slots.iter().map(|slot| (slot.load(&self.settings), slot));
         // Filling the earlier slots first lets a lightly loaded client keep a single connection per node.
         let free = loads().find(|(load, _)| *load < BUSY_THRESHOLD);
         let least = || loads().min_by_key(|(load, _)| *load);
@@ -274,7 +271,6 @@ impl ConnectionSlot {
     async fn pipe(
         &self,
         node: &PooledNode,
-        settings: &PoolSettings,
         on_peers: impl Fn(&StatementReply),
     ) -> Result<Arc<SharedConnection>, ClientError> {
         // Held while connecting, so that concurrent callers share one new connection.
@@ -282,8 +278,8 @@ impl ConnectionSlot {
         if let Some(pipe) = held.as_ref().filter(|pipe| !pipe.is_closed()) {
             return Ok(pipe.clone());
         }
-        let connection = node.connect(settings, on_peers).await?;
-        let pipe = Arc::new(SharedConnection::share(connection, settings.in_flight_max));
+        let connection = node.connect(on_peers).await?;
+        let pipe = Arc::new(SharedConnection::share(connection, node.settings.in_flight_max));
         *held = Some(pipe.clone());
         Ok(pipe)
     }

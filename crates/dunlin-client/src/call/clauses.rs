@@ -77,16 +77,21 @@ pub(super) fn slice_condition(
     Ok(equal.chain(bounded).collect::<Result<Vec<_>, _>>()?.join(" AND "))
 }
 
+/// The rows that a scan or a watch covers; by default, the whole table.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RowScope {
+    /// For a slice, the first values of the primary key.
+    pub prefix: Option<CqlKey>,
+    pub bounds: ClusteringBounds,
+    pub tokens: Option<RangeInclusive<Token>>,
+}
+
 /// Returns the `WHERE` clause of a slice or a token range with a leading space, or nothing for a whole table.
-pub(super) fn where_clause(
-    schema: &TableSchema,
-    prefix: Option<&CqlKey>,
-    bounds: &ClusteringBounds,
-    tokens: Option<&RangeInclusive<Token>>,
-) -> Result<String, ClientError> {
+pub(super) fn where_clause(schema: &TableSchema, scope: &RowScope) -> Result<String, ClientError> {
+    let RowScope { prefix, bounds, tokens } = scope;
     let mut relations = Vec::new();
     if prefix.is_some() || !bounds.is_empty() {
-        relations.push(slice_condition(schema, prefix.unwrap_or(&CqlKey::default()), bounds)?);
+        relations.push(slice_condition(schema, prefix.as_ref().unwrap_or(&CqlKey::default()), bounds)?);
     }
     if let Some(range) = tokens {
         let token = format!("TOKEN({})", joined(schema.partition_key(), ", "));

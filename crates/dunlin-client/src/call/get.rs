@@ -159,32 +159,24 @@ impl<'a> IntoFuture for GetCall<'a> {
 #[derive(Debug, Clone)]
 #[must_use = "a read does nothing until it is awaited"]
 pub struct MultiGetCall<'a> {
-    dispatch: &'a Arc<Dispatch>,
-    table: &'a TableName,
+    /// The table and the options of every read. Its key is not used.
+    get: GetCall<'a>,
     keys: Vec<CqlKey>,
-    consistency: Option<Consistency>,
-    timeout: Option<Duration>,
 }
 
 impl<'a> MultiGetCall<'a> {
-    pub(crate) fn new(
-        dispatch: &'a Arc<Dispatch>,
-        table: &'a TableName,
-        keys: Vec<CqlKey>,
-    ) -> MultiGetCall<'a> {
-        MultiGetCall { dispatch, table, keys, consistency: None, timeout: None }
+    pub(crate) fn new(get: GetCall<'a>, keys: Vec<CqlKey>) -> MultiGetCall<'a> {
+        MultiGetCall { get, keys }
     }
 
     /// Overrides the client's consistency level for these reads.
-    pub fn consistency(mut self, level: Consistency) -> MultiGetCall<'a> {
-        self.consistency = Some(level);
-        self
+    pub fn consistency(self, level: Consistency) -> MultiGetCall<'a> {
+        MultiGetCall { get: self.get.consistency(level), ..self }
     }
 
     /// Overrides the client's timeout. It applies to all reads together.
-    pub fn timeout(mut self, timeout: Duration) -> MultiGetCall<'a> {
-        self.timeout = Some(timeout);
-        self
+    pub fn timeout(self, timeout: Duration) -> MultiGetCall<'a> {
+        MultiGetCall { get: self.get.timeout(timeout), ..self }
     }
 }
 
@@ -193,15 +185,10 @@ impl<'a> IntoFuture for MultiGetCall<'a> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let MultiGetCall { dispatch, table, keys, consistency, timeout } = self;
-        let deadline = dispatch.deadline(timeout);
+        let MultiGetCall { get, keys } = self;
+        let deadline = get.dispatch.deadline(get.timeout);
         let gets = keys.into_iter().map(move |key| {
-            let using = CallOptions { consistency, ..CallOptions::default() };
-            GetCall { dispatch, table, key, using, timeout }.run_until(
-                deadline,
-                ColumnSelection::Only,
-                decode_value,
-            )
+            GetCall { key, ..get.clone() }.run_until(deadline, ColumnSelection::Only, decode_value)
         });
         Box::pin(stream::iter(gets).buffered(CONCURRENCY_MAX).collect())
     }

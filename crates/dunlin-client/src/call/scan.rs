@@ -1,6 +1,6 @@
 //! Paged reads of a table or of a partition.
 
-use super::clauses::{CallOptions, ClusteringBounds, where_clause};
+use super::clauses::{CallOptions, ClusteringBounds, RowScope, where_clause};
 use super::row_stream::{FetchedPage, RowStream, ScanRow};
 use super::selection::{ColumnSelection, DecodeCells, decode_cell, decode_row, decode_value, selectors};
 use crate::dispatch::Dispatch;
@@ -25,11 +25,8 @@ use std::time::Duration;
 pub struct ScanCall {
     dispatch: Arc<Dispatch>,
     table: TableName,
-    /// For a slice, the first values of the primary key.
-    prefix: Option<CqlKey>,
-    bounds: ClusteringBounds,
+    scope: RowScope,
     is_reversed: bool,
-    tokens: Option<RangeInclusive<Token>>,
     selection: ColumnSelection,
     contexts: bool,
     limit: Option<u64>,
@@ -42,10 +39,8 @@ impl ScanCall {
         ScanCall {
             dispatch: dispatch.clone(),
             table: table.clone(),
-            prefix,
-            bounds: ClusteringBounds::default(),
+            scope: RowScope { prefix, ..RowScope::default() },
             is_reversed: false,
-            tokens: None,
             selection: ColumnSelection::Only,
             contexts: false,
             limit: None,
@@ -56,19 +51,21 @@ impl ScanCall {
 
     /// Restricts the scan to a token range. Disjoint ranges can be scanned concurrently.
     pub fn tokens(mut self, range: RangeInclusive<Token>) -> ScanCall {
-        self.tokens = Some(range);
+        self.scope.tokens = Some(range);
         self
     }
 
     /// Restricts a slice to a range of the first clustering column that its prefix leaves out. The bounds
     /// compare values, whatever the column's clustering order.
     pub fn range<V: Into<CqlValue> + Clone>(mut self, range: impl RangeBounds<V>) -> ScanCall {
-        self.bounds = ClusteringBounds::new(range);
+        self.scope.bounds = ClusteringBounds::new(range);
         self
     }
 
     /// Reads a slice in the reverse of the table's clustering order.
     pub fn reversed(mut self) -> ScanCall {
+        // Only a slice can be reversed, so a scan gets an empty key, which is rejected.
+        self.scope.prefix.get_or_insert_default();
         self.is_reversed = true;
         self
     }
@@ -166,9 +163,7 @@ impl ScanCall {
     fn statement(&self, schema: &TableSchema, page: Option<&PageToken>) -> Result<String, ClientError> {
         let values = self.selection.resolve(schema)?;
         let selectors = selectors(schema, schema.primary_key().iter().chain(values.iter()), self.contexts);
-        // Only a slice can be reversed, so an empty key is rejected.
-        let prefix = self.prefix.clone().or_else(|| self.is_reversed.then(CqlKey::default));
-        let condition = where_clause(schema, prefix.as_ref(), &self.bounds, self.tokens.as_ref())?;
+        let condition = where_clause(schema, &self.scope)?;
         let order = if self.is_reversed { reversed_order(schema) } else { String::new() };
         // The page token tracks how much of the limit remains.
         let limit = self.limit.map(|rows| format!(" LIMIT {rows}")).unwrap_or_default();

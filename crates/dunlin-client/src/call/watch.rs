@@ -1,6 +1,6 @@
 //! The options of a watch, and the statement of each poll.
 
-use super::clauses::{CallOptions, ClusteringBounds, where_clause};
+use super::clauses::{CallOptions, ClusteringBounds, RowScope, where_clause};
 use super::selection::{ColumnSelection, selectors};
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
@@ -28,9 +28,7 @@ pub struct WatchCall {
     pub(super) selection: ColumnSelection,
     pub(super) since: Option<Since>,
     pub(super) wait: Duration,
-    prefix: Option<CqlKey>,
-    bounds: ClusteringBounds,
-    tokens: Option<RangeInclusive<Token>>,
+    scope: RowScope,
     page_size: Option<u32>,
     consistency: Option<Consistency>,
 }
@@ -43,9 +41,7 @@ impl WatchCall {
             selection: ColumnSelection::All,
             since: None,
             wait: WATCH_WAIT_DEFAULT,
-            prefix: None,
-            bounds: ClusteringBounds::default(),
-            tokens: None,
+            scope: RowScope::default(),
             page_size: None,
             consistency: None,
         }
@@ -54,19 +50,19 @@ impl WatchCall {
     /// Follows only the rows whose primary key starts with `prefix`: a partition key, optionally followed by
     /// clustering values.
     pub fn key(mut self, prefix: impl Into<CqlKey>) -> WatchCall {
-        self.prefix = Some(prefix.into());
+        self.scope.prefix = Some(prefix.into());
         self
     }
 
     /// Follows only a range of the first clustering column that [`Self::key`] leaves out.
     pub fn range<V: Into<CqlValue> + Clone>(mut self, range: impl RangeBounds<V>) -> WatchCall {
-        self.bounds = ClusteringBounds::new(range);
+        self.scope.bounds = ClusteringBounds::new(range);
         self
     }
 
     /// Follows only the partitions in a range of the ring. Disjoint ranges split a table among several watchers.
     pub fn tokens(mut self, range: RangeInclusive<Token>) -> WatchCall {
-        self.tokens = Some(range);
+        self.scope.tokens = Some(range);
         self
     }
 
@@ -115,7 +111,7 @@ impl WatchCall {
             ColumnSelection::All => "*".to_owned(),
             named => selectors(schema, named.resolve(schema)?.iter(), false),
         };
-        let condition = where_clause(schema, self.prefix.as_ref(), &self.bounds, self.tokens.as_ref())?;
+        let condition = where_clause(schema, &self.scope)?;
         let limit = self.page_size.map(|changes| format!(" LIMIT {changes}")).unwrap_or_default();
         let timeout = server_timeout(Some(self.dispatch.timeout), Idempotence::ReadOnly);
         let using = CallOptions { consistency: self.consistency, timeout, ..CallOptions::default() };
