@@ -8,7 +8,7 @@ mod file;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use dunlin_client::{Client, ClientTls, Connector, LONG_QUERY_TIMEOUT, NodeAddress};
+use dunlin_client::{Client, ClientTls, Connection, Connector, LONG_QUERY_TIMEOUT, NodeAddress};
 use dunlin_terminal::variable;
 use dunlin_types::Consistency;
 use file::ClientConfigFile;
@@ -22,13 +22,14 @@ const DEFAULT_HOST: &str = "127.0.0.1";
 
 /// Client settings resolved from the command line, the environment and the configuration file.
 pub struct Settings {
-    /// Contact nodes; at least one.
-    pub nodes: Vec<NodeAddress>,
+    /// Contact nodes as `host:port`; at least one.
+    pub hosts: Vec<String>,
     /// Request timeout.
     pub timeout: Duration,
     /// Consistency level of reads and writes.
     pub consistency: Consistency,
-    connector: Connector,
+    /// Opens single connections with the TLS, login and timeout settings.
+    pub connector: Connector,
 }
 
 impl Settings {
@@ -61,12 +62,8 @@ impl Settings {
         if let Some((user, password)) = login(options, &file)? {
             connector = connector.login(user, password);
         }
-        Ok(Settings { nodes, timeout, consistency: consistency.unwrap_or(Consistency::Quorum), connector })
-    }
-
-    /// Returns the contact nodes as `host:port` strings.
-    pub fn hosts(&self) -> Vec<String> {
-        self.nodes.iter().map(ToString::to_string).collect()
+        let hosts = nodes.iter().map(ToString::to_string).collect();
+        Ok(Settings { hosts, timeout, consistency: consistency.unwrap_or(Consistency::Quorum), connector })
     }
 
     /// Builds a client for the whole cluster.
@@ -75,13 +72,19 @@ impl Settings {
     ///
     /// Fails if the client rejects the settings.
     pub fn client(&self) -> anyhow::Result<Client> {
-        let builder = Client::builder().nodes(self.hosts()).connector(self.connector());
+        let builder = Client::builder().nodes(&self.hosts).connector(self.connector.clone());
         Ok(builder.consistency(self.consistency).build()?)
     }
 
-    /// Returns a connector that opens single connections with these TLS, login and timeout settings.
-    pub fn connector(&self) -> Connector {
-        self.connector.clone()
+    /// Opens a connection at the configured consistency level to the host with this index, modulo their number.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection cannot be opened or the node rejects the consistency level.
+    pub async fn connect(&self, host: usize) -> anyhow::Result<Connection> {
+        let mut connection = self.connector.connect(&self.hosts[host % self.hosts.len()]).await?;
+        connection.execute(&format!("CONSISTENCY {}", self.consistency)).await?;
+        Ok(connection)
     }
 }
 

@@ -61,9 +61,7 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     let name = args.file.display().to_string();
     let file = tokio::fs::File::open(&args.file).await.with_context(|| format!("cannot read {name}"))?;
     let bytes = file.metadata().await?.len();
-    let settings = args.target.settings()?;
-    let mut connection = settings.connector().connect(&settings.hosts()[0]).await?;
-    connection.execute(&format!("CONSISTENCY {}", settings.consistency)).await?;
+    let mut connection = args.target.settings()?.connect(0).await?;
     let table = &args.target.table;
     let schema = connection.schema(table).await?.with_context(|| format!("table {table} does not exist"))?;
     let mut records = CsvReader::new(file, CsvDialect::default());

@@ -1,7 +1,9 @@
 //! Arguments of `dunlin bench`.
 
 use crate::settings::{ConnectArgs, Settings};
+use anyhow::Context;
 use clap::{Args, ValueEnum};
+use dunlin_check::oracle::TableMode;
 use dunlin_client::NodeAddress;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_terminal::Format;
@@ -12,7 +14,7 @@ use std::time::Duration;
 /// Default request timeout of `dunlin bench`.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Args, Debug, Clone)]
+#[derive(Args, Debug)]
 #[command(
     after_help = "Examples:\n  dunlin bench\n  dunlin bench --clients 64 --seconds 10 --mix a,b 10.0.0.1 10.0.0.2 \
          10.0.0.3\n  dunlin bench --rate 5000 --pipeline 8 --format json\nCreates its own keyspace and table \
@@ -50,8 +52,8 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub pipeline: u32,
     /// `synced` (acknowledge after fsync) or `buffered`
-    #[arg(long, value_enum, default_value_t = BenchDurability::Synced)]
-    pub durability: BenchDurability,
+    #[arg(long, default_value = "synced", value_parser = ["synced", "buffered"])]
+    pub durability: String,
     /// Random seed for keys and values
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
@@ -99,11 +101,11 @@ impl BenchArgs {
     }
 }
 
-fn parse_seconds(text: &str) -> Result<Duration, String> {
+fn parse_seconds(text: &str) -> anyhow::Result<Duration> {
     let seconds: Option<f64> = text.parse().ok();
     let time = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     let good = time.filter(|time| !time.is_zero() && *time <= Duration::from_secs(30 * 24 * 3600));
-    good.ok_or_else(|| {
+    good.with_context(|| {
         format!("invalid duration {text:?}: expected a number of seconds above 0 and at most 30 days")
     })
 }
@@ -155,27 +157,11 @@ pub enum BenchConflictMode {
 }
 
 impl BenchConflictMode {
-    /// Returns the name of the conflict resolution mode as written in CQL.
-    pub fn name(self) -> &'static str {
+    /// Returns the checker's name for this mode.
+    pub fn table_mode(self) -> TableMode {
         match self {
-            BenchConflictMode::Siblings => "siblings",
-            BenchConflictMode::LastWriteWins => "last_write_wins",
-        }
-    }
-}
-
-#[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BenchDurability {
-    Synced,
-    Buffered,
-}
-
-impl BenchDurability {
-    /// Returns the name of the durability mode as used on the command line and in CQL.
-    pub fn name(self) -> &'static str {
-        match self {
-            BenchDurability::Synced => "synced",
-            BenchDurability::Buffered => "buffered",
+            BenchConflictMode::Siblings => TableMode::Siblings,
+            BenchConflictMode::LastWriteWins => TableMode::LastWriteWins,
         }
     }
 }

@@ -3,7 +3,6 @@
 
 use super::plan::{BenchPlan, with_progress};
 use dunlin_types::ErrorCode;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -22,21 +21,21 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// # Errors
 ///
 /// Fails if a connection or a write fails, or the cluster stays overloaded.
-pub async fn write_all(plan: &Arc<BenchPlan>) -> anyhow::Result<()> {
+pub async fn write_all(plan: &BenchPlan) -> anyhow::Result<()> {
     for_each_key(plan, "written", |_| true, BenchPlan::put_statement).await
 }
 
-/// Deletes the benchmark keys for which `picked` returns true.
+/// Deletes the benchmark keys that may have been written.
 ///
 /// # Errors
 ///
 /// Fails if a connection or a delete fails, or the cluster stays overloaded.
-pub async fn remove(plan: &Arc<BenchPlan>, picked: impl Fn(u64) -> bool) -> anyhow::Result<()> {
-    for_each_key(plan, "removed", picked, BenchPlan::delete_statement).await
+pub async fn remove_written(plan: &BenchPlan) -> anyhow::Result<()> {
+    for_each_key(plan, "removed", |n| plan.was_written(n), BenchPlan::delete_statement).await
 }
 
 async fn for_each_key(
-    plan: &Arc<BenchPlan>,
+    plan: &BenchPlan,
     action: &str,
     picked: impl Fn(u64) -> bool,
     statement: fn(&BenchPlan, u64) -> String,
@@ -62,7 +61,7 @@ async fn run_loader(
     statement: fn(&BenchPlan, u64) -> String,
     done: &AtomicU64,
 ) -> anyhow::Result<()> {
-    let mut connection = plan.connect(usize::try_from(loader).unwrap_or(0)).await?;
+    let mut connection = plan.settings.connect(usize::try_from(loader).unwrap_or(0)).await?;
     let mut window = Vec::new();
     let mut rejected = 0;
     loop {

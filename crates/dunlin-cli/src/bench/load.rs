@@ -3,6 +3,7 @@
 use super::args::Mix;
 use super::plan::{BenchPlan, with_progress};
 use super::stats::{MixResult, StatsRecorder};
+use anyhow::Context;
 use dunlin_client::{Connection, ErrorReply};
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -30,7 +31,7 @@ impl Drop for ClientTasks {
 pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResult> {
     let mut connections = Vec::new();
     for client in 0..usize::try_from(plan.args.clients)? {
-        connections.push(plan.connect(client).await?);
+        connections.push(plan.settings.connect(client).await?);
     }
     let stats = Arc::new(Mutex::new(StatsRecorder::new(mix, plan.args.timeline.as_deref())?));
     let started = Instant::now();
@@ -42,15 +43,12 @@ pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResul
         let in_flight = VecDeque::new();
         let stats = stats.clone();
         let worker = LoadWorker { plan: plan.clone(), mix, connection, random, until, in_flight, stats };
-        tasks.0.push(match plan.args.rate {
-            None => tokio::spawn(worker.closed_loop()),
-            Some(rate) => {
-                let interval = Duration::from_secs_f64(f64::from(plan.args.clients) / f64::from(rate));
-                // Stagger the clients' first statements evenly over one interval.
-                let first = started + interval.mul_f64(client as f64 / f64::from(plan.args.clients));
-                tokio::spawn(worker.open_loop(first, interval))
-            }
+        let schedule = plan.args.rate.map(|rate| {
+            let interval = Duration::from_secs_f64(f64::from(plan.args.clients) / f64::from(rate));
+            // Stagger the clients' first statements evenly over one interval.
+            (started + interval.mul_f64(client as f64 / f64::from(plan.args.clients)), interval)
         });
+        tasks.0.push(tokio::spawn(worker.run(schedule)));
     }
     let all_finished = async {
         let second = Duration::from_secs(1);
@@ -96,49 +94,57 @@ struct LoadWorker {
 }
 
 impl LoadWorker {
+    /// Runs until the end of the measurement or the failure of the connection. An open loop has a `schedule`: the
+    /// time of its first statement, and the interval between two.
+    async fn run(mut self, schedule: Option<(Instant, Duration)>) {
+        let ended = match schedule {
+            None => self.closed_loop().await,
+            Some((first, interval)) => self.open_loop(first, interval).await,
+        };
+        if let Err(error) = ended {
+            self.stats.lock().record_failure(error.to_string());
+        }
+    }
+
     /// Keeps the pipeline full, sending a new statement whenever a response arrives.
-    async fn closed_loop(mut self) {
+    async fn closed_loop(&mut self) -> anyhow::Result<()> {
         loop {
             let now = Instant::now();
             while now < self.until && self.in_flight.len() < self.plan.args.pipeline as usize {
                 self.queue(now, now);
             }
-            let ended = match self.connection.flush().await {
-                Ok(()) if self.in_flight.is_empty() => return,
-                Ok(()) => self.receive().await,
-                Err(error) => Err(error.to_string()),
-            };
-            if let Err(error) = ended {
-                return self.record_connection_error(error);
+            self.connection.flush().await?;
+            if self.in_flight.is_empty() {
+                return Ok(());
+            }
+            self.receive().await?;
+            // Take the responses that are already buffered, so that the following statements go out in one write.
+            while !self.in_flight.is_empty()
+                && let Some(received) = self.receive().now_or_never()
+            {
+                received?;
             }
         }
     }
 
     /// Sends each statement at its scheduled time without waiting for earlier responses; falls behind
     /// schedule while the pipeline is full.
-    async fn open_loop(mut self, first: Instant, interval: Duration) {
-        let mut due = first;
-        loop {
-            let full = self.in_flight.len() >= self.plan.args.pipeline as usize;
-            let sends = due < self.until;
-            if !sends && self.in_flight.is_empty() {
-                return;
-            }
-            let ended = tokio::select! {
+    async fn open_loop(&mut self, mut due: Instant, interval: Duration) -> anyhow::Result<()> {
+        while due < self.until || !self.in_flight.is_empty() {
+            let can_send = due < self.until && self.in_flight.len() < self.plan.args.pipeline as usize;
+            let can_receive = !self.in_flight.is_empty();
+            tokio::select! {
                 biased;
-                () = tokio::time::sleep_until(due.into()), if sends && !full => {
+                () = tokio::time::sleep_until(due.into()), if can_send => {
                     // Measure latency from the scheduled time, which avoids coordinated omission.
                     self.queue(due, Instant::now());
                     due += interval;
-                    self.connection.flush().await.map_err(|error| error.to_string())
+                    self.connection.flush().await?;
                 }
-                received = receive(&mut self.connection, &mut self.in_flight, &self.stats),
-                    if !self.in_flight.is_empty() => received,
-            };
-            if let Err(error) = ended {
-                return self.record_connection_error(error);
+                received = self.receive(), if can_receive => received?,
             }
         }
+        Ok(())
     }
 
     fn queue(&mut self, since: Instant, sent: Instant) {
@@ -153,41 +159,19 @@ impl LoadWorker {
         self.in_flight.push_back(InFlightStatement { read, since, sent });
     }
 
-    /// Receives the next response and any others already buffered, so that the following statements go out in
-    /// one write.
-    async fn receive(&mut self) -> Result<(), String> {
-        receive(&mut self.connection, &mut self.in_flight, &self.stats).await?;
-        while !self.in_flight.is_empty()
-            && let Some(received) =
-                receive(&mut self.connection, &mut self.in_flight, &self.stats).now_or_never()
-        {
-            received?;
+    /// Receives and records the next response. Cancel-safe: `in_flight` is only popped once the response is
+    /// complete.
+    async fn receive(&mut self) -> anyhow::Result<()> {
+        let response = self.connection.receive().await?;
+        let InFlightStatement { read, since, sent } =
+            self.in_flight.pop_front().context("received a response with no statement in flight")?;
+        match response {
+            Ok(_) => {
+                let now = Instant::now();
+                self.stats.lock().record_success(read, now - since, now - sent);
+            }
+            Err(ErrorReply { code, .. }) => self.stats.lock().record_failure(code),
         }
         Ok(())
     }
-
-    fn record_connection_error(self, error: String) {
-        self.stats.lock().record_failure(error);
-    }
-}
-
-/// Receives and records the next response. Cancel-safe: `in_flight` is only popped once the response is
-/// complete.
-async fn receive(
-    connection: &mut Connection,
-    in_flight: &mut VecDeque<InFlightStatement>,
-    stats: &Mutex<StatsRecorder>,
-) -> Result<(), String> {
-    let response = connection.receive().await.map_err(|error| error.to_string())?;
-    let Some(InFlightStatement { read, since, sent }) = in_flight.pop_front() else {
-        return Err("received a response with no statement in flight".to_owned());
-    };
-    match response {
-        Ok(_) => {
-            let now = Instant::now();
-            stats.lock().record_success(read, now - since, now - sent);
-        }
-        Err(ErrorReply { code, .. }) => stats.lock().record_failure(code),
-    }
-    Ok(())
 }

@@ -14,16 +14,16 @@ mod table;
 
 pub use args::BenchArgs;
 
+use crate::settings::Settings;
 use crate::signals::Signals;
 use anyhow::Context;
-use args::BenchConflictMode;
-use dunlin_check::oracle::TableMode;
 use dunlin_check::real::{CheckOptions, CheckRun, ClusterUnderTest};
 use dunlin_terminal::{Format, errln, outln};
 use dunlin_types::time::{Nanos, SECOND};
 use plan::{BenchPlan, with_progress};
 use std::process::ExitCode;
-use table::{BenchTable, REPLICAS, nodes_per_data_centre};
+use std::sync::Arc;
+use table::{REPLICAS, nodes_per_data_centre};
 
 /// Measures each workload mix in turn and then cleans up. Returns a failure status if nothing succeeded, any
 /// request or the cleanup failed, or the run was interrupted.
@@ -36,12 +36,11 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         return check(&args).await;
     }
     let mut stop = Signals::new(false)?;
-    let plan = BenchPlan::new(args.clone())?;
-    let table = BenchTable::choose(&plan);
+    let plan = Arc::new(BenchPlan::new(args)?);
     let measured = tokio::select! {
         biased;
         () = stop.recv() => None,
-        measured = measure_all(plan, &table) => Some(measured),
+        measured = measure_all(&plan) => Some(measured),
     };
     if measured.is_none() {
         errln!("interrupted; cleaning up (interrupt again to skip the cleanup)");
@@ -49,10 +48,10 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     let cleaned = tokio::select! {
         biased;
         () = stop.recv() => Err(anyhow::anyhow!("interrupted")),
-        cleaned = table.clean(&args) => cleaned,
+        cleaned = table::clean(&plan) => cleaned,
     };
     if let Err(error) = &cleaned {
-        errln!("{}: {}", table.describe_remaining(), dunlin_terminal::explain(error));
+        errln!("{}: {}", table::describe_remaining(&plan), dunlin_terminal::explain(error));
     }
     Ok(match measured.transpose()? {
         Some(true) if cleaned.is_ok() => ExitCode::SUCCESS,
@@ -61,23 +60,23 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Prepares the table, then measures and reports every mix. Returns whether all mixes succeeded.
-async fn measure_all(plan: BenchPlan, table: &BenchTable) -> anyhow::Result<bool> {
-    let plan = table.prepare(plan).await?;
+async fn measure_all(plan: &Arc<BenchPlan>) -> anyhow::Result<bool> {
+    table::prepare(plan).await?;
     if plan.args.mix.iter().any(|mix| mix.read_fraction() > 0.0) {
-        fill::write_all(&plan).await.context("cannot preload the keys for the read workload")?;
+        fill::write_all(plan).await.context("cannot preload the keys for the read workload")?;
     }
     let mut good = true;
     let mut all = Vec::new();
     for &mix in &plan.args.mix {
-        let outcome = load::measure(&plan, mix).await?;
+        let outcome = load::measure(plan, mix).await?;
         good &= outcome.is_success(plan.args.rate.is_some());
         match plan.args.format {
-            Format::Text => report::text(&plan, &outcome)?,
+            Format::Text => report::text(plan, &outcome)?,
             Format::Json => all.push(report::json(&outcome)),
         }
     }
     if plan.args.format == Format::Json {
-        outln!("{:#}", report::summary(&plan, &all))?;
+        outln!("{:#}", report::summary(plan, &all))?;
     }
     Ok(good)
 }
@@ -91,16 +90,12 @@ const RECOVERY_TIMEOUT: Nanos = 120 * SECOND;
 ///
 /// Fails if the cluster is unreachable or the check cannot be completed.
 async fn check(args: &BenchArgs) -> anyhow::Result<ExitCode> {
-    let settings = args.settings()?;
-    let (hosts, connector) = (settings.hosts(), settings.connector());
+    let Settings { hosts, connector, .. } = args.settings()?;
     let members: usize =
         nodes_per_data_centre(&mut connector.connect(&hosts[0]).await?).await?.values().sum();
     let options = CheckOptions {
         seed: args.seed,
-        mode: match args.conflicts {
-            BenchConflictMode::Siblings => TableMode::Siblings,
-            BenchConflictMode::LastWriteWins => TableMode::LastWriteWins,
-        },
+        mode: args.conflicts.table_mode(),
         replicas: members.clamp(1, REPLICAS),
         disks_lost: 0,
         clients: args.clients,

@@ -2,80 +2,86 @@
 
 use super::args::BenchArgs;
 use crate::settings::Settings;
-use dunlin_client::Connection;
-use dunlin_cql::Literal;
+use dunlin_client::ColumnSchema;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_terminal::{Format, ProgressReporter};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Settings and statement templates of one benchmark run.
 pub struct BenchPlan {
     pub args: BenchArgs,
-    pub hosts: Vec<String>,
     pub settings: Settings,
     /// The table that the benchmark reads and writes.
     pub table: TableName,
-    /// Name of the key column, quoted as needed.
-    pub key_column: String,
-    /// Name of the value column, quoted as needed.
-    pub value_column: String,
     /// Prefix of every key. Neither the prefix nor the value contains characters that need quoting.
     pub prefix: String,
-    /// The value used for every write.
-    value: String,
+    /// Whether the run may have created a keyspace or keys that need cleaning up.
+    pub needs_cleanup: AtomicBool,
     /// Bitmap of the keys written; empty unless keys are deleted individually during cleanup.
     written: Vec<AtomicU64>,
-    /// Statement text before and after the key number, for writes (`put`) and reads (`get`); built on first
-    /// use, once the table is known.
-    put: OnceLock<[String; 2]>,
-    get: OnceLock<[String; 2]>,
+    templates: OnceLock<StatementTemplates>,
+}
+
+/// The parts of statements that depend on the table's columns.
+struct StatementTemplates {
+    /// Name of the key column, quoted as needed.
+    key_column: String,
+    /// The text of a write before and after the key number. Every write has the same random value.
+    put: [String; 2],
+    /// The text of a read before the key number.
+    get: String,
 }
 
 impl BenchPlan {
-    /// Creates a plan with the hosts and a random value. [`super::table`] fills in the table later.
+    /// Chooses the table and the key prefix. There are no statements until [`BenchPlan::set_columns`].
     ///
     /// # Errors
     ///
     /// Fails if the client settings are invalid.
     pub fn new(args: BenchArgs) -> anyhow::Result<BenchPlan> {
-        let settings = args.settings()?;
-        let mut random = StdRng::seed_from_u64(args.seed);
-        let value = (0..args.value_size).map(|_| char::from(random.random_range(b'a'..=b'z'))).collect();
+        // A random name avoids collisions with concurrent runs and with the remains of killed ones.
+        let run = format!("dunlin_bench_{:08x}", rand::random::<u32>());
+        let (table, prefix) = match &args.table {
+            Some(table) => (table.clone(), format!("{run}_")),
+            None => (TableName { keyspace: Some(run), table: "kv".to_owned() }, "key".to_owned()),
+        };
+        let tracked_keys = if args.table.is_some() && !args.keep { args.keys } else { 0 };
         Ok(BenchPlan {
-            hosts: settings.hosts(),
-            settings,
-            table: TableName { keyspace: None, table: String::new() },
-            key_column: "key".to_owned(),
-            value_column: "value".to_owned(),
-            prefix: "key".to_owned(),
-            value,
-            written: Vec::new(),
-            put: OnceLock::new(),
-            get: OnceLock::new(),
+            settings: args.settings()?,
+            table,
+            prefix,
+            needs_cleanup: AtomicBool::new(false),
+            written: (0..tracked_keys.div_ceil(64)).map(|_| AtomicU64::new(0)).collect(),
+            templates: OnceLock::new(),
             args,
         })
     }
 
-    /// Opens a connection for the given client index, choosing hosts round-robin, and sets the consistency
-    /// level.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the connection cannot be opened or the node rejects the consistency level.
-    pub async fn connect(&self, client: usize) -> anyhow::Result<Connection> {
-        let host = &self.hosts[client % self.hosts.len()];
-        let mut connection = self.settings.connector().connect(host).await?;
-        connection.execute(&format!("CONSISTENCY {}", self.settings.consistency)).await?;
-        Ok(connection)
+    /// Returns the keyspace that the benchmark creates; `None` when the user's table is used.
+    pub fn temporary_keyspace(&self) -> Option<&str> {
+        self.table.keyspace.as_deref().filter(|_| self.args.table.is_none())
     }
 
-    /// Starts tracking which keys are written, so that cleanup can delete them.
-    pub fn track_writes(&mut self) {
-        self.written = (0..self.args.keys.div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
+    /// Builds the statements for a table with these columns.
+    pub fn set_columns(&self, key: &ColumnSchema, value: &ColumnSchema) {
+        let BenchPlan { args, table, prefix, .. } = self;
+        let mut random = StdRng::seed_from_u64(args.seed);
+        let text: String =
+            (0..args.value_size).map(|_| char::from(random.random_range(b'a'..=b'z'))).collect();
+        let put = [
+            format!("INSERT INTO {table} ({key}, {value}) VALUES ('{prefix}"),
+            format!("', '{text}') USING DURABILITY {};", args.durability),
+        ];
+        let get = format!("SELECT {value} FROM {table} WHERE {key} = '{prefix}");
+        self.templates.get_or_init(|| StatementTemplates { key_column: key.to_string(), put, get });
+    }
+
+    fn templates(&self) -> &StatementTemplates {
+        self.templates.get().expect("the table is prepared before any statement is sent")
     }
 
     /// Returns whether a write statement was generated for key `n`.
@@ -87,38 +93,26 @@ impl BenchPlan {
         self.written.get(usize::try_from(n / 64).ok()?)
     }
 
-    fn key(&self, n: u64) -> Literal {
-        Literal::Text(self.prefix.clone() + &key_suffix(n))
-    }
-
     pub fn put_statement(&self, n: u64) -> String {
         if let Some(bits) = self.bits(n) {
             bits.fetch_or(1 << (n % 64), Ordering::Relaxed);
         }
-        let [before, after] = self.put.get_or_init(|| {
-            let BenchPlan { table, key_column, value_column, prefix, value, .. } = self;
-            [
-                format!("INSERT INTO {table} ({key_column}, {value_column}) VALUES ('{prefix}"),
-                format!("', '{value}') USING DURABILITY {};", self.args.durability.name()),
-            ]
-        });
+        let [before, after] = &self.templates().put;
         [before.as_str(), &key_suffix(n), after].concat()
     }
 
     pub fn get_statement(&self, n: u64) -> String {
-        let [before, after] = self.get.get_or_init(|| {
-            let BenchPlan { table, key_column, value_column, prefix, .. } = self;
-            [format!("SELECT {value_column} FROM {table} WHERE {key_column} = '{prefix}"), "';".to_owned()]
-        });
-        [before.as_str(), &key_suffix(n), after].concat()
+        [self.templates().get.as_str(), &key_suffix(n), "';"].concat()
     }
 
     pub fn delete_statement(&self, n: u64) -> String {
-        format!("DELETE FROM {} WHERE {} = {};", self.table, self.key_column, self.key(n))
+        let BenchPlan { table, prefix, .. } = self;
+        format!("DELETE FROM {table} WHERE {} = '{prefix}{}';", self.templates().key_column, key_suffix(n))
     }
 
     pub fn scan_statement(&self, token: u64) -> String {
-        format!("SELECT * FROM {} WHERE TOKEN({}) > {token} LIMIT 50;", self.table, self.key_column)
+        let key = &self.templates().key_column;
+        format!("SELECT * FROM {} WHERE TOKEN({key}) > {token} LIMIT 50;", self.table)
     }
 }
 

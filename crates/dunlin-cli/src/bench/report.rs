@@ -26,7 +26,7 @@ pub fn text(plan: &BenchPlan, outcome: &MixResult) -> Result<(), StdoutError> {
         plan.settings.consistency,
         plan.args.clients,
         plan.args.value_size,
-        plan.args.durability.name(),
+        plan.args.durability,
         outcome.seconds
     )?;
     let served = plan.args.rate.map(|_| ("all, measured from send time", &outcome.served));
@@ -74,8 +74,8 @@ pub fn summary(plan: &BenchPlan, mixes: &[Value]) -> Value {
     let args = &plan.args;
     json!({
         "clients": args.clients, "rate": args.rate, "pipeline": args.pipeline, "value_bytes": args.value_size,
-        "keys": args.keys, "consistency": plan.settings.consistency.name(), "durability": args.durability.name(),
-        "table": plan.table.to_string(), "conflicts": args.table.is_none().then(|| args.conflicts.name()),
-        "hosts": plan.hosts, "mixes": mixes,
+        "keys": args.keys, "consistency": plan.settings.consistency.name(), "durability": args.durability,
+        "table": plan.table.to_string(), "conflicts": args.table.is_none().then(|| args.conflicts.table_mode().name()),
+        "hosts": plan.settings.hosts, "mixes": mixes,
     })
 }

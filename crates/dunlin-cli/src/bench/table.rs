@@ -1,18 +1,17 @@
 //! The benchmark's table: either a temporary keyspace that is dropped afterwards, or the user's table, in
 //! which only keys with a unique prefix are changed.
 
-use super::args::BenchArgs;
 use super::fill;
 use super::plan::{BenchPlan, with_progress};
+use crate::settings::Settings;
 use anyhow::{Context, ensure};
 use dunlin_client::Connection;
 use dunlin_cql::Literal;
-use dunlin_cql::syntax::name::{Quoted, TableName};
+use dunlin_cql::syntax::name::Quoted;
 use dunlin_terminal::errln;
 use dunlin_types::schema::ColumnType;
-use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
@@ -23,125 +22,74 @@ const SCHEMA_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time to retry the final DROP KEYSPACE; the cluster may be very busy.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The table used by one benchmark run, with the state needed to clean it up.
-pub struct BenchTable {
-    /// The temporary keyspace; `None` when the user's table is used.
-    keyspace: Option<String>,
-    table: TableName,
-    prefix: String,
-    keep: bool,
-    /// Whether the run may have created a keyspace or keys that need cleaning up.
-    needs_cleanup: Cell<bool>,
-    plan: OnceCell<Arc<BenchPlan>>,
+/// Creates the temporary table if needed, waits until every target node has the table, and completes the plan.
+///
+/// # Errors
+///
+/// Fails if a node is unreachable, or the table cannot be created, does not exist, has non-text columns
+/// or does not reach every node in time.
+pub async fn prepare(plan: &BenchPlan) -> anyhow::Result<()> {
+    let table = &plan.table;
+    let mut connection = plan.settings.connect(0).await?;
+    if let Some(keyspace) = plan.temporary_keyspace().map(Quoted) {
+        // Set before CREATE KEYSPACE, which may take effect even if it fails or is interrupted.
+        plan.needs_cleanup.store(true, Ordering::Relaxed);
+        let replication = replication(&mut connection).await?;
+        connection.execute(&format!("CREATE KEYSPACE {keyspace} WITH replication = {replication}")).await?;
+        let conflicts = plan.args.conflicts.table_mode().name();
+        let columns = "(key text PRIMARY KEY, value text)";
+        connection.execute(&format!("CREATE TABLE {table} {columns} WITH conflicts = '{conflicts}'")).await?;
+    }
+    let schema = connection.schema(table).await?.with_context(|| format!("table {table} does not exist"))?;
+    let ([key], [value]) = (schema.primary_key(), schema.value_columns()) else {
+        anyhow::bail!("the benchmark needs one key column and one value column, unlike {table}");
+    };
+    ensure!(
+        key.ty == ColumnType::Text && value.ty == ColumnType::Text,
+        "the benchmark needs text keys and values, but {table} maps {} to {}",
+        key.ty,
+        value.ty
+    );
+    let known = async {
+        for host in 1..plan.settings.hosts.len() {
+            let mut connection = plan.settings.connect(host).await?;
+            while connection.schema(table).await?.is_none() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+        anyhow::Ok(())
+    };
+    let known = timeout(SCHEMA_TIMEOUT, known).await;
+    known.with_context(|| format!("timed out waiting for table {table} to reach every node"))??;
+    plan.set_columns(key, value);
+    plan.needs_cleanup.store(true, Ordering::Relaxed);
+    Ok(())
 }
 
-impl BenchTable {
-    /// Chooses the keyspace, table and key prefix. The cluster is not changed until [`BenchTable::prepare`].
-    pub fn choose(plan: &BenchPlan) -> BenchTable {
-        // A random name avoids collisions with concurrent runs and with the remains of killed ones.
-        let run = format!("dunlin_bench_{:08x}", rand::random::<u32>());
-        let (keyspace, table, prefix) = match &plan.args.table {
-            Some(table) => (None, table.clone(), format!("{run}_")),
-            None => {
-                let table = TableName { keyspace: Some(run.clone()), table: "kv".to_owned() };
-                (Some(run), table, "key".to_owned())
-            }
-        };
-        BenchTable {
-            keyspace,
-            table,
-            prefix,
-            keep: plan.args.keep,
-            needs_cleanup: Cell::new(false),
-            plan: OnceCell::new(),
-        }
+/// Drops the temporary keyspace or deletes the written keys. With `--keep`, only reports what remains.
+///
+/// # Errors
+///
+/// Fails if the keyspace cannot be dropped in time or the keys cannot be deleted.
+pub async fn clean(plan: &BenchPlan) -> anyhow::Result<()> {
+    if !plan.needs_cleanup.load(Ordering::Relaxed) {
+        return Ok(());
     }
-
-    /// Creates the temporary table if needed, waits until every target node has the table, and returns the
-    /// completed plan.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a node is unreachable, or the table cannot be created, does not exist, has non-text columns
-    /// or does not reach every node in time.
-    pub async fn prepare(&self, mut plan: BenchPlan) -> anyhow::Result<Arc<BenchPlan>> {
-        (plan.table, plan.prefix) = (self.table.clone(), self.prefix.clone());
-        let mut connection = plan.connect(0).await?;
-        if let Some(keyspace) = &self.keyspace {
-            // Set before CREATE KEYSPACE, which may take effect even if it fails or is interrupted.
-            self.needs_cleanup.set(true);
-            let replication = replication(&mut connection).await?;
-            let keyspace = Quoted(keyspace);
-            connection
-                .execute(&format!("CREATE KEYSPACE {keyspace} WITH replication = {replication}"))
-                .await?;
-            let create = format!(
-                "CREATE TABLE {} (key text PRIMARY KEY, value text) WITH conflicts = {}",
-                self.table,
-                Literal::Text(plan.args.conflicts.name().to_owned())
-            );
-            connection.execute(&create).await?;
-        }
-        let schema = connection.schema(&self.table).await?;
-        let schema = schema.with_context(|| format!("table {} does not exist", self.table))?;
-        let ([key], [value]) = (schema.primary_key(), schema.value_columns()) else {
-            anyhow::bail!("the benchmark needs one key column and one value column, unlike {}", self.table);
-        };
-        ensure!(
-            key.ty == ColumnType::Text && value.ty == ColumnType::Text,
-            "the benchmark needs text keys and values, but {} maps {} to {}",
-            self.table,
-            key.ty,
-            value.ty
-        );
-        (plan.key_column, plan.value_column) = (key.to_string(), value.to_string());
-        let known = async {
-            for client in 1..plan.hosts.len() {
-                let mut connection = plan.connect(client).await?;
-                while connection.schema(&self.table).await?.is_none() {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-            }
-            anyhow::Ok(())
-        };
-        timeout(SCHEMA_TIMEOUT, known)
-            .await
-            .with_context(|| format!("timed out waiting for table {} to reach every node", self.table))??;
-        if self.keyspace.is_none() && !self.keep {
-            plan.track_writes();
-        }
-        self.needs_cleanup.set(true);
-        Ok(self.plan.get_or_init(|| Arc::new(plan)).clone())
+    if plan.args.keep {
+        errln!("{}", describe_remaining(plan));
+        return Ok(());
     }
-
-    /// Drops the temporary keyspace or deletes the written keys. With `--keep`, only reports what remains.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the keyspace cannot be dropped in time or the keys cannot be deleted.
-    pub async fn clean(&self, args: &BenchArgs) -> anyhow::Result<()> {
-        if !self.needs_cleanup.get() {
-            return Ok(());
-        }
-        if self.keep {
-            errln!("{}", self.describe_remaining());
-            return Ok(());
-        }
-        match (&self.keyspace, self.plan.get()) {
-            (Some(keyspace), _) => drop_keyspace(args, keyspace).await,
-            (None, Some(plan)) => fill::remove(plan, |n| plan.was_written(n)).await,
-            (None, None) => Ok(()),
-        }
+    match plan.temporary_keyspace() {
+        Some(keyspace) => drop_keyspace(plan, keyspace).await,
+        None => fill::remove_written(plan).await,
     }
+}
 
-    /// Returns a message that describes the benchmark data remaining in the cluster.
-    pub fn describe_remaining(&self) -> String {
-        match &self.keyspace {
-            Some(keyspace) => {
-                format!("keyspace {0} was not dropped: remove it with DROP KEYSPACE {0}", Quoted(keyspace))
-            }
-            None => format!("keys with prefix {} remain in {}", self.prefix, self.table),
-        }
+/// Returns a message that describes the benchmark data remaining in the cluster.
+pub fn describe_remaining(plan: &BenchPlan) -> String {
+    match plan.temporary_keyspace().map(Quoted) {
+        Some(name) => format!("keyspace {name} was not dropped: remove it with DROP KEYSPACE {name}"),
+        None => format!("keys with prefix {} remain in {}", plan.prefix, plan.table),
     }
 }
 
@@ -178,21 +126,18 @@ async fn replication(connection: &mut Connection) -> anyhow::Result<String> {
 }
 
 /// Drops the keyspace, trying the nodes in turn until one succeeds or `CLEANUP_TIMEOUT` expires.
-async fn drop_keyspace(args: &BenchArgs, keyspace: &str) -> anyhow::Result<()> {
-    let settings = args.settings()?;
+async fn drop_keyspace(plan: &BenchPlan, keyspace: &str) -> anyhow::Result<()> {
+    let Settings { hosts, connector, .. } = &plan.settings;
     let statement = format!("DROP KEYSPACE IF EXISTS {}", Quoted(keyspace));
     let until = Instant::now() + CLEANUP_TIMEOUT;
-    let connector = settings.connector();
-    for host in settings.hosts().iter().cycle() {
+    let mut hosts = hosts.iter().cycle();
+    loop {
+        let host = hosts.next().expect("the settings have at least one host");
         let dropped = async { anyhow::Ok(connector.connect(host).await?.execute(&statement).await?) };
-        match with_progress(args.format, || (format!("dropping {keyspace}"), None), dropped).await {
+        match with_progress(plan.args.format, || (format!("dropping {keyspace}"), None), dropped).await {
             Ok(_) => return Ok(()),
             Err(error) if Instant::now() >= until => return Err(error),
             Err(_) => tokio::time::sleep(Duration::from_millis(500)).await,
         }
     }
-    anyhow::bail!(
-        "no node to connect to for dropping keyspace {keyspace}: name one with --host, DUNLIN_HOST or \
-         `hosts` in the client configuration file"
-    )
 }

@@ -37,6 +37,8 @@ use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
+/// Default request timeout of the shell.
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Exit status after Ctrl-C; the same as for a process killed by SIGINT.
 const INTERRUPTED: u8 = 130;
 
@@ -59,8 +61,9 @@ pub async fn run(args: ShellArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-async fn run_as(args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCode> {
-    let settings = args.settings()?;
+async fn run_as(mut args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCode> {
+    args.connect.host.extend(args.node);
+    let settings = Settings::resolve(&args.connect, None, TIMEOUT)?;
     let statements = match (&args.execute, &args.file) {
         (Some(text), _) => Some(ScriptReader::from_argument(text)),
         (None, Some(file)) if file == Path::new("-") => Some(ScriptReader::from_stdin()),
@@ -108,21 +111,4 @@ pub struct ShellArgs {
     pub format: Option<RowFormat>,
     #[command(flatten)]
     pub connect: ConnectArgs,
-}
-
-/// Default request timeout of the shell.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-impl ShellArgs {
-    /// Resolves the client settings; options not given as flags come from the environment or the client
-    /// configuration file.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a setting is invalid or a file it refers to cannot be read.
-    pub fn settings(&self) -> anyhow::Result<Settings> {
-        let mut connect = self.connect.clone();
-        connect.host.extend(self.node.clone());
-        Settings::resolve(&connect, None, TIMEOUT)
-    }
 }

@@ -57,7 +57,7 @@ impl ShellSession {
         settings: &Settings,
         interrupted: &mut (impl Future<Output = ()> + Unpin),
     ) -> anyhow::Result<Option<ShellSession>> {
-        let connection = FailoverConnection::new(settings.connector(), settings.hosts())?;
+        let connection = FailoverConnection::new(settings.connector.clone(), &settings.hosts)?;
         let mut session = ShellSession { connection, timeout: settings.timeout, local_levels: Vec::new() };
         match session.exchange(PEERS_QUERY, false, interrupted).await {
             StatementOutcome::Response(peers) => session.connection.add_peers(&peers),
