@@ -9,7 +9,7 @@ use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue,
 use dunlin_terminal::{BufferedStdout, Format, errln, outln, printable};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use serde_json::Value;
-use std::io::{IsTerminal, Read};
+use std::io::Read;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -96,11 +96,7 @@ fn format_row(row: &CqlRow) -> String {
     let [Some(value)] = values_of(row).collect::<Vec<_>>()[..] else {
         return tsv_line(values_of(row)).trim_end_matches('\n').to_owned();
     };
-    let text = value.to_string();
-    if !std::io::stdout().is_terminal() {
-        return text;
-    }
-    text.split('\n').map(printable).collect::<Vec<_>>().join("\n")
+    output::verbatim(&value.to_string())
 }
 
 /// Writes a value given as an argument, in a file or on standard input.
@@ -292,6 +288,9 @@ pub struct ScanArgs {
     pub format: Format,
 }
 
-fn parse_seconds(text: &str) -> Result<Duration, String> {
-    text.parse().map(Duration::from_secs).map_err(|_| format!("{text:?} is not a whole number of seconds"))
+fn parse_seconds(text: &str) -> anyhow::Result<Duration> {
+    text.parse()
+        .map(Duration::from_secs)
+        .ok()
+        .with_context(|| format!("{text:?} is not a whole number of seconds"))
 }

@@ -38,34 +38,25 @@ pub fn escape(cell: &str) -> String {
     cell.replace('\\', "\\\\").replace('\t', "\\t").replace('\n', "\\n").replace('\r', "\\r")
 }
 
-/// Formats the first column of each row verbatim, for help text and CQL definitions. Control characters are
-/// escaped on a terminal.
+/// Returns the text as it is, except that control characters other than line breaks are escaped on a terminal.
+pub fn verbatim(text: &str) -> String {
+    if !std::io::stdout().is_terminal() {
+        return text.to_owned();
+    }
+    text.split('\n').map(printable).collect::<Vec<_>>().join("\n")
+}
+
+/// Formats the first column of each row with [`verbatim`], for help text and CQL definitions.
 pub fn text(reply: &StatementReply) -> String {
-    let terminal = std::io::stdout().is_terminal();
     let mut out = String::new();
     for cell in reply.rows.iter().filter_map(|row| row.first()?.as_deref()) {
-        if terminal {
-            cell.split('\n').for_each(|line| {
-                let _ = writeln!(out, "{}", printable(line));
-            });
-        } else {
-            let _ = writeln!(out, "{cell}");
-        }
+        let _ = writeln!(out, "{}", verbatim(cell));
     }
     out
 }
 
-/// Returns the terminal width of standard output in columns; `None` if it is not a terminal.
-pub fn terminal_width() -> Option<usize> {
-    width_of(std::io::stdout())
-}
-
-/// Returns the terminal width of standard error in columns; `None` if it is not a terminal.
-pub fn stderr_terminal_width() -> Option<usize> {
-    width_of(std::io::stderr())
-}
-
-fn width_of(out: impl IsTerminal + std::os::fd::AsFd) -> Option<usize> {
+/// Returns the width of a terminal in columns; `None` if `out` is not a terminal.
+pub fn terminal_width(out: impl IsTerminal + std::os::fd::AsFd) -> Option<usize> {
     if !out.is_terminal() {
         return None;
     }

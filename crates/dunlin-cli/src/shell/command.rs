@@ -1,6 +1,7 @@
 //! Built-in commands, which the shell runs itself instead of sending them to a node.
 
 use super::help;
+use anyhow::{bail, ensure};
 use dunlin_cql::syntax::splitter::without_comments;
 
 /// A built-in command of the shell.
@@ -22,39 +23,40 @@ pub enum ShellCommand {
     ShowHost,
     /// `HELP` on a topic of the shell; holds the help text.
     Help(&'static str),
-    /// `HELP` without a topic; holds the shell's text to print after the node's overview.
-    HelpOverview(&'static str),
+    /// `HELP` without a topic, which prints the node's overview and then the shell's.
+    HelpOverview,
 }
 
-/// Parses a statement, without its `;`, as a built-in command. Returns `None` if it must be sent to a node,
-/// and an error message if the command is malformed.
-pub fn parse(body: &str) -> Option<Result<ShellCommand, String>> {
+/// Parses a statement, without its `;`, as a built-in command. Returns `None` if it must be sent to a node.
+///
+/// # Errors
+///
+/// Fails if the command is malformed.
+pub fn parse(body: &str) -> anyhow::Result<Option<ShellCommand>> {
     let first = first_keyword(body);
     let plain = || without_comments(body).trim().to_owned();
     let rest = || plain().get(first.len()..).unwrap_or_default().trim().to_owned();
-    let alone = |command: ShellCommand| match rest() {
-        rest if rest.is_empty() => Ok(command),
-        rest => Err(format!("{first} takes no arguments, found {rest}")),
+    let alone = |command: ShellCommand| {
+        ensure!(rest().is_empty(), "{first} takes no arguments, found {}", rest());
+        Ok(Some(command))
     };
-    Some(match first.as_str() {
-        "QUIT" | "EXIT" => alone(ShellCommand::Quit),
-        "MORE" => alone(ShellCommand::More),
-        "CLEAR" => alone(ShellCommand::Clear),
-        "COPY" => Ok(ShellCommand::Copy),
-        "SOURCE" => file(&rest()).map(ShellCommand::Source),
+    Ok(Some(match first.as_str() {
+        "QUIT" | "EXIT" => return alone(ShellCommand::Quit),
+        "MORE" => return alone(ShellCommand::More),
+        "CLEAR" => return alone(ShellCommand::Clear),
+        "COPY" => ShellCommand::Copy,
+        "SOURCE" => ShellCommand::Source(file(&rest())?),
         "EXPAND" => match rest().to_ascii_uppercase().as_str() {
-            "" => Ok(ShellCommand::Expand(None)),
-            "ON" => Ok(ShellCommand::Expand(Some(true))),
-            "OFF" => Ok(ShellCommand::Expand(Some(false))),
-            other => Err(format!("expected EXPAND ON or EXPAND OFF, found {other}")),
+            "" => ShellCommand::Expand(None),
+            "ON" => ShellCommand::Expand(Some(true)),
+            "OFF" => ShellCommand::Expand(Some(false)),
+            other => bail!("expected EXPAND ON or EXPAND OFF, found {other}"),
         },
-        "SHOW" if rest().eq_ignore_ascii_case("host") => Ok(ShellCommand::ShowHost),
-        "HELP" => match rest() {
-            topic if topic.is_empty() => Ok(ShellCommand::HelpOverview(help::OVERVIEW)),
-            topic => Ok(ShellCommand::Help(help::topic(&topic)?)),
-        },
-        _ => return None,
-    })
+        "SHOW" if rest().eq_ignore_ascii_case("host") => ShellCommand::ShowHost,
+        "HELP" if rest().is_empty() => ShellCommand::HelpOverview,
+        "HELP" => return Ok(help::topic(&rest()).map(ShellCommand::Help)),
+        _ => return Ok(None),
+    }))
 }
 
 /// Returns the statement's first keyword in upper case; empty if it starts with anything else, including a
@@ -79,12 +81,12 @@ pub fn expand_shortcut(line: &str) -> Option<String> {
     }
 }
 
-fn file(text: &str) -> Result<String, String> {
+fn file(text: &str) -> anyhow::Result<String> {
     let inner = text.strip_prefix('\'').and_then(|text| text.strip_suffix('\''));
     match inner.map(|inner| inner.replace("''", "\0")) {
         Some(name) if !name.is_empty() && !name.contains('\'') => Ok(name.replace('\0', "'")),
-        _ if text.is_empty() => Err("expected SOURCE 'file', found the end".to_owned()),
-        _ => Err(format!("expected SOURCE 'file', with the name in single quotes, found {text}")),
+        _ if text.is_empty() => bail!("expected SOURCE 'file', found the end"),
+        _ => bail!("expected SOURCE 'file', with the name in single quotes, found {text}"),
     }
 }
 
@@ -95,20 +97,20 @@ mod tests {
     #[test]
     fn built_in_commands_are_distinguished_from_cql() {
         for (body, command) in [
-            ("quit", Some(Ok(ShellCommand::Quit))),
-            ("EXIT /* now */", Some(Ok(ShellCommand::Quit))),
-            ("SOURCE 'it''s.cql'", Some(Ok(ShellCommand::Source("it's.cql".into())))),
-            ("source -- x\n 'a'", Some(Ok(ShellCommand::Source("a".into())))),
-            ("EXPAND", Some(Ok(ShellCommand::Expand(None)))),
-            ("expand on", Some(Ok(ShellCommand::Expand(Some(true))))),
-            ("show host", Some(Ok(ShellCommand::ShowHost))),
+            ("quit", Some(ShellCommand::Quit)),
+            ("EXIT /* now */", Some(ShellCommand::Quit)),
+            ("SOURCE 'it''s.cql'", Some(ShellCommand::Source("it's.cql".into()))),
+            ("source -- x\n 'a'", Some(ShellCommand::Source("a".into()))),
+            ("EXPAND", Some(ShellCommand::Expand(None))),
+            ("expand on", Some(ShellCommand::Expand(Some(true)))),
+            ("show host", Some(ShellCommand::ShowHost)),
             ("SHOW SESSION", None),
             ("SELECT * FROM more", None),
             ("HELP SELECT", None),
             ("(quit)", None),
             ("?", None),
         ] {
-            assert_eq!(parse(body), command, "{body}");
+            assert_eq!(parse(body).unwrap(), command, "{body}");
         }
         for (body, part) in [
             ("QUIT now", "takes no arguments"),
@@ -116,7 +118,7 @@ mod tests {
             ("SOURCE", "found the end"),
             ("EXPAND 3", "EXPAND OFF"),
         ] {
-            let error = parse(body).unwrap().unwrap_err();
+            let error = parse(body).unwrap_err().to_string();
             assert!(error.contains(part), "{body}: {error}");
         }
     }

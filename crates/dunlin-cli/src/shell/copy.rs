@@ -48,7 +48,7 @@ impl ShellState {
         };
         let copy_progress = match start_progress(&copy) {
             Ok(copy_progress) => copy_progress,
-            Err(error) => return Ok(ctx.report_error(&ShellError::new(explain(&error)))),
+            Err(error) => return Ok(ctx.fail(explain(&error))),
         };
         let started = Instant::now();
         let work = run(&mut self.session, ctx, &copy, &copy_progress);
@@ -198,16 +198,14 @@ fn report(
     end: CopyOutcome,
 ) -> anyhow::Result<ExecutionStatus> {
     let rejects = copy_progress.report_rejects();
-    let mut failed = rejects.is_err();
+    let is_saved = rejects.is_ok();
     for line in rejects.unwrap_or_else(|error| vec![explain(&error)]) {
         errln!("{}", printable(&line));
     }
     let rows = copy_progress.rows.get();
     let rejected = copy_progress.rejected();
-    let (action, is_load) = match copy.direction {
-        CopyDirection::From => ("loaded", true),
-        CopyDirection::To => ("written", false),
-    };
+    let is_load = copy.direction == CopyDirection::From;
+    let action = if is_load { "loaded" } else { "written" };
     let seconds = took.as_secs_f64();
     let mut summary =
         format!("{rows} rows {action} in {seconds:.1} s ({:.0} rows/s)", rows as f64 / seconds.max(0.001));
@@ -223,30 +221,20 @@ fn report(
             copy_progress.done_before()
         ),
     };
-    let is_complete = matches!(end, CopyOutcome::Done);
-    let status = match end {
-        CopyOutcome::Done => ExecutionStatus::Done,
-        CopyOutcome::Interrupted => ExecutionStatus::Interrupted,
+    match end {
+        CopyOutcome::Done => {}
+        CopyOutcome::Interrupted => {
+            errln!("cancelled: {summary}{rest}");
+            return Ok(ExecutionStatus::Interrupted);
+        }
         CopyOutcome::Failed(error) => {
-            let text = explain(&error);
-            ctx.report_error(&ShellError::new(if copy.file.is_none() || rows > 0 {
-                format!("COPY: {text}")
-            } else {
-                text
-            }));
-            failed = true;
-            ExecutionStatus::Failed
+            let prefix = if copy.file.is_none() || rows > 0 { "COPY: " } else { "" };
+            ctx.fail(format!("{prefix}{}", explain(&error)));
+            if rows > 0 || rejected > 0 || copy_progress.pending() > 0 {
+                errln!("{summary}{rest}");
+            }
+            return Ok(ExecutionStatus::Failed);
         }
-    };
-    if status == ExecutionStatus::Interrupted {
-        errln!("cancelled: {summary}{rest}");
-        return Ok(status);
-    }
-    if !is_complete {
-        if rows > 0 || rejected > 0 || copy_progress.pending() > 0 {
-            errln!("{summary}{rest}");
-        }
-        return Ok(status);
     }
     let writes_stdout = copy.direction == CopyDirection::To && copy.file.is_none();
     match ctx.format {
@@ -258,7 +246,7 @@ fn report(
         RowFormat::Json => outln_or_stop!("{}", json!({ "rows": rows, "seconds": seconds }))?,
         _ => outln_or_stop!("{summary}")?,
     }
-    Ok(if failed || rejected > 0 { ExecutionStatus::Failed } else { status })
+    Ok(if is_saved && rejected == 0 { ExecutionStatus::Done } else { ExecutionStatus::Failed })
 }
 
 /// Returns whether a COPY TO writes a regular file, which appears only when it is complete. Standard output,

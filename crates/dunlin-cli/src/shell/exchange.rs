@@ -2,9 +2,9 @@
 
 use super::classify::StatementClass;
 use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};
-use super::session::StatementOutcome;
+use super::session::{StatementFailure, StatementOutcome};
 use super::state::ShellState;
-use dunlin_client::{RETRY_WINDOW, StatementReply};
+use dunlin_client::RETRY_WINDOW;
 use dunlin_terminal::outln_or_stop;
 use std::pin::pin;
 use std::time::Instant;
@@ -12,16 +12,8 @@ use std::time::Instant;
 impl ShellState {
     /// Sends a statement to the cluster and returns its successful reply, or else why there is none (an
     /// error, a lost connection or Ctrl-C).
-    pub(super) async fn exchange(
-        &mut self,
-        text: &str,
-        class: &StatementClass,
-    ) -> Result<StatementReply, StatementOutcome> {
-        let mut interrupted = pin!(self.interrupts.next());
-        match self.session.exchange(text, class.changes, &mut interrupted).await {
-            StatementOutcome::Response(reply) => Ok(reply),
-            other => Err(other),
-        }
+    pub(super) async fn exchange(&mut self, text: &str, class: &StatementClass) -> StatementOutcome {
+        self.session.exchange(text, class.changes, &mut pin!(self.interrupts.next())).await
     }
 
     /// Like [`Self::exchange`], but sends the statement with a request id if `class` has one. If that form is invalid,
@@ -30,13 +22,12 @@ impl ShellState {
         &mut self,
         text: &str,
         class: &mut StatementClass,
-    ) -> Result<StatementReply, StatementOutcome> {
+    ) -> StatementOutcome {
         if let Some(once) = &class.exactly_once {
             let mut interrupted = pin!(self.interrupts.next());
             match self.session.exchange_once(once, &mut interrupted).await {
-                StatementOutcome::Response(reply) => return Ok(reply),
-                StatementOutcome::Rejected(error) if error.is_invalid() => class.exactly_once = None,
-                other => return Err(other),
+                Err(StatementFailure::Rejected(error)) if error.is_invalid() => class.exactly_once = None,
+                outcome => return outcome,
             }
         }
         self.exchange(text, class).await
@@ -44,24 +35,20 @@ impl ShellState {
 
     pub(super) fn report_failure(
         &self,
-        outcome: StatementOutcome,
+        failure: StatementFailure,
         class: &StatementClass,
         ctx: &StatementContext<'_>,
-        body_ctx: &StatementContext<'_>,
     ) -> ExecutionStatus {
         let may_be_applied =
             |sent: bool| if sent && class.changes { "; it may have been applied" } else { "" };
-        let is_unknown = outcome.is_unknown();
-        let (mut error, status) = match outcome {
-            StatementOutcome::Response(_) => return ExecutionStatus::Done,
-            StatementOutcome::Rejected(failure) => {
-                (ShellError::from_failure(failure), ExecutionStatus::Failed)
-            }
-            StatementOutcome::Unsent(message) => (ShellError::new(message), ExecutionStatus::Failed),
-            StatementOutcome::Lost(message) => {
+        let is_unknown = failure.is_unknown();
+        let (mut error, status) = match failure {
+            StatementFailure::Rejected(error) => (ShellError::from_failure(error), ExecutionStatus::Failed),
+            StatementFailure::Unsent(message) => (ShellError::new(message), ExecutionStatus::Failed),
+            StatementFailure::Lost(message) => {
                 (ShellError::new(message + may_be_applied(true)), ExecutionStatus::Failed)
             }
-            StatementOutcome::Cancelled(sent) => {
+            StatementFailure::Cancelled(sent) => {
                 (ShellError::new(format!("cancelled{}", may_be_applied(sent))), ExecutionStatus::Interrupted)
             }
         };
@@ -73,8 +60,7 @@ impl ShellState {
                  with USING REQUEST '{id}'"
             );
         }
-        // A position from the node is relative to the text that was sent, which includes the leading comments.
-        if error.position.is_some() { ctx } else { body_ctx }.report_error(&error);
+        ctx.report_error(&error);
         status
     }
 

@@ -2,7 +2,8 @@
 
 use super::classify::StatementClass;
 use super::command::{self, ShellCommand};
-use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};
+use super::failure::{ExecutionStatus, StatementContext, StatementOrigin};
+use super::help::OVERVIEW;
 use super::response::{ResponsePrinter, show_fields};
 use super::result_types::conditional_types;
 use super::state::ShellState;
@@ -39,19 +40,20 @@ impl ShellState {
         if let Some(open) = piece.unfinished
             && open.part != ConstructKind::Statement
         {
-            let ctx =
-                StatementContext { text: piece.text, start: line_and_column(open.position), origin, format };
+            let start = line_and_column(open.position);
+            let ctx = StatementContext { text: piece.text, start, body_start: start, origin, format };
             let (line, column) = origin.script_position(open.position.line, open.position.column);
             let open = Unterminated { position: TextPosition { line, column, ..open.position }, ..open };
-            return Ok(ctx.report_error(&ShellError::new(open.to_string())));
+            return Ok(ctx.fail(open.to_string()));
         }
         let Some(text) = piece.to_send() else { return Ok(ExecutionStatus::Done) };
-        let ctx = StatementContext { text: &text, start: line_and_column(piece.start), origin, format };
-        let body_ctx = StatementContext { start: line_and_column(piece.body_start), ..ctx };
+        let start = line_and_column(piece.start);
+        let body_start = line_and_column(piece.body_start);
+        let ctx = StatementContext { text: &text, start, body_start, origin, format };
         match command::parse(piece.body) {
-            None => self.send(&ctx, &body_ctx).await,
-            Some(Err(message)) => Ok(body_ctx.report_error(&ShellError::new(message))),
-            Some(Ok(command)) => self.run_command(command, &body_ctx, piece.body).await,
+            Ok(None) => self.send(&ctx).await,
+            Ok(Some(command)) => self.run_command(command, &ctx.at_body(), piece.body).await,
+            Err(error) => Ok(ctx.fail(error.to_string())),
         }
     }
 
@@ -68,7 +70,7 @@ impl ShellState {
             ShellCommand::Expand(Some(on)) => self.style.expanded = on,
             ShellCommand::Expand(None) => {
                 let state = if self.style.expanded { "ON" } else { "OFF" };
-                show_fields(self.style.format, false, [("expand", state)].into_iter())?;
+                show_fields(self.style.format, false, &[("expand", state)])?;
             }
             ShellCommand::More => return self.more(ctx).await,
             ShellCommand::Clear => {
@@ -77,27 +79,23 @@ impl ShellState {
                 }
             }
             ShellCommand::ShowHost => {
-                show_fields(self.style.format, false, [("host", self.session.host())].into_iter())?;
+                show_fields(self.style.format, false, &[("host", self.session.host())])?;
             }
             ShellCommand::Help(text) => self.show_help(text.lines())?,
-            ShellCommand::HelpOverview(text) => return self.help(text, ctx).await,
+            ShellCommand::HelpOverview => return self.help(ctx).await,
         }
         Ok(ExecutionStatus::Done)
     }
 
-    /// Sends a statement to the cluster. `body_ctx` is its position without the leading comments.
-    async fn send(
-        &mut self,
-        ctx: &StatementContext<'_>,
-        body_ctx: &StatementContext<'_>,
-    ) -> anyhow::Result<ExecutionStatus> {
+    /// Sends a statement to the cluster.
+    async fn send(&mut self, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {
         self.paused_select = None;
         let mut class = StatementClass::of(ctx.text);
         if let Some(select) = class.select.take() {
-            return self.select(ctx, body_ctx, select).await;
+            return self.select(ctx, select).await;
         }
         if let Some(watch) = class.watch.take() {
-            return self.watch(body_ctx, watch).await;
+            return self.watch(&ctx.at_body(), watch).await;
         }
         let schema = match &class.conditional_table {
             Some(table) => self.schema_for_json(table).await,
@@ -105,14 +103,14 @@ impl ShellState {
         };
         let schema = match schema {
             Ok(schema) => schema,
-            Err(outcome) => {
-                return Ok(self.report_failure(outcome, &StatementClass::default(), ctx, body_ctx));
+            Err(failure) => {
+                return Ok(self.report_failure(failure, &StatementClass::default(), ctx));
             }
         };
         let started = Instant::now();
         let reply = match self.exchange_with_retries(ctx.text, &mut class).await {
             Ok(reply) => reply,
-            Err(outcome) => return Ok(self.report_failure(outcome, &class, ctx, body_ctx)),
+            Err(failure) => return Ok(self.report_failure(failure, &class, ctx)),
         };
         if let Some(name) = class.setting {
             self.session.record_setting(name, ctx.text);
@@ -130,7 +128,7 @@ impl ShellState {
         self.paused_select = None;
         if self.depth == DEPTH_MAX {
             let message = format!("SOURCE is nested more than {DEPTH_MAX} files deep, at {file}");
-            return Ok(ctx.report_error(&ShellError::new(message)));
+            return Ok(ctx.fail(message));
         }
         let path = match ctx.origin.directory {
             Some(directory) => directory.join(file),
@@ -138,27 +136,27 @@ impl ShellState {
         };
         let statements = match ScriptReader::from_file(&path).await {
             Ok(statements) => statements,
-            Err(error) => return Ok(ctx.report_error(&ShellError::new(format!("{error:#}")))),
+            Err(error) => return Ok(ctx.fail(format!("{error:#}"))),
         };
         self.depth += 1;
         let done = Box::pin(run_script(self, statements)).await;
         self.depth -= 1;
         let status = done?;
         if status == ExecutionStatus::Failed && !ctx.origin.is_prompt() {
-            ctx.report_error(&ShellError::new(format!("SOURCE '{file}' stopped at the error above")));
+            ctx.fail(format!("SOURCE '{file}' stopped at the error above"));
         }
         Ok(status)
     }
 
-    async fn help(&mut self, more: &str, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {
+    async fn help(&mut self, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {
         let class = StatementClass::of(ctx.text);
         match self.exchange(ctx.text, &class).await {
             Ok(reply) => {
                 let lines = reply.rows.iter().filter_map(|row| row.first()?.as_deref());
-                self.show_help(lines.chain(more.lines()))?;
+                self.show_help(lines.chain(OVERVIEW.lines()))?;
                 Ok(ExecutionStatus::Done)
             }
-            Err(outcome) => Ok(self.report_failure(outcome, &class, ctx, ctx)),
+            Err(failure) => Ok(self.report_failure(failure, &class, ctx)),
         }
     }
 
@@ -202,7 +200,7 @@ pub async fn run_script(
             let status = shell.run(&piece, &origin).await?;
             if status != ExecutionStatus::Done {
                 if statements.has_more() {
-                    errln!("{}: the remaining statements were not run", statements.name());
+                    errln!("{}: the remaining statements were not run", statements.name);
                 }
                 return Ok(status);
             }
@@ -213,6 +211,7 @@ pub async fn run_script(
 
 /// Prints an error that is not tied to a statement, in the given output format.
 pub fn print_error(format: RowFormat, error: &anyhow::Error) {
-    let text = dunlin_terminal::explain(error);
-    ShellError::new(text).print(format, &StatementOrigin::PROMPT, "", (1, 1));
+    let origin = &StatementOrigin::PROMPT;
+    let ctx = StatementContext { text: "", start: (1, 1), body_start: (1, 1), origin, format };
+    ctx.fail(dunlin_terminal::explain(error));
 }

@@ -39,40 +39,6 @@ impl ShellError {
         ShellError { code: failure.code, message: failure.message, position, fields }
     }
 
-    /// Prints the error to standard error. The error position refers to `text`, which begins at line and
-    /// column `start` of the piece of script that `origin` describes.
-    pub fn print(&self, format: RowFormat, origin: &StatementOrigin<'_>, text: &str, start: (u32, u32)) {
-        let (line, column) = match self.position {
-            Some((line, column)) => {
-                let shift = if line <= 1 { start.1 - 1 } else { 0 };
-                origin.script_position(start.0 + line.saturating_sub(1), column + shift)
-            }
-            None => origin.script_position(start.0, start.1),
-        };
-        if format == RowFormat::Json {
-            errln!("{}", self.as_json(origin, line, column));
-            return;
-        }
-        let location = match (origin.name, self.position) {
-            (Some(name), Some(_)) => format!("{name}:{line}:{column}: "),
-            (Some(name), None) => format!("{name}:{line}: "),
-            (None, _) => String::new(),
-        };
-        let code = if self.code.is_empty() { String::new() } else { format!("{}: ", self.code) };
-        errln!("{}", printable(&format!("{location}{code}{}", self.message)));
-        if let Some((line, column)) = self.position
-            && let Some(text) = text.lines().nth(line.saturating_sub(1) as usize)
-        {
-            let width = output::stderr_terminal_width().unwrap_or(WIDTH);
-            let (shown, mark) = excerpt_with_caret(text, column as usize, width.saturating_sub(2));
-            errln!("  {shown}\n  {mark}");
-        }
-        if !self.fields.is_empty() {
-            let fields: Vec<String> = self.fields.iter().map(|(n, v)| format!("{n}={v}")).collect();
-            errln!("  {}", printable(&fields.join(" ")));
-        }
-    }
-
     fn as_json(&self, origin: &StatementOrigin<'_>, line: u32, column: u32) -> Value {
         let mut error = Map::new();
         let mut add = |name: &str, value: Value| error.insert(name.to_owned(), value);
@@ -130,14 +96,57 @@ pub enum ExecutionStatus {
 #[derive(Clone, Copy)]
 pub(super) struct StatementContext<'a> {
     pub text: &'a str,
+    /// Line and column at which `text` begins in the piece of script that `origin` describes.
     pub start: (u32, u32),
+    /// Like `start`, but after the leading comments. An error without a position is reported here.
+    pub body_start: (u32, u32),
     pub origin: &'a StatementOrigin<'a>,
     pub format: RowFormat,
 }
 
 impl StatementContext<'_> {
+    /// Returns the context for a text that has no leading comments.
+    pub fn at_body(&self) -> Self {
+        StatementContext { start: self.body_start, ..*self }
+    }
+
+    /// Reports an error that comes from the shell itself and has no position.
+    pub fn fail(&self, message: impl Into<String>) -> ExecutionStatus {
+        self.report_error(&ShellError::new(message))
+    }
+
+    /// Prints an error to standard error. Its position refers to the statement's text.
     pub fn report_error(&self, error: &ShellError) -> ExecutionStatus {
-        error.print(self.format, self.origin, self.text, self.start);
+        let StatementContext { text, start, body_start, origin, format } = *self;
+        let (line, column) = match error.position {
+            Some((line, column)) => {
+                let shift = if line <= 1 { start.1 - 1 } else { 0 };
+                origin.script_position(start.0 + line.saturating_sub(1), column + shift)
+            }
+            None => origin.script_position(body_start.0, body_start.1),
+        };
+        if format == RowFormat::Json {
+            errln!("{}", error.as_json(origin, line, column));
+            return ExecutionStatus::Failed;
+        }
+        let location = match (origin.name, error.position) {
+            (Some(name), Some(_)) => format!("{name}:{line}:{column}: "),
+            (Some(name), None) => format!("{name}:{line}: "),
+            (None, _) => String::new(),
+        };
+        let code = if error.code.is_empty() { String::new() } else { format!("{}: ", error.code) };
+        errln!("{}", printable(&format!("{location}{code}{}", error.message)));
+        if let Some((line, column)) = error.position
+            && let Some(text) = text.lines().nth(line.saturating_sub(1) as usize)
+        {
+            let width = output::terminal_width(std::io::stderr()).unwrap_or(WIDTH);
+            let (shown, mark) = excerpt_with_caret(text, column as usize, width.saturating_sub(2));
+            errln!("  {shown}\n  {mark}");
+        }
+        if !error.fields.is_empty() {
+            let fields: Vec<String> = error.fields.iter().map(|(n, v)| format!("{n}={v}")).collect();
+            errln!("  {}", printable(&fields.join(" ")));
+        }
         ExecutionStatus::Failed
     }
 }
@@ -163,8 +172,8 @@ impl<'a> StatementOrigin<'a> {
     /// Returns the origin of `chunk`, a piece of script text with at most one statement.
     pub fn of(statements: &'a ScriptReader, chunk: &ScriptChunk) -> StatementOrigin<'a> {
         StatementOrigin {
-            name: Some(statements.name()),
-            directory: statements.directory(),
+            name: Some(&statements.name),
+            directory: statements.directory.as_deref(),
             statements: Some(statements),
             line: chunk.line,
             column: chunk.column,

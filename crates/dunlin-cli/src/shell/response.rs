@@ -4,7 +4,6 @@ use super::classify::StatementClass;
 use crate::output::{self, RowFormat, json_cell};
 use dunlin_client::{ColumnType, StatementReply};
 use dunlin_terminal::{BufferedStdout, StdoutError, errln, outln_or_stop, printable};
-use serde_json::Value;
 
 /// Output options of the shell.
 #[derive(Debug, Clone, Copy)]
@@ -60,7 +59,8 @@ impl<'a> ResponsePrinter<'a> {
                 // Do not print an empty frame for a later page without rows.
                 RowFormat::Table if reply.rows.is_empty() && self.rows > 0 => String::new(),
                 RowFormat::Table => {
-                    let (text, is_truncated) = output::framed(columns, &reply.rows, output::terminal_width());
+                    let (text, is_truncated) =
+                        output::framed(columns, &reply.rows, output::terminal_width(std::io::stdout()));
                     self.is_truncated |= is_truncated;
                     text
                 }
@@ -98,23 +98,23 @@ impl<'a> ResponsePrinter<'a> {
     ///
     /// Fails if standard output cannot be written.
     pub fn finish(&mut self, reply: &StatementReply, has_more: bool) -> Result<(), StdoutError> {
-        let fields = || reply.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let mut fields: Vec<_> =
+            reply.fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         if reply.columns.is_none() {
-            show_fields(self.style.format, self.class.changes, fields())?;
+            show_fields(self.style.format, self.class.changes, &fields)?;
             self.print_diagnostics(reply);
             return Ok(());
         }
         // Omit the row count, which is printed separately, and the page token when the shell does the paging
         // itself.
-        let extra: Vec<(&str, &str)> =
-            fields().filter(|(name, _)| *name != "rows" && !(*name == "page" && has_more)).collect();
+        fields.retain(|(name, _)| *name != "rows" && !(*name == "page" && has_more));
         let count = format!("{} row{}", self.rows, if self.rows == 1 { "" } else { "s" });
         let more_hint = format!("{count} so far, there are more: press Enter or type MORE; to continue");
         match self.style.format {
             RowFormat::Table if self.class.is_text => {}
             RowFormat::Table => {
                 let extra: String =
-                    extra.iter().map(|(name, value)| format!(", {name}={}", printable(value))).collect();
+                    fields.iter().map(|(name, value)| format!(", {name}={}", printable(value))).collect();
                 outln_or_stop!("({})", if has_more { more_hint } else { format!("{count}{extra}") })?;
                 if self.is_truncated {
                     outln_or_stop!(
@@ -124,11 +124,11 @@ impl<'a> ResponsePrinter<'a> {
             }
             _ if has_more => errln!("{more_hint}"),
             // Use standard error: on standard output these fields would be mistaken for rows.
-            RowFormat::Tsv => extra.iter().for_each(|(name, value)| errln!("{name}={}", printable(value))),
-            RowFormat::Json if extra.is_empty() => {}
+            RowFormat::Tsv => fields.iter().for_each(|(name, value)| errln!("{name}={}", printable(value))),
+            RowFormat::Json if fields.is_empty() => {}
             RowFormat::Json => {
                 let rows = self.rows.to_string();
-                show_object([("rows", rows.as_str())].into_iter().chain(extra.iter().copied()))?;
+                show_object([("rows", rows.as_str())].into_iter().chain(fields.iter().copied()))?;
             }
         }
         Ok(())
@@ -140,12 +140,7 @@ impl<'a> ResponsePrinter<'a> {
 /// # Errors
 ///
 /// Fails if standard output cannot be written.
-pub fn show_fields<'a>(
-    format: RowFormat,
-    changes: bool,
-    fields: impl Iterator<Item = (&'a str, &'a str)>,
-) -> Result<(), StdoutError> {
-    let fields: Vec<(&str, &str)> = fields.collect();
+pub fn show_fields(format: RowFormat, changes: bool, fields: &[(&str, &str)]) -> Result<(), StdoutError> {
     match format {
         RowFormat::Table if changes || fields.is_empty() => {
             let fields: String =
@@ -164,7 +159,7 @@ pub fn show_fields<'a>(
             out.flush()
         }
         RowFormat::Json if fields.is_empty() => Ok(()),
-        RowFormat::Json => show_object(fields.into_iter()),
+        RowFormat::Json => show_object(fields.iter().copied()),
     }
 }
 
@@ -173,5 +168,5 @@ fn show_object<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(
         let ty = if ["rows", "applied"].contains(&name) { ColumnType::Bigint } else { ColumnType::Text };
         (name, json_cell(&ty, value))
     });
-    outln_or_stop!("{}", output::object(typed.collect::<Vec<(&str, Value)>>().into_iter()).trim_end())
+    outln_or_stop!("{}", output::object(typed).trim_end())
 }

@@ -1,13 +1,13 @@
 //! Paged SELECT: batch mode fetches all pages, while the prompt fetches one page at a time.
 
 use super::classify::StatementClass;
-use super::failure::{ExecutionStatus, ShellError, StatementContext};
+use super::failure::{ExecutionStatus, StatementContext};
 use super::response::ResponsePrinter;
 use super::result_types::result_types;
-use super::session::StatementOutcome;
+use super::session::{StatementFailure, StatementOutcome};
 use super::state::{PausedSelect, ShellState};
 use crate::output::RowFormat;
-use dunlin_client::{ColumnType, StatementReply, TableName, TableSchema};
+use dunlin_client::{ColumnType, TableName, TableSchema};
 use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::{Bindable, CreateTable, SchemaStatement, SelectStatement};
 use dunlin_terminal::errln;
@@ -18,7 +18,6 @@ impl ShellState {
     pub(super) async fn select(
         &mut self,
         ctx: &StatementContext<'_>,
-        body_ctx: &StatementContext<'_>,
         mut select: SelectStatement,
     ) -> anyhow::Result<ExecutionStatus> {
         let class = StatementClass::default();
@@ -26,7 +25,7 @@ impl ShellState {
         let has_page_token = select.using.page.is_some();
         let types = match self.types(&select).await {
             Ok(types) => types,
-            Err(outcome) => return Ok(self.report_failure(outcome, &class, ctx, body_ctx)),
+            Err(failure) => return Ok(self.report_failure(failure, &class, ctx)),
         };
         let mut printer = ResponsePrinter::new(self.style, &class, types, 0);
         let mut text = ctx.text.to_owned();
@@ -38,13 +37,10 @@ impl ShellState {
             };
             let reply = match fetched {
                 Ok(reply) => reply,
-                Err(outcome) => {
-                    let status = self.report_failure(outcome, &class, ctx, body_ctx);
-                    if printer.rows() > 0 {
-                        errln!(
-                            "the result is incomplete: only {} rows were shown, and there are more",
-                            printer.rows()
-                        );
+                Err(failure) => {
+                    let status = self.report_failure(failure, &class, ctx);
+                    if let rows @ 1.. = printer.rows() {
+                        errln!("the result is incomplete: only {rows} rows were shown, and there are more");
                     }
                     return Ok(status);
                 }
@@ -60,7 +56,7 @@ impl ShellState {
             let next = next.map(Bindable::Given);
             if next == select.using.page {
                 let message = "paging does not advance: the node returned the same page token again";
-                return Ok(body_ctx.report_error(&ShellError::new(message)));
+                return Ok(ctx.fail(message));
             }
             select.using.page = next;
             text = format!("{select};");
@@ -70,7 +66,7 @@ impl ShellState {
     /// Fetches and prints the next page of the paused SELECT.
     pub(super) async fn more(&mut self, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {
         let Some(PausedSelect { mut select, page, rows }) = self.paused_select.take() else {
-            return Ok(ctx.report_error(&ShellError::new("there is no paused SELECT to continue")));
+            return Ok(ctx.fail("there is no paused SELECT to continue"));
         };
         select.using.page = Some(Bindable::Given(page.clone()));
         let text = format!("{select};");
@@ -78,13 +74,13 @@ impl ShellState {
         let started = Instant::now();
         let fetched = match self.types(&select).await {
             Ok(types) => self.next_rows(&text, &mut select).await.map(|reply| (types, reply)),
-            Err(outcome) => Err(outcome),
+            Err(failure) => Err(failure),
         };
         let (types, reply) = match fetched {
             Ok(result) => result,
-            Err(outcome) => {
-                let ctx = StatementContext { text: &text, start: (1, 1), ..*ctx };
-                let status = self.report_failure(outcome, &class, &ctx, &ctx);
+            Err(failure) => {
+                let ctx = StatementContext { text: &text, start: (1, 1), body_start: (1, 1), ..*ctx };
+                let status = self.report_failure(failure, &class, &ctx);
                 errln!("to retry this page, press Enter or type MORE;");
                 self.paused_select = Some(PausedSelect { select, page, rows });
                 return Ok(status);
@@ -101,11 +97,7 @@ impl ShellState {
 
     /// Sends `text`, which is the text of `select`, and skips the empty pages that a filter or GROUP BY returns
     /// while it scans. The timeout applies to each page. Leaves the token of the returned page in `select`.
-    async fn next_rows(
-        &mut self,
-        text: &str,
-        select: &mut SelectStatement,
-    ) -> Result<StatementReply, StatementOutcome> {
+    async fn next_rows(&mut self, text: &str, select: &mut SelectStatement) -> StatementOutcome {
         let class = StatementClass::default();
         let mut reply = self.exchange(text, &class).await?;
         while reply.skip_empty_page(select) {
@@ -116,7 +108,7 @@ impl ShellState {
     }
 
     /// Returns the types of a SELECT's columns, where known; empty unless the output format is JSON.
-    async fn types(&mut self, select: &SelectStatement) -> Result<Vec<ColumnType>, StatementOutcome> {
+    async fn types(&mut self, select: &SelectStatement) -> Result<Vec<ColumnType>, StatementFailure> {
         let schema = if select.json { None } else { self.schema_for_json(&select.table).await? };
         Ok(schema.map(|schema| result_types(&schema, &select.items)).unwrap_or_default())
     }
@@ -125,18 +117,18 @@ impl ShellState {
     pub(super) async fn schema_for_json(
         &mut self,
         table: &TableName,
-    ) -> Result<Option<TableSchema>, StatementOutcome> {
+    ) -> Result<Option<TableSchema>, StatementFailure> {
         if self.style.format != RowFormat::Json {
             return Ok(None);
         }
         match self.fetch_schema(table).await {
             // Ignore the error: if it matters, the statement itself reports it.
-            Err(StatementOutcome::Rejected(_)) => Ok(None),
+            Err(StatementFailure::Rejected(_)) => Ok(None),
             other => other,
         }
     }
 
-    async fn fetch_schema(&mut self, table: &TableName) -> Result<Option<TableSchema>, StatementOutcome> {
+    async fn fetch_schema(&mut self, table: &TableName) -> Result<Option<TableSchema>, StatementFailure> {
         let class = StatementClass::default();
         // The definition qualifies the name with the session's keyspace.
         let reply = self.exchange(&format!("DESCRIBE TABLE {table};"), &class).await?;

@@ -1,6 +1,7 @@
 //! The shell's session: the client's [`FailoverConnection`], with Ctrl-C handling and messages for the user.
 
 use crate::settings::Settings;
+use anyhow::{anyhow, bail};
 use dunlin_client::failover::{FailoverError, FailoverEvent, OnLostReply};
 use dunlin_client::{
     ClientError, ErrorReply, ExactlyOnceStatement, FailoverConnection, PEERS_QUERY, RETRY_WINDOW,
@@ -23,9 +24,10 @@ pub struct ShellSession {
 }
 
 /// The result of sending a statement to the cluster.
-pub enum StatementOutcome {
-    /// The node returned a successful response.
-    Response(StatementReply),
+pub type StatementOutcome = Result<StatementReply, StatementFailure>;
+
+/// The reason why a statement has no successful response.
+pub enum StatementFailure {
     /// The node returned an error.
     Rejected(ErrorReply),
     /// The statement reached no node, for the given reason.
@@ -36,12 +38,12 @@ pub enum StatementOutcome {
     Cancelled(bool),
 }
 
-impl StatementOutcome {
+impl StatementFailure {
     /// Returns whether it is unknown if a write was applied.
     pub fn is_unknown(&self) -> bool {
         match self {
-            StatementOutcome::Rejected(error) => error.maybe_applied(),
-            other => matches!(other, StatementOutcome::Lost(_) | StatementOutcome::Cancelled(true)),
+            StatementFailure::Rejected(error) => error.maybe_applied(),
+            other => matches!(other, StatementFailure::Lost(_) | StatementFailure::Cancelled(true)),
         }
     }
 }
@@ -60,18 +62,16 @@ impl ShellSession {
         let connection = FailoverConnection::new(settings.connector.clone(), &settings.hosts)?;
         let mut session = ShellSession { connection, timeout: settings.timeout, local_levels: Vec::new() };
         match session.exchange(PEERS_QUERY, false, interrupted).await {
-            StatementOutcome::Response(peers) => session.connection.add_peers(&peers),
+            Ok(peers) => session.connection.add_peers(&peers),
             // Every node has `system.peers`; a server that rejects the query as invalid is not one that this
             // shell can use.
-            StatementOutcome::Rejected(failure) if failure.code == ErrorCode::Invalid.name() => {
-                return Err(anyhow::anyhow!("{}: {}", session.host(), failure.message));
+            Err(StatementFailure::Rejected(failure)) if failure.code == ErrorCode::Invalid.name() => {
+                bail!("{}: {}", session.host(), failure.message);
             }
             // Any other error still shows that this is a usable node.
-            StatementOutcome::Rejected(_) => {}
-            StatementOutcome::Unsent(message) | StatementOutcome::Lost(message) => {
-                return Err(anyhow::Error::msg(message));
-            }
-            StatementOutcome::Cancelled(_) => return Ok(None),
+            Err(StatementFailure::Rejected(_)) => {}
+            Err(StatementFailure::Unsent(message) | StatementFailure::Lost(message)) => bail!(message),
+            Err(StatementFailure::Cancelled(_)) => return Ok(None),
         }
         Ok(Some(session))
     }
@@ -115,14 +115,11 @@ impl ShellSession {
     ///
     /// Fails if no node responds or the node rejects the statement.
     pub async fn query(&mut self, statement: &str) -> anyhow::Result<StatementReply> {
-        match self.exchange(statement, false, &mut std::future::pending()).await {
-            StatementOutcome::Response(reply) => Ok(reply),
-            StatementOutcome::Rejected(failure) => Err(failure.into()),
-            StatementOutcome::Unsent(message) | StatementOutcome::Lost(message) => {
-                Err(anyhow::Error::msg(message))
-            }
-            StatementOutcome::Cancelled(_) => unreachable!("the interrupt future never completes"),
-        }
+        self.exchange(statement, false, &mut std::future::pending()).await.map_err(|failure| match failure {
+            StatementFailure::Rejected(failure) => failure.into(),
+            StatementFailure::Unsent(message) | StatementFailure::Lost(message) => anyhow!(message),
+            StatementFailure::Cancelled(_) => unreachable!("the interrupt future never completes"),
+        })
     }
 
     /// Sends a statement and waits for its response, within the session's timeout including any reconnects.
@@ -135,13 +132,8 @@ impl ShellSession {
         interrupted: &mut (impl Future<Output = ()> + Unpin),
     ) -> StatementOutcome {
         let on_lost_reply = if changes { OnLostReply::Fail } else { OnLostReply::Resend };
-        self.send(
-            statement,
-            on_lost_reply,
-            |event| print_event(event, "the read-only statement"),
-            interrupted,
-        )
-        .await
+        let on_event = |event: FailoverEvent<'_>| print_event(event, "the read-only statement");
+        self.send(statement, on_lost_reply, on_event, interrupted).await
     }
 
     /// Like [`Self::exchange`], but resends the write if the next node is certain to recognise its request id.
@@ -159,15 +151,16 @@ impl ShellSession {
             was_resent |= matches!(event, FailoverEvent::Resending { .. });
             print_event(event, "with the same request id");
         };
+        let outcome = self.send(&once.text, on_lost_reply, on_event, interrupted).await;
         // The failure of a retry says nothing about the first attempt.
-        match self.send(&once.text, on_lost_reply, on_event, interrupted).await {
-            StatementOutcome::Rejected(error) if was_resent => {
-                StatementOutcome::Lost(format!("the retry failed: {}", error.message))
+        outcome.map_err(|failure| match failure {
+            StatementFailure::Rejected(error) if was_resent => {
+                StatementFailure::Lost(format!("the retry failed: {}", error.message))
             }
-            StatementOutcome::Unsent(message) if was_resent => StatementOutcome::Lost(message),
-            StatementOutcome::Cancelled(was_sent) => StatementOutcome::Cancelled(was_sent || was_resent),
-            outcome => outcome,
-        }
+            StatementFailure::Unsent(message) if was_resent => StatementFailure::Lost(message),
+            StatementFailure::Cancelled(was_sent) => StatementFailure::Cancelled(was_sent || was_resent),
+            failure => failure,
+        })
     }
 
     async fn send(
@@ -179,31 +172,25 @@ impl ShellSession {
     ) -> StatementOutcome {
         // Check before starting, because until then `was_sent` describes the previous statement.
         if (&mut *interrupted).now_or_never().is_some() {
-            return StatementOutcome::Cancelled(false);
+            return Err(StatementFailure::Cancelled(false));
         }
         let result = tokio::select! {
             biased;
-            () = interrupted => return StatementOutcome::Cancelled(self.connection.was_sent()),
+            () = interrupted => return Err(StatementFailure::Cancelled(self.connection.was_sent())),
             result = self.connection.execute(statement, on_lost_reply, on_event) => result,
         };
         let message = match result {
-            Ok(reply) => return StatementOutcome::Response(reply),
-            Err(FailoverError::Rejected(failure)) => return StatementOutcome::Rejected(failure),
+            Ok(reply) => return Ok(reply),
+            Err(FailoverError::Rejected(failure)) => return Err(StatementFailure::Rejected(failure)),
             Err(FailoverError::Unreachable(error)) => error.to_string(),
             Err(FailoverError::Connection(error)) => describe_loss(&error),
             Err(FailoverError::TimedOut) => {
-                format!(
-                    "no response from {} within {} s (--timeout)",
-                    self.host(),
-                    self.timeout.as_secs_f64()
-                )
+                let seconds = self.timeout.as_secs_f64();
+                format!("no response from {} within {seconds} s (--timeout)", self.host())
             }
         };
-        if self.connection.was_sent() {
-            StatementOutcome::Lost(message)
-        } else {
-            StatementOutcome::Unsent(message)
-        }
+        let was_sent = self.connection.was_sent();
+        Err(if was_sent { StatementFailure::Lost(message) } else { StatementFailure::Unsent(message) })
     }
 }
 

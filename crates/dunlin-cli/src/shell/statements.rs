@@ -17,8 +17,10 @@ const READ_BYTES: usize = 64 << 10;
 
 /// Reads a script one statement at a time, buffering no more input than necessary.
 pub struct ScriptReader {
-    name: String,
-    directory: Option<PathBuf>,
+    /// The script's name in error messages.
+    pub name: String,
+    /// The directory of the script file, if the script is a file.
+    pub directory: Option<PathBuf>,
     source: RefCell<RemainingInput>,
     /// Number of buffered bytes already fed to the splitter.
     seen: usize,
@@ -86,16 +88,6 @@ impl ScriptReader {
             column: 1,
             ended: false,
         }
-    }
-
-    /// Returns the script's name in error messages.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Returns the directory of the script file, if the script is a file.
-    pub fn directory(&self) -> Option<&Path> {
-        self.directory.as_deref()
     }
 
     /// Returns the script text up to the end of the next statement, or `None` at the end of the script.

@@ -1,10 +1,10 @@
 //! WATCH in the shell: polls and prints until Ctrl-C, then shows the statement that resumes.
 
 use super::classify::StatementClass;
-use super::failure::{ExecutionStatus, ShellError, StatementContext};
+use super::failure::{ExecutionStatus, StatementContext};
 use super::response::ResponsePrinter;
 use super::result_types::watch_types;
-use super::session::StatementOutcome;
+use super::session::StatementFailure;
 use super::state::ShellState;
 use dunlin_client::StatementReply;
 use dunlin_cql::Statement;
@@ -69,9 +69,9 @@ impl ShellState {
             };
             let mut reply = match polled.await {
                 Ok(reply) => reply,
-                Err(outcome) => {
+                Err(failure) => {
                     let ctx = StatementContext { text: &text, ..*ctx };
-                    if let Some(status) = self.recover(outcome, retries, &ctx).await {
+                    if let Some(status) = self.recover(failure, retries, &ctx).await {
                         return Ok(status);
                     }
                     (has_caught_up, retries) = (false, retries.saturating_add(1));
@@ -79,7 +79,7 @@ impl ShellState {
                 }
             };
             let Some((token, is_caught_up)) = take_token(&mut reply) else {
-                return Ok(ctx.report_error(&ShellError::new("the response to WATCH has no token")));
+                return Ok(ctx.fail("the response to WATCH has no token"));
             };
             if !reply.rows.is_empty() {
                 printer.show(&reply)?;
@@ -97,15 +97,15 @@ impl ShellState {
     /// Reports a failed poll. Returns the status with which the watch ends, or `None` when it is time to retry.
     async fn recover(
         &mut self,
-        outcome: StatementOutcome,
+        failure: StatementFailure,
         retries: u32,
         ctx: &StatementContext<'_>,
     ) -> Option<ExecutionStatus> {
-        let reason = match outcome {
-            StatementOutcome::Cancelled(_) => return Some(ExecutionStatus::Interrupted),
-            StatementOutcome::Rejected(error) if error.is_temporary() => error.to_string(),
-            StatementOutcome::Unsent(message) | StatementOutcome::Lost(message) => message,
-            other => return Some(self.report_failure(other, &StatementClass::default(), ctx, ctx)),
+        let reason = match failure {
+            StatementFailure::Cancelled(_) => return Some(ExecutionStatus::Interrupted),
+            StatementFailure::Rejected(error) if error.is_temporary() => error.to_string(),
+            StatementFailure::Unsent(message) | StatementFailure::Lost(message) => message,
+            other => return Some(self.report_failure(other, &StatementClass::default(), ctx)),
         };
         errln!("{reason}; retrying");
         self.session.fail_over();
