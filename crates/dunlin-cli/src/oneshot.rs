@@ -289,8 +289,6 @@ pub struct ScanArgs {
 }
 
 fn parse_seconds(text: &str) -> anyhow::Result<Duration> {
-    text.parse()
-        .map(Duration::from_secs)
-        .ok()
-        .with_context(|| format!("{text:?} is not a whole number of seconds"))
+    let seconds = text.parse().ok().with_context(|| format!("{text:?} is not a whole number of seconds"))?;
+    Ok(Duration::from_secs(seconds))
 }

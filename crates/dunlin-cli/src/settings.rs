@@ -213,12 +213,12 @@ pub struct Seconds(pub Duration);
 const SECONDS_MAX: f64 = 86_400.0;
 
 impl FromStr for Seconds {
-    type Err = String;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Seconds, String> {
+    fn from_str(text: &str) -> anyhow::Result<Seconds> {
         let seconds = text.trim().parse().ok().filter(|s: &f64| *s >= 0.001 && *s <= SECONDS_MAX);
         let seconds =
-            seconds.ok_or_else(|| format!("expected a duration from 0.001 to {SECONDS_MAX} seconds"))?;
+            seconds.with_context(|| format!("expected a duration from 0.001 to {SECONDS_MAX} seconds"))?;
         Ok(Seconds(Duration::from_secs_f64(seconds)))
     }
 }
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn times_are_seconds_within_bounds() {
-        assert_eq!("1.5".parse(), Ok(Seconds(Duration::from_millis(1500))));
+        assert_eq!("1.5".parse::<Seconds>().unwrap(), Seconds(Duration::from_millis(1500)));
         for wrong in ["0", "-1", "NaN", "inf", "1e300", "", "5s"] {
             assert!(wrong.parse::<Seconds>().is_err(), "{wrong}");
         }

@@ -65,16 +65,16 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
     let table = &args.target.table;
     let schema = connection.schema(table).await?.with_context(|| format!("table {table} does not exist"))?;
     let mut records = CsvReader::new(file, CsvDialect::default());
-    let mut mapping = Mapping::new(&schema, &[]).map_err(anyhow::Error::msg)?;
+    let mut mapping = Mapping::new(&schema, &[])?;
     if args.header {
         let Some(header) = records.next().await.with_context(|| name.clone())? else {
             bail!("{name} is empty, but a header row was expected");
         };
         let found = header.cells.and_then(|cells| Mapping::from_header(&schema, &cells, &[]));
-        mapping = found.map_err(|reason| anyhow::anyhow!("{name}: header: {reason}"))?;
+        mapping = found.with_context(|| format!("{name}: header"))?;
     }
-    let mut run = ReadPipeline { mapping, connection, waiting: VecDeque::new(), bytes: 0 };
-    let mut results = VerifyResults::default();
+    let results = VerifyResults::default();
+    let mut run = ReadPipeline { mapping, connection, waiting: VecDeque::new(), bytes: 0, results };
     let mut progress = ProgressReporter::start();
     let mut open: Option<ExpectedValues> = None;
     let mut last_statics = None;
@@ -83,15 +83,15 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
         let ParsedRecord { statics, row } = match parsed {
             Ok(parsed) => parsed,
             Err(reason) => {
-                results.unreadable += 1;
-                if results.unreadable <= SHOWN_MAX {
-                    outln!("line {}: {}", record.line, printable(&reason))?;
+                run.results.unreadable += 1;
+                if run.results.unreadable <= SHOWN_MAX {
+                    outln!("line {}: {}", record.line, printable(&reason.to_string()))?;
                 }
                 continue;
             }
         };
         if let Some(values) = statics.as_ref().filter(|_| statics != last_statics) {
-            run.queue_read(ExpectedValues::new(&run.mapping, record.line, values), &mut results).await?;
+            run.queue_read(ExpectedValues::new(&run.mapping, record.line, values)).await?;
         }
         last_statics = statics;
         let Some(row) = row.map(|row| ExpectedValues::new(&run.mapping, record.line, &row)) else { continue };
@@ -101,19 +101,19 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
             }
             _ => {
                 if let Some(complete) = open.replace(row) {
-                    run.queue_read(complete, &mut results).await?;
+                    run.queue_read(complete).await?;
                 }
             }
         }
         let share = (bytes > 0).then(|| records.position() as f64 / bytes as f64);
-        progress.show(&format!("{} keys checked", results.checked), share);
+        progress.show(&format!("{} keys checked", run.results.checked), share);
     }
     if let Some(last) = open {
-        run.queue_read(last, &mut results).await?;
+        run.queue_read(last).await?;
     }
-    run.finish(&mut results).await?;
+    run.finish().await?;
     drop(progress);
-    report(&results)
+    report(&run.results)
 }
 
 impl ExpectedValues {
@@ -146,44 +146,43 @@ struct ReadPipeline {
     waiting: VecDeque<ExpectedValues>,
     /// Total size in bytes of the expected values of the reads in flight.
     bytes: usize,
+    results: VerifyResults,
 }
 
 impl ReadPipeline {
-    async fn queue_read(
-        &mut self,
-        expected: ExpectedValues,
-        results: &mut VerifyResults,
-    ) -> anyhow::Result<()> {
+    async fn queue_read(&mut self, expected: ExpectedValues) -> anyhow::Result<()> {
         self.connection.queue(&expected.select);
         self.bytes += expected.values.iter().map(String::len).sum::<usize>();
         self.waiting.push_back(expected);
         if self.waiting.len() >= WINDOW || self.bytes > WINDOW_BYTES {
             self.connection.flush().await?;
             while self.waiting.len() > WINDOW / 2 || self.bytes > WINDOW_BYTES {
-                self.compare(results).await?;
+                self.compare().await?;
             }
         }
         Ok(())
     }
 
-    async fn finish(&mut self, results: &mut VerifyResults) -> anyhow::Result<()> {
+    async fn finish(&mut self) -> anyhow::Result<()> {
         self.connection.flush().await?;
         while !self.waiting.is_empty() {
-            self.compare(results).await?;
+            self.compare().await?;
         }
         Ok(())
     }
 
-    async fn compare(&mut self, results: &mut VerifyResults) -> anyhow::Result<()> {
+    async fn compare(&mut self) -> anyhow::Result<()> {
         let Some(ExpectedValues { line, key, is_static, mut values, .. }) = self.waiting.pop_front() else {
             return Ok(());
         };
         let reply = self.connection.receive().await?.with_context(|| format!("cannot read key {key}"))?;
         self.bytes -= values.iter().map(String::len).sum::<usize>();
-        results.checked += 1;
         values.sort_unstable();
         values.dedup();
-        match self.find_mismatch(&reply, is_static, &values) {
+        let mismatch = self.find_mismatch(&reply, is_static, &values);
+        let results = &mut self.results;
+        results.checked += 1;
+        match mismatch {
             None => drop(results.mismatches.remove(&key)),
             Some(mismatch)
                 if results.mismatches.len() < DIFFERENCES_MAX || results.mismatches.contains_key(&key) =>

@@ -2,7 +2,7 @@
 
 use crate::args::MigrationScope;
 use crate::connection::DriverSession;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use dunlin_cql::schema::{self, SchemaOutcome};
 use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement};
 use dunlin_cql::{ClientProtocol, Operation, SessionState, Statement};
@@ -18,7 +18,7 @@ pub(crate) struct CatalogObject {
     /// The table that this object is or belongs to.
     pub table: Option<String>,
     /// The statement that creates it in Dunlin, or the reason why there is none.
-    pub definition: Result<Statement, String>,
+    pub definition: Result<Statement>,
     /// What Dunlin ignores or does differently.
     pub notes: Vec<String>,
 }
@@ -69,7 +69,7 @@ impl SchemaCatalog {
         let triggers = "SELECT keyspace_name, table_name, trigger_name FROM system_schema.triggers";
         for (keyspace, table, name) in cluster.query(triggers).await? {
             let kind = "trigger".to_owned();
-            let definition = Err("triggers are not supported".to_owned());
+            let definition = Err(anyhow!("triggers are not supported"));
             catalog.objects.push(CatalogObject {
                 kind,
                 keyspace,
@@ -124,9 +124,9 @@ impl SchemaCatalog {
             object.notes.extend(option_notes(table).chain(data_notes(table)));
             if let Some(name) = self.ambiguous_type(table) {
                 object.definition =
-                    Err(format!("{name} may mean the built-in type or the user type of that name"));
+                    Err(anyhow!("{name} may mean the built-in type or the user type of that name"));
             } else if table.conflicts == ConflictMode::Siblings {
-                object.definition = Err("a table that keeps siblings cannot be given write times".to_owned());
+                object.definition = Err(anyhow!("a table that keeps siblings cannot be given write times"));
             }
         }
         self.objects.push(object);
@@ -144,8 +144,8 @@ impl SchemaCatalog {
     }
 
     /// Applies a `CREATE` statement to the schema, without the table options that Dunlin rejects.
-    fn define(&mut self, text: &str, notes: &mut Vec<String>) -> Result<Statement, String> {
-        let mut statement = dunlin_cql::parse(text).map_err(|error| error.message)?;
+    fn define(&mut self, text: &str, notes: &mut Vec<String>) -> Result<Statement> {
+        let mut statement = dunlin_cql::parse(text).map_err(|error| anyhow!(error.message))?;
         if let Statement::Schema(SchemaStatement::CreateTable(create)) = &mut statement {
             let plan = |create: &CreateTable| {
                 self.plan(Statement::Schema(SchemaStatement::CreateTable(create.clone())))
@@ -163,19 +163,19 @@ impl SchemaCatalog {
         }
         let (Operation::Schema(change) | Operation::SchemaIfNeeded(change)) = self.plan(statement.clone())?
         else {
-            return Err("its description is not a CREATE statement".to_owned());
+            bail!("its description is not a CREATE statement");
         };
         let id = self.objects.len() as u64 + 1;
         let outcome = schema::apply(&self.schema, change, false, (Micros(id), HostId::NONE), id);
-        if let SchemaOutcome::Changed(schema) = outcome.map_err(|(_, message)| message)? {
+        if let SchemaOutcome::Changed(schema) = outcome.map_err(|(_, message)| anyhow!(message))? {
             self.schema = schema;
         }
         Ok(statement)
     }
 
-    fn plan(&self, statement: Statement) -> Result<Operation, String> {
+    fn plan(&self, statement: Statement) -> Result<Operation> {
         let session = SessionState { protocol: ClientProtocol::Native, ..SessionState::default() };
-        dunlin_cql::plan(statement, &self.schema, &session).map_err(|error| error.message)
+        dunlin_cql::plan(statement, &self.schema, &session).map_err(|error| anyhow!(error.message))
     }
 }
 
@@ -256,7 +256,7 @@ mod tests {
         let mut catalog = catalog();
         catalog.add("type".into(), "ks".into(), "date".into(), "CREATE TYPE ks.date (year int)");
         catalog.add("table".into(), "ks".into(), "t".into(), "CREATE TABLE ks.t (k int PRIMARY KEY, v date)");
-        assert!(catalog.objects[5].definition.as_ref().unwrap_err().starts_with("date may mean"));
+        assert!(catalog.objects[5].definition.as_ref().unwrap_err().to_string().starts_with("date may mean"));
     }
 
     #[test]

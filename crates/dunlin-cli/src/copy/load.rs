@@ -3,7 +3,7 @@
 
 use super::mapping::Mapping;
 use super::progress::CopyProgress;
-use super::records::CsvReader;
+use super::records::{CsvReader, CsvRecord};
 use super::rows::{PendingRow, RowBuilder};
 use super::sender::RowSender;
 use super::statement::CopyStatement;
@@ -81,7 +81,7 @@ async fn mapping<R: AsyncRead + Unpin>(
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<Mapping> {
     if !copy.header {
-        return Mapping::new(schema, &copy.columns).map_err(anyhow::Error::msg);
+        return Mapping::new(schema, &copy.columns);
     }
     let Some(header) = records.next().await? else {
         bail!("the file is empty, but a header row was expected")
@@ -90,7 +90,7 @@ async fn mapping<R: AsyncRead + Unpin>(
     // Count the header line as done, so that the line number reported for resuming is correct.
     copy_progress.begin(header.line);
     copy_progress.done(header.line, 0);
-    found.map_err(|reason| anyhow::anyhow!("header: {reason}"))
+    found.context("header")
 }
 
 async fn read<R: AsyncRead + Unpin>(
@@ -108,25 +108,21 @@ async fn read<R: AsyncRead + Unpin>(
         // A closed queue means that the sender failed; it reports its own error.
         let _ = queues[row.key_hash as usize % SENDERS].send(row);
     };
-    while let Some(record) = records.next().await? {
+    while let Some(CsvRecord { line, raw, cells }) = records.next().await? {
         position.set(records.position());
-        let ready = match &record.cells {
-            Ok(cells) => rows.push(&record, cells),
-            Err(reason) => Err(reason.clone()),
-        };
-        match ready {
+        match cells.and_then(|cells| rows.push(line, &raw, &cells)) {
             Ok(ready) => {
-                copy_progress.begin(record.line);
+                copy_progress.begin(line);
                 // A line that is written by two statements is done only when both are.
                 if ready.iter().flatten().any(|row| row.records == 0) {
-                    copy_progress.begin(record.line);
+                    copy_progress.begin(line);
                 }
-                drop(record);
+                drop(raw);
                 for row in ready.into_iter().flatten() {
                     dispatch(row).await;
                 }
             }
-            Err(reason) => copy_progress.reject(record.line, &reason, &record.raw)?,
+            Err(reason) => copy_progress.reject(line, &reason.to_string(), &raw)?,
         }
     }
     if let Some(row) = rows.finish() {

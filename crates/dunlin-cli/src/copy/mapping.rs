@@ -2,6 +2,7 @@
 
 use super::records::CsvCells;
 use super::statement::CopyColumn;
+use anyhow::{Context, anyhow, bail};
 use dunlin_client::{ColumnKind, ColumnSchema, ColumnType, TableSchema};
 use dunlin_types::ConflictMode;
 
@@ -38,7 +39,7 @@ impl Mapping {
     /// # Errors
     ///
     /// Fails if a column is unknown or duplicated, a key column is missing, or a context or TTL does not apply.
-    pub fn new(schema: &TableSchema, named: &[CopyColumn]) -> Result<Mapping, String> {
+    pub fn new(schema: &TableSchema, named: &[CopyColumn]) -> anyhow::Result<Mapping> {
         let fields: Vec<_> = match named {
             [] => schema.columns.iter().map(|column| CopyColumn::Column(column.name.to_string())).collect(),
             named => named.to_vec(),
@@ -53,7 +54,7 @@ impl Mapping {
             let index = mapping.fields.iter().position(|field| *field.column() == *column.name);
             let missing =
                 || format!("{column} is missing from the column list; it is part of the primary key");
-            mapping.key.push((index.ok_or_else(missing)?, column.clone()));
+            mapping.key.push((index.with_context(missing)?, column.clone()));
         }
         Ok(mapping)
     }
@@ -67,7 +68,7 @@ impl Mapping {
         schema: &TableSchema,
         cells: &CsvCells,
         named: &[CopyColumn],
-    ) -> Result<Mapping, String> {
+    ) -> anyhow::Result<Mapping> {
         let known: Vec<(String, CopyColumn)> = [CopyColumn::Column, CopyColumn::Context, CopyColumn::Ttl]
             .into_iter()
             .flat_map(|field| schema.columns.iter().map(move |column| field(column.name.to_string())))
@@ -83,37 +84,33 @@ impl Mapping {
         let mapping = Mapping::new(schema, &(0..cells.len()).map(field).collect::<Result<Vec<_>, _>>()?)?;
         if !named.is_empty() && named != mapping.fields {
             let found = listed(&mapping.fields);
-            return Err(format!(
-                "the header has columns ({found}), which differ from the statement's column list"
-            ));
+            bail!("the header has columns ({found}), which differ from the statement's column list");
         }
         Ok(mapping)
     }
 
     /// Adds the file's next column.
-    fn push(&mut self, field: CopyColumn) -> Result<(), String> {
+    fn push(&mut self, field: CopyColumn) -> anyhow::Result<()> {
         let column = self.schema.columns.iter().find(|column| *column.name == *field.column());
         let column = column.ok_or_else(|| unknown(&field.to_string(), &self.schema))?;
         let group = if column.kind == ColumnKind::Static { &mut self.statics } else { &mut self.regulars };
         let index = self.fields.len();
         match field {
-            _ if self.fields.contains(&field) => return Err(format!("{field} is listed twice")),
+            _ if self.fields.contains(&field) => bail!("{field} is listed twice"),
             CopyColumn::Column(_) if column.kind.is_key() => {}
             CopyColumn::Column(_) => group.columns.push((index, column.clone())),
             CopyColumn::Context(_) if self.schema.conflicts == ConflictMode::LastWriteWins => {
-                return Err("a last_write_wins table has no contexts".to_owned());
+                bail!("a last_write_wins table has no contexts")
             }
             CopyColumn::Context(_) if column.kind == ColumnKind::Regular && self.context.is_none() => {
                 self.context = Some(index);
             }
-            CopyColumn::Context(_) => return Err(format!("{field}: list the context of one regular column")),
+            CopyColumn::Context(_) => bail!("{field}: list the context of one regular column"),
             CopyColumn::Ttl(_) if column.ty == ColumnType::Counter => {
-                return Err(format!("{field}: counters do not expire"));
+                bail!("{field}: counters do not expire")
             }
             CopyColumn::Ttl(_) if !column.kind.is_key() && group.ttl.is_none() => group.ttl = Some(index),
-            CopyColumn::Ttl(_) => {
-                return Err(format!("{field}: list the TTL of at most one regular and one static column"));
-            }
+            CopyColumn::Ttl(_) => bail!("{field}: list the TTL of at most one regular and one static column"),
         }
         self.fields.push(field);
         Ok(())
@@ -125,8 +122,8 @@ pub fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-fn unknown(name: &str, schema: &TableSchema) -> String {
-    format!("{name} is not one of the columns {}", listed(&schema.columns))
+fn unknown(name: &str, schema: &TableSchema) -> anyhow::Error {
+    anyhow!("{name} is not one of the columns {}", listed(&schema.columns))
 }
 
 #[cfg(test)]
@@ -135,7 +132,7 @@ mod tests {
     use crate::copy::dialect::CsvDialect;
     use crate::copy::records::CsvReader;
 
-    fn mapping(header: &str, named: &[CopyColumn], conflicts: ConflictMode) -> Result<Mapping, String> {
+    fn mapping(header: &str, named: &[CopyColumn], conflicts: ConflictMode) -> anyhow::Result<Mapping> {
         let list =
             "\"Sku\" text partition_key, day int asc, name text static, cents int regular, n int regular";
         let columns = dunlin_cql::text::column_list::parse(list).unwrap().into_iter();
@@ -153,7 +150,12 @@ mod tests {
             mapping(header, &[], ConflictMode::Siblings).unwrap();
         assert_eq!([key[0].0, key[1].0, regulars.columns[0].0, statics.columns[0].0], [2, 1, 3, 5]);
         assert_eq!([context, regulars.ttl, statics.ttl], [Some(0), Some(4), Some(6)]);
-        assert!(mapping(header, &[], ConflictMode::LastWriteWins).unwrap_err().contains("last_write_wins"));
+        assert!(
+            mapping(header, &[], ConflictMode::LastWriteWins)
+                .unwrap_err()
+                .to_string()
+                .contains("last_write_wins")
+        );
     }
 
     #[test]
@@ -169,7 +171,7 @@ mod tests {
             ("Sku,day,context(name)", "CONTEXT(name): list"),
             ("Sku,day", "the header has columns (\"Sku\", day)"),
         ] {
-            let error = mapping(header, &named, ConflictMode::Siblings).unwrap_err();
+            let error = mapping(header, &named, ConflictMode::Siblings).unwrap_err().to_string();
             assert!(error.contains(part), "{header}: {error}");
         }
     }

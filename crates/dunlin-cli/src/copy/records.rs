@@ -5,6 +5,7 @@
 
 use super::cqlsh;
 use super::dialect::CsvDialect;
+use anyhow::anyhow;
 use bytes::{Buf, Bytes, BytesMut};
 use memchr::{memchr, memchr_iter, memchr2, memchr3};
 use std::borrow::Cow;
@@ -26,7 +27,7 @@ pub struct CsvRecord {
     /// The record's bytes as they appear in the file, without the line terminator.
     pub raw: Bytes,
     /// The record's cells, or the reason why it is malformed.
-    pub cells: Result<CsvCells, String>,
+    pub cells: anyhow::Result<CsvCells>,
 }
 
 /// The cells of a record.
@@ -54,12 +55,10 @@ impl CsvCells {
     /// # Errors
     ///
     /// Fails if the cell is not valid UTF-8; the message gives the position of the invalid byte.
-    pub fn text(&self, i: usize) -> Result<Cow<'_, str>, String> {
-        let not_text = |at: usize, byte: u8| {
-            format!("column {} is not UTF-8: byte 0x{byte:02x} at position {}", i + 1, at + 1)
-        };
+    pub fn text(&self, i: usize) -> anyhow::Result<Cow<'_, str>> {
         let describe = |bytes: &[u8], error: std::str::Utf8Error| {
-            not_text(error.valid_up_to(), bytes[error.valid_up_to()])
+            let at = error.valid_up_to();
+            anyhow!("column {} is not UTF-8: byte 0x{:02x} at position {}", i + 1, bytes[at], at + 1)
         };
         let text = match self.dialect.unescape(&self.raw[self.spans[i].clone()]) {
             Cow::Borrowed(bytes) => {
@@ -267,7 +266,7 @@ impl<R: AsyncRead + Unpin> CsvReader<R> {
         if raw.ends_with(b"\r") {
             raw.truncate(raw.len() - 1);
         }
-        Ok(CsvRecord { line, raw, cells: Err(reason) })
+        Ok(CsvRecord { line, raw, cells: Err(anyhow!(reason)) })
     }
 }
 

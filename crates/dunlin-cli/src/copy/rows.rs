@@ -1,8 +1,9 @@
 //! Builds the statements that write CSV records.
 
 use super::mapping::{MappedColumns, Mapping, listed};
-use super::records::{CsvCells, CsvRecord};
+use super::records::CsvCells;
 use super::values::{CellLiteral, ParsedRecord, RecordValues};
+use anyhow::bail;
 use bytes::Bytes;
 use dunlin_client::{ColumnSchema, ColumnType};
 use dunlin_cql::Literal;
@@ -148,10 +149,14 @@ impl RowBuilder {
     ///
     /// Fails with the reason if the record has the wrong number of columns, an invalid cell, or exceeds a
     /// size or sibling limit.
-    pub fn push(&mut self, record: &CsvRecord, cells: &CsvCells) -> Result<[Option<PendingRow>; 2], String> {
+    pub fn push(
+        &mut self,
+        line: u64,
+        raw: &Bytes,
+        cells: &CsvCells,
+    ) -> anyhow::Result<[Option<PendingRow>; 2]> {
         let ParsedRecord { statics, row } = ParsedRecord::new(&self.mapping, cells)?;
-        let line = record.line;
-        let raw = if self.keeps_raw { record.raw.clone() } else { Bytes::new() };
+        let raw = if self.keeps_raw { raw.clone() } else { Bytes::new() };
         if self.mapping.schema.columns.last().is_some_and(|column| column.ty == ColumnType::Counter) {
             let (statement, hash) = self.increments(statics, row.as_ref())?;
             let row = PendingRow::new(line, hash, ImportedRow::Single(statement), raw);
@@ -199,7 +204,7 @@ impl RowBuilder {
         &mut self,
         statics: Option<RecordValues>,
         row: Option<&RecordValues>,
-    ) -> Result<(String, u64), String> {
+    ) -> anyhow::Result<(String, u64)> {
         let mapping = &self.mapping;
         let new_statics = statics.as_ref().filter(|_| row.is_none() || statics != self.last_statics);
         let (mut assignments, mut condition) = (Vec::new(), String::new());
@@ -217,7 +222,7 @@ impl RowBuilder {
             }
         }
         if assignments.is_empty() {
-            return Err("the row has no value to add to a counter".to_owned());
+            bail!("the row has no value to add to a counter");
         }
         self.last_statics = statics;
         self.request_id = self.request_id.wrapping_add(1);
@@ -234,17 +239,17 @@ impl RowBuilder {
         &mut self,
         values: RecordValues,
         write: ImportedSibling,
-    ) -> Result<Option<PendingRow>, String> {
+    ) -> anyhow::Result<Option<PendingRow>> {
         let bytes = values.bytes();
         if let Some(open) = &mut self.open
             && !values.context.is_empty()
             && (&open.first.key, &open.first.context) == (&values.key, &values.context)
         {
             if open.writes.len() == SIBLINGS_MAX || open.bytes + bytes > limits::VALUE_BYTES_MAX {
-                return Err(format!(
+                bail!(
                     "too many siblings: COPY allows at most {SIBLINGS_MAX} per key, totalling at most {} MiB",
                     limits::VALUE_BYTES_MAX >> 20
-                ));
+                );
             }
             open.writes.push(write);
             open.bytes += bytes;
@@ -272,7 +277,7 @@ impl RowBuilder {
     }
 
     /// Completes the start of an INSERT statement with the values and options.
-    fn statement(&mut self, mut statement: String, values: &RecordValues) -> Result<String, String> {
+    fn statement(&mut self, mut statement: String, values: &RecordValues) -> anyhow::Result<String> {
         for (index, value) in values.key.iter().chain(&values.values).enumerate() {
             let _ = write!(statement, "{}{value}", if index == 0 { "(" } else { ", " });
         }
@@ -289,9 +294,7 @@ impl RowBuilder {
         }
         if statement.len() + CONTEXT_BYTES_MAX > limits::STATEMENT_BYTES_MAX {
             let bytes = statement.len();
-            return Err(format!(
-                "the statement would have {bytes} bytes, which exceeds the statement size limit"
-            ));
+            bail!("the statement would have {bytes} bytes, which exceeds the statement size limit");
         }
         Ok(statement)
     }
@@ -320,7 +323,9 @@ mod tests {
         ] {
             let mut reader = CsvReader::new(line.as_bytes(), CsvDialect::default());
             let record = reader.next().now_or_never().unwrap().unwrap().unwrap();
-            let [Some(row), None] = rows.push(&record, record.cells.as_ref().unwrap()).unwrap() else {
+            let [Some(row), None] =
+                rows.push(record.line, &record.raw, record.cells.as_ref().unwrap()).unwrap()
+            else {
                 panic!("{line}")
             };
             let ImportedRow::Single(statement) = &row.write else { panic!("{line}") };

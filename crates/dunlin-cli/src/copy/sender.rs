@@ -8,7 +8,6 @@ use dunlin_types::{Backoff, ErrorCode};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TryRecvError;
 
 /// Maximum number of rows in flight on one connection.
 const WINDOW: usize = 2048;
@@ -93,10 +92,8 @@ impl<'t> RowSender<'t> {
             }
         }
         while self.waiting.len() + self.in_flight() < 2 * WINDOW {
-            match self.rows.try_recv() {
-                Ok(row) => self.queue(row),
-                Err(TryRecvError::Empty | TryRecvError::Disconnected) => break,
-            }
+            let Ok(row) = self.rows.try_recv() else { break };
+            self.queue(row);
         }
         true
     }
@@ -130,10 +127,9 @@ impl<'t> RowSender<'t> {
         {
             return self.send_siblings().await;
         }
-        let connection = connection_of(&mut self.failover);
-        if !should_wait_for_batch(&self.waiting, 0, &self.sent)
-            && fill(&mut self.waiting, &mut self.sent, &mut self.busy, connection)
-            && let Err(error) = connection.flush().await
+        if !self.should_wait_for_batch(0)
+            && self.fill()
+            && let Err(error) = connection_of(&mut self.failover).flush().await
         {
             return self.handle_connection_error(error).map(Some);
         }
@@ -143,7 +139,7 @@ impl<'t> RowSender<'t> {
         while !self.sent.is_empty()
             && (failure_to_retry.is_some() || self.in_flight() > WINDOW / 2 || self.must_wait_for_response())
         {
-            match receive(connection_of(&mut self.failover), self.copy_progress, self.number).await {
+            match self.receive().await {
                 Ok(outcome) => failure_to_retry = self.handle_response(outcome)?.or(failure_to_retry),
                 Err(error) => return self.handle_connection_error(error).map(Some),
             }
@@ -151,10 +147,73 @@ impl<'t> RowSender<'t> {
         Ok(failure_to_retry)
     }
 
+    /// Returns whether to delay a few small rows to fill a batch; more rows arrive while responses are
+    /// outstanding. `more` is the number of rows that are still in the queue.
+    fn should_wait_for_batch(&self, more: usize) -> bool {
+        let is_large = |row: &PendingRow| row.skip_batching || row.bytes() > SMALL_BYTES;
+        let is_few = self.waiting.len() + more < BATCH_ROWS;
+        !self.sent.is_empty() && is_few && !self.waiting.front().is_some_and(is_large)
+    }
+
+    /// Queues waiting rows on the connection, in order, skipping keys that are in flight, and returns whether any
+    /// were queued. Stops at a row with several concurrent values, which is sent only when nothing is in flight.
+    fn fill(&mut self) -> bool {
+        let RowSender { waiting, sent, busy, failover, .. } = self;
+        let connection = connection_of(failover);
+        let mut later = VecDeque::new();
+        // Once a row is deferred, later rows of the same key are deferred too.
+        let mut deferred_keys = BTreeSet::new();
+        let mut batch = RowBatch::default();
+        let before = sent.len();
+        while busy.len() < WINDOW
+            && let Some(mut row) = waiting.pop_front()
+        {
+            match &row.write {
+                ImportedRow::Siblings(_) => {
+                    waiting.push_front(row);
+                    break;
+                }
+                ImportedRow::Single(statement)
+                    if !deferred_keys.contains(&row.key_hash) && busy.insert(row.key_hash) =>
+                {
+                    row.was_sent = true;
+                    if row.skip_batching || statement.len() > SMALL_BYTES {
+                        connection.queue(statement);
+                        sent.push_back(vec![row]);
+                    } else if batch.add(row) {
+                        sent.extend(std::mem::take(&mut batch).queue(connection));
+                    }
+                }
+                ImportedRow::Single(_) => {
+                    deferred_keys.insert(row.key_hash);
+                    later.push_back(row);
+                }
+            }
+        }
+        sent.extend(batch.queue(connection));
+        while let Some(row) = later.pop_back() {
+            waiting.push_front(row);
+        }
+        sent.len() > before
+    }
+
+    /// Receives the next response, reporting the wait to the progress display every second.
+    async fn receive(&mut self) -> Result<Result<StatementReply, ErrorReply>, ClientError> {
+        let connection = connection_of(&mut self.failover);
+        let addr = connection.addr().to_owned();
+        let mut response = std::pin::pin!(connection.receive());
+        loop {
+            match tokio::time::timeout(Duration::from_secs(1), &mut response).await {
+                Ok(response) => return response,
+                Err(_) => self.copy_progress.record_stall(self.number, format!("no response from {addr}")),
+            }
+        }
+    }
+
     /// Returns whether nothing more can be sent until a response arrives.
     fn must_wait_for_response(&self) -> bool {
         self.rows.is_empty()
-            || should_wait_for_batch(&self.waiting, self.rows.len(), &self.sent)
+            || self.should_wait_for_batch(self.rows.len())
             || self.waiting.len() + self.in_flight() >= 2 * WINDOW
             || self.waiting.front().is_some_and(|row| matches!(row.write, ImportedRow::Siblings(_)))
     }
@@ -216,10 +275,7 @@ impl<'t> RowSender<'t> {
     async fn send_siblings(&mut self) -> anyhow::Result<Option<TransientFailure>> {
         let Some(mut row) = self.waiting.pop_front() else { return Ok(None) };
         let ImportedRow::Siblings(siblings) = &mut row.write else { return Ok(None) };
-        let ended =
-            write_siblings(connection_of(&mut self.failover), self.copy_progress, self.number, siblings)
-                .await;
-        let failure = match ended {
+        let failure = match self.write_siblings(siblings).await {
             Ok(()) => None,
             Err(ClientError::Failed(failure)) if is_transient(&failure) => {
                 self.waiting.push_front(row);
@@ -241,6 +297,30 @@ impl<'t> RowSender<'t> {
         }
         self.reset_backoff();
         Ok(None)
+    }
+
+    async fn write_siblings(&mut self, siblings: &mut SiblingWrites) -> Result<(), ClientError> {
+        // Read the context only once: rereading it on a retry would supersede the siblings already written.
+        if siblings.context.is_none() {
+            let reply = self.execute(&siblings.read).await?;
+            let of_row = reply.rows.first().and_then(|row| row.first()?.as_deref());
+            siblings.context = Some(of_row.or(reply.field("context")).unwrap_or_default().to_owned());
+        }
+        let context = siblings.context.as_deref().unwrap_or_default();
+        for sibling in &siblings.writes[siblings.done..] {
+            self.execute(&format!("{}'{context}'", sibling.statement)).await?;
+            siblings.done += 1;
+        }
+        Ok(())
+    }
+
+    /// Executes a statement while no other is in flight.
+    async fn execute(&mut self, statement: &str) -> Result<StatementReply, ClientError> {
+        debug_assert!(self.sent.is_empty(), "the next response would belong to another statement");
+        let connection = connection_of(&mut self.failover);
+        connection.queue(statement);
+        connection.flush().await?;
+        Ok(self.receive().await??)
     }
 
     fn reset_backoff(&mut self) {
@@ -275,62 +355,6 @@ impl<'t> RowSender<'t> {
         tokio::time::sleep(retry_after.unwrap_or(pause).min(BACKOFF.max)).await;
         Ok(())
     }
-}
-
-/// Returns whether to delay a few small rows to fill a batch; more rows arrive while responses are
-/// outstanding.
-fn should_wait_for_batch(
-    waiting: &VecDeque<PendingRow>,
-    more: usize,
-    sent: &VecDeque<Vec<PendingRow>>,
-) -> bool {
-    let is_large = |row: &PendingRow| row.skip_batching || row.bytes() > SMALL_BYTES;
-    !sent.is_empty() && waiting.len() + more < BATCH_ROWS && !waiting.front().is_some_and(is_large)
-}
-
-/// Queues waiting rows on the connection, in order, skipping keys that are in flight, and returns whether any
-/// were queued. Stops at a row with several concurrent values, which is sent only when nothing is in flight.
-fn fill(
-    waiting: &mut VecDeque<PendingRow>,
-    sent: &mut VecDeque<Vec<PendingRow>>,
-    busy: &mut BTreeSet<u64>,
-    connection: &mut Connection,
-) -> bool {
-    let mut later = VecDeque::new();
-    // Once a row is deferred, later rows of the same key are deferred too.
-    let mut deferred_keys = BTreeSet::new();
-    let mut batch = RowBatch::default();
-    let before = sent.len();
-    while busy.len() < WINDOW
-        && let Some(mut row) = waiting.pop_front()
-    {
-        match &row.write {
-            ImportedRow::Siblings(_) => {
-                waiting.push_front(row);
-                break;
-            }
-            ImportedRow::Single(statement)
-                if !deferred_keys.contains(&row.key_hash) && busy.insert(row.key_hash) =>
-            {
-                row.was_sent = true;
-                if row.skip_batching || statement.len() > SMALL_BYTES {
-                    connection.queue(statement);
-                    sent.push_back(vec![row]);
-                } else if batch.add(row) {
-                    sent.extend(std::mem::take(&mut batch).queue(connection));
-                }
-            }
-            ImportedRow::Single(_) => {
-                deferred_keys.insert(row.key_hash);
-                later.push_back(row);
-            }
-        }
-    }
-    sent.extend(batch.queue(connection));
-    while let Some(row) = later.pop_back() {
-        waiting.push_front(row);
-    }
-    sent.len() > before
 }
 
 /// Small rows that are sent together in one BATCH statement.
@@ -376,49 +400,6 @@ impl RowBatch {
 
 fn connection_of(failover: &mut FailoverConnection) -> &mut Connection {
     failover.connection().expect("the connection was opened earlier")
-}
-
-/// Receives the next response, reporting the wait to the progress display every second.
-async fn receive(
-    connection: &mut Connection,
-    copy_progress: &CopyProgress,
-    number: usize,
-) -> Result<Result<StatementReply, ErrorReply>, ClientError> {
-    let addr = connection.addr().to_owned();
-    let mut response = std::pin::pin!(connection.receive());
-    loop {
-        match tokio::time::timeout(Duration::from_secs(1), &mut response).await {
-            Ok(response) => return response,
-            Err(_) => copy_progress.record_stall(number, format!("no response from {addr}")),
-        }
-    }
-}
-
-async fn write_siblings(
-    connection: &mut Connection,
-    copy_progress: &CopyProgress,
-    number: usize,
-    siblings: &mut SiblingWrites,
-) -> Result<(), ClientError> {
-    // Read the context only once: rereading it on a retry would supersede the siblings already written.
-    let context = match &siblings.context {
-        Some(context) => context.clone(),
-        None => {
-            connection.queue(&siblings.read);
-            connection.flush().await?;
-            let reply = receive(connection, copy_progress, number).await??;
-            let of_row = reply.rows.first().and_then(|row| row.first()?.as_deref()).map(str::to_owned);
-            let context = of_row.or_else(|| reply.field("context").map(str::to_owned)).unwrap_or_default();
-            siblings.context.insert(context).clone()
-        }
-    };
-    while let Some(write) = siblings.writes.get(siblings.done).map(|sibling| &sibling.statement) {
-        connection.queue(&format!("{write}'{context}'"));
-        connection.flush().await?;
-        receive(connection, copy_progress, number).await??;
-        siblings.done += 1;
-    }
-    Ok(())
 }
 
 /// Returns whether a failure is transient, so that the same row may succeed later.

@@ -28,7 +28,7 @@ pub async fn unload(
     copy: &CopyStatement,
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<()> {
-    let mapping = Mapping::new(&schema, &copy.columns).map_err(anyhow::Error::msg)?;
+    let mapping = Mapping::new(&schema, &copy.columns)?;
     let mut out = CopyOutput::open(copy.file.as_deref())?;
     let mut bytes = Vec::new();
     if copy.header {

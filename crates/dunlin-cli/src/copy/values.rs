@@ -2,6 +2,7 @@
 
 use super::mapping::{MappedColumns, Mapping};
 use super::records::CsvCells;
+use anyhow::{anyhow, bail, ensure};
 use dunlin_client::{ColumnSchema, ColumnType, SharedText};
 use dunlin_cql::Literal;
 use dunlin_cql::text::cell_text::{brackets, parse_cell};
@@ -54,9 +55,9 @@ impl ParsedRecord {
     /// # Errors
     ///
     /// Fails with the reason if the record has the wrong number of cells, or one is invalid for its column.
-    pub fn new(mapping: &Mapping, cells: &CsvCells) -> Result<ParsedRecord, String> {
+    pub fn new(mapping: &Mapping, cells: &CsvCells) -> anyhow::Result<ParsedRecord> {
         if cells.len() != mapping.fields.len() {
-            return Err(format!("the row has {} columns, not {}", cells.len(), mapping.fields.len()));
+            bail!("the row has {} columns, not {}", cells.len(), mapping.fields.len());
         }
         let (partition, clustering) = mapping.key.split_at(mapping.schema.partition_key().len());
         let has_statics = !mapping.statics.columns.is_empty();
@@ -78,8 +79,8 @@ impl RecordValues {
         key: &[(usize, ColumnSchema)],
         group: &MappedColumns,
         context: Option<usize>,
-    ) -> Result<RecordValues, String> {
-        let literals = |columns: &[(usize, ColumnSchema)]| -> Result<Vec<CellLiteral>, String> {
+    ) -> anyhow::Result<RecordValues> {
+        let literals = |columns: &[(usize, ColumnSchema)]| -> anyhow::Result<Vec<CellLiteral>> {
             let cell = |index| (!cells.is_null(index)).then(|| cells.text(index)).transpose();
             columns.iter().map(|(index, column)| literal(column, cell(*index)?.as_deref())).collect()
         };
@@ -91,16 +92,16 @@ impl RecordValues {
         let ttl = match &*text(group.ttl)? {
             // A value without a TTL must not get the table's default. A null says nothing about the row's TTL.
             "" => group.ttl.is_some_and(has_value).then_some(0),
-            ttl => Some(ttl.parse().map_err(|_| format!("the TTL {ttl:?} is not a number of seconds"))?),
+            ttl => Some(ttl.parse().map_err(|_| anyhow!("the TTL {ttl:?} is not a number of seconds"))?),
         };
         let context = text(context)?.into_owned();
         let parsed = RecordValues { key: literals(key)?, values: literals(&group.columns)?, ttl, context };
-        match parsed.bytes() {
-            ..=VALUE_BYTES_MAX => Ok(parsed),
-            bytes => Err(format!(
-                "the row has {bytes} bytes, more than the maximum for any table ({VALUE_BYTES_MAX})"
-            )),
-        }
+        let bytes = parsed.bytes();
+        ensure!(
+            bytes <= VALUE_BYTES_MAX,
+            "the row has {bytes} bytes, more than the maximum for any table ({VALUE_BYTES_MAX})"
+        );
+        Ok(parsed)
     }
 
     /// Returns the total size of the text, blob and nested values.
@@ -127,7 +128,7 @@ impl RecordValues {
 /// # Errors
 ///
 /// Fails if the cell is invalid for the column's type, or is null in a key column.
-pub fn literal(column: &ColumnSchema, cell: Option<&str>) -> Result<CellLiteral, String> {
+pub fn literal(column: &ColumnSchema, cell: Option<&str>) -> anyhow::Result<CellLiteral> {
     // Some programs quote every cell, including missing numbers.
     let is_text = matches!(column.ty, ColumnType::Text | ColumnType::Ascii);
     let ty = &column.ty;
@@ -136,8 +137,8 @@ pub fn literal(column: &ColumnSchema, cell: Option<&str>) -> Result<CellLiteral,
             parse_cell(ty, text).map(|value| CellLiteral::Nested(value_text(ty, &value), value.len()))
         }
         Some(text) => value_literal_from_text(ty, text).map(CellLiteral::Scalar),
-        None if column.kind.is_key() => return Err(format!("{}: a key must not be empty", column.name)),
+        None if column.kind.is_key() => bail!("{}: a key must not be empty", column.name),
         None => Ok(CellLiteral::Scalar(Literal::Null)),
     };
-    parsed.map_err(|error| format!("{}: {error}", column.name))
+    parsed.map_err(|error| anyhow!("{}: {error}", column.name))
 }

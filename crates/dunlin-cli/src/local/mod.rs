@@ -10,7 +10,7 @@ mod process;
 pub use plan::LocalArgs;
 
 use crate::signals::Signals;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use comfy_table::{Table, presets};
 use dunlin_admin::{StatusResponse, endpoint, http, params};
@@ -136,9 +136,9 @@ async fn wait_until_ready(
                 );
             }
         }
-        match not_ready_reason(plan).await {
-            None => return Ok(()),
-            Some(reason) => missing = reason,
+        match check_ready(plan).await {
+            Ok(()) => return Ok(()),
+            Err(reason) => missing = format!("{reason:#}"),
         }
         progress.show(&format!("starting {} nodes: {missing}", nodes.len()), None);
         tokio::time::sleep(Duration::from_millis(15)).await;
@@ -150,31 +150,17 @@ async fn wait_until_ready(
     )
 }
 
-/// Returns the first reason why the cluster is not ready yet, or `None` if it is ready.
-async fn not_ready_reason(plan: &LocalClusterPlan) -> Option<String> {
-    for node in &plan.nodes {
-        match admin_get(node, "/health/ready").await {
-            Ok((200, _)) => {}
-            Ok((status, body)) => {
-                return Some(format!(
-                    "{} is not ready ({status}: {})",
-                    node.name,
-                    String::from_utf8_lossy(&body).trim()
-                ));
-            }
-            Err(error) => return Some(format!("{}: {error:#}", node.name)),
-        }
+/// Fails with the first reason why the cluster is not ready yet.
+async fn check_ready(plan: &LocalClusterPlan) -> anyhow::Result<()> {
+    for node @ NodePlan { name, .. } in &plan.nodes {
+        let (status, body) = admin_get(node, "/health/ready").await.with_context(|| name.clone())?;
+        ensure!(status == 200, "{name} is not ready ({status}: {})", String::from_utf8_lossy(&body).trim());
     }
-    for node in &plan.nodes {
-        match nodes_seen_up(node).await {
-            Ok(up) if up >= plan.nodes.len() => {}
-            Ok(up) => {
-                return Some(format!("{} sees {up} of {} nodes joined and up", node.name, plan.nodes.len()));
-            }
-            Err(error) => return Some(format!("{}: {error:#}", node.name)),
-        }
+    for node @ NodePlan { name, .. } in &plan.nodes {
+        let up = nodes_seen_up(node).await.with_context(|| name.clone())?;
+        ensure!(up >= plan.nodes.len(), "{name} sees {up} of {} nodes joined and up", plan.nodes.len());
     }
-    None
+    Ok(())
 }
 
 /// Returns how many nodes `node` reports as joined and up; zero while a topology change is in progress.
@@ -182,9 +168,7 @@ async fn nodes_seen_up(node: &NodePlan) -> anyhow::Result<usize> {
     let address = node.admin;
     let path = params::url(endpoint::Status, &());
     let (code, body) = admin_get(node, &path).await?;
-    if code != 200 {
-        bail!("{address} returned HTTP status {code} for {path}");
-    }
+    ensure!(code == 200, "{address} returned HTTP status {code} for {path}");
     let status: StatusResponse = serde_json::from_slice(&body)
         .with_context(|| format!("cannot decode the response from {address} for {path}"))?;
     if status.layout.active > 1 {
