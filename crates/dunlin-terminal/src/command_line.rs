@@ -77,11 +77,6 @@ pub enum Format {
     Json,
 }
 
-/// Converts a subcommand's result into an exit status, reporting errors as text; see [`finish_as`].
-pub fn finish(command: &str, done: anyhow::Result<ExitCode>) -> ExitCode {
-    finish_as(command, Format::Text, done)
-}
-
 /// Flushes standard output and converts a subcommand's result into an exit status. A failure to write the
 /// output also fails the command, unless it is a broken pipe. Errors are printed on standard error, as a line
 /// or as an object `{"error": "..."}`.

@@ -2,7 +2,7 @@
 //!
 //! Standard output may be a closed pipe or a full disk, so every line is written with [`outln!`]. It ignores a
 //! closed pipe, so that the command finishes its work and returns its real exit status. Any other error propagates
-//! to [`finish`], which prints one line and exits with status 1. A command that has no purpose without a reader uses
+//! to [`finish_as`], which prints one line and exits with status 1. A command that has no purpose without a reader uses
 //! [`outln_or_stop!`] or [`BufferedStdout`]; a closed pipe then ends it quietly.
 //!
 //! If standard error is unusable, [`errln!`] prints nothing. None of these macros panics,
@@ -17,7 +17,7 @@ mod environment;
 mod output;
 mod progress;
 
-pub use command_line::{Format, explain, finish, finish_as, parse, write_manpages};
+pub use command_line::{Format, explain, finish_as, parse, write_manpages};
 pub use environment::{InvalidVariable, variable};
 pub use output::{
     BufferedStdout, StdoutError, is_bidi_control, printable, write_error_line, write_line, write_output,
