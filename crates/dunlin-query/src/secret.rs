@@ -33,6 +33,7 @@ impl FileSecret {
     }
 
     /// Creates a secret from a string, for nodes that have no file to read. It cannot be reloaded.
+    #[cfg(feature = "testing")]
     pub fn fixed(key: &'static str, secret: &str) -> FileSecret {
         FileSecret { key, file: PathBuf::new(), hash: ArcSwap::from_pointee(blake3::hash(secret.as_bytes())) }
     }

@@ -85,6 +85,15 @@ impl Topology {
         self.stage(me, StagedChange::Leave, accepted).await
     }
 
+    /// Checks that the failure detector does not consider `host` up, which every removal requires.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`OperateError::IsUp`] otherwise.
+    pub fn check_is_down(&self, host: HostId) -> Result<(), OperateError> {
+        if self.core.state.lock().gossip.is_up(host) { Err(OperateError::IsUp(host)) } else { Ok(()) }
+    }
+
     /// Stages the removal of a node that is permanently dead or never became a member.
     ///
     /// # Errors
@@ -95,9 +104,7 @@ impl Topology {
         if !self.core.state.lock().known_hosts().contains(&host) {
             return Err(StageError::NotMember(host).into());
         }
-        if self.core.state.lock().gossip.is_up(host) {
-            return Err(OperateError::IsUp(host));
-        }
+        self.check_is_down(host)?;
         self.stage(host, if force { StagedChange::ForceRemove } else { StagedChange::Remove }, accepted).await
     }
 

@@ -45,8 +45,8 @@ pub(super) async fn remove(node: &Node, params: &ChangeParams) -> Result<StagedR
     let host = work::host(node, required(params.host.as_deref(), "host")?)?;
     let name = name_of(node, host);
     // Checked first, because the next error advises `force`, which does not remove a live node.
-    if node.membership.status().nodes().iter().any(|seen| seen.host == host && seen.up) {
-        return staged(name, Some(host), Err(OperateError::IsUp(host)));
+    if let Err(error) = node.membership.topology().check_is_down(host) {
+        return staged(name, Some(host), Err(error));
     }
     check_enough_nodes_remain(node, host, StagedChange::ForceRemove, params)?;
     // `force` may only mean that fewer replicas are accepted, which is no promise that the node will never
