@@ -1,7 +1,7 @@
 //! The endpoint that each subcommand calls, and the way in which its response is shown.
 
 use crate::args::{ConfigCommand, HintsCommand, NodetoolCli, NodetoolCommand as Command};
-use crate::render::{self, CommandReport as Report, names, storage, traffic};
+use crate::render::{self, CommandReport as Report, names, placement, plan, status, storage, traffic};
 use crate::session::NodeSession;
 use crate::{change, hints, indexes, selftest, tasks, wait};
 use anyhow::{bail, ensure};
@@ -41,36 +41,30 @@ pub fn supports_all(command: &Command) -> bool {
 pub async fn execute(cli: &NodetoolCli, mut node: NodeSession) -> anyhow::Result<Report> {
     let admin = &mut node.admin;
     Ok(match &cli.subcommand {
-        Command::Status => Report::new(admin.call(api::Status, &()).await?, render::status::text),
+        Command::Status => Report::new(admin.call(api::Status, &()).await?, status::text),
         Command::Info => Report::labelled(admin.call(api::Info, &()).await?, names::INFO),
         Command::Ready => ready(admin).await?,
-        Command::Version { all: true } => {
-            Report::new(admin.call(api::Version, &()).await?, render::status::versions)
-        }
+        Command::Version { all: true } => Report::new(admin.call(api::Version, &()).await?, status::versions),
         Command::Version { .. } => {
             Report::new(admin.call(api::Version, &()).await?, |node| node.version.clone() + "\n")
         }
-        Command::Ring => Report::new(admin.call(api::Ring, &()).await?, render::placement::ring),
+        Command::Ring => Report::new(admin.call(api::Ring, &()).await?, placement::ring),
         Command::Describecluster => {
             Report::labelled(admin.call(api::DescribeCluster, &()).await?, names::CLUSTER)
         }
         Command::Gossipinfo => Report::fields(admin.call(api::Gossip, &()).await?),
         Command::Failuredetector => {
-            Report::new(admin.call(api::FailureDetector, &()).await?, render::status::reachability)
+            Report::new(admin.call(api::FailureDetector, &()).await?, status::reachability)
         }
         Command::Layout => Report::fields(admin.call(api::Layouts, &()).await?),
         Command::Plan { subcommand } => {
-            Report::new(admin.call(api::Plan, &change::plan(subcommand.as_ref())).await?, render::plan::text)
+            Report::new(admin.call(api::Plan, &change::plan(subcommand.as_ref())).await?, plan::text)
         }
-        Command::Explain(key) => {
-            Report::new(admin.call(api::Explain, key).await?, render::placement::explain)
-        }
+        Command::Explain(key) => Report::new(admin.call(api::Explain, key).await?, placement::explain),
         Command::Getendpoints(key) => {
-            Report::new(admin.call(api::Replicas, key).await?, render::placement::endpoints)
+            Report::new(admin.call(api::Replicas, key).await?, placement::endpoints)
         }
-        Command::Getsstables(key) => {
-            Report::new(admin.call(api::Sstables, key).await?, render::placement::sstables)
-        }
+        Command::Getsstables(key) => Report::new(admin.call(api::Sstables, key).await?, placement::sstables),
         Command::Netstats => Report::labelled(admin.call(api::NetStats, &()).await?, names::NETWORK),
         Command::Tpstats { reset: false } => {
             Report::labelled(admin.call(api::TpStats, &()).await?, names::TASKS)

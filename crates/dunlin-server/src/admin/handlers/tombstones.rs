@@ -28,35 +28,27 @@ struct TableRepairState {
 impl TableRepairState {
     fn of(node: &Node, view: &View, table: &TableView) -> TableRepairState {
         let id = table.def.id;
-        let compared = &node.ranges;
         let lost = node.ranges.untrusted().remove(&id).unwrap_or_default();
-        let mut state = TableRepairState {
-            vnodes: 0,
-            repaired_at: Some(Micros(u64::MAX)),
-            missing: BTreeMap::new(),
-            stale: 0,
-            allowed: Micros(u64::MAX),
-        };
         let owned = view.owned(table);
-        for (&OwnedVnode { range, ref peers }, status) in
-            owned.iter().zip(compared.read(|s| s.statuses(id, owned)))
-        {
-            state.vnodes += 1;
-            state.stale += usize::from(lost.overlaps(range));
-            state.allowed = state.allowed.min(status.limit);
-            let mut equal = Micros(u64::MAX);
+        let limits =
+            node.ranges.read(|states| states.statuses(id, owned)).into_iter().map(|status| status.limit);
+        let mut earliest = Micros(u64::MAX);
+        let mut missing: BTreeMap<HostId, usize> = BTreeMap::new();
+        for &OwnedVnode { range, ref peers } in owned {
             for peer in peers {
-                match compared.repaired_at(id, range, &[*peer].into()) {
-                    Ok(at) => equal = equal.min(at),
-                    Err(peer) => {
-                        *state.missing.entry(peer).or_default() += 1;
-                        state.repaired_at = None;
-                    }
+                match node.ranges.repaired_at(id, range, &[*peer].into()) {
+                    Ok(at) => earliest = earliest.min(at),
+                    Err(peer) => *missing.entry(peer).or_default() += 1,
                 }
             }
-            state.repaired_at = state.repaired_at.map(|at| at.min(equal));
         }
-        state
+        TableRepairState {
+            vnodes: owned.len(),
+            repaired_at: missing.is_empty().then_some(earliest),
+            missing,
+            stale: owned.iter().filter(|vnode| lost.overlaps(vnode.range)).count(),
+            allowed: limits.min().unwrap_or(Micros(u64::MAX)),
+        }
     }
 }
 
