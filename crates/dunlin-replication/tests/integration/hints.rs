@@ -46,6 +46,19 @@ pub fn is_accounted_for(stats: &HintStats) -> bool {
     (stats.added..=stats.added + stats.dropped.failed).contains(&accounted)
 }
 
+/// Writes a record, and returns a function that builds a hint of it, with the current time, for any key.
+fn hint_builder(cluster: &RequestTestCluster) -> impl Fn(&str) -> Hint {
+    let record = cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
+        cluster.nodes[0].store.peek(&key("k")).unwrap()
+    });
+    let token = cluster.layout.token(&text_table(), &key("k"));
+    move |name: &str| {
+        let at = KeyAddress { table: cluster.siblings.id, token, key: key(name) };
+        Hint { created: cluster.wall(), at, record: record.clone() }
+    }
+}
+
 #[test]
 fn a_down_replica_gets_what_it_missed() {
     let cluster = RequestTestCluster::new(3, 3);
@@ -92,15 +105,10 @@ fn hints_survive_a_restart_and_a_crash_after_sync() {
     let fs = Arc::new(MemFs::new());
     let cluster = RequestTestCluster::new(3, 3);
     let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
-    let record = cluster.sim.run(async {
-        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
-        cluster.nodes[0].store.peek(&key("k")).unwrap()
-    });
-    let token = cluster.layout.token(&text_table(), &key("k"));
+    let hint = hint_builder(&cluster);
     let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), HintConfig::default()).unwrap();
     for name in ["a", "b", "c"] {
-        let at = KeyAddress { table: cluster.siblings.id, token, key: key(name) };
-        assert!(hints.add(host(1), Hint { created: cluster.wall(), at, record: record.clone() }));
+        assert!(hints.add(host(1), hint(name)));
     }
     hints.flush(Durability::Synced);
     let before = hints.stats();
@@ -118,18 +126,13 @@ fn hints_survive_a_restart_and_a_crash_after_sync() {
 fn crash_loses_no_fsynced_hint_and_creates_no_invalid_one() {
     let cluster = RequestTestCluster::new(3, 3);
     let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
-    let record = cluster.sim.run(async {
-        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
-        cluster.nodes[0].store.peek(&key("k")).unwrap()
-    });
-    let token = cluster.layout.token(&text_table(), &key("k"));
+    let hint = hint_builder(&cluster);
     for seed in 0..50 {
         let fs = Arc::new(MemFs::new());
         let config = HintConfig { segment_bytes: 400, ..HintConfig::default() };
         let hints = HintStore::open(fs.clone(), Arc::clone(&runtime), config.clone()).unwrap();
         let add = |k: u32| {
-            let at = KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{k}")) };
-            assert!(hints.add(host(1), Hint { created: cluster.wall(), at, record: record.clone() }));
+            assert!(hints.add(host(1), hint(&format!("k{k}"))));
         };
         for k in 0..20 {
             add(k);
@@ -150,18 +153,13 @@ fn crash_loses_no_fsynced_hint_and_creates_no_invalid_one() {
 fn hint_window_and_size_limit_are_enforced() {
     let cluster = RequestTestCluster::new(3, 3);
     let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
-    let record = cluster.sim.run(async {
-        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
-        cluster.nodes[0].store.peek(&key("k")).unwrap()
-    });
-    let token = cluster.layout.token(&text_table(), &key("k"));
+    let hint = hint_builder(&cluster);
     let config = HintConfig { target_bytes_max: 300.into(), ..HintConfig::default() };
     let hints = HintStore::open(Arc::new(MemFs::new()), Arc::clone(&runtime), config).unwrap();
     let mut keys = 0;
     let mut add = |to: usize| {
         keys += 1;
-        let at = KeyAddress { table: cluster.siblings.id, token, key: key(&format!("k{keys}")) };
-        hints.add(host(to), Hint { created: cluster.wall(), at, record: record.clone() })
+        hints.add(host(to), hint(&format!("k{keys}")))
     };
     assert!(add(1));
     assert!((0..100).any(|_| !add(1)));
@@ -176,17 +174,11 @@ fn hint_window_and_size_limit_are_enforced() {
 fn total_size_limit_applies_to_the_first_hint_for_another_host() {
     let cluster = RequestTestCluster::new(3, 3);
     let runtime = Arc::clone(&cluster.nodes[0].core.runtime);
-    let record = cluster.sim.run(async {
-        cluster.put(0, cluster.write(&key("k"), "v", Consistency::All)).await.unwrap();
-        cluster.nodes[0].store.peek(&key("k")).unwrap()
-    });
-    let token = cluster.layout.token(&text_table(), &key("k"));
+    let hint = hint_builder(&cluster);
     let config = HintConfig { total_bytes_max: 1, ..HintConfig::default() };
     let hints = HintStore::open(Arc::new(MemFs::new()), runtime, config).unwrap();
-    let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
-    let hint = Hint { created: cluster.wall(), at, record };
-    assert!(hints.add(host(1), hint.clone()));
-    assert!(!hints.add(host(2), hint));
+    assert!(hints.add(host(1), hint("k")));
+    assert!(!hints.add(host(2), hint("k")));
     assert_eq!((hints.count(), hints.stats()[1].dropped.bytes), (1, 1));
 }
 

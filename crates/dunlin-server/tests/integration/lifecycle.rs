@@ -2,8 +2,8 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    address, config, is_converged, ok, sleep, start, start_to_bootstrap, stop, try_start, until,
-    wait_until_unlocked,
+    address, config, is_converged, ok, sleep, start, start_cluster, start_to_bootstrap, stop, stop_all,
+    three_disks, try_start, until, wait_until_unlocked,
 };
 use dunlin_admin::params::Params;
 use dunlin_cluster::message::MembershipMessage;
@@ -73,9 +73,7 @@ fn three_nodes_form_one_cluster_in_any_order() {
                 let reply = ok(node, "SELECT value FROM dunlin.kv WHERE key = 'k'").await;
                 assert!(reply.contains('v'), "{reply}");
             }
-            for node in &nodes {
-                node.stop().await;
-            }
+            stop_all(&nodes).await;
         });
     }
 }
@@ -88,9 +86,7 @@ fn only_one_of_several_forced_nodes_bootstraps() {
         let nodes: Vec<_> =
             [3, 1, 2].map(|i| start_to_bootstrap(&hub, config(i, 4), i, Arc::new(NoNameResolver))).into();
         until("three nodes in one layout", || is_converged(&nodes, 3)).await;
-        for node in &nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -126,10 +122,8 @@ fn forced_bootstrap_queries_the_seeds_first() {
 fn one_of_three_nodes_can_stop_and_rejoin() {
     run(async {
         let hub = Arc::new(Hub::default());
-        let disks: Vec<MemFs> = (0..3).map(|_| MemFs::new()).collect();
-        let mut nodes: Vec<_> =
-            (1..=3u16).map(|i| start(&hub, &disks[usize::from(i) - 1], config(i, 3), i)).collect();
-        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        let disks = three_disks();
+        let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
         ok(&nodes[0], "CREATE TABLE dunlin.t (k text PRIMARY KEY, v text)").await;
         let third = nodes.pop().unwrap();
         third.stop().await;
@@ -149,9 +143,7 @@ fn one_of_three_nodes_can_stop_and_rejoin() {
             let reply = ok(&nodes[2], &format!("SELECT v FROM dunlin.t WHERE k = 'k{i}'")).await;
             assert!(reply.contains(&format!("v{i}")), "{reply}");
         }
-        for node in &nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -202,8 +194,7 @@ fn unreachable_node_and_its_recovery_are_logged_with_replica_counts() {
             line.unwrap_or_else(|| panic!("{what:?} of n3 in {text}")).to_owned()
         };
         let hub = Arc::new(Hub::default());
-        let nodes = [1, 2, 3].map(|i| start(&hub, &MemFs::new(), config(i, 3), i));
-        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        let nodes = start_cluster(&hub, &three_disks(), |i| config(i, 3)).await;
         hub.cut(address(3), true);
         until("the other nodes mark it down", || nodes[..2].iter().all(|n| n.view().alive.len() == 2)).await;
         let line = find_line("node is unreachable and marked down");
@@ -216,9 +207,7 @@ fn unreachable_node_and_its_recovery_are_logged_with_replica_counts() {
         for part in ["WARN", "127.0.0.1:7003", "away_s=", "3 of 3 are up for 64 of 64 vnodes of dunlin"] {
             assert!(line.contains(part), "{part:?} in {line}");
         }
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -226,10 +215,8 @@ fn unreachable_node_and_its_recovery_are_logged_with_replica_counts() {
 fn restarted_node_serves_only_after_syncing_with_a_majority() {
     run(async {
         let hub = Arc::new(Hub::default());
-        let disks: Vec<MemFs> = (0..3).map(|_| MemFs::new()).collect();
-        let mut nodes: Vec<_> =
-            (1..=3u16).map(|i| start(&hub, &disks[usize::from(i) - 1], config(i, 3), i)).collect();
-        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        let disks = three_disks();
+        let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
         let create = "CREATE TABLE dunlin.t (k text PRIMARY KEY, v text)";
         ok(&nodes[0], create).await;
         ok(&nodes[0], "INSERT INTO dunlin.t (k, v) VALUES ('old', 'old') USING CONSISTENCY ALL").await;
@@ -263,10 +250,8 @@ fn restarted_node_serves_only_after_syncing_with_a_majority() {
 fn node_that_cannot_write_gossips_it_and_still_coordinates_writes() {
     run(async {
         let hub = Arc::new(Hub::default());
-        let disks: Vec<MemFs> = (0..3).map(|_| MemFs::new()).collect();
-        let nodes: Vec<_> =
-            (1..=3u16).map(|i| start(&hub, &disks[usize::from(i) - 1], config(i, 3), i)).collect();
-        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        let disks = three_disks();
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
         let first = nodes[0].host();
         let all_see = |what: Option<NotReadyReason>| {
             nodes[0].readiness.reasons().into_keys().next() == what
@@ -291,9 +276,7 @@ fn node_that_cannot_write_gossips_it_and_still_coordinates_writes() {
             .await;
         assert_eq!(nodes[0].readiness.not_ready_reason(), None, "the node should still serve clients");
         ok(&nodes[0], insert).await;
-        for node in &nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -301,8 +284,7 @@ fn node_that_cannot_write_gossips_it_and_still_coordinates_writes() {
 fn a_fourth_node_joins_with_data_and_a_member_leaves() {
     run(async {
         let hub = Arc::new(Hub::default());
-        let mut nodes: Vec<_> = (1..=3u16).map(|i| start(&hub, &MemFs::new(), config(i, 3), i)).collect();
-        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        let mut nodes = start_cluster(&hub, &three_disks(), |i| config(i, 3)).await;
         for i in 0..200 {
             ok(&nodes[i % 3], &format!("INSERT INTO dunlin.kv (key, value) VALUES ('k{i}', 'v{i}')")).await;
         }
@@ -330,9 +312,7 @@ fn a_fourth_node_joins_with_data_and_a_member_leaves() {
             .await
             .expect_err("the decommission should be rejected");
         assert!(rejected.to_string().contains("keyspace dunlin: 3 replicas are requested"), "{rejected}");
-        for node in &nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -413,9 +393,7 @@ fn vnode_count_cannot_change_after_bootstrap() {
         assert!(error.contains("cluster.vnodes is 32"), "{error}");
         let nodes = [1, 2].map(|i| start(&hub, &disks[usize::from(i) - 1], config(i, 1), i));
         until("two nodes in one layout", || is_converged(&nodes, 2)).await;
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -503,8 +481,7 @@ fn operator_command_that_cannot_be_saved_is_rejected() {
 fn one_way_link_is_reported_by_every_node() {
     run(async {
         let hub = Arc::new(Hub::default());
-        let nodes: Vec<_> = (1..=3).map(|i| start(&hub, &MemFs::new(), config(i, 3), i)).collect();
-        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        let nodes = start_cluster(&hub, &three_disks(), |i| config(i, 3)).await;
         let apis = nodes.iter().map(|node| AdminApi::new(node.clone(), None, None));
         let apis: Vec<AdminApi> = apis.collect();
         let remarks = |api: &AdminApi| {
@@ -524,8 +501,6 @@ fn one_way_link_is_reported_by_every_node() {
 
         hub.block_one_way(address(1), address(3), false);
         until("no node reports the link any more", || apis.iter().all(|api| remarks(api).0 == "[]")).await;
-        for node in &nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }

@@ -2,7 +2,9 @@
 //! resurrected.
 
 use crate::hub::{Hub, run, run_in_real_time};
-use crate::support::{address, config, is_converged, now, ok, sleep, start, stop, until};
+use crate::support::{
+    address, config, is_converged, now, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until,
+};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_node::config::Config;
@@ -29,8 +31,7 @@ fn fast_purge_config(i: u16) -> Config {
 
 async fn cluster() -> (Arc<Hub>, Vec<Arc<Node>>) {
     let hub = Arc::new(Hub::default());
-    let nodes: Vec<_> = (1..=3u16).map(|i| start(&hub, &MemFs::new(), fast_purge_config(i), i)).collect();
-    until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+    let nodes = start_cluster(&hub, &three_disks(), fast_purge_config).await;
     (hub, nodes)
 }
 
@@ -82,9 +83,7 @@ fn tombstone_is_purged_on_every_replica() {
             assert!(reply.contains("ROW\t0\n"), "{reply}");
             ok(&nodes[0], "DROP TABLE dunlin.t").await;
         }
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -134,9 +133,7 @@ fn replica_that_was_down_does_not_resurrect_deleted_data() {
         wait_until_purged(&nodes, table).await;
         let reply = ok(&nodes[2], "SELECT COUNT(*) FROM dunlin.t USING CONSISTENCY ONE").await;
         assert!(reply.contains("ROW\t0\n"), "{reply}");
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -149,9 +146,7 @@ fn repair_can_be_previewed_scoped_and_cancelled() {
             config.repair.interval_s = 0;
             config
         };
-        let nodes: Vec<_> =
-            (1..=3u16).map(|i| start(&hub, &MemFs::new(), config_without_repair(i), i)).collect();
-        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        let nodes = start_cluster(&hub, &three_disks(), config_without_repair).await;
         let table = table(&nodes, "").await;
         hub.cut(address(3), true);
         until("the third is down", || nodes[..2].iter().all(|n| n.view().alive.len() == 2)).await;
@@ -190,9 +185,7 @@ fn repair_can_be_previewed_scoped_and_cancelled() {
         let state =
             api.show("repair", &[("id".to_owned(), started["id"].to_string())].into()).expect("its state");
         assert!(state["running"] == false && state["error"].to_string().contains("cancelled"), "{state}");
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -200,10 +193,8 @@ fn repair_can_be_previewed_scoped_and_cancelled() {
 fn restored_replica_does_not_resurrect_deleted_data() {
     run(async {
         let hub = Arc::new(Hub::default());
-        let mut disks: Vec<MemFs> = (0..3).map(|_| MemFs::new()).collect();
-        let mut nodes: Vec<_> =
-            (1..=3u16).map(|i| start(&hub, &disks[usize::from(i) - 1], fast_purge_config(i), i)).collect();
-        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        let mut disks = three_disks();
+        let mut nodes = start_cluster(&hub, &disks, fast_purge_config).await;
         let table = table(&nodes, "").await;
         write(&nodes[0], |i| {
             format!("INSERT INTO dunlin.t (k, v) VALUES ('{i}', 'v') USING CONSISTENCY ALL")
@@ -228,9 +219,7 @@ fn restored_replica_does_not_resurrect_deleted_data() {
             let reply = ok(node, "SELECT COUNT(*) FROM dunlin.t USING CONSISTENCY ONE").await;
             assert!(reply.contains("ROW\t0\n"), "{reply}");
         }
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -238,10 +227,8 @@ fn restored_replica_does_not_resurrect_deleted_data() {
 fn restored_replica_resynchronises_before_others_drop_their_ranges() {
     run(async {
         let hub = Arc::new(Hub::default());
-        let mut disks: Vec<MemFs> = (0..3).map(|_| MemFs::new()).collect();
-        let mut nodes: Vec<_> =
-            (1..=3u16).map(|i| start(&hub, &disks[usize::from(i) - 1], fast_purge_config(i), i)).collect();
-        until("three nodes in one layout", || is_converged(&nodes, 3)).await;
+        let mut disks = three_disks();
+        let mut nodes = start_cluster(&hub, &disks, fast_purge_config).await;
         let table = table(&nodes, "").await;
         write(&nodes[0], |i| {
             format!("INSERT INTO dunlin.t (k, v) VALUES ('{i}', 'v') USING CONSISTENCY ALL")
@@ -271,9 +258,7 @@ fn restored_replica_resynchronises_before_others_drop_their_ranges() {
             let reply = ok(&nodes[0], &format!("SELECT COUNT(*) FROM dunlin.{table}")).await;
             assert!(reply.contains(&format!("ROW\t{rows}\n")), "{table}: {reply}");
         }
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -288,9 +273,7 @@ fn expired_values_are_purged() {
             node.flush().await.expect("SSTables");
         }
         until("one key is left", || nodes.iter().all(|n| entries(n, table) == 1)).await;
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -323,9 +306,7 @@ fn table_restore_after_a_join_is_complete_or_rejected() {
         let table = nodes[0].view().schema.table("dunlin", "t").expect("the table").id;
         until("every row is back", || entries(&nodes[0], table) + entries(&nodes[1], table) == KEYS as u64)
             .await;
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -396,9 +377,7 @@ fn automatic_snapshot_of_another_cluster_is_rejected() {
             assert!(format!("{rejected:?}").contains("belongs to another cluster"), "{rejected:?}");
         }
         assert!(target[0].view().schema.table("dunlin", "t").is_none());
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }
 
@@ -448,8 +427,6 @@ fn removing_the_only_intact_replica_during_resync_requires_accepting_data_loss()
             .expect("the loss is accepted");
         until("the dead node is removed", || is_converged(&nodes, 2) && nodes[1].ranges.is_all_trusted())
             .await;
-        for node in nodes {
-            node.stop().await;
-        }
+        stop_all(&nodes).await;
     });
 }

@@ -35,6 +35,29 @@ pub fn start(hub: &Arc<Hub>, fs: &MemFs, config: Config, i: u16) -> Arc<Node> {
     try_start(hub, fs, config, i).expect("the node starts")
 }
 
+/// Returns three empty disks.
+pub fn three_disks() -> Vec<MemFs> {
+    (0..3).map(|_| MemFs::new()).collect()
+}
+
+/// Starts one node on each disk, numbered from 1, and waits until they form one cluster.
+pub async fn start_cluster(
+    hub: &Arc<Hub>,
+    disks: &[MemFs],
+    config: impl Fn(u16) -> Config,
+) -> Vec<Arc<Node>> {
+    let nodes: Vec<_> = disks.iter().zip(1..).map(|(disk, i)| start(hub, disk, config(i), i)).collect();
+    until("all nodes in one layout", || is_converged(&nodes, disks.len())).await;
+    nodes
+}
+
+/// Stops the nodes gracefully, one after another.
+pub async fn stop_all(nodes: &[Arc<Node>]) {
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
 /// Starts node `i` on any file system implementation.
 pub fn start_on(hub: &Arc<Hub>, fs: Arc<dyn Fs>, config: Config, i: u16) -> Arc<Node> {
     start_node(hub, fs, config, i, default_join_mode(i), Arc::new(NoNameResolver)).expect("the node starts")
