@@ -10,7 +10,7 @@ use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
 use crate::quorum::errors::not_applied;
 use crate::quorum::target::RequestTarget;
 use crate::write::range_delete::RangeReader;
-use crate::write::read_before_write::ROWS_IN_PARALLEL;
+use crate::write::read_before_write::{PriorReader, ROWS_IN_PARALLEL};
 use crate::write::sibling_write::PerRow;
 use crate::write::version::{Author, PriorRow, VersionedWrite, Versioner};
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_SIBLING_ROWS_MAX};
@@ -79,14 +79,11 @@ impl Coordinator {
         let mut members = Vec::new();
         if request.table.conflicts == ConflictMode::Siblings {
             let write = self.expand_ranges(batch, request, deadline).await?;
+            let reader = PriorReader { coordinator: self, target: &target, deadline };
             let mut rows = Vec::new();
             for some in write.rows.chunks(ROWS_IN_PARALLEL) {
-                rows.extend(
-                    try_join_all(
-                        some.iter().map(|row| self.read_row(batch, request, &target, row, deadline)),
-                    )
-                    .await?,
-                );
+                let reads = some.iter().map(|row| self.read_row(batch, request, reader, row));
+                rows.extend(try_join_all(reads).await?);
             }
             if rows.is_empty() {
                 return Ok(None);
@@ -133,16 +130,15 @@ impl Coordinator {
         &self,
         batch: &BatchPreparation,
         request: &PutRequest,
-        target: &RequestTarget,
+        reader: PriorReader<'_>,
         row: &RowWrite,
-        deadline: MonoTime,
     ) -> Result<PriorRow<'static>, Box<ClusterError>> {
-        let mut found = PriorRow::from(self.read_siblings(row, target, deadline).await?);
+        let mut found = PriorRow::from(reader.read_siblings(row).await?);
         let own = found.set.seen().dots().iter().filter(|dot| dot.actor == batch.open.id.actor);
         let dots = own.filter(|dot| dot.counter <= batch.open.finished).count();
         let is_due = dots >= DOTS_MAX || self.core.runtime.buggify("batch_dots_replaced_early");
-        if is_due && target.replicas.alive == target.replicas.all() {
-            let timeout = self.core.remaining(deadline) / 4;
+        if is_due && reader.target.replicas.alive == reader.target.replicas.all() {
+            let timeout = self.core.remaining(reader.deadline) / 4;
             let read =
                 GetRequest { consistency: Consistency::All, timeout, ..request.read_of(&row.key, None) };
             if let Ok(Some(Record::Siblings(all))) = self.read_for(request, &read).await {

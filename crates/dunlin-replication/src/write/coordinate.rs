@@ -5,7 +5,7 @@
 //! other replicas.
 
 use super::local_update::{CoordinateError, CoordinatedWrite, LocalUpdate, Observed, Version};
-use super::read_before_write::PriorState;
+use super::read_before_write::{PriorReader, PriorState};
 use super::replicate::WriteFanout;
 use super::version::{Author, PriorRow, Versioner};
 use crate::coordinator::Coordinator;
@@ -44,84 +44,10 @@ impl Coordinator {
         }
         let layout = view.newest_layout().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?;
         let token = layout.token(&table.def, &request.key);
-        let target = RequestTarget::of_write(view, table, token, request.consistency);
-        let write = CoordinatedWrite { request, sender: Some(&sender), deadline };
-        self.coordinate(write, Arc::new(target)).await
-    }
-
-    /// Coordinates a write to a `siblings` table on one of the key's replicas.
-    pub(crate) async fn coordinate(
-        &self,
-        write: CoordinatedWrite<'_>,
-        mut target: Arc<RequestTarget>,
-    ) -> Result<Context, CoordinateError> {
-        let core = &self.core;
-        let request = write.request;
-        let deadline = write.deadline;
-        self.admit(&write, &mut target)?;
-        count(&core.stats.writes);
-        let known = match request.request_id {
-            Some(id) => {
-                boxed(self.find_duplicate(&target, &request.key, &request.members(), id, deadline)).await?
-            }
-            None => None,
-        };
-        // A retry of a known write creates no new version, so it needs no read before the write.
-        let mut observed = match known {
-            Some(known) => Observed::Duplicate(Box::new(known)),
-            None => Observed::Rows(self.read_before_write(request, &target, deadline).await?),
-        };
-        let (updated, version) = loop {
-            if let LocalUpdate::Applied(updated, version) =
-                self.update_locally(&write, &mut target, &observed).await?
-            {
-                break (updated, version);
-            }
-            if let Observed::Rows(priors) = &mut observed {
-                boxed(self.read_deferred(request, priors, &target, deadline)).await?;
-                debug_assert!(
-                    !priors.iter().any(|prior| matches!(prior, PriorState::Deferred)),
-                    "invariant V8: all reads precede the dot, so the update is repeated only once"
-                );
-            }
-            self.admit(&write, &mut target)?;
-        };
-        let (mut fanout, client_context) = self.fanout_of(request, target, updated, version, deadline);
-        fanout.run().await?;
-        Ok(client_context)
-    }
-
-    /// Returns the [`WriteFanout`] that will send a locally applied write to the other replicas, and the causal
-    /// context for the client.
-    fn fanout_of(
-        &self,
-        request: &SiblingWrite,
-        target: Arc<RequestTarget>,
-        Updated { record, durable }: Updated,
-        version: Version,
-        deadline: MonoTime,
-    ) -> (WriteFanout<'_>, Context) {
-        let SiblingWrite { ref key, request_id, durability, .. } = *request;
-        let idempotent = request_id.map(|id| IdempotentWrite { id, mark: version.mark() });
-
-        let gc_grace_s = target.table.def.gc_grace_s;
-        let mut fanout =
-            WriteFanout::new(self, target, (key, RecordBytes::from_record(&record)), durability, deadline);
-        let client_context = match (version, request.rows.last()) {
-            (Version::New(dot), Some(row)) => new_write_context(dot, &record, row),
-            _ => context_with(request.last_context(), version.mark()),
-        };
-        if let Version::New(dot) = version {
-            debug_assert!(
-                version.mark().is_in(&record),
-                "invariant V9: the record that is sent has the write"
-            );
-            fanout.detached_write = detached_for_hints(request, dot, &record, gc_grace_s);
-        }
-        fanout.write.idempotent = idempotent;
-        // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
-        fanout.durable = Some(trace::local_span("commit log write", || durable));
-        (fanout, client_context)
+        let target = Arc::new(RequestTarget::of_write(view, table, token, request.consistency));
+        CoordinatedWrite { coordinator: self, request, sender: Some(&sender), deadline, target }
+            .coordinate()
+            .await
     }
 
     /// Stores a write that no replica can coordinate as hints only.
@@ -173,6 +99,78 @@ impl Coordinator {
         }
 
         Ok(context)
+    }
+}
+
+impl<'a> CoordinatedWrite<'a> {
+    /// Coordinates a write to a `siblings` table on one of the key's replicas.
+    pub async fn coordinate(mut self) -> Result<Context, CoordinateError> {
+        let CoordinatedWrite { coordinator, request, deadline, .. } = self;
+        self.admit()?;
+        count(&coordinator.core.stats.writes);
+        let known = match request.request_id {
+            Some(id) => {
+                let rows = request.members();
+                boxed(coordinator.find_duplicate(&self.target, &request.key, &rows, id, deadline)).await?
+            }
+            None => None,
+        };
+        // A retry of a known write creates no new version, so it needs no read before the write.
+        let mut observed = match known {
+            Some(known) => Observed::Duplicate(Box::new(known)),
+            None => Observed::Rows(self.prior_reader().read_rows(request).await?),
+        };
+        let (updated, version) = loop {
+            if let LocalUpdate::Applied(updated, version) = self.update_locally(&observed).await? {
+                break (updated, version);
+            }
+            if let Observed::Rows(priors) = &mut observed {
+                boxed(self.prior_reader().read_deferred(request, priors)).await?;
+                debug_assert!(
+                    !priors.iter().any(|prior| matches!(prior, PriorState::Deferred)),
+                    "invariant V8: all reads precede the dot, so the update is repeated only once"
+                );
+            }
+            self.admit()?;
+        };
+        let (mut fanout, client_context) = self.into_fanout(updated, version);
+        fanout.run().await?;
+        Ok(client_context)
+    }
+
+    fn prior_reader(&self) -> PriorReader<'_> {
+        PriorReader { coordinator: self.coordinator, target: &self.target, deadline: self.deadline }
+    }
+
+    /// Returns the [`WriteFanout`] that will send a locally applied write to the other replicas, and the causal
+    /// context for the client.
+    fn into_fanout(
+        self,
+        Updated { record, durable }: Updated,
+        version: Version,
+    ) -> (WriteFanout<'a>, Context) {
+        let CoordinatedWrite { coordinator, request, deadline, target, .. } = self;
+        let SiblingWrite { ref key, request_id, durability, .. } = *request;
+        let idempotent = request_id.map(|id| IdempotentWrite { id, mark: version.mark() });
+
+        let gc_grace_s = target.table.def.gc_grace_s;
+        let write = (key, RecordBytes::from_record(&record));
+        let mut fanout = WriteFanout::new(coordinator, target, write, durability, deadline);
+        let client_context = match (version, request.rows.last()) {
+            (Version::New(dot), Some(row)) => new_write_context(dot, &record, row),
+            _ => context_with(request.last_context(), version.mark()),
+        };
+        if let Version::New(dot) = version {
+            debug_assert!(
+                version.mark().is_in(&record),
+                "invariant V9: the record that is sent has the write"
+            );
+            fanout.detached_write = detached_for_hints(request, dot, &record, gc_grace_s);
+        }
+        fanout.write.idempotent = idempotent;
+        // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
+        fanout.durable = Some(trace::local_span("commit log write", || durable));
+        (fanout, client_context)
     }
 }
 

@@ -18,7 +18,7 @@ use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
-    ClusterError, Consistency, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
+    ClusterError, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
 };
 use std::sync::Arc;
 
@@ -39,10 +39,13 @@ pub(crate) enum CoordinateError {
 
 /// A write that this replica coordinates.
 pub(crate) struct CoordinatedWrite<'a> {
+    pub coordinator: &'a Coordinator,
     pub request: &'a SiblingWrite,
     /// The node that forwarded the write, if any, and its ring layouts.
     pub sender: Option<&'a (HostId, Fence)>,
     pub deadline: MonoTime,
+    /// Replicas and quorum requirements of the write; recomputed if the ring layout changes.
+    pub target: Arc<RequestTarget>,
 }
 
 /// Result of asking the other replicas before a write.
@@ -81,9 +84,7 @@ pub(crate) enum LocalUpdate {
 
 /// One attempt to assign a version to a write, as the store calls it under the token's mutex (invariant V9).
 struct AssignmentAttempt<'a> {
-    coordinator: &'a Coordinator,
-    request: &'a SiblingWrite,
-    target: &'a RequestTarget,
+    write: &'a CoordinatedWrite<'a>,
     observed: &'a Observed,
     members: Vec<Bytes>,
     version: Option<Version>,
@@ -93,7 +94,7 @@ impl AssignmentAttempt<'_> {
     /// Returns the version of the write, and the record to merge into the stored record `old`. A duplicate gets no
     /// new dot. Fails with [`StoreError::Aborted`] if a deferred read is needed.
     fn assign(&self, old: Option<Record>) -> Result<(Record, Version), StoreError> {
-        let AssignmentAttempt { coordinator, request, target, .. } = *self;
+        let CoordinatedWrite { coordinator, request, ref target, .. } = *self.write;
         let core = &*coordinator.core;
         let now = core.clock.tick(core.runtime.wall());
         let detach_threshold_bytes =
@@ -147,78 +148,67 @@ impl RecordUpdate for AssignmentAttempt<'_> {
             self.version.is_some(),
             "invariant V9: the version is assigned and applied in one step"
         );
-        if let (Some(id), Some(version)) = (self.request.request_id, self.version) {
+        let CoordinatedWrite { coordinator, request, .. } = *self.write;
+        if let (Some(id), Some(version)) = (request.request_id, self.version) {
             let write = IdempotentWrite { id, mark: version.mark() };
-            self.coordinator.requests.record(write, self.target.table_id(), &self.request.key);
+            coordinator.requests.record(write, self.write.target.table_id(), &request.key);
         }
     }
 }
 
-impl Coordinator {
-    /// Checks that this replica may coordinate the write now. Recomputes `target` if the layout has changed.
-    pub(crate) fn admit(
-        &self,
-        write: &CoordinatedWrite<'_>,
-        target: &mut Arc<RequestTarget>,
-    ) -> Result<(), CoordinateError> {
-        let core = &self.core;
-        let level = write.request.consistency;
-        if core.remaining(write.deadline).is_zero() {
-            return Err(CoordinateError::Failed(not_started_error(level)));
+impl CoordinatedWrite<'_> {
+    /// Checks that this replica may coordinate the write now. Recomputes the target if the layout has changed.
+    pub fn admit(&mut self) -> Result<(), CoordinateError> {
+        let core = &self.coordinator.core;
+        let target = &mut self.target;
+        if core.remaining(self.deadline).is_zero() {
+            return Err(not_started_error(self.request.consistency).into());
         }
         // Time may have been spent on another replica or on a read, and the layout may have changed meanwhile.
         if target.is_layout_stale(core) {
             let view = core.views.load();
-            if let Some(sender) = write.sender {
+            if let Some(sender) = self.sender {
                 core.views.check(&view, *sender, Fence::check_forwarded_write)?;
             }
             *target = Arc::new(target.with_view(view).ok_or(ReplicaRejection::UnknownTable)?);
         }
         if target.replicas.index_of(core.me()).is_none() {
-            return Err(CoordinateError::Rejected(ReplicaRejection::NotOwner(target.view.fence.newest)));
+            return Err(ReplicaRejection::NotOwner(target.view.fence.newest).into());
         }
         // Check availability before writing locally, so that UNAVAILABLE can report `applied=no`.
         target.check_reachable(core).map_err(|failure| failure.into_write_error(WriteApplied::No))?;
-        let has_value = write.request.rows.iter().any(|row| row.value.is_some());
+        let has_value = self.request.rows.iter().any(|row| row.value.is_some());
         let kind = if has_value { ClientWrite::Value } else { ClientWrite::Deletion };
-        core.local.store.check_client_write(kind).map_err(|error| self.update_error(error, level))
+        core.local.store.check_client_write(kind).map_err(|error| self.update_error(error))
     }
 
     /// Assigns the write its version and applies it to the local replica, after every update of the token that
     /// this worker began earlier. Completes at once if the record is in memory and no such update is waiting.
     /// If the future is dropped while it waits, nothing is applied.
-    pub(crate) async fn update_locally(
-        &self,
-        write: &CoordinatedWrite<'_>,
-        target: &mut Arc<RequestTarget>,
-        observed: &Observed,
-    ) -> Result<LocalUpdate, CoordinateError> {
-        let number = self.updates.begin();
+    pub async fn update_locally(&mut self, observed: &Observed) -> Result<LocalUpdate, CoordinateError> {
+        let number = self.coordinator.updates.begin();
         // Invariant V11: an update queues behind any that waits.
-        let is_first = !self.updates.is_waiting(target.token);
-        if is_first && let Some(applied) = self.try_update(write.request, target, observed, number)? {
+        let is_first = !self.coordinator.updates.is_waiting(self.target.token);
+        if is_first && let Some(applied) = self.try_update(observed, number)? {
             return Ok(applied);
         }
-        boxed(self.update_in_turn(write, target, observed, number, is_first)).await
+        boxed(self.update_in_turn(observed, number, is_first)).await
     }
 
     /// Queues the update with this number and applies it when its turn has come and its record is in memory.
     /// `has_missed` says that the record is known not to be.
     async fn update_in_turn(
-        &self,
-        write: &CoordinatedWrite<'_>,
-        target: &mut Arc<RequestTarget>,
+        &mut self,
         observed: &Observed,
         number: u64,
         mut has_missed: bool,
     ) -> Result<LocalUpdate, CoordinateError> {
-        let core = &*self.core;
-        let request = write.request;
-        let level = write.request.consistency;
-        let Some(place) = self.updates.join(target.token, number) else {
-            return Err(self.update_error(StoreError::Overloaded, level));
+        let CoordinatedWrite { coordinator, request, deadline, .. } = *self;
+        let core = &*coordinator.core;
+        let Some(place) = coordinator.updates.join(self.target.token, number) else {
+            return Err(self.update_error(StoreError::Overloaded));
         };
-        core.runtime.event("update_queued", target.token.0, number);
+        core.runtime.event("update_queued", self.target.token.0, number);
         let attempts = async {
             place.reach_front().await;
             let mut pinned_rows = 0;
@@ -229,65 +219,55 @@ impl Coordinator {
                     let mut pins = Vec::with_capacity(pinned_rows);
                     // One at a time: neighbouring rows share blocks, so few of them wait for the disk.
                     for row in &request.rows[..pinned_rows] {
-                        let pin = core.local.pin(target.address(row.key.as_bytes())).await;
-                        pins.push(pin.map_err(|error| self.update_error(error, level))?);
+                        let pin = core.local.pin(self.target.address(row.key.as_bytes())).await;
+                        pins.push(pin.map_err(|error| self.update_error(error))?);
                     }
                     place.keep(Box::new(pins));
                 }
                 // Invariant V10: the deadline, the layout and ownership may have changed during the wait.
-                self.admit(write, target)?;
-                if let Some(applied) = self.try_update(request, target, observed, number)? {
+                self.admit()?;
+                if let Some(applied) = self.try_update(observed, number)? {
                     return Ok::<_, CoordinateError>(applied);
                 }
                 has_missed = true;
             }
         };
-        timeout(&*core.runtime, core.remaining(write.deadline), attempts).await.unwrap_or_else(|| {
+        timeout(&*core.runtime, core.remaining(deadline), attempts).await.unwrap_or_else(|| {
             count(&core.stats.timeouts);
             let message = "the write timed out while the key's siblings were read from disk";
-            Err(CoordinateError::Failed(not_applied(ErrorCode::WriteTimeout, message, level)))
+            Err(not_applied(ErrorCode::WriteTimeout, message, request.consistency).into())
         })
     }
 
     /// Applies the update with this number. Returns `None`, and applies nothing, if the record is not in
     /// memory.
-    fn try_update(
-        &self,
-        request: &SiblingWrite,
-        target: &RequestTarget,
-        observed: &Observed,
-        number: u64,
-    ) -> Result<Option<LocalUpdate>, CoordinateError> {
-        let mut attempt = AssignmentAttempt {
-            coordinator: self,
-            request,
-            target,
-            observed,
-            members: request.members(),
-            version: None,
-        };
-        let at = target.address(request.key.as_bytes());
+    fn try_update(&self, observed: &Observed, number: u64) -> Result<Option<LocalUpdate>, CoordinateError> {
+        let core = &self.coordinator.core;
+        let request = self.request;
+        let mut attempt =
+            AssignmentAttempt { write: self, observed, members: request.members(), version: None };
+        let at = self.target.address(request.key.as_bytes());
         // The ring layout may change from here on. The version is assigned by the one that holds under the mutex.
-        self.core.runtime.preemption_point("local_update");
-        let error =
-            match (self.core.local.store.update(at, &mut attempt, request.durability), attempt.version) {
-                (Ok(updated), Some(version)) => {
-                    self.core.runtime.event("update_applied", target.token.0, number);
-                    return Ok(Some(LocalUpdate::Applied(updated, version)));
-                }
-                (Ok(_), None) => StoreError::Unconfirmed("the store did not call the update function".into()),
-                (Err(StoreError::NotInMemory), _) => return Ok(None),
-                (Err(StoreError::Aborted), _) => return Ok(Some(LocalUpdate::NeedsRead)),
-                (Err(error), _) => error,
-            };
-        Err(self.update_error(error, request.consistency))
+        core.runtime.preemption_point("local_update");
+        let error = match (core.local.store.update(at, &mut attempt, request.durability), attempt.version) {
+            (Ok(updated), Some(version)) => {
+                core.runtime.event("update_applied", self.target.token.0, number);
+                return Ok(Some(LocalUpdate::Applied(updated, version)));
+            }
+            (Ok(_), None) => StoreError::Unconfirmed("the store did not call the update function".into()),
+            (Err(StoreError::NotInMemory), _) => return Ok(None),
+            (Err(StoreError::Aborted), _) => return Ok(Some(LocalUpdate::NeedsRead)),
+            (Err(error), _) => error,
+        };
+        Err(self.update_error(error))
     }
 
-    fn update_error(&self, error: StoreError, level: Consistency) -> CoordinateError {
+    fn update_error(&self, error: StoreError) -> CoordinateError {
+        let level = self.request.consistency;
         match error {
             StoreError::Rejected(error) => {
                 if error.code == ErrorCode::TooManySiblings {
-                    self.core.runtime.event("too_many_siblings", 0, 0);
+                    self.coordinator.core.runtime.event("too_many_siblings", 0, 0);
                 }
                 Box::new(ClusterError { consistency: Some(level), ..*error }).into()
             }
@@ -295,7 +275,7 @@ impl Coordinator {
             StoreError::Unconfirmed(reason) => {
                 write_error(ErrorCode::WriteFailure, reason, level, WriteApplied::Maybe).into()
             }
-            other => CoordinateError::Rejected(rejection_of(other, self.retry_after_ms())),
+            other => rejection_of(other, self.coordinator.retry_after_ms()).into(),
         }
     }
 }

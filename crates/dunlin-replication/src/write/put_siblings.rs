@@ -68,8 +68,10 @@ impl Coordinator {
         for index in self.coordinators(target).await {
             let host = replicas.hosts[index];
             let result = if host == self.core.me() {
-                let write = CoordinatedWrite { request, sender: None, deadline };
-                self.coordinate(write, Arc::clone(target)).await
+                let target = Arc::clone(target);
+                CoordinatedWrite { coordinator: self, request, sender: None, deadline, target }
+                    .coordinate()
+                    .await
             } else {
                 match self.forward(target, host, request, deadline).await {
                     Ok(result) => result,

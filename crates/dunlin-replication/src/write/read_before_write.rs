@@ -119,23 +119,26 @@ impl<'a> PriorRead<'a> {
     }
 }
 
-impl Coordinator {
+/// Reads the state of the rows of one write from its replicas.
+#[derive(Clone, Copy)]
+pub(crate) struct PriorReader<'a> {
+    pub coordinator: &'a Coordinator,
+    pub target: &'a RequestTarget,
+    pub deadline: MonoTime,
+}
+
+impl PriorReader<'_> {
     /// Returns the state of each row of `write` on the other replicas, as far as the write depends on it.
     ///
     /// Stale replicas are not repaired, because the write that follows replaces their data. Failures are
     /// reported as write errors with `applied=no`.
-    pub(crate) async fn read_before_write(
-        &self,
-        write: &SiblingWrite,
-        target: &RequestTarget,
-        deadline: MonoTime,
-    ) -> Result<PerRow<PriorState>, Box<ClusterError>> {
+    pub async fn read_rows(self, write: &SiblingWrite) -> Result<PerRow<PriorState>, Box<ClusterError>> {
         let read_row = |row| async move {
-            let Some(read) = PriorRead::of(row, target, self.core.me()) else {
+            let Some(read) = PriorRead::of(row, self.target, self.coordinator.core.me()) else {
                 let may_inherit = row.value.is_some() && row.context.is_some();
                 return Ok(if may_inherit { PriorState::Deferred } else { PriorState::Nothing });
             };
-            boxed(self.read_prior_state(row, read, target, deadline)).await
+            boxed(self.read_prior_state(row, read)).await
         };
         if let [row] = &write.rows[..] {
             return Ok([read_row(row).await?].into());
@@ -150,20 +153,19 @@ impl Coordinator {
 
     /// Replaces each [`PriorState::Deferred`] of `write`, after the local replica turned out to lack a version of
     /// a context. If no replica returns the version soon, a read at the write's level must do.
-    pub(crate) async fn read_deferred(
-        &self,
+    pub async fn read_deferred(
+        self,
         write: &SiblingWrite,
         priors: &mut [PriorState],
-        target: &RequestTarget,
-        deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
-        let fallback = PriorRead::at_write_level(true, target, self.core.me());
+        let target = self.target;
+        let fallback = PriorRead::at_write_level(true, target, self.coordinator.core.me());
         let mut bytes = 0;
         for (rows, priors) in write.rows.chunks(ROWS_IN_PARALLEL).zip(priors.chunks_mut(ROWS_IN_PARALLEL)) {
             let reads = rows.iter().zip(priors).map(|(row, prior)| async move {
                 if matches!(prior, PriorState::Deferred) {
-                    *prior = match (self.search_context(row, target, deadline).await, fallback) {
-                        (None, Some(read)) => self.read_prior_state(row, read, target, deadline).await?,
+                    *prior = match (self.search_context(row).await, fallback) {
+                        (None, Some(read)) => self.read_prior_state(row, read).await?,
                         (found, _) => found.unwrap_or(PriorState::Nothing),
                     };
                     if !matches!(prior, PriorState::Rows(set) if row.omits_added_cells(set, &target.table.def)) {
@@ -180,24 +182,19 @@ impl Coordinator {
 
     /// Looks for the row from which the context of `row` was read. Returns `None` if only unreachable or slow
     /// replicas can have it, which must not fail a write that sets all known columns.
-    async fn search_context(
-        &self,
-        row: &RowWrite,
-        target: &RequestTarget,
-        deadline: MonoTime,
-    ) -> Option<PriorState> {
-        let until = self.core.runtime.mono().after(self.core.remaining(deadline) / SEARCH_DIVISOR);
-        self.read_prior_state(row, PriorRead::of_context(row, target), target, until).await.ok()
+    async fn search_context(self, row: &RowWrite) -> Option<PriorState> {
+        let core = &self.coordinator.core;
+        let deadline = core.runtime.mono().after(core.remaining(self.deadline) / SEARCH_DIVISOR);
+        PriorReader { deadline, ..self }
+            .read_prior_state(row, PriorRead::of_context(row, self.target))
+            .await
+            .ok()
     }
 
     /// Returns the siblings of a row for a write that gets its version outside the replicas. The local replica is
     /// read like any other.
-    pub(crate) async fn read_siblings(
-        &self,
-        row: &RowWrite,
-        target: &RequestTarget,
-        deadline: MonoTime,
-    ) -> Result<SiblingSet, Box<ClusterError>> {
+    pub async fn read_siblings(self, row: &RowWrite) -> Result<SiblingSet, Box<ClusterError>> {
+        let target = self.target;
         // Only level ANY and sloppy quorums get this far without a replica.
         if target.replicas.alive == 0 && (row.context.is_none() || !row.inherits(&target.table.def)) {
             return Ok(SiblingSet::default());
@@ -206,18 +203,63 @@ impl Coordinator {
         let covering = row.context.clone().filter(|_| row.inherits(&target.table.def)).unwrap_or_default();
         let read = PriorRead { level, needs_rows: true, covering: Some(&covering) };
         let mut set = SiblingSet::default();
-        if let PriorState::Rows(rows) = self.read_prior_state(row, read, target, deadline).await? {
+        if let PriorState::Rows(rows) = self.read_prior_state(row, read).await? {
             set = rows;
         }
         if covering.is_empty()
             && row.supersedes_unseen(&set)
-            && let Some(PriorState::Rows(rows)) = self.search_context(row, target, deadline).await
+            && let Some(PriorState::Rows(rows)) = self.search_context(row).await
         {
             set.merge(&rows);
         }
         Ok(set)
     }
 
+    async fn read_prior_state(
+        self,
+        write: &RowWrite,
+        mut read: PriorRead<'_>,
+    ) -> Result<PriorState, Box<ClusterError>> {
+        let PriorReader { coordinator, target, deadline } = self;
+        let core = &*coordinator.core;
+        let level = target.level;
+        let write_error = |failure: Box<Failure>| failure.into_read_before_write_error(level);
+        let mut layout_retry = LayoutRetry::new(core, deadline);
+        let mut view = Arc::clone(&target.view);
+        loop {
+            let table = coordinator
+                .table_view(&view, &target.table.def)
+                .map_err(|error| write_error(error.into()))?;
+            let target = RequestTarget::of_read_before_write(view, table, target.token, read.level);
+            let purpose = ReadPurpose::BeforeWrite(read.wanted());
+            let mut executor =
+                ReadExecutor::new(coordinator, &target, &write.key, purpose, core.runtime.mono()..deadline);
+            let result = match executor.run(read.covering).await {
+                // If no replica has the versions that the context names, they were purged, or lost before an fsync.
+                Err(failure) if matches!(failure.cause, FailureCause::ContextNotCovered) => {
+                    executor.merged_from_all().ok_or(failure)
+                }
+                result => result,
+            };
+            let failure = match result {
+                Ok(found) if !target.is_layout_stale(core) => match observed(found, read) {
+                    // The write seemed complete only because this node has not heard of an added column.
+                    PriorState::Versions(set) if write.omits_added_cells(&set, &target.table.def) => {
+                        read.needs_rows = true;
+                        view = Arc::clone(&target.view);
+                        continue;
+                    }
+                    prior => return Ok(prior),
+                },
+                Ok(_) => executor.failure(FailureCause::LayoutChanged),
+                Err(failure) => failure,
+            };
+            view = layout_retry.after(&target.view, failure).await.map_err(write_error)?;
+        }
+    }
+}
+
+impl Coordinator {
     /// Reads the row with this key suffix at the level of a write that depends on it. Siblings are combined.
     ///
     /// # Errors
@@ -247,49 +289,6 @@ impl Coordinator {
             .await
             .map_err(|failure| failure.into_read_before_write_error(write.consistency))?;
         found.map(|found| found.decode()).transpose().map_err(|error| corrupt(write, &error))
-    }
-
-    async fn read_prior_state(
-        &self,
-        write: &RowWrite,
-        mut read: PriorRead<'_>,
-        target: &RequestTarget,
-        deadline: MonoTime,
-    ) -> Result<PriorState, Box<ClusterError>> {
-        let core = &*self.core;
-        let level = target.level;
-        let write_error = |failure: Box<Failure>| failure.into_read_before_write_error(level);
-        let mut layout_retry = LayoutRetry::new(core, deadline);
-        let mut view = Arc::clone(&target.view);
-        loop {
-            let table =
-                self.table_view(&view, &target.table.def).map_err(|error| write_error(error.into()))?;
-            let target = RequestTarget::of_read_before_write(view, table, target.token, read.level);
-            let purpose = ReadPurpose::BeforeWrite(read.wanted());
-            let mut executor =
-                ReadExecutor::new(self, &target, &write.key, purpose, core.runtime.mono()..deadline);
-            let result = match executor.run(read.covering).await {
-                // If no replica has the versions that the context names, they were purged, or lost before an fsync.
-                Err(failure) if matches!(failure.cause, FailureCause::ContextNotCovered) => {
-                    executor.merged_from_all().ok_or(failure)
-                }
-                result => result,
-            };
-            let failure = match result {
-                Ok(found) if !target.is_layout_stale(core) => match observed(found, read) {
-                    // The write seemed complete only because this node has not heard of an added column.
-                    PriorState::Versions(set) if write.omits_added_cells(&set, &target.table.def) => {
-                        read.needs_rows = true;
-                        view = Arc::clone(&target.view);
-                        continue;
-                    }
-                    prior => return Ok(prior),
-                },
-                Ok(_) => executor.failure(FailureCause::LayoutChanged),
-                Err(failure) => failure,
-            };
-            view = layout_retry.after(&target.view, failure).await.map_err(write_error)?;
-        }
     }
 }
 
