@@ -2,12 +2,11 @@
 //! purged data and from being acknowledged under an outdated ring layout.
 
 use super::HintStore;
-use super::delivery::is_leaving;
+use super::delivery::{HintSender, is_leaving};
 use super::intake::is_too_old;
 use crate::batch::peers::{BatchPeers, has_enough_copies};
 use crate::core::{ReplicationCore, count};
 use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, LoggedBatch};
-use crate::view::View;
 use dunlin_types::HostId;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +40,8 @@ impl HintStore {
             // This may be the only copy, and this node too may fail after it has applied a part.
             let peers = BatchPeers::choose(&view, *id);
             let is_copied = peers.store(core, &batch, self.config.timeout).await;
-            let Some(missed) = self.deliver_batch(core, &view, &batch.writes).await else {
+            let sender = HintSender { core, view: &view, config: &self.config };
+            let Some(missed) = sender.deliver_batch(&batch.writes).await else {
                 if is_copied && is_leaving(&view) {
                     log.release(*id);
                 }
@@ -59,15 +59,13 @@ impl HintStore {
         }
         log.remove(*id);
     }
+}
 
+impl HintSender<'_> {
     /// Sends each write to its live replicas. If all have enough copies in every active ring layout, returns the
     /// replicas that missed one, with its index.
-    async fn deliver_batch(
-        &self,
-        core: &ReplicationCore,
-        view: &View,
-        writes: &[Hint],
-    ) -> Option<BTreeSet<(HostId, usize)>> {
+    async fn deliver_batch(self, writes: &[Hint]) -> Option<BTreeSet<(HostId, usize)>> {
+        let view = self.view;
         let mut by_host: BTreeMap<HostId, Vec<usize>> = BTreeMap::new();
         for (index, Hint { at, .. }) in writes.iter().enumerate() {
             for host in view.replicas(view.table(at.table)?, at.token).hosts {
@@ -81,7 +79,7 @@ impl HintStore {
             }
             for indexes in indexes.chunks(HINTS_MAX) {
                 let hints = indexes.iter().map(|index| writes[*index].clone()).collect();
-                let Some(response) = self.call(core, view, host, HintsPurpose::Deliver, hints).await else {
+                let Some(response) = self.call(host, HintsPurpose::Deliver, hints).await else {
                     break;
                 };
                 for (index, outcome) in indexes.iter().zip(response.outcomes) {

@@ -1,9 +1,9 @@
 //! Hint delivery: sends stored hints to their targets once those are up.
 
-use super::HintStore;
 use super::intake::{apply_locally, is_too_old};
 use super::pending::{HintKey, hint_key, weight};
 use super::queue::{self, HintDeliveryProgress};
+use super::{HintConfig, HintStore};
 use crate::core::ReplicationCore;
 use crate::message::hints::{
     HINTS_BYTES_MAX, HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse,
@@ -54,7 +54,7 @@ async fn deliver_hints(core: &ReplicationCore, hints: &Arc<HintStore>) {
             biased;
             Some((host, done)) = active.next() => {
                 busy.retain(|b| *b != host);
-                hints.set_rate(host, None);
+                hints.with_queue(host, |queue| queue.rate_bytes = None);
                 if done {
                     backoffs.remove(&host);
                 } else {
@@ -195,7 +195,9 @@ impl HintStore {
                     "progress is one position, so batches must be in the order of their keys"
                 );
                 let started = core.runtime.mono();
-                let Some(sent) = self.send(core, host, &batch).await else { return (host, false) };
+                let view = core.views.load();
+                let sender = HintSender { core, view: &view, config: &self.config };
+                let Some(sent) = sender.send(host, &batch).await else { return (host, false) };
                 for ((_, merged), moved) in batch.iter().zip(sent.moved) {
                     progress.gc_grace += merged.gc_grace;
                     progress.table += merged.table;
@@ -204,9 +206,9 @@ impl HintStore {
                 }
                 progress.done = batch.last().map(|(address, _)| address.clone());
                 // Saved after every batch, so that a retry after a failure does not resend the whole segment.
-                self.set_progress(host, number, &progress);
+                self.with_queue(host, |queue| queue.set_progress(number, &progress));
                 core.runtime.event("hints_delivered", host.short(), batch.len() as u64);
-                self.set_rate(host, sent.rate_bytes);
+                self.with_queue(host, |queue| queue.rate_bytes = sent.rate_bytes);
                 // Sleep long enough to stay within the rate that the receiver granted.
                 if let Some(rate) = sent.rate_bytes {
                     let whole = Duration::from_micros(sent.bytes.saturating_mul(1_000_000) / rate.max(1));
@@ -217,32 +219,70 @@ impl HintStore {
         }
     }
 
+    /// Returns the hosts whose stored hints can be sent now: delivery is not paused, and the host is up or no
+    /// longer a member (its hints then go to the current owners). If this node is leaving, down hosts are
+    /// included.
+    fn deliverable(&self, view: &View) -> Vec<HostId> {
+        if self.is_paused() || view.layouts.is_empty() {
+            return Vec::new();
+        }
+        let leaving = is_leaving(view);
+        let targets = self.targets.lock();
+        let waiting = targets.iter().filter(|(_, target)| target.has_segments() && !target.paused);
+        let hosts = waiting.map(|(host, _)| *host);
+        hosts.filter(|host| leaving || view.is_alive(*host) || !view.peers.contains_key(host)).collect()
+    }
+
+    /// Returns the oldest segment's number, delivery progress and hints. Corrupt hints are omitted. Blocks on
+    /// disk I/O.
+    fn first_segment(&self, host: HostId) -> std::io::Result<Option<(u64, HintDeliveryProgress, Vec<Hint>)>> {
+        let first = {
+            // Exclude concurrent writes, which could append to this segment after it has been read.
+            let _files = self.is_open.lock();
+            self.with_queue(host, queue::HintQueue::first_segment).flatten()
+        };
+        let Some((number, progress)) = first else { return Ok(None) };
+        Ok(Some((number, progress, queue::read(&*self.fs, host, number)?)))
+    }
+
+    fn remove_segment(&self, host: HostId, number: u64, progress: &HintDeliveryProgress) {
+        self.remove_segments(|targets| {
+            let removed = targets.get_mut(&host).and_then(|target| target.remove_first(number, progress));
+            vec![(host, Vec::from_iter(removed))]
+        });
+    }
+}
+
+/// Sends hints under one cluster view.
+#[derive(Clone, Copy)]
+pub(super) struct HintSender<'a> {
+    pub core: &'a ReplicationCore,
+    pub view: &'a View,
+    pub config: &'a HintConfig,
+}
+
+impl HintSender<'_> {
     /// Sends each hint of a batch to its destination. Returns `None` if any part must be retried.
-    async fn send(
-        &self,
-        core: &ReplicationCore,
-        host: HostId,
-        batch: &[(HintKey, MergedHints)],
-    ) -> Option<SentHintBatch> {
-        let view = core.views.load();
+    async fn send(self, host: HostId, batch: &[(HintKey, MergedHints)]) -> Option<SentHintBatch> {
+        let view = self.view;
         let mut sent = SentHintBatch { moved: vec![false; batch.len()], bytes: 0, rate_bytes: None };
         let is_up = view.is_alive(host) || !view.peers.contains_key(&host);
         let (mut direct, mut to_move) = (Vec::new(), Vec::new());
         for (index, (_, merged)) in batch.iter().enumerate() {
             let Some(hint) = &merged.hint else { continue };
             let Some(table) = view.table(hint.at.table) else { continue };
-            match redirect(&view, table, hint, host) {
+            match redirect(view, table, hint, host) {
                 None => direct.push(hint.clone()),
                 Some(_) if !is_up => to_move.push((index, hint)),
                 Some(owners) => {
                     sent.bytes += weight(hint);
-                    self.deliver_to_owners(core, &view, hint, &owners).await?;
+                    self.deliver_to_owners(hint, &owners).await?;
                 }
             }
         }
         if !direct.is_empty() {
             sent.bytes += direct.iter().map(weight).sum::<u64>();
-            let response = self.call(core, &view, host, HintsPurpose::Deliver, direct).await?;
+            let response = self.call(host, HintsPurpose::Deliver, direct).await?;
             // Progress is a single position, so the whole batch is retried. Merging a hint twice is harmless.
             if response.outcomes.iter().any(|fate| *fate != HintOutcome::Accepted) {
                 return None;
@@ -251,12 +291,12 @@ impl HintStore {
         }
         if !to_move.is_empty() {
             // The target is down. Its hints stay here unless this node is leaving.
-            if !is_leaving(&view) {
+            if !is_leaving(view) {
                 return None;
             }
             let hints: Vec<Hint> = to_move.iter().map(|(_, hint)| (*hint).clone()).collect();
             sent.bytes += hints.iter().map(weight).sum::<u64>();
-            sent.rate_bytes = Some(self.move_elsewhere(core, &view, host, hints).await?);
+            sent.rate_bytes = Some(self.move_elsewhere(host, hints).await?);
             to_move.iter().for_each(|(index, _)| sent.moved[*index] = true);
         }
         Some(sent)
@@ -264,17 +304,11 @@ impl HintStore {
 
     /// Delivers a hint to the given owners. Succeeds if at least one owner in each active ring layout accepts
     /// it.
-    async fn deliver_to_owners(
-        &self,
-        core: &ReplicationCore,
-        view: &View,
-        hint: &Hint,
-        owners: &[LiveOwners],
-    ) -> Option<()> {
+    async fn deliver_to_owners(self, hint: &Hint, owners: &[LiveOwners]) -> Option<()> {
         let hosts: BTreeSet<HostId> = owners.iter().flatten().copied().collect();
         let mut accepted: BTreeSet<HostId> = BTreeSet::new();
         for host in hosts {
-            let result = self.call(core, view, host, HintsPurpose::Deliver, vec![hint.clone()]).await;
+            let result = self.call(host, HintsPurpose::Deliver, vec![hint.clone()]).await;
             if result.is_some_and(|response| response.outcomes == [HintOutcome::Accepted]) {
                 accepted.insert(host);
             }
@@ -285,16 +319,11 @@ impl HintStore {
 
     /// Moves hints for a down target to another member, because this node is leaving. Returns the rate, in
     /// bytes per second, at which that member accepts hints.
-    async fn move_elsewhere(
-        &self,
-        core: &ReplicationCore,
-        view: &View,
-        target: HostId,
-        hints: Vec<Hint>,
-    ) -> Option<u64> {
+    async fn move_elsewhere(self, target: HostId, hints: Vec<Hint>) -> Option<u64> {
+        let HintSender { core, view, .. } = self;
         let members = view.newest_layout()?.members.iter().map(|member| member.host);
         for holder in members.filter(|host| *host != target && *host != core.me() && view.is_alive(*host)) {
-            let response = self.call(core, view, holder, HintsPurpose::Move(target), hints.clone()).await;
+            let response = self.call(holder, HintsPurpose::Move(target), hints.clone()).await;
             if let Some(response) =
                 response.filter(|a| a.outcomes.iter().all(|fate| *fate == HintOutcome::Accepted))
             {
@@ -306,24 +335,18 @@ impl HintStore {
     }
 
     /// Sends one batch of hints to `host`. Hints for this node are applied directly.
-    pub(super) async fn call(
-        &self,
-        core: &ReplicationCore,
-        view: &View,
-        host: HostId,
-        purpose: HintsPurpose,
-        hints: Vec<Hint>,
-    ) -> Option<HintsResponse> {
+    pub async fn call(self, host: HostId, purpose: HintsPurpose, hints: Vec<Hint>) -> Option<HintsResponse> {
+        let HintSender { core, view, config } = self;
         let count = hints.len();
         debug_assert!(count <= HINTS_MAX, "the receiver would reject this batch every time");
         if host == core.me() {
             let outcomes = apply_locally(core, host, view.fence, hints).await.ok()?;
-            return Some(HintsResponse { outcomes, rate_bytes: self.config.rate_bytes.get() });
+            return Some(HintsResponse { outcomes, rate_bytes: config.rate_bytes.get() });
         }
         let peer = view.peers.get(&host)?;
         let body = view.encode(ReplicaRequest::Hints(HintsRequest { purpose, hints }));
         let periods = u32::try_from(body.len() / BYTES_PER_TIMEOUT + 1).unwrap_or(u32::MAX);
-        match core.call(peer, Lane::Bulk, body, self.config.timeout.saturating_mul(periods)).await {
+        match core.call(peer, Lane::Bulk, body, config.timeout.saturating_mul(periods)).await {
             Ok(ReplicaResponse::Hints(response)) if response.outcomes.len() == count => Some(response),
             Ok(ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(stamp))) => {
                 if stamp != view.fence.newest {
@@ -348,50 +371,5 @@ impl HintStore {
                 None
             }
         }
-    }
-
-    /// Returns the hosts whose stored hints can be sent now: delivery is not paused, and the host is up or no
-    /// longer a member (its hints then go to the current owners). If this node is leaving, down hosts are
-    /// included.
-    fn deliverable(&self, view: &View) -> Vec<HostId> {
-        if self.is_paused() || view.layouts.is_empty() {
-            return Vec::new();
-        }
-        let leaving = is_leaving(view);
-        let targets = self.targets.lock();
-        let waiting = targets.iter().filter(|(_, target)| target.has_segments() && !target.paused);
-        let hosts = waiting.map(|(host, _)| *host);
-        hosts.filter(|host| leaving || view.is_alive(*host) || !view.peers.contains_key(host)).collect()
-    }
-
-    /// Returns the oldest segment's number, delivery progress and hints. Corrupt hints are omitted. Blocks on
-    /// disk I/O.
-    fn first_segment(&self, host: HostId) -> std::io::Result<Option<(u64, HintDeliveryProgress, Vec<Hint>)>> {
-        let first = {
-            // Exclude concurrent writes, which could append to this segment after it has been read.
-            let _files = self.is_open.lock();
-            self.targets.lock().get_mut(&host).and_then(queue::HintQueue::first_segment)
-        };
-        let Some((number, progress)) = first else { return Ok(None) };
-        Ok(Some((number, progress, queue::read(&*self.fs, host, number)?)))
-    }
-
-    fn set_progress(&self, host: HostId, number: u64, progress: &HintDeliveryProgress) {
-        if let Some(target) = self.targets.lock().get_mut(&host) {
-            target.set_progress(number, progress);
-        }
-    }
-
-    fn set_rate(&self, host: HostId, rate_bytes: Option<u64>) {
-        if let Some(target) = self.targets.lock().get_mut(&host) {
-            target.rate_bytes = rate_bytes;
-        }
-    }
-
-    fn remove_segment(&self, host: HostId, number: u64, progress: &HintDeliveryProgress) {
-        self.remove_segments(|targets| {
-            let removed = targets.get_mut(&host).and_then(|target| target.remove_first(number, progress));
-            vec![(host, Vec::from_iter(removed))]
-        });
     }
 }

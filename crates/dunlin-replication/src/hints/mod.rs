@@ -188,7 +188,8 @@ impl HintStore {
         if self.is_space_check_due() {
             self.off_worker(HintStore::check_disk_space).await;
         }
-        let failed_before = self.failed_count(target);
+        let failed_count = || self.with_queue(target, |queue| queue.failed_writes).unwrap_or(0);
+        let failed_before = failed_count();
         let accepted: Vec<bool> = hints.into_iter().map(|hint| self.push(target, hint, origin)).collect();
         let written = if accepted.contains(&true) {
             let added = self.targets.lock().get(&target).map_or(0, |t| t.added);
@@ -199,8 +200,7 @@ impl HintStore {
             // changed.
             let synced = self.targets.lock().get(&target).is_none_or(|t| t.synced >= added);
             let write = move |hints: &HintStore| hints.write_target(target, Durability::Synced);
-            (synced || self.off_worker(write).await == Some(true))
-                && self.failed_count(target) == failed_before
+            (synced || self.off_worker(write).await == Some(true)) && failed_count() == failed_before
         } else {
             false
         };
@@ -224,8 +224,9 @@ impl HintStore {
         best.unwrap_or(HintOutcome::Rejected)
     }
 
-    fn failed_count(&self, target: HostId) -> u64 {
-        self.targets.lock().get(&target).map_or(0, |t| t.failed_writes)
+    /// Calls `work` with the queue of `host`, if there is one, while all queues are locked.
+    fn with_queue<T>(&self, host: HostId, work: impl FnOnce(&mut HintQueue) -> T) -> Option<T> {
+        self.targets.lock().get_mut(&host).map(work)
     }
 
     fn admits(&self, target: &mut HintQueue, total: u64, pending: u64, origin: HintOrigin) -> bool {
@@ -301,7 +302,7 @@ impl HintStore {
         if !*is_open {
             return false;
         }
-        let taken = self.targets.lock().get_mut(&host).map(|target| {
+        let taken = self.with_queue(host, |target| {
             let closed = if sync { target.take_unsynced() } else { Vec::new() };
             (target.take_pending(), closed, target.added)
         });
