@@ -2,46 +2,13 @@
 
 use crate::syntax::error::ExpectedSyntax;
 use crate::syntax::name::Quoted;
-use crate::syntax::parser::expected_at_end;
+use crate::syntax::parser::{STATEMENTS, expected_at_end};
 use crate::syntax::splitter::{ConstructKind, Splitter};
 use crate::system;
 use crate::text::help;
 use dunlin_types::Consistency;
 use dunlin_types::schema::ColumnType;
 
-/// Keywords that can start a statement.
-pub const STATEMENTS: [&str; 30] = [
-    "ALTER",
-    "BEGIN",
-    "CONSISTENCY",
-    "COPY",
-    "CREATE",
-    "DELETE",
-    "DESC",
-    "DESCRIBE",
-    "DROP",
-    "EXIT",
-    "EXPAND",
-    "EXPLAIN",
-    "GRANT",
-    "HELP",
-    "INSERT",
-    "LIST",
-    "LOGIN",
-    "MORE",
-    "PAGING",
-    "QUIT",
-    "REVOKE",
-    "SELECT",
-    "SERIAL",
-    "SHOW",
-    "SOURCE",
-    "TRACING",
-    "TRUNCATE",
-    "UPDATE",
-    "USE",
-    "WATCH",
-];
 const USING_OPTIONS: [&str; 12] = [
     "AFTER",
     "CONSISTENCY",
@@ -159,7 +126,7 @@ fn add_candidates(candidates: &mut Vec<String>, expected: ExpectedSyntax, names:
     let mut keywords = |words: &[&str]| candidates.extend(words.iter().map(|word| (*word).to_owned()));
     match expected {
         ExpectedSyntax::Keyword(word) => keywords(&[word]),
-        ExpectedSyntax::Statement => keywords(&STATEMENTS),
+        ExpectedSyntax::Statement => keywords(&STATEMENTS.map(|(keyword, _)| keyword)),
         ExpectedSyntax::BatchStatement => keywords(&["APPLY", "DELETE", "INSERT", "UPDATE"]),
         ExpectedSyntax::UsingOption => keywords(&USING_OPTIONS),
         ExpectedSyntax::Consistency => keywords(&Consistency::ALL.map(Consistency::name)),
@@ -173,9 +140,7 @@ fn add_candidates(candidates: &mut Vec<String>, expected: ExpectedSyntax, names:
         ExpectedSyntax::Topic => candidates.extend(help::topics().map(str::to_uppercase)),
         ExpectedSyntax::Keyspace => add_names(candidates, &names.keyspaces),
         ExpectedSyntax::Index => add_names(candidates, &names.indexes),
-        ExpectedSyntax::Column => {
-            add_names(candidates, &names.columns);
-        }
+        ExpectedSyntax::Column => add_names(candidates, &names.columns),
         ExpectedSyntax::Table => {
             add_names(candidates, &names.tables);
             add_names(candidates, &names.keyspaces);
@@ -229,7 +194,9 @@ mod tests {
         check("CONSISTENCY lo", &["LOCAL_ONE", "LOCAL_QUORUM", "LOCAL_SERIAL"]);
         check("SELECT 'a", &[]);
         check("no such thing", &[]);
-        check("SELECT * FROM kv;", &STATEMENTS);
+        let mut statements = STATEMENTS.map(|(keyword, _)| keyword);
+        statements.sort_unstable();
+        check("SELECT * FROM kv;", &statements);
         check("-- x\n/* y */ SEL", &["SELECT"]);
         check("DESC", &["DESC", "DESCRIBE"]);
         check("DESC T", &["TABLE", "TABLES", "TYPE", "TYPES"]);

@@ -26,6 +26,43 @@ use dunlin_types::ErrorCode;
 
 type ParseResult<T> = Result<T, SyntaxError>;
 
+/// Function that parses one kind of statement, starting at its first keyword.
+type ParseStatement = fn(&mut StatementParser<'_>) -> ParseResult<Statement>;
+
+/// The keywords that can start a statement, the most frequent first.
+pub(crate) const STATEMENTS: [(&str, ParseStatement); 30] = [
+    ("SELECT", |parser| parser.after_keyword()?.select().map(Statement::Select)),
+    ("INSERT", |parser| parser.write().map(Statement::Write)),
+    ("UPDATE", |parser| parser.write().map(Statement::Write)),
+    ("DELETE", |parser| parser.write().map(Statement::Write)),
+    ("BEGIN", |parser| parser.after_keyword()?.batch()),
+    ("WATCH", |parser| parser.after_keyword()?.select().map(Statement::Watch)),
+    ("CREATE", |parser| parser.after_keyword()?.create()),
+    ("ALTER", |parser| parser.after_keyword()?.alter()),
+    ("DROP", |parser| parser.after_keyword()?.drop()),
+    ("TRUNCATE", |parser| parser.after_keyword()?.truncate()),
+    ("GRANT", |parser| parser.after_keyword()?.grant(true)),
+    ("REVOKE", |parser| parser.after_keyword()?.grant(false)),
+    ("LIST", |parser| parser.after_keyword()?.list_roles()),
+    ("USE", |parser| parser.after_keyword()?.use_keyspace()),
+    ("CONSISTENCY", |parser| parser.after_keyword()?.session_consistency().map(Statement::Session)),
+    ("SERIAL", |parser| parser.after_keyword()?.session_serial_consistency().map(Statement::Session)),
+    ("TRACING", |parser| parser.after_keyword()?.tracing().map(Statement::Session)),
+    ("PAGING", |parser| parser.after_keyword()?.paging().map(Statement::Session)),
+    ("LOGIN", |parser| parser.after_keyword()?.login().map(Statement::Session)),
+    ("QUIT", |parser| parser.advance().map(|_| Statement::Session(SessionStatement::Quit))),
+    ("EXIT", |parser| parser.advance().map(|_| Statement::Session(SessionStatement::Quit))),
+    ("DESCRIBE", |parser| parser.after_keyword()?.describe()),
+    ("DESC", |parser| parser.after_keyword()?.describe()),
+    ("SHOW", |parser| parser.after_keyword()?.show()),
+    ("EXPLAIN", |parser| parser.after_keyword()?.explain()),
+    ("HELP", |parser| parser.after_keyword()?.help()),
+    ("COPY", |parser| parser.shell_command("COPY")),
+    ("SOURCE", |parser| parser.shell_command("SOURCE")),
+    ("EXPAND", |parser| parser.shell_command("EXPAND")),
+    ("MORE", |parser| parser.shell_command("MORE")),
+];
+
 /// Parses one statement. A trailing `;` is optional.
 ///
 /// # Errors
@@ -85,18 +122,6 @@ pub(crate) fn expected_at_end(text: &str) -> Vec<ExpectedSyntax> {
     parser.tried
 }
 
-/// Upper limit for the length of a keyword, in bytes.
-const KEYWORD_BYTES_MAX: usize = 16;
-
-/// Copies a keyword candidate into `buffer` in upper case. Returns an empty string if it is too long to be a
-/// keyword.
-fn upper<'a>(word: &str, buffer: &'a mut [u8; KEYWORD_BYTES_MAX]) -> &'a str {
-    let Some(upper) = buffer.get_mut(..word.len()) else { return "" };
-    upper.copy_from_slice(word.as_bytes());
-    upper.make_ascii_uppercase();
-    str::from_utf8(upper).unwrap_or_default()
-}
-
 pub(crate) struct StatementParser<'a> {
     text: &'a str,
     lexer: Lexer<'a>,
@@ -129,37 +154,10 @@ impl<'a> StatementParser<'a> {
         })
     }
 
-    /// Parses one statement. The methods for each kind start after its first keyword, except for writes, which
-    /// also occur in batches.
     fn statement(&mut self) -> ParseResult<Statement> {
-        let TokenKind::Word(word) = self.current.kind else {
-            return self.fail_only(ExpectedSyntax::Statement);
-        };
-        match upper(word, &mut [0; KEYWORD_BYTES_MAX]) {
-            "SELECT" => self.after_keyword()?.select().map(Statement::Select),
-            "WATCH" => self.after_keyword()?.select().map(Statement::Watch),
-            "INSERT" | "UPDATE" | "DELETE" => self.write().map(Statement::Write),
-            "BEGIN" => self.after_keyword()?.batch(),
-            "CREATE" => self.after_keyword()?.create(),
-            "ALTER" => self.after_keyword()?.alter(),
-            "DROP" => self.after_keyword()?.drop(),
-            "TRUNCATE" => self.after_keyword()?.truncate(),
-            "GRANT" => self.after_keyword()?.grant(true),
-            "REVOKE" => self.after_keyword()?.grant(false),
-            "LIST" => self.after_keyword()?.list_roles(),
-            "USE" => Ok(Statement::Use { keyspace: self.after_keyword()?.name(ExpectedSyntax::Keyspace)? }),
-            "CONSISTENCY" => self.after_keyword()?.session_consistency().map(Statement::Session),
-            "SERIAL" => self.after_keyword()?.session_serial_consistency().map(Statement::Session),
-            "TRACING" => self.after_keyword()?.tracing().map(Statement::Session),
-            "PAGING" => self.after_keyword()?.paging().map(Statement::Session),
-            "LOGIN" => self.after_keyword()?.login().map(Statement::Session),
-            "QUIT" | "EXIT" => self.advance().map(|_| Statement::Session(SessionStatement::Quit)),
-            "DESCRIBE" | "DESC" => self.after_keyword()?.describe(),
-            "SHOW" => self.after_keyword()?.show(),
-            "EXPLAIN" => self.after_keyword()?.explain(),
-            "HELP" => self.after_keyword()?.help(),
-            command @ ("COPY" | "SOURCE" | "EXPAND" | "MORE") => self.shell_command(command),
-            _ => self.fail_only(ExpectedSyntax::Statement),
+        match STATEMENTS.iter().find(|(keyword, _)| self.is_unlisted_keyword(keyword)) {
+            Some((_, parse)) => parse(self),
+            None => self.fail_only(ExpectedSyntax::Statement),
         }
     }
 

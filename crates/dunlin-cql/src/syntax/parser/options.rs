@@ -1,6 +1,6 @@
 //! Parsing of `WITH name = value AND ...` and `USING name value AND ...` clauses.
 
-use super::{KEYWORD_BYTES_MAX, ParseResult, StatementParser, upper};
+use super::{ParseResult, StatementParser};
 use crate::limits::OPTIONS_MAX;
 use crate::syntax::error::{ExpectedSyntax, SyntaxError};
 use crate::syntax::lexer::TokenKind;
@@ -9,6 +9,18 @@ use crate::value::duration::CqlDuration;
 use dunlin_types::{Consistency, Durability, SerialConsistency};
 use std::time::Duration;
 use uuid::Uuid;
+
+/// Upper limit for the length of a keyword, in bytes.
+const KEYWORD_BYTES_MAX: usize = 16;
+
+/// Copies a keyword candidate into `buffer` in upper case. Returns an empty string if it is too long to be a
+/// keyword.
+fn upper<'a>(word: &str, buffer: &'a mut [u8; KEYWORD_BYTES_MAX]) -> &'a str {
+    let Some(upper) = buffer.get_mut(..word.len()) else { return "" };
+    upper.copy_from_slice(word.as_bytes());
+    upper.make_ascii_uppercase();
+    str::from_utf8(upper).unwrap_or_default()
+}
 
 impl StatementParser<'_> {
     /// Parses the options after an already consumed `WITH`.

@@ -12,6 +12,10 @@ use dunlin_types::schema::role::Secret;
 const TOPIC_KEYWORDS_MAX: usize = 3;
 
 impl StatementParser<'_> {
+    pub(super) fn use_keyspace(&mut self) -> ParseResult<Statement> {
+        Ok(Statement::Use { keyspace: self.name(ExpectedSyntax::Keyspace)? })
+    }
+
     /// Parses the rest of a `CONSISTENCY` statement.
     pub(super) fn session_consistency(&mut self) -> ParseResult<SessionStatement> {
         self.record_expected(ExpectedSyntax::Consistency);
