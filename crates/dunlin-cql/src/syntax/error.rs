@@ -1,6 +1,6 @@
 //! Syntax errors, and the syntax elements that they list as expected.
 
-use crate::syntax::splitter::ConstructKind;
+use crate::syntax::splitter::{ConstructKind, TextPosition};
 use dunlin_types::ErrorCode;
 use std::fmt;
 
@@ -22,14 +22,8 @@ impl SyntaxError {
     /// Creates an error located at a byte offset of `text`.
     pub fn at(text: &str, offset: usize, message: impl Into<String>) -> SyntaxError {
         let before = text.get(..offset).unwrap_or(text);
-        let line_start = before.rfind('\n').map_or(0, |i| i + 1);
-        let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        SyntaxError {
-            code: ErrorCode::Syntax,
-            message: message.into(),
-            line: count(before.matches('\n').count() + 1),
-            column: count(before[line_start..].chars().count() + 1),
-        }
+        let TextPosition { line, column, .. } = TextPosition::START.after(before, before.len());
+        SyntaxError { code: ErrorCode::Syntax, message: message.into(), line, column }
     }
 
     /// Creates the error for input that ends inside an unterminated construct, which starts at byte `offset`

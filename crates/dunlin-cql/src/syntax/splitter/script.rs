@@ -17,10 +17,10 @@ pub struct TextPosition {
 
 impl TextPosition {
     /// Start of a text. A leading byte order mark does not occupy a column.
-    const START: TextPosition = TextPosition { offset: 0, line: 1, column: 1 };
+    pub(crate) const START: TextPosition = TextPosition { offset: 0, line: 1, column: 1 };
 
     /// Returns the position `bytes` bytes further on; `text` is the whole text.
-    fn after(self, text: &str, bytes: usize) -> TextPosition {
+    pub(crate) fn after(self, text: &str, bytes: usize) -> TextPosition {
         let passed = text.get(self.offset..self.offset + bytes).unwrap_or_default();
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         let (line, column) = match passed.rfind('\n') {
@@ -109,63 +109,44 @@ impl<'a> ScriptSegment<'a> {
             Some(_) => None,
         }
     }
-
-    /// Converts a line and column within [`ScriptSegment::text`], as reported in a server error, to a line
-    /// and column in the whole script.
-    pub fn script_position(&self, line: u32, column: u32) -> (u32, u32) {
-        let shift = if line <= 1 { self.start.column - 1 } else { 0 };
-        (self.start.line.saturating_add(line.saturating_sub(1)), column.saturating_add(shift))
-    }
 }
 
 /// Splits a text into statements with their positions. Nothing is skipped: comments belong to the following
 /// statement, and trailing comments or a lone `;` form a segment of their own.
-pub fn statements(text: &str) -> ScriptSegments<'_> {
+pub fn statements(text: &str) -> impl Iterator<Item = ScriptSegment<'_>> + Clone {
     // A leading byte order mark does not count as a column of the first line.
     let mark = if text.starts_with('\u{feff}') { '\u{feff}'.len_utf8() } else { 0 };
-    ScriptSegments { text, at: TextPosition { offset: mark, ..TextPosition::START } }
+    let mut at = TextPosition { offset: mark, ..TextPosition::START };
+    std::iter::from_fn(move || next_segment(text, &mut at))
 }
 
-/// Iterator over the segments of a script; see [`statements`].
-#[derive(Debug, Clone)]
-pub struct ScriptSegments<'a> {
-    text: &'a str,
-    at: TextPosition,
-}
-
-impl<'a> Iterator for ScriptSegments<'a> {
-    type Item = ScriptSegment<'a>;
-
-    fn next(&mut self) -> Option<ScriptSegment<'a>> {
-        let whole = self.text;
-        let blanks = leading_whitespace(&whole.as_bytes()[self.at.offset..]);
-        let start = self.at.after(whole, blanks);
-        let rest = &whole[start.offset..];
-        if rest.is_empty() {
-            self.at = start;
-            return None;
-        }
-        let mut splitter = Splitter::new();
-        let end = splitter.scan(rest.as_bytes());
-        self.at = start.after(whole, end.unwrap_or(rest.len()));
-        let open = if end.is_some() { None } else { splitter.open_construct() };
-        let text = match (end, open.map(|open| open.part)) {
-            (Some(length), _) => &rest[..length],
-            (None, None | Some(ConstructKind::Statement)) => trimmed(rest),
-            (None, Some(_)) => rest,
-        };
-        let first = splitter.first_token();
-        let body = first.map_or("", |first| &text[first..text.len() - usize::from(end.is_some())]);
-        Some(ScriptSegment {
-            text,
-            start,
-            body,
-            body_start: start.after(whole, first.unwrap_or(0)),
-            unfinished: open
-                .map(|open| Unterminated { part: open.part, position: start.after(whole, open.offset) }),
-            is_terminated: end.is_some(),
-        })
+/// Returns the segment of `whole` that follows `at`, and moves `at` to its end.
+fn next_segment<'a>(whole: &'a str, at: &mut TextPosition) -> Option<ScriptSegment<'a>> {
+    let start = at.after(whole, leading_whitespace(&whole.as_bytes()[at.offset..]));
+    let rest = &whole[start.offset..];
+    if rest.is_empty() {
+        return None;
     }
+    let mut splitter = Splitter::new();
+    let end = splitter.scan(rest.as_bytes());
+    *at = start.after(whole, end.unwrap_or(rest.len()));
+    let open = if end.is_some() { None } else { splitter.open_construct() };
+    let text = match (end, open.map(|open| open.part)) {
+        (Some(length), _) => &rest[..length],
+        (None, None | Some(ConstructKind::Statement)) => trimmed(rest),
+        (None, Some(_)) => rest,
+    };
+    let first = splitter.first_token();
+    let body = first.map_or("", |first| &text[first..text.len() - usize::from(end.is_some())]);
+    Some(ScriptSegment {
+        text,
+        start,
+        body,
+        body_start: start.after(whole, first.unwrap_or(0)),
+        unfinished: open
+            .map(|open| Unterminated { part: open.part, position: start.after(whole, open.offset) }),
+        is_terminated: end.is_some(),
+    })
 }
 
 /// Replaces every comment with a space, for callers that inspect a statement without the lexer.

@@ -179,8 +179,6 @@ fn script_is_split_into_segments_with_positions() {
     ];
     assert_eq!(shown, expected);
     assert_eq!(pieces[3].to_send().as_deref(), Some("USE z -- why\n;"));
-    assert_eq!(pieces[3].script_position(1, 5), (5, 9));
-    assert_eq!(pieces[2].script_position(2, 2), (5, 2));
     assert!(pieces[1].is_blank() && pieces[1].is_terminated && pieces[1].to_send().is_none());
     assert!(statements(" \n\u{feff} ").next().is_none());
     let comments = statements("-- a;\n/* b; */\n").next().unwrap();
