@@ -3,24 +3,21 @@
 //! The [`std::fmt::Display`] output of a [`Statement`] parses back to the same statement.
 
 mod data;
-mod role;
 mod schema;
 
 use crate::syntax::name::TableName;
 use dunlin_types::mutation::BatchKind;
-use dunlin_types::schema::role::Secret;
+use dunlin_types::schema::role::{Permission, Secret};
 use dunlin_types::{Consistency, SerialConsistency};
 
 pub use data::{
     Bindable, ColumnPart, ColumnUpdate, Comparison, ElementPredicate, IfClause, IfCondition, IfPredicate,
     OrderItem, Predicate, Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
 };
-pub use role::{RoleStatement, Scope};
 pub use schema::{
     ColumnDeclaration, CreateIndex, CreateTable, CreateType, FieldDeclaration, IndexColumnDeclaration,
-    PrimaryKey, SchemaStatement, TableAlteration, TypeAlteration,
+    OptionValue, PrimaryKey, SchemaStatement, TableAlteration, TypeAlteration, WithOption,
 };
-pub use schema::{OptionValue, WithOption};
 
 /// Parsed CQL statement, not yet validated against the schema.
 #[derive(Debug, Clone, PartialEq)]
@@ -87,6 +84,70 @@ pub enum SessionStatement {
     ShowSession,
     /// `QUIT` or `EXIT`.
     Quit,
+}
+
+/// Parsed role or permission statement.
+#[derive(Debug, Clone, PartialEq)]
+pub enum RoleStatement {
+    /// `CREATE ROLE`.
+    Create {
+        /// `IF NOT EXISTS`: do nothing if the role exists.
+        if_not_exists: bool,
+        /// Role name.
+        name: String,
+        /// `WITH ...`.
+        options: Vec<WithOption>,
+    },
+    /// `ALTER ROLE`.
+    Alter {
+        /// Role name.
+        name: String,
+        /// `WITH ...`.
+        options: Vec<WithOption>,
+    },
+    /// `DROP ROLE`.
+    Drop {
+        /// `IF EXISTS`: do nothing if the role does not exist.
+        if_exists: bool,
+        /// Role name.
+        name: String,
+    },
+    /// `GRANT ... TO`, and `REVOKE ... FROM`.
+    Grant {
+        /// `true` for `GRANT`, `false` for `REVOKE`.
+        is_grant: bool,
+        /// Permissions to grant or revoke.
+        permissions: Vec<Permission>,
+        /// Resource that the permissions apply to.
+        on: Scope,
+        /// Role that gains or loses the permissions.
+        role: String,
+    },
+    /// `LIST ROLES`.
+    List {
+        /// `OF`: list only this role.
+        of: Option<String>,
+    },
+    /// `LIST ... PERMISSIONS`.
+    ListPermissions {
+        /// Permissions to list.
+        permissions: Vec<Permission>,
+        /// `ON`: list only permissions that apply to this resource.
+        on: Option<Scope>,
+        /// `OF`: list only the permissions of this role.
+        of: Option<String>,
+    },
+}
+
+/// Resource named in the `ON` clause of a permission statement.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Scope {
+    /// `ALL KEYSPACES`.
+    AllKeyspaces,
+    /// `KEYSPACE ks`.
+    Keyspace(String),
+    /// `[TABLE] t`.
+    Table(TableName),
 }
 
 /// Parsed `DESCRIBE` statement.
