@@ -1,6 +1,7 @@
 //! The interface between the connection driver and a client protocol.
 
 use crate::output::OutputBuffer;
+use crate::protocol_sniff::ForeignProtocol;
 use crate::timeouts::{ConnectionTimeouts, ExpiredTimeout};
 use bytes::BytesMut;
 use dunlin_query::ClientServices;
@@ -33,6 +34,8 @@ pub(crate) struct ConnectionState {
     pub linger: bool,
     /// The task must yield to other connections before it starts more work. They share its worker.
     pub must_yield: bool,
+    /// The protocol that the peer speaks by mistake, if the codec has recognised one.
+    pub foreign: Option<ForeignProtocol>,
 }
 
 impl ConnectionState {
@@ -46,6 +49,7 @@ impl ConnectionState {
             closing: false,
             linger: false,
             must_yield: false,
+            foreign: None,
         }
     }
 
@@ -89,9 +93,6 @@ pub(crate) enum PartialRequest {
 ///
 /// The driver owns the stream and calls these methods from a single task.
 pub(crate) trait Codec: Send {
-    /// Protocol-specific result that is returned to the listener when the connection has closed.
-    type Summary;
-
     /// Number of calls of [`Codec::start_request`] after which the task yields to other connections.
     const STARTS_PER_YIELD: u32;
     /// Whether people type this protocol by hand. Input that produces no response then gets an immediate TCP
@@ -154,7 +155,4 @@ pub(crate) trait Codec: Send {
 
     /// Runs the started requests to completion and discards their responses.
     fn poll_discard(&mut self, context: &mut Context<'_>) -> Poll<()>;
-
-    /// Returns the protocol-specific result of the closed connection; see [`Codec::Summary`].
-    fn summary(&self) -> Self::Summary;
 }

@@ -4,6 +4,7 @@
 //! drains. A [`Codec`] supplies the protocol. The driver allocates nothing per request.
 
 use crate::codec::{Codec, ConnectionState, PartialRequest, RequestStart};
+use crate::protocol_sniff::ForeignProtocol;
 use crate::stream::{self, ClientStream, LINGER};
 use crate::timeouts::PeerAction;
 use dunlin_query::ClientServices;
@@ -42,12 +43,15 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
     }
 
     /// Serves the connection until either side closes it or `drain` completes. Requests already accepted
-    /// still get responses.
+    /// still get responses. Returns the protocol that the peer spoke by mistake, if one was recognised.
     ///
     /// # Errors
     ///
     /// Fails on an I/O error, or if the peer stalls or stays idle past its timeout.
-    pub async fn run(mut self, drain: impl Future<Output = ()> + Send) -> io::Result<C::Summary> {
+    pub async fn run(
+        mut self,
+        drain: impl Future<Output = ()> + Send,
+    ) -> io::Result<Option<ForeignProtocol>> {
         let mut drain = pin!(drain);
         loop {
             self.start_requests().await;
@@ -81,7 +85,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         let shutdown = boxed(stream::close_gracefully(&mut self.stream, self.state.linger));
         // All responses are already written, so a peer that is slow to close is not an error.
         timeout(&**self.state.services.runtime(), LINGER, shutdown).await.unwrap_or(Ok(()))?;
-        Ok(self.codec.summary())
+        Ok(self.state.foreign)
     }
 
     /// Stops reading, and ends the polls of `WATCH`, which may also be waiting after the peer has closed its side.

@@ -280,7 +280,7 @@ impl ConnectionSetup {
             Protocol::Native(native) => {
                 let connection = NativeConnection::new(stream, services, native, receiving);
                 let _entered = enter("native", connection.client());
-                boxed(connection.run(drained(drain))).await.map(|()| None)
+                boxed(connection.run(drained(drain))).await
             }
         }
     }

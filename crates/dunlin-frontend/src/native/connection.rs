@@ -42,7 +42,7 @@ pub async fn serve_in_memory(
     native: Arc<NativeServices>,
     receiving: Arc<ReceiveBudget>,
 ) -> std::io::Result<()> {
-    NativeConnection::new(stream, services, native, receiving).run(std::future::pending()).await
+    NativeConnection::new(stream, services, native, receiving).run(std::future::pending()).await.map(drop)
 }
 
 /// A client connection that speaks the native protocol.
@@ -83,8 +83,6 @@ pub(crate) struct NativeCodec {
 }
 
 impl Codec for NativeCodec {
-    type Summary = ();
-
     const STARTS_PER_YIELD: u32 = 64;
     const IS_INTERACTIVE: bool = false;
 
@@ -183,8 +181,6 @@ impl Codec for NativeCodec {
         while ready!(self.in_flight.poll_next(context)).is_some() {}
         Poll::Ready(())
     }
-
-    fn summary(&self) {}
 }
 
 impl NativeCodec {

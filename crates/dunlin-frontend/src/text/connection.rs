@@ -13,7 +13,6 @@ use crate::codec::{
 };
 use crate::driver::ConnectionDriver;
 use crate::output::UNSENT_BUDGET_EXHAUSTED;
-use crate::protocol_sniff::ForeignProtocol;
 use crate::receive_budget::ReceiveBudget;
 use crate::stream::ClientStream;
 use crate::timeouts::ExpiredTimeout;
@@ -54,7 +53,6 @@ impl<S: ClientStream> TextConnection<S> {
             pipeline: Pipeline::default(),
             blocked: None,
             is_exclusive: false,
-            foreign: None,
             draining: false,
         };
         ConnectionDriver::with_codec(stream, services, codec)
@@ -70,16 +68,11 @@ pub(crate) struct TextCodec {
     blocked: Option<PlannedStatement>,
     /// The pipeline has a statement that must run alone.
     is_exclusive: bool,
-    /// The protocol that the peer uses, if it is not the text protocol.
-    foreign: Option<ForeignProtocol>,
     /// The node is stopping.
     draining: bool,
 }
 
 impl Codec for TextCodec {
-    /// The protocol that the peer spoke by mistake, if it was not the text protocol.
-    type Summary = Option<ForeignProtocol>;
-
     const STARTS_PER_YIELD: u32 = 16;
     const IS_INTERACTIVE: bool = true;
 
@@ -98,8 +91,7 @@ impl Codec for TextCodec {
     }
 
     fn partial_request(&self) -> Option<PartialRequest> {
-        let (partial, large) = self.input.partial();
-        partial.then_some(if large { PartialRequest::Continuous } else { PartialRequest::Interactive })
+        self.input.partial()
     }
 
     fn may_start(&self, state: &ConnectionState) -> bool {
@@ -209,10 +201,6 @@ impl Codec for TextCodec {
         }
         Poll::Ready(())
     }
-
-    fn summary(&self) -> Option<ForeignProtocol> {
-        self.foreign
-    }
 }
 
 impl TextCodec {
@@ -246,7 +234,7 @@ impl TextCodec {
             }
             InputFrame::Foreign(foreign) => {
                 state.output.put(|out| out.extend_from_slice(&foreign.error_response()));
-                self.foreign = Some(foreign);
+                state.foreign = Some(foreign);
                 state.close();
             }
         }

@@ -1,5 +1,6 @@
 //! Splits a connection's bytes into statements and enforces size and memory limits.
 
+use crate::codec::PartialRequest;
 use crate::protocol_sniff::{ForeignProtocol, SniffResult, sniff};
 use crate::receive_budget::{ReceiveBudget, ReceiveShare};
 use bytes::{Buf, BytesMut};
@@ -133,12 +134,13 @@ impl TextInput {
         self.buffer.is_empty()
     }
 
-    /// Returns whether a statement is partly received, and whether that statement is large.
-    pub fn partial(&self) -> (bool, bool) {
+    /// Returns the kind of the statement that is partly received, if there is one. A large one must keep arriving.
+    pub fn partial(&self) -> Option<PartialRequest> {
         let sniffing = !self.protocol_detected && !self.buffer.is_empty();
         // A comment after a statement does not count as a partial statement.
         let partial = sniffing || self.skipping.is_some() || self.splitter.open_construct().is_some();
-        (partial, self.share.is_some() || self.skipping.is_some())
+        let is_large = self.share.is_some() || self.skipping.is_some();
+        partial.then_some(if is_large { PartialRequest::Continuous } else { PartialRequest::Interactive })
     }
 
     /// Returns the next complete statement or rejection in the input, or `None` if more bytes are needed.
