@@ -1,9 +1,10 @@
-//! Errors of planning and of evaluating expressions.
+//! Errors of planning, of evaluating expressions and of applying schema changes.
 
 use crate::syntax::lexer::shorten;
 use crate::syntax::name::Quoted;
 use dunlin_types::schema::{ColumnDef, UserType};
 use dunlin_types::{ErrorCode, TableDef};
+use std::fmt::Display;
 
 /// Error for a syntactically valid statement that cannot be executed. Nothing was applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,6 +16,13 @@ pub struct PlanError {
     pub message: String,
 }
 
+impl PlanError {
+    /// Puts `prefix` before the message.
+    pub(crate) fn prefixed(self, prefix: impl Display) -> PlanError {
+        PlanError { message: format!("{prefix}{}", self.message), ..self }
+    }
+}
+
 pub(crate) type PlanResult<T> = Result<T, PlanError>;
 
 pub(crate) fn invalid(message: impl Into<String>) -> PlanError {
@@ -23,6 +31,10 @@ pub(crate) fn invalid(message: impl Into<String>) -> PlanError {
 
 pub(crate) fn too_large(message: impl Into<String>) -> PlanError {
     PlanError { code: ErrorCode::TooLarge, message: message.into() }
+}
+
+pub(crate) fn already_exists(what: impl Display) -> PlanError {
+    PlanError { code: ErrorCode::AlreadyExists, message: format!("{what} already exists") }
 }
 
 pub(crate) fn function_failure(message: impl Into<String>) -> PlanError {

@@ -2,20 +2,21 @@
 //!
 //! The cluster agrees on the order of changes, and each proposer calls [`apply`] on the latest schema.
 
+mod context;
 pub mod describe;
 mod indexes;
-mod outcome;
 mod roles;
 #[cfg(test)]
 mod test_support;
 mod user_types;
 
-pub use outcome::SchemaOutcome;
+pub use context::SchemaOutcome;
 
+use crate::error::{PlanError, PlanResult, invalid};
 use crate::operation::{ColumnChange, SchemaChange};
-use dunlin_types::schema::{ColumnError, IndexDef, IndexId, Replication, Schema, SchemaStamp};
+use context::ChangeContext;
+use dunlin_types::schema::{ColumnError, Replication, Schema, SchemaStamp};
 use dunlin_types::{ConflictMode, ErrorCode, KeyspaceDef, TableDef, TableId};
-use outcome::{already_exists, no_longer_exists};
 
 /// Name of the keyspace that every new cluster starts with.
 pub const DEFAULT_KEYSPACE: &str = "dunlin";
@@ -26,17 +27,17 @@ pub const DEFAULT_TABLE: &str = "kv";
 /// KEY, value text)`.
 pub fn default_schema(stamp: SchemaStamp, table: u64, replication_factor: u32) -> Schema {
     let mut schema = Schema::default();
-    let keyspace = KeyspaceDef {
-        name: DEFAULT_KEYSPACE.to_owned(),
-        replication: Replication::Simple(replication_factor),
-        sloppy_quorum: false,
-        durable_writes: true,
-        id: 0,
-    };
+    let keyspace = new_keyspace(DEFAULT_KEYSPACE.to_owned(), replication_factor);
     schema.set_keyspace(DEFAULT_KEYSPACE, stamp, Some(keyspace));
     let def = TableDef::key_value(TableId(table), DEFAULT_KEYSPACE, DEFAULT_TABLE, ConflictMode::Siblings);
     schema.set_table(DEFAULT_KEYSPACE, DEFAULT_TABLE, stamp, Some(def));
     schema
+}
+
+/// Returns a keyspace with `SimpleStrategy`, the default options and no id.
+pub(crate) fn new_keyspace(name: String, replication_factor: u32) -> KeyspaceDef {
+    let replication = Replication::Simple(replication_factor);
+    KeyspaceDef { name, replication, sloppy_quorum: false, durable_writes: true, id: 0 }
 }
 
 /// Returns whether `schema` shows the effect of a change to columns, fields or indexes. A proposer that retries
@@ -68,138 +69,113 @@ pub fn apply(
     if_needed: bool,
     stamp: SchemaStamp,
     id: u64,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
-    let mut next = schema.clone();
+) -> Result<SchemaOutcome, PlanError> {
+    let context = ChangeContext { schema, if_needed, stamp, id };
     match change {
-        SchemaChange::Role(change) => return roles::apply(next, change, if_needed, stamp, id),
-        SchemaChange::Type(change) => return user_types::apply(schema, &change, if_needed, stamp),
+        SchemaChange::Role(change) => roles::apply(context, change),
+        SchemaChange::Type(change) => user_types::apply(context, &change),
         SchemaChange::CreatedBy(role, change) => {
             let created = roles::created_resource(&change);
             let applied = apply(schema, *change, if_needed, stamp, id)?;
-            return roles::grant_to_creator(applied, created, &role, if_needed, stamp, id);
+            roles::grant_to_creator(context, applied, created, &role)
         }
         SchemaChange::CreateKeyspace(def) => {
             if let Some(present) = schema.keyspace(&def.name) {
                 let differs = describe::keyspace_differences(present, &def);
-                return already_exists(format!("keyspace {}", def.name), differs, if_needed);
+                return context.already_exists(format!("keyspace {}", def.name), differs);
             }
-            next.set_keyspace(&def.name.clone(), stamp, Some(KeyspaceDef { id, ..def }));
+            let name = def.name.clone();
+            Ok(context.changed(|next| next.set_keyspace(&name, stamp, Some(KeyspaceDef { id, ..def }))))
         }
         SchemaChange::AlterKeyspace { from, to, .. } => {
-            let Some(present) = schema.keyspace(&to.name) else {
-                return no_longer_exists(format!("keyspace {}", to.name), if_needed);
-            };
-            next.set_keyspace(&to.name, stamp, Some(present.with_changes(&from, &to)));
+            change_keyspace(context, &to.name, |present| Some(present.with_changes(&from, &to)))
         }
-        SchemaChange::DropKeyspace(name) => {
-            if schema.keyspace(&name).is_none() {
-                return no_longer_exists(format!("keyspace {name}"), if_needed);
-            }
-            next.set_keyspace(&name, stamp, None);
-        }
-        SchemaChange::CreateTable(def) => {
-            return create_table(next, TableDef { id: TableId(id), ..def }, if_needed, stamp);
-        }
-        SchemaChange::AlterTable { from, to } => return alter_table(next, &from, &to, if_needed, stamp),
-        SchemaChange::AlterColumns { table, change, if_needed: skips } => {
-            let Some(present) = current(schema, &table) else {
-                return not_current(schema, &table, if_needed);
-            };
-            let altered = alter_columns(schema, present, &change, skips, stamp)?;
-            if altered == *present {
+        SchemaChange::DropKeyspace(name) => change_keyspace(context, &name, |_| None),
+        SchemaChange::CreateTable(def) => create_table(context, TableDef { id: TableId(id), ..def }),
+        SchemaChange::AlterTable { from, to } => {
+            // Several nodes may ask for the same Paxos table at once, and a dropped or truncated table needs none.
+            let adds_paxos_table = to.has_paxos_table && !from.has_paxos_table;
+            if adds_paxos_table && current(schema, &to).is_none_or(|present| present.has_paxos_table) {
                 return Ok(SchemaOutcome::Unchanged(None));
             }
-            next.set_table(&table.keyspace, &table.name, stamp, Some(altered));
+            change_table(context, &to, |present| Some(present.with_changes(&from, &to)))
         }
-        SchemaChange::CreateIndex { table, index } => {
-            let Some(present) = current(schema, &table) else {
-                return not_current(schema, &table, false);
-            };
-            return indexes::create(schema, present, IndexDef { id: IndexId(id), ..index }, if_needed, stamp);
-        }
-        SchemaChange::DropIndex { table, index } => {
-            return indexes::remove(schema, &table, &index, if_needed, stamp);
-        }
-        SchemaChange::DropTable(def) => return change_table(next, &def, if_needed, stamp, |_| None),
+        SchemaChange::AlterColumns { table, change, if_needed: skips } => match current(schema, &table) {
+            Some(present) => alter_columns(context, present, &change, skips)
+                .map_err(|error| error.prefixed(format!("cannot alter {}: ", table_label(present)))),
+            None => not_current(context, &table),
+        },
+        SchemaChange::CreateIndex { table, index } => match current(schema, &table) {
+            Some(present) => indexes::create(context, present, index),
+            None => not_current(ChangeContext { if_needed: false, ..context }, &table),
+        },
+        SchemaChange::DropIndex { table, index } => indexes::remove(context, &table, &index),
+        SchemaChange::DropTable(def) => change_table(context, &def, |_| None),
+        // Truncation gives the table a new id, so the old data is dropped along with the old id.
         SchemaChange::Truncate(def) => {
-            // Truncation gives the table a new id, so the old data is dropped along with the old id.
-            let emptied = |present: &TableDef| Some(TableDef { id: TableId(id), ..present.clone() });
-            return change_table(next, &def, if_needed, stamp, emptied);
+            change_table(context, &def, |present| Some(TableDef { id: TableId(id), ..present.clone() }))
         }
     }
-    Ok(SchemaOutcome::Changed(next))
 }
 
-fn create_table(
-    mut schema: Schema,
-    def: TableDef,
-    if_needed: bool,
-    stamp: SchemaStamp,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
+/// Replaces the definition of a keyspace with the result of `change`; `None` drops it.
+fn change_keyspace(
+    context: ChangeContext<'_>,
+    name: &str,
+    change: impl FnOnce(&KeyspaceDef) -> Option<KeyspaceDef>,
+) -> PlanResult<SchemaOutcome> {
+    match context.schema.keyspace(name).map(change) {
+        Some(changed) => Ok(context.changed(|next| next.set_keyspace(name, context.stamp, changed))),
+        None => context.no_longer_exists(format!("keyspace {name}")),
+    }
+}
+
+fn create_table(context: ChangeContext<'_>, def: TableDef) -> PlanResult<SchemaOutcome> {
+    let schema = context.schema;
     if schema.keyspace(&def.keyspace).is_none() {
-        return Err((ErrorCode::Invalid, format!("keyspace {} no longer exists", def.keyspace)));
+        return Err(invalid(format!("keyspace {} no longer exists", def.keyspace)));
     }
     if let Some(present) = schema.table(&def.keyspace, &def.name) {
-        return already_exists(table_label(&def), describe::table_differences(present, &def), if_needed);
+        return context.already_exists(table_label(&def), describe::table_differences(present, &def));
     }
-    let def = user_types::refresh_table(&schema, def).map_err(|message| (ErrorCode::Invalid, message))?;
+    let def = user_types::refresh_table(schema, def)?;
     debug_assert!(
         def.columns()
             .iter()
             .flat_map(|column| column.ty.user_types())
             .all(|copy| schema.user_type(&copy.keyspace, &copy.name) == Some(copy))
-            || !user_types::has_current_copies(&schema),
+            || !user_types::has_current_copies(schema),
         "invariant L7: a new table gets the latest definitions of its user types"
     );
     let def = TableDef { has_paxos_table: def.has_counters(), ..def };
-    let def = indexes::assign_ids_and_names(&schema, def, stamp);
-    schema.set_table(&def.keyspace.clone(), &def.name.clone(), stamp, Some(def));
-    Ok(SchemaOutcome::Changed(schema))
+    Ok(context.with_table(indexes::assign_ids_and_names(schema, def, context.stamp)))
 }
 
-fn alter_table(
-    schema: Schema,
-    from: &TableDef,
-    to: &TableDef,
-    if_needed: bool,
-    stamp: SchemaStamp,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
-    // Several nodes may ask for the same Paxos table at once, and a dropped or truncated table needs none.
-    let adds_paxos_table = to.has_paxos_table && !from.has_paxos_table;
-    if adds_paxos_table && current(&schema, to).is_none_or(|present| present.has_paxos_table) {
-        return Ok(SchemaOutcome::Unchanged(None));
-    }
-    change_table(schema, to, if_needed, stamp, |present| Some(present.with_changes(from, to)))
-}
-
+/// Changes the columns of `table`, a current definition. `skips` is the `IF [NOT] EXISTS` of the columns.
 fn alter_columns(
-    schema: &Schema,
+    context: ChangeContext<'_>,
     table: &TableDef,
     change: &ColumnChange,
-    if_needed: bool,
-    stamp: SchemaStamp,
-) -> Result<TableDef, (ErrorCode, String)> {
-    let invalid = |error| (ErrorCode::Invalid, format!("cannot alter {}: {error}", table_label(table)));
-    let columns = change.apply(table, if_needed).map_err(|error| {
-        let (code, message) = invalid(error.to_string());
-        (if error == ColumnError::MixedCounters { ErrorCode::Config } else { code }, message)
+    skips: bool,
+) -> PlanResult<SchemaOutcome> {
+    let columns = change.apply(table, skips).map_err(|error| {
+        let code = if error == ColumnError::MixedCounters { ErrorCode::Config } else { ErrorCode::Invalid };
+        PlanError { code, message: error.to_string() }
     })?;
-    user_types::refresh_table(schema, table.with_columns(columns, stamp.0)).map_err(invalid)
+    let altered = user_types::refresh_table(context.schema, table.with_columns(columns, context.stamp.0))?;
+    Ok(if altered == *table { SchemaOutcome::Unchanged(None) } else { context.with_table(altered) })
 }
 
 /// Replaces the current definition of a table with the result of `change`; `None` drops it.
 fn change_table(
-    mut schema: Schema,
+    context: ChangeContext<'_>,
     planned: &TableDef,
-    if_needed: bool,
-    stamp: SchemaStamp,
     change: impl FnOnce(&TableDef) -> Option<TableDef>,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
-    let Some(changed) = current(&schema, planned).map(change) else {
-        return not_current(&schema, planned, if_needed);
+) -> PlanResult<SchemaOutcome> {
+    let Some(changed) = current(context.schema, planned).map(change) else {
+        return not_current(context, planned);
     };
-    schema.set_table(&planned.keyspace, &planned.name, stamp, changed);
-    Ok(SchemaOutcome::Changed(schema))
+    Ok(context.changed(|next| next.set_table(&planned.keyspace, &planned.name, context.stamp, changed)))
 }
 
 /// Returns the current definition of a table, which may have been altered since a change was planned.
@@ -211,17 +187,11 @@ fn current<'a>(schema: &'a Schema, planned: &TableDef) -> Option<&'a TableDef> {
 ///
 /// If the name has a new id, the change fails even with `IF EXISTS`. It cannot be skipped, because a truncated
 /// table still exists, nor applied, because a recreated one has other columns and grants.
-fn not_current(
-    schema: &Schema,
-    planned: &TableDef,
-    if_needed: bool,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
+fn not_current(context: ChangeContext<'_>, planned: &TableDef) -> PlanResult<SchemaOutcome> {
     let what = table_label(planned);
-    match schema.table(&planned.keyspace, &planned.name) {
-        Some(_) => {
-            Err((ErrorCode::Invalid, format!("{what} was truncated or recreated by a concurrent statement")))
-        }
-        None => no_longer_exists(what, if_needed),
+    match context.schema.table(&planned.keyspace, &planned.name) {
+        Some(_) => Err(invalid(format!("{what} was truncated or recreated by a concurrent statement"))),
+        None => context.no_longer_exists(what),
     }
 }
 
@@ -242,7 +212,7 @@ mod tests {
         let planned = default_schema(stamp, 7, 3).shared_table("dunlin", "kv").unwrap().clone();
         let truncated = default_schema(stamp, 8, 3);
         let change = SchemaChange::DropTable(planned.clone());
-        let (_, message) = apply(&truncated, change.clone(), true, stamp, 0).unwrap_err();
+        let message = apply(&truncated, change.clone(), true, stamp, 0).unwrap_err().message;
         assert!(message.contains("truncated or recreated"), "{message}");
         assert_eq!(apply(&Schema::default(), change, true, stamp, 0), Ok(SchemaOutcome::Unchanged(None)));
         let to = TableDef { has_paxos_table: true, ..(*planned).clone() };
@@ -265,7 +235,7 @@ mod tests {
         };
         let schema = apply(&schema, create.clone(), stamp(2), 8).unwrap();
         assert_eq!(schema.table("dunlin", "t").unwrap().id, TableId(8));
-        assert_eq!(apply(&schema, create, stamp(3), 9).unwrap_err().0, ErrorCode::AlreadyExists);
+        assert_eq!(apply(&schema, create, stamp(3), 9).unwrap_err().code, ErrorCode::AlreadyExists);
         // Two changes planned against the same definition.
         let alter = |to: TableDef| SchemaChange::AlterTable { from: kv.clone(), to };
         let set_comment = alter(TableDef { comment: "orders".into(), ..(*kv).clone() });
@@ -277,7 +247,7 @@ mod tests {
         let schema = apply(&schema, SchemaChange::Truncate(kv.clone()), stamp(5), 10).unwrap();
         assert_eq!(schema.table("dunlin", "kv").unwrap().id, TableId(10));
         assert_eq!(
-            apply(&schema, SchemaChange::Truncate(kv), stamp(6), 11).unwrap_err().0,
+            apply(&schema, SchemaChange::Truncate(kv), stamp(6), 11).unwrap_err().code,
             ErrorCode::Invalid
         );
         let schema = apply(&schema, SchemaChange::DropKeyspace("dunlin".into()), stamp(7), 0).unwrap();
@@ -288,6 +258,9 @@ mod tests {
         let on = Resource::Table("dunlin".into(), "kv".into());
         let permissions = vec![Permission::Select];
         let grant = RoleChange::Grant { is_grant: true, permissions, on, role: "ann".into() };
-        assert_eq!(apply(&schema, SchemaChange::Role(grant), stamp(9), 0).unwrap_err().0, ErrorCode::Invalid);
+        assert_eq!(
+            apply(&schema, SchemaChange::Role(grant), stamp(9), 0).unwrap_err().code,
+            ErrorCode::Invalid
+        );
     }
 }

@@ -167,7 +167,7 @@ impl SchemaCatalog {
         };
         let id = self.objects.len() as u64 + 1;
         let outcome = schema::apply(&self.schema, change, false, (Micros(id), HostId::NONE), id);
-        if let SchemaOutcome::Changed(schema) = outcome.map_err(|(_, message)| anyhow!(message))? {
+        if let SchemaOutcome::Changed(schema) = outcome.map_err(|error| anyhow!(error.message))? {
             self.schema = schema;
         }
         Ok(statement)

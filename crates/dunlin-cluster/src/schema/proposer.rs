@@ -252,7 +252,7 @@ impl SchemaProposer {
                 match schema::apply(&latest, change.clone(), if_needed, stamp, id) {
                     Ok(SchemaOutcome::Changed(next)) => (Arc::new(next), Ok(None)),
                     Ok(SchemaOutcome::Unchanged(warning)) => (latest, Ok(warning)),
-                    Err((code, message)) => (latest, Err(schema_error(code, message))),
+                    Err(error) => (latest, Err(schema_error(error.code, error.message))),
                 }
             }
         };

@@ -86,7 +86,7 @@ fn inherit(mut write: PreparedWrite, batch: &UsingOptions) -> PlanResult<Prepare
 }
 
 pub(super) fn in_batch(error: PlanError, position: usize) -> PlanError {
-    PlanError { message: format!("statement {position} of the batch: {}", error.message), ..error }
+    error.prefixed(format_args!("statement {position} of the batch: "))
 }
 
 /// Combines the writes of a batch's statements into one write for each partition.

@@ -1,10 +1,9 @@
 //! Planning of role and permission statements: `CREATE ROLE`, `GRANT`, `LIST` and related ones.
 
-use super::error::{PlanResult, invalid};
 use super::lookup::Planner;
+use super::schema::change;
 use super::schema::with::check_options;
-use super::schema::{already_exists, change};
-use crate::error::hint;
+use crate::error::{PlanResult, already_exists, hint, invalid};
 use crate::limits::{NAME_BYTES_MAX, PASSWORD_BYTES_MAX};
 use crate::operation::{Operation, RoleChange, SchemaChange, SetRole};
 use crate::syntax::literal::Literal;
@@ -20,7 +19,7 @@ impl Planner<'_> {
             RoleStatement::Create { if_not_exists, name, options } => {
                 check_role_name(&name)?;
                 if !if_not_exists && self.schema.role(&name).is_some() {
-                    return Err(already_exists(format!("role {} already exists", Quoted(&name))));
+                    return Err(already_exists(format!("role {}", Quoted(&name))));
                 }
                 set_role(name, true, options, if_not_exists)
             }

@@ -8,9 +8,10 @@ pub(super) mod with;
 
 use super::lookup::Planner;
 use super::session::ClientProtocol;
-use crate::error::{PlanError, PlanResult, invalid};
+use crate::error::{PlanError, PlanResult, already_exists, invalid};
 use crate::limits::NAME_BYTES_MAX;
 use crate::operation::{ColumnChange, FieldChange, Operation, SchemaChange, TypeChange};
+use crate::schema::new_keyspace;
 use crate::syntax::name::{Quoted, TableName};
 use crate::syntax::statement::{
     CreateIndex, CreateTable, CreateType, FieldDeclaration, OptionValue, SchemaStatement, TableAlteration,
@@ -136,28 +137,20 @@ impl Planner<'_> {
         if name == system::KEYSPACE || name.starts_with("system_") {
             return Err(invalid("the keyspace name system and names that start with system_ are reserved"));
         }
-        let exists = self.schema.keyspace(&name).is_some();
         if !options.iter().any(|option| option.name == "replication") {
             return Err(invalid(
                 "a keyspace requires the replication option, such as WITH replication = {'class': \
                  'SimpleStrategy', 'replication_factor': 3}",
             ));
         }
-        let mut def = KeyspaceDef {
-            name,
-            replication: Replication::Simple(1),
-            sloppy_quorum: false,
-            durable_writes: true,
-            id: 0,
-        };
+        let mut def = new_keyspace(name, 1);
         set_keyspace_options(&mut def, options)?;
-        match exists {
-            // Submit the change even if the keyspace exists: its definition may differ, or may not have
-            // reached every node yet.
-            _ if if_not_exists => Ok(Operation::SchemaIfNeeded(SchemaChange::CreateKeyspace(def))),
-            false => Ok(Operation::Schema(SchemaChange::CreateKeyspace(def))),
-            true => Err(already_exists(format!("keyspace {} already exists", Quoted(&def.name)))),
+        // With `IF NOT EXISTS`, submit the change even if the keyspace exists: its definition may differ, or may not
+        // have reached every node yet.
+        if !if_not_exists && self.schema.keyspace(&def.name).is_some() {
+            return Err(already_exists(format!("keyspace {}", Quoted(&def.name))));
         }
+        Ok(change(if_not_exists, SchemaChange::CreateKeyspace(def)))
     }
 
     fn create_table(&self, create: CreateTable) -> PlanResult<Operation> {
@@ -173,15 +166,12 @@ impl Planner<'_> {
             def.conflicts = ConflictMode::LastWriteWins;
         }
         set_table_options(&mut def, create.options, true)?;
-        match self.schema.table(&def.keyspace, &def.name) {
-            _ if create.if_not_exists => Ok(Operation::SchemaIfNeeded(SchemaChange::CreateTable(def))),
-            None => Ok(Operation::Schema(SchemaChange::CreateTable(def))),
-            Some(_) => Err(already_exists(format!(
-                "table {} already exists in keyspace {}",
-                Quoted(&def.name),
-                Quoted(&def.keyspace)
-            ))),
+        if !create.if_not_exists && self.schema.table(keyspace, &def.name).is_some() {
+            let message =
+                format!("table {} already exists in keyspace {}", Quoted(&def.name), Quoted(keyspace));
+            return Err(PlanError { code: ErrorCode::AlreadyExists, message });
         }
+        Ok(change(create.if_not_exists, SchemaChange::CreateTable(def)))
     }
 }
 
@@ -215,10 +205,6 @@ fn alter_table(
 
 pub(super) fn change(if_needed: bool, change: SchemaChange) -> Operation {
     if if_needed { Operation::SchemaIfNeeded(change) } else { Operation::Schema(change) }
-}
-
-pub(super) fn already_exists(message: String) -> PlanError {
-    PlanError { code: ErrorCode::AlreadyExists, message }
 }
 
 /// Validates a keyspace or table name. The character set is restricted because these names become directory

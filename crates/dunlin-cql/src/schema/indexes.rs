@@ -6,52 +6,44 @@
 #[cfg(test)]
 mod tests;
 
-use super::outcome::{SchemaOutcome, already_exists, no_longer_exists};
+use super::context::{ChangeContext, SchemaOutcome};
+use crate::error::{PlanResult, invalid};
 use crate::schema::describe;
+use dunlin_types::TableDef;
 use dunlin_types::schema::{INDEXES_MAX, IndexDef, IndexId, IndexKind, Schema, SchemaStamp};
-use dunlin_types::{ErrorCode, TableDef};
 
-/// Adds `index` to `table`, a current definition in `schema`; see [`super::apply`].
+/// Adds `index` to `table`, a current definition; see [`super::apply`].
 pub(super) fn create(
-    schema: &Schema,
+    context: ChangeContext<'_>,
     table: &TableDef,
     index: IndexDef,
-    if_needed: bool,
-    stamp: SchemaStamp,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
-    // The native protocol's `ALREADY_EXISTS` can name only keyspaces and tables.
-    let exists = |what, differs: Option<String>| {
-        already_exists(what, Vec::from_iter(differs), if_needed)
-            .map_err(|(_, text)| (ErrorCode::Invalid, text))
-    };
-    if let Some((owner, present)) = schema.index(&table.keyspace, &index.name) {
+) -> PlanResult<SchemaOutcome> {
+    let index = IndexDef { id: IndexId(context.id), ..index };
+    if let Some((owner, present)) = context.schema.index(&table.keyspace, &index.name) {
         let differs = owner.name != table.name || !present.is_duplicate_of(&index);
         let differs = differs.then(|| format!("has another definition: {}", describe::index(owner, present)));
-        return exists(label(table, present), differs);
+        return context.index_or_type_exists(label(table, present), differs);
     }
     if let Some(present) = table.indexes.iter().find(|present| present.is_duplicate_of(&index)) {
         let differs = (!index.name.is_empty()).then(|| format!("{} was not created", index.name));
-        return exists(format!("the equal {}", label(table, present)), differs);
+        return context.index_or_type_exists(format!("the equal {}", label(table, present)), differs);
     }
-    check_fits(table, &index).map_err(|reason| {
-        (ErrorCode::Invalid, format!("cannot index table {}.{}: {reason}", table.keyspace, table.name))
-    })?;
-    Ok(replace_table(schema, with_index(schema, table.clone(), index), stamp))
+    check_fits(table, &index)
+        .map_err(|error| error.prefixed(format!("cannot index table {}.{}: ", table.keyspace, table.name)))?;
+    Ok(context.with_table(with_index(context.schema, table.clone(), index)))
 }
 
 /// Drops an index of the table `planned`, but not a later index with the same name; see [`super::apply`].
 pub(super) fn remove(
-    schema: &Schema,
+    context: ChangeContext<'_>,
     planned: &TableDef,
     index: &IndexDef,
-    if_needed: bool,
-    stamp: SchemaStamp,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
-    let Some(mut table) = table_with(schema, planned, index).cloned() else {
-        return no_longer_exists(label(planned, index), if_needed);
+) -> PlanResult<SchemaOutcome> {
+    let Some(mut table) = table_with(context.schema, planned, index).cloned() else {
+        return context.no_longer_exists(label(planned, index));
     };
     table.indexes.retain(|other| other != index);
-    Ok(replace_table(schema, table, stamp))
+    Ok(context.with_table(table))
 }
 
 /// Returns the current definition of the table `planned` if it still has `index`.
@@ -81,17 +73,20 @@ pub(super) fn assign_ids_and_names(schema: &Schema, mut table: TableDef, stamp: 
 }
 
 /// Checks what depends on the table's other indexes, or may have changed since `index` was planned.
-fn check_fits(table: &TableDef, index: &IndexDef) -> Result<(), String> {
+fn check_fits(table: &TableDef, index: &IndexDef) -> PlanResult<()> {
     if table.column_by_id(index.column).is_none_or(|column| column.ty.has_duration()) {
-        return Err("the column was dropped or its type was altered".to_owned());
+        return Err(invalid("the column was dropped or its type was altered"));
     }
     let class = |def: &IndexDef| (def.target, def.kind == IndexKind::Legacy);
     if let Some(other) = table.indexes_on(index.column).find(|other| class(other) == class(index)) {
         let target = describe::index_target(table, other);
-        return Err(format!("{target} already has the storage-attached index {}: drop it first", other.name));
+        let name = &other.name;
+        return Err(invalid(format!(
+            "{target} already has the storage-attached index {name}: drop it first"
+        )));
     }
     if table.indexes.len() >= INDEXES_MAX {
-        return Err(format!("a table can have at most {INDEXES_MAX} indexes"));
+        return Err(invalid(format!("a table can have at most {INDEXES_MAX} indexes")));
     }
     Ok(())
 }
@@ -112,12 +107,6 @@ fn with_index(schema: &Schema, mut table: TableDef, mut index: IndexDef) -> Tabl
     }
     table.indexes.push(index);
     table
-}
-
-fn replace_table(schema: &Schema, table: TableDef, stamp: SchemaStamp) -> SchemaOutcome {
-    let mut next = schema.clone();
-    next.set_table(&table.keyspace.clone(), &table.name.clone(), stamp, Some(table));
-    SchemaOutcome::Changed(next)
 }
 
 fn label(table: &TableDef, index: &IndexDef) -> String {

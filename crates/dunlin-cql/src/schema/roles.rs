@@ -1,41 +1,34 @@
 //! Role changes as pure functions.
 
-use super::outcome::SchemaOutcome;
+use super::context::{ChangeContext, SchemaOutcome};
+use crate::error::{PlanError, PlanResult, invalid};
 use crate::operation::{RoleChange, SchemaChange, SetRole};
 use dunlin_types::ErrorCode;
+use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef};
-use dunlin_types::schema::{Schema, SchemaStamp};
 use std::collections::BTreeSet;
 
 /// Maximum number of grants per role. Limited because the grants are searched for every statement.
 const GRANTS_MAX: usize = 1000;
 
 /// Applies a role change to the schema; see [`super::apply`].
-pub(crate) fn apply(
-    mut schema: Schema,
-    change: RoleChange,
-    if_needed: bool,
-    stamp: SchemaStamp,
-    id: u64,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
+pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResult<SchemaOutcome> {
+    let ChangeContext { schema, stamp, id, .. } = context;
     let (RoleChange::Set(SetRole { name, .. })
     | RoleChange::Drop(name)
     | RoleChange::Restore(RoleDef { name, .. })
     | RoleChange::Grant { role: name, .. }) = &change;
     let name = name.clone();
-    check_login(&schema, &change)?;
+    check_login(schema, &change)?;
     let present = schema.role(&name).cloned();
     let next = match (change, present) {
         (RoleChange::Set(SetRole { is_new: true, .. }), Some(_)) => {
-            return match if_needed {
-                true => Ok(SchemaOutcome::Unchanged(None)),
-                false => Err((ErrorCode::AlreadyExists, format!("role {name} already exists"))),
-            };
+            return context.already_exists(format!("role {name}"), Vec::new());
         }
         (RoleChange::Set(set), present) if set.is_new || present.is_some() => {
             Some(updated_role(set, present, id))
         }
-        (RoleChange::Restore(role), None) => Some(restored(&schema, RoleDef { id, ..role })?),
+        (RoleChange::Restore(role), None) => Some(restored(schema, RoleDef { id, ..role })?),
         // A restore must not undo a password change or a revocation made since the backup.
         (RoleChange::Restore(role), Some(present)) => {
             let differs = RoleDef { id: present.id, ..role } != present;
@@ -49,8 +42,8 @@ pub(crate) fn apply(
         (RoleChange::Grant { is_grant: gives, permissions, on, .. }, Some(mut role)) => {
             // The resource existed when the change was planned; the grant must not apply to a later one with
             // the same name.
-            if gives && !resource_exists(&schema, &on) {
-                return Err((ErrorCode::Invalid, format!("{on} no longer exists")));
+            if gives && !resource_exists(schema, &on) {
+                return Err(invalid(format!("{on} no longer exists")));
             }
             let before = role.grants.len();
             update_grants(&mut role, gives, permissions, &on);
@@ -62,29 +55,24 @@ pub(crate) fn apply(
                 return Ok(SchemaOutcome::Unchanged(Some(message)));
             }
             if gives && role.grants.len() > GRANTS_MAX {
-                let message = format!(
+                return Err(invalid(format!(
                     "a role can have at most {GRANTS_MAX} permissions: grant on the keyspace instead"
-                );
-                return Err((ErrorCode::Invalid, message));
+                )));
             }
             Some(role)
         }
-        _ if if_needed => return Ok(SchemaOutcome::Unchanged(None)),
-        _ => return Err((ErrorCode::Invalid, format!("role {name} no longer exists"))),
+        _ => return context.no_longer_exists(format!("role {name}")),
     };
-    schema.set_role(&name, stamp, next);
-    Ok(SchemaOutcome::Changed(schema))
+    Ok(context.changed(|schema| schema.set_role(&name, stamp, next)))
 }
 
 /// Checks that the role that requested `change`, if any, can still log in with the same password.
-fn check_login(schema: &Schema, change: &RoleChange) -> Result<(), (ErrorCode, String)> {
+fn check_login(schema: &Schema, change: &RoleChange) -> PlanResult<()> {
     if let RoleChange::Set(SetRole { requested_by: Some((by, password)), .. }) = change
         && !schema.role(by).is_some_and(|role| role.login && role.password.as_ref() == Some(password))
     {
-        return Err((
-            ErrorCode::Unauthenticated,
-            format!("the login of {by} is no longer valid: log in again"),
-        ));
+        let message = format!("the login of {by} is no longer valid: log in again");
+        return Err(PlanError { code: ErrorCode::Unauthenticated, message });
     }
     Ok(())
 }
@@ -102,13 +90,13 @@ fn update_grants(role: &mut RoleDef, gives: bool, permissions: Vec<Permission>, 
 }
 
 /// Checks a role from a backup against the rules that `GRANT` enforces.
-fn restored(schema: &Schema, role: RoleDef) -> Result<RoleDef, (ErrorCode, String)> {
+fn restored(schema: &Schema, role: RoleDef) -> PlanResult<RoleDef> {
     let name = &role.name;
     if let Some((on, _)) = role.grants.iter().find(|(on, _)| !resource_exists(schema, on)) {
-        return Err((ErrorCode::Invalid, format!("role {name} has a grant on {on}, which does not exist")));
+        return Err(invalid(format!("role {name} has a grant on {on}, which does not exist")));
     }
     if role.grants.len() > GRANTS_MAX {
-        return Err((ErrorCode::Invalid, format!("role {name} has more than {GRANTS_MAX} permissions")));
+        return Err(invalid(format!("role {name} has more than {GRANTS_MAX} permissions")));
     }
     Ok(role)
 }
@@ -132,20 +120,18 @@ pub(crate) fn created_resource(change: &SchemaChange) -> Option<Resource> {
 
 /// Adds to the result of a `CREATE` (`applied`) a grant to `role`, its author, of every permission on the
 /// `created` keyspace or table.
-pub(crate) fn grant_to_creator(
+pub(super) fn grant_to_creator(
+    context: ChangeContext<'_>,
     applied: SchemaOutcome,
     created: Option<Resource>,
     role: &str,
-    if_needed: bool,
-    stamp: SchemaStamp,
-    id: u64,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
+) -> PlanResult<SchemaOutcome> {
     let (Some(on), SchemaOutcome::Changed(next)) = (created, &applied) else { return Ok(applied) };
     let Some(present) = next.role(role) else { return Ok(applied) };
     let permissions =
         Permission::ALL.into_iter().filter(|permission| !present.has_permission(*permission, &on)).collect();
     let grant = RoleChange::Grant { is_grant: true, permissions, on, role: role.to_owned() };
-    apply(next.clone(), grant, if_needed, stamp, id)
+    apply(ChangeContext { schema: next, ..context }, grant)
 }
 
 /// Returns the role with the options in `set` applied; unspecified options keep their values.

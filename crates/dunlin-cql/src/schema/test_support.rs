@@ -20,7 +20,7 @@ pub(super) fn commit(schema: &Schema, operation: Operation) -> Result<Schema, St
     let stamp = (Micros(schema.stamp_max().0 + 1), HOST);
     if let Operation::Schema(change) | Operation::SchemaIfNeeded(change) = operation
         && let SchemaOutcome::Changed(next) =
-            apply(schema, change, if_needed, stamp, stamp.0.0 << 8).map_err(|e| e.1)?
+            apply(schema, change, if_needed, stamp, stamp.0.0 << 8).map_err(|error| error.message)?
     {
         peer.merge(
             &serde_json::from_str(&serde_json::to_string(&next.since(schema.version())).unwrap()).unwrap(),

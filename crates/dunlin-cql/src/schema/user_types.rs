@@ -7,38 +7,32 @@
 #[cfg(test)]
 mod tests;
 
-use super::outcome::{SchemaOutcome, already_exists, no_longer_exists};
+use super::context::{ChangeContext, SchemaOutcome};
+use crate::error::{PlanResult, invalid};
 use crate::operation::{FieldChange, TypeChange};
 use crate::schema::describe;
 use crate::syntax::type_name::TypeName;
+use dunlin_types::TableDef;
 use dunlin_types::schema::{
     COLUMNS_MAX, ColumnDef, ColumnKind, ColumnType, FieldDef, Schema, SchemaStamp, UserType,
 };
-use dunlin_types::{ErrorCode, TableDef};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Applies a change to a user type; see [`super::apply`].
-pub(super) fn apply(
-    schema: &Schema,
-    change: &TypeChange,
-    if_needed: bool,
-    stamp: SchemaStamp,
-) -> Result<SchemaOutcome, (ErrorCode, String)> {
+pub(super) fn apply(context: ChangeContext<'_>, change: &TypeChange) -> PlanResult<SchemaOutcome> {
+    let ChangeContext { schema, stamp, .. } = context;
     let UserType { keyspace, name, .. } = change.planned();
     let what = format!("type {keyspace}.{name}");
     let (verb, next) = match (change, schema.user_type(keyspace, name)) {
         (TypeChange::Create(def), Some(present)) => {
-            let differs = describe::type_difference(present, def).into_iter().collect();
-            // The native protocol's `ALREADY_EXISTS` can name only keyspaces and tables.
-            return already_exists(what, differs, if_needed)
-                .map_err(|(_, message)| (ErrorCode::Invalid, message));
+            return context.index_or_type_exists(what, describe::type_difference(present, def));
         }
         (TypeChange::Create(_), None) if schema.keyspace(keyspace).is_none() => {
-            return no_longer_exists(format!("keyspace {keyspace}"), false);
+            return Err(invalid(format!("keyspace {keyspace} no longer exists")));
         }
         (TypeChange::Create(def), None) => ("create", define(schema, def, stamp)),
-        (_, None) => return no_longer_exists(what, if_needed),
+        (_, None) => return context.no_longer_exists(what),
         (TypeChange::Alter { change, if_needed: skips, .. }, Some(present)) => {
             let altered = match change {
                 FieldChange::Add(field) if *skips && position(present, &field.name).is_some() => {
@@ -58,8 +52,7 @@ pub(super) fn apply(
         next.as_ref().ok().is_none_or(|next| has_current_copies(next) || !has_current_copies(schema)),
         "invariant L7: a change to a type rewrites its users"
     );
-    next.map(SchemaOutcome::Changed)
-        .map_err(|error| (ErrorCode::Invalid, format!("cannot {verb} {what}: {error}")))
+    next.map(SchemaOutcome::Changed).map_err(|error| error.prefixed(format!("cannot {verb} {what}: ")))
 }
 
 /// Returns whether the user types inside all tables and types equal their definitions.
@@ -85,31 +78,32 @@ pub(super) fn is_applied(schema: &Schema, change: &TypeChange) -> bool {
 }
 
 /// Returns `table` with the user types of `schema`. Fails if one was dropped, or no longer suits its column.
-pub(super) fn refresh_table(schema: &Schema, table: TableDef) -> Result<TableDef, String> {
+pub(super) fn refresh_table(schema: &Schema, table: TableDef) -> PlanResult<TableDef> {
     table.columns().iter().try_for_each(|column| check_defined(schema, &column.ty))?;
-    let columns = table.columns.with_types(|ty| latest(schema, ty)).map_err(|error| error.to_string())?;
+    let columns =
+        table.columns.with_types(|ty| latest(schema, ty)).map_err(|error| invalid(error.to_string()))?;
     let table = TableDef { columns, ..table };
     let unordered = table.columns().iter().filter(|column| column.ty.has_duration());
     if let Some(index) = unordered.flat_map(|column| table.indexes_on(column.id)).next() {
-        return Err(format!("index {} cannot contain a duration: drop the index first", index.name));
+        return Err(invalid(format!("index {} cannot contain a duration: drop the index first", index.name)));
     }
     Ok(table)
 }
 
 /// Like [`refresh_table`], for the fields of a type.
-fn refresh_type(schema: &Schema, def: &UserType) -> Result<Arc<UserType>, String> {
+fn refresh_type(schema: &Schema, def: &UserType) -> PlanResult<Arc<UserType>> {
     let checked = |def: UserType| {
         let def = Arc::new(def);
-        ColumnType::User(def.clone()).check_limits().map(|()| def).map_err(|error| error.to_string())
+        ColumnType::User(def.clone()).check_limits().map(|()| def).map_err(|error| invalid(error.to_string()))
     };
     // The first check bounds the work that follows.
     checked(def.clone())?.fields.iter().try_for_each(|field| check_defined(schema, &field.ty))?;
     checked(def.map_fields(|ty| latest(schema, ty)))
 }
 
-fn check_defined(schema: &Schema, ty: &ColumnType) -> Result<(), String> {
+fn check_defined(schema: &Schema, ty: &ColumnType) -> PlanResult<()> {
     let dropped = ty.user_types().find(|def| schema.user_type(&def.keyspace, &def.name).is_none());
-    dropped.map_or(Ok(()), |def| Err(format!("type {}.{} no longer exists", def.keyspace, def.name)))
+    dropped.map_or(Ok(()), |def| Err(invalid(format!("type {}.{} no longer exists", def.keyspace, def.name))))
 }
 
 fn latest(schema: &Schema, ty: &ColumnType) -> ColumnType {
@@ -119,47 +113,47 @@ fn latest(schema: &Schema, ty: &ColumnType) -> ColumnType {
 }
 
 /// Returns `schema` with a new or changed definition, also in the types and tables that use it.
-fn define(schema: &Schema, def: &UserType, stamp: SchemaStamp) -> Result<Schema, String> {
+fn define(schema: &Schema, def: &UserType, stamp: SchemaStamp) -> PlanResult<Schema> {
     let mut names = BTreeSet::new();
     if let Some(repeated) = def.fields.iter().find(|field| !names.insert(&field.name)) {
-        return Err(format!("it would have two fields named {}", repeated.name));
+        return Err(invalid(format!("it would have two fields named {}", repeated.name)));
     }
     let def = refresh_type(schema, def)?;
     if def.fields.iter().any(|field| field.ty.uses_type(&def.name)) {
-        return Err("a type cannot contain itself".to_owned());
+        return Err(invalid("a type cannot contain itself"));
     }
     let mut next = schema.clone();
     next.set_user_type(&def.keyspace, &def.name, stamp, Some(def.clone()));
     for user in types_using(schema, &def) {
         let refreshed =
-            refresh_type(&next, user).map_err(|error| format!("in type {}, {error}", user.name))?;
+            refresh_type(&next, user).map_err(|error| error.prefixed(format!("in type {}, ", user.name)))?;
         next.set_user_type(&user.keyspace, &user.name, stamp, Some(refreshed));
     }
     for user in tables_using(schema, &def, |_| true) {
-        let refreshed =
-            refresh_table(&next, user.clone()).map_err(|error| format!("in table {}, {error}", user.name))?;
+        let refreshed = refresh_table(&next, user.clone())
+            .map_err(|error| error.prefixed(format!("in table {}, ", user.name)))?;
         next.set_table(&user.keyspace, &user.name, stamp, Some(refreshed));
     }
     Ok(next)
 }
 
-fn remove(schema: &Schema, def: &UserType, stamp: SchemaStamp) -> Result<Schema, String> {
+fn remove(schema: &Schema, def: &UserType, stamp: SchemaStamp) -> PlanResult<Schema> {
     let types = types_using(schema, def).map(|user| format!("type {}", user.name));
     let tables = tables_using(schema, def, |_| true).map(|user| format!("table {}", user.name));
     if let Some(user) = types.chain(tables).next() {
-        return Err(format!("{user} still uses it"));
+        return Err(invalid(format!("{user} still uses it")));
     }
     let mut next = schema.clone();
     next.set_user_type(&def.keyspace, &def.name, stamp, None);
     Ok(next)
 }
 
-fn with_field(schema: &Schema, def: &UserType, mut field: FieldDef) -> Result<UserType, String> {
+fn with_field(schema: &Schema, def: &UserType, mut field: FieldDef) -> PlanResult<UserType> {
     if def.fields.len() >= COLUMNS_MAX {
-        return Err(format!("a type can have at most {COLUMNS_MAX} fields"));
+        return Err(invalid(format!("a type can have at most {COLUMNS_MAX} fields")));
     }
     if let Some(table) = tables_using(schema, def, |column| column.kind == ColumnKind::PartitionKey).next() {
-        return Err(format!("a new field would change the partition keys of table {}", table.name));
+        return Err(invalid(format!("a new field would change the partition keys of table {}", table.name)));
     }
     // A field is one cell in any case. Declaring it frozen keeps the definitions of such tables valid.
     let is_unfrozen = |column: &ColumnDef| {
@@ -171,13 +165,13 @@ fn with_field(schema: &Schema, def: &UserType, mut field: FieldDef) -> Result<Us
     Ok(altered)
 }
 
-fn with_names(def: &UserType, pairs: &[(String, String)], skips_unknown: bool) -> Result<UserType, String> {
+fn with_names(def: &UserType, pairs: &[(String, String)], skips_unknown: bool) -> PlanResult<UserType> {
     let mut altered = def.clone();
     for (from, to) in pairs {
         match position(def, from) {
             Some(at) => altered.fields[at].name.clone_from(to),
             None if skips_unknown => {}
-            None => return Err(format!("it has no field named {from}")),
+            None => return Err(invalid(format!("it has no field named {from}"))),
         }
     }
     Ok(altered)

@@ -195,7 +195,7 @@ impl ClientBackend for Backend {
                 None
             }
             Ok(SchemaOutcome::Unchanged(warning)) => warning,
-            Err((code, message)) => {
+            Err(dunlin_cql::PlanError { code, message }) => {
                 return Box::pin(async move { Err(Box::new(ClusterError::new(code, message))) });
             }
         };

@@ -1,0 +1,63 @@
+//! The inputs that all schema changes share, and their results.
+
+use crate::error::{PlanResult, already_exists, invalid};
+use dunlin_types::TableDef;
+use dunlin_types::schema::{Schema, SchemaStamp};
+
+/// Result of applying a schema change.
+#[derive(Clone, PartialEq, Debug)]
+pub enum SchemaOutcome {
+    /// The new schema.
+    Changed(Schema),
+    /// The change had no effect and is not an error; carries an optional warning for the client.
+    Unchanged(Option<String>),
+}
+
+/// The latest schema and the other arguments of [`super::apply`].
+#[derive(Clone, Copy)]
+pub(super) struct ChangeContext<'a> {
+    pub schema: &'a Schema,
+    pub if_needed: bool,
+    pub stamp: SchemaStamp,
+    pub id: u64,
+}
+
+impl ChangeContext<'_> {
+    /// Returns a copy of the schema to which `change` was applied.
+    pub fn changed(self, change: impl FnOnce(&mut Schema)) -> SchemaOutcome {
+        let mut next = self.schema.clone();
+        change(&mut next);
+        SchemaOutcome::Changed(next)
+    }
+
+    /// Returns the schema with a new or changed table.
+    pub fn with_table(self, def: TableDef) -> SchemaOutcome {
+        self.changed(|next| next.set_table(&def.keyspace.clone(), &def.name.clone(), self.stamp, Some(def)))
+    }
+
+    /// Returns the result of a `CREATE` of an object (`what`) that exists: an error or, with
+    /// `IF NOT EXISTS`, no change and a warning if `differs` lists differences between the two definitions.
+    pub fn already_exists(self, what: String, differs: Vec<String>) -> PlanResult<SchemaOutcome> {
+        if !self.if_needed {
+            return Err(already_exists(what));
+        }
+        let warning =
+            (!differs.is_empty()).then(|| format!("{what} already exists, and {}", differs.join("; ")));
+        Ok(SchemaOutcome::Unchanged(warning))
+    }
+
+    /// Like [`Self::already_exists`], but fails with `INVALID`, because the native protocol's `ALREADY_EXISTS` can name
+    /// only keyspaces and tables.
+    pub fn index_or_type_exists(self, what: String, differs: Option<String>) -> PlanResult<SchemaOutcome> {
+        self.already_exists(what, Vec::from_iter(differs)).map_err(|error| invalid(error.message))
+    }
+
+    /// Returns the result of changing an object (`what`) that has been dropped: an error or, with
+    /// `IF EXISTS`, no change.
+    pub fn no_longer_exists(self, what: String) -> PlanResult<SchemaOutcome> {
+        if !self.if_needed {
+            return Err(invalid(format!("{what} no longer exists")));
+        }
+        Ok(SchemaOutcome::Unchanged(None))
+    }
+}
