@@ -48,7 +48,7 @@ impl CompiledStatement {
             let table = system::table(ClientProtocol::Native, &keyspace, &select.table.table)?;
             let select = table.select(select)?;
             check_metadata_size(select.markers(), select.columns())?;
-            let columns = Some(Arc::new(specs(table.keyspace, table.name, select.columns())));
+            let columns = Some(Arc::new(specs(&table.keyspace, &table.name, select.columns())));
             return Ok(CompiledStatement { kind: CompiledKind::System(table, select), columns });
         }
         if matches!(&statement, Statement::Watch(watch) if system_keyspace(&watch.table).is_some()) {
@@ -100,7 +100,7 @@ impl CompiledStatement {
     /// Returns the metadata of the bind markers. Those of a batch are all attributed to its first table.
     pub fn marker_specs(&self) -> ColumnSpecs {
         match (&self.kind, self.tables().next()) {
-            (CompiledKind::System(table, _), _) => specs(table.keyspace, table.name, self.markers()),
+            (CompiledKind::System(table, _), _) => specs(&table.keyspace, &table.name, self.markers()),
             (_, Some(table)) => specs(&table.keyspace, &table.name, self.markers()),
             (_, None) => specs("", "", self.markers()),
         }

@@ -1,12 +1,9 @@
 //! `system.local`, `system.peers` and `system.peers_v2`: cluster members and their tokens.
 
-use super::definition::{
-    INET, INT, SystemCell, SystemSource, SystemTable, TEXT, UUID, inet, int, text, texts,
-};
+use super::definition::{SystemCell, SystemSource, SystemTable, inet, int, text, texts};
 use super::schema::version;
 use dunlin_ring::{Layout, Member, Partitioner};
 use dunlin_types::HostId;
-use dunlin_types::schema::ColumnType;
 use std::net::SocketAddr;
 
 /// Release version reported to drivers. They look at the first two numbers: 4.0 implies server-side
@@ -22,160 +19,73 @@ const TOKENS_MAX: usize = 256;
 /// instead, they reach a uniformly random node. Some drivers fail on an unknown name.
 const PARTITIONER: &str = "org.apache.cassandra.dht.Murmur3Partitioner";
 
+const LOCAL: &str = "CREATE TABLE system.local (
+    key text PRIMARY KEY, bootstrapped text, broadcast_address inet, broadcast_port int, cluster_name text,
+    cql_version text, data_center text, gossip_generation int, host_id uuid, listen_address inet,
+    listen_port int, native_protocol_version text, partitioner text, rack text, release_version text,
+    rpc_address inet, rpc_port int, schema_version uuid, tokens set<text>, truncated_at map<uuid, blob>)";
+
+const PEERS: &str = "CREATE TABLE system.peers (
+    peer inet PRIMARY KEY, data_center text, host_id uuid, preferred_ip inet, rack text,
+    release_version text, rpc_address inet, schema_version uuid, tokens set<text>)";
+
+const PEERS_V2: &str = "CREATE TABLE system.peers_v2 (
+    peer inet, peer_port int, data_center text, host_id uuid, native_address inet, native_port int,
+    preferred_ip inet, preferred_port int, rack text, release_version text, schema_version uuid,
+    tokens set<text>, PRIMARY KEY (peer, peer_port))";
+
 pub(super) fn definitions() -> Vec<SystemTable> {
-    vec![
-        SystemTable {
-            keyspace: "system",
-            name: "local",
-            key_columns: 1,
-            columns: vec![
-                ("key", TEXT),
-                ("bootstrapped", TEXT),
-                ("broadcast_address", INET),
-                ("broadcast_port", INT),
-                ("cluster_name", TEXT),
-                ("cql_version", TEXT),
-                ("data_center", TEXT),
-                ("gossip_generation", INT),
-                ("host_id", UUID),
-                ("listen_address", INET),
-                ("listen_port", INT),
-                ("native_protocol_version", TEXT),
-                ("partitioner", TEXT),
-                ("rack", TEXT),
-                ("release_version", TEXT),
-                ("rpc_address", INET),
-                ("rpc_port", INT),
-                ("schema_version", UUID),
-                ("tokens", ColumnType::set(TEXT)),
-                ("truncated_at", ColumnType::map(ColumnType::Uuid, ColumnType::Blob)),
-            ],
-            rows: local,
-        },
-        SystemTable {
-            keyspace: "system",
-            name: "peers",
-            key_columns: 1,
-            columns: vec![
-                ("peer", INET),
-                ("data_center", TEXT),
-                ("host_id", UUID),
-                ("preferred_ip", INET),
-                ("rack", TEXT),
-                ("release_version", TEXT),
-                ("rpc_address", INET),
-                ("schema_version", UUID),
-                ("tokens", ColumnType::set(TEXT)),
-            ],
-            rows: peers,
-        },
-        SystemTable {
-            keyspace: "system",
-            name: "peers_v2",
-            key_columns: 2,
-            columns: vec![
-                ("peer", INET),
-                ("peer_port", INT),
-                ("data_center", TEXT),
-                ("host_id", UUID),
-                ("native_address", INET),
-                ("native_port", INT),
-                ("preferred_ip", INET),
-                ("preferred_port", INT),
-                ("rack", TEXT),
-                ("release_version", TEXT),
-                ("schema_version", UUID),
-                ("tokens", ColumnType::set(TEXT)),
-            ],
-            rows: peers_v2,
-        },
-    ]
+    vec![SystemTable::new(LOCAL, local), SystemTable::new(PEERS, peers), SystemTable::new(PEERS_V2, peers)]
 }
 
 fn local(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
-    let view = &source.view;
-    let Some((layout, me)) = view.newest_layout().and_then(|layout| Some((layout, layout.member(view.me)?)))
-    else {
-        return Vec::new();
-    };
-    let generation = i32::try_from(source.services.backend.generation(view.me)).unwrap_or(i32::MAX);
-    let at = source.address(me).unwrap_or(me.client);
-    vec![vec![
-        text("local"),
-        text("COMPLETED"),
-        inet(me.internode.ip()),
-        port(me.internode),
-        text(&layout.cluster_name),
-        text(CQL_VERSION),
-        text(&me.data_center),
-        int(generation),
-        Some(me.host.0.to_vec()),
-        inet(me.internode.ip()),
-        port(me.internode),
-        text(dunlin_native::ProtocolVersion::LATEST.number().to_string()),
-        text(PARTITIONER),
-        text(&me.rack),
-        text(RELEASE_VERSION),
-        inet(at.ip()),
-        port(at),
-        Some(version(&view.schema).to_vec()),
-        tokens(layout, me.host),
-        None,
-    ]]
+    let Some(layout) = source.view.newest_layout() else { return Vec::new() };
+    let Some(me) = layout.member(source.view.me) else { return Vec::new() };
+    let at = source.services.backend.native_address(me.host).unwrap_or(me.client);
+    vec![member_row(source, layout, me, at)]
 }
 
-/// Returns the other members that serve the native protocol, with their addresses.
-fn others<'a>(source: &'a SystemSource<'_>) -> impl Iterator<Item = (&'a Layout, &'a Member, SocketAddr)> {
-    source.view.newest_layout().into_iter().flat_map(move |layout| {
-        let others = layout.members.iter().filter(|member| member.host != source.view.me);
-        others.filter_map(move |member| Some((&**layout, member, source.address(member)?)))
-    })
-}
-
+/// Returns a row for each other member that serves the native protocol.
 fn peers(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
-    let row = |(layout, member, at): (&Layout, &Member, SocketAddr)| {
-        vec![
-            // `peer` must equal `rpc_address`: drivers use the former to find the row of the node at the
-            // latter.
-            inet(at.ip()),
-            text(&member.data_center),
-            Some(member.host.0.to_vec()),
-            None,
-            text(&member.rack),
-            text(RELEASE_VERSION),
-            inet(at.ip()),
-            Some(version(&source.view.schema).to_vec()),
-            tokens(layout, member.host),
-        ]
+    let Some(layout) = source.view.newest_layout() else { return Vec::new() };
+    let row = |member: &Member| {
+        let at = source.services.backend.native_address(member.host)?;
+        Some(member_row(source, layout, member, at))
     };
-    others(source).map(row).collect()
+    layout.members.iter().filter(|member| member.host != source.view.me).filter_map(row).collect()
 }
 
-fn peers_v2(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
-    let row = |(layout, member, at): (&Layout, &Member, SocketAddr)| {
-        vec![
-            inet(at.ip()),
-            port(member.internode),
-            text(&member.data_center),
-            Some(member.host.0.to_vec()),
-            inet(at.ip()),
-            port(at),
-            None,
-            None,
-            text(&member.rack),
-            text(RELEASE_VERSION),
-            Some(version(&source.view.schema).to_vec()),
-            tokens(layout, member.host),
-        ]
-    };
-    others(source).map(row).collect()
-}
-
-impl SystemSource<'_> {
-    /// Returns a member's native protocol address, if it has one.
-    fn address(&self, member: &Member) -> Option<SocketAddr> {
-        self.services.backend.native_address(member.host)
-    }
+/// Returns the row of a member whose native protocol address is `at`. A column means the same in all three tables.
+fn member_row(
+    source: &SystemSource<'_>,
+    layout: &Layout,
+    member: &Member,
+    at: SocketAddr,
+) -> Vec<SystemCell> {
+    let cells = source.columns.iter().map(|column| match column.name.as_str() {
+        "key" => text("local"),
+        "bootstrapped" => text("COMPLETED"),
+        "broadcast_address" | "listen_address" => inet(member.internode.ip()),
+        "broadcast_port" | "listen_port" | "peer_port" => port(member.internode),
+        // `peer` must equal `rpc_address`: drivers use the former to find the row of the node at the latter.
+        "peer" | "rpc_address" | "native_address" => inet(at.ip()),
+        "rpc_port" | "native_port" => port(at),
+        "cluster_name" => text(&layout.cluster_name),
+        "cql_version" => text(CQL_VERSION),
+        "data_center" => text(&member.data_center),
+        "gossip_generation" => {
+            int(i32::try_from(source.services.backend.generation(member.host)).unwrap_or(i32::MAX))
+        }
+        "host_id" => Some(member.host.0.to_vec()),
+        "native_protocol_version" => text(dunlin_native::ProtocolVersion::LATEST.number().to_string()),
+        "partitioner" => text(PARTITIONER),
+        "rack" => text(&member.rack),
+        "release_version" => text(RELEASE_VERSION),
+        "schema_version" => Some(version(&source.view.schema).to_vec()),
+        "tokens" => tokens(layout, member.host),
+        _ => None,
+    });
+    cells.collect()
 }
 
 fn port(address: SocketAddr) -> SystemCell {
@@ -196,8 +106,8 @@ fn tokens(layout: &Layout, host: HostId) -> SystemCell {
         // so report a token derived from its host id.
         true => {
             let [a, b, c, d, e, f, g, h, ..] = host.0;
-            texts(std::iter::once(i64::from_be_bytes([a, b, c, d, e, f, g, h]).to_string()))
+            texts(&[i64::from_be_bytes([a, b, c, d, e, f, g, h]).to_string()])
         }
-        false => texts(tokens.into_iter()),
+        false => texts(&tokens),
     }
 }

@@ -3,13 +3,13 @@
 use crate::logins::AuthenticatedUser;
 use crate::services::ClientServices;
 use dunlin_cql::expression::ColumnSpec;
-use dunlin_cql::syntax::statement::SelectStatement;
-use dunlin_cql::{InMemorySelect, PlanError};
+use dunlin_cql::syntax::statement::{ColumnDeclaration, SchemaStatement, SelectStatement};
+use dunlin_cql::{InMemorySelect, PlanError, Statement, parse};
 use dunlin_native::wire::{inet_bytes, put_bytes, put_int};
 use dunlin_replication::message::trace::TraceSession;
 use dunlin_replication::view::View;
 use dunlin_types::TableId;
-use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, Columns, ConflictMode, SortOrder, TableDef};
+use dunlin_types::schema::{ColumnDef, ColumnKind, Columns, ConflictMode, Schema, SortOrder, TableDef};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -19,6 +19,8 @@ pub(super) struct SystemSource<'a> {
     /// The traces that a read of `system_traces` has fetched.
     pub traces: &'a [Arc<TraceSession>],
     pub view: Arc<View>,
+    /// The columns of the table that is read.
+    pub columns: &'a [ColumnSpec],
     /// The system tables that `system_schema` describes.
     pub tables: &'static [SystemTable],
     /// The requesting user, if authentication is enabled.
@@ -28,26 +30,44 @@ pub(super) struct SystemSource<'a> {
 /// Definition of a system table.
 pub struct SystemTable {
     /// Name of the table's keyspace.
-    pub keyspace: &'static str,
+    pub keyspace: String,
     /// Table name.
-    pub name: &'static str,
+    pub name: String,
     /// Number of leading columns that form the primary key. The first is the partition key.
-    pub(super) key_columns: usize,
-    pub(super) columns: Vec<(&'static str, ColumnType)>,
-    /// Generates all rows, each with one cell per column.
-    pub(super) rows: fn(&SystemSource<'_>) -> Vec<Vec<SystemCell>>,
+    key_columns: usize,
+    pub(super) columns: Vec<ColumnSpec>,
+    pub(super) rows: RowGenerator,
 }
 
+/// Function that generates all rows of a table, each with one cell per column.
+pub(super) type RowGenerator = fn(&SystemSource<'_>) -> Vec<Vec<SystemCell>>;
+
 impl SystemTable {
+    /// Defines a table by a `CREATE TABLE` statement that declares the key columns first. `SELECT *` returns the
+    /// columns in the declared order.
+    pub(super) fn new(statement: &str, rows: RowGenerator) -> SystemTable {
+        let Ok(Statement::Schema(SchemaStatement::CreateTable(create))) = parse(statement) else {
+            panic!("invalid definition of a system table: {statement}");
+        };
+        let keyspace = create.table.keyspace.expect("the name of a system table is qualified");
+        let column = |ColumnDeclaration { name, type_name, .. }| {
+            let ty =
+                type_name.resolve(&Schema::default(), &keyspace).expect("system tables use built-in types");
+            ColumnSpec { name, ty }
+        };
+        let columns: Vec<_> = create.columns.into_iter().map(column).collect();
+        let key = create.primary_keys[0].partition.iter().chain(&create.primary_keys[0].clustering);
+        assert!(key.clone().zip(&columns).all(|(name, column)| *name == column.name), "the key comes first");
+        SystemTable { keyspace, name: create.table.table, key_columns: key.count(), columns, rows }
+    }
+
     /// Validates a `SELECT` from this table.
     ///
     /// # Errors
     ///
     /// Fails like [`InMemorySelect::new`].
     pub fn select(&self, select: &SelectStatement) -> Result<InMemorySelect, PlanError> {
-        let columns =
-            self.columns.iter().map(|(name, ty)| ColumnSpec { name: (*name).to_owned(), ty: ty.clone() });
-        InMemorySelect::new(columns, select)
+        InMemorySelect::new(self.columns.iter().cloned(), select)
     }
 
     /// Returns the definition under which `system_schema` lists this table.
@@ -57,29 +77,18 @@ impl SystemTable {
             _ if at < self.key_columns => ColumnKind::Clustering(SortOrder::Ascending),
             _ => ColumnKind::Regular,
         };
-        let columns = self.columns.iter().enumerate().map(|(at, (name, ty))| {
+        let columns = self.columns.iter().enumerate().map(|(at, ColumnSpec { name, ty })| {
             // As in Cassandra, only the schema tables have frozen collections.
             let is_multi_cell = !ty.is_scalar() && self.keyspace != "system_schema";
-            ColumnDef { is_multi_cell, ..(*name, ty.clone(), kind(at)).into() }
+            ColumnDef { is_multi_cell, ..(name.as_str(), ty.clone(), kind(at)).into() }
         });
         let columns = Columns::new(columns).expect("the columns of a system table have distinct names");
-        TableDef::new(id, self.keyspace, self.name, columns, ConflictMode::LastWriteWins)
+        TableDef::new(id, &self.keyspace, &self.name, columns, ConflictMode::LastWriteWins)
     }
 }
 
 /// A cell in the native protocol encoding of its column's type; `None` is null.
 pub(super) type SystemCell = Option<Vec<u8>>;
-
-pub(super) const TEXT: ColumnType = ColumnType::Text;
-pub(super) const INT: ColumnType = ColumnType::Int;
-pub(super) const UUID: ColumnType = ColumnType::Uuid;
-pub(super) const INET: ColumnType = ColumnType::Inet;
-pub(super) const BOOLEAN: ColumnType = ColumnType::Boolean;
-pub(super) const DOUBLE: ColumnType = ColumnType::Double;
-
-pub(super) fn text_map_type() -> ColumnType {
-    ColumnType::map(TEXT, TEXT)
-}
 
 pub(super) fn text(text: impl AsRef<str>) -> SystemCell {
     Some(text.as_ref().as_bytes().to_vec())
@@ -102,19 +111,17 @@ pub(super) fn inet(ip: IpAddr) -> SystemCell {
 }
 
 /// Encodes a list or set of text values.
-pub(super) fn texts(texts: impl ExactSizeIterator<Item = String>) -> SystemCell {
-    let mut out = Vec::new();
-    put_int(&mut out, i32::try_from(texts.len()).expect("the collection size fits in an i32"));
-    texts.for_each(|text| put_bytes(&mut out, Some(text.as_bytes())));
-    Some(out)
+pub(super) fn texts(texts: &[impl AsRef<str>]) -> SystemCell {
+    collection(texts.len(), texts.iter().map(|text| text.as_ref()))
 }
 
-pub(super) fn text_map(entries: &[(&str, &str)]) -> SystemCell {
+pub(super) fn text_map(entries: &[(impl AsRef<str>, impl AsRef<str>)]) -> SystemCell {
+    collection(entries.len(), entries.iter().flat_map(|(key, value)| [key.as_ref(), value.as_ref()]))
+}
+
+fn collection<'a>(length: usize, items: impl Iterator<Item = &'a str>) -> SystemCell {
     let mut out = Vec::new();
-    put_int(&mut out, i32::try_from(entries.len()).expect("the map size fits in an i32"));
-    for (name, value) in entries {
-        put_bytes(&mut out, Some(name.as_bytes()));
-        put_bytes(&mut out, Some(value.as_bytes()));
-    }
+    put_int(&mut out, i32::try_from(length).expect("the collection size fits in an i32"));
+    items.for_each(|text| put_bytes(&mut out, Some(text.as_bytes())));
     Some(out)
 }

@@ -35,13 +35,7 @@ pub fn is_system_keyspace(keyspace: &str) -> bool {
 fn tables(protocol: ClientProtocol) -> &'static [SystemTable] {
     static TEXT: LazyLock<Vec<SystemTable>> = LazyLock::new(text::definitions);
     static NATIVE: LazyLock<Vec<SystemTable>> = LazyLock::new(|| {
-        let all = [
-            cluster::definitions(),
-            schema::definitions(),
-            schema::index_definitions(),
-            traces::definitions(),
-        ];
-        all.into_iter().flatten().collect()
+        [cluster::definitions(), schema::definitions(), traces::definitions()].into_iter().flatten().collect()
     });
     match protocol {
         ClientProtocol::Text => &TEXT,
@@ -92,9 +86,17 @@ impl SystemRead {
         traces: &[Arc<TraceSession>],
     ) -> Result<Vec<Vec<ReplyCell>>, QueryError> {
         let tables = tables(ClientProtocol::Native);
-        let rows = (self.table.rows)(&SystemSource { services, traces, view: services.view(), tables, user });
+        let columns = &self.table.columns;
+        let rows = (self.table.rows)(&SystemSource {
+            services,
+            traces,
+            view: services.view(),
+            columns,
+            tables,
+            user,
+        });
         debug_assert!(
-            rows.iter().all(|row| row.len() == self.table.columns.len()),
+            rows.iter().all(|row| row.len() == columns.len()),
             "a row of {} does not have one cell for each column",
             self.table.name
         );
@@ -122,7 +124,15 @@ mod tests {
 
     #[test]
     fn planner_and_shell_know_the_tables_of_the_text_protocol() {
-        let names: Vec<_> = tables(ClientProtocol::Text).iter().map(|table| table.name).collect();
+        let names: Vec<_> = tables(ClientProtocol::Text).iter().map(|table| table.name.as_str()).collect();
         assert_eq!(names, dunlin_cql::system::TABLES);
+    }
+
+    #[test]
+    fn definitions_of_the_native_protocol_are_valid() {
+        assert_eq!(tables(ClientProtocol::Native).len(), 19);
+        let built = table(ClientProtocol::Native, "system", "IndexInfo").unwrap();
+        let names: Vec<_> = built.columns.iter().map(|column| column.name.as_str()).collect();
+        assert_eq!(names, ["table_name", "index_name", "value"]);
     }
 }

@@ -1,207 +1,80 @@
 //! `system_schema` and `system_virtual_schema`: keyspaces, tables, columns, indexes and user types.
 
 use super::definition::{
-    BOOLEAN, DOUBLE, INT, SystemCell, SystemSource, SystemTable, TEXT, UUID, boolean, double, int, text,
-    text_map, text_map_type, texts,
+    RowGenerator, SystemCell, SystemSource, SystemTable, boolean, double, int, text, text_map, texts,
 };
+use dunlin_cql::expression::ColumnSpec;
 use dunlin_cql::schema::describe::{cassandra_options, index_target};
 use dunlin_cql::syntax::type_name::TypeName;
-use dunlin_types::schema::{ColumnKind, ColumnType, IndexKind, KeptOption, Replication, Schema, UserType};
+use dunlin_types::schema::{
+    ColumnKind, ColumnType, FieldDef, IndexKind, KeptOption, Replication, Schema, UserType,
+};
 use dunlin_types::{TableDef, TableId};
 use std::sync::{Arc, OnceLock};
 
 /// System keyspaces that `system_schema` describes, as in Cassandra.
 const LISTED_KEYSPACES: [&str; 3] = ["system", "system_schema", "system_traces"];
 
-/// Returns the columns of `tables` or `views`: the key, and then `own` and the table options, sorted by name.
-fn with_option_columns(
-    key: &'static str,
-    own: &[(&'static str, ColumnType)],
-) -> Vec<(&'static str, ColumnType)> {
-    let mut columns = vec![
-        ("keyspace_name", TEXT),
-        (key, TEXT),
-        ("additional_write_policy", TEXT),
-        ("allow_auto_snapshot", BOOLEAN),
-        ("bloom_filter_fp_chance", DOUBLE),
-        ("caching", text_map_type()),
-        ("cdc", BOOLEAN),
-        ("comment", TEXT),
-        ("compaction", text_map_type()),
-        ("compression", text_map_type()),
-        ("crc_check_chance", DOUBLE),
-        ("dclocal_read_repair_chance", DOUBLE),
-        ("default_time_to_live", INT),
-        ("extensions", ColumnType::map(ColumnType::Text, ColumnType::Blob)),
-        ("gc_grace_seconds", INT),
-        ("id", UUID),
-        ("incremental_backups", BOOLEAN),
-        ("max_index_interval", INT),
-        ("memtable", TEXT),
-        ("memtable_flush_period_in_ms", INT),
-        ("min_index_interval", INT),
-        ("read_repair", TEXT),
-        ("read_repair_chance", DOUBLE),
-        ("speculative_retry", TEXT),
-    ];
-    columns.extend_from_slice(own);
-    columns[2..].sort_by_key(|(name, _)| *name);
-    columns
-}
-
-fn table_columns() -> Vec<(&'static str, ColumnType)> {
-    with_option_columns("table_name", &[("flags", ColumnType::set(TEXT))])
-}
-
-const COLUMNS: &[(&str, ColumnType)] = &[
-    ("keyspace_name", TEXT),
-    ("table_name", TEXT),
-    ("column_name", TEXT),
-    ("clustering_order", TEXT),
-    ("column_name_bytes", ColumnType::Blob),
-    ("kind", TEXT),
-    ("position", INT),
-    ("type", TEXT),
-];
-
-/// Defines an empty table for a feature that Dunlin lacks. Drivers fail to connect if the table is missing.
-fn empty(
-    keyspace: &'static str,
-    name: &'static str,
-    key_columns: usize,
-    columns: Vec<(&'static str, ColumnType)>,
-) -> SystemTable {
-    SystemTable { keyspace, name, key_columns, columns, rows: |_| Vec::new() }
-}
-
 pub(super) fn definitions() -> Vec<SystemTable> {
-    let described = vec![
-        SystemTable {
-            keyspace: "system_schema",
-            name: "keyspaces",
-            key_columns: 1,
-            columns: vec![
-                ("keyspace_name", TEXT),
-                ("durable_writes", BOOLEAN),
-                ("replication", text_map_type()),
-            ],
-            rows: keyspaces,
-        },
-        SystemTable {
-            keyspace: "system_schema",
-            name: "tables",
-            key_columns: 2,
-            columns: table_columns(),
-            rows: tables,
-        },
-        SystemTable {
-            keyspace: "system_schema",
-            name: "columns",
-            key_columns: 3,
-            columns: COLUMNS.to_vec(),
-            rows: columns,
-        },
-        SystemTable {
-            keyspace: "system_schema",
-            name: "dropped_columns",
-            key_columns: 3,
-            columns: [
-                &COLUMNS[..3],
-                &[("dropped_time", ColumnType::Timestamp), ("kind", TEXT), ("type", TEXT)],
-            ]
-            .concat(),
-            rows: dropped_columns,
-        },
-        SystemTable {
-            keyspace: "system_schema",
-            name: "types",
-            key_columns: 2,
-            columns: vec![
-                ("keyspace_name", TEXT),
-                ("type_name", TEXT),
-                ("field_names", ColumnType::list(TEXT)),
-                ("field_types", ColumnType::list(TEXT)),
-            ],
-            rows: types,
-        },
-        empty("system_virtual_schema", "keyspaces", 1, vec![("keyspace_name", TEXT)]),
-        empty(
-            "system_virtual_schema",
-            "tables",
-            2,
-            vec![("keyspace_name", TEXT), ("table_name", TEXT), ("comment", TEXT)],
-        ),
-        empty("system_virtual_schema", "columns", 3, COLUMNS.to_vec()),
-    ];
-    described.into_iter().chain(object_tables()).chain(function_tables()).collect()
-}
-
-/// Tables of schema objects that Dunlin does not have. Drivers read them all the same.
-fn object_tables() -> Vec<SystemTable> {
+    // The tables for features that Dunlin lacks are empty. Drivers fail to connect if one is missing.
+    let no_rows: RowGenerator = |_| Vec::new();
     vec![
-        empty(
-            "system_schema",
-            "views",
-            2,
-            with_option_columns(
-                "view_name",
-                &[
-                    ("base_table_id", UUID),
-                    ("base_table_name", TEXT),
-                    ("include_all_columns", BOOLEAN),
-                    ("where_clause", TEXT),
-                ],
-            ),
-        ),
-        empty(
-            "system_schema",
-            "triggers",
-            3,
-            vec![
-                ("keyspace_name", TEXT),
-                ("table_name", TEXT),
-                ("trigger_name", TEXT),
-                ("options", text_map_type()),
-            ],
-        ),
+        SystemTable::new(KEYSPACES, keyspaces),
+        with_option_columns("tables", "table_name", "flags set<text>", tables),
+        SystemTable::new(COLUMNS, columns),
+        SystemTable::new(DROPPED_COLUMNS, dropped_columns),
+        SystemTable::new(TYPES, types),
+        SystemTable::new(VIRTUAL_KEYSPACES, no_rows),
+        SystemTable::new(VIRTUAL_TABLES, no_rows),
+        SystemTable::new(&COLUMNS.replace("system_schema", "system_virtual_schema"), no_rows),
+        with_option_columns("views", "view_name", VIEW_COLUMNS, no_rows),
+        SystemTable::new(TRIGGERS, no_rows),
+        SystemTable::new(FUNCTIONS, no_rows),
+        SystemTable::new(AGGREGATES, no_rows),
+        SystemTable::new(INDEXES, defined_indexes),
+        SystemTable::new(INDEX_INFO, built_indexes),
     ]
 }
 
-/// Tables of user-defined functions, which Dunlin does not have either.
-fn function_tables() -> Vec<SystemTable> {
-    vec![
-        empty(
-            "system_schema",
-            "functions",
-            2,
-            vec![
-                ("keyspace_name", TEXT),
-                ("function_name", TEXT),
-                ("argument_types", ColumnType::list(TEXT)),
-                ("argument_names", ColumnType::list(TEXT)),
-                ("body", TEXT),
-                ("called_on_null_input", BOOLEAN),
-                ("language", TEXT),
-                ("return_type", TEXT),
-            ],
-        ),
-        empty(
-            "system_schema",
-            "aggregates",
-            2,
-            vec![
-                ("keyspace_name", TEXT),
-                ("aggregate_name", TEXT),
-                ("argument_types", ColumnType::list(TEXT)),
-                ("final_func", TEXT),
-                ("initcond", TEXT),
-                ("return_type", TEXT),
-                ("state_func", TEXT),
-                ("state_type", TEXT),
-            ],
-        ),
-    ]
+/// Defines `tables` or `views`. Its columns are the key, and then `own` and the table options, sorted by name.
+fn with_option_columns(name: &str, key: &str, own: &str, rows: RowGenerator) -> SystemTable {
+    let columns = format!("keyspace_name text, {key} text, {own}, {OPTION_COLUMNS}");
+    let statement =
+        format!("CREATE TABLE system_schema.{name} ({columns}, PRIMARY KEY (keyspace_name, {key}))");
+    let mut table = SystemTable::new(&statement, rows);
+    table.columns[2..].sort_by(|a, b| a.name.cmp(&b.name));
+    table
 }
+
+const OPTION_COLUMNS: &str = "
+    additional_write_policy text, allow_auto_snapshot boolean, bloom_filter_fp_chance double,
+    caching map<text, text>, cdc boolean, comment text, compaction map<text, text>,
+    compression map<text, text>, crc_check_chance double, dclocal_read_repair_chance double,
+    default_time_to_live int, extensions map<text, blob>, gc_grace_seconds int, id uuid,
+    incremental_backups boolean, max_index_interval int, memtable text, memtable_flush_period_in_ms int,
+    min_index_interval int, read_repair text, read_repair_chance double, speculative_retry text";
+
+const VIEW_COLUMNS: &str =
+    "base_table_id uuid, base_table_name text, include_all_columns boolean, where_clause text";
+
+const TRIGGERS: &str = "CREATE TABLE system_schema.triggers (
+    keyspace_name text, table_name text, trigger_name text, options map<text, text>,
+    PRIMARY KEY (keyspace_name, table_name, trigger_name))";
+
+const FUNCTIONS: &str = "CREATE TABLE system_schema.functions (
+    keyspace_name text, function_name text, argument_types list<text>, argument_names list<text>, body text,
+    called_on_null_input boolean, language text, return_type text,
+    PRIMARY KEY (keyspace_name, function_name))";
+
+const AGGREGATES: &str = "CREATE TABLE system_schema.aggregates (
+    keyspace_name text, aggregate_name text, argument_types list<text>, final_func text, initcond text,
+    return_type text, state_func text, state_type text, PRIMARY KEY (keyspace_name, aggregate_name))";
+
+const VIRTUAL_KEYSPACES: &str = "CREATE TABLE system_virtual_schema.keyspaces (
+    keyspace_name text PRIMARY KEY)";
+
+const VIRTUAL_TABLES: &str = "CREATE TABLE system_virtual_schema.tables (
+    keyspace_name text, table_name text, comment text, PRIMARY KEY (keyspace_name, table_name))";
 
 /// Returns the `schema_version` UUID, which is equal on all nodes with the same schema. Drivers wait for
 /// schema agreement after each change.
@@ -215,17 +88,20 @@ pub fn version(schema: &Schema) -> [u8; 16] {
     uuid::Builder::from_custom_bytes(bytes).into_uuid().into_bytes()
 }
 
+const KEYSPACES: &str = "CREATE TABLE system_schema.keyspaces (
+    keyspace_name text PRIMARY KEY, durable_writes boolean, replication map<text, text>)";
+
 fn keyspaces(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let row = |def: &dunlin_types::KeyspaceDef| {
         let replication = match &def.replication {
             Replication::Simple(factor) => text_map(&[
                 ("class", "org.apache.cassandra.locator.SimpleStrategy"),
-                ("replication_factor", &factor.to_string()),
+                ("replication_factor", factor.to_string().as_str()),
             ]),
             Replication::NetworkTopology(centers) => {
-                let factors: Vec<String> = centers.values().map(u32::to_string).collect();
-                let mut entries = vec![("class", "org.apache.cassandra.locator.NetworkTopologyStrategy")];
-                entries.extend(centers.keys().map(String::as_str).zip(factors.iter().map(String::as_str)));
+                let mut entries =
+                    vec![("class", "org.apache.cassandra.locator.NetworkTopologyStrategy".to_owned())];
+                entries.extend(centers.iter().map(|(name, factor)| (name.as_str(), factor.to_string())));
                 text_map(&entries)
             }
         };
@@ -243,7 +119,7 @@ fn keyspaces(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
 fn all_tables<'a>(source: &'a SystemSource<'_>) -> impl Iterator<Item = &'a TableDef> {
     static SYSTEM: OnceLock<Vec<TableDef>> = OnceLock::new();
     let system = SYSTEM.get_or_init(|| {
-        let listed = source.tables.iter().filter(|table| LISTED_KEYSPACES.contains(&table.keyspace));
+        let listed = source.tables.iter().filter(|table| LISTED_KEYSPACES.contains(&table.keyspace.as_str()));
         let mut tables: Vec<_> = listed.zip(1..).map(|(table, id)| table.to_table_def(TableId(id))).collect();
         tables.sort_by(|a, b| (&a.keyspace, &a.name).cmp(&(&b.keyspace, &b.name)));
         tables
@@ -252,22 +128,21 @@ fn all_tables<'a>(source: &'a SystemSource<'_>) -> impl Iterator<Item = &'a Tabl
 }
 
 fn tables(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
-    let columns = table_columns();
     let row = |def: &TableDef| {
         let options = cassandra_options(def);
         let id = uuid::Builder::from_custom_bytes(u128::from(def.id.0).to_be_bytes()).into_uuid();
-        let cells = columns.iter().map(|(name, ty)| match *name {
+        let cells = source.columns.iter().map(|ColumnSpec { name, ty }| match name.as_str() {
             "keyspace_name" => text(&def.keyspace),
             "table_name" => text(&def.name),
-            "flags" if def.has_counters() => texts(["compound", "counter"].into_iter().map(str::to_owned)),
-            "flags" => texts(std::iter::once("compound".to_owned())),
+            "flags" if def.has_counters() => texts(&["compound", "counter"]),
+            "flags" => texts(&["compound"]),
             "id" => Some(id.as_bytes().to_vec()),
             "dclocal_read_repair_chance" | "read_repair_chance" => double(0.0),
             // These are null unless they differ from their defaults.
             "allow_auto_snapshot" | "cdc" | "incremental_backups" | "memtable" => {
-                option_cell(def.kept_options.get(*name)?, ty)
+                option_cell(def.kept_options.get(name)?, ty)
             }
-            _ => option_cell(options.get(name)?, ty),
+            _ => option_cell(options.get(name.as_str())?, ty),
         });
         cells.collect()
     };
@@ -280,17 +155,20 @@ fn option_cell(value: &KeptOption, ty: &ColumnType) -> SystemCell {
         (KeptOption::Scalar(value), ColumnType::Double) => double(value.parse().ok()?),
         (KeptOption::Scalar(value), ColumnType::Boolean) => boolean(value.parse().ok()?),
         (KeptOption::Scalar(value), _) => text(value),
-        (KeptOption::Map(entries), _) => {
-            text_map(&entries.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect::<Vec<_>>())
-        }
+        (KeptOption::Map(entries), _) => text_map(&Vec::from_iter(entries)),
     }
 }
 
+const TYPES: &str = "CREATE TABLE system_schema.types (
+    keyspace_name text, type_name text, field_names list<text>, field_types list<text>,
+    PRIMARY KEY (keyspace_name, type_name))";
+
 fn types(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let row = |def: &Arc<UserType>| {
-        let names = def.fields.iter().map(|field| field.name.clone());
-        let types = def.fields.iter().map(|field| TypeName::of(&field.ty, field.is_multi_cell).to_string());
-        vec![text(&def.keyspace), text(&def.name), texts(names), texts(types)]
+        let typed =
+            |field: &FieldDef| (field.name.clone(), TypeName::of(&field.ty, field.is_multi_cell).to_string());
+        let (names, types): (Vec<_>, Vec<_>) = def.fields.iter().map(typed).unzip();
+        vec![text(&def.keyspace), text(&def.name), texts(&names), texts(&types)]
     };
     source.view.schema.user_types().map(row).collect()
 }
@@ -299,6 +177,10 @@ fn types(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
 fn as_tuple(def: UserType) -> ColumnType {
     ColumnType::Tuple(Arc::new(def.fields.into_iter().map(|field| field.ty).collect()))
 }
+
+const DROPPED_COLUMNS: &str = "CREATE TABLE system_schema.dropped_columns (
+    keyspace_name text, table_name text, column_name text, dropped_time timestamp, kind text, type text,
+    PRIMARY KEY (keyspace_name, table_name, column_name))";
 
 fn dropped_columns(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let mut rows = Vec::new();
@@ -317,6 +199,10 @@ fn dropped_columns(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     rows.sort_unstable();
     rows
 }
+
+const COLUMNS: &str = "CREATE TABLE system_schema.columns (
+    keyspace_name text, table_name text, column_name text, clustering_order text, column_name_bytes blob,
+    kind text, position int, type text, PRIMARY KEY (keyspace_name, table_name, column_name))";
 
 fn columns(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     all_tables(source).flat_map(columns_of).collect()
@@ -344,42 +230,23 @@ fn columns_of(def: &TableDef) -> impl Iterator<Item = Vec<SystemCell>> {
     })
 }
 
-/// Returns `system_schema.indexes`, and `system."IndexInfo"`, which lists the indexes that this node has built.
-pub(super) fn index_definitions() -> Vec<SystemTable> {
-    vec![
-        SystemTable {
-            keyspace: "system_schema",
-            name: "indexes",
-            key_columns: 3,
-            columns: vec![
-                ("keyspace_name", TEXT),
-                ("table_name", TEXT),
-                ("index_name", TEXT),
-                ("kind", TEXT),
-                ("options", text_map_type()),
-            ],
-            rows: defined_indexes,
-        },
-        SystemTable {
-            keyspace: "system",
-            name: "IndexInfo",
-            key_columns: 2,
-            // As in Cassandra, `table_name` holds the name of the keyspace.
-            columns: vec![("table_name", TEXT), ("index_name", TEXT), ("value", ColumnType::Blob)],
-            rows: built_indexes,
-        },
-    ]
-}
+const INDEXES: &str = "CREATE TABLE system_schema.indexes (
+    keyspace_name text, table_name text, index_name text, kind text, options map<text, text>,
+    PRIMARY KEY (keyspace_name, table_name, index_name))";
 
 fn defined_indexes(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     sorted(source.view.schema.indexes().map(|(table, index)| {
         let mut options = index.options.clone();
         options.insert("target".to_owned(), index_target(table, index));
-        let options: Vec<_> = options.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let options = Vec::from_iter(options);
         let kind = if index.kind == IndexKind::Legacy { "COMPOSITES" } else { "CUSTOM" };
         vec![text(&table.keyspace), text(&table.name), text(&index.name), text(kind), text_map(&options)]
     }))
 }
+
+/// The indexes that this node has built. As in Cassandra, `table_name` holds the name of the keyspace.
+const INDEX_INFO: &str = "CREATE TABLE system.\"IndexInfo\" (
+    table_name text, index_name text, value blob, PRIMARY KEY (table_name, index_name))";
 
 fn built_indexes(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let backend = &source.services.backend;

@@ -1,79 +1,23 @@
 //! The `system` keyspace of the text protocol. All its columns have the type `text`.
 
-use super::definition::{SystemCell, SystemSource, SystemTable, TEXT, text};
+use super::definition::{SystemCell, SystemSource, SystemTable, text};
 use dunlin_cql::schema::describe;
-use dunlin_cql::system::KEYSPACE;
 use dunlin_cql::text::column_list;
 use dunlin_replication::view::View;
 use dunlin_types::NotReadyReason;
 
 pub(super) fn definitions() -> Vec<SystemTable> {
-    let table = |name, rows, columns: &[&'static str]| {
-        let columns = columns.iter().map(|name| (*name, TEXT)).collect();
-        SystemTable { keyspace: KEYSPACE, name, key_columns: 1, columns, rows }
-    };
     vec![
-        table(
-            "local",
-            local,
-            &[
-                "name",
-                "host_id",
-                "cluster_name",
-                "cluster_id",
-                "data_center",
-                "rack",
-                "generation",
-                "version",
-                "status",
-                "layout_version",
-                "vnodes",
-                "schema_digest",
-                "client_address",
-                "internode_address",
-                "admin_address",
-            ],
-        ),
-        table(
-            "peers",
-            peers,
-            &[
-                "name",
-                "host_id",
-                "data_center",
-                "rack",
-                "status",
-                "is_up",
-                "client_address",
-                "internode_address",
-                "admin_address",
-            ],
-        ),
-        table("keyspaces", keyspaces, &["keyspace_name", "replication", "sloppy_quorum", "durable_writes"]),
-        table(
-            "tables",
-            tables,
-            &[
-                "keyspace_name",
-                "table_name",
-                "id",
-                "key_column",
-                "key_type",
-                "value_column",
-                "value_type",
-                "conflicts",
-                "default_time_to_live",
-                "gc_grace_seconds",
-                "compaction",
-                "compression",
-                "speculative_retry",
-                "comment",
-                "columns",
-            ],
-        ),
-        table("indexes", indexes, &["keyspace_name", "table_name", "index_name", "target", "is_built"]),
+        SystemTable::new(LOCAL, local),
+        SystemTable::new(PEERS, peers),
+        SystemTable::new(KEYSPACES, keyspaces),
+        SystemTable::new(TABLES, tables),
+        SystemTable::new(INDEXES, indexes),
     ]
 }
+
+const KEYSPACES: &str = "CREATE TABLE system.keyspaces (
+    keyspace_name text PRIMARY KEY, replication text, sloppy_quorum text, durable_writes text)";
 
 fn keyspaces(SystemSource { view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let rows = view.schema.keyspaces().map(|def| {
@@ -87,6 +31,9 @@ fn keyspaces(SystemSource { view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell
     rows.collect()
 }
 
+const INDEXES: &str = "CREATE TABLE system.indexes (
+    keyspace_name text PRIMARY KEY, table_name text, index_name text, target text, is_built text)";
+
 fn indexes(SystemSource { services, view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let rows = view.schema.indexes().map(|(table, index)| {
         vec![
@@ -99,6 +46,11 @@ fn indexes(SystemSource { services, view, .. }: &SystemSource<'_>) -> Vec<Vec<Sy
     });
     rows.collect()
 }
+
+const LOCAL: &str = "CREATE TABLE system.local (
+    name text PRIMARY KEY, host_id text, cluster_name text, cluster_id text, data_center text, rack text,
+    generation text, version text, status text, layout_version text, vnodes text, schema_digest text,
+    client_address text, internode_address text, admin_address text)";
 
 fn local(SystemSource { services, view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let Some(layout) = view.newest_layout() else { return Vec::new() };
@@ -137,6 +89,10 @@ fn schema_digest(view: &View) -> String {
     hasher.finalize().to_hex()[..16].to_owned()
 }
 
+const PEERS: &str = "CREATE TABLE system.peers (
+    name text PRIMARY KEY, host_id text, data_center text, rack text, status text, is_up text,
+    client_address text, internode_address text, admin_address text)";
+
 fn peers(SystemSource { view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let Some(layout) = view.newest_layout() else { return Vec::new() };
     layout
@@ -158,6 +114,11 @@ fn peers(SystemSource { view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
         })
         .collect()
 }
+
+const TABLES: &str = "CREATE TABLE system.tables (
+    keyspace_name text PRIMARY KEY, table_name text, id text, key_column text, key_type text,
+    value_column text, value_type text, conflicts text, default_time_to_live text, gc_grace_seconds text,
+    compaction text, compression text, speculative_retry text, comment text, columns text)";
 
 fn tables(SystemSource { view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     view.schema

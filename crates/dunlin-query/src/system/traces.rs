@@ -1,14 +1,11 @@
 //! `system_traces`: sessions and events of the statements that native protocol clients trace.
 
-use super::definition::{
-    INET, INT, SystemCell, SystemSource, SystemTable, TEXT, UUID, inet, int, text, text_map, text_map_type,
-};
+use super::definition::{SystemCell, SystemSource, SystemTable, inet, int, text, text_map};
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::text::reply::TraceLine;
 use dunlin_replication::message::trace::{TraceId, TraceSession, TraceSessionEvent};
-use dunlin_types::schema::ColumnType;
 use dunlin_types::{HostId, Micros, MonoTime};
 use std::sync::Arc;
 use uuid::timestamp::UUID_TICKS_BETWEEN_EPOCHS;
@@ -70,40 +67,7 @@ fn time_uuid(at: Micros, sequence: u16, host: HostId) -> [u8; 16] {
 }
 
 pub(super) fn definitions() -> Vec<SystemTable> {
-    vec![
-        SystemTable {
-            keyspace: "system_traces",
-            name: "sessions",
-            key_columns: 1,
-            columns: vec![
-                ("session_id", UUID),
-                ("client", INET),
-                ("command", TEXT),
-                ("coordinator", INET),
-                ("coordinator_port", INT),
-                ("duration", INT),
-                ("parameters", text_map_type()),
-                ("request", TEXT),
-                ("started_at", ColumnType::Timestamp),
-            ],
-            rows: sessions,
-        },
-        SystemTable {
-            keyspace: "system_traces",
-            name: "events",
-            key_columns: 2,
-            columns: vec![
-                ("session_id", UUID),
-                ("event_id", ColumnType::Timeuuid),
-                ("activity", TEXT),
-                ("source", INET),
-                ("source_port", INT),
-                ("source_elapsed", INT),
-                ("thread", TEXT),
-            ],
-            rows: events,
-        },
-    ]
+    vec![SystemTable::new(SESSIONS, sessions), SystemTable::new(EVENTS, events)]
 }
 
 fn micros(n: u64) -> SystemCell {
@@ -130,6 +94,10 @@ fn traces<T>(source: &SystemSource<'_>, of: impl FnMut(&TraceSession) -> T) -> V
         .collect()
 }
 
+const SESSIONS: &str = "CREATE TABLE system_traces.sessions (
+    session_id uuid PRIMARY KEY, client inet, command text, coordinator inet, coordinator_port int,
+    duration int, parameters map<text, text>, request text, started_at timestamp)";
+
 fn sessions(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let row = |traced: &TraceSession| {
         let (address, port) = address_and_port(source, traced.coordinator);
@@ -147,6 +115,10 @@ fn sessions(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     };
     traces(source, row)
 }
+
+const EVENTS: &str = "CREATE TABLE system_traces.events (
+    session_id uuid, event_id timeuuid, activity text, source inet, source_port int, source_elapsed int,
+    thread text, PRIMARY KEY (session_id, event_id))";
 
 fn events(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let rows = |traced: &TraceSession| -> Vec<Vec<SystemCell>> {
