@@ -69,8 +69,8 @@ pub(crate) async fn change_schema(
         }
         _ => Vec::new(),
     };
-    let changed = services.backend.change_schema(change, if_needed, services.settings.schema_timeout).await;
-    let warnings = changed.map_err(|error| QueryError::from_cluster(*error, |_| None))?;
+    let warnings =
+        services.backend.change_schema(change, if_needed, services.settings.schema_timeout).await?;
     diagnostics.warnings.extend(advice.into_iter().chain(warnings));
     Ok(QueryResult::Done)
 }

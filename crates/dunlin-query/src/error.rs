@@ -190,6 +190,13 @@ impl ReplicaFailure {
     }
 }
 
+/// Converts a coordinator's error, without any causal context that it carries.
+impl From<Box<ClusterError>> for QueryError {
+    fn from(error: Box<ClusterError>) -> QueryError {
+        QueryError::from_cluster(*error, |_| None)
+    }
+}
+
 impl From<SyntaxError> for QueryError {
     fn from(SyntaxError { code, message, line, column }: SyntaxError) -> QueryError {
         QueryError::new(code, message).with_detail(ErrorDetail::Position { line, column })

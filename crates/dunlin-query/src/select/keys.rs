@@ -35,7 +35,7 @@ pub(super) async fn read(
         if request.serial().is_some() {
             return Ok((reader, None));
         }
-        let record = reader.prefetch(services, rows, clock.remaining(services)).await?;
+        let record = reader.fetch(services, rows.min(reader.wanted()), clock.remaining(services)).await?;
         Ok((reader, Some(record)))
     };
     let mut waiting = 0..keys.len();

@@ -1,20 +1,18 @@
 //! Execution of `SELECT` on user tables.
 //!
-//! [`keys`] reads named partitions and [`scan`] a token range. Both pass each partition to [`partition`], which
-//! reads it in slices until the [`page`] is full. [`row`] decodes records, and [`cursor`] encodes the position
-//! at which the next page begins. Aggregates collect their rows in a [`group`]. [`serial`] makes a page linearizable.
-//! [`step`] has the replicas filter rows, with an [`index`] if there is one.
+//! [`keys`] reads named partitions and [`scan`] a token range. Both pass each [`partition`] to [`fill`], which reads
+//! it until the [`page`] is full. [`row`] decodes records, and [`cursor`] encodes the position at which the next page
+//! begins. [`step`] has the replicas filter rows, with an [`index`] if there is one.
 
 mod buffer;
 mod cursor;
+mod fill;
 mod index;
 mod keys;
 mod page;
 mod partition;
-mod partition_scan;
 pub(crate) mod row;
 mod scan;
-mod serial;
 pub(crate) mod source;
 mod step;
 
@@ -22,10 +20,8 @@ pub(crate) use buffer::size_of_row;
 #[cfg(feature = "testing")]
 pub use cursor::fuzz_page;
 pub(crate) use page::selector_failed;
-pub(crate) use partition::key_too_long;
-pub(crate) use partition_scan::split;
+pub(crate) use partition::{RECORDS_PER_YIELD, key_too_long, split};
 pub(crate) use scan::token_of;
-pub(crate) use step::RECORDS_PER_YIELD;
 
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;

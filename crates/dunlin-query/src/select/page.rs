@@ -142,11 +142,6 @@ impl<'a> ResultPage<'a> {
         }
     }
 
-    /// Returns whether the page may have to read many more rows than it takes.
-    pub fn reads_ahead(&self) -> bool {
-        self.request.is_unbounded()
-    }
-
     /// Returns whether the result depends only on the number of matching rows.
     pub fn counts_only(&self) -> bool {
         self.request.is_total() && !self.request.distinct && self.request.projection.counts_only()
@@ -185,7 +180,7 @@ impl<'a> ResultPage<'a> {
 
     fn is_due(&self) -> bool {
         let half = self.clock.limit / 2;
-        let is_capped = self.reads_ahead() && !self.clock.is_total;
+        let is_capped = self.request.is_unbounded() && !self.clock.is_total;
         self.may_end_early()
             && self.clock.elapsed(self.services) > if is_capped { half.min(FILTERED_PAGE_TIME) } else { half }
     }
@@ -350,7 +345,7 @@ impl<'a> ResultPage<'a> {
             ));
         }
         if request.table.is_clustered()
-            && !self.reads_ahead()
+            && !self.request.is_unbounded()
             && self.dead >= DEAD_ROWS_WARNING * self.live.max(1)
         {
             warnings.push(format!(
@@ -375,22 +370,22 @@ pub(crate) fn selector_failed(error: PlanError) -> QueryError {
 }
 
 /// Rows that become one result row: those of a group of `GROUP BY`, or else all rows.
-pub(super) struct RowGroup<'a> {
-    pub aggregation: Aggregation<'a>,
+struct RowGroup<'a> {
+    aggregation: Aggregation<'a>,
     /// Clustering values of the first row.
-    pub clustering: KeyValues,
+    clustering: KeyValues,
     /// Value of the function in `GROUP BY`, if there is one.
     bucket: Option<Vec<ReplyCell>>,
 }
 
 impl<'a> RowGroup<'a> {
     /// Creates the only group of a statement without `GROUP BY`.
-    pub fn of_all_rows(request: &'a SelectOperation) -> RowGroup<'a> {
+    fn of_all_rows(request: &'a SelectOperation) -> RowGroup<'a> {
         RowGroup { aggregation: request.projection.aggregation(), clustering: KeyValues::new(), bucket: None }
     }
 
     /// Creates the group whose first row is `row`.
-    pub fn starting_with(
+    fn starting_with(
         request: &'a SelectOperation,
         by: &Grouping,
         row: &VersionSource<'_>,
@@ -401,7 +396,7 @@ impl<'a> RowGroup<'a> {
     }
 
     /// Returns whether a later row of the same partition belongs to the group.
-    pub fn includes(&self, by: &Grouping, row: &VersionSource<'_>) -> Result<bool, PlanError> {
+    fn includes(&self, by: &Grouping, row: &VersionSource<'_>) -> Result<bool, PlanError> {
         Ok(self.clustering.get(..by.columns) == row.clustering.get(..by.columns)
             && self.bucket == bucket(by, row)?)
     }

@@ -1,4 +1,5 @@
-//! Reading the rows of one partition into a page. Without clustering columns, a partition is a single row.
+//! The progress of a read in one partition, and how its rows are added to a page. Without clustering columns, a
+//! partition is a single row.
 
 use super::cursor::ReadPosition;
 use super::page::ResultPage;
@@ -11,15 +12,19 @@ use dunlin_cql::operation::{SelectOperation, SiblingRows};
 use dunlin_cql::value::key::{KeyValues, clustering_values, partition_values};
 use dunlin_replication::coordinator::GetRequest;
 use dunlin_replication::message::scan::ScanSource;
-use dunlin_types::partition::key::STATICS;
+use dunlin_replication::replica::store::ScannedRecord;
+use dunlin_types::partition::key::{self, STATICS};
 use dunlin_types::partition::{Cut, KeyRange, KeyRanges, Slice};
 use dunlin_types::record::RawBundle;
-use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ColumnKind;
-use dunlin_types::{Context, ErrorCode, Key, RecordBytes, Token};
+use dunlin_types::{Context, ErrorCode, Key, RecordBytes, TableDef, Token};
+use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Number of records that a worker adds to a page before it lets other requests run.
+pub(crate) const RECORDS_PER_YIELD: usize = 64;
 
 enum PartitionProgress {
     NotStarted,
@@ -29,11 +34,11 @@ enum PartitionProgress {
 
 /// The key suffix and the record of a row, each with the buffer that it is a part of.
 #[derive(Clone, Copy)]
-pub(super) struct EncodedRow<'b> {
-    pub suffix: &'b [u8],
-    pub key_buffer: &'b Bytes,
-    pub record: &'b [u8],
-    pub buffer: &'b Bytes,
+struct EncodedRow<'b> {
+    suffix: &'b [u8],
+    key_buffer: &'b Bytes,
+    record: &'b [u8],
+    buffer: &'b Bytes,
 }
 
 /// State of a statement's read of one partition.
@@ -73,6 +78,11 @@ impl<'a> PartitionReader<'a> {
         matches!(self.progress, PartitionProgress::Done) || self.wanted() == 0
     }
 
+    /// Returns whether a slice has been read, and more remain.
+    pub fn is_partly_read(&self) -> bool {
+        matches!(self.progress, PartitionProgress::UpTo(_))
+    }
+
     /// Returns the position from which [`PartitionReader::resume`] continues.
     pub fn position(&self) -> ReadPosition {
         let within = match &self.progress {
@@ -96,52 +106,15 @@ impl<'a> PartitionReader<'a> {
         limits.into_iter().flatten().min().unwrap_or(u64::MAX).saturating_sub(self.returned)
     }
 
-    /// Reads until the partition or the page ends.
-    pub async fn fill(&mut self, page: &mut ResultPage<'_>) -> Result<(), QueryError> {
-        if let Some(serial) = self.request.serial() {
-            return boxed(self.fill_serial(page, serial)).await;
-        }
-        let mut rows: u64 = 0;
-        while !self.is_done() {
-            // Most partitions end with their first slice, which is cheaper to read through the caches.
-            if matches!(self.progress, PartitionProgress::UpTo(_))
-                && page.reads_ahead()
-                && boxed(self.fill_filtered(page)).await?
-            {
-                break;
-            }
-            let Some(timeout) = page.next_timeout()? else { break };
-            if rows > 0 {
-                // The local replica may respond without waiting.
-                page.services.runtime().yield_now().await;
-            }
-            // Dead and non-matching rows count against a slice's limit, so it grows quickly when there are many.
-            rows = page.wanted().min(self.wanted()).max(rows.saturating_mul(8));
-            let fetched = self.fetch(page.services, rows, timeout).await;
-            let Some(record) = page.unless_timed_out(fetched)? else { break };
-            self.add(page, record.as_ref())?;
-        }
-        Ok(())
-    }
-
-    /// Reads the start of the partition for a page that takes `rows` rows, to be passed to [`Self::add`].
-    pub async fn prefetch(
-        &self,
-        services: &ClientServices,
-        rows: u64,
-        timeout: Duration,
-    ) -> Result<Option<RecordBytes>, QueryError> {
-        self.fetch(services, rows.min(self.wanted()), timeout).await
-    }
-
-    async fn fetch(
+    /// Reads a slice of up to `rows` of the remaining rows, to be passed to [`Self::add`].
+    pub async fn fetch(
         &self,
         services: &ClientServices,
         rows: u64,
         timeout: Duration,
     ) -> Result<Option<RecordBytes>, QueryError> {
         let get = self.get_request(services, rows, timeout)?;
-        services.coordinator.get(&get).await.map_err(|error| QueryError::from_cluster(*error, |_| None))
+        Ok(services.coordinator.get(&get).await?)
     }
 
     /// Returns the request for up to `rows` of the remaining rows.
@@ -225,8 +198,44 @@ impl<'a> PartitionReader<'a> {
         Ok(())
     }
 
+    /// Adds what a scan has returned of the partition up to `cut`, as far as the limits allow. The page must not
+    /// be full, and the caller ends the slice.
+    pub async fn add_scanned(
+        &mut self,
+        page: &mut ResultPage<'_>,
+        records: &[ScannedRecord],
+        cut: Option<Cut>,
+    ) -> Result<(), QueryError> {
+        if records.is_empty() {
+            // The static row may have been left out too, so it must not be taken for absent.
+            return self.skip_to(page, cut);
+        }
+        let request = page.request;
+        let table = &*page.request.table;
+        let statics = Some(encoded(table, &records[0])).filter(|row| row.suffix == [STATICS]);
+        let mut rest = &records[usize::from(statics.is_some())..];
+        loop {
+            let (part, later) = rest.split_at(rest.len().min(RECORDS_PER_YIELD));
+            let mut rows: SmallVec<[_; 2]> = part.iter().map(|record| encoded(table, record)).collect();
+            let end = rows
+                .last()
+                .filter(|_| !later.is_empty())
+                .map(|row| Cut::after_row(row.suffix, request.reversed));
+            rows.retain(|row| !table.is_clustered() || KeyRange::any_contains(&request.rows, row.suffix));
+            if request.reversed {
+                rows.reverse();
+            }
+            self.add_encoded(page, statics, rows.into_iter(), end.or_else(|| cut.clone()))?;
+            if later.is_empty() || self.is_done() || page.wanted() == 0 {
+                return Ok(());
+            }
+            rest = later;
+            page.services.runtime().yield_now().await;
+        }
+    }
+
     /// Like [`Self::add`], for ascending `rows` that are complete up to `cut`. The caller ends the slice.
-    pub fn add_encoded<'b>(
+    fn add_encoded<'b>(
         &mut self,
         page: &mut ResultPage<'_>,
         static_record: Option<EncodedRow<'b>>,
@@ -281,7 +290,7 @@ impl<'a> PartitionReader<'a> {
     }
 
     /// Passes over the rows up to `cut`, or all remaining ones, because none of them matches.
-    pub fn skip_to(&mut self, page: &mut ResultPage<'_>, cut: Option<Cut>) -> Result<(), QueryError> {
+    fn skip_to(&mut self, page: &mut ResultPage<'_>, cut: Option<Cut>) -> Result<(), QueryError> {
         let cut = cut.filter(|cut| !cut.remaining(&self.request.rows).is_empty());
         self.returned += u64::from(cut.is_none() && page.end_group(None)?);
         self.progress = cut.map_or(PartitionProgress::Done, PartitionProgress::UpTo);
@@ -371,6 +380,21 @@ impl<'a> PartitionReader<'a> {
     fn selects(&self, is_kind: impl Fn(ColumnKind) -> bool) -> bool {
         self.request.projection.selected().iter().any(|column| is_kind(column.kind))
     }
+}
+
+fn encoded<'a>(table: &TableDef, ScannedRecord { key, record, .. }: &'a ScannedRecord) -> EncodedRow<'a> {
+    EncodedRow {
+        suffix: split(table, key).1,
+        key_buffer: key.bytes(),
+        record: record.as_slice(),
+        buffer: record.bytes(),
+    }
+}
+
+/// Splits a storage key into prefix and suffix. Without clustering columns, the whole key is the prefix.
+pub(crate) fn split<'a>(table: &TableDef, key: &'a Key) -> (&'a [u8], &'a [u8]) {
+    let key = key.as_bytes();
+    if table.is_clustered() { key::split(key).unwrap_or_default() } else { (key, &[]) }
 }
 
 fn is_of_partition(kind: ColumnKind) -> bool {

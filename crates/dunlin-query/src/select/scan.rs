@@ -5,10 +5,9 @@
 
 use super::cursor::{ReadPosition, invalid_page_token};
 use super::page::ResultPage;
-use super::partition::PartitionReader;
-use super::partition_scan::split;
+use super::partition::{PartitionReader, RECORDS_PER_YIELD, split};
 use super::row::corrupt_record;
-use super::step::{RECORDS_PER_YIELD, StepSize, read_step};
+use super::step::{ScanSteps, StepSize};
 use crate::error::QueryError;
 use bytes::Bytes;
 use dunlin_cql::operation::TokenBounds;
@@ -39,7 +38,7 @@ pub(super) async fn read(
         return Err(invalid_page_token());
     }
     let mut last = from.map(|from| PartitionReader::resume(request, from));
-    let mut size = StepSize::first(page);
+    let mut steps = ScanSteps::new(page);
     loop {
         if let Some(reader) = &mut last {
             reader.fill(page).await?;
@@ -49,11 +48,11 @@ pub(super) async fn read(
         }
         let Some(timeout) = page.next_timeout()? else { break };
         let after = last.as_ref().map(|last| end_of(table, last.position())).transpose()?;
-        let step = read_step(page, ScanSource::Tokens { range, after }, &mut size, timeout).await;
+        let step = steps.read(page, ScanSource::Tokens { range, after }, timeout).await;
         let Some(step) = page.unless_timed_out(step)?.flatten() else { break };
         page.has_advanced = true;
         page.add_count(step.counted.into());
-        let fits = add_batch(page, &step, &mut last, &mut size).await?;
+        let fits = add_batch(page, &step, &mut last, &mut steps.size).await?;
         page.rows.end_slice(step.bytes());
         if !fits {
             break;

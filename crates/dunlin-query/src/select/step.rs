@@ -17,55 +17,67 @@ const RETURNED_RECORDS: u64 = 512;
 const RETURNED_BYTES: u64 = 128 << 10;
 /// Factor by which a step may exceed the previous one. It bounds the work that a digest mismatch wastes.
 const GROWTH_MAX: u64 = 4;
-/// Number of records that a worker adds to a page before it lets other requests run.
-pub(crate) const RECORDS_PER_YIELD: usize = 64;
 
-/// Reads the next step of `source`, and adapts `size` to it. Returns `None` only for a partition, whose next rows must
-/// then be read as an ordinary slice.
-pub(super) async fn read_step(
-    page: &mut ResultPage<'_>,
-    source: ScanSource,
-    size: &mut StepSize,
-    timeout: Duration,
-) -> Result<Option<ScanBatch>, QueryError> {
-    let coordinator = &page.services.coordinator;
-    let request = page.request;
-    let table = Arc::clone(&request.table);
-    let consistency = request.consistency.without_paxos();
-    let limit = size.records();
-    let leading = page.indexes.leading(request, matches!(source, ScanSource::Partition { .. }));
-    let step = match (source, replica_filter(page), leading) {
-        (source, Some(filter), Some((position, predicate))) => {
-            let step = IndexScanRequest {
-                table,
-                source,
-                predicate: predicate.clone(),
-                filter,
-                limit,
-                consistency,
-                timeout,
-            };
-            coordinator.scan_index(&step).await.map(|(batch, is_built)| {
-                page.indexes.record(position, &batch, is_built);
-                Some(batch)
-            })
+/// What the steps of one scan for a page have in common.
+pub(super) struct ScanSteps {
+    pub size: StepSize,
+    filter: Option<Arc<ScanFilter>>,
+}
+
+impl ScanSteps {
+    pub fn new(page: &ResultPage<'_>) -> ScanSteps {
+        ScanSteps { size: StepSize::first(page), filter: replica_filter(page) }
+    }
+
+    /// Reads the next step of `source`, and adapts the size to it. Returns `None` only for a partition, whose next rows must
+    /// then be read as an ordinary slice.
+    pub async fn read(
+        &mut self,
+        page: &mut ResultPage<'_>,
+        source: ScanSource,
+        timeout: Duration,
+    ) -> Result<Option<ScanBatch>, QueryError> {
+        let coordinator = &page.services.coordinator;
+        let request = page.request;
+        if request.is_vector_search() {
+            self.filter = replica_filter(page);
         }
-        (ScanSource::Tokens { range, after }, filter, _) => {
-            let step = ScanRequest { table, range, after, limit, filter, consistency, timeout };
-            boxed(coordinator.scan(step)).await.map(Some)
-        }
-        (source, Some(filter), None) => {
-            boxed(coordinator.scan_partition(&table, source, limit, &filter, consistency, timeout)).await
-        }
-        (_, None, _) => Ok(None),
-    };
-    let step = step.map_err(|error| QueryError::from_cluster(*error, |_| None))?;
-    Ok(step.inspect(|batch| {
-        // Candidates are read one by one, so reading ahead saves little.
-        let is_limited = leading.is_some() && request.grouping.is_none();
-        let left = page.wanted().checked_sub(batch.entries.len() as u64).filter(|left| *left > 0);
-        size.adapt(batch, if is_limited { left.unwrap_or_else(|| page.wanted()) } else { u64::MAX });
-    }))
+        let table = Arc::clone(&request.table);
+        let consistency = request.consistency.without_paxos();
+        let limit = self.size.records();
+        let leading = page.indexes.leading(request, matches!(source, ScanSource::Partition { .. }));
+        let step = match (source, self.filter.clone(), leading) {
+            (source, Some(filter), Some((position, predicate))) => {
+                let step = IndexScanRequest {
+                    table,
+                    source,
+                    predicate: predicate.clone(),
+                    filter,
+                    limit,
+                    consistency,
+                    timeout,
+                };
+                coordinator.scan_index(&step).await.map(|(batch, is_built)| {
+                    page.indexes.record(position, &batch, is_built);
+                    Some(batch)
+                })
+            }
+            (ScanSource::Tokens { range, after }, filter, _) => {
+                let step = ScanRequest { table, range, after, limit, filter, consistency, timeout };
+                boxed(coordinator.scan(step)).await.map(Some)
+            }
+            (source, Some(filter), None) => {
+                boxed(coordinator.scan_partition(&table, source, limit, &filter, consistency, timeout)).await
+            }
+            (_, None, _) => Ok(None),
+        };
+        Ok(step?.inspect(|batch| {
+            // Candidates are read one by one, so reading ahead saves little.
+            let is_limited = leading.is_some() && request.grouping.is_none();
+            let left = page.wanted().checked_sub(batch.entries.len() as u64).filter(|left| *left > 0);
+            self.size.adapt(batch, if is_limited { left.unwrap_or_else(|| page.wanted()) } else { u64::MAX });
+        }))
+    }
 }
 
 /// Returns the conditions that replicas can apply for the page's statement, unless all rows are needed. In a vector
@@ -96,11 +108,15 @@ impl StepSize {
     /// Size after a partition of which most rows were not needed, as the next is likely to be similar.
     pub const SMALL: StepSize = StepSize(8);
 
-    pub fn first(page: &ResultPage<'_>) -> StepSize {
+    fn first(page: &ResultPage<'_>) -> StepSize {
         if !page.request.indexes.is_empty() {
             return StepSize(page.wanted().clamp(1, IndexStepRequest::SHORT_CANDIDATES.into()));
         }
-        StepSize(if page.reads_ahead() { RETURNED_RECORDS } else { page.wanted().clamp(1, RETURNED_RECORDS) })
+        StepSize(if page.request.is_unbounded() {
+            RETURNED_RECORDS
+        } else {
+            page.wanted().clamp(1, RETURNED_RECORDS)
+        })
     }
 
     fn records(&self) -> u32 {

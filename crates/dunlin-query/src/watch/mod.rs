@@ -101,7 +101,7 @@ async fn read_page(
         consistency: select.consistency,
         timeout: select.timeout.unwrap_or(services.settings.read_timeout.get()),
     };
-    services.watch.poll(request).await.map_err(|error| QueryError::from_cluster(*error, |_| None))
+    Ok(services.watch.poll(request).await?)
 }
 
 fn scope(services: &ClientServices, select: &SelectOperation) -> Result<WatchScope, QueryError> {

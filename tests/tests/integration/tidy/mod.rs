@@ -147,7 +147,6 @@ const RECURSIVE_MODULES: &[&str] = &["dunlin-cql/src/syntax/parser", "dunlin-cql
 
 /// Files whose method calls close a cycle that has not been broken yet. This list may only shrink.
 const CYCLIC_CALLERS: &[&str] = &[
-    "dunlin-query/src/select/partition",
     "dunlin-storage/src/commit_log/mod",
     "dunlin-storage/src/engine/background",
     "dunlin-storage/src/engine/compact",
