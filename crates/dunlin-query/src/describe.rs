@@ -2,7 +2,6 @@
 
 use crate::result::QueryRows;
 use crate::services::ClientServices;
-use dunlin_cql::ReplyCell;
 use dunlin_cql::operation::Describe;
 use dunlin_cql::schema::describe;
 
@@ -11,48 +10,40 @@ pub(crate) fn describe(services: &ClientServices, what: Describe) -> QueryRows {
     let view = services.view();
     let schema = &view.schema;
     match what {
-        Describe::Keyspaces => {
-            let rows = schema.keyspaces().map(|def| vec![ReplyCell::text(&def.name)]).collect();
-            QueryRows::new(vec!["keyspace".to_owned()], rows)
-        }
+        Describe::Keyspaces => QueryRows::of_texts(["keyspace"], schema.keyspaces().map(|def| [&def.name])),
         Describe::Tables(keyspace) => {
-            let tables =
-                schema.tables().filter(|def| keyspace.as_ref().is_none_or(|name| def.keyspace == *name));
-            let rows =
-                tables.map(|def| vec![ReplyCell::text(&def.keyspace), ReplyCell::text(&def.name)]).collect();
-            QueryRows::new(vec!["keyspace".to_owned(), "table".to_owned()], rows)
+            names("table", schema.tables().map(|def| [&def.keyspace, &def.name]), keyspace)
         }
         Describe::Types(keyspace) => {
-            let types =
-                schema.user_types().filter(|def| keyspace.as_ref().is_none_or(|name| def.keyspace == *name));
-            let rows =
-                types.map(|def| vec![ReplyCell::text(&def.keyspace), ReplyCell::text(&def.name)]).collect();
-            QueryRows::new(vec!["keyspace".to_owned(), "type".to_owned()], rows)
+            names("type", schema.user_types().map(|def| [&def.keyspace, &def.name]), keyspace)
         }
-        Describe::Type(def) => statements(vec![describe::user_type(&def)]),
+        Describe::Type(def) => statements([describe::user_type(&def)]),
         Describe::Schema => statements(describe::schema(schema)),
         Describe::Keyspace(name) => statements(describe::keyspace_and_tables(schema, &name)),
-        Describe::OnlyKeyspace(def) => statements(vec![describe::keyspace(&def)]),
-        Describe::NoObjects => QueryRows::new(vec!["keyspace".to_owned(), "name".to_owned()], Vec::new()),
+        Describe::OnlyKeyspace(def) => statements([describe::keyspace(&def)]),
+        Describe::NoObjects => names("name", std::iter::empty(), None),
         Describe::Table(def) => {
-            statements([describe::table(&def)].into_iter().chain(describe::indexes(&def)).collect())
+            statements([describe::table(&def)].into_iter().chain(describe::indexes(&def)))
         }
-        Describe::Index(table, def) => statements(vec![describe::index(&table, &def)]),
+        Describe::Index(table, def) => statements([describe::index(&table, &def)]),
         Describe::Cluster => cluster(services),
     }
 }
 
-fn statements(texts: Vec<String>) -> QueryRows {
-    QueryRows::new(
-        vec!["statement".to_owned()],
-        texts.into_iter().map(|text| vec![ReplyCell::text(text)]).collect(),
-    )
+/// Lists objects of one `kind` by keyspace and name; only those of `keyspace` if it is given.
+fn names<'a>(kind: &str, all: impl Iterator<Item = [&'a String; 2]>, keyspace: Option<String>) -> QueryRows {
+    let rows = all.filter(|[own, _]| keyspace.as_ref().is_none_or(|wanted| wanted == *own));
+    QueryRows::of_texts(["keyspace", kind], rows)
+}
+
+fn statements(texts: impl IntoIterator<Item = String>) -> QueryRows {
+    QueryRows::of_texts(["statement"], texts.into_iter().map(|text| [text]))
 }
 
 fn cluster(services: &ClientServices) -> QueryRows {
     let view = services.view();
     let mut rows = Vec::new();
-    let mut row = |name: &str, value: String| rows.push(vec![ReplyCell::text(name), ReplyCell::text(value)]);
+    let mut row = |name: &str, value: String| rows.push([name.to_owned(), value]);
     if let Some(layout) = view.newest_layout() {
         row("name", layout.cluster_name.clone());
         row("id", layout.cluster.to_string());
@@ -67,5 +58,5 @@ fn cluster(services: &ClientServices) -> QueryRows {
             );
         }
     }
-    QueryRows::new(vec!["item".to_owned(), "value".to_owned()], rows)
+    QueryRows::of_texts(["item", "value"], rows)
 }

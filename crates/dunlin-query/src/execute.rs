@@ -8,10 +8,10 @@ use crate::logins::AuthenticatedUser;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
-use crate::{cas, ddl, describe, explain, roles, select, system, watch, write};
+use crate::{cas, ddl, describe, roles, routing, select, system, watch, write};
+use dunlin_cql::Operation;
 use dunlin_cql::operation::Partitions;
 use dunlin_cql::operation::authorization::requirements;
-use dunlin_cql::{Operation, ReplyCell};
 use dunlin_replication::trace::within;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::runtime::boxed;
@@ -147,8 +147,7 @@ async fn dispatch(
 fn static_result(operation: &Operation) -> Option<QueryResult> {
     match operation {
         Operation::Help(text) => {
-            let lines = text.lines().map(|line| vec![ReplyCell::text(line)]).collect();
-            Some(QueryResult::Rows(QueryRows::new(vec!["help".to_owned()], lines)))
+            Some(QueryResult::Rows(QueryRows::of_texts(["help"], text.lines().map(|line| [line]))))
         }
         Operation::ShowVersion => Some(QueryResult::Version(env!("CARGO_PKG_VERSION"))),
         _ => None,
@@ -204,7 +203,7 @@ async fn execute_other(
         }
         Operation::Describe(what) => describe::describe(services, what),
         Operation::Explain { table, key, consistency } => {
-            explain::explain(services, &table, &key, consistency)?
+            routing::explain(services, &table, &key, consistency)?
         }
         // Session statements are handled by the front end and never get here.
         _ => {

@@ -15,7 +15,6 @@ mod describe;
 mod diagnostics;
 pub mod error;
 pub mod execute;
-mod explain;
 mod list_editor;
 pub mod logins;
 mod passwords;

@@ -72,6 +72,16 @@ impl QueryRows {
     pub fn new(columns: Vec<String>, rows: Vec<Vec<ReplyCell>>) -> QueryRows {
         QueryRows { columns, rows, page: None, context: None }
     }
+
+    /// Creates such a result whose columns are all text.
+    pub(crate) fn of_texts<const N: usize>(
+        columns: [&str; N],
+        rows: impl IntoIterator<Item = [impl AsRef<str>; N]>,
+    ) -> QueryRows {
+        let rows =
+            rows.into_iter().map(|row| row.iter().map(|text| ReplyCell::text(text.as_ref())).collect());
+        QueryRows::new(columns.map(str::to_owned).to_vec(), rows.collect())
+    }
 }
 
 impl From<Result<QueryResult, QueryError>> for QueryResponse {

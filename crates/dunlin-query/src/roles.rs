@@ -47,15 +47,11 @@ pub(crate) fn permissions(
         let grants = role.grants.iter().filter(|(resource, permission)| {
             wanted.contains(permission) && on.as_ref().is_none_or(|on| resource.covers(on))
         });
-        rows.extend(grants.map(|(resource, permission)| {
-            vec![
-                ReplyCell::text(&role.name),
-                ReplyCell::text(resource.to_string()),
-                ReplyCell::text(permission.name()),
-            ]
-        }));
+        rows.extend(
+            grants.map(|(on, permission)| [role.name.clone(), on.to_string(), permission.name().to_owned()]),
+        );
     }
-    QueryRows::new(["role", "resource", "permission"].map(str::to_owned).to_vec(), rows)
+    QueryRows::of_texts(["role", "resource", "permission"], rows)
 }
 
 fn is_superuser(services: &ClientServices, login: Option<&AuthenticatedUser>) -> bool {

@@ -1,9 +1,13 @@
 //! Routing of a key: its position on the ring, and its replicas with the reason each was chosen. Used by the
 //! `EXPLAIN` statement and by `nodetool explain`.
 
-use dunlin_replication::view::{LayoutPlacement, TableView, View};
-use dunlin_ring::{Layout, Member, Vnode};
-use dunlin_types::{HostId, Key, Token, TokenRange};
+use crate::error::QueryError;
+use crate::result::QueryRows;
+use crate::select::key_too_long;
+use crate::services::ClientServices;
+use dunlin_replication::view::{CountedLayouts, LayoutPlacement, TableView, View};
+use dunlin_ring::{Layout, Member, Partitioner, Vnode};
+use dunlin_types::{Consistency, ErrorCode, HostId, Key, TableDef, Token, TokenRange};
 
 /// Position of a key on the ring, and its replicas in each ring version in effect (several during a topology
 /// change).
@@ -87,4 +91,50 @@ fn placement_reason(before: &[&Member], member: &Member) -> &'static str {
         Some(_) if near().any(|other| other.rack == member.rack) => "next on the ring",
         Some(_) => "next on the ring in another rack",
     }
+}
+
+/// Executes `EXPLAIN`: returns the routing of a serialised partition key, without reading it.
+pub(crate) fn explain(
+    services: &ClientServices,
+    table: &TableDef,
+    partition: &Key,
+    consistency: Consistency,
+) -> Result<QueryRows, QueryError> {
+    let key = &table.storage_key(partition, &[]).map_err(key_too_long)?;
+    let view = services.view();
+    let found = view.table(table.id).and_then(|found| Some((found, KeyRoute::for_key(&view, found, key)?)));
+    let Some((found, route)) = found else {
+        return Err(QueryError { applied: None, ..QueryError::no_cluster() });
+    };
+    let mut rows = Vec::new();
+    let mut row = |item: &str, value: String, note: String| rows.push([item.to_owned(), value, note]);
+    let KeyRoute { token, vnode, vnodes, range, layouts } = route;
+    let how = match view.read_layout().map(|layout| layout.partitioner) {
+        Some(Partitioner::Murmur3) => "Murmur3 of the key: Cassandra's token plus 2^63",
+        _ => "SipHash-2-4 of the key under the cluster's partitioner key",
+    };
+    row("token", token.0.to_string(), how.to_owned());
+    row("vnode", vnode.to_string(), format!("of {vnodes}; tokens {} to {}", range.first.0, range.last.0));
+    row("coordinator", view.name_of(view.me), "the node that received this statement".to_owned());
+    for owners in layouts {
+        let version = owners.version;
+        let reads = if owners.is_read { "receives reads and writes" } else { "receives writes only" };
+        row("layout", version.to_string(), reads.to_owned());
+        for owner in owners.replicas {
+            let state = if view.is_alive(owner.host) { "up" } else { "down" };
+            let place = format!("{}/{}", owner.data_center, owner.rack);
+            let note = format!("{state}; {}; {place}; layout {version}", owner.why);
+            row("replica", view.name_of(owner.host), note);
+        }
+    }
+    let replicas = view.replicas(found, token);
+    let required: u32 = view
+        .needs(found, &replicas, CountedLayouts::Read, consistency)
+        .iter()
+        .map(|need| need.required)
+        .sum();
+    let alive = (replicas.read_mask() & replicas.alive).count_ones();
+    let verdict = if alive >= required { "can be served" } else { ErrorCode::Unavailable.name() };
+    row("consistency", consistency.to_string(), format!("needs {required}, {alive} are up: {verdict}"));
+    Ok(QueryRows::of_texts(["item", "value", "note"], rows))
 }
