@@ -87,31 +87,6 @@ pub enum Operation {
     Help(&'static str),
 }
 
-impl Operation {
-    /// Returns the data that the operation accesses, if that is at most one partition and no other state.
-    /// Such operations on one connection may run concurrently when their partitions differ. `None` means
-    /// that the operation must run alone.
-    pub fn footprint(&self) -> Option<Footprint<'_>> {
-        match self {
-            Operation::Write(write) => Some(Footprint::Key(&write.table, &write.mutation.partition)),
-            Operation::Select(select) => {
-                select.single_partition().map(|key| Footprint::Key(&select.table, key))
-            }
-            Operation::Help(_) | Operation::ShowVersion | Operation::Nothing => Some(Footprint::Nothing),
-            _ => None,
-        }
-    }
-}
-
-/// Data accessed by an operation that may run concurrently with others on the same connection.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Footprint<'a> {
-    /// The operation accesses no data and no session state.
-    Nothing,
-    /// One partition of one table.
-    Key(&'a TableDef, &'a Key),
-}
-
 /// Resolved target of a `DESCRIBE` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Describe {

@@ -107,14 +107,8 @@ pub struct ConnectionGroup {
 #[derive(Default)]
 pub struct ConnectionRegistry {
     next_id: AtomicU64,
-    open: Mutex<BTreeMap<u64, RegisteredConnection>>,
-}
-
-struct RegisteredConnection {
-    address: IpAddr,
-    protocol: &'static str,
-    is_tls: bool,
-    client: Arc<ConnectedClient>,
+    /// The identity in a group is empty here, because a client can change it.
+    open: Mutex<BTreeMap<u64, (ConnectionGroup, Arc<ConnectedClient>)>>,
 }
 
 impl ConnectionRegistry {
@@ -129,16 +123,16 @@ impl ConnectionRegistry {
         let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         // Show IPv4 clients as IPv4 even if they connected to an IPv6 socket.
         let address = address.to_canonical();
-        self.open.lock().insert(number, RegisteredConnection { address, protocol, is_tls, client });
+        let group = ConnectionGroup { address, protocol, is_tls, identity: ReportedIdentity::default() };
+        self.open.lock().insert(number, (group, client));
         ConnectionRegistration { connected: self, number }
     }
 
     /// Returns the number of open connections and of statements they have sent, per group.
     pub fn groups(&self) -> BTreeMap<ConnectionGroup, (u64, u64)> {
         let mut groups = BTreeMap::new();
-        for &RegisteredConnection { address, protocol, is_tls, ref client } in self.open.lock().values() {
-            let identity = client.identity.lock().clone();
-            let group = ConnectionGroup { address, protocol, is_tls, identity };
+        for (group, client) in self.open.lock().values() {
+            let group = ConnectionGroup { identity: client.identity.lock().clone(), ..*group };
             let (connections, statements) = groups.entry(group).or_insert((0, 0));
             *connections += 1;
             *statements += client.statements.load(Ordering::Relaxed);

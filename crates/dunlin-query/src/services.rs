@@ -1,9 +1,5 @@
 //! State and settings shared by the client sessions of a worker, and their interface to the node.
 
-use crate::error::QueryError;
-use dunlin_cas::Proposer;
-use dunlin_watch::WatchCoordinator;
-
 use crate::FileSecret;
 use crate::admission::{Admission, AdmissionSettings};
 use crate::budget::{Budget, BudgetReservation};
@@ -11,8 +7,10 @@ use crate::cas::evaluate::ConditionEvaluator;
 use crate::concurrency_limit::ConcurrencyLimitSettings;
 use crate::connected::ConnectionRegistry;
 use crate::context_token::ContextTokens;
+use crate::error::QueryError;
 use crate::passwords::Passwords;
 use crate::trace_export::TraceExportQueue;
+use dunlin_cas::Proposer;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_replication::config::Reloadable;
 use dunlin_replication::coordinator::Coordinator;
@@ -23,12 +21,12 @@ use dunlin_types::schema::IndexDef;
 use dunlin_types::{
     ClusterError, Consistency, Context, ErrorCode, HostId, Key, NotReadyReason, TableDef, TableId,
 };
+use dunlin_watch::WatchCoordinator;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 /// The node's interface to client sessions.
 pub trait ClientBackend: Send + Sync {
@@ -234,13 +232,8 @@ impl ClientServices {
         backend: Arc<dyn ClientBackend>,
         settings: ClientSettings,
     ) -> Arc<ClientServices> {
-        let stats = FrontEndStats::default();
-        let tokens = OnceLock::new();
-        let admission =
-            Admission::new(coordinator.core().runtime.clone(), settings.admission, settings.workers);
-        let work_budget = Arc::new(Budget::new(settings.work_bytes));
-        let unsent_budget = Arc::new(Budget::new(settings.unsent_bytes));
-        let passwords = Arc::new(Passwords::new(&*coordinator.core().runtime));
+        let runtime = coordinator.core().runtime.clone();
+        let passwords = Arc::new(Passwords::new(&*runtime));
         Arc::new(ClientServices {
             worker: 0,
             proposer: Proposer::new(coordinator.clone(), Arc::new(ConditionEvaluator)),
@@ -248,18 +241,18 @@ impl ClientServices {
             coordinator,
             backend,
             watch_polls: Arc::new(Semaphore::new(settings.watch_polls)),
+            work_budget: Arc::new(Budget::new(settings.work_bytes)),
+            unsent_budget: Arc::new(Budget::new(settings.unsent_bytes)),
+            admission: Admission::new(runtime, settings.admission, settings.workers),
             settings: Arc::new(settings),
-            stats,
+            stats: FrontEndStats::default(),
             connected: Arc::default(),
             traces: Arc::default(),
-            admission,
             connection_closed: Notify::new(),
-            work_budget,
-            unsent_budget,
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             superuser: Arc::default(),
             passwords,
-            tokens,
+            tokens: OnceLock::new(),
         })
     }
 

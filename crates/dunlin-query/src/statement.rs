@@ -4,7 +4,6 @@ use crate::budget::BudgetReservation;
 use crate::connected::ConnectedClient;
 use crate::logins::AuthenticatedUser;
 use dunlin_cql::Operation;
-use dunlin_cql::operation::Footprint;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::runtime::Runtime;
 use dunlin_types::{Key, MonoTime, TableDef};
@@ -32,9 +31,14 @@ pub struct PlannedStatement {
 }
 
 impl PlannedStatement {
-    /// Returns whether the statement may run concurrently with others, because it touches at most one partition.
+    /// Returns whether the statement may run concurrently with others, because it touches at most one partition
+    /// and no other state.
     pub fn is_concurrent(&self) -> bool {
-        self.operation.footprint().is_some()
+        match &self.operation {
+            Operation::Write(_) | Operation::Help(_) | Operation::ShowVersion | Operation::Nothing => true,
+            Operation::Select(select) => select.single_partition().is_some(),
+            _ => false,
+        }
     }
 
     /// Returns whether the statement is a read that may run for any length of time.
@@ -66,20 +70,24 @@ impl PlannedStatement {
 
     /// Returns the one partition that the statement touches, and the row if it writes just one.
     pub fn touched(&self) -> Option<TouchedKey> {
-        let Footprint::Key(table, key) = self.operation.footprint()? else { return None };
-        let partition = key_hash(table, key);
-        let row = match &self.operation {
-            // A condition may test other rows than the one that is written.
-            Operation::Write(write) if write.cas.is_some() => {
-                let is_unordered = write.is_increment() || write.is_conditional() && write.request.is_some();
-                return Some(TouchedKey { partition, row: None, is_unordered });
+        match &self.operation {
+            Operation::Select(select) => {
+                let partition = key_hash(&select.table, select.single_partition()?);
+                Some(TouchedKey { partition, row: None, is_unordered: false })
             }
-            Operation::Write(write) if write.mutation.changes.len() == 1 => {
-                row_hash(partition, &write.mutation.changes[0])
+            Operation::Write(write) => {
+                let partition = key_hash(&write.table, &write.mutation.partition);
+                let row = match &write.mutation.changes[..] {
+                    // A condition may test other rows than the one that is written.
+                    [change] if write.cas.is_none() => row_hash(partition, change),
+                    _ => None,
+                };
+                let is_unordered = write.cas.is_some()
+                    && (write.is_increment() || write.is_conditional() && write.request.is_some());
+                Some(TouchedKey { partition, row, is_unordered })
             }
             _ => None,
-        };
-        Some(TouchedKey { partition, row, is_unordered: false })
+        }
     }
 }
 

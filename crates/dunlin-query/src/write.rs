@@ -66,14 +66,9 @@ fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<P
 }
 
 fn write_error(services: &ClientServices, request: &PutRequest, error: ClusterError) -> QueryError {
-    match request.context_key() {
-        Some(key) => services.key_error(error, &request.table, &key),
-        None => services.key_error(
-            ClusterError { context: None, ..error },
-            &request.table,
-            &request.mutation.partition,
-        ),
-    }
+    QueryError::from_cluster(error, |context| {
+        services.seal_context(&request.table, &request.context_key()?, context)
+    })
 }
 
 /// Executes a batch. A write to one partition is atomic without the batch log.
@@ -104,7 +99,7 @@ async fn to_requests(
 ) -> Result<Vec<PutRequest>, QueryError> {
     let yield_budget = KeyYieldBudget::default();
     let mut requests = Vec::with_capacity(batch.writes.len());
-    let failed = |index: usize, error| batch_error(error, batch.origins[index].position - 1, 0, false);
+    let failed = |index: usize, error| batch_error(error, batch.origins[index].position, 0, false);
     for (index, write) in batch.writes.iter_mut().enumerate() {
         yield_budget.consume(&**services.runtime()).await;
         requests.push(to_request(services, write).map_err(|error| failed(index, error))?);
@@ -165,12 +160,8 @@ async fn unlogged_batch(
     let requests = to_requests(services, &mut batch).await?;
     let time = services.coordinator.write_time();
     let put = |request: PutRequest| async move {
-        services
-            .coordinator
-            .put_at(&request, Some(time))
-            .await
-            .map(drop)
-            .map_err(|error| write_error(services, &request, *error))
+        let outcome = services.coordinator.put_at(&request, Some(time)).await;
+        outcome.map(drop).map_err(|error| write_error(services, &request, *error))
     };
     write_each(services, requests, batch.origins, put).await
 }
@@ -196,13 +187,12 @@ async fn write_each<W, F: Future<Output = Result<(), QueryError>>>(
     let mut first_error: Option<(usize, QueryError)> = None;
     // Running writes are awaited even after an error, so that `applied` and `unknown` cover all of them.
     while let Some((origin, result)) = running.next().await {
-        let index = origin.position - 1;
         match result {
             Ok(()) => applied += origin.statements,
             Err(error) => {
                 unknown |= error.may_have_applied();
-                if first_error.as_ref().is_none_or(|(first, _)| index < *first) {
-                    first_error = Some((index, error));
+                if first_error.as_ref().is_none_or(|(first, _)| origin.position < *first) {
+                    first_error = Some((origin.position, error));
                 }
             }
         }
@@ -212,18 +202,18 @@ async fn write_each<W, F: Future<Output = Result<(), QueryError>>>(
     }
     match first_error {
         None => Ok(QueryResult::Batch { applied }),
-        Some((index, error)) => Err(batch_error(error, index, applied, unknown)),
+        Some((position, error)) => Err(batch_error(error, position, applied, unknown)),
     }
 }
 
 /// Extends a batch's error with the position of the failed statement and the number applied. If any write was
 /// or may have been applied, the error marks the batch as possibly applied, so it is not safe to retry
 /// blindly.
-fn batch_error(error: QueryError, index: usize, applied: u64, unknown: bool) -> QueryError {
+fn batch_error(error: QueryError, position: usize, applied: u64, unknown: bool) -> QueryError {
     QueryError {
         applied: if applied > 0 || unknown { Some(WriteApplied::Maybe) } else { error.applied },
-        batch: Some(BatchProgress { applied, failed: index + 1, log: BatchLogState::Unlogged }),
-        ..error.in_batch(index + 1)
+        batch: Some(BatchProgress { applied, failed: position, log: BatchLogState::Unlogged }),
+        ..error.in_batch(position)
     }
 }
 
@@ -285,7 +275,7 @@ mod tests {
     fn batch_reports_not_applied_only_if_no_write_may_have_applied() {
         for (applied, unknown, claimed) in [(0, false, "no"), (1, false, "maybe"), (0, true, "maybe")] {
             let first = QueryError::not_applied(ErrorCode::Unavailable, "too few");
-            let error = batch_error(first, 0, applied, unknown);
+            let error = batch_error(first, 1, applied, unknown);
             assert_eq!(
                 error.applied.map(WriteApplied::name),
                 Some(claimed),

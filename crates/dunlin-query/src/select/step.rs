@@ -29,8 +29,8 @@ impl ScanSteps {
         ScanSteps { size: StepSize::first(page), filter: replica_filter(page) }
     }
 
-    /// Reads the next step of `source`, and adapts the size to it. Returns `None` only for a partition, whose next rows must
-    /// then be read as an ordinary slice.
+    /// Reads the next step of `source`, and adapts the size to it. Returns `None` only for a partition, whose next
+    /// rows must then be read as an ordinary slice.
     pub async fn read(
         &mut self,
         page: &mut ResultPage<'_>,
