@@ -27,18 +27,18 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-use crate::error;
+use crate::error::{PlanResult, invalid};
+use crate::expression::Environment;
 use crate::operation::{Describe, Operation};
 use crate::syntax::statement::{DescribeStatement, SelectStatement, Statement};
 use crate::system;
 use crate::text::help;
 use dunlin_types::schema::Schema;
-use error::{PlanResult, invalid};
 use lookup::Planner;
 
+pub use crate::error::PlanError;
 pub use crate::expression::FunctionSources;
 pub use batch::BatchBuilder;
-pub use error::PlanError;
 pub use in_memory::InMemorySelect;
 pub use prepared::PreparedStatement;
 pub use session::{ClientProtocol, SessionState};
@@ -88,7 +88,7 @@ impl Planner<'_> {
         if !markers.is_empty() {
             return Err(invalid("bind markers are not supported in EXPLAIN"));
         }
-        let select = select.bind(&[], self.session)?;
+        let select = select.bind(&Environment::new(&[], self.session.sources.as_ref()), self.session)?;
         let key = select.single_partition().cloned();
         let key = key.ok_or_else(|| invalid("EXPLAIN requires a single-key read: WHERE k = key"))?;
         Ok(Operation::Explain { table: select.table, key, consistency: select.consistency })

@@ -1,12 +1,12 @@
 //! Planning of batches: validates their statements and groups the writes by partition.
 
 use super::keys::check_expansion;
-use super::lookup::Planner;
+use super::lookup::{Markers, Planner};
 use super::session::ClientProtocol;
 use super::using;
 use super::write::PreparedWrite;
 use crate::error::{PlanError, PlanResult, invalid};
-use crate::expression::{ColumnSpec, Environment, Typer};
+use crate::expression::{Environment, Typer};
 use crate::operation::{BatchOperation, CasOperation, ListChange, Operation, WriteOperation, WriteOrigin};
 use crate::syntax::statement::{UsingOptions, WriteStatement};
 use dunlin_types::mutation::{BatchKind, Change, ChangeKind, ElementChange};
@@ -23,7 +23,7 @@ impl Planner<'_> {
         kind: BatchKind,
         using: &UsingOptions,
         statements: Vec<WriteStatement>,
-        markers: &mut Vec<(usize, ColumnSpec)>,
+        markers: &mut Markers,
     ) -> PlanResult<Vec<PreparedWrite>> {
         if statements.iter().any(|statement| statement.condition.is_some()) {
             using.check_for_condition()?;
@@ -127,7 +127,7 @@ impl BatchBuilder {
         }
         self.has_in |= statement.restrictions.has_in();
         self.generated.extend(statement.generated_columns());
-        statement.bind(planner, environment.values, environment, |write| self.add(position, write))
+        statement.bind(planner, environment, |write| self.add(position, write))
     }
 
     /// Gives all writes the request id of the batch.

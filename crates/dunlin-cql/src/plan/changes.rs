@@ -10,7 +10,6 @@ use super::write::{PreparedWrite, WriteEffect};
 use crate::error::{PlanResult, invalid, too_large};
 use crate::expression::{Environment, json_row};
 use crate::operation::{Addition, CasOperation, ListChange, PartitionKeys, WriteOperation};
-use crate::value::BoundValue;
 use crate::value::key::{KeyValues, needs_cell, partition_key};
 use bytes::Bytes;
 use dunlin_types::limits::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
@@ -29,11 +28,11 @@ impl PreparedWrite {
     pub fn bind(
         &self,
         planner: &Planner<'_>,
-        values: &[BoundValue],
         environment: &Environment<'_>,
         mut emit: impl FnMut(WriteOperation) -> PlanResult<()>,
     ) -> PlanResult<()> {
         let PreparedWrite { table, using, .. } = self;
+        let values = environment.values;
         let mut builder = ChangeBuilder {
             table,
             timestamp: using.bind_timestamp(values)?,
@@ -44,7 +43,7 @@ impl PreparedWrite {
             additions: Vec::new(),
             changes: SmallVec::new(),
         };
-        let keys = self.build(&mut builder, values, environment)?;
+        let keys = self.build(&mut builder, environment)?;
         let cas = self.uses_paxos().then(|| self.bind_cas(planner, &mut builder, environment)).transpose()?;
         let request = using.bind_request(values)?;
         let mut context = token(using.context.as_ref(), "CONTEXT", values)?;
@@ -116,14 +115,13 @@ impl PreparedWrite {
     fn build(
         &self,
         builder: &mut ChangeBuilder<'_>,
-        values: &[BoundValue],
         environment: &Environment<'_>,
     ) -> PlanResult<PartitionKeys> {
         let PreparedWrite { table, restrictions, effect, .. } = self;
         let names_rows = restrictions.prefix_length() == table.clustering().len();
         match effect {
             WriteEffect::InsertJson { document, default_unset } => {
-                let document = text(Some(document), "JSON", values)?
+                let document = text(Some(document), "JSON", environment.values)?
                     .ok_or_else(|| invalid("the document of INSERT JSON cannot be null or unset"))?;
                 return Ok(smallvec![builder.insert_json(&document, *default_unset)?]);
             }

@@ -2,11 +2,12 @@
 //! read. The first column is the partition key. Any column may be restricted, grouped or sorted by.
 
 use super::filters::PreparedFilter;
+use super::lookup::not_found;
 use super::operand::Constraint;
 use super::prepared::in_order;
 use super::session::SessionState;
 use super::using::{declare, limit};
-use crate::error::{PlanError, PlanResult, hint, invalid};
+use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::projection::Projection;
 use crate::expression::{ColumnSpec, Environment, Typer};
 use crate::operation::{InMemoryFilter, InMemoryQuery, Operation};
@@ -40,14 +41,12 @@ impl InMemorySelect {
         columns: impl IntoIterator<Item = ColumnSpec>,
         select: &SelectStatement,
     ) -> Result<InMemorySelect, PlanError> {
-        check_system_options(select)?;
-        let column = |(id, ColumnSpec { name, ty })| ColumnDef {
-            id,
-            name,
-            ty,
-            kind: ColumnKind::Regular,
-            is_multi_cell: false,
-        };
+        select.using.check_for_read()?;
+        if select.using.after.is_some() || select.using.page.is_some() {
+            return Err(invalid("AFTER and PAGE are not supported on system tables"));
+        }
+        let column =
+            |(id, ColumnSpec { name, ty })| ColumnDef { id, ..(name, ty, ColumnKind::Regular).into() };
         let table: Vec<ColumnDef> = (0..).zip(columns).map(column).collect();
         let mut typer = Typer::for_columns(&table);
         let projection = typer.projection(&select.items, select.json)?;
@@ -91,15 +90,8 @@ impl InMemorySelect {
         declare(&mut typer, per_partition_limit.as_ref(), "[per_partition_limit]", &ColumnType::Int)?;
         declare(&mut typer, select.limit.as_ref(), "[limit]", &ColumnType::Int)?;
         let markers = in_order(typer.into_markers());
-        Ok(InMemorySelect {
-            projection,
-            filters,
-            group_by,
-            order,
-            per_partition_limit,
-            limit: select.limit.clone(),
-            markers,
-        })
+        let limit = select.limit.clone();
+        Ok(InMemorySelect { projection, filters, group_by, order, per_partition_limit, limit, markers })
     }
 
     /// Returns the name and type of each bind marker, in statement order.
@@ -126,38 +118,26 @@ impl InMemorySelect {
                 test: filter.test(environment)?,
             })
         };
-        let rows =
-            |limit: Option<u64>| limit.and_then(|rows| usize::try_from(rows).ok()).unwrap_or(usize::MAX);
+        let rows = |option: &Option<Bindable<i128>>, name: &str| -> PlanResult<usize> {
+            let rows = limit(option.as_ref(), name, values)?;
+            Ok(rows.and_then(|rows| usize::try_from(rows).ok()).unwrap_or(usize::MAX))
+        };
         Ok(InMemoryQuery {
             projection: self.projection.bind(environment)?,
             group_by: self.group_by.clone(),
             filters: self.filters.iter().map(filter).collect::<PlanResult<_>>()?,
             order: self.order.clone(),
-            per_partition_limit: rows(limit(
-                self.per_partition_limit.as_ref(),
-                "PER PARTITION LIMIT",
-                values,
-            )?),
-            limit: rows(limit(self.limit.as_ref(), "LIMIT", values)?),
+            per_partition_limit: rows(&self.per_partition_limit, "PER PARTITION LIMIT")?,
+            limit: rows(&self.limit, "LIMIT")?,
         })
     }
-}
-
-/// Rejects the `USING` options that have no meaning for a system table.
-fn check_system_options(select: &SelectStatement) -> PlanResult<()> {
-    select.using.check_for_read()?;
-    if select.using.after.is_some() || select.using.page.is_some() {
-        return Err(invalid("AFTER and PAGE are not supported on system tables"));
-    }
-    Ok(())
 }
 
 /// Prepares a `SELECT` from the `system` keyspace of the text protocol. The server checks its columns.
 pub(super) fn system_select(mut statement: SelectStatement) -> PlanResult<Operation> {
     let name = &statement.table.table;
     if !system::TABLES.contains(&name.as_str()) {
-        let hint = hint(name, system::TABLES.into_iter());
-        return Err(invalid(format!("table {} does not exist in keyspace system{hint}", Quoted(name))));
+        return Err(not_found("table", name, system::KEYSPACE, system::TABLES.into_iter()));
     }
     statement.relations.iter_mut().for_each(quote_constants);
     Ok(Operation::System(Box::new(statement)))

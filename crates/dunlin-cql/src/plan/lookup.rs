@@ -1,13 +1,17 @@
 //! Name resolution for the planner, with errors that suggest the intended name.
 
 use super::session::SessionState;
-use crate::error::{PlanResult, hint, invalid, unknown_column};
+use crate::error::{PlanError, PlanResult, hint, invalid, unknown_column};
+use crate::expression::ColumnSpec;
 use crate::syntax::lexer::shorten;
 use crate::syntax::name::{Quoted, TableName};
 use crate::system;
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, IndexDef, KeyspaceDef, Schema, UserType};
 use std::sync::Arc;
+
+/// The index, name and type of each bind marker found so far.
+pub(super) type Markers = Vec<(usize, ColumnSpec)>;
 
 /// Planning context for one statement: the schema and the session.
 pub(super) struct Planner<'a> {
@@ -42,20 +46,17 @@ impl<'a> Planner<'a> {
     pub fn user_type(&self, name: &TableName) -> PlanResult<&'a Arc<UserType>> {
         let keyspace = &self.keyspace(self.keyspace_of(name))?.name;
         self.schema.user_type(keyspace, &name.table).ok_or_else(|| {
-            let name = shorten(&name.table);
             let defined = self.schema.user_types().filter(|def| def.keyspace == *keyspace);
-            let hint = hint(&name, defined.map(|def| def.name.as_str()));
-            invalid(format!("type {} does not exist in keyspace {}{hint}", Quoted(&name), Quoted(keyspace)))
+            not_found("type", &shorten(&name.table), keyspace, defined.map(|def| def.name.as_str()))
         })
     }
 
     pub fn index(&self, name: &TableName) -> PlanResult<(&'a Arc<TableDef>, &'a IndexDef)> {
         let keyspace = &self.keyspace(self.keyspace_of(name))?.name;
         self.schema.index(keyspace, &name.table).ok_or_else(|| {
-            let name = shorten(&name.table);
             let tables = self.schema.tables().filter(|def| def.keyspace == *keyspace);
-            let hint = hint(&name, tables.flat_map(|def| &def.indexes).map(|index| index.name.as_str()));
-            invalid(format!("index {} does not exist in keyspace {}{hint}", Quoted(&name), Quoted(keyspace)))
+            let names = tables.flat_map(|def| &def.indexes).map(|index| index.name.as_str());
+            not_found("index", &shorten(&name.table), keyspace, names)
         })
     }
 
@@ -69,13 +70,19 @@ impl<'a> Planner<'a> {
         }
         self.keyspace(keyspace)?;
         let names = self.schema.tables().filter(|def| def.keyspace == keyspace).map(|def| def.name.as_str());
-        let hint = hint(&name.table, names);
-        Err(invalid(format!(
-            "table {} does not exist in keyspace {}{hint}",
-            Quoted(&name.table),
-            Quoted(keyspace)
-        )))
+        Err(not_found("table", &name.table, keyspace, names))
     }
+}
+
+/// Creates the error for a table, index or type (`kind`) that is not among the `names` in its keyspace.
+pub(super) fn not_found<'n>(
+    kind: &str,
+    name: &str,
+    keyspace: &str,
+    names: impl Iterator<Item = &'n str>,
+) -> PlanError {
+    let hint = hint(name, names);
+    invalid(format!("{kind} {} does not exist in keyspace {}{hint}", Quoted(name), Quoted(keyspace)))
 }
 
 /// Looks up a column by name.

@@ -1,7 +1,8 @@
 //! Reads and writes that are validated once and then executed with different values.
 
 use super::batch::{BatchBuilder, in_batch};
-use super::lookup::Planner;
+use super::lookup::{Markers, Planner};
+use super::restrictions::Restrictions;
 use super::select::PreparedSelect;
 use super::session::SessionState;
 use super::watch::PreparedWatch;
@@ -33,7 +34,7 @@ enum PreparedKind {
 }
 
 /// Sorts bind markers into the order in which they appear in the statement.
-pub(super) fn in_order(mut markers: Vec<(usize, ColumnSpec)>) -> Vec<ColumnSpec> {
+pub(super) fn in_order(mut markers: Markers) -> Vec<ColumnSpec> {
     markers.sort_unstable_by_key(|(index, _)| *index);
     markers.into_iter().map(|(_, marker)| marker).collect()
 }
@@ -75,19 +76,12 @@ impl PreparedStatement {
     /// route the statement. Empty if a part of the key is not a bind marker, and for a batch on several tables.
     /// Of the statements of a batch, the last with such markers counts.
     pub fn partition_markers(&self) -> Vec<usize> {
-        match &self.kind {
-            PreparedKind::Select(select) => select.restrictions.partition_markers(&select.table),
-            PreparedKind::Watch(watch) => watch.select.restrictions.partition_markers(&watch.select.table),
-            PreparedKind::Write(write) => write.restrictions.partition_markers(&write.table),
-            PreparedKind::Batch { writes, .. }
-                if writes.iter().all(|write| write.table.id == writes[0].table.id) =>
-            {
-                let mut markers =
-                    writes.iter().map(|write| write.restrictions.partition_markers(&write.table));
-                markers.rfind(|markers| !markers.is_empty()).unwrap_or_default()
-            }
-            PreparedKind::Batch { .. } => Vec::new(),
+        let Some(first) = self.tables().next() else { return Vec::new() };
+        if self.tables().any(|table| table.id != first.id) {
+            return Vec::new();
         }
+        let mut markers = self.targets().map(|(table, restrictions)| restrictions.partition_markers(table));
+        markers.rfind(|markers| !markers.is_empty()).unwrap_or_default()
     }
 
     /// Returns the result columns of a `SELECT` or `WATCH`.
@@ -106,13 +100,19 @@ impl PreparedStatement {
 
     /// Returns the table definitions that the statement was validated against; one per statement of a batch.
     pub fn tables(&self) -> impl Iterator<Item = &Arc<TableDef>> {
-        let (single, batch) = match &self.kind {
-            PreparedKind::Select(select) => (Some(&select.table), &[][..]),
-            PreparedKind::Watch(watch) => (Some(&watch.select.table), &[][..]),
-            PreparedKind::Write(write) => (Some(&write.table), &[][..]),
+        self.targets().map(|(table, _)| table)
+    }
+
+    /// Returns the table and the `WHERE` clause of the statement, or of each statement of a batch.
+    fn targets(&self) -> impl DoubleEndedIterator<Item = (&Arc<TableDef>, &Restrictions)> {
+        let (select, writes) = match &self.kind {
+            PreparedKind::Select(select) => (Some(select), &[][..]),
+            PreparedKind::Watch(watch) => (Some(&watch.select), &[][..]),
+            PreparedKind::Write(write) => (None, std::slice::from_ref(write)),
             PreparedKind::Batch { writes, .. } => (None, &writes[..]),
         };
-        single.into_iter().chain(batch.iter().map(|write| &write.table))
+        let read = select.map(|select| (&select.table, &select.restrictions));
+        read.into_iter().chain(writes.iter().map(|write| (&write.table, &write.restrictions)))
     }
 
     /// Returns the operation for one execution. `values` has one value for each bind marker.
@@ -133,11 +133,13 @@ impl PreparedStatement {
             write.check_consistency(planner)?;
         }
         match &self.kind {
-            PreparedKind::Select(select) => select.bind(values, session).map(Operation::Select),
-            PreparedKind::Watch(watch) => watch.bind(values, session).map(Box::new).map(Operation::Watch),
+            PreparedKind::Select(select) => select.bind(environment, session).map(Operation::Select),
+            PreparedKind::Watch(watch) => {
+                watch.bind(environment, session).map(Box::new).map(Operation::Watch)
+            }
             PreparedKind::Write(write) if !write.restrictions.has_in() => {
                 let mut operation = Operation::Nothing;
-                write.bind(planner, values, environment, |write| {
+                write.bind(planner, environment, |write| {
                     operation = Operation::Write(write);
                     Ok(())
                 })?;

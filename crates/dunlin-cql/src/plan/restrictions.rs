@@ -40,29 +40,8 @@ pub(super) struct Restrictions {
 }
 
 impl Restrictions {
-    /// Validates the `WHERE` clause of a write.
+    /// Validates a `WHERE` clause. The caller decides whether filters are allowed.
     pub fn new(
-        table: &TableDef,
-        typer: &mut Typer<'_>,
-        relations: &[Relation],
-        protocol: ClientProtocol,
-    ) -> PlanResult<Restrictions> {
-        Restrictions::collect(table, typer, relations, protocol)?.finish(table)
-    }
-
-    /// Validates the `WHERE` clause of a `SELECT`. The caller decides whether filters are allowed.
-    pub fn for_select(
-        table: &TableDef,
-        typer: &mut Typer<'_>,
-        relations: &[Relation],
-        protocol: ClientProtocol,
-    ) -> PlanResult<Restrictions> {
-        let mut restrictions = Restrictions::collect(table, typer, relations, protocol)?;
-        restrictions.arrange(table)?;
-        Ok(restrictions)
-    }
-
-    fn collect(
         table: &TableDef,
         typer: &mut Typer<'_>,
         relations: &[Relation],
@@ -81,28 +60,20 @@ impl Restrictions {
                     restrictions.add_clustering(Restriction { columns, constraint });
                 }
                 Relation::Elements(name, predicate) => {
-                    restrictions.filters.push(PreparedFilter::on_elements(
-                        typer,
-                        column(table, name)?,
-                        predicate,
-                    )?);
+                    let filter = PreparedFilter::on_elements(typer, column(table, name)?, predicate)?;
+                    restrictions.filters.push(filter);
                 }
                 Relation::Token(names, comparison, term) => {
-                    restrictions.tokens.push(TokenRestriction::new(
-                        table,
-                        typer,
-                        names,
-                        *comparison,
-                        term,
-                        protocol,
-                    )?);
+                    let bound = TokenRestriction::new(table, typer, names, *comparison, term, protocol)?;
+                    restrictions.tokens.push(bound);
                 }
             }
         }
+        restrictions.arrange(table)?;
         Ok(restrictions)
     }
 
-    /// Adds a predicate on one column. [`Restrictions::finish`] must follow the last one.
+    /// Adds a predicate on one column. [`Restrictions::arrange`] must follow the last one.
     pub fn add(
         &mut self,
         table: &TableDef,
@@ -133,14 +104,8 @@ impl Restrictions {
         }
     }
 
-    /// Sorts the restrictions into key order and checks that they can be served without filtering.
-    pub fn finish(mut self, table: &TableDef) -> PlanResult<Restrictions> {
-        self.arrange(table)?;
-        self.filtering_reason(table, true).map_or(Ok(self), |reason| Err(invalid(reason)))
-    }
-
     /// Sorts the restrictions into key order, and turns those that the key cannot serve into filters.
-    fn arrange(&mut self, table: &TableDef) -> PlanResult<()> {
+    pub fn arrange(&mut self, table: &TableDef) -> PlanResult<()> {
         self.partition.sort_unstable_by_key(|restriction| restriction.columns.start);
         self.prefix.sort_unstable_by_key(|restriction| restriction.columns.start);
         if !self.partition.iter().map(|one| one.columns.start).eq(0..table.partition_key().len()) {

@@ -103,31 +103,18 @@ fn set_role(name: String, is_new: bool, options: Vec<WithOption>, if_needed: boo
     let mut role = SetRole { name, is_new, ..SetRole::default() };
     let mut password = None;
     for WithOption { name, value } in options {
-        match name.as_str() {
-            "password" => {
-                let given = text(&name, value)?;
+        match (name.as_str(), value) {
+            ("password", OptionValue::Literal(Literal::Text(given))) => {
                 if !(1..=PASSWORD_BYTES_MAX).contains(&given.len()) {
                     return Err(invalid(format!("a password must be 1 to {PASSWORD_BYTES_MAX} bytes long")));
                 }
                 password = Some(Secret(given));
             }
-            "login" => role.login = Some(boolean(&name, value)?),
-            _ => role.superuser = Some(boolean(&name, value)?),
+            ("password", _) => return Err(invalid("password must be a string in single quotes")),
+            ("login", OptionValue::Literal(Literal::Boolean(is_on))) => role.login = Some(is_on),
+            (_, OptionValue::Literal(Literal::Boolean(is_on))) => role.superuser = Some(is_on),
+            _ => return Err(invalid(format!("{name} must be true or false"))),
         }
     }
     Ok(Operation::SetRole { role, password, if_needed })
-}
-
-fn boolean(name: &str, value: OptionValue) -> PlanResult<bool> {
-    match value {
-        OptionValue::Literal(Literal::Boolean(b)) => Ok(b),
-        _ => Err(invalid(format!("{name} must be true or false"))),
-    }
-}
-
-fn text(name: &str, value: OptionValue) -> PlanResult<String> {
-    match value {
-        OptionValue::Literal(Literal::Text(text)) => Ok(text),
-        _ => Err(invalid(format!("{name} must be a string in single quotes"))),
-    }
 }

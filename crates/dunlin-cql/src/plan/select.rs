@@ -3,7 +3,7 @@
 use super::grouping::grouping;
 use super::index_lookup::{apply_text_options, index_predicates};
 use super::index_rules::{SelectClauses, check_access};
-use super::lookup::{Planner, column, column_names};
+use super::lookup::{Markers, Planner, column, column_names};
 use super::restrictions::{Restrictions, has_in};
 use super::session::{ClientProtocol, SessionState};
 use super::token::token_bounds;
@@ -11,11 +11,10 @@ use super::using::{declare, limit, token};
 use super::vector_search::PreparedVectorSearch;
 use crate::error::{PlanResult, invalid};
 use crate::expression::projection::Projection;
-use crate::expression::{ColumnSpec, Environment, Typer};
+use crate::expression::{Environment, Typer};
 use crate::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{Bindable, OrderItem, SelectStatement, UsingOptions};
-use crate::value::BoundValue;
 use dunlin_types::partition::KeyRanges;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
 use dunlin_types::{Consistency, TableDef};
@@ -41,18 +40,13 @@ pub(super) struct PreparedSelect {
 
 impl Planner<'_> {
     /// Validates a `SELECT`, and adds its bind markers to `markers`.
-    pub fn select(
-        &self,
-        statement: SelectStatement,
-        markers: &mut Vec<(usize, ColumnSpec)>,
-    ) -> PlanResult<PreparedSelect> {
+    pub fn select(&self, statement: SelectStatement, markers: &mut Markers) -> PlanResult<PreparedSelect> {
         statement.using.check_for_read()?;
         let table = self.table(&statement.table)?;
         statement.using.check_conflict_mode(table)?;
         let mut typer = Typer::new(self.schema, table);
         let projection = typer.projection(&statement.items, statement.json)?;
-        let restrictions =
-            Restrictions::for_select(table, &mut typer, &statement.relations, self.session.protocol)?;
+        let restrictions = Restrictions::new(table, &mut typer, &statement.relations, self.session.protocol)?;
         let vector_search =
             PreparedVectorSearch::new(table, &mut typer, &statement, projection.is_aggregate())?;
         let SelectStatement { distinct, order, limit, per_partition_limit, using, allow_filtering, .. } =
@@ -167,13 +161,12 @@ impl PreparedSelect {
     }
 
     /// Returns the operation for one execution.
-    pub fn bind(&self, values: &[BoundValue], session: &SessionState) -> PlanResult<SelectOperation> {
+    pub fn bind(&self, environment: &Environment<'_>, session: &SessionState) -> PlanResult<SelectOperation> {
         let PreparedSelect { table, restrictions, .. } = self;
-        let environment = &Environment::new(values, session.sources.as_ref());
         if table.indexes.is_empty() {
-            return self.bind_without_indexes(values, environment, session);
+            return self.bind_without_indexes(environment, session);
         }
-        let mut select = self.bind_without_indexes(values, environment, session)?;
+        let mut select = self.bind_without_indexes(environment, session)?;
         apply_text_options(table, &mut select.filters);
         let names_rows = restrictions.prefix_length() == table.clustering().len();
         let is_slice = select.single_partition().is_some() && !names_rows && !select.reversed;
@@ -188,11 +181,11 @@ impl PreparedSelect {
 
     fn bind_without_indexes(
         &self,
-        values: &[BoundValue],
         environment: &Environment<'_>,
         session: &SessionState,
     ) -> PlanResult<SelectOperation> {
         let PreparedSelect { table, restrictions, using, .. } = self;
+        let values = environment.values;
         let is_scan = restrictions.partition.is_empty();
         let bounds = || token_bounds(table, &restrictions.tokens, is_scan, environment);
         let partitions = match is_scan {

@@ -207,16 +207,13 @@ impl UsingOptions {
 
     /// Rejects options that a conditional statement or batch cannot have.
     pub(super) fn check_for_condition(&self) -> PlanResult<()> {
-        let (wrong, reason) = if self.timestamp_us.is_some() {
-            ("TIMESTAMP", "gets its timestamp when it is decided")
-        } else if self.context.is_some() {
-            ("CONTEXT", "supersedes the versions that it has read")
-        } else if self.durability == Some(Durability::Buffered) {
-            ("DURABILITY buffered", "is always synced")
-        } else {
-            return Ok(());
-        };
-        Err(invalid(format!("{wrong} cannot be used with IF: a conditional write {reason}")))
+        let is_buffered = self.durability == Some(Durability::Buffered);
+        let conflicts = [
+            ("TIMESTAMP", self.timestamp_us.is_some(), "gets its timestamp when it is decided"),
+            ("CONTEXT", self.context.is_some(), "supersedes the versions that it has read"),
+            ("DURABILITY buffered", is_buffered, "is always synced"),
+        ];
+        reject_conflicts("IF: a conditional write", conflicts)
     }
 
     /// Returns the time to live in seconds, or 0 for no expiry.
@@ -250,27 +247,32 @@ impl UsingOptions {
 
 /// Checks a write to a counter table.
 pub(super) fn check_counter_write(statement: &WriteStatement) -> PlanResult<()> {
-    if matches!(statement.action, WriteAction::Insert { .. } | WriteAction::InsertJson { .. }) {
-        return Err(invalid("INSERT cannot be used with counters: use UPDATE with c = c + n"));
-    }
-    if statement.condition.is_some() {
-        return Err(invalid("IF cannot be used with counters: use a bigint column, to which IF can add"));
-    }
+    let is_insert = matches!(statement.action, WriteAction::Insert { .. } | WriteAction::InsertJson { .. });
+    let conflicts = [
+        ("INSERT", is_insert, "use UPDATE with c = c + n"),
+        ("IF", statement.condition.is_some(), "use a bigint column, to which IF can add"),
+    ];
+    reject_conflicts("counters:", conflicts)?;
     check_counter_options(&statement.using)
 }
 
 /// Checks the options of a write to a counter table, or of a batch of them.
 pub(super) fn check_counter_options(using: &UsingOptions) -> PlanResult<()> {
-    let (wrong, reason) = if using.ttl_s.is_some() {
-        ("TTL", "they do not expire")
-    } else if using.timestamp_us.is_some() {
-        ("TIMESTAMP", "a write gets its timestamp when it is decided")
-    } else if using.durability == Some(Durability::Buffered) {
-        ("DURABILITY buffered", "they are always synced")
-    } else {
-        return Ok(());
-    };
-    Err(invalid(format!("{wrong} cannot be used with counters: {reason}")))
+    let conflicts = [
+        ("TTL", using.ttl_s.is_some(), "they do not expire"),
+        ("TIMESTAMP", using.timestamp_us.is_some(), "a write gets its timestamp when it is decided"),
+        ("DURABILITY buffered", using.durability == Some(Durability::Buffered), "they are always synced"),
+    ];
+    reject_conflicts("counters:", conflicts)
+}
+
+/// Rejects the first clause that conflicts with a feature. Each entry has the name of a clause, whether the
+/// statement has it, and the reason, which follows `feature` in the message.
+fn reject_conflicts<const N: usize>(feature: &str, clauses: [(&str, bool, &str); N]) -> PlanResult<()> {
+    match clauses.into_iter().find(|(_, is_given, _)| *is_given) {
+        Some((clause, _, reason)) => Err(invalid(format!("{clause} cannot be used with {feature} {reason}"))),
+        None => Ok(()),
+    }
 }
 
 /// Checks that a batch can write to `table`. `has_counters` tells whether its first statement writes counters.

@@ -1,11 +1,11 @@
 //! Planning of `WATCH`: a `SELECT` that is restricted to what can be followed row by row.
 
-use super::lookup::Planner;
+use super::lookup::{Markers, Planner};
 use super::select::PreparedSelect;
 use super::session::{ClientProtocol, SessionState};
 use super::using::{self, declare};
 use crate::error::{PlanResult, invalid};
-use crate::expression::{ColumnSpec, Typer};
+use crate::expression::{ColumnSpec, Environment, Typer};
 use crate::limits::WATCH_WAIT_DEFAULT;
 use crate::operation::WatchOperation;
 use crate::syntax::name::Quoted;
@@ -13,7 +13,6 @@ use crate::syntax::statement::{Bindable, SelectStatement, Since, UsingOptions};
 use crate::syntax::term::{Selector, Term};
 use crate::system;
 use crate::text::watch::{CHANGE_COLUMN, TOKEN_COLUMN};
-use crate::value::BoundValue;
 use dunlin_types::TableDef;
 use dunlin_types::schema::ColumnType;
 use std::time::Duration;
@@ -33,11 +32,7 @@ pub(super) struct PreparedWatch {
 
 impl Planner<'_> {
     /// Validates a `WATCH`, and adds its bind markers to `markers`.
-    pub fn watch(
-        &self,
-        mut statement: SelectStatement,
-        markers: &mut Vec<(usize, ColumnSpec)>,
-    ) -> PlanResult<PreparedWatch> {
+    pub fn watch(&self, mut statement: SelectStatement, markers: &mut Markers) -> PlanResult<PreparedWatch> {
         if self.keyspace_of(&statement.table) == system::KEYSPACE {
             return Err(invalid("WATCH does not support system tables: use SELECT"));
         }
@@ -74,8 +69,8 @@ impl Planner<'_> {
 
 impl PreparedWatch {
     /// Returns the operation for one poll.
-    pub fn bind(&self, values: &[BoundValue], session: &SessionState) -> PlanResult<WatchOperation> {
-        let select = self.select.bind(values, session)?;
+    pub fn bind(&self, environment: &Environment<'_>, session: &SessionState) -> PlanResult<WatchOperation> {
+        let select = self.select.bind(environment, session)?;
         if select.consistency.serial().is_some() {
             let level = select.consistency;
             return Err(invalid(format!("WATCH does not support consistency level {level}: use QUORUM")));
@@ -83,8 +78,8 @@ impl PreparedWatch {
         let is_native = session.protocol == ClientProtocol::Native;
         let default_wait = if is_native { NATIVE_WAIT_DEFAULT } else { WATCH_WAIT_DEFAULT };
         Ok(WatchOperation {
-            since: using::since(self.since.as_ref(), values)?,
-            wait: using::wait(self.wait.as_ref(), values)?.unwrap_or(default_wait),
+            since: using::since(self.since.as_ref(), environment.values)?,
+            wait: using::wait(self.wait.as_ref(), environment.values)?.unwrap_or(default_wait),
             is_paged: is_native && select.page_rows.is_some(),
             select,
         })

@@ -2,15 +2,14 @@
 
 use super::assignment::Assignment;
 use super::conditions::PreparedIf;
-use super::lookup::{Planner, column};
+use super::lookup::{Markers, Planner, column};
 use super::restrictions::Restrictions;
-use super::using;
-use super::using::declare;
+use super::using::{self, declare};
 use crate::error::{PlanResult, invalid};
-use crate::expression::{ColumnSpec, Typer};
+use crate::expression::Typer;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
-    Bindable, ColumnPart, ColumnUpdate, Comparison, Predicate, UsingOptions, WriteAction, WriteStatement,
+    Bindable, ColumnUpdate, Comparison, Predicate, UsingOptions, WriteAction, WriteStatement,
 };
 use crate::syntax::term::Term;
 use dunlin_types::schema::{ColumnId, ColumnKind, ColumnType};
@@ -47,11 +46,7 @@ pub(super) enum WriteEffect {
 
 impl Planner<'_> {
     /// Validates a write, and adds its bind markers to `markers`.
-    pub fn write(
-        &self,
-        statement: WriteStatement,
-        markers: &mut Vec<(usize, ColumnSpec)>,
-    ) -> PlanResult<PreparedWrite> {
+    pub fn write(&self, statement: WriteStatement, markers: &mut Markers) -> PlanResult<PreparedWrite> {
         let table = self.table(&statement.table)?;
         let protocol = self.session.protocol;
         if table.has_counters() {
@@ -65,15 +60,25 @@ impl Planner<'_> {
                 declare(&mut typer, Some(&document), "[json]", &ColumnType::Text)?;
                 (WriteEffect::InsertJson { document, default_unset }, Restrictions::default())
             }
-            WriteAction::Update { assignments, relations } => (
-                update(table, &mut typer, &assignments)?,
-                Restrictions::new(table, &mut typer, &relations, protocol)?,
-            ),
-            WriteAction::Delete { columns, relations } => (
-                delete(table, &mut typer, &columns)?,
-                Restrictions::new(table, &mut typer, &relations, protocol)?,
-            ),
+            WriteAction::Update { assignments, relations } => {
+                let typed = assignments
+                    .iter()
+                    .map(|(name, update)| Assignment::update(&mut typer, column(table, name)?, update));
+                let effect = WriteEffect::Update(sorted(typed.collect::<PlanResult<_>>()?));
+                (effect, Restrictions::new(table, &mut typer, &relations, protocol)?)
+            }
+            WriteAction::Delete { columns, relations } => {
+                let typed = columns
+                    .iter()
+                    .map(|(name, part)| Assignment::delete(&mut typer, column(table, name)?, part.as_ref()));
+                let typed = sorted(typed.collect::<PlanResult<_>>()?);
+                let effect = if typed.is_empty() { WriteEffect::Delete } else { WriteEffect::Update(typed) };
+                (effect, Restrictions::new(table, &mut typer, &relations, protocol)?)
+            }
         };
+        if let Some(reason) = restrictions.filtering_reason(table, true) {
+            return Err(invalid(reason));
+        }
         let condition = condition.map(|clause| PreparedIf::new(table, &mut typer, &clause)).transpose()?;
         using.check_for_write()?;
         if condition.is_some() {
@@ -83,14 +88,8 @@ impl Planner<'_> {
         using.prepare(&mut typer)?;
         markers.extend(typer.into_markers());
         let has_generated_key = !restrictions.is_deterministic();
-        let write = PreparedWrite {
-            table: Arc::clone(table),
-            restrictions,
-            has_generated_key,
-            effect,
-            condition,
-            using,
-        };
+        let table = Arc::clone(table);
+        let write = PreparedWrite { table, restrictions, has_generated_key, effect, condition, using };
         write.check_keys()?;
         write.check_condition()?;
         Ok(write)
@@ -126,30 +125,8 @@ fn insert(
     if let Some(pair) = assignments.windows(2).find(|pair| pair[0].column.id == pair[1].column.id) {
         return Err(invalid(format!("column {} is specified more than once", Quoted(&pair[0].column.name))));
     }
-    Ok((WriteEffect::Insert(assignments), restrictions.finish(table)?))
-}
-
-fn update(
-    table: &TableDef,
-    typer: &mut Typer<'_>,
-    updates: &[(String, ColumnUpdate)],
-) -> PlanResult<WriteEffect> {
-    let assignments =
-        updates.iter().map(|(name, update)| Assignment::update(typer, column(table, name)?, update));
-    Ok(WriteEffect::Update(sorted(assignments.collect::<PlanResult<_>>()?)))
-}
-
-fn delete(
-    table: &TableDef,
-    typer: &mut Typer<'_>,
-    columns: &[(String, Option<ColumnPart>)],
-) -> PlanResult<WriteEffect> {
-    if columns.is_empty() {
-        return Ok(WriteEffect::Delete);
-    }
-    let assignments =
-        columns.iter().map(|(name, part)| Assignment::delete(typer, column(table, name)?, part.as_ref()));
-    Ok(WriteEffect::Update(sorted(assignments.collect::<PlanResult<_>>()?)))
+    restrictions.arrange(table)?;
+    Ok((WriteEffect::Insert(assignments), restrictions))
 }
 
 /// Sorts assignments by column id. Those of one column stay in statement order.
