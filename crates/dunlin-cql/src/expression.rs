@@ -4,16 +4,14 @@
 //! prepared. The resulting [`Expression`] is evaluated at each execution, in an [`Environment`] that holds the
 //! bound values. All values are in the native protocol's encoding; see [`crate::value`].
 
-mod access;
 mod calls;
-mod collection_calls;
 pub mod condition;
+mod elements;
 mod environment;
 pub mod filter;
 pub(crate) mod function;
 mod heading;
 pub(crate) mod json;
-mod literals;
 mod metadata;
 pub mod projection;
 pub(crate) mod row;

@@ -1,15 +1,16 @@
 //! The signatures of the native functions, and type checking of calls.
 
-use super::collection_calls::{COLLECTION_FUNCTIONS, SIMILARITIES};
-use super::function::aggregate::AggregateFunction;
+use super::function::aggregate::AggregateFunction::{self, Avg, Max, Min, Sum};
+use super::function::collection::CollectionFunction::{self, Aggregate, Count, Keys, Values};
 use super::function::{MathFunction, NativeFunction as Function};
 use super::tree::ExpressionNode;
 use super::typer::{Typed, Typer, apply, argument_name, assign, unknown_type};
-use super::types::{NUMBERS, accepts_literal, default_type, is_assignable, is_number};
+use super::types::{NUMBERS, accepts_literal, default_type, has_own_type, is_assignable, is_number};
 use crate::error::{PlanError, PlanResult, invalid, nearest};
 use crate::syntax::lexer::shorten;
 use crate::syntax::term::Term;
-use dunlin_types::schema::ColumnType as Type;
+use dunlin_types::schema::{ColumnType as Type, Similarity};
+use std::sync::Arc;
 
 /// Types that a parameter accepts.
 enum Parameter {
@@ -107,6 +108,22 @@ static FUNCTIONS: [(&str, Signature<'_>); 27] = [
     ("mask_hash", Signature(Function::MaskHash, &[Any, Exactly(Type::Text)], 1, Fixed(Type::Blob))),
 ];
 
+const COLLECTION_FUNCTIONS: [(&str, CollectionFunction); 7] = [
+    ("map_keys", Keys),
+    ("map_values", Values),
+    ("collection_count", Count),
+    ("collection_min", Aggregate(Min)),
+    ("collection_max", Aggregate(Max)),
+    ("collection_sum", Aggregate(Sum)),
+    ("collection_avg", Aggregate(Avg)),
+];
+
+const SIMILARITIES: [(&str, Similarity); 3] = [
+    ("similarity_cosine", Similarity::Cosine),
+    ("similarity_euclidean", Similarity::Euclidean),
+    ("similarity_dot_product", Similarity::DotProduct),
+];
+
 impl Typer<'_> {
     pub(super) fn call(
         &mut self,
@@ -131,12 +148,8 @@ impl Typer<'_> {
             return self.similarity_call(name, *function, arguments);
         }
         if let Some((from, to)) = blob_conversion(name) {
-            return self.native_call(
-                name,
-                &unary(Function::Reinterpret, &[Exactly(from)], to),
-                arguments,
-                None,
-            );
+            let parameters = [Exactly(from)];
+            return self.native_call(name, &unary(Function::Reinterpret, &parameters, to), arguments, None);
         }
         let is_named =
             |known: &str| known == name || known.bytes().filter(|byte| *byte != b'_').eq(name.bytes());
@@ -224,6 +237,52 @@ impl Typer<'_> {
             )));
         };
         Ok(assign((node, found), ty))
+    }
+
+    fn collection_call(
+        &mut self,
+        name: &str,
+        function: CollectionFunction,
+        arguments: &[Term],
+    ) -> PlanResult<Typed> {
+        let [term] = arguments else { return Err(invalid(format!("{name}() takes one argument"))) };
+        let (node, ty) = self.infer(term, &argument_name(0, name), None)?;
+        let result = match (function, &ty) {
+            (Keys, Type::Map(entry)) => Ok(Type::set(entry.0.clone())),
+            (Values, Type::Map(entry)) => Ok(Type::list(entry.1.clone())),
+            (Keys | Values, _) => Err("a map"),
+            (Count, Type::List(_) | Type::Set(_) | Type::Map(_)) => Ok(Type::Int),
+            (Count, _) => Err("a collection"),
+            (Aggregate(Min | Max), Type::List(element) | Type::Set(element)) => Ok((**element).clone()),
+            (Aggregate(Min | Max), _) => Err("a list or set"),
+            (Aggregate(_), Type::List(element) | Type::Set(element)) if is_number(element) => {
+                Ok((**element).clone())
+            }
+            (Aggregate(_), _) => Err("a list or set of numbers"),
+        };
+        let result =
+            result.map_err(|wanted| invalid(format!("{name}() takes {wanted}, not a value of type {ty}")))?;
+        Ok(apply(Function::Collection(function), vec![(node, ty)], result))
+    }
+
+    fn similarity_call(&mut self, name: &str, function: Similarity, arguments: &[Term]) -> PlanResult<Typed> {
+        let [left, right] = arguments else { return Err(invalid(format!("{name}() takes two arguments"))) };
+        // The functions are symmetric, so the argument that says most about the type can go first.
+        let rank =
+            |term: &Term| if matches!(term, Term::List(_)) { 1 } else { 2 * u8::from(has_own_type(term)) };
+        let (first, second) = if rank(left) >= rank(right) { (0, 1) } else { (1, 0) };
+        let expected = match &arguments[first] {
+            Term::List(terms) if !terms.is_empty() => {
+                Some(Type::Vector(Arc::new((Type::Float, terms.len()))))
+            }
+            _ => None,
+        };
+        let (node, ty) = self.infer(&arguments[first], &argument_name(first, name), expected.as_ref())?;
+        if !matches!(&ty, Type::Vector(vector) if vector.0 == Type::Float) {
+            return Err(invalid(format!("{name}() takes vectors of floats, not a value of type {ty}")));
+        }
+        let other = self.check(&arguments[second], &argument_name(second, name), &ty)?;
+        Ok(apply(Function::Similarity(function), vec![(node, ty.clone()), (other, ty)], Type::Float))
     }
 }
 

@@ -2,7 +2,6 @@
 
 mod columns;
 mod index;
-mod index_options;
 mod table_options;
 pub(super) mod with;
 
@@ -105,7 +104,7 @@ impl Planner<'_> {
 
     fn create_index(&self, create: &CreateIndex) -> PlanResult<Operation> {
         let table = self.table(&create.table)?.clone();
-        let options = index_options::of_statement(create)?;
+        let options = index::options_of(create)?;
         let existing = create.name.as_ref().and_then(|name| self.schema.index(&table.keyspace, name));
         match (index::define(&table, create, options), existing) {
             (Ok(index), _) => Ok(change(create.if_not_exists, SchemaChange::CreateIndex { table, index })),
