@@ -11,7 +11,6 @@ use dunlin_types::schema::{
     KeyspaceDef, Replication, Schema, TableDef,
 };
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 pub use user_types::{cassandra_type, type_difference, types_of_keyspace, types_of_table, user_type};
 
@@ -35,12 +34,16 @@ pub fn cassandra_keyspace(def: &KeyspaceDef) -> String {
 }
 
 fn keyspace_options(def: &KeyspaceDef) -> String {
-    format!(
-        "replication = {} AND sloppy_quorum = {} AND durable_writes = {}",
-        replication(&def.replication),
-        def.sloppy_quorum,
-        def.durable_writes
-    )
+    keyspace_values(def).map(|(name, value)| format!("{name} = {value}")).join(" AND ")
+}
+
+/// Returns the name and the value of each option of a keyspace.
+fn keyspace_values(def: &KeyspaceDef) -> [(&'static str, String); 3] {
+    [
+        ("replication", replication(&def.replication)),
+        ("sloppy_quorum", def.sloppy_quorum.to_string()),
+        ("durable_writes", def.durable_writes.to_string()),
+    ]
 }
 
 /// Formats the map literal of the `replication` option.
@@ -50,21 +53,14 @@ pub fn replication(replication: &Replication) -> String {
 
 /// Formats that map with `quote` around each replication factor.
 fn replication_map(replication: &Replication, quote: &str) -> String {
-    let mut out = String::new();
-    match replication {
-        Replication::Simple(factor) => {
-            let _ =
-                write!(out, "{{'class': 'SimpleStrategy', 'replication_factor': {quote}{factor}{quote}}}");
-        }
+    let entry = |name: &str, factor: &u32| format!(", {}: {quote}{factor}{quote}", quote_string(name));
+    let (class, entries): (_, String) = match replication {
+        Replication::Simple(factor) => ("SimpleStrategy", entry("replication_factor", factor)),
         Replication::NetworkTopology(factors) => {
-            out.push_str("{'class': 'NetworkTopologyStrategy'");
-            for (data_center, factor) in factors {
-                let _ = write!(out, ", {}: {quote}{factor}{quote}", quote_string(data_center));
-            }
-            out.push('}');
+            ("NetworkTopologyStrategy", factors.iter().map(|(name, factor)| entry(name, factor)).collect())
         }
-    }
-    out
+    };
+    format!("{{'class': '{class}'{entries}}}")
 }
 
 /// Returns the `CREATE TABLE` statement for a table, on one line and with a keyspace-qualified name.
@@ -187,18 +183,22 @@ fn fixed_options(def: &TableDef) -> impl Iterator<Item = String> {
 
 /// Formats the table options that `ALTER TABLE` can change.
 fn table_options(def: &TableDef) -> String {
-    let own = [
+    let own = table_values(def).into_iter().chain([("comment", def.comment.clone())]);
+    let own = own.filter(|(name, _)| !def.kept_options.contains_key(*name));
+    let own = own.map(|(name, text)| option(name, &KeptOption::Scalar(text)));
+    let kept = def.kept_options.iter().map(|(name, value)| option(name, value));
+    own.chain(kept).collect::<Vec<_>>().join(" AND ")
+}
+
+/// Returns the name and the value of each table option that has an effect, and that `ALTER TABLE` can change.
+fn table_values(def: &TableDef) -> [(&'static str, String); 5] {
+    [
         ("default_time_to_live", def.default_time_to_live_s.to_string()),
         ("gc_grace_seconds", def.gc_grace_s.to_string()),
         ("compaction", def.compaction.name().to_owned()),
         ("compression", def.compression.name().to_owned()),
         ("speculative_retry", def.speculative_retry.clone()),
-        ("comment", def.comment.clone()),
-    ];
-    let own = own.into_iter().filter(|(name, _)| !def.kept_options.contains_key(*name));
-    let own = own.map(|(name, text)| option(name, &KeptOption::Scalar(text)));
-    let kept = def.kept_options.iter().map(|(name, value)| option(name, value));
-    own.chain(kept).collect::<Vec<_>>().join(" AND ")
+    ]
 }
 
 /// Formats `name = value`.
@@ -230,31 +230,20 @@ pub fn table_differences(existing: &TableDef, requested: &TableDef) -> Vec<Strin
             ("its clustering order", clustering_order(def)),
             ("its value column list", list(&def.columns()[def.primary_key().len()..])),
             ("conflicts", def.conflicts.name().to_owned()),
-            ("default_time_to_live", def.default_time_to_live_s.to_string()),
-            ("gc_grace_seconds", def.gc_grace_s.to_string()),
-            ("compaction", def.compaction.name().to_owned()),
-            ("compression", def.compression.name().to_owned()),
-            ("speculative_retry", def.speculative_retry.clone()),
         ]
     };
     let is_missing = |def: &&IndexDef| !existing.indexes.iter().any(|other| other.is_duplicate_of(def));
     let missing = requested.indexes.iter().filter(is_missing);
     let missing =
         missing.map(|def| format!("it lacks the index {} on {}", def.name, index_target(requested, def)));
-    differences(of(existing), of(requested)).into_iter().chain(missing).collect()
+    let options = differences(table_values(existing), table_values(requested));
+    differences(of(existing), of(requested)).into_iter().chain(options).chain(missing).collect()
 }
 
 /// Lists the differences between an existing keyspace and a requested one, each as `OPTION is EXISTING, not
 /// REQUESTED`.
 pub fn keyspace_differences(existing: &KeyspaceDef, requested: &KeyspaceDef) -> Vec<String> {
-    let of = |def: &KeyspaceDef| {
-        [
-            ("replication", replication(&def.replication)),
-            ("sloppy_quorum", def.sloppy_quorum.to_string()),
-            ("durable_writes", def.durable_writes.to_string()),
-        ]
-    };
-    differences(of(existing), of(requested))
+    differences(keyspace_values(existing), keyspace_values(requested))
 }
 
 fn differences<const N: usize>(existing: [(&str, String); N], requested: [(&str, String); N]) -> Vec<String> {
