@@ -39,25 +39,29 @@ pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResul
             return Ok(SchemaOutcome::Unchanged(differs.then_some(warning)));
         }
         (RoleChange::Drop(_), Some(_)) => None,
-        (RoleChange::Grant { is_grant: gives, permissions, on, .. }, Some(mut role)) => {
+        (RoleChange::Grant { is_grant: true, permissions, on, .. }, Some(mut role)) => {
             // The resource existed when the change was planned; the grant must not apply to a later one with
             // the same name.
-            if gives && !resource_exists(schema, &on) {
+            if !resource_exists(schema, &on) {
                 return Err(invalid(format!("{on} no longer exists")));
             }
+            role.grants.extend(permissions.into_iter().map(|permission| (on.clone(), permission)));
+            if role.grants.len() > GRANTS_MAX {
+                return Err(invalid(format!(
+                    "a role can have at most {GRANTS_MAX} permissions: grant on the keyspace instead"
+                )));
+            }
+            Some(role)
+        }
+        (RoleChange::Grant { is_grant: false, permissions, on, .. }, Some(mut role)) => {
             let before = role.grants.len();
-            update_grants(&mut role, gives, permissions, &on);
-            if !gives && role.grants.len() == before {
+            role.grants.retain(|(resource, permission)| *resource != on || !permissions.contains(permission));
+            if role.grants.len() == before {
                 let message = format!(
                     "role {name} was not granted any of these permissions directly on {on}: LIST ALL \
                      PERMISSIONS OF {name} shows its permissions"
                 );
                 return Ok(SchemaOutcome::Unchanged(Some(message)));
-            }
-            if gives && role.grants.len() > GRANTS_MAX {
-                return Err(invalid(format!(
-                    "a role can have at most {GRANTS_MAX} permissions: grant on the keyspace instead"
-                )));
             }
             Some(role)
         }
@@ -75,18 +79,6 @@ fn check_login(schema: &Schema, change: &RoleChange) -> PlanResult<()> {
         return Err(PlanError { code: ErrorCode::Unauthenticated, message });
     }
     Ok(())
-}
-
-/// Grants `permissions` on a resource to `role` if `gives` is set, and revokes them otherwise.
-fn update_grants(role: &mut RoleDef, gives: bool, permissions: Vec<Permission>, on: &Resource) {
-    for permission in permissions {
-        let grant = (on.clone(), permission);
-        if gives {
-            role.grants.insert(grant)
-        } else {
-            role.grants.remove(&grant)
-        };
-    }
 }
 
 /// Checks a role from a backup against the rules that `GRANT` enforces.
