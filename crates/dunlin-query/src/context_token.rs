@@ -31,12 +31,6 @@ pub struct ContextTokens {
     secret: [u8; 32],
 }
 
-impl std::fmt::Debug for ContextTokens {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ContextTokens")
-    }
-}
-
 impl ContextTokens {
     /// Derives the secret from `material`, which is shared by the cluster and unknown to clients: the
     /// partitioner key and the cluster id.

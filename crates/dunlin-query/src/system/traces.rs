@@ -80,18 +80,12 @@ fn address_and_port(source: &SystemSource<'_>, host: HostId) -> (SystemCell, Sys
     (at.and_then(|at| inet(at.ip())), at.and_then(|at| int(at.port().into())))
 }
 
-/// Maps each trace that the requesting user may see. Statements contain data values, so superusers see all
+/// Returns the traces that the requesting user may see. Statements contain data values, so superusers see all
 /// traces and other users only their own.
-fn traces<T>(source: &SystemSource<'_>, of: impl FnMut(&TraceSession) -> T) -> Vec<T> {
+fn visible<'a>(source: &'a SystemSource<'_>) -> impl Iterator<Item = &'a TraceSession> {
     let sees_all = source.services.authorize(source.user, || vec![AuthRequirement::Superuser]).is_ok();
     let name = source.user.map(|user| user.name.as_str());
-    source
-        .traces
-        .iter()
-        .map(AsRef::as_ref)
-        .filter(|traced| sees_all || traced.user.as_deref() == name)
-        .map(of)
-        .collect()
+    source.traces.iter().map(Arc::as_ref).filter(move |traced| sees_all || traced.user.as_deref() == name)
 }
 
 const SESSIONS: &str = "CREATE TABLE system_traces.sessions (
@@ -113,7 +107,7 @@ fn sessions(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
             Some((traced.started.0 / 1000).to_be_bytes().to_vec()),
         ]
     };
-    traces(source, row)
+    visible(source).map(row).collect()
 }
 
 const EVENTS: &str = "CREATE TABLE system_traces.events (
@@ -138,5 +132,5 @@ fn events(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
         };
         (0..=u16::MAX).zip(&traced.events).map(row).collect()
     };
-    traces(source, rows).into_iter().flatten().collect()
+    visible(source).flat_map(rows).collect()
 }
