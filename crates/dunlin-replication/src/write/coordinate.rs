@@ -45,9 +45,8 @@ impl Coordinator {
         let layout = view.newest_layout().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?;
         let token = layout.token(&table.def, &request.key);
         let target = Arc::new(RequestTarget::of_write(view, table, token, request.consistency));
-        CoordinatedWrite { coordinator: self, request, sender: Some(&sender), deadline, target }
-            .coordinate()
-            .await
+        let write = CoordinatedWrite { coordinator: self, request, sender: Some(&sender), deadline, target };
+        write.coordinate().await
     }
 
     /// Stores a write that no replica can coordinate as hints only.

@@ -69,9 +69,8 @@ impl Coordinator {
             let host = replicas.hosts[index];
             let result = if host == self.core.me() {
                 let target = Arc::clone(target);
-                CoordinatedWrite { coordinator: self, request, sender: None, deadline, target }
-                    .coordinate()
-                    .await
+                let write = CoordinatedWrite { coordinator: self, request, sender: None, deadline, target };
+                write.coordinate().await
             } else {
                 match self.forward(target, host, request, deadline).await {
                     Ok(result) => result,
@@ -114,16 +113,15 @@ impl Coordinator {
             Some(rejection)
                 if reasons.has_lagging_replica() && outcome_of(&rejection) == ReplicaOutcome::StaleLayout =>
             {
-                return Attempt::Rejected(rejection, reasons);
+                Attempt::Rejected(rejection, reasons)
             }
             // No replica coordinated, but the availability check passed: hints or fallback replicas can
             // satisfy the level.
             _ if target.level == Consistency::Any || replicas.alive == 0 => {
-                return Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await);
+                Attempt::Done(boxed(self.put_hinted(request, target, deadline)).await)
             }
-            _ => {}
+            last => Attempt::Done(Err(self.not_coordinated_error(&responses, unavailable, last))),
         }
-        Attempt::Done(Err(self.not_coordinated_error(&responses, unavailable, last)))
     }
 
     /// Builds the error for a write that no replica applied, preferring an error or rejection reported by a
