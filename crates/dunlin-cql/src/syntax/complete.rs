@@ -2,6 +2,7 @@
 
 use crate::syntax::error::ExpectedSyntax;
 use crate::syntax::name::Quoted;
+use crate::syntax::parser::options::USING_OPTIONS;
 use crate::syntax::parser::{STATEMENTS, expected_at_end};
 use crate::syntax::splitter::{ConstructKind, Splitter};
 use crate::system;
@@ -9,20 +10,6 @@ use crate::text::help;
 use dunlin_types::Consistency;
 use dunlin_types::schema::ColumnType;
 
-const USING_OPTIONS: [&str; 12] = [
-    "AFTER",
-    "CONSISTENCY",
-    "CONTEXT",
-    "DURABILITY",
-    "PAGE",
-    "REQUEST",
-    "SERIAL",
-    "SINCE",
-    "TIMEOUT",
-    "TIMESTAMP",
-    "TTL",
-    "WAIT",
-];
 const COPY_OPTIONS: [&str; 7] = ["delimiter", "encoding", "escape", "header", "quote", "rejects", "source"];
 const TYPE_CONSTRUCTORS: [&str; 6] = ["frozen", "list", "map", "set", "tuple", "vector"];
 const WITH_OPTIONS: [&str; 10] = [
@@ -128,7 +115,7 @@ fn add_candidates(candidates: &mut Vec<String>, expected: ExpectedSyntax, names:
         ExpectedSyntax::Keyword(word) => keywords(&[word]),
         ExpectedSyntax::Statement => keywords(&STATEMENTS.map(|(keyword, _)| keyword)),
         ExpectedSyntax::BatchStatement => keywords(&["APPLY", "DELETE", "INSERT", "UPDATE"]),
-        ExpectedSyntax::UsingOption => keywords(&USING_OPTIONS),
+        ExpectedSyntax::UsingOption => keywords(&USING_OPTIONS.map(|(keyword, _)| keyword)),
         ExpectedSyntax::Consistency => keywords(&Consistency::ALL.map(Consistency::name)),
         ExpectedSyntax::Type => {
             keywords(&ColumnType::SCALARS.map(|ty| ty.name()));

@@ -7,7 +7,7 @@
 
 mod data;
 mod nested;
-mod options;
+pub(crate) mod options;
 mod relation;
 mod role;
 mod schema;

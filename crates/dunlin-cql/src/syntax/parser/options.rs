@@ -10,17 +10,28 @@ use dunlin_types::{Consistency, Durability, SerialConsistency};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// Upper limit for the length of a keyword, in bytes.
-const KEYWORD_BYTES_MAX: usize = 16;
+/// Function that parses what follows the first keyword of a `USING` option, and stores the value. Returns whether
+/// that repeats an option which may be given only once.
+type ParseOption = fn(&mut StatementParser<'_>, &mut UsingOptions) -> ParseResult<bool>;
 
-/// Copies a keyword candidate into `buffer` in upper case. Returns an empty string if it is too long to be a
-/// keyword.
-fn upper<'a>(word: &str, buffer: &'a mut [u8; KEYWORD_BYTES_MAX]) -> &'a str {
-    let Some(upper) = buffer.get_mut(..word.len()) else { return "" };
-    upper.copy_from_slice(word.as_bytes());
-    upper.make_ascii_uppercase();
-    str::from_utf8(upper).unwrap_or_default()
-}
+/// The first keywords of the options of `USING`.
+pub(crate) const USING_OPTIONS: [(&str, ParseOption); 12] = [
+    ("CONSISTENCY", |parser, using| Ok(using.consistency.replace(parser.consistency()?).is_some())),
+    ("SERIAL", |parser, using| {
+        parser.expect_keyword("CONSISTENCY")?;
+        Ok(using.serial.replace(parser.serial_consistency()?).is_some())
+    }),
+    ("TTL", |parser, using| parser.replace_integer(&mut using.ttl_s)),
+    ("CONTEXT", |parser, using| parser.set_once(&mut using.context, StatementParser::text)),
+    ("AFTER", |parser, using| parser.set_once(&mut using.after, StatementParser::text)),
+    ("TIMESTAMP", |parser, using| parser.replace_integer(&mut using.timestamp_us)),
+    ("TIMEOUT", |parser, using| Ok(using.timeout.replace(parser.duration()?).is_some())),
+    ("DURABILITY", |parser, using| Ok(using.durability.replace(parser.durability()?).is_some())),
+    ("REQUEST", |parser, using| parser.set_once(&mut using.request, StatementParser::uuid)),
+    ("PAGE", |parser, using| parser.set_once(&mut using.page, StatementParser::text)),
+    ("SINCE", |parser, using| parser.set_once(&mut using.since, StatementParser::since)),
+    ("WAIT", |parser, using| parser.set_once(&mut using.wait, StatementParser::duration)),
+];
 
 impl StatementParser<'_> {
     /// Parses the options after an already consumed `WITH`.
@@ -63,42 +74,30 @@ impl StatementParser<'_> {
     }
 
     fn using_option(&mut self, using: &mut UsingOptions) -> ParseResult<()> {
-        let TokenKind::Word(word) = self.current.kind else {
+        let Some((name, parse)) = USING_OPTIONS.iter().find(|(name, _)| self.is_unlisted_keyword(name))
+        else {
             return self.fail_only(ExpectedSyntax::UsingOption);
         };
-        let mut buffer = [0; KEYWORD_BYTES_MAX];
-        let start = self.current.start;
-        let name = upper(word, &mut buffer);
-        // As in Cassandra, the last `TTL` or `TIMESTAMP` counts. A replaced bind marker would have no type.
-        let is_marker = |replaced| matches!(replaced, Bindable::Marker(_));
-        let twice = match name {
-            "CONSISTENCY" => using.consistency.replace(self.after_keyword()?.consistency()?).is_some(),
-            "SERIAL" => {
-                self.advance()?;
-                self.expect_keyword("CONSISTENCY")?;
-                using.serial.replace(self.serial_consistency()?).is_some()
-            }
-            "TTL" => {
-                using.ttl_s.replace(self.after_keyword()?.bindable(Self::integer)?).is_some_and(is_marker)
-            }
-            "CONTEXT" => using.context.replace(self.after_keyword()?.bindable(Self::text)?).is_some(),
-            "AFTER" => using.after.replace(self.after_keyword()?.bindable(Self::text)?).is_some(),
-            "TIMESTAMP" => using
-                .timestamp_us
-                .replace(self.after_keyword()?.bindable(Self::integer)?)
-                .is_some_and(is_marker),
-            "TIMEOUT" => using.timeout.replace(self.after_keyword()?.duration()?).is_some(),
-            "DURABILITY" => using.durability.replace(self.after_keyword()?.durability()?).is_some(),
-            "REQUEST" => using.request.replace(self.after_keyword()?.bindable(Self::uuid)?).is_some(),
-            "PAGE" => using.page.replace(self.after_keyword()?.bindable(Self::text)?).is_some(),
-            "SINCE" => using.since.replace(self.after_keyword()?.bindable(Self::since)?).is_some(),
-            "WAIT" => using.wait.replace(self.after_keyword()?.bindable(Self::duration)?).is_some(),
-            _ => return self.fail_only(ExpectedSyntax::UsingOption),
-        };
-        if twice {
+        let start = self.advance()?.start;
+        if parse(self, using)? {
             return Err(SyntaxError::at(self.text, start, format!("{name} is specified more than once")));
         }
         Ok(())
+    }
+
+    /// Parses a value or bind marker into `option`, and returns whether it was set before.
+    fn set_once<T>(
+        &mut self,
+        option: &mut Option<Bindable<T>>,
+        value: fn(&mut Self) -> ParseResult<T>,
+    ) -> ParseResult<bool> {
+        Ok(option.replace(self.bindable(value)?).is_some())
+    }
+
+    /// Parses a `TTL` or `TIMESTAMP`, of which the last counts, as in Cassandra. Returns whether it replaces a bind
+    /// marker, which would then have no type.
+    fn replace_integer(&mut self, option: &mut Option<Bindable<i128>>) -> ParseResult<bool> {
+        Ok(matches!(option.replace(self.bindable(Self::integer)?), Some(Bindable::Marker(_))))
     }
 
     fn since(&mut self) -> ParseResult<Since> {
