@@ -134,6 +134,7 @@ impl ResponseFormat {
             cells.push(vec![ReplyCell::text(context)]);
         }
         // The page size limit counts each value once, but a statement may select it many times.
+        let length = |cell: &ReplyCell| 4 + with_encoding(cell, |bytes| bytes.map_or(0, <[u8]>::len));
         let bytes = cells.iter().flatten().map(length).sum::<usize>();
         if bytes > CELLS_BYTES_MAX {
             let message = format!("response too large: {bytes} bytes do not fit in one frame");
@@ -142,7 +143,7 @@ impl ResponseFormat {
         let columns = self.columns.clone().unwrap_or_else(|| texts(headings));
         let page = page.map(Into::into);
         let mut rows = RowsResult { columns, page, count: cells.len(), cells: Vec::with_capacity(bytes) };
-        cells.iter().flatten().for_each(|cell| put(&mut rows, cell));
+        cells.iter().flatten().for_each(|cell| with_encoding(cell, |bytes| rows.put_cell(bytes)));
         NativeResponse::Rows(rows)
     }
 
@@ -246,28 +247,17 @@ fn texts(headings: Vec<String>) -> Arc<ColumnSpecs> {
     Arc::new(ColumnSpecs::new("system", "answer", headings.into_iter().map(|name| (name, ColumnType::Text))))
 }
 
-/// Returns the number of bytes that [`put`] appends for a cell.
-fn length(cell: &ReplyCell) -> usize {
-    4 + match cell {
-        ReplyCell::Null => 0,
-        ReplyCell::Text(text) => text.as_bytes().len(),
-        ReplyCell::Value(_, bytes) => bytes.len(),
-        ReplyCell::Token(_) | ReplyCell::WriteTime(_) => 8,
-        ReplyCell::Seconds(_) => 4,
-    }
-}
-
-fn put(rows: &mut RowsResult, cell: &ReplyCell) {
+/// Calls `consume` with the native protocol's encoding of a cell; `None` is null.
+fn with_encoding<T>(cell: &ReplyCell, consume: impl FnOnce(Option<&[u8]>) -> T) -> T {
     match cell {
-        ReplyCell::Null => rows.put_cell(None),
-        ReplyCell::Text(text) => rows.put_cell(Some(text.as_bytes())),
+        ReplyCell::Null => consume(None),
+        ReplyCell::Text(text) => consume(Some(text.as_bytes())),
         // Values are stored in the native protocol's encoding.
-        ReplyCell::Value(_, bytes) => rows.put_cell(Some(bytes)),
-        ReplyCell::Token(token) => rows.put_cell(Some(&token.signed().to_be_bytes())),
-        ReplyCell::WriteTime(at) => rows.put_cell(Some(&at.0.to_be_bytes())),
+        ReplyCell::Value(_, bytes) => consume(Some(bytes)),
+        ReplyCell::Token(token) => consume(Some(&token.signed().to_be_bytes())),
+        ReplyCell::WriteTime(at) => consume(Some(&at.0.to_be_bytes())),
         ReplyCell::Seconds(seconds) => {
-            let seconds = i32::try_from(*seconds).unwrap_or(i32::MAX);
-            rows.put_cell(Some(&seconds.to_be_bytes()));
+            consume(Some(&i32::try_from(*seconds).unwrap_or(i32::MAX).to_be_bytes()))
         }
     }
 }
