@@ -38,16 +38,14 @@ use group::Group;
 use parking_lot::Mutex;
 use recovery::{LogReplay, LogSegment, RecoveredLog};
 use segment::SegmentHeader;
-use state::{Appender, EmptyFrame, FrameDurability, Housekeeping, LogWriter};
+use state::{Appender, EmptyFrame, FrameDurability, Housekeeping, LogWriter, WRITE_OUT_BYTES};
 use statistics::LogCounters;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 // `tests/interleavings.rs` uses this name to substitute loom's primitives in `group`.
 
-/// Buffer size at which maintenance writes the buffer out, although no commit was requested.
-const WRITE_OUT_BYTES: usize = 16 << 20;
 /// Buffer size at which appends are rejected until the buffer has been written out.
 const BUFFER_BYTES_MAX: usize = 128 << 20;
 /// Maximum record size. Twice this size plus a key fits into a frame.
@@ -194,10 +192,6 @@ impl CommitLog {
         LogPosition(self.appender.lock().end())
     }
 
-    pub(crate) fn durable(&self) -> LogPosition {
-        LogPosition(self.durable.load(Ordering::Acquire))
-    }
-
     pub(crate) fn recovered_end(&self) -> LogPosition {
         self.recovered_end
     }
@@ -207,19 +201,6 @@ impl CommitLog {
     pub(crate) fn base_of(&self, position: LogPosition) -> Option<LogPosition> {
         let contains = |segment: &&LogSegment| segment.base < position.0 && position.0 <= segment.end;
         self.writer.lock().segments.iter().rev().find(contains).map(|segment| LogPosition(segment.base))
-    }
-
-    pub(crate) fn written(&self) -> LogPosition {
-        LogPosition(self.written.load(Ordering::Acquire))
-    }
-
-    /// Returns the reason why the log is closed, if it is.
-    pub(crate) fn failure(&self) -> Option<EngineError> {
-        self.appender.lock().closed.clone()
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        self.is_closed.load(Ordering::Acquire)
     }
 
     /// Writes the buffer out if it has grown large, which happens if writers do not commit.

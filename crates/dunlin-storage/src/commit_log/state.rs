@@ -9,6 +9,9 @@ use crate::error::EngineError;
 use crate::fs::AlignedBuffer;
 use std::collections::VecDeque;
 
+/// Buffer size at which maintenance writes the buffer out, although no commit was requested.
+pub(super) const WRITE_OUT_BYTES: usize = 16 << 20;
+
 /// Append side of the commit log: the frame (one checksummed batch of records) that is being filled.
 pub(super) struct Appender {
     /// Frame buffer, starting with space reserved for the header.

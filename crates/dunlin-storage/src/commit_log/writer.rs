@@ -1,16 +1,34 @@
 //! Double buffering of the commit log: appends fill one buffer while the writer writes the other to the file.
 
+use super::CommitLog;
 use super::frame::{self, FRAME_HEADER_BYTES, FrameHeader, PayloadWriter};
 use super::recovery::LogSegment;
 use super::segment::{self, SegmentHeader};
-use super::state::{EmptyFrame, FrameDurability, LogWriter, PendingLogFrame};
+use super::state::{EmptyFrame, FrameDurability, LogWriter, PendingLogFrame, WRITE_OUT_BYTES};
 use super::statistics::LogCounters;
-use super::{CommitLog, WRITE_OUT_BYTES};
+use crate::LogPosition;
 use crate::error::EngineError;
 use crate::fs::AlignedBuffer;
 use std::sync::atomic::Ordering;
 
 impl CommitLog {
+    pub(crate) fn durable(&self) -> LogPosition {
+        LogPosition(self.durable.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn written(&self) -> LogPosition {
+        LogPosition(self.written.load(Ordering::Acquire))
+    }
+
+    /// Returns the reason why the log is closed, if it is.
+    pub(crate) fn failure(&self) -> Option<EngineError> {
+        self.appender.lock().closed.clone()
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
+    }
+
     /// Writes the append buffer as a frame. On return, everything written so far has the requested
     /// `durability`.
     pub(super) fn write_buffer(

@@ -1,12 +1,11 @@
 //! Compaction scheduling: selects the next compaction and checks that it can start.
 
 use super::Engine;
-use super::background::{InterruptCount, MaintenanceStep};
 use super::job::BackgroundJob;
 use super::job_part::JobPart;
+use super::job_runner::{EngineProgress, EngineProgressCallback, InterruptCount, MaintenanceStep};
 use super::jobs::BackgroundJobs;
 use super::table::LsmTable;
-use super::verify::{EngineProgress, EngineProgressCallback};
 use crate::compaction::{
     CompactionCandidate, CompactionPlan, CompactionReason, LEVEL_MAX, choose, choose_idle, pending_bytes,
 };
@@ -142,11 +141,8 @@ impl Engine {
     pub(super) fn compaction_step(&self) -> Result<MaintenanceStep, EngineError> {
         match self.next_compaction()? {
             NextCompaction::Part(part) => self.step_part(part),
-            NextCompaction::Finish(job) => {
-                self.finish_job(&job)?;
-                Ok(MaintenanceStep { worked: true, bytes: 0 })
-            }
-            NextCompaction::Nothing => Ok(MaintenanceStep { worked: self.sample_garbage()?, bytes: 0 }),
+            NextCompaction::Finish(job) => self.finish_job(&job).map(|()| MaintenanceStep::WORKED),
+            NextCompaction::Nothing => Ok(MaintenanceStep::IDLE),
         }
     }
 

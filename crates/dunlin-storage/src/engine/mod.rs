@@ -1,6 +1,7 @@
 //! The storage engine: a set of LSM tables that share one commit log.
 
 mod background;
+mod catalog;
 mod change_page;
 mod change_waiters;
 mod changes;
@@ -12,6 +13,7 @@ mod index_build;
 mod index_lookup;
 mod job;
 mod job_part;
+mod job_runner;
 mod job_setup;
 mod jobs;
 mod merged_record;
@@ -34,19 +36,20 @@ mod verify;
 mod write;
 mod write_time;
 
-pub use background::{MaintenanceLane, MaintenanceStep};
+pub use background::MaintenanceLane;
 pub use change_page::ChangeSource;
 pub use changes::ChangesRead;
 pub use contents::TableContents;
 pub use index_build::IndexStats;
 pub use index_lookup::IndexLookup;
+pub use job_runner::{EngineProgress, EngineProgressCallback, MaintenanceStep};
 pub use jobs::RunningJob;
 pub use recent_changes::ChangeWait;
 pub use scrub::SstScrubReport;
 pub(crate) use scrub::quarantine;
 pub use stats::{Backlog, EngineStats, TableStats};
 pub use update::{LockedToken, RecordPin};
-pub use verify::{EngineProgress, EngineProgressCallback, FileCorruption};
+pub use verify::FileCorruption;
 pub use write_time::WriteTimeLookup;
 
 use crate::LogPosition;
@@ -55,9 +58,9 @@ use crate::commit_log::frame::LogRecordRef;
 use crate::commit_log::{CommitLog, LogHistory, LogOptions, segment};
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, LockGuard, Space, create_dirs, remove_tree};
-use crate::manifest::{self, Catalog, TABLES, TableCatalogEntry};
+use crate::manifest::{self, Catalog, TABLES};
 use crate::memtable::ChunkPool;
-use crate::options::{EngineOptions, TableOptions};
+use crate::options::EngineOptions;
 use crate::snapshot::{self, EngineSnapshot};
 use crate::sstable::SstShared;
 use arc_swap::{ArcSwap, Guard};
@@ -206,100 +209,6 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Creates a table, durably. If the id already exists, the table keeps its data and directory and takes
-    /// the new options. The id of a dropped table must not be reused.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the catalog cannot be written.
-    pub fn create_table(&self, id: TableId, options: TableOptions) -> Result<(), EngineError> {
-        self.create_tables([(id, options)])
-    }
-
-    /// Creates or alters several tables with one catalog write; see [`Engine::create_table`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if the catalog cannot be written.
-    pub fn create_tables(
-        &self,
-        wanted: impl IntoIterator<Item = (TableId, TableOptions)>,
-    ) -> Result<(), EngineError> {
-        let mut catalog = self.catalog.lock();
-        let mut changed = None;
-        let mut tables = LsmTableMap::clone(&self.tables.load());
-        let mut altered = Vec::new();
-        for (id, options) in wanted {
-            let listed = match (tables.get(&id), catalog.get(&id)) {
-                (Some(table), Some(listed)) => {
-                    let options = TableOptions { dir: listed.options.dir.clone(), ..options };
-                    if listed.options == options {
-                        continue;
-                    }
-                    altered.push((table.clone(), options.clone()));
-                    TableCatalogEntry { options, ..*listed }
-                }
-                _ => {
-                    tables.insert(id, Arc::new(LsmTable::create(id, &options, &self.chunks)));
-                    TableCatalogEntry { options, has_files: false }
-                }
-            };
-            changed.get_or_insert_with(|| catalog.clone()).insert(id, listed);
-        }
-        let Some(changed) = changed else { return Ok(()) };
-        // The catalog must be durable before a table accepts writes: replay ignores records of unlisted
-        // tables.
-        self.replace_catalog(&mut catalog, changed)?;
-        altered.iter().for_each(|(table, options)| table.set_options(options));
-        self.tables.store(Arc::new(tables));
-        Ok(())
-    }
-
-    /// Drops a table, durably, and removes its files. Does nothing if the table does not exist.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the catalog cannot be written.
-    pub fn drop_table(&self, id: TableId) -> Result<(), EngineError> {
-        // Held until the table's jobs are cancelled, so that no compaction of it can start in between.
-        let mut jobs = self.jobs.lock();
-        let mut catalog = self.catalog.lock();
-        let Some(table) = self.tables.load().get(&id).cloned() else { return Ok(()) };
-        let mut changed = catalog.clone();
-        changed.remove(&id);
-        self.replace_catalog(&mut catalog, changed)?;
-        let mut tables = LsmTableMap::clone(&self.tables.load());
-        tables.remove(&id);
-        self.tables.store(Arc::new(tables));
-        let cancelled = jobs.cancel(|job| job.table.id == id);
-        let freed_bytes = table.mark_dropped();
-        self.memtable_bytes.fetch_sub(freed_bytes, Ordering::Relaxed);
-        // Finishing the cancelled jobs and removing the files take these locks again.
-        drop((catalog, jobs));
-        tracing::info!(dir = table.dir, "dropped table");
-        self.finish_cancelled(cancelled)?;
-        if let Err(error) = self.remove_table_files(&table) {
-            tracing::warn!(dir = table.dir, %error, "failed to remove the files of a dropped table; they will be removed at the next startup");
-        }
-        Ok(())
-    }
-
-    /// Returns the ids of all tables.
-    pub fn tables(&self) -> Vec<TableId> {
-        self.tables.load().keys().copied().collect()
-    }
-
-    /// Returns the directory of a table's files, relative to the data directory, or `None` if the table does
-    /// not exist.
-    pub fn table_directory(&self, table: TableId) -> Option<String> {
-        self.tables.load().get(&table).map(|table| table.dir.clone())
-    }
-
-    /// Returns the current options of a table, or `None` if it does not exist.
-    pub fn table_options(&self, id: TableId) -> Option<TableOptions> {
-        self.catalog.lock().get(&id).map(|listed| listed.options.clone())
-    }
-
     /// Writes and fsyncs all log records appended before the call, and returns the new [`Engine::durable`]
     /// position. Concurrent calls share one fsync (group commit).
     ///
@@ -383,39 +292,24 @@ impl Engine {
         self.tables.load().get(&id).cloned().ok_or(EngineError::UnknownTable(id))
     }
 
+    fn select_tables(&self, table: Option<TableId>) -> Result<Vec<Arc<LsmTable>>, EngineError> {
+        match table {
+            Some(id) => Ok(vec![self.table(id)?]),
+            None => Ok(self.tables.load().values().cloned().collect()),
+        }
+    }
+
+    /// Fails with `UnknownTable` if the table has been dropped.
+    fn check_not_dropped(&self, table: &Arc<LsmTable>) -> Result<(), EngineError> {
+        let present = self.tables.load().get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table));
+        if present { Ok(()) } else { Err(EngineError::UnknownTable(table.id)) }
+    }
+
     /// Returns a table's memtables and SSTables for a short read. Updates no reference count, which all threads
     /// would share.
     #[inline]
     fn peek_state(&self, id: TableId) -> Result<Guard<Arc<LsmState>>, EngineError> {
         Ok(self.tables.load().get(&id).ok_or(EngineError::UnknownTable(id))?.peek_state())
-    }
-
-    /// Replaces the catalog (the list of tables) on disk and in memory. If a failure leaves it unknown which
-    /// version is on disk, closes the commit log: a table missing from that version would lose all later
-    /// writes at the next startup.
-    fn replace_catalog(&self, catalog: &mut Catalog, changed: Catalog) -> Result<(), EngineError> {
-        manifest::change_catalog(&*self.fs, catalog, &changed).map_err(|(error, unknown)| {
-            if let Some(again) = unknown {
-                self.log.close_permanently(format!("cannot write the catalog (list of tables): {again}"));
-            }
-            error
-        })?;
-        *catalog = changed;
-        Ok(())
-    }
-
-    /// Creates a table's directory and manifest before its first flush.
-    fn create_table_files(&self, table: &LsmTable) -> Result<(), EngineError> {
-        let mut catalog = self.catalog.lock();
-        if catalog.get(&table.id).is_none_or(|listed| listed.has_files) {
-            return Ok(());
-        }
-        // The manifest comes first: once the catalog says `has_files`, a missing manifest counts as
-        // corruption.
-        table.create_files(&*self.fs)?;
-        let mut changed = catalog.clone();
-        changed.entry(table.id).and_modify(|listed| listed.has_files = true);
-        self.replace_catalog(&mut catalog, changed)
     }
 
     /// Removes the files of a dropped table. Jobs that are still running remove their own files when they

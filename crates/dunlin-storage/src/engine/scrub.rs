@@ -2,7 +2,7 @@
 
 use super::Engine;
 use super::job::BackgroundJob;
-use super::verify::EngineProgressCallback;
+use super::job_runner::EngineProgressCallback;
 use crate::error::EngineError;
 use crate::fs::{Fs, create_dirs};
 use crate::sstable::SsTable;

@@ -1,24 +1,13 @@
 //! Verification: reads all SSTables of a table to detect corruption.
 
 use super::Engine;
+use super::job_runner::{EngineProgress, EngineProgressCallback};
 use super::table::LsmTable;
 use crate::error::EngineError;
 use crate::sstable::SsTable;
 use crate::sstable::verify::{SstCorruption, SstVerifier};
 use dunlin_types::{TableId, TokenRange};
-use std::ops::ControlFlow;
 use std::sync::Arc;
-
-/// Progress of a long-running engine call.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct EngineProgress {
-    /// Path of the file being read, relative to the data directory.
-    pub file: String,
-    /// Bytes read so far, over all files.
-    pub bytes_done: u64,
-    /// Total number of bytes to read.
-    pub bytes_total: u64,
-}
 
 /// Corruption found in an SSTable by verification.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,10 +21,6 @@ pub struct FileCorruption {
     /// Token range whose entries are unreadable, if the corruption is confined to one.
     pub range: Option<TokenRange>,
 }
-
-/// Progress callback for long-running calls such as [`Engine::verify`] and [`Engine::scrub`]. Returning
-/// [`ControlFlow::Break`] aborts the call.
-pub type EngineProgressCallback<'a> = &'a mut dyn FnMut(EngineProgress) -> ControlFlow<()>;
 
 impl Engine {
     /// Reads and verifies every block of a table's SSTables from disk, and returns all corruption found.

@@ -42,7 +42,6 @@ use crate::cursor::SeekPosition;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Advice, Fs, FsFile, OpenMode};
 use crate::options::ReadMode;
-use block::Block;
 use cache::{Pins, ThreadCounter};
 use dunlin_types::{TableId, Token, TokenRange};
 use filter::Filter;
@@ -50,7 +49,7 @@ use footer::{BlockHandle, Footer};
 use index::Index;
 use parking_lot::Mutex;
 use part::SstPart;
-use segment::StoredIndex;
+use segment::{StoredIndex, decode_directory};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -251,45 +250,6 @@ impl SsTable {
         may
     }
 
-    /// Looks up a key and calls `visitor` with its canonical record, borrowed from the cached block. Returns
-    /// `None` if the key is absent. Call this only if [`SsTable::may_contain`] returned `true`.
-    #[inline]
-    pub(crate) fn get_with<R>(
-        &self,
-        token: Token,
-        key: &[u8],
-        mode: ReadMode,
-        visitor: impl FnOnce(&[u8]) -> R,
-    ) -> Result<Option<R>, EngineError> {
-        let parts = self.parts(mode)?;
-        let Some(number) = self.index_of(parts)?.find(token, key) else { return Ok(None) };
-        let search = |bytes: &[u8]| {
-            let found = Block::parse(bytes).and_then(|block| block.find(token, key));
-            found.map(|record| record.map(visitor)).ok_or_else(|| self.corrupt_block(number))
-        };
-        let pinned = match mode {
-            ReadMode::Background => Err(search),
-            _ => self.shared.cache.with_pinned(&parts.pins, (self.id, number as u32), search),
-        };
-        match pinned {
-            Ok(found) => found,
-            Err(search) => search(&self.block(number, mode)?),
-        }
-    }
-
-    /// Loads the index, filter and segment summaries if necessary. Fails if one of them or the footer is corrupt.
-    pub(crate) fn verify_metadata(&self) -> Result<(), EngineError> {
-        self.index(ReadMode::Blocking)?;
-        self.read_directory()?;
-        for segment in self.secondary.iter().flat_map(|index| &index.segments) {
-            self.load_segment(segment, ReadMode::Blocking)?;
-        }
-        match (self.filter(ReadMode::Blocking), &self.footer) {
-            (None, Some(footer)) => Err(self.report_corruption(footer.filter.offset, FILTER)),
-            _ => Ok(()),
-        }
-    }
-
     #[inline]
     fn parts(&self, mode: ReadMode) -> Result<&IndexAndFilter, EngineError> {
         match self.parts.get() {
@@ -364,6 +324,15 @@ impl SsTable {
         Ok(SstPart::check(&bytes, self.salt(), handle.offset).and_then(|part| part.plain()).and_then(decode))
     }
 
+    /// Reads the directory of secondary indexes from the file; it is empty if the SSTable has none.
+    fn read_directory(&self) -> Result<Vec<StoredIndex>, EngineError> {
+        let Some(footer) = self.footer.filter(|footer| footer.directory.bytes > 0) else {
+            return Ok(Vec::new());
+        };
+        self.decode_part(footer.directory, |raw| decode_directory(raw, footer.index.offset))?
+            .ok_or_else(|| self.disable_secondary(footer.directory.offset))
+    }
+
     fn salt(&self) -> u64 {
         self.footer.map_or(0, |footer| footer.salt)
     }
@@ -416,6 +385,16 @@ impl SsTable {
         }
         EngineError::corrupt(&self.path, offset, what)
     }
+
+    /// Stops the use of all secondary indexes because of corruption at `offset`, and returns the error.
+    #[cold]
+    fn disable_secondary(&self, offset: u64) -> EngineError {
+        if !self.secondary_corrupt.swap(true, Ordering::Relaxed) {
+            self.shared.counters.corrupt.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(file = %self.path, offset, "secondary index is corrupt; queries scan this SSTable until it is rewritten");
+        }
+        EngineError::corrupt(&self.path, offset, SECONDARY_INDEX)
+    }
 }
 
 impl Drop for SsTable {
@@ -434,3 +413,4 @@ fn unpacked(part: &SstPart<'_>) -> Option<Arc<[u8]>> {
 const FOOTER: &str = "SSTable footer";
 const INDEX: &str = "SSTable index";
 const FILTER: &str = "SSTable filter";
+const SECONDARY_INDEX: &str = "SSTable secondary index";

@@ -18,6 +18,32 @@ use std::sync::Arc;
 const LARGE_BLOCK_BYTES: usize = 128 << 10;
 
 impl SsTable {
+    /// Looks up a key and calls `visitor` with its canonical record, borrowed from the cached block. Returns
+    /// `None` if the key is absent. Call this only if [`SsTable::may_contain`] returned `true`.
+    #[inline]
+    pub(crate) fn get_with<R>(
+        &self,
+        token: Token,
+        key: &[u8],
+        mode: ReadMode,
+        visitor: impl FnOnce(&[u8]) -> R,
+    ) -> Result<Option<R>, EngineError> {
+        let parts = self.parts(mode)?;
+        let Some(number) = self.index_of(parts)?.find(token, key) else { return Ok(None) };
+        let search = |bytes: &[u8]| {
+            let found = Block::parse(bytes).and_then(|block| block.find(token, key));
+            found.map(|record| record.map(visitor)).ok_or_else(|| self.corrupt_block(number))
+        };
+        let pinned = match mode {
+            ReadMode::Background => Err(search),
+            _ => self.shared.cache.with_pinned(&parts.pins, (self.id, number as u32), search),
+        };
+        match pinned {
+            Ok(found) => found,
+            Err(search) => search(&self.block(number, mode)?),
+        }
+    }
+
     /// Returns a block for a point lookup, from the block cache or the file.
     pub(super) fn block(&self, number: usize, mode: ReadMode) -> Result<Arc<[u8]>, EngineError> {
         if let Some(block) = self.cached(number, mode) {

@@ -5,9 +5,7 @@
 
 use super::SsTable;
 use super::footer::BlockHandle;
-use super::segment::{
-    IndexSegment, Posting, SegmentSummary, StoredIndex, decode_directory, for_each_posting, term_hash,
-};
+use super::segment::{IndexSegment, Posting, SegmentSummary, StoredIndex, for_each_posting, term_hash};
 use crate::error::EngineError;
 use crate::options::ReadMode;
 use crate::terms::TermRange;
@@ -15,7 +13,6 @@ use dunlin_types::schema::IndexId;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub(super) const SECONDARY_INDEX: &str = "SSTable secondary index";
 /// Number of postings per data block from which a scan is cheaper than sorting the postings of a range of terms.
 const SCAN_FROM_POSTINGS_PER_BLOCK: u64 = 4;
 /// Number of term blocks that a range of terms may always read, even in a mode that does not wait.
@@ -42,15 +39,6 @@ impl SsTable {
     /// Returns whether the file has exactly these secondary indexes, and none is known to be corrupt.
     pub(crate) fn has_exactly(&self, ids: impl Iterator<Item = IndexId>) -> bool {
         !self.secondary_corrupt.load(Ordering::Relaxed) && self.secondary.iter().map(|index| index.id).eq(ids)
-    }
-
-    /// Reads the directory from the file; it is empty if the SSTable has none.
-    pub(super) fn read_directory(&self) -> Result<Vec<StoredIndex>, EngineError> {
-        let Some(footer) = self.footer.filter(|footer| footer.directory.bytes > 0) else {
-            return Ok(Vec::new());
-        };
-        self.decode_part(footer.directory, |raw| decode_directory(raw, footer.index.offset))?
-            .ok_or_else(|| self.disable_secondary(footer.directory.offset))
     }
 
     pub(super) fn read_summary(&self, segment: &IndexSegment) -> Result<SegmentSummary, EngineError> {
@@ -150,15 +138,5 @@ impl SsTable {
         let block = self.read_term_block(handle, mode)?;
         cache.insert(&summary.pins, (*id, number), block.clone());
         Ok(block)
-    }
-
-    /// Stops the use of all secondary indexes because of corruption at `offset`, and returns the error.
-    #[cold]
-    pub(super) fn disable_secondary(&self, offset: u64) -> EngineError {
-        if !self.secondary_corrupt.swap(true, Ordering::Relaxed) {
-            self.shared.counters.corrupt.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(file = %self.path, offset, "secondary index is corrupt; queries scan this SSTable until it is rewritten");
-        }
-        EngineError::corrupt(&self.path, offset, SECONDARY_INDEX)
     }
 }

@@ -6,9 +6,9 @@ use super::footer::{FOOTER_BYTES, Footer};
 use super::index::Index;
 use super::part::SstPart;
 use super::segment::{IndexSegment, StoredIndex, for_each_posting, term_hash};
-use super::segment_read::SECONDARY_INDEX;
-use super::{FILTER, FOOTER, INDEX, SsTable, SstStatistics, unpacked};
+use super::{FILTER, FOOTER, INDEX, SECONDARY_INDEX, SsTable, SstStatistics, unpacked};
 use crate::checksum::checksum;
+use crate::error::EngineError;
 use crate::options::ReadMode;
 use crate::terms::{TermExtractor, TermExtractors};
 use dunlin_types::TokenRange;
@@ -28,6 +28,21 @@ pub(crate) struct SstCorruption {
     pub(crate) what: &'static str,
     /// Tokens that are unreadable as a result; `None` if all data can still be read.
     pub(crate) range: Option<TokenRange>,
+}
+
+impl SsTable {
+    /// Loads the index, filter and segment summaries if necessary. Fails if one of them or the footer is corrupt.
+    pub(crate) fn verify_metadata(&self) -> Result<(), EngineError> {
+        self.index(ReadMode::Blocking)?;
+        self.read_directory()?;
+        for segment in self.secondary.iter().flat_map(|index| &index.segments) {
+            self.load_segment(segment, ReadMode::Blocking)?;
+        }
+        match (self.filter(ReadMode::Blocking), &self.footer) {
+            (None, Some(footer)) => Err(self.report_corruption(footer.filter.offset, FILTER)),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Verifier that rereads an SSTable's footer, index, filter and blocks from disk. It checks checksums,

@@ -145,15 +145,6 @@ fn modules_of_the_types_are_layered() {
 /// Modules whose files call each other because they follow a recursive grammar.
 const RECURSIVE_MODULES: &[&str] = &["dunlin-cql/src/syntax/parser", "dunlin-cql/src/expression"];
 
-/// Files whose method calls close a cycle that has not been broken yet. This list may only shrink.
-const CYCLIC_CALLERS: &[&str] = &[
-    "dunlin-storage/src/commit_log/mod",
-    "dunlin-storage/src/engine/background",
-    "dunlin-storage/src/engine/compact",
-    "dunlin-storage/src/engine/mod",
-    "dunlin-storage/src/sstable/mod",
-];
-
 #[test]
 fn method_calls_have_no_cycles() {
     let sources = sources();
@@ -161,7 +152,7 @@ fn method_calls_have_no_cycles() {
     let crates = root().join("crates");
     let is_exempt = |file: &Path| {
         let module = file.with_extension("");
-        RECURSIVE_MODULES.iter().chain(CYCLIC_CALLERS).any(|listed| module.starts_with(crates.join(listed)))
+        RECURSIVE_MODULES.iter().any(|listed| module.starts_with(crates.join(listed)))
     };
     methods::MethodIndex::new(&graph, &sources).add_calls(&mut graph, |file| !is_exempt(file));
     fail_if_any(

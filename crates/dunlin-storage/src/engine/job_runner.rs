@@ -1,0 +1,185 @@
+//! Runs the steps of flushes and compactions that have been started, and finishes or interrupts them.
+
+use super::Engine;
+use super::job::{BackgroundJob, BackgroundJobKind, JobContext};
+use super::job_part::JobPart;
+use super::jobs::BackgroundJobs;
+use crate::error::EngineError;
+use parking_lot::MutexGuard;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Outcome of one [`Engine::maintenance`] call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MaintenanceStep {
+    /// Whether work was done, so that more may be pending. If not, call again after further writes.
+    pub worked: bool,
+    /// Approximate number of bytes read and written, which the caller can use for throttling.
+    pub bytes: u64,
+}
+
+impl MaintenanceStep {
+    pub(super) const IDLE: MaintenanceStep = MaintenanceStep { worked: false, bytes: 0 };
+    pub(super) const WORKED: MaintenanceStep = MaintenanceStep { worked: true, bytes: 0 };
+}
+
+/// Number of calls to [`Engine::interrupt`] before a long-running call began. Any further one aborts that call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct InterruptCount(u64);
+
+/// Progress of a long-running engine call.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EngineProgress {
+    /// Path of the file being read, relative to the data directory.
+    pub file: String,
+    /// Bytes read so far, over all files.
+    pub bytes_done: u64,
+    /// Total number of bytes to read.
+    pub bytes_total: u64,
+}
+
+/// Progress callback for long-running calls such as [`Engine::verify`] and [`Engine::scrub`]. Returning
+/// [`ControlFlow::Break`] aborts the call.
+pub type EngineProgressCallback<'a> = &'a mut dyn FnMut(EngineProgress) -> ControlFlow<()>;
+
+impl Engine {
+    /// Aborts the long-running calls in progress (flush, compaction, verification) after their current step.
+    /// Background work needs no interrupt: it stops when [`Engine::maintenance`] is no longer called.
+    pub fn interrupt(&self) {
+        self.interrupted.fetch_add(1, Ordering::Relaxed);
+        // With the lock held, no caller of `step_or_wait` is between its check and its wait.
+        let _jobs = self.jobs.lock();
+        self.changed.notify_all();
+    }
+
+    pub(super) fn interrupt_count(&self) -> InterruptCount {
+        InterruptCount(self.interrupted.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn job_context(&self) -> JobContext<'_> {
+        JobContext {
+            fs: &*self.fs,
+            log: &self.log,
+            observer: self.options.observer.as_deref(),
+            counters: &self.counters,
+            shared: &self.shared,
+            block_bytes: self.options.block_bytes,
+            step_bytes: self.options.step_bytes,
+            // Parts are already sized to `file_bytes`. The extra 25% avoids a tiny trailing file.
+            file_bytes: self.options.compaction.file_bytes.saturating_mul(5) / 4,
+        }
+    }
+
+    /// Runs one step of a flush or compaction that matches `wanted`, or waits for another thread to run one.
+    /// Used by blocking calls; fails if the engine has been interrupted since `interrupts` was read.
+    pub(super) fn step_or_wait<'a>(
+        &'a self,
+        mut jobs: MutexGuard<'a, BackgroundJobs>,
+        interrupts: InterruptCount,
+        wanted: impl Fn(&BackgroundJob) -> bool,
+    ) -> Result<MutexGuard<'a, BackgroundJobs>, EngineError> {
+        if self.interrupt_count() != interrupts {
+            return Err(EngineError::Interrupted);
+        }
+        match jobs.take(wanted) {
+            Some(part) => {
+                // A step does disk I/O, during which other threads must be able to take parts.
+                drop(jobs);
+                self.step_part(part)?;
+                jobs = self.jobs.lock();
+            }
+            None => self.changed.wait(&mut jobs),
+        }
+        Ok(jobs)
+    }
+
+    /// Runs one step of a queued part of a flush or compaction, then requeues or finishes the part.
+    pub(super) fn step_part(&self, mut part: JobPart) -> Result<MaintenanceStep, EngineError> {
+        match part.step(&self.job_context()) {
+            Ok((bytes, false)) => {
+                let mut jobs = self.jobs.lock();
+                // Checked under the lock: `cancel` only collects queued parts, so it has missed this one.
+                if part.job.cancelled.load(Ordering::Relaxed) {
+                    drop(jobs);
+                    self.finish_part(part, Err(EngineError::Interrupted))?;
+                } else {
+                    jobs.put_back(part);
+                    self.changed.notify_all();
+                }
+                Ok(MaintenanceStep { worked: true, bytes })
+            }
+            Ok((bytes, true)) => {
+                self.finish_part(part, Ok(()))?;
+                Ok(MaintenanceStep { worked: true, bytes })
+            }
+            Err(EngineError::Interrupted) => {
+                self.finish_part(part, Err(EngineError::Interrupted))?;
+                Ok(MaintenanceStep::WORKED)
+            }
+            Err(error) => {
+                let table = part.job.table.clone();
+                self.finish_part(part, Err(error.clone()))?;
+                // Ignore the error if the table was dropped concurrently: its directory may be gone.
+                if self.check_not_dropped(&table).is_err() { Ok(MaintenanceStep::WORKED) } else { Err(error) }
+            }
+        }
+    }
+
+    /// Records that one part (subcompaction) of a flush or compaction job has finished. Finishes the job if
+    /// this was its last part, and cancels the other parts if this one failed.
+    pub(super) fn finish_part(
+        &self,
+        part: JobPart,
+        result: Result<(), EngineError>,
+    ) -> Result<(), EngineError> {
+        let job = part.job.clone();
+        let failed = result.is_err();
+        if job.finish_part(part, result) {
+            return self.finish_job(&job);
+        }
+        if failed {
+            let rest = self.jobs.lock().cancel(|j| j.id == job.id);
+            self.finish_cancelled(rest)?;
+        }
+        Ok(())
+    }
+
+    /// Marks the queued parts of cancelled jobs, as returned by [`BackgroundJobs::cancel`], as finished.
+    pub(super) fn finish_cancelled(&self, parts: Vec<JobPart>) -> Result<(), EngineError> {
+        parts.into_iter().try_for_each(|part| self.finish_part(part, Err(EngineError::Interrupted)))
+    }
+
+    /// Finishes a flush or compaction that has no work left: installs or discards its output SSTables and
+    /// updates the counters.
+    pub(super) fn finish_job(&self, job: &Arc<BackgroundJob>) -> Result<(), EngineError> {
+        let result = job.finish(&self.job_context());
+        if let Ok(bytes) = &result {
+            let counters = &self.counters;
+            let (jobs, written) = match &job.kind {
+                BackgroundJobKind::Flush(frozen) => {
+                    let before = self.memtable_bytes.fetch_sub(frozen.memtable.bytes(), Ordering::Relaxed);
+                    debug_assert!(before >= frozen.memtable.bytes(), "the total includes each memtable once");
+                    (&counters.flushes, &counters.bytes_flushed)
+                }
+                BackgroundJobKind::Compaction(_) => (&counters.compactions, &counters.bytes_compacted),
+            };
+            jobs.fetch_add(1, Ordering::Relaxed);
+            written.fetch_add(*bytes, Ordering::Relaxed);
+            job.table.count_written(job.is_flush(), *bytes);
+        }
+        self.jobs.lock().remove(job);
+        self.changed.notify_all();
+        if self.check_not_dropped(&job.table).is_err() {
+            // The table was dropped while the job was running, so the job's files were not removed then.
+            if let Err(error) = self.remove_table_files(&job.table) {
+                tracing::warn!(dir = job.table.dir, %error, "failed to remove the files of a dropped table");
+            }
+            return Ok(());
+        }
+        match result {
+            Ok(_) | Err(EngineError::Interrupted) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
