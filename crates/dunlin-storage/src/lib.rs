@@ -85,8 +85,8 @@ pub use compaction::CompactionReason;
 pub use compaction::purge::PurgeRule;
 pub use engine::{
     Backlog, ChangeSource, ChangeWait, ChangesRead, Engine, EngineProgress, EngineProgressCallback,
-    EngineStats, FileCorruption, IndexLookup, IndexStats, LockedToken, MaintenanceLane, MaintenanceStep,
-    RecordPin, RunningJob, SstScrubReport, TableContents, TableStats, WriteTimeLookup,
+    EngineStats, IndexLookup, IndexStats, LockedToken, MaintenanceLane, MaintenanceStep, RecordPin,
+    RunningJob, SstScrubReport, TableContents, TableStats, WriteTimeLookup,
 };
 pub use error::{EngineError, OpenError};
 pub use observer::{ObserverState, TableObserver};
@@ -94,6 +94,7 @@ pub use options::{CompactionOptions, EngineOptions, ReadMode, Stopwatch, Strateg
 pub use salvage::{DirectoryScrub, FileLoss, rebuild_catalog, scrub_directory};
 pub use snapshot::{EngineSnapshot, SnapshotTable};
 pub use sstable::PartitionSize;
+pub use sstable::verify::FileCorruption;
 pub use terms::TermExtractor;
 
 use dunlin_types::{Key, Position, RecordBytes, Token};

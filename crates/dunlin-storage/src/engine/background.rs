@@ -80,17 +80,17 @@ impl Engine {
             if due() {
                 self.create_table_files(&table)?;
             }
+            let is_own = |job: &BackgroundJob| job.is_flush() && job.table.id == table.id;
             let mut jobs = self.jobs.lock();
             while due() {
                 match self.check_not_dropped(&table) {
                     Err(_) if skips_dropped => break,
                     checked => checked?,
                 }
-                if !jobs.any(|job| job.is_flush() && job.table.id == table.id) {
+                if !jobs.any(is_own) {
                     start_flush(&mut jobs, &table);
                 }
-                jobs =
-                    self.step_or_wait(jobs, interrupts, |job| job.is_flush() && job.table.id == table.id)?;
+                jobs = self.step_or_wait(jobs, interrupts, is_own)?;
             }
         }
         Ok(())
@@ -127,7 +127,7 @@ impl Engine {
     ///
     /// Fails if the table does not exist, the commit log is closed, or I/O fails.
     pub fn checkpoint(&self, table: TableId) -> Result<(), EngineError> {
-        self.table(table)?.checkpoint(&self.job_context().table_io())
+        self.table(table)?.checkpoint(&self.job_context())
     }
 
     fn flush_step(&self) -> Result<MaintenanceStep, EngineError> {
@@ -205,7 +205,6 @@ impl Engine {
 /// that memtables are flushed in order.
 fn start_flush(jobs: &mut BackgroundJobs, table: &Arc<LsmTable>) {
     if let Some(frozen) = table.state().frozen.first() {
-        let id = jobs.next_id();
-        jobs.add(BackgroundJob::flush(id, table.clone(), frozen.clone()));
+        jobs.add(BackgroundJob::flush(table, frozen));
     }
 }

@@ -3,17 +3,16 @@
 use super::Engine;
 use super::job::BackgroundJob;
 use super::job_part::JobPart;
-use super::job_runner::{EngineProgress, EngineProgressCallback, InterruptCount, MaintenanceStep};
+use super::job_runner::MaintenanceStep;
 use super::jobs::BackgroundJobs;
 use super::table::LsmTable;
 use crate::compaction::{
-    CompactionCandidate, CompactionPlan, CompactionReason, LEVEL_MAX, choose, choose_idle, pending_bytes,
+    CompactionCandidate, CompactionPlan, CompactionReason, choose, choose_idle, pending_bytes,
 };
 use crate::error::EngineError;
 use crate::options::{CompactionOptions, Strategy};
 use crate::sstable::{SsTable, SstStatistics};
-use dunlin_types::{Micros, TableId};
-use std::ops::ControlFlow;
+use dunlin_types::Micros;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -26,118 +25,6 @@ enum NextCompaction {
 }
 
 impl Engine {
-    /// Runs a full compaction of one table, or of all tables if `table` is `None`, into as few SSTables as
-    /// possible. Memtables are not flushed first. Automatic compactions of the table are cancelled.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table does not exist, an SSTable is corrupt (scrub it first), free space is insufficient,
-    /// I/O fails, or the call is interrupted.
-    pub fn compact(&self, table: Option<TableId>) -> Result<(), EngineError> {
-        self.compact_with_progress(table, &mut |_| ControlFlow::Continue(()))
-    }
-
-    /// Like [`Engine::compact`], but reports progress to a callback that may abort the compaction, leaving
-    /// the table's SSTables unchanged.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Engine::compact`], and with [`EngineError::Interrupted`] if the callback aborts.
-    pub fn compact_with_progress(
-        &self,
-        table: Option<TableId>,
-        on_progress: EngineProgressCallback<'_>,
-    ) -> Result<(), EngineError> {
-        let interrupts = self.interrupt_count();
-        for table in self.select_tables(table)? {
-            self.run_exclusive(&table, interrupts, on_progress, |jobs, table| {
-                let all: Vec<_> = table.state().sstables.all().cloned().collect();
-                let level = if table.strategy() == Strategy::Leveled { LEVEL_MAX } else { 0 };
-                // Rewriting a single SSTable gains nothing unless it purges tombstones or changes indexes.
-                let is_current = table.purge_rule().is_none() && table.state().to_reindex().next().is_none();
-                if all.is_empty() || (all.len() == 1 && is_current) {
-                    return Ok(None);
-                }
-                self.check_space(all.iter().map(|s| s.file_bytes()).sum())?;
-                let plan = CompactionPlan::rewrite(
-                    all.iter().map(|s| s.sequence()),
-                    level,
-                    CompactionReason::Manual,
-                );
-                let file_bytes = self.options.compaction.file_bytes;
-                Ok(Some(BackgroundJob::compaction(jobs.next_id(), table.clone(), all, &plan, file_bytes)))
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Cancels the table's automatic compactions, runs the job created by `start` to completion, and returns
-    /// it. The progress callback must not call the engine.
-    pub(super) fn run_exclusive(
-        &self,
-        table: &Arc<LsmTable>,
-        interrupts: InterruptCount,
-        on_progress: EngineProgressCallback<'_>,
-        start: impl FnOnce(
-            &mut BackgroundJobs,
-            &Arc<LsmTable>,
-        ) -> Result<Option<(Arc<BackgroundJob>, Vec<JobPart>)>, EngineError>,
-    ) -> Result<Option<Arc<BackgroundJob>>, EngineError> {
-        let is_compaction = |job: &BackgroundJob| !job.is_flush() && job.table.id == table.id;
-        let mut jobs = self.jobs.lock();
-        // Another manual job is waited for instead of being cancelled.
-        let manual = [CompactionReason::Manual, CompactionReason::RangeDelete, CompactionReason::Scrub];
-        let is_manual =
-            |job: &BackgroundJob| is_compaction(job) && manual.iter().any(|reason| job.has_reason(*reason));
-        loop {
-            let cancelled = jobs.cancel(|job| is_compaction(job) && !is_manual(job));
-            if !cancelled.is_empty() {
-                // Finishing a job takes this lock again.
-                drop(jobs);
-                self.finish_cancelled(cancelled)?;
-                jobs = self.jobs.lock();
-            } else if jobs.any(is_compaction) {
-                jobs = self.step_or_wait(jobs, interrupts, is_manual)?;
-            } else {
-                break;
-            }
-        }
-        self.check_not_dropped(table)?;
-        let Some((job, parts)) = start(&mut jobs, table)? else { return Ok(None) };
-        let has_no_parts = parts.is_empty();
-        let job = jobs.add((job, parts));
-        // A job is normally finished by its last part, so one without parts must be finished here.
-        if has_no_parts {
-            drop(jobs);
-            self.finish_job(&job)?;
-            return Ok(Some(job));
-        }
-        while jobs.any(|j| j.id == job.id) {
-            let bytes_done = job.bytes_done.load(Ordering::Relaxed).min(job.bytes_total);
-            if on_progress(EngineProgress {
-                file: table.dir.clone(),
-                bytes_done,
-                bytes_total: job.bytes_total,
-            })
-            .is_break()
-            {
-                let rest = jobs.cancel(|j| j.id == job.id);
-                drop(jobs);
-                return self.finish_cancelled(rest).and(Err(EngineError::Interrupted));
-            }
-            match self.step_or_wait(jobs, interrupts, |j| j.id == job.id) {
-                Ok(guard) => jobs = guard,
-                Err(error) => {
-                    let rest = self.jobs.lock().cancel(|j| j.id == job.id);
-                    self.finish_cancelled(rest)?;
-                    return Err(error);
-                }
-            }
-        }
-        drop(jobs);
-        job.error().map_or(Ok(Some(job)), Err)
-    }
-
     pub(super) fn compaction_step(&self) -> Result<MaintenanceStep, EngineError> {
         match self.next_compaction()? {
             NextCompaction::Part(part) => self.step_part(part),
@@ -213,11 +100,8 @@ impl Engine {
         table: &Arc<LsmTable>,
         choice: &CompactionPlan,
     ) -> Result<Option<Arc<BackgroundJob>>, EngineError> {
-        let state = table.state();
-        let inputs: Vec<_> =
-            state.sstables.all().filter(|s| choice.inputs.contains(&s.sequence())).cloned().collect();
-        debug_assert_eq!(inputs.len(), choice.inputs.len(), "only running jobs remove SSTables");
-        let bytes = inputs.iter().map(|s| s.file_bytes()).sum();
+        let job = BackgroundJob::compaction(table, choice, self.options.compaction.file_bytes);
+        let bytes = job.bytes_total;
         // A trivial move writes no SSTable, so it needs no free space.
         if !choice.trivial_move
             && let Err(error) = self.check_space(bytes)
@@ -232,8 +116,6 @@ impl Engine {
             return Ok(None);
         }
         jobs.deferred.retain(|id| *id != table.id);
-        let file_bytes = self.options.compaction.file_bytes;
-        let job = BackgroundJob::compaction(jobs.next_id(), table.clone(), inputs, choice, file_bytes);
         Ok(Some(jobs.add(job)))
     }
 
@@ -308,7 +190,7 @@ mod tests {
     use crate::{EngineOptions, TableOptions};
     use dunlin_types::record::LwwRecord;
     use dunlin_types::schema::Compression;
-    use dunlin_types::{Durability, HostId, KeyRef, Record, RecordValue, Token};
+    use dunlin_types::{Durability, HostId, KeyRef, Record, RecordValue, TableId, Token};
     use std::sync::atomic::Ordering;
 
     #[test]

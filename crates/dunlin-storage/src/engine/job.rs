@@ -4,20 +4,22 @@
 //! manifest update.
 
 use super::state::FrozenMemtable;
-use super::table::{EngineCounters, LsmTable, TableIo, VersionEdit};
+use super::table::{JobContext, LsmTable, VersionEdit};
 use crate::LogPosition;
-use crate::commit_log::CommitLog;
-use crate::compaction::CompactionReason;
 use crate::compaction::purge::PurgeRule;
+use crate::compaction::{CompactionPlan, CompactionReason};
 use crate::error::{EngineError, OpenError};
 use crate::fs::Fs;
 use crate::manifest::{self, Removals};
-use crate::observer::TableObserver;
-use crate::sstable::{SsTable, SstShared};
+use crate::sstable::SsTable;
 use dunlin_types::{Token, TokenRange, TokenRanges};
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+
+/// Maximum number of parts (subcompactions) per job.
+const PARTS_MAX: u64 = 64;
 
 /// Kind of a background job: flush or compaction.
 pub(crate) enum BackgroundJobKind {
@@ -29,6 +31,7 @@ pub(crate) enum BackgroundJobKind {
 pub(super) type LossCallback = Box<dyn Fn(&TokenRanges) -> Result<(), EngineError> + Send + Sync>;
 
 pub(crate) struct BackgroundJob {
+    /// Assigned when the job starts.
     pub(crate) id: u64,
     pub(crate) table: Arc<LsmTable>,
     pub(crate) kind: BackgroundJobKind,
@@ -49,7 +52,17 @@ pub(crate) struct BackgroundJob {
     pub(crate) lost: Mutex<Vec<TokenRange>>,
     /// For a scrub: called with `lost` before the outputs are published.
     pub(super) on_loss: Option<LossCallback>,
+    /// The parts into which the job is split, until it starts.
+    pub(super) parts: Vec<JobPartPlan>,
     pub(super) results: Mutex<JobPartResults>,
+}
+
+/// Input and output level of one part of a job.
+pub(super) struct JobPartPlan {
+    pub(super) inputs: Vec<Arc<SsTable>>,
+    /// Token ranges left to read, in order.
+    pub(super) ranges: VecDeque<TokenRange>,
+    pub(super) level: u8,
 }
 
 /// Accumulated results of the finished parts (subcompactions) of a flush or compaction.
@@ -62,7 +75,7 @@ pub(super) struct JobPartResults {
     pub(super) error: Option<EngineError>,
 }
 
-/// Finished output SSTable that is not in the manifest yet.
+/// Output SSTable that is not in the manifest yet. Its `entries` and `bytes` are zero until it is finished.
 pub(super) struct JobOutputFile {
     pub(super) level: u8,
     pub(super) sequence: u64,
@@ -71,26 +84,79 @@ pub(super) struct JobOutputFile {
     pub(super) bytes: u64,
 }
 
-/// Engine resources and settings that a job needs.
-pub(crate) struct JobContext<'a> {
-    pub(crate) fs: &'a dyn Fs,
-    pub(crate) log: &'a CommitLog,
-    pub(crate) observer: Option<&'a dyn TableObserver>,
-    pub(crate) counters: &'a EngineCounters,
-    pub(crate) shared: &'a Arc<SstShared>,
-    pub(crate) block_bytes: usize,
-    pub(crate) step_bytes: u64,
-    /// Size in bytes at which an output file in levels 1 and deeper is split.
-    pub(crate) file_bytes: u64,
-}
-
-impl<'a> JobContext<'a> {
-    pub(super) fn table_io(&self) -> TableIo<'a> {
-        TableIo { fs: self.fs, log: self.log, observer: self.observer, counters: self.counters }
-    }
-}
-
 impl BackgroundJob {
+    fn new(table: &Arc<LsmTable>, kind: BackgroundJobKind, inputs: Vec<Arc<SsTable>>) -> BackgroundJob {
+        BackgroundJob {
+            id: 0,
+            table: table.clone(),
+            kind,
+            bytes_total: inputs.iter().map(|s| s.file_bytes()).sum(),
+            inputs,
+            output_level: 0,
+            trivial_move: false,
+            purge: None,
+            removed: Vec::new(),
+            bytes_done: AtomicU64::new(0),
+            cancelled: AtomicBool::new(false),
+            entries: AtomicU64::new(0),
+            lost: Mutex::default(),
+            on_loss: None,
+            parts: Vec::new(),
+            results: Mutex::default(),
+        }
+    }
+
+    /// Creates a job that flushes an immutable memtable to level 0.
+    pub(super) fn flush(table: &Arc<LsmTable>, frozen: &FrozenMemtable) -> BackgroundJob {
+        let job = BackgroundJob::new(table, BackgroundJobKind::Flush(frozen.clone()), Vec::new());
+        let part = JobPartPlan { inputs: Vec::new(), ranges: [TokenRange::ALL].into(), level: 0 };
+        BackgroundJob { bytes_total: frozen.memtable.bytes(), parts: vec![part], ..job }
+    }
+
+    /// Creates a job that compacts or trivially moves the SSTables of a plan, in parts of about `file_bytes`.
+    pub(super) fn compaction(table: &Arc<LsmTable>, plan: &CompactionPlan, file_bytes: u64) -> BackgroundJob {
+        let state = table.state();
+        let inputs = state.sstables.all().filter(|s| plan.inputs.contains(&s.sequence())).cloned().collect();
+        let mut job = BackgroundJob::new(table, BackgroundJobKind::Compaction(plan.reason), inputs);
+        debug_assert_eq!(job.inputs.len(), plan.inputs.len(), "only running jobs remove SSTables");
+        job.output_level = plan.output_level;
+        job.trivial_move = plan.trivial_move;
+        if plan.trivial_move {
+            return job;
+        }
+        job.purge = table.purge_rule();
+        // A level 0 output is a single file: splitting it would raise the file count that stalls writes.
+        let parts_max = if plan.output_level == 0 { 1 } else { PARTS_MAX };
+        let wanted = job.bytes_total.div_ceil(file_bytes.max(1)).clamp(1, parts_max);
+        let Some((first, last)) = job.token_bounds() else { return job };
+        for range in (TokenRange { first, last }).split(wanted) {
+            let inputs = job.inputs.iter().filter(|s| s.tokens().overlaps(range)).cloned().collect();
+            job.parts.push(JobPartPlan { inputs, ranges: [range].into(), level: plan.output_level });
+        }
+        job
+    }
+
+    /// Creates a job that rewrites each SSTable in its own level, keeping only the entries in the token ranges that
+    /// `kept` returns for it.
+    pub(super) fn rewrite_each<'a>(
+        table: &Arc<LsmTable>,
+        reason: CompactionReason,
+        sstables: impl Iterator<Item = (u8, &'a Arc<SsTable>)>,
+        kept: impl Fn(&SsTable) -> Vec<TokenRange>,
+    ) -> BackgroundJob {
+        let mut job = BackgroundJob::new(table, BackgroundJobKind::Compaction(reason), Vec::new());
+        for (level, sstable) in sstables {
+            job.inputs.push(sstable.clone());
+            let ranges = VecDeque::from(kept(sstable));
+            // An SSTable with nothing to keep needs no part. It stays an input, so it is still removed.
+            if !ranges.is_empty() {
+                job.bytes_total += sstable.file_bytes();
+                job.parts.push(JobPartPlan { inputs: vec![sstable.clone()], ranges, level });
+            }
+        }
+        job
+    }
+
     pub(crate) fn is_flush(&self) -> bool {
         matches!(self.kind, BackgroundJobKind::Flush(_))
     }
@@ -178,11 +244,8 @@ impl BackgroundJob {
             })?;
             sstable.verify_metadata()?;
             if sstable.statistics().entries != *entries {
-                return Err(EngineError::corrupt(
-                    path,
-                    0,
-                    "entry count in the SSTable statistics does not match the entries written",
-                ));
+                let what = "entry count in the SSTable statistics does not match the entries written";
+                return Err(EngineError::corrupt(path, 0, what));
             }
             // The picker keeps other compactions out of these bounds only. A scrub reads whatever the file has.
             debug_assert!(
@@ -218,11 +281,11 @@ impl BackgroundJob {
         let losses = u64::from(!self.lost.lock().is_empty());
         let removals = Removals { purged: self.results.lock().purged, losses };
         let edit = VersionEdit { outputs, inputs: &self.inputs, flushed, purged, removed, removals };
-        self.table.publish(&context.table_io(), edit)
+        self.table.publish(context, edit)
     }
 }
 
-pub(super) fn discard(fs: &dyn Fs, path: &str) {
+fn discard(fs: &dyn Fs, path: &str) {
     if let Err(error) = fs.remove(path) {
         tracing::warn!(path, %error, "failed to remove an unfinished SSTable; it will be removed at the next startup");
     }

@@ -4,8 +4,8 @@
 //! live yet.
 
 use super::garbage::{EntryRef, FilterDecision};
-use super::job::{BackgroundJob, BackgroundJobKind, JobContext, JobOutputFile, discard};
-use super::table::LsmTable;
+use super::job::{BackgroundJob, BackgroundJobKind, JobOutputFile, JobPartPlan};
+use super::table::JobContext;
 use crate::compaction::CompactionReason;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
@@ -16,20 +16,17 @@ use crate::sstable::writer::SstWriter;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
 use crate::{LogPosition, manifest};
 use dunlin_types::{Token, TokenRange};
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Subcompaction: the part of a job that one thread processes at a time.
 pub(crate) struct JobPart {
     pub(crate) job: Arc<BackgroundJob>,
-    inputs: Vec<Arc<SsTable>>,
-    /// Token ranges left to read, in order.
-    ranges: VecDeque<TokenRange>,
-    level: u8,
+    plan: JobPartPlan,
     cursor: Option<(Box<dyn Cursor>, Box<RangeFilter>)>,
     writer: Option<SstWriter>,
     last: Option<Token>,
+    /// The output files, including the one of `writer`, so that it is deleted with the rest after an error.
     outputs: Vec<JobOutputFile>,
     /// Highest log position at which a purged entry had changed.
     purged: LogPosition,
@@ -41,7 +38,7 @@ impl BackgroundJob {
     pub(crate) fn finish_part(&self, part: JobPart, result: Result<(), EngineError>) -> bool {
         let mut results = self.results.lock();
         results.purged = results.purged.max(part.purged);
-        results.outputs.extend(part.into_outputs());
+        results.outputs.extend(part.outputs);
         results.parts_left -= 1;
         if let Err(error) = result {
             self.cancelled.store(true, Ordering::Relaxed);
@@ -52,22 +49,15 @@ impl BackgroundJob {
 }
 
 impl JobPart {
-    pub(super) fn new(
-        job: &Arc<BackgroundJob>,
-        inputs: Vec<Arc<SsTable>>,
-        ranges: Vec<TokenRange>,
-        level: u8,
-    ) -> JobPart {
+    pub(super) fn new(job: Arc<BackgroundJob>, plan: JobPartPlan) -> JobPart {
         JobPart {
-            job: job.clone(),
-            inputs,
-            ranges: ranges.into(),
-            level,
+            job,
+            plan,
             cursor: None,
             writer: None,
             last: None,
             outputs: Vec::new(),
-            purged: LogPosition::default(),
+            purged: LogPosition(0),
         }
     }
 
@@ -80,8 +70,8 @@ impl JobPart {
                 return Err(EngineError::Interrupted);
             }
             let Some((mut cursor, mut filter)) = self.cursor.take() else {
-                let Some(range) = self.ranges.pop_front() else {
-                    self.finish_output(context)?;
+                let Some(range) = self.plan.ranges.pop_front() else {
+                    self.finish_output()?;
                     return Ok((done, true));
                 };
                 self.cursor = Some((self.open(range)?, Box::default()));
@@ -140,13 +130,13 @@ impl JobPart {
             };
             // Split only between tokens, so that the SSTables of a level have disjoint token ranges.
             let full = |w: &SstWriter| w.stored_bytes() >= context.file_bytes && self.last != Some(token);
-            if self.level > 0 && self.writer.as_ref().is_some_and(full) {
-                self.finish_output(context)?;
+            if self.plan.level > 0 && self.writer.as_ref().is_some_and(full) {
+                self.finish_output()?;
             }
             self.last = Some(token);
             let writer = match &mut self.writer {
                 Some(writer) => writer,
-                None => self.writer.insert(create_writer(&self.job.table, context)?),
+                None => self.start_output(context)?,
             };
             *done += writer.push(token, key, record, changed)?;
         }
@@ -165,52 +155,36 @@ impl JobPart {
         }
         let cursor =
             |s: &Arc<SsTable>| SstCursor::new(s.clone(), from.clone(), range.last, BlockReadMode::Streamed);
-        if let [single] = &self.inputs[..]
+        if let [single] = &self.plan.inputs[..]
             && self.job.has_reason(CompactionReason::Scrub)
         {
             return Ok(Box::new(SstCursor::salvage(single.clone())));
         }
-        if let [single] = &self.inputs[..] {
+        if let [single] = &self.plan.inputs[..] {
             return Ok(Box::new(cursor(single)));
         }
-        let cursors = self.inputs.iter().map(|s| Box::new(cursor(s)) as Box<dyn Cursor>);
+        let cursors = self.plan.inputs.iter().map(|s| Box::new(cursor(s)) as Box<dyn Cursor>);
         Ok(Box::new(MergingCursor::new(cursors.collect())?))
     }
 
-    fn finish_output(&mut self, context: &JobContext<'_>) -> Result<(), EngineError> {
-        let Some(mut writer) = self.writer.take() else { return Ok(()) };
-        let finished = writer.finish();
-        let path = writer.path().to_owned();
-        let sequence = writer.sequence();
-        let bytes = finished.inspect_err(|_| discard(context.fs, &path))?;
-        self.outputs.push(JobOutputFile {
-            level: self.level,
-            sequence,
-            path,
-            entries: writer.entries(),
-            bytes,
-        });
+    fn start_output(&mut self, context: &JobContext<'_>) -> Result<&mut SstWriter, EngineError> {
+        let JobContext { fs, block_bytes, step_bytes, .. } = *context;
+        let table = &self.job.table;
+        let sequence = table.allocate_sequence();
+        let path = manifest::sstable_path(&table.dir, table.id, sequence);
+        let writer =
+            SstWriter::create(fs, path.clone(), table.id, sequence, table.compression(), block_bytes)?;
+        // Sorting a segment then takes about as long as a step.
+        let writer = writer.with_indexes(table.state().extractors(), step_bytes.saturating_mul(2));
+        self.outputs.push(JobOutputFile { level: self.plan.level, sequence, path, entries: 0, bytes: 0 });
+        Ok(self.writer.insert(writer))
+    }
+
+    fn finish_output(&mut self) -> Result<(), EngineError> {
+        if let Some((mut writer, output)) = self.writer.take().zip(self.outputs.last_mut()) {
+            output.bytes = writer.finish()?;
+            output.entries = writer.entries();
+        }
         Ok(())
     }
-
-    /// Returns the part's output files, including an unfinished one, so that it is deleted with the rest.
-    fn into_outputs(self) -> impl Iterator<Item = JobOutputFile> {
-        let unfinished = self.writer.map(|writer| JobOutputFile {
-            level: self.level,
-            sequence: writer.sequence(),
-            path: writer.path().to_owned(),
-            entries: 0,
-            bytes: 0,
-        });
-        self.outputs.into_iter().chain(unfinished)
-    }
-}
-
-fn create_writer(table: &LsmTable, context: &JobContext<'_>) -> Result<SstWriter, EngineError> {
-    let sequence = table.allocate_sequence();
-    let path = manifest::sstable_path(&table.dir, table.id, sequence);
-    let writer =
-        SstWriter::create(context.fs, path, table.id, sequence, table.compression(), context.block_bytes)?;
-    // Sorting a segment then takes about as long as a step.
-    Ok(writer.with_indexes(table.state().extractors(), context.step_bytes.saturating_mul(2)))
 }

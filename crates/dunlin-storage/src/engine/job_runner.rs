@@ -1,9 +1,10 @@
 //! Runs the steps of flushes and compactions that have been started, and finishes or interrupts them.
 
 use super::Engine;
-use super::job::{BackgroundJob, BackgroundJobKind, JobContext};
+use super::job::{BackgroundJob, BackgroundJobKind};
 use super::job_part::JobPart;
 use super::jobs::BackgroundJobs;
+use super::table::JobContext;
 use crate::error::EngineError;
 use parking_lot::MutexGuard;
 use std::ops::ControlFlow;
@@ -156,17 +157,19 @@ impl Engine {
         let result = job.finish(&self.job_context());
         if let Ok(bytes) = &result {
             let counters = &self.counters;
-            let (jobs, written) = match &job.kind {
+            let (jobs, written, written_by_table) = match &job.kind {
                 BackgroundJobKind::Flush(frozen) => {
                     let before = self.memtable_bytes.fetch_sub(frozen.memtable.bytes(), Ordering::Relaxed);
                     debug_assert!(before >= frozen.memtable.bytes(), "the total includes each memtable once");
-                    (&counters.flushes, &counters.bytes_flushed)
+                    (&counters.flushes, &counters.bytes_flushed, &job.table.bytes_flushed)
                 }
-                BackgroundJobKind::Compaction(_) => (&counters.compactions, &counters.bytes_compacted),
+                BackgroundJobKind::Compaction(_) => {
+                    (&counters.compactions, &counters.bytes_compacted, &job.table.bytes_compacted)
+                }
             };
             jobs.fetch_add(1, Ordering::Relaxed);
             written.fetch_add(*bytes, Ordering::Relaxed);
-            job.table.count_written(job.is_flush(), *bytes);
+            written_by_table.fetch_add(*bytes, Ordering::Relaxed);
         }
         self.jobs.lock().remove(job);
         self.changed.notify_all();

@@ -40,12 +40,8 @@ pub(crate) struct BackgroundJobs {
 }
 
 impl BackgroundJobs {
-    pub(crate) fn next_id(&mut self) -> u64 {
-        self.last_id += 1;
-        self.last_id
-    }
-
-    pub(crate) fn add(&mut self, (job, parts): (Arc<BackgroundJob>, Vec<JobPart>)) -> Arc<BackgroundJob> {
+    /// Starts a job: assigns its id and queues its parts.
+    pub(crate) fn add(&mut self, mut job: BackgroundJob) -> Arc<BackgroundJob> {
         let others = || self.running.iter().filter(|other| Arc::ptr_eq(&other.table, &job.table));
         let collects = |job: &BackgroundJob| job.has_reason(CompactionReason::GarbageCollection);
         debug_assert!(
@@ -60,8 +56,13 @@ impl BackgroundJobs {
             !others().any(|other| job.inputs.iter().any(|input| other.has_input(input.sequence()))),
             "an SSTable is the input of one job at a time"
         );
+        self.last_id += 1;
+        job.id = self.last_id;
+        let parts = std::mem::take(&mut job.parts);
+        job.results.get_mut().parts_left = parts.len();
+        let job = Arc::new(job);
         self.running.push(job.clone());
-        self.waiting.extend(parts);
+        self.waiting.extend(parts.into_iter().map(|plan| JobPart::new(job.clone(), plan)));
         job
     }
 

@@ -14,11 +14,10 @@ mod index_lookup;
 mod job;
 mod job_part;
 mod job_runner;
-mod job_setup;
 mod jobs;
+mod manual_compaction;
 mod merged_record;
 mod partition_head;
-mod range_delete;
 mod read;
 mod recent_changes;
 mod sample_schedule;
@@ -32,7 +31,6 @@ mod stats;
 mod table;
 mod token_locks;
 mod update;
-mod verify;
 mod write;
 mod write_time;
 
@@ -49,7 +47,6 @@ pub use scrub::SstScrubReport;
 pub(crate) use scrub::quarantine;
 pub use stats::{Backlog, EngineStats, TableStats};
 pub use update::{LockedToken, RecordPin};
-pub use verify::FileCorruption;
 pub use write_time::WriteTimeLookup;
 
 use crate::LogPosition;

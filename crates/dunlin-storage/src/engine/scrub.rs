@@ -1,12 +1,15 @@
-//! Online scrub: rewrites corrupt SSTables.
+//! Verification, which reads all SSTables of a table to detect corruption, and online scrub, which rewrites the
+//! corrupt ones.
 
 use super::Engine;
 use super::job::BackgroundJob;
-use super::job_runner::EngineProgressCallback;
+use super::job_runner::{EngineProgress, EngineProgressCallback};
+use crate::compaction::CompactionReason;
 use crate::error::EngineError;
 use crate::fs::{Fs, create_dirs};
 use crate::sstable::SsTable;
-use dunlin_types::{TableId, TokenRanges};
+use crate::sstable::verify::{FileCorruption, SstVerifier};
+use dunlin_types::{TableId, TokenRange, TokenRanges};
 use std::io;
 use std::sync::atomic::Ordering;
 
@@ -31,6 +34,41 @@ pub struct SstScrubReport {
 const COPIES_MAX: u32 = 1000;
 
 impl Engine {
+    /// Reads and verifies every block of a table's SSTables from disk, and returns all corruption found.
+    /// `on_progress` is called every few MiB.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist or the call is interrupted.
+    pub fn verify(
+        &self,
+        table: TableId,
+        on_progress: EngineProgressCallback<'_>,
+    ) -> Result<Vec<FileCorruption>, EngineError> {
+        let before = self.interrupt_count();
+        let state = self.table(table)?.state();
+        let bytes_total = state.sstables.all().map(|s| s.file_bytes()).sum();
+        let mut found = Vec::new();
+        let mut bytes_done = 0;
+        for sstable in state.sstables.all() {
+            let mut verifier = SstVerifier::new(sstable.clone()).with_indexes(state.extractors().into());
+            loop {
+                let step = verifier.step(self.options.step_bytes);
+                bytes_done += step;
+                let progress = EngineProgress { file: sstable.path().to_owned(), bytes_done, bytes_total };
+                let aborted = on_progress(progress).is_break();
+                if aborted || self.interrupt_count() != before {
+                    return Err(EngineError::Interrupted);
+                }
+                if step == 0 {
+                    break;
+                }
+            }
+            found.extend_from_slice(verifier.corruptions());
+        }
+        Ok(found)
+    }
+
     /// Rewrites a table's corrupt SSTables, keeping every readable entry, and quarantines the originals in
     /// `quarantine/`. All SSTables are verified first, as in [`Engine::verify`]. A crash leaves either the
     /// old or the new SSTables.
@@ -52,27 +90,31 @@ impl Engine {
         let interrupts = self.interrupt_count();
         let table = self.table(table)?;
         let mut scrubbed = SstScrubReport::default();
-        let corrupt: Vec<_> =
-            self.verify_sstables(&table, on_progress)?.into_iter().map(|(s, _)| s).collect();
+        let corrupt = self.verify(table.id, on_progress)?;
         if corrupt.is_empty() {
             return Ok(scrubbed);
         }
-        let is_corrupt = |s: &SsTable| corrupt.iter().any(|d| d.sequence() == s.sequence());
-        let job = self.run_exclusive(&table, interrupts, on_progress, |jobs, table| {
+        let is_corrupt = |s: &SsTable| corrupt.iter().any(|found| found.file == s.path());
+        let job = self.run_exclusive(&table, interrupts, on_progress, || {
             let state = table.state();
-            let all = state.sstables.iter().filter(|(_, s)| is_corrupt(s));
-            let inputs: Vec<_> = all.map(|(level, s)| (level, s.clone())).collect();
-            if inputs.is_empty() {
+            let inputs = state.sstables.iter().filter(|(_, s)| is_corrupt(s));
+            let job = BackgroundJob::rewrite_each(&table, CompactionReason::Scrub, inputs, |_| {
+                vec![TokenRange::ALL]
+            });
+            if job.inputs.is_empty() {
                 return Ok(None);
             }
-            self.check_space(inputs.iter().map(|(_, s)| s.file_bytes()).sum())?;
+            self.check_space(job.bytes_total)?;
             // Link the originals first: the job deletes its inputs when it finishes.
-            for (_, sstable) in &inputs {
+            for sstable in &job.inputs {
                 let failed = |e| EngineError::io(format!("quarantine {}", sstable.path()), &e);
                 scrubbed.quarantined.push(quarantine(&*self.fs, sstable.path()).map_err(failed)?);
             }
-            let id = jobs.next_id();
-            Ok(Some(BackgroundJob::scrub(id, table.clone(), inputs, Box::new(on_loss))))
+            Ok(Some(BackgroundJob {
+                removed: vec![TokenRange::ALL],
+                on_loss: Some(Box::new(on_loss)),
+                ..job
+            }))
         })?;
         if let Some(job) = job {
             self.token_locks.unload(table.id);

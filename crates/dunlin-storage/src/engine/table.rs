@@ -91,12 +91,17 @@ pub(crate) struct EngineCounters {
     pub(crate) checkpoints_failed: AtomicU64,
 }
 
-/// Engine resources that changes to a table's files need.
-pub(crate) struct TableIo<'a> {
+/// Engine resources and settings that flushes, compactions and checkpoints need.
+pub(crate) struct JobContext<'a> {
     pub(crate) fs: &'a dyn Fs,
     pub(crate) log: &'a CommitLog,
     pub(crate) observer: Option<&'a dyn TableObserver>,
     pub(crate) counters: &'a EngineCounters,
+    pub(crate) shared: &'a Arc<SstShared>,
+    pub(crate) block_bytes: usize,
+    pub(crate) step_bytes: u64,
+    /// Size in bytes at which an output file in levels 1 and deeper is split.
+    pub(crate) file_bytes: u64,
 }
 
 /// Detects that a table receives no writes: its state when maintenance last found no compaction to run, and
@@ -348,12 +353,6 @@ impl LsmTable {
         self.flushed.lock()
     }
 
-    /// Adds `bytes` to the table's count of bytes written by flushes (if `flush`) or by compactions.
-    pub(crate) fn count_written(&self, flush: bool, bytes: u64) {
-        let counter = if flush { &self.bytes_flushed } else { &self.bytes_compacted };
-        counter.fetch_add(bytes, Ordering::Relaxed);
-    }
-
     /// Returns the log position up to which all of the table's writes are in SSTables.
     pub(crate) fn flushed(&self) -> LogPosition {
         *self.flushed.lock()
@@ -415,9 +414,9 @@ impl LsmTable {
 
     /// Applies a version edit: durably updates the manifest, installs the new state for readers, then deletes
     /// the inputs. After an error the manifest may list either set, and readers see no change.
-    pub(crate) fn publish(&self, io: &TableIo<'_>, edit: VersionEdit<'_>) -> Result<(), EngineError> {
+    pub(crate) fn publish(&self, context: &JobContext<'_>, edit: VersionEdit<'_>) -> Result<(), EngineError> {
         let mut flushed = self.flushed.lock();
-        edit.debug_assert_valid(&self.state.load(), io.log);
+        edit.debug_assert_valid(&self.state.load(), context.log);
         let VersionEdit { outputs, inputs, .. } = edit;
         let is_input = |sequence| inputs.iter().any(|s| s.sequence() == sequence);
         let kept = outputs.iter().map(|(_, s)| s.sequence()).collect::<Vec<_>>();
@@ -436,12 +435,13 @@ impl LsmTable {
         }
         // Records that an edit removes are still in the observer's state, so it gets no checkpoint yet.
         if edit.removed.is_empty()
-            && let Err(error) = self.write_checkpoint(io, manifest.flushed, sstables.iter().map(|(_, s)| s))
+            && let Err(error) =
+                self.write_checkpoint(context, manifest.flushed, sstables.iter().map(|(_, s)| s))
         {
             // The checkpoint stays due, and the caller of `Engine::checkpoint` reports a failure that lasts.
             tracing::debug!(dir = self.dir, %error, "failed to save the Merkle trees; will retry");
         }
-        if let Err(error) = manifest::write_manifest(io.fs, &self.dir, self.id, &manifest) {
+        if let Err(error) = manifest::write_manifest(context.fs, &self.dir, self.id, &manifest) {
             self.checkpoint_due.store(true, Ordering::Relaxed);
             return Err(error);
         }
@@ -465,13 +465,13 @@ impl LsmTable {
             self.state.store(Arc::new(state));
         }
         // Invariant R9: while holding the lock, so that no checkpoint combines the new SSTables with the old state.
-        if let Some(observer) = io.observer.filter(|_| !edit.removed.is_empty()) {
+        if let Some(observer) = context.observer.filter(|_| !edit.removed.is_empty()) {
             edit.removed.iter().for_each(|range| observer.removed(self.id, *range));
             self.checkpoint_due.store(true, Ordering::Relaxed);
         }
         // Delete while holding the lock: a snapshot must find every file that the manifest lists.
         for input in inputs.iter().filter(|s| !kept.contains(&s.sequence())) {
-            if let Err(error) = io.fs.remove(input.path()) {
+            if let Err(error) = context.fs.remove(input.path()) {
                 tracing::warn!(path = input.path(), %error, "failed to remove a compacted SSTable; it will be removed at the next startup");
             }
         }
@@ -489,50 +489,50 @@ impl LsmTable {
     }
 
     /// Saves the observer's state, durably, for the table's current SSTables.
-    pub(crate) fn checkpoint(&self, io: &TableIo<'_>) -> Result<(), EngineError> {
+    pub(crate) fn checkpoint(&self, context: &JobContext<'_>) -> Result<(), EngineError> {
         let flushed = self.flushed.lock();
         if self.gate.read().dropped {
             return Err(EngineError::UnknownTable(self.id));
         }
-        self.write_checkpoint(io, *flushed, self.state().sstables.all())
+        self.write_checkpoint(context, *flushed, self.state().sstables.all())
     }
 
     /// Saves the observer's state for a manifest with `sstables` and the position `flushed`. The caller holds the
     /// lock of [`LsmTable::lock_sstables`].
     fn write_checkpoint<'a>(
         &self,
-        io: &TableIo<'_>,
+        context: &JobContext<'_>,
         flushed: LogPosition,
         sstables: impl Iterator<Item = &'a Arc<SsTable>>,
     ) -> Result<(), EngineError> {
         let mut sstables = sstables.peekable();
         let has_state = |observer: &&dyn TableObserver| observer.state(self.id) != ObserverState::Empty;
-        let Some(observer) = io.observer.filter(has_state) else { return Ok(()) };
+        let Some(observer) = context.observer.filter(has_state) else { return Ok(()) };
         if sstables.peek().is_none() {
             return Ok(());
         }
         // No write is in flight while the gate is held, so the observer knows of every write up to here.
         let observed = {
             let _gate = self.gate.write();
-            io.log.end()
+            context.log.end()
         };
         let stamp = || {
             // Invariant R9: the state was computed from reads, which also see writes that a crash could undo.
-            let durable = io.log.commit()?;
+            let durable = context.log.commit()?;
             let state = self.state.load();
             let has_unflushed =
                 state.active.start().is_some() || state.frozen.iter().any(|f| f.end > flushed);
             // The log is retained only for unflushed writes. Without any, the checkpoint must not depend on it.
             let needed = if has_unflushed { durable } else { flushed };
-            let segment = io.log.base_of(needed).unwrap_or_default();
+            let segment = context.log.base_of(needed).unwrap_or_default();
             let fingerprint = fingerprint(flushed, sstables);
             Ok(CheckpointStamp { fingerprint, observed: observed.min(needed), needed, segment })
         };
         let mut end = self.checkpoint_end.lock();
         let written =
-            checkpoint::write(io.fs, &self.checkpoint_path(), (self.id, observer), end.take(), stamp);
+            checkpoint::write(context.fs, &self.checkpoint_path(), (self.id, observer), end.take(), stamp);
         self.checkpoint_due.store(written.is_err(), Ordering::Relaxed);
-        io.counters.checkpoints_failed.fetch_add(u64::from(written.is_err()), Ordering::Relaxed);
+        context.counters.checkpoints_failed.fetch_add(u64::from(written.is_err()), Ordering::Relaxed);
         *end = Some(written?);
         Ok(())
     }

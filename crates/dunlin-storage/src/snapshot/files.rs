@@ -75,7 +75,7 @@ impl SstFile {
         while verifier.step(1 << 20) > 0 {}
         match verifier.corruptions().first() {
             Some(corruption) => {
-                Err(EngineError::corrupt(&self.path, corruption.offset, corruption.what).into())
+                Err(EngineError::corrupt(&self.path, corruption.offset, &corruption.what).into())
             }
             None => Ok(()),
         }

@@ -86,7 +86,7 @@ fn scan(
     Ok(collect(SstCursor::new(table.clone(), from, last, blocks(use_cache)))?.0)
 }
 
-fn verified(table: &Arc<SsTable>) -> Vec<verify::SstCorruption> {
+fn verified(table: &Arc<SsTable>) -> Vec<verify::FileCorruption> {
     let mut verifier = verify::SstVerifier::new(table.clone());
     let mut read = 0;
     while let bytes @ 1.. = verifier.step(100) {

@@ -19,15 +19,17 @@ use std::sync::Arc;
 /// Maximum number of corruptions reported per SSTable. A file with more cannot be repaired by hand anyway.
 const CORRUPTIONS_MAX: usize = 1000;
 
-/// One corrupt location in an SSTable.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct SstCorruption {
-    /// Byte offset in the file.
-    pub(crate) offset: u64,
-    /// Name of the corrupt part.
-    pub(crate) what: &'static str,
-    /// Tokens that are unreadable as a result; `None` if all data can still be read.
-    pub(crate) range: Option<TokenRange>,
+/// Corruption found in an SSTable by verification.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FileCorruption {
+    /// Path of the file, relative to the data directory.
+    pub file: String,
+    /// Byte offset of the corruption in the file.
+    pub offset: u64,
+    /// Name of the corrupt part of the file.
+    pub what: String,
+    /// Token range whose entries are unreadable, if the corruption is confined to one.
+    pub range: Option<TokenRange>,
 }
 
 impl SsTable {
@@ -57,7 +59,7 @@ pub(crate) struct SstVerifier {
     next: usize,
     /// Statistics recomputed from the entries read so far.
     statistics: SstStatistics,
-    corruptions: Vec<SstCorruption>,
+    corruptions: Vec<FileCorruption>,
 }
 
 impl SstVerifier {
@@ -116,13 +118,11 @@ impl SstVerifier {
     /// Reports a corrupt secondary index. The data is intact, so the SSTable is not marked as corrupt.
     fn add_secondary(&mut self, offset: u64) {
         self.table.disable_secondary(offset);
-        if self.corruptions.len() < CORRUPTIONS_MAX {
-            self.corruptions.push(SstCorruption { offset, what: SECONDARY_INDEX, range: None });
-        }
+        self.record(offset, SECONDARY_INDEX, None);
     }
 
     /// Returns the corruptions found so far, in the order they were read.
-    pub(crate) fn corruptions(&self) -> &[SstCorruption] {
+    pub(crate) fn corruptions(&self) -> &[FileCorruption] {
         &self.corruptions
     }
 
@@ -132,8 +132,13 @@ impl SstVerifier {
 
     fn add(&mut self, offset: u64, what: &'static str, range: Option<TokenRange>) {
         self.table.report_corruption(offset, what);
+        self.record(offset, what, range);
+    }
+
+    fn record(&mut self, offset: u64, what: &str, range: Option<TokenRange>) {
         if self.corruptions.len() < CORRUPTIONS_MAX {
-            self.corruptions.push(SstCorruption { offset, what, range });
+            let file = self.table.path.clone();
+            self.corruptions.push(FileCorruption { file, offset, what: what.to_owned(), range });
         }
     }
 

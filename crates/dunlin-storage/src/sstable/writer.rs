@@ -111,14 +111,6 @@ impl SstWriter {
         self
     }
 
-    pub(crate) fn path(&self) -> &str {
-        &self.path
-    }
-
-    pub(crate) fn sequence(&self) -> u64 {
-        self.sequence
-    }
-
     /// Returns the stored size of the blocks finished so far.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.written + self.buffer.len() as u64

@@ -1,0 +1,178 @@
+//! Compactions that a caller requests and waits for: a full compaction, and the cleanup of unowned data.
+
+use super::Engine;
+use super::job::BackgroundJob;
+use super::job_runner::{EngineProgress, EngineProgressCallback, InterruptCount};
+use super::table::LsmTable;
+use crate::compaction::{CompactionPlan, CompactionReason, LEVEL_MAX};
+use crate::error::EngineError;
+use crate::options::Strategy;
+use crate::sstable::SsTable;
+use dunlin_types::{TableId, TokenRanges};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Engine {
+    /// Runs a full compaction of one table, or of all tables if `table` is `None`, into as few SSTables as
+    /// possible. Memtables are not flushed first. Automatic compactions of the table are cancelled.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist, an SSTable is corrupt (scrub it first), free space is insufficient,
+    /// I/O fails, or the call is interrupted.
+    pub fn compact(&self, table: Option<TableId>) -> Result<(), EngineError> {
+        self.compact_with_progress(table, &mut |_| ControlFlow::Continue(()))
+    }
+
+    /// Like [`Engine::compact`], but reports progress to a callback that may abort the compaction, leaving
+    /// the table's SSTables unchanged.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::compact`], and with [`EngineError::Interrupted`] if the callback aborts.
+    pub fn compact_with_progress(
+        &self,
+        table: Option<TableId>,
+        on_progress: EngineProgressCallback<'_>,
+    ) -> Result<(), EngineError> {
+        let interrupts = self.interrupt_count();
+        for table in self.select_tables(table)? {
+            self.run_exclusive(&table, interrupts, on_progress, || {
+                let all: Vec<_> = table.state().sstables.all().map(|s| s.sequence()).collect();
+                let level = if table.strategy() == Strategy::Leveled { LEVEL_MAX } else { 0 };
+                // Rewriting a single SSTable gains nothing unless it purges tombstones or changes indexes.
+                let is_current = table.purge_rule().is_none() && table.state().to_reindex().next().is_none();
+                if all.is_empty() || (all.len() == 1 && is_current) {
+                    return Ok(None);
+                }
+                let plan = CompactionPlan::rewrite(all, level, CompactionReason::Manual);
+                let job = BackgroundJob::compaction(&table, &plan, self.options.compaction.file_bytes);
+                self.check_space(job.bytes_total)?;
+                Ok(Some(job))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Deletes every entry outside the ranges returned by `keep` that was written before the call, including
+    /// tombstones. Intended for ranges that the node no longer owns. The deletion is atomic across crashes, and
+    /// durable on return.
+    ///
+    /// `keep` is called after the set of SSTables has been fixed, so its view of range ownership is at least
+    /// as recent as every write they contain. If it returns `None`, ownership is unknown and nothing is
+    /// deleted. Returns whether `keep` returned ranges.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist, an SSTable is corrupt, free space is insufficient, I/O fails, or
+    /// the call is interrupted.
+    pub fn cleanup(
+        &self,
+        table: TableId,
+        keep: &dyn Fn() -> Option<TokenRanges>,
+    ) -> Result<bool, EngineError> {
+        self.cleanup_with_progress(table, keep, &mut |_| ControlFlow::Continue(()))
+    }
+
+    /// Like [`Engine::cleanup`], but reports progress to a callback that may abort the cleanup.
+    ///
+    /// SSTables entirely inside the deleted ranges are dropped, and those that straddle a boundary are
+    /// rewritten. All changes are applied in one manifest update, so no older version of a key can reappear
+    /// in between.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Engine::cleanup`], and with [`EngineError::Interrupted`] if the callback aborts.
+    pub fn cleanup_with_progress(
+        &self,
+        table: TableId,
+        keep: &dyn Fn() -> Option<TokenRanges>,
+        on_progress: EngineProgressCallback<'_>,
+    ) -> Result<bool, EngineError> {
+        let interrupts = self.interrupt_count();
+        let mut known = false;
+        // Flush first, so that log replay cannot restore the deleted data.
+        self.flush(Some(table))?;
+        let table = self.table(table)?;
+        self.run_exclusive(&table, interrupts, on_progress, || {
+            let state = table.state();
+            let Some(kept) = keep() else { return Ok(None) };
+            known = true;
+            let deleted = kept.complement();
+            let overlapping =
+                state.sstables.iter().filter(|(_, s)| deleted.iter().any(|r| s.tokens().overlaps(*r)));
+            let to_keep = |sstable: &SsTable| kept.within(sstable.tokens()).to_vec();
+            let mut job =
+                BackgroundJob::rewrite_each(&table, CompactionReason::RangeDelete, overlapping, to_keep);
+            if job.inputs.is_empty() {
+                return Ok(None);
+            }
+            job.removed = deleted.to_vec();
+            self.check_space(job.bytes_total)?;
+            Ok(Some(job))
+        })?;
+        self.token_locks.unload(table.id);
+        Ok(known)
+    }
+
+    /// Cancels the table's automatic compactions, runs the job created by `start` to completion, and returns
+    /// it. The progress callback must not call the engine.
+    pub(super) fn run_exclusive(
+        &self,
+        table: &Arc<LsmTable>,
+        interrupts: InterruptCount,
+        on_progress: EngineProgressCallback<'_>,
+        start: impl FnOnce() -> Result<Option<BackgroundJob>, EngineError>,
+    ) -> Result<Option<Arc<BackgroundJob>>, EngineError> {
+        let is_compaction = |job: &BackgroundJob| !job.is_flush() && job.table.id == table.id;
+        let mut jobs = self.jobs.lock();
+        // Another manual job is waited for instead of being cancelled.
+        let manual = [CompactionReason::Manual, CompactionReason::RangeDelete, CompactionReason::Scrub];
+        let is_manual =
+            |job: &BackgroundJob| is_compaction(job) && manual.iter().any(|reason| job.has_reason(*reason));
+        loop {
+            let cancelled = jobs.cancel(|job| is_compaction(job) && !is_manual(job));
+            if !cancelled.is_empty() {
+                // Finishing a job takes this lock again.
+                drop(jobs);
+                self.finish_cancelled(cancelled)?;
+                jobs = self.jobs.lock();
+            } else if jobs.any(is_compaction) {
+                jobs = self.step_or_wait(jobs, interrupts, is_manual)?;
+            } else {
+                break;
+            }
+        }
+        self.check_not_dropped(table)?;
+        let Some(job) = start()? else { return Ok(None) };
+        let has_no_parts = job.parts.is_empty();
+        let job = jobs.add(job);
+        // A job is normally finished by its last part, so one without parts must be finished here.
+        if has_no_parts {
+            drop(jobs);
+            self.finish_job(&job)?;
+            return Ok(Some(job));
+        }
+        while jobs.any(|j| j.id == job.id) {
+            let bytes_done = job.bytes_done.load(Ordering::Relaxed).min(job.bytes_total);
+            let progress =
+                EngineProgress { file: table.dir.clone(), bytes_done, bytes_total: job.bytes_total };
+            if on_progress(progress).is_break() {
+                let rest = jobs.cancel(|j| j.id == job.id);
+                drop(jobs);
+                return self.finish_cancelled(rest).and(Err(EngineError::Interrupted));
+            }
+            match self.step_or_wait(jobs, interrupts, |j| j.id == job.id) {
+                Ok(guard) => jobs = guard,
+                Err(error) => {
+                    let rest = self.jobs.lock().cancel(|j| j.id == job.id);
+                    self.finish_cancelled(rest)?;
+                    return Err(error);
+                }
+            }
+        }
+        drop(jobs);
+        job.error().map_or(Ok(Some(job)), Err)
+    }
+}
