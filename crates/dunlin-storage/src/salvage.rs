@@ -5,7 +5,7 @@
 //! consistent again using the remaining files. It deletes no SSTable, and quarantines unusable files in
 //! `quarantine/`.
 
-use crate::commit_log::scrub::{LogScrub, scrub_locked};
+use crate::commit_log::scrub::{LogScrub, scrub_log};
 use crate::commit_log::segment;
 use crate::compaction::LEVEL_MAX;
 use crate::engine::quarantine;
@@ -87,7 +87,7 @@ pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<Directory
             flushed.insert(table, repair_table(fs, table, &options.dir, &mut files)?.flushed.0);
         }
     }
-    let scrub = DirectoryScrub { files, log: scrub_locked(fs, options, flushed)? };
+    let scrub = DirectoryScrub { files, log: scrub_log(fs, options, flushed)? };
     if !scrub.lost_data() && !was_marked {
         fs.remove(RESTORED).and_then(|()| fs.sync_dir("")).map_err(failed("remove", RESTORED))?;
     }

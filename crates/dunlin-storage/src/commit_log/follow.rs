@@ -27,12 +27,8 @@ impl CommitLog {
         let mut at = range.start.0;
         let mut read = 0;
         if range.start > range.end || segments.first().is_none_or(|first| first.base >= at) {
-            return Err(EngineError::corrupt(
-                segment::DIR,
-                at,
-                "the commit log does not contain this position",
-            )
-            .into());
+            let what = "the commit log does not contain this position";
+            return Err(EngineError::corrupt(segment::DIR, at, what).into());
         }
         for (index, segment) in segments.iter().enumerate() {
             if at >= range.end.0 || segments.get(index + 1).is_some_and(|next| next.base < at) {

@@ -7,11 +7,11 @@
 use super::CommitLog;
 use super::recovery::{LogFiles, LogSegment};
 use super::segment::{self, LogOptions, SegmentFile};
-use super::state::{EmptyFrame, FrameDurability, Housekeeping, PREPARED, PendingSpare};
-use super::statistics::LogCounters;
+use super::state::{EmptyFrame, Housekeeping, PREPARED, PendingSpare};
 use crate::LogPosition;
 use crate::error::EngineError;
 use crate::fs::{AlignedBuffer, Fs, OpenMode};
+use dunlin_types::Durability;
 use std::io;
 use std::sync::atomic::Ordering;
 
@@ -41,12 +41,12 @@ impl CommitLog {
             // contains no records.
             let kept = writer.segments.get(free.len()).map_or(0, |s| s.base);
             writer.low = writer.low.max(low.0).max(kept);
-            self.write_buffer(writer, EmptyFrame::Written, FrameDurability::Durable)?;
+            self.write_buffer(writer, EmptyFrame::Written, Durability::Synced)?;
             free
         };
         for segment in free {
             // Done without the writer lock, so that commits continue.
-            let spares = self.counters.snapshot().spares;
+            let spares = self.counters.lock().spares;
             let recycle =
                 segment.length >= self.options.segment_bytes && spares < self.options.spares_max as u64;
             discard(&*self.fs, segment.id, recycle).map_err(|e| {
@@ -113,7 +113,7 @@ impl CommitLog {
         let file = &mut preparing.file;
         let step = (options.file_bytes() - file.length).min(preparing.zeros.len() as u64);
         file.fill(file.length, &preparing.zeros[..step as usize])?;
-        LogCounters::add(&self.counters.bytes_written, step);
+        self.counters.lock().bytes_written += step;
         if file.length < options.file_bytes() {
             return Ok(());
         }

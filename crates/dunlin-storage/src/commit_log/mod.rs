@@ -32,14 +32,13 @@ use crate::error::{EngineError, OpenError};
 use crate::fs::{AlignedBuffer, Fs};
 use crate::parallel::Parallel;
 use dunlin_types::striped::Padded;
-use dunlin_types::{TableId, Token};
+use dunlin_types::{Durability, TableId, Token};
 use frame::{FRAME_HEADER_BYTES, LogRecordRef, RECORD_OVERHEAD_BYTES_MAX};
 use group::Group;
 use parking_lot::Mutex;
 use recovery::{LogReplay, LogSegment, RecoveredLog};
 use segment::SegmentHeader;
-use state::{Appender, EmptyFrame, FrameDurability, Housekeeping, LogWriter, WRITE_OUT_BYTES};
-use statistics::LogCounters;
+use state::{Appender, EmptyFrame, Housekeeping, LogWriter, WRITE_OUT_BYTES};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync;
 use std::sync::Arc;
@@ -78,10 +77,9 @@ pub(crate) struct CommitLog {
     is_closed: AtomicBool,
     /// Id of the segment that the `<id>.newest` marker file was last updated to name since startup.
     marked_segment: AtomicU64,
-    counters: LogCounters,
-    records_recovered: u64,
+    /// Statistics, except those of `appender`. No other lock is taken while this one is held.
+    counters: Mutex<LogStatistics>,
     recovered_end: LogPosition,
-    direct: bool,
 }
 
 impl CommitLog {
@@ -116,7 +114,11 @@ impl CommitLog {
         let (blocks, chain) = first_blocks(&header, &recovered);
         let end = base + if recovered.tail_records > 0 { blocks.len() as u64 } else { block_bytes };
         let file = segment::create(&*fs, &header, &blocks, recovered.spares.pop())?;
-        let direct = file.is_direct();
+        let counters = LogStatistics {
+            records_recovered: recovered.records,
+            direct: file.is_direct(),
+            ..Default::default()
+        };
         let mut segments = VecDeque::from(recovered.segments);
         segments.push_back(LogSegment { id, base, end, length: file.length });
         let log = CommitLog {
@@ -143,10 +145,8 @@ impl CommitLog {
             written: AtomicU64::new(end),
             marked_segment: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
-            counters: LogCounters::default(),
-            records_recovered: recovered.records,
+            counters: Mutex::new(counters),
             recovered_end,
-            direct,
         };
         log.count_segments(&log.writer.lock());
         Ok(log)
@@ -212,7 +212,7 @@ impl CommitLog {
     /// Writes everything appended before the call to the OS, without an fsync.
     pub(crate) fn write_out(&self) -> Result<LogPosition, EngineError> {
         let mut writer = self.writer.lock();
-        self.write_buffer(&mut writer, EmptyFrame::Skipped, FrameDurability::Written)?;
+        self.write_buffer(&mut writer, EmptyFrame::Skipped, Durability::Buffered)?;
         Ok(self.written())
     }
 
@@ -229,7 +229,7 @@ impl CommitLog {
         if let Some(lead) = self.group.lead_or_wait(batch, done) {
             let mut writer = self.writer.lock();
             // On an error the guard is dropped unfinished, which wakes the waiters of both batches.
-            self.write_buffer(&mut writer, EmptyFrame::Skipped, FrameDurability::Durable)?;
+            self.write_buffer(&mut writer, EmptyFrame::Skipped, Durability::Synced)?;
             let batch = writer.batch;
             drop(writer);
             lead.finish(batch);
@@ -250,7 +250,7 @@ impl CommitLog {
         if needed {
             // The mark need not be durable, but syncing it leaves nothing unsynced, so the next commit can
             // use direct I/O.
-            self.write_buffer(&mut writer, EmptyFrame::Written, FrameDurability::Durable)?;
+            self.write_buffer(&mut writer, EmptyFrame::Written, Durability::Synced)?;
         }
         Ok(needed)
     }
@@ -264,13 +264,12 @@ impl CommitLog {
     }
 
     pub(crate) fn statistics(&self) -> LogStatistics {
+        let counters = *self.counters.lock();
         let appender = self.appender.lock();
         LogStatistics {
             bytes_waiting: (appender.buffer.len() - FRAME_HEADER_BYTES) as u64,
             append_lock_ns: appender.lock_time.mean_ns(),
-            records_recovered: self.records_recovered,
-            direct: self.direct,
-            ..self.counters.snapshot()
+            ..counters
         }
     }
 

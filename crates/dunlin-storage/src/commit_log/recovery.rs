@@ -9,7 +9,7 @@
 //! frames and applies the records in its own token range, which preserves the order for each key.
 
 use super::frame::{FRAME_HEADER_BYTES, LogFrame, LogRecordReader, LogRecordRef};
-use super::segment::{self, HEADER_BYTES, LogFile, LogOptions, SegmentHeader};
+use super::segment::{self, HEADER_BYTES, LogOptions, SegmentHeader};
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode};
 use crate::parallel::Parallel;
@@ -88,17 +88,20 @@ pub(crate) struct LogFiles {
 }
 
 impl LogFiles {
+    /// Lists the directory, without the files that are unrelated to the log.
     pub(crate) fn list(fs: &dyn Fs) -> Result<LogFiles, EngineError> {
         let mut files = LogFiles::default();
         for entry in
             fs.list(segment::DIR).map_err(|e| EngineError::io("list the commit log directory", &e))?
         {
-            match segment::parse_name(&entry.name) {
-                Some(LogFile::Segment(id)) => files.segments.push((id, entry.bytes)),
-                Some(LogFile::Spare(id)) => files.spares.push((id, entry.bytes)),
-                Some(LogFile::Temporary) => files.temporary.push(format!("{}/{}", segment::DIR, entry.name)),
-                Some(LogFile::Marker(id)) => files.markers.push(id),
-                None => {}
+            let Some((stem, extension)) = entry.name.split_once('.') else { continue };
+            let Some(id) = u64::from_str_radix(stem, 16).ok().filter(|_| stem.len() == 16) else { continue };
+            match extension {
+                "log" => files.segments.push((id, entry.bytes)),
+                "spare" => files.spares.push((id, entry.bytes)),
+                "tmp" => files.temporary.push(format!("{}/{}", segment::DIR, entry.name)),
+                "newest" => files.markers.push(id),
+                _ => {}
             }
         }
         Ok(files)

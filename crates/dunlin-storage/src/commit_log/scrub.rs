@@ -33,7 +33,7 @@ pub struct LogCorruption {
     pub what: String,
 }
 
-/// Result of [`scrub_log`].
+/// Result of checking the commit log, as part of [`scrub_directory`](crate::scrub_directory).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct LogScrub {
@@ -60,34 +60,28 @@ struct ScrubbedLogSegment {
     length: u64,
 }
 
-/// Checks the commit log of a data directory that no engine has open. If the log is corrupt, keeps every
+/// Checks the commit log of a data directory that the caller has locked. If the log is corrupt, keeps every
 /// readable record and quarantines the corrupt files in `commitlog/quarantine`. A torn tail, which was never
-/// acknowledged as durable, is not corruption. All changes are durable on return.
+/// acknowledged as durable, is not corruption. `flushed` has the flushed position of each table with files.
 ///
-/// # Errors
-///
-/// Fails if the directory is in use, the catalog or a manifest is corrupt, a file has an unsupported version,
-/// or I/O fails. After an error or a crash, run it again.
-pub fn scrub_log(fs: &dyn Fs, options: &EngineOptions) -> Result<LogScrub, OpenError> {
-    let _lock = manifest::lock(fs)?;
-    let mut flushed = BTreeMap::new();
-    let catalog = manifest::read_catalog(fs, "")?.unwrap_or_default();
-    for (table, listed) in catalog.into_iter().filter(|(_, listed)| listed.has_files) {
-        let manifest = manifest::read_manifest(fs, &listed.options.dir, table)?;
-        flushed.insert(table, manifest.flushed.0);
-    }
-    scrub_locked(fs, options, flushed)
-}
-
-/// Does the work of [`scrub_log`] in a locked directory. `flushed` has the flushed position of each table with files.
-pub(crate) fn scrub_locked(
+/// All changes are durable on return. After an error or a crash, run it again.
+pub(crate) fn scrub_log(
     fs: &dyn Fs,
     options: &EngineOptions,
     flushed: BTreeMap<TableId, u64>,
 ) -> Result<LogScrub, OpenError> {
     let files = LogFiles::list(fs)?;
-    let mut scrub =
-        LogScrubber { flushed, ..LogScrubber::new(fs, LogOptions::from_engine(options).rounded()) };
+    let mut scrub = LogScrubber {
+        fs,
+        options: LogOptions::from_engine(options).rounded(),
+        report: LogScrub::default(),
+        examined: Vec::new(),
+        corrupt: Vec::new(),
+        low: 0,
+        lost_to: 0,
+        flushed,
+        file: Vec::new(),
+    };
     if let Some((&(first, _), &(last, _))) = files.segments.first().zip(files.segments.last()) {
         for id in first..=last {
             let length = files.segments.iter().find_map(|&(present, bytes)| (present == id).then_some(bytes));
@@ -96,7 +90,7 @@ pub(crate) fn scrub_locked(
         scrub.check_start();
         scrub.check_end(&files);
     } else if !scrub.flushed.is_empty() || fs.open(manifest::CATALOG, crate::fs::OpenMode::Read).is_ok() {
-        scrub.report_corruption(segment::DIR.to_owned(), 0, None, "the commit log is missing", u64::MAX);
+        scrub.report_missing(segment::DIR.to_owned(), "the commit log is missing");
     }
     if !scrub.report.corruption.is_empty() {
         scrub.rewrite(&files)?;
@@ -119,32 +113,23 @@ struct LogScrubber<'a> {
     file: Vec<u8>,
 }
 
-impl<'a> LogScrubber<'a> {
-    fn new(fs: &'a dyn Fs, options: LogOptions) -> LogScrubber<'a> {
-        LogScrubber {
-            fs,
-            options,
-            report: LogScrub::default(),
-            examined: Vec::new(),
-            corrupt: Vec::new(),
-            low: 0,
-            lost_to: 0,
-            flushed: BTreeMap::new(),
-            file: Vec::new(),
-        }
-    }
-
+impl LogScrubber<'_> {
     fn report_corruption(&mut self, file: String, offset: u64, bytes: Option<u64>, what: &str, end: u64) {
         tracing::warn!(%file, offset, what, "corruption found in the commit log");
         self.lost_to = self.lost_to.max(end);
         self.report.corruption.push(LogCorruption { file, offset, bytes, what: what.to_owned() });
     }
 
+    /// Reports missing segments, which may have had any log position.
+    fn report_missing(&mut self, file: String, what: &str) {
+        self.report_corruption(file, 0, None, what, u64::MAX);
+    }
+
     /// Reads a segment and reports any corruption in it.
     fn examine_segment(&mut self, id: u64, length: Option<u64>, last: bool) -> Result<(), OpenError> {
         let path = segment::path(id);
         let Some(length) = length else {
-            self.report_corruption(path, 0, None, "the segment is missing", u64::MAX);
+            self.report_missing(path, "the segment is missing");
             return Ok(());
         };
         self.report.segments += 1;
@@ -173,13 +158,8 @@ impl<'a> LogScrubber<'a> {
                 valid_end = valid_end.min(base + from);
                 break;
             }
-            self.report_corruption(
-                path.clone(),
-                from,
-                Some(to - from),
-                "corrupt or incomplete frames",
-                base + to,
-            );
+            let what = "corrupt or incomplete frames";
+            self.report_corruption(path.clone(), from, Some(to - from), what, base + to);
         }
         found.frames.retain(|frame| frame.header.position < valid_end);
         if let Some(frame) = found.frames.last() {
@@ -203,7 +183,7 @@ impl<'a> LogScrubber<'a> {
             && base > self.low
         {
             let what = format!("segments from position {} to {base} are missing", self.low);
-            self.report_corruption(segment::DIR.to_owned(), 0, None, &what, u64::MAX);
+            self.report_missing(segment::DIR.to_owned(), &what);
         }
     }
 
@@ -215,15 +195,9 @@ impl<'a> LogScrubber<'a> {
         let block_bytes = self.options.block_bytes;
         let end = ends.max().unwrap_or_default().next_multiple_of(block_bytes) + block_bytes;
         if let Some(id) = files.missing_newest() {
-            self.report_corruption(segment::path(id), 0, None, "the segment is missing", u64::MAX);
+            self.report_missing(segment::path(id), "the segment is missing");
         } else if self.report.corruption.is_empty() && self.flushed.values().any(|flushed| *flushed > end) {
-            self.report_corruption(
-                segment::DIR.to_owned(),
-                0,
-                None,
-                "the newest segments are missing",
-                u64::MAX,
-            );
+            self.report_missing(segment::DIR.to_owned(), "the newest segments are missing");
         }
     }
 
@@ -235,17 +209,15 @@ impl<'a> LogScrubber<'a> {
         // New positions must be above every flushed position, or their records would not be replayed.
         let unused = self.flushed.values().copied().max().unwrap_or_default().max(unused);
         let low = unused.next_multiple_of(self.options.block_bytes);
-        let mut new = ReplacementLogWriter {
-            fs,
-            options: self.options,
+        let header = SegmentHeader {
             id: files.segments.last().map_or(1, |(id, _)| id + 1),
             base: low,
-            low,
             previous_end: self.examined.last().map_or(0, |found| found.end),
-            payload: Vec::new(),
-            records: 0,
-            created: 0,
+            low,
+            block_bytes: self.options.block_bytes,
         };
+        let segment_bytes = self.options.segment_bytes;
+        let mut new = ReplacementLogWriter { fs, segment_bytes, header, payload: Vec::new(), records: 0 };
         let mut file = std::mem::take(&mut self.file);
         for found in &self.examined {
             read_segment(fs, found.id, found.length, &Sequential, &mut file)?;
@@ -257,7 +229,10 @@ impl<'a> LogScrubber<'a> {
                 new.push(&payload, count)?;
             }
         }
-        new.finish()?;
+        // At least one segment is created, even if it is empty, because a missing log counts as corruption.
+        if new.records > 0 || new.header.id == header.id {
+            new.create()?;
+        }
         // The new segments may have lower ids than those that were lost.
         for marker in files.markers.iter().map(|id| segment::marker_path(*id)) {
             fs.remove(&marker).map_err(failed(format!("remove {marker}")))?;
@@ -327,19 +302,16 @@ fn find_frames(
 /// Writer of the new segments that replace the scrubbed ones.
 struct ReplacementLogWriter<'a> {
     fs: &'a dyn Fs,
-    options: LogOptions,
-    id: u64,
-    base: u64,
-    low: u64,
-    previous_end: u64,
+    segment_bytes: u64,
+    /// Header of the next segment.
+    header: SegmentHeader,
     payload: Vec<u8>,
     records: u32,
-    created: u64,
 }
 
 impl ReplacementLogWriter<'_> {
     fn push(&mut self, payload: &[u8], records: u32) -> Result<(), EngineError> {
-        if self.records > 0 && (self.payload.len() + payload.len()) as u64 > self.options.segment_bytes {
+        if self.records > 0 && (self.payload.len() + payload.len()) as u64 > self.segment_bytes {
             self.create()?;
         }
         self.payload.extend_from_slice(payload);
@@ -349,27 +321,16 @@ impl ReplacementLogWriter<'_> {
 
     /// Writes the buffered records as a new segment with a single frame.
     fn create(&mut self) -> Result<(), EngineError> {
-        let block_bytes = self.options.block_bytes;
-        let id = self.id;
-        let base = self.base;
-        let low = self.low;
+        let header = self.header;
         let mut blocks = AlignedBuffer::new();
-        let header = SegmentHeader { id, base, previous_end: self.previous_end, low, block_bytes };
         let previous = header.encode(&mut blocks);
-        header.append_first_frame(&mut blocks, previous, (&self.payload, self.records), base + block_bytes);
+        let synced = header.base + header.block_bytes;
+        header.append_first_frame(&mut blocks, previous, (&self.payload, self.records), synced);
         segment::create(self.fs, &header, &blocks, None)?;
         self.payload.clear();
         self.records = 0;
-        self.id += 1;
-        self.base += blocks.len() as u64;
-        self.previous_end = self.base;
-        self.created += 1;
+        let end = header.base + blocks.len() as u64;
+        self.header = SegmentHeader { id: header.id + 1, base: end, previous_end: end, ..header };
         Ok(())
-    }
-
-    /// Writes the remaining records. Always creates at least one segment, even if empty, because a missing
-    /// log counts as corruption.
-    fn finish(&mut self) -> Result<(), EngineError> {
-        if self.records > 0 || self.created == 0 { self.create() } else { Ok(()) }
     }
 }

@@ -129,32 +129,6 @@ pub(crate) fn marker_path(id: u64) -> String {
     format!("{DIR}/{id:016x}.newest")
 }
 
-/// Kind of a file in the commit log directory.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum LogFile {
-    Segment(u64),
-    Spare(u64),
-    Temporary,
-    /// Empty marker file recording that the segment with this id was created.
-    Marker(u64),
-}
-
-/// Parses a file name in the commit log directory. Returns `None` for an unrelated file.
-pub(crate) fn parse_name(name: &str) -> Option<LogFile> {
-    let (stem, extension) = name.split_once('.')?;
-    if stem.len() != 16 {
-        return None;
-    }
-    let id = u64::from_str_radix(stem, 16).ok()?;
-    match extension {
-        "log" => Some(LogFile::Segment(id)),
-        "spare" => Some(LogFile::Spare(id)),
-        "newest" => Some(LogFile::Marker(id)),
-        "tmp" => Some(LogFile::Temporary),
-        _ => None,
-    }
-}
-
 /// Open segment file. Unsynced writes use the page cache and synced writes use direct I/O where possible; the
 /// two never touch the same block.
 pub(crate) struct SegmentFile {

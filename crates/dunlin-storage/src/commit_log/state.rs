@@ -58,15 +58,6 @@ pub(super) struct LogWriter {
     pub(super) frames_buffered: u64,
 }
 
-/// Durability that a frame write must achieve.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum FrameDurability {
-    /// Written to the operating system.
-    Written,
-    /// Synced to disk.
-    Durable,
-}
-
 impl Appender {
     /// Creates an appender for a frame at position `start` in the segment that begins at `base`.
     pub(super) fn new(start: u64, base: u64) -> Appender {

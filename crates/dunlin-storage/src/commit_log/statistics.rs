@@ -1,7 +1,6 @@
 //! Commit log statistics.
 
 use crate::options::Stopwatch;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Statistics of the commit log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -34,46 +33,6 @@ pub struct LogStatistics {
     pub append_lock_ns: u64,
     /// Whether commits use direct I/O, bypassing the page cache.
     pub direct: bool,
-}
-
-/// Commit log counters that can be read without a lock.
-#[derive(Default)]
-pub(crate) struct LogCounters {
-    pub(crate) syncs: AtomicU64,
-    pub(crate) frames: AtomicU64,
-    pub(crate) records: AtomicU64,
-    pub(crate) frame_records_max: AtomicU64,
-    pub(crate) bytes_written: AtomicU64,
-    pub(crate) segments_reused: AtomicU64,
-    pub(crate) segments: AtomicU64,
-    pub(crate) bytes: AtomicU64,
-    pub(crate) spares: AtomicU64,
-}
-
-impl LogCounters {
-    pub(crate) fn add(counter: &AtomicU64, more: u64) {
-        counter.fetch_add(more, Ordering::Relaxed);
-    }
-
-    pub(crate) fn set(counter: &AtomicU64, value: u64) {
-        counter.store(value, Ordering::Relaxed);
-    }
-
-    pub(crate) fn snapshot(&self) -> LogStatistics {
-        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        LogStatistics {
-            segments: get(&self.segments),
-            bytes: get(&self.bytes),
-            spares: get(&self.spares),
-            syncs: get(&self.syncs),
-            frames: get(&self.frames),
-            records: get(&self.records),
-            frame_records_max: get(&self.frame_records_max),
-            bytes_written: get(&self.bytes_written),
-            segments_reused: get(&self.segments_reused),
-            ..LogStatistics::default()
-        }
-    }
 }
 
 /// One in this many appends is timed.
@@ -117,6 +76,7 @@ impl LockTime {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::atomic::{AtomicU64, Ordering};
 
     #[test]
     fn mean_excludes_the_time_to_read_the_clock() {

@@ -4,11 +4,11 @@ use super::CommitLog;
 use super::frame::{self, FRAME_HEADER_BYTES, FrameHeader, PayloadWriter};
 use super::recovery::LogSegment;
 use super::segment::{self, SegmentHeader};
-use super::state::{EmptyFrame, FrameDurability, LogWriter, PendingLogFrame, WRITE_OUT_BYTES};
-use super::statistics::LogCounters;
+use super::state::{EmptyFrame, LogWriter, PendingLogFrame, WRITE_OUT_BYTES};
 use crate::LogPosition;
 use crate::error::EngineError;
 use crate::fs::AlignedBuffer;
+use dunlin_types::Durability;
 use std::sync::atomic::Ordering;
 
 impl CommitLog {
@@ -35,7 +35,7 @@ impl CommitLog {
         &self,
         writer: &mut LogWriter,
         empty: EmptyFrame,
-        durability: FrameDurability,
+        durability: Durability,
     ) -> Result<(), EngineError> {
         if let Some(frame) = self.take_buffer(writer, empty, durability)? {
             let end = writer.segments.back().map_or(0, |s| s.end);
@@ -47,11 +47,7 @@ impl CommitLog {
             }
         }
         // Needed even without a new frame: earlier buffered frames must become durable too.
-        if durability == FrameDurability::Durable && writer.file.unsynced {
-            self.sync(writer)
-        } else {
-            Ok(())
-        }
+        if durability == Durability::Synced && writer.file.unsynced { self.sync(writer) } else { Ok(()) }
     }
 
     /// Swaps the append buffer with the writer's buffer and returns the frame to write, if any.
@@ -59,11 +55,11 @@ impl CommitLog {
         &self,
         writer: &mut LogWriter,
         empty: EmptyFrame,
-        durability: FrameDurability,
+        durability: Durability,
     ) -> Result<Option<PendingLogFrame>, EngineError> {
         let mut appender = self.appender.lock();
         appender.check()?;
-        if durability == FrameDurability::Durable {
+        if durability == Durability::Synced {
             writer.batch = appender.batch;
             appender.batch += 1;
         }
@@ -95,7 +91,7 @@ impl CommitLog {
         &self,
         writer: &mut LogWriter,
         frame: PendingLogFrame,
-        durability: FrameDurability,
+        durability: Durability,
     ) -> Result<(), EngineError> {
         let Some(segment) = writer.segments.back().copied() else { return Ok(()) };
         let synced = self.durable().0;
@@ -115,14 +111,14 @@ impl CommitLog {
         // Zeros follow the frame: padding and, if the file has to grow, preallocated space for the next
         // frames.
         let grown = (offset + bytes).next_multiple_of(self.options.growth_bytes());
-        let grows = durability == FrameDurability::Durable
+        let grows = durability == Durability::Synced
             && offset + bytes > writer.file.length
             && grown <= self.options.file_bytes();
         let written = if grows { grown - offset } else { bytes };
         writer.buffer.resize(written as usize);
         // A synced write covers only its own blocks, so it replaces the fsync only if no earlier write is
         // waiting for one.
-        let single_write = durability == FrameDurability::Durable && !writer.file.unsynced;
+        let single_write = durability == Durability::Synced && !writer.file.unsynced;
         let result = match single_write {
             true => writer.file.write_synced(offset, &writer.buffer),
             false => writer.file.write(offset, &writer.buffer),
@@ -154,7 +150,7 @@ impl CommitLog {
         &self,
         writer: &mut LogWriter,
         frame: PendingLogFrame,
-        durability: FrameDurability,
+        durability: Durability,
     ) -> Result<(), EngineError> {
         // The new header declares the previous segment valid up to its end, so that must be durable first.
         self.sync(writer)?;
@@ -184,14 +180,8 @@ impl CommitLog {
         writer.file = file;
         writer.chain = chain;
         (writer.frames_synced, writer.frames_buffered) = (0, 0);
-        LogCounters::add(&self.counters.segments_reused, u64::from(spare.is_some()));
-        self.record_frame(
-            writer,
-            &frame,
-            synced,
-            blocks.len() as u64,
-            durability == FrameDurability::Durable,
-        );
+        self.counters.lock().segments_reused += u64::from(spare.is_some());
+        self.record_frame(writer, &frame, synced, blocks.len() as u64, durability == Durability::Synced);
         self.advance_durable(writer);
         Ok(())
     }
@@ -221,12 +211,13 @@ impl CommitLog {
         }
         self.written.store(end, Ordering::Release);
         *(if single_write { &mut writer.frames_synced } else { &mut writer.frames_buffered }) += 1;
-        LogCounters::add(&self.counters.syncs, u64::from(single_write));
-        LogCounters::add(&self.counters.frames, 1);
-        LogCounters::add(&self.counters.records, u64::from(frame.records));
-        LogCounters::add(&self.counters.bytes_written, written);
-        self.counters.frame_records_max.fetch_max(u64::from(frame.records), Ordering::Relaxed);
         self.count_segments(writer);
+        let mut counters = self.counters.lock();
+        counters.syncs += u64::from(single_write);
+        counters.frames += 1;
+        counters.records += u64::from(frame.records);
+        counters.bytes_written += written;
+        counters.frame_records_max = counters.frame_records_max.max(frame.records.into());
     }
 
     /// Reopens the log if it was closed for lack of disk space or file descriptors and they are available
@@ -247,7 +238,7 @@ impl CommitLog {
             return Ok(false);
         }
         if let Some(frame) = writer.unwritten.take() {
-            match self.begin_segment(&mut writer, frame, FrameDurability::Durable) {
+            match self.begin_segment(&mut writer, frame, Durability::Synced) {
                 Err(error) if error.is_resource_exhausted() => return Ok(false),
                 result => result?,
             }
@@ -264,7 +255,7 @@ impl CommitLog {
         tracing::info!("commit log is accepting writes again");
         // Commit the remaining buffered records here: their writers already received an error and will not
         // retry the commit.
-        self.write_buffer(&mut writer, EmptyFrame::Skipped, FrameDurability::Durable)?;
+        self.write_buffer(&mut writer, EmptyFrame::Skipped, Durability::Synced)?;
         Ok(true)
     }
 
@@ -279,7 +270,7 @@ impl CommitLog {
             let reason = format!("fsync of {} failed: {e}", segment::path(id));
             return Err(self.close(EngineError::LogClosed(reason)));
         }
-        LogCounters::add(&self.counters.syncs, 1);
+        self.counters.lock().syncs += 1;
         self.advance_durable(writer);
         Ok(())
     }
@@ -292,9 +283,10 @@ impl CommitLog {
     }
 
     pub(super) fn count_segments(&self, writer: &LogWriter) {
-        LogCounters::set(&self.counters.segments, writer.segments.len() as u64);
-        LogCounters::set(&self.counters.bytes, writer.segments.iter().map(|s| s.end - s.base).sum());
-        LogCounters::set(&self.counters.spares, writer.spares.len() as u64);
+        let mut counters = self.counters.lock();
+        counters.segments = writer.segments.len() as u64;
+        counters.bytes = writer.segments.iter().map(|s| s.end - s.base).sum();
+        counters.spares = writer.spares.len() as u64;
     }
 
     /// Closes the log under the append lock, so that no append can race with it (invariant D2). After resource

@@ -2,7 +2,7 @@
 
 use crate::support::{EngineDriver, TABLES, all, key, latest, table_options, tiny, value};
 use dunlin_storage::fs::Fs;
-use dunlin_storage::{EngineError, MaintenanceLane, Strategy, TableOptions, scrub_log};
+use dunlin_storage::{EngineError, MaintenanceLane, Strategy, TableOptions, scrub_directory};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, FsOperationKind};
 use dunlin_types::{Durability, KeyRef, Micros, RecordValue, Token, TokenRange};
@@ -75,7 +75,7 @@ fn scrubbed_log_does_not_resurrect_deleted_data() {
                 false => assert!(driver.fs.flip_bit(path, 520, 1)),
             }
         }
-        let scrubbed = scrub_log(&driver.fs, &driver.options).expect("scrub");
+        let scrubbed = scrub_directory(&driver.fs, &driver.options).expect("scrub").log;
         assert!(!scrubbed.corruption.is_empty(), "missing: {missing}");
         driver.start().expect("open");
         assert!(all(driver.engine()).is_empty(), "missing: {missing}");

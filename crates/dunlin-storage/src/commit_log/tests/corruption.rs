@@ -2,11 +2,12 @@
 
 use super::{append, disk, open, tiny};
 use crate::commit_log::frame::{LogFrame, LogRecordReader};
+use crate::commit_log::scrub::scrub_log;
 use crate::commit_log::segment::{self, SegmentHeader};
 use crate::error::{EngineError, OpenError};
 use crate::fs::memory::FsFault;
 use crate::fs::{Fs, MemFs, read_file};
-use crate::{EngineOptions, LogScrub, scrub_log};
+use crate::{EngineOptions, LogScrub};
 
 /// Location of a log frame and the record numbers it contains.
 struct TestFrame {
@@ -60,7 +61,8 @@ fn scrub(fs: &MemFs) -> Result<LogScrub, OpenError> {
         log_block_bytes: options.block_bytes,
         ..EngineOptions::small()
     };
-    scrub_log(fs, &options)
+    let _lock = crate::manifest::lock(fs)?;
+    scrub_log(fs, &options, Default::default())
 }
 
 fn sorted(mut numbers: Vec<u64>) -> Vec<u64> {
