@@ -2,33 +2,73 @@
 
 use crate::checksum::{checksum, u32_at, u64_at};
 use crate::error::{EngineError, OpenError};
-use bytes::Bytes;
+use crate::fs::{Fs, if_found, read_file, replace_file};
+use dunlin_types::codec::{ByteReader, DecodeError};
 
 /// Size of the header that precedes the body.
-pub(crate) const HEADER_BYTES: usize = 16;
+const HEADER_BYTES: usize = 16;
 
-/// Returns the file content: the header followed by `body`.
-pub(crate) fn encode(magic: [u8; 4], version: u32, body: &[u8]) -> Vec<u8> {
-    let mut out = vec![0; 8];
-    out.extend_from_slice(&magic);
-    out.extend_from_slice(&version.to_le_bytes());
-    out.extend_from_slice(body);
-    let sum = checksum(0, &out[8..]);
-    out[..8].copy_from_slice(&sum.to_le_bytes());
-    out
+/// Magic number and version of one kind of file.
+pub(crate) struct DocumentFormat {
+    pub(crate) magic: [u8; 4],
+    pub(crate) version: u32,
 }
 
-/// Verifies the checksum, magic and version of a file, and returns its body.
-pub(crate) fn decode(file: &str, bytes: Vec<u8>, magic: [u8; 4], known: u32) -> Result<Bytes, OpenError> {
-    let corrupt = || OpenError::Engine(EngineError::corrupt(file, 0, "bad file checksum or magic number"));
-    let sum = checksum(0, bytes.get(8..).ok_or_else(corrupt)?);
-    if u64_at(&bytes, 0) != Some(sum) || bytes.get(8..12) != Some(&magic[..]) {
-        return Err(corrupt());
+impl DocumentFormat {
+    /// Returns the file content: the header followed by `body`.
+    pub(crate) fn encode(&self, body: &[u8]) -> Vec<u8> {
+        let checked = [&self.magic[..], &self.version.to_le_bytes(), body].concat();
+        [&checksum(0, &checked).to_le_bytes()[..], &checked].concat()
     }
-    // The version is checked after the checksum, so that a flipped bit is reported as corruption.
-    let version = u32_at(&bytes, 12).ok_or_else(corrupt)?;
-    if version != known {
-        return Err(OpenError::Version { file: file.to_owned(), version, known });
+
+    /// Verifies the checksum, magic and version of a file, and returns what `parse` reads from its body.
+    pub(crate) fn decode<T>(
+        &self,
+        path: &str,
+        bytes: &[u8],
+        parse: impl FnOnce(ByteReader<'_>) -> Result<T, DecodeError>,
+    ) -> Result<T, OpenError> {
+        let corrupt =
+            || OpenError::Engine(EngineError::corrupt(path, 0, "bad file checksum or magic number"));
+        let sum = checksum(0, bytes.get(8..).ok_or_else(corrupt)?);
+        if u64_at(bytes, 0) != Some(sum) || bytes.get(8..12) != Some(&self.magic[..]) {
+            return Err(corrupt());
+        }
+        // The version is checked after the checksum, so that a flipped bit is reported as corruption.
+        let version = u32_at(bytes, 12).ok_or_else(corrupt)?;
+        if version != self.version {
+            return Err(OpenError::Version { file: path.to_owned(), version, known: self.version });
+        }
+        parse(ByteReader::from_slice(&bytes[HEADER_BYTES..])).map_err(|error| malformed(path, error))
     }
-    Ok(Bytes::from(bytes).slice(HEADER_BYTES..))
+
+    /// Reads and [decodes](DocumentFormat::decode) a file. Returns `None` if it does not exist.
+    pub(crate) fn load<T>(
+        &self,
+        fs: &dyn Fs,
+        path: &str,
+        parse: impl FnOnce(ByteReader<'_>) -> Result<T, DecodeError>,
+    ) -> Result<Option<T>, OpenError> {
+        read(fs, path)?.map(|bytes| self.decode(path, &bytes, parse)).transpose()
+    }
+}
+
+/// Replaces a file atomically and durably. After an error, it has either its old or its new content.
+pub(crate) fn write(fs: &dyn Fs, path: &str, bytes: &[u8]) -> Result<(), EngineError> {
+    replace_file(fs, path, bytes).map_err(|e| EngineError::io(format!("write {path}"), &e))
+}
+
+/// Reads a whole file. Returns `None` if it does not exist.
+pub(crate) fn read(fs: &dyn Fs, path: &str) -> Result<Option<Vec<u8>>, EngineError> {
+    if_found(read_file(fs, path)).map_err(|e| EngineError::io(format!("read {path}"), &e))
+}
+
+/// Reads a UTF-8 string that is preceded by its length.
+pub(crate) fn read_text(reader: &mut ByteReader<'_>, what: &'static str) -> Result<String, DecodeError> {
+    let bad = reader.error(what);
+    String::from_utf8(reader.slice(what)?.to_vec()).map_err(|_| bad)
+}
+
+pub(crate) fn malformed(path: &str, e: DecodeError) -> OpenError {
+    EngineError::corrupt(path, (HEADER_BYTES + e.offset) as u64, e.what).into()
 }

@@ -5,12 +5,12 @@
 
 use crate::LogPosition;
 use crate::compaction::LEVEL_MAX;
-use crate::document;
+use crate::document::{self, DocumentFormat, read_text};
 use crate::error::{EngineError, OpenError};
-use crate::fs::{Fs, LockGuard, install_temporary, read_file, replace_file, write_temporary};
+use crate::fs::{DirEntry, Fs, LockGuard, if_found, install_temporary, write_temporary};
 use crate::options::{Strategy, TableOptions};
 use dunlin_types::TableId;
-use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use dunlin_types::codec::{put_bytes, put_varint};
 use dunlin_types::schema::Compression;
 use std::collections::BTreeMap;
 use std::io;
@@ -21,10 +21,8 @@ pub(crate) const TABLES: &str = "tables";
 pub(crate) const LOCK: &str = "engine.lock";
 /// Path of the catalog, the file that lists the tables.
 pub(crate) const CATALOG: &str = "catalog";
-const CATALOG_MAGIC: [u8; 4] = *b"DCAT";
-const CATALOG_VERSION: u32 = 1;
-const MANIFEST_MAGIC: [u8; 4] = *b"DMAN";
-const MANIFEST_VERSION: u32 = 1;
+const CATALOG_FORMAT: DocumentFormat = DocumentFormat { magic: *b"DCAT", version: 1 };
+const MANIFEST_FORMAT: DocumentFormat = DocumentFormat { magic: *b"DMAN", version: 1 };
 
 /// Content of the catalog file: the entry of every table, by id.
 pub(crate) type Catalog = BTreeMap<TableId, TableCatalogEntry>;
@@ -78,36 +76,16 @@ pub(crate) fn lock(fs: &dyn Fs) -> Result<Box<dyn LockGuard>, OpenError> {
     })
 }
 
-pub(crate) fn write(fs: &dyn Fs, path: &str, bytes: &[u8]) -> Result<(), EngineError> {
-    replace_file(fs, path, bytes).map_err(|e| EngineError::io(format!("write {path}"), &e))
-}
-
-pub(crate) fn read(fs: &dyn Fs, path: &str) -> Result<Option<Vec<u8>>, EngineError> {
-    match read_file(fs, path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(EngineError::io(format!("read {path}"), &e)),
-    }
-}
-
-pub(crate) fn malformed(path: &str, e: DecodeError) -> OpenError {
-    EngineError::corrupt(path, (document::HEADER_BYTES + e.offset) as u64, e.what).into()
-}
-
-fn codec(compression: Compression) -> u8 {
-    match compression {
-        Compression::None => 0,
-        Compression::Lz4 => 1,
-        Compression::Zstd => 2,
-    }
-}
-
 fn encode_catalog(catalog: &Catalog) -> Vec<u8> {
     let mut body = Vec::new();
     put_varint(&mut body, catalog.len() as u64);
     for (table, TableCatalogEntry { options, has_files }) in catalog {
         body.extend_from_slice(&table.0.to_le_bytes());
-        body.push(codec(options.compression));
+        body.push(match options.compression {
+            Compression::None => 0,
+            Compression::Lz4 => 1,
+            Compression::Zstd => 2,
+        });
         body.push(match options.compaction {
             Strategy::Leveled => 0,
             Strategy::Tiered => 1,
@@ -116,13 +94,13 @@ fn encode_catalog(catalog: &Catalog) -> Vec<u8> {
         put_bytes(&mut body, options.dir.as_bytes());
         put_bytes(&mut body, options.definition.as_bytes());
     }
-    document::encode(CATALOG_MAGIC, CATALOG_VERSION, &body)
+    CATALOG_FORMAT.encode(&body)
 }
 
 /// Replaces the catalog in the directory `root` (empty for the data directory). After an error, either the
 /// old or the new catalog is in effect.
-pub(crate) fn write_catalog_in(fs: &dyn Fs, root: &str, catalog: &Catalog) -> Result<(), EngineError> {
-    write(fs, &join_path(root, CATALOG), &encode_catalog(catalog))
+pub(crate) fn write_catalog(fs: &dyn Fs, root: &str, catalog: &Catalog) -> Result<(), EngineError> {
+    document::write(fs, &join_path(root, CATALOG), &encode_catalog(catalog))
 }
 
 /// Replaces the catalog `old` with `new`. On failure `old` stays in effect, unless the rollback also failed
@@ -136,12 +114,7 @@ pub(crate) fn change_catalog(
     // A failure here leaves the old catalog untouched, so it needs no rollback.
     write_temporary(fs, CATALOG, &encode_catalog(new)).map_err(|e| (failed(e), None))?;
     // The rename may have taken effect despite an error, so roll back by rewriting the old catalog.
-    install_temporary(fs, CATALOG).map_err(|e| (failed(e), write_catalog(fs, old).err()))
-}
-
-/// Like [`write_catalog_in`], for the data directory itself.
-pub(crate) fn write_catalog(fs: &dyn Fs, catalog: &Catalog) -> Result<(), EngineError> {
-    write_catalog_in(fs, "", catalog)
+    install_temporary(fs, CATALOG).map_err(|e| (failed(e), write_catalog(fs, "", old).err()))
 }
 
 /// Joins `path` to the directory `root`, which may be empty.
@@ -151,11 +124,7 @@ pub(crate) fn join_path(root: &str, path: &str) -> String {
 
 /// Reads the catalog in the directory `root`. Returns `None` if there is none.
 pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, OpenError> {
-    let path = join_path(root, CATALOG);
-    let Some(bytes) = read(fs, &path)? else { return Ok(None) };
-    let body = document::decode(&path, bytes, CATALOG_MAGIC, CATALOG_VERSION)?;
-    let parse = || -> Result<Catalog, DecodeError> {
-        let mut reader = ByteReader::new(&body);
+    CATALOG_FORMAT.load(fs, &join_path(root, CATALOG), |mut reader| {
         let mut catalog = Catalog::new();
         // Minimum entry size: an 8-byte id and five one-byte fields.
         for _ in 0..reader.count(13, "tables")? {
@@ -174,17 +143,14 @@ pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, O
                 _ => return Err(bad),
             };
             let has_files = reader.u8("has-files flag")? != 0;
-            let bad = reader.error("directory");
-            let dir = String::from_utf8(reader.bytes("directory")?.into()).map_err(|_| bad)?;
-            let bad = reader.error("definition");
-            let definition = String::from_utf8(reader.bytes("definition")?.into()).map_err(|_| bad)?;
+            let dir = read_text(&mut reader, "directory")?;
+            let definition = read_text(&mut reader, "definition")?;
             let options = TableOptions { dir, compression, compaction, definition };
             catalog.insert(table, TableCatalogEntry { options, has_files });
         }
         reader.finish("end of catalog")?;
         Ok(catalog)
-    };
-    parse().map(Some).map_err(|e| malformed(&path, e))
+    })
 }
 
 /// Returns the path of a table's manifest.
@@ -213,19 +179,23 @@ pub(crate) fn table_of(name: &str) -> Option<TableId> {
     if stem.len() == 16 { u64::from_str_radix(stem, 16).ok().map(TableId) } else { None }
 }
 
-/// Returns the path of any manifest under the `tables` directory, if one exists.
-pub(crate) fn any_manifest(fs: &dyn Fs, tables: &str) -> Result<Option<String>, EngineError> {
-    let list = |dir: &str| fs.list(dir).map_err(|e| EngineError::io(format!("list {dir}"), &e));
-    for keyspace in list(tables)?.into_iter().filter(|e| e.is_dir) {
-        let keyspace = format!("{tables}/{}", keyspace.name);
-        for dir in list(&keyspace)?.into_iter().filter(|e| e.is_dir) {
+/// Lists a directory; a missing one is empty.
+pub(crate) fn list(fs: &dyn Fs, dir: &str) -> Result<Vec<DirEntry>, EngineError> {
+    let entries = if_found(fs.list(dir)).map_err(|e| EngineError::io(format!("list {dir}"), &e))?;
+    Ok(entries.unwrap_or_default())
+}
+
+/// Returns the directory and the entry of everything in the tables' directories, `tables/<keyspace>/<table>`.
+pub(crate) fn table_files(fs: &dyn Fs) -> Result<Vec<(String, DirEntry)>, EngineError> {
+    let mut files = Vec::new();
+    for keyspace in list(fs, TABLES)?.into_iter().filter(|entry| entry.is_dir) {
+        let keyspace = format!("{TABLES}/{}", keyspace.name);
+        for dir in list(fs, &keyspace)?.into_iter().filter(|entry| entry.is_dir) {
             let dir = format!("{keyspace}/{}", dir.name);
-            if let Some(found) = list(&dir)?.into_iter().find(|e| e.name.ends_with(".manifest")) {
-                return Ok(Some(format!("{dir}/{}", found.name)));
-            }
+            files.extend(list(fs, &dir)?.into_iter().map(|entry| (dir.clone(), entry)));
         }
     }
-    Ok(None)
+    Ok(files)
 }
 
 /// Replaces a table's manifest. After an error, either the old or the new manifest is in effect.
@@ -245,16 +215,13 @@ pub(crate) fn write_manifest(
     }
     put_varint(&mut body, manifest.removals.purged.0);
     put_varint(&mut body, manifest.removals.losses);
-    write(fs, &manifest_path(dir, table), &document::encode(MANIFEST_MAGIC, MANIFEST_VERSION, &body))
+    document::write(fs, &manifest_path(dir, table), &MANIFEST_FORMAT.encode(&body))
 }
 
 /// Reads the manifest of a table that the catalog lists as having files. A missing manifest is corruption.
 pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Manifest, OpenError> {
     let path = manifest_path(dir, table);
-    let bytes = read(fs, &path)?.ok_or_else(|| EngineError::corrupt(&path, 0, "manifest is missing"))?;
-    let body = document::decode(&path, bytes, MANIFEST_MAGIC, MANIFEST_VERSION)?;
-    let parse = || -> Result<Manifest, DecodeError> {
-        let mut reader = ByteReader::new(&body);
+    let manifest = MANIFEST_FORMAT.load(fs, &path, |mut reader| {
         let bad = reader.error("table id");
         if reader.array("table id")? != table.0.to_le_bytes() {
             return Err(bad);
@@ -284,6 +251,6 @@ pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Ma
         let removals = Removals { purged, losses: reader.varint("losses")? };
         reader.finish("end of manifest")?;
         Ok(Manifest { next_sequence, flushed, sstables, removals })
-    };
-    parse().map_err(|e| malformed(&path, e))
+    })?;
+    manifest.ok_or_else(|| EngineError::corrupt(&path, 0, "manifest is missing").into())
 }

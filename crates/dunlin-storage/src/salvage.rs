@@ -8,10 +8,11 @@
 use crate::commit_log::scrub::{LogScrub, scrub_log};
 use crate::commit_log::segment;
 use crate::compaction::LEVEL_MAX;
+use crate::document;
 use crate::engine::quarantine;
 use crate::error::{EngineError, OpenError};
-use crate::fs::{DirEntry, Fs, create_dirs, replace_file};
-use crate::manifest::{self, CATALOG, Catalog, Manifest, TABLES, TableCatalogEntry};
+use crate::fs::{Fs, create_dirs, if_found, replace_file};
+use crate::manifest::{self, CATALOG, Catalog, Manifest, TABLES, TableCatalogEntry, list};
 use crate::options::{EngineOptions, Strategy, TableOptions};
 use crate::snapshot::{self, RESTORED};
 use crate::sstable::{SsTable, SstShared};
@@ -83,7 +84,7 @@ pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<Directory
     let mut flushed = BTreeMap::new();
     for (&table, TableCatalogEntry { options, has_files }) in &catalog {
         // After a crash during a table's first flush, its manifest exists before the catalog says so.
-        if *has_files || manifest::read(fs, &manifest::manifest_path(&options.dir, table))?.is_some() {
+        if *has_files || document::read(fs, &manifest::manifest_path(&options.dir, table))?.is_some() {
             flushed.insert(table, repair_table(fs, table, &options.dir, &mut files)?.flushed.0);
         }
     }
@@ -107,7 +108,7 @@ pub fn rebuild_catalog(
     let _lock = manifest::lock(fs)?;
     // An interrupted restore installs its own catalog, but only once: it can be lost before the first startup.
     snapshot::resume(fs)?;
-    if manifest::read(fs, CATALOG)?.is_some() {
+    if document::read(fs, CATALOG)?.is_some() {
         return Ok(());
     }
     let mut catalog = discover(fs)?;
@@ -116,7 +117,7 @@ pub fn rebuild_catalog(
     }
     // A directory that never had a catalog has no commit log either, and must stay without one.
     if !catalog.is_empty() {
-        manifest::write_catalog(fs, &catalog)?;
+        manifest::write_catalog(fs, "", &catalog)?;
     }
     Ok(())
 }
@@ -125,17 +126,12 @@ pub fn rebuild_catalog(
 /// the server creates the tables again.
 fn discover(fs: &dyn Fs) -> Result<Catalog, EngineError> {
     let mut catalog = Catalog::new();
-    for keyspace in list(fs, TABLES)?.into_iter().filter(|entry| entry.is_dir) {
-        let keyspace = format!("{TABLES}/{}", keyspace.name);
-        for dir in list(fs, &keyspace)?.into_iter().filter(|entry| entry.is_dir) {
-            let dir = format!("{keyspace}/{}", dir.name);
-            let compression = Compression::Lz4;
-            let compaction = Strategy::default();
-            let options = TableOptions { dir, compression, compaction, definition: String::new() };
-            for table in list(fs, &options.dir)?.iter().filter_map(|entry| manifest::table_of(&entry.name)) {
-                catalog.insert(table, TableCatalogEntry { options: options.clone(), has_files: true });
-            }
-        }
+    for (dir, file) in manifest::table_files(fs)? {
+        let Some(table) = manifest::table_of(&file.name) else { continue };
+        let compaction = Strategy::default();
+        let options =
+            TableOptions { dir, compression: Compression::Lz4, compaction, definition: String::new() };
+        catalog.insert(table, TableCatalogEntry { options, has_files: true });
     }
     Ok(catalog)
 }
@@ -226,19 +222,8 @@ fn discard(fs: &dyn Fs, file: &str, what: &'static str) -> Result<FileLoss, Engi
         fs.remove(file)?;
         fs.sync_dir(crate::fs::parent(file)).map(|()| target)
     };
-    let quarantined = match attempt() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        result => Some(result.map_err(failed("quarantine", file))?),
-    };
+    let quarantined = if_found(attempt()).map_err(failed("quarantine", file))?;
     Ok(FileLoss { file: file.to_owned(), what, quarantined })
-}
-
-/// Lists a directory; a missing one is empty.
-fn list(fs: &dyn Fs, dir: &str) -> Result<Vec<DirEntry>, EngineError> {
-    match fs.list(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        result => result.map_err(failed("list", dir)),
-    }
 }
 
 fn failed(operation: &str, path: &str) -> impl FnOnce(io::Error) -> EngineError + use<> {

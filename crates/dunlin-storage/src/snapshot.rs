@@ -11,11 +11,11 @@ pub use files::{SstFile, UnreadableSstRanges, visit};
 pub use restore::restore;
 pub(crate) use restore::{REPLACED, finish, resume};
 
-use crate::document;
+use crate::document::{self, DocumentFormat, read_text};
 use crate::error::{EngineError, OpenError};
-use crate::fs::{Fs, remove_tree};
-use crate::manifest::{self, join_path};
-use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use crate::fs::{Fs, if_found, remove_tree};
+use crate::manifest::join_path;
+use dunlin_types::codec::{put_bytes, put_varint};
 use dunlin_types::{Micros, TableId};
 use std::io;
 
@@ -36,8 +36,7 @@ pub const METADATA: &str = "cluster.json";
 
 /// Name of the index file in a snapshot directory. A snapshot without it is incomplete.
 pub const INDEX: &str = "index";
-const MAGIC: [u8; 4] = *b"DSNP";
-const VERSION: u32 = 1;
+const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DSNP", version: 1 };
 
 /// Description of a snapshot: its name, creation time and tables.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -101,7 +100,7 @@ pub(crate) fn write_index(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), 
         }
     }
     let path = format!("{}/{INDEX}", snapshot_dir(&snapshot.name));
-    manifest::write(fs, &path, &document::encode(MAGIC, VERSION, &body))
+    document::write(fs, &path, &FORMAT.encode(&body))
 }
 
 /// Reads a snapshot's index. Returns `None` if the snapshot does not exist.
@@ -117,17 +116,12 @@ pub(crate) fn read_index(fs: &dyn Fs, name: &str) -> Result<Option<EngineSnapsho
 /// Fails if the index is unreadable, corrupt or of an unsupported version.
 pub fn read(fs: &dyn Fs, directory: &str) -> Result<Option<EngineSnapshot>, OpenError> {
     let name = directory.rsplit('/').next().unwrap_or_default();
-    let path = join_path(directory, INDEX);
-    let Some(bytes) = manifest::read(fs, &path)? else { return Ok(None) };
-    let body = document::decode(&path, bytes, MAGIC, VERSION)?;
-    let parse = || -> Result<EngineSnapshot, DecodeError> {
-        let mut reader = ByteReader::new(&body);
+    FORMAT.load(fs, &join_path(directory, INDEX), |mut reader| {
         let created = Micros(reader.varint("time")?);
         let mut tables = Vec::new();
         for _ in 0..reader.count(10, "tables")? {
             let table = TableId(u64::from_le_bytes(reader.array("table id")?));
-            let bad = reader.error("directory");
-            let dir = String::from_utf8(reader.bytes("directory")?.into()).map_err(|_| bad)?;
+            let dir = read_text(&mut reader, "directory")?;
             let mut sstables = Vec::new();
             for _ in 0..reader.count(2, "SSTables")? {
                 sstables.push((reader.varint("sequence")?, reader.varint("length")?));
@@ -136,26 +130,27 @@ pub fn read(fs: &dyn Fs, directory: &str) -> Result<Option<EngineSnapshot>, Open
         }
         reader.finish("end of index")?;
         Ok(EngineSnapshot { name: name.to_owned(), created, tables })
-    };
-    parse().map(Some).map_err(|e| manifest::malformed(&path, e))
+    })
 }
 
 /// Lists the snapshot directories by name, each with whether it is complete (has an index).
-pub(crate) fn list_dirs(fs: &dyn Fs) -> io::Result<Vec<(String, bool)>> {
+pub(crate) fn list_dirs(fs: &dyn Fs) -> Result<Vec<(String, bool)>, EngineError> {
     let with_status = |name: String| {
-        let is_complete = fs.list(&snapshot_dir(&name))?.iter().any(|e| e.name == INDEX);
+        let is_complete =
+            fs.list(&snapshot_dir(&name)).map_err(listing_failed)?.iter().any(|e| e.name == INDEX);
         Ok((name, is_complete))
     };
     names(fs)?.into_iter().map(with_status).collect()
 }
 
 /// Returns the names of all snapshot directories, complete or not.
-pub(crate) fn names(fs: &dyn Fs) -> io::Result<Vec<String>> {
-    match fs.list(DIR) {
-        Ok(entries) => Ok(entries.into_iter().filter(|e| e.is_dir).map(|e| e.name).collect()),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(e) => Err(e),
-    }
+pub(crate) fn names(fs: &dyn Fs) -> Result<Vec<String>, EngineError> {
+    let entries = if_found(fs.list(DIR)).map_err(listing_failed)?.unwrap_or_default();
+    Ok(entries.into_iter().filter(|e| e.is_dir).map(|e| e.name).collect())
+}
+
+fn listing_failed(error: io::Error) -> EngineError {
+    EngineError::io("list the snapshots", &error)
 }
 
 /// Removes a complete or incomplete snapshot.
@@ -163,10 +158,8 @@ pub(crate) fn clear(fs: &dyn Fs, name: &str) -> Result<(), EngineError> {
     let directory = snapshot_dir(name);
     let attempt = || {
         // Remove the index first, durably, so that a crash cannot leave a valid snapshot with missing files.
-        match fs.remove(&format!("{directory}/{INDEX}")) {
-            Ok(()) => fs.sync_dir(&directory)?,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-            Err(e) => return Err(e),
+        if if_found(fs.remove(&format!("{directory}/{INDEX}")))?.is_some() {
+            fs.sync_dir(&directory)?;
         }
         remove_tree(fs, &directory)?;
         fs.sync_dir(DIR)

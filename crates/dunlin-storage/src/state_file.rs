@@ -2,7 +2,7 @@
 //!
 //! A file consists of the line `dunlin NAME VERSION`, a 16-byte BLAKE3 checksum of the content, and the content.
 
-use crate::fs::{Fs, read_file, replace_file};
+use crate::fs::{Fs, if_found, read_file, replace_file};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::{fmt, io};
@@ -48,10 +48,7 @@ impl<T> StateFile<T> {
     ///
     /// Fails if the file is unreadable. The kind is `InvalidData` if it is corrupt or has another version.
     pub fn load(&self, fs: &dyn Fs) -> io::Result<Option<T>> {
-        let bytes = match read_file(fs, self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            bytes => bytes?,
-        };
+        let Some(bytes) = if_found(read_file(fs, self.path))? else { return Ok(None) };
         let rest =
             bytes.strip_prefix(self.head().as_bytes()).ok_or_else(|| corrupt(self.path, "unknown format"))?;
         let (_, content) = rest

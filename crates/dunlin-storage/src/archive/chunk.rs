@@ -3,18 +3,16 @@
 
 use crate::LogPosition;
 use crate::commit_log::frame::LogRecordRef;
-use crate::document;
+use crate::document::{DocumentFormat, malformed};
 use crate::error::OpenError;
 use crate::fs::Fs;
-use crate::manifest::malformed;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use dunlin_types::{Micros, TableId, Token};
 use std::io;
 
 /// Directory in which archive chunks wait until the backup uploader picks them up.
 pub const DIR: &str = "archive";
-const MAGIC: [u8; 4] = *b"DARC";
-const VERSION: u32 = 1;
+const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DARC", version: 1 };
 /// Maximum compression ratio of LZ4. Limits the allocation for a corrupt length field.
 const RATIO_MAX: u64 = 255;
 
@@ -63,14 +61,7 @@ impl ArchiveChunk {
         let mut reader = Some(ByteReader::from_slice(file));
         std::iter::from_fn(move || {
             match reader.as_mut().filter(|rest| rest.remaining() > 0)?.slice("chunk") {
-                Ok(bytes) => {
-                    let body = document::decode(path, bytes.to_vec(), MAGIC, VERSION);
-                    Some(
-                        body.and_then(|body| {
-                            ArchiveChunk::decode(&body).map_err(|error| malformed(path, error))
-                        }),
-                    )
-                }
+                Ok(bytes) => Some(FORMAT.decode(path, bytes, ArchiveChunk::decode)),
                 Err(error) => {
                     // Without a valid length prefix the next chunk cannot be located, so iteration ends.
                     reader = None;
@@ -80,8 +71,7 @@ impl ArchiveChunk {
         })
     }
 
-    fn decode(body: &[u8]) -> Result<ArchiveChunk, DecodeError> {
-        let mut reader = ByteReader::from_slice(body);
+    fn decode(mut reader: ByteReader<'_>) -> Result<ArchiveChunk, DecodeError> {
         let (since, until) = (Micros(reader.varint("time")?), Micros(reader.varint("time")?));
         let position = LogPosition(reader.varint("position")?);
         let metadata = reader.slice("description")?.to_vec();
@@ -101,7 +91,7 @@ impl ArchiveChunk {
         put_bytes(&mut body, &self.metadata);
         put_varint(&mut body, self.records.len() as u64);
         put_bytes(&mut body, &lz4_flex::block::compress(&self.records));
-        put_bytes(&mut file, &document::encode(MAGIC, VERSION, &body));
+        put_bytes(&mut file, &FORMAT.encode(&body));
         file
     }
 }

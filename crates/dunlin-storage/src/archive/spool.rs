@@ -4,7 +4,7 @@ use super::chunk::{self, ArchiveChunk, DIR};
 use crate::LogPosition;
 use crate::commit_log::CommitLog;
 use crate::error::{EngineError, OpenError};
-use crate::fs::{Fs, OpenMode, create_dirs, read_file};
+use crate::fs::{Fs, OpenMode, create_dirs, is_missing, read_file};
 use crate::snapshot::RESTORED;
 use dunlin_types::{Micros, TableId};
 use parking_lot::Mutex;
@@ -205,8 +205,4 @@ impl ArchiveSpool {
             state.bytes -= bytes;
         }
     }
-}
-
-fn is_missing(fs: &dyn Fs, path: &str) -> bool {
-    fs.open(path, OpenMode::Read).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }

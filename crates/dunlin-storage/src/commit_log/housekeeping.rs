@@ -10,7 +10,7 @@ use super::segment::{self, LogOptions, SegmentFile};
 use super::state::{EmptyFrame, Housekeeping, PREPARED, PendingSpare};
 use crate::LogPosition;
 use crate::error::EngineError;
-use crate::fs::{AlignedBuffer, Fs, OpenMode};
+use crate::fs::{AlignedBuffer, Fs, OpenMode, if_found};
 use dunlin_types::Durability;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -162,11 +162,7 @@ impl CommitLog {
 /// Renames a segment to a spare or deletes it. Succeeds if an earlier attempt has already done so.
 fn discard(fs: &dyn Fs, id: u64, recycle: bool) -> io::Result<()> {
     let path = segment::path(id);
-    let result = if recycle { fs.rename(&path, &segment::spare_path(id)) } else { fs.remove(&path) };
-    match result {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-        other => other?,
-    }
+    if_found(if recycle { fs.rename(&path, &segment::spare_path(id)) } else { fs.remove(&path) })?;
     // Sync after each segment: a gap in the ids counts as corruption, and a spare must not reappear under its
     // old name.
     fs.sync_dir(segment::DIR)

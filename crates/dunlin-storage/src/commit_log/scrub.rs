@@ -8,7 +8,7 @@ use super::frame::LogFrame;
 use super::recovery::{LogFiles, read_header, read_segment};
 use super::segment::{self, BLOCK_BYTES_MIN, LogOptions, SegmentHeader};
 use crate::error::{EngineError, OpenError};
-use crate::fs::{AlignedBuffer, Fs, create_dirs};
+use crate::fs::{AlignedBuffer, Fs, create_dirs, if_found};
 use crate::manifest;
 use crate::options::EngineOptions;
 use crate::parallel::Sequential;
@@ -247,10 +247,7 @@ impl LogScrubber<'_> {
                 let quarantined = format!("{QUARANTINE_DIR}/{id:016x}.log");
                 fs.rename(&path, &quarantined).map_err(failed(format!("move {path}")))?;
                 // After a crash both names may link to the same file, in which case the rename did nothing.
-                match fs.remove(&path) {
-                    Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                    other => other.map_err(failed(format!("remove {path}")))?,
-                }
+                if_found(fs.remove(&path)).map_err(failed(format!("remove {path}")))?;
                 self.report.quarantined.push(quarantined);
                 fs.sync_dir(QUARANTINE_DIR).map_err(failed(format!("sync {QUARANTINE_DIR}")))?;
             } else {

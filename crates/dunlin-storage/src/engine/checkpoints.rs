@@ -10,7 +10,7 @@ use crate::checkpoint::{self, CheckpointStamp};
 use crate::commit_log::CommitLog;
 use crate::commit_log::frame::LogRecordRef;
 use crate::error::EngineError;
-use crate::fs::{Fs, OpenMode, read_exact_at};
+use crate::fs::{Fs, OpenMode, is_missing, read_exact_at};
 use crate::observer::TableObserver;
 use crate::snapshot::RESTORED;
 use dunlin_types::{KeyRef, TableId, TokenRange};
@@ -30,7 +30,7 @@ impl<'a> CheckpointRecovery<'a> {
     /// Restores the observer's state from each table's last checkpoint for its current files.
     pub(super) fn begin(fs: &dyn Fs, observer: &'a dyn TableObserver, tables: &LsmTableMap) -> Self {
         // Data that was restored, scrubbed or rolled back may be a mixture that no checkpoint describes.
-        let is_intact = fs.open(RESTORED, OpenMode::Read).is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
+        let is_intact = is_missing(fs, RESTORED);
         let mut recovery = CheckpointRecovery { observer, restored: BTreeMap::new(), unusable: Vec::new() };
         for table in tables.values() {
             let restored = match read(fs, &table.checkpoint_path()) {

@@ -54,7 +54,7 @@ use crate::archive::{ArchiveSpool, ArchiveStats};
 use crate::commit_log::frame::LogRecordRef;
 use crate::commit_log::{CommitLog, LogHistory, LogOptions, segment};
 use crate::error::{EngineError, OpenError};
-use crate::fs::{Fs, LockGuard, Space, create_dirs, remove_tree};
+use crate::fs::{Fs, LockGuard, Space, create_dirs, if_found, remove_tree};
 use crate::manifest::{self, Catalog, TABLES};
 use crate::memtable::ChunkPool;
 use crate::options::EngineOptions;
@@ -164,11 +164,12 @@ impl Engine {
         if catalog.is_none() {
             // The catalog is written before the first table is created, so a manifest without one means it
             // was lost. Continuing would delete every table's files as obsolete.
-            if let Some(path) = manifest::any_manifest(&*fs, TABLES)? {
-                let what = format!("the catalog is missing, but {path} exists");
+            let files = manifest::table_files(&*fs)?;
+            if let Some((dir, file)) = files.iter().find(|(_, file)| file.name.ends_with(".manifest")) {
+                let what = format!("the catalog is missing, but {dir}/{} exists", file.name);
                 return Err(EngineError::corrupt(manifest::CATALOG, 0, what).into());
             }
-            manifest::write_catalog(&*fs, &Catalog::new())?;
+            manifest::write_catalog(&*fs, "", &Catalog::new())?;
         }
         // Only now that the new log exists: without the plan, a startup would report the missing log as
         // corruption. And only after all checks, because this deletes the files that the restore replaced.
@@ -315,11 +316,8 @@ impl Engine {
         // Prevents a table from being created in the same directory concurrently.
         let _catalog = self.catalog.lock();
         let _sstables_guard = table.lock_sstables();
-        let entries = match self.fs.list(&table.dir) {
-            // The table was never flushed, so it has no files.
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-            entries => entries?,
-        };
+        // A table that was never flushed has no files.
+        let Some(entries) = if_found(self.fs.list(&table.dir))? else { return Ok(()) };
         for entry in entries {
             if manifest::table_of(&entry.name) == Some(table.id) {
                 self.fs.remove(&format!("{}/{}", table.dir, entry.name))?;
@@ -342,31 +340,22 @@ impl Engine {
     /// Removes files left behind by interrupted flushes, compactions, drops, snapshots and restores.
     fn remove_obsolete_files(&self) -> io::Result<()> {
         remove_tree(&*self.fs, snapshot::REPLACED)?;
-        for (name, is_complete) in snapshot::list_dirs(&*self.fs)? {
+        for (name, is_complete) in snapshot::list_dirs(&*self.fs).map_err(io::Error::other)? {
             if !is_complete {
                 remove_tree(&*self.fs, &snapshot::snapshot_dir(&name))?;
             }
         }
-        let catalog = self.catalog.lock();
-        for keyspace in self.fs.list(TABLES)?.into_iter().filter(|e| e.is_dir) {
-            let keyspace = format!("{TABLES}/{}", keyspace.name);
-            for dir in self.fs.list(&keyspace)?.into_iter().filter(|e| e.is_dir) {
-                let dir = format!("{keyspace}/{}", dir.name);
-                for entry in self.fs.list(&dir)?.into_iter().filter(|e| !e.is_dir) {
-                    let Some(id) = manifest::table_of(&entry.name) else { continue };
-                    let path = format!("{dir}/{}", entry.name);
-                    let known = catalog.get(&id).is_some_and(|listed| listed.options.dir == dir);
-                    let is_live = known
-                        && self.tables.load().get(&id).is_some_and(|table| {
-                            let state = table.state();
-                            path == manifest::manifest_path(&dir, id)
-                                || path == manifest::checkpoint_path(&dir, id)
-                                || state.sstables.all().any(|s| s.path() == path)
-                        });
-                    if !is_live {
-                        self.fs.remove(&path)?;
-                    }
-                }
+        let tables = self.tables.load();
+        for (dir, entry) in manifest::table_files(&*self.fs).map_err(io::Error::other)? {
+            let Some(id) = manifest::table_of(&entry.name).filter(|_| !entry.is_dir) else { continue };
+            let path = format!("{dir}/{}", entry.name);
+            let is_live = tables.get(&id).is_some_and(|table| {
+                path == manifest::manifest_path(&table.dir, id)
+                    || path == table.checkpoint_path()
+                    || table.state().sstables.all().any(|s| s.path() == path)
+            });
+            if !is_live {
+                self.fs.remove(&path)?;
             }
         }
         Ok(())
@@ -391,31 +380,17 @@ fn open_log(
     let apply = |logged: &LogRecordRef<'_>| {
         let Some(table) = tables.get(&logged.table) else {
             // The table was dropped later: the catalog is durable before a table accepts writes.
-            return if must_exist {
-                Ok(())
-            } else {
-                Err(EngineError::corrupt(
-                    manifest::CATALOG,
-                    0,
-                    "the catalog is missing, but the commit log contains records",
-                ))
-            };
+            let what = "the catalog is missing, but the commit log contains records";
+            return if must_exist { Ok(()) } else { Err(EngineError::corrupt(manifest::CATALOG, 0, what)) };
         };
         // The frame checksum is already verified; this checks that this build can decode the record.
         RecordView::parse(logged.record)
             .map_err(|e| EngineError::corrupt(segment::DIR, logged.position, e.what))?;
         // `logged.position` is the end of the record; one less lies inside it, so its segment is retained.
         let position = LogPosition(logged.position - 1);
-        let grown = table.write(|memtable, _| {
-            memtable.merge(
-                logged.token,
-                logged.key,
-                logged.record,
-                position,
-                LogPosition::default(),
-                |_, _| (),
-            )
-        })?;
+        let LogRecordRef { token, key, record, .. } = *logged;
+        let grown = table
+            .write(|memtable, _| memtable.merge(token, key, record, position, LogPosition(0), |_, _| ()))?;
         replayed_bytes.fetch_add(grown, Ordering::Relaxed);
         if let Some(checkpoints) = &checkpoints {
             checkpoints.replayed(logged);
@@ -429,12 +404,8 @@ fn open_log(
     // New writes would get positions that count as flushed, and the next replay would skip them.
     if let Some(table) = tables.values().find(|t| t.flushed() > log.end()) {
         let path = manifest::manifest_path(&table.dir, table.id);
-        return Err(EngineError::corrupt(
-            path,
-            0,
-            "the commit log ends before the position that this manifest records as flushed",
-        )
-        .into());
+        let what = "the commit log ends before the position that this manifest records as flushed";
+        return Err(EngineError::corrupt(path, 0, what).into());
     }
     if let Some(checkpoints) = checkpoints {
         checkpoints.finish(&**fs, &log, tables)?;

@@ -3,6 +3,7 @@
 use super::Engine;
 use super::table::LsmTable;
 use crate::LogPosition;
+use crate::document;
 use crate::error::{EngineError, OpenError};
 use crate::fs::create_dirs;
 use crate::manifest::{self, Catalog, Manifest, TableCatalogEntry, join_path};
@@ -93,8 +94,7 @@ impl Engine {
         let mut cached = self.snapshots.lock();
         // Invalidate the cached list; it is only put back on success.
         let before = cached.take();
-        let present =
-            snapshot::list_dirs(&*self.fs).map_err(|e| EngineError::io("list the snapshots", &e))?;
+        let present = snapshot::list_dirs(&*self.fs)?;
         match present.iter().find(|(present, _)| present == name) {
             Some((_, true)) => {
                 return Err(EngineError::Rejected(format!(
@@ -139,7 +139,7 @@ impl Engine {
     /// Fails if the name is invalid or the file cannot be read.
     pub fn snapshot_metadata(&self, name: &str) -> Result<Option<Vec<u8>>, EngineError> {
         snapshot::check_name(name)?;
-        manifest::read(&*self.fs, &join_path(&snapshot::snapshot_dir(name), snapshot::METADATA))
+        document::read(&*self.fs, &join_path(&snapshot::snapshot_dir(name), snapshot::METADATA))
     }
 
     /// Calls `visitor` for every entry of a table in a snapshot; see [`snapshot::visit`].
@@ -173,15 +173,13 @@ impl Engine {
         let mut cached = self.snapshots.lock();
         if let Some(cached) = &*cached {
             // Validate the cache: a snapshot may have been added externally, for example from a backup.
-            let mut names =
-                snapshot::names(&*self.fs).map_err(|e| EngineError::io("list the snapshots", &e))?;
+            let mut names = snapshot::names(&*self.fs)?;
             names.sort_unstable();
             if names.iter().eq(cached.iter().map(|snapshot| &snapshot.name)) {
                 return Ok(cached.clone());
             }
         }
-        let directories =
-            snapshot::list_dirs(&*self.fs).map_err(|e| EngineError::io("list the snapshots", &e))?;
+        let directories = snapshot::list_dirs(&*self.fs)?;
         let mut found = Vec::with_capacity(directories.len());
         for (name, _) in directories.into_iter().filter(|(_, is_complete)| *is_complete) {
             found.extend(snapshot::read_index(&*self.fs, &name).map_err(to_engine_error)?);
@@ -200,8 +198,7 @@ impl Engine {
         snapshot::check_name(name)?;
         let mut cached = self.snapshots.lock();
         let before = cached.take();
-        let present =
-            snapshot::list_dirs(&*self.fs).map_err(|e| EngineError::io("list the snapshots", &e))?;
+        let present = snapshot::list_dirs(&*self.fs)?;
         if !present.iter().any(|(present, _)| present == name) {
             return Err(EngineError::Rejected(format!("there is no snapshot {name}")));
         }
@@ -234,10 +231,10 @@ impl Engine {
             }
             catalog.insert(id, TableCatalogEntry { options, has_files: true });
         }
-        manifest::write_catalog_in(&*self.fs, &root, &catalog)?;
+        manifest::write_catalog(&*self.fs, &root, &catalog)?;
         let metadata = metadata();
         if !metadata.is_empty() {
-            manifest::write(&*self.fs, &join_path(&root, snapshot::METADATA), &metadata)?;
+            document::write(&*self.fs, &join_path(&root, snapshot::METADATA), &metadata)?;
         }
         let snapshot = EngineSnapshot { name: name.to_owned(), created, tables };
         // The index is written last, because it makes the snapshot valid.

@@ -232,6 +232,19 @@ pub trait FsFile: Send + Sync {
     fn sync(&self) -> io::Result<()>;
 }
 
+/// Converts the error `NotFound` to `None`.
+pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Returns whether a file is known not to exist. That is not so if it cannot be opened for another reason.
+pub(crate) fn is_missing(fs: &dyn Fs, path: &str) -> bool {
+    matches!(if_found(fs.open(path, OpenMode::Read)), Ok(None))
+}
+
 /// Reads exactly `length` bytes at `offset`.
 ///
 /// # Errors
@@ -310,11 +323,7 @@ pub fn install_temporary(fs: &dyn Fs, path: &str) -> io::Result<()> {
 ///
 /// Fails if an entry cannot be listed or removed.
 pub fn remove_tree(fs: &dyn Fs, path: &str) -> io::Result<()> {
-    let entries = match fs.list(path) {
-        Ok(entries) => entries,
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(e) => return Err(e),
-    };
+    let Some(entries) = if_found(fs.list(path))? else { return Ok(()) };
     for entry in entries {
         let inner = format!("{path}/{}", entry.name);
         if entry.is_dir { remove_tree(fs, &inner)? } else { fs.remove(&inner)? }

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods)]
 
 use super::os_file::OsFile;
-use super::{DirEntry, Fs, FsFile, LockGuard, OpenMode, Space, check_path};
+use super::{DirEntry, Fs, FsFile, LockGuard, OpenMode, Space, check_path, if_found};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -90,11 +90,8 @@ impl Fs for OsFs {
                     format!("file name is not valid UTF-8: {}", name.display()),
                 )
             })?;
-            let metadata = match entry.metadata() {
-                // Removed or renamed since the directory was read.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                other => other?,
-            };
+            // The entry may have been removed or renamed since the directory was read.
+            let Some(metadata) = if_found(entry.metadata())? else { continue };
             let is_dir = metadata.is_dir();
             entries.push(DirEntry { name, is_dir, bytes: if is_dir { 0 } else { metadata.len() } });
         }

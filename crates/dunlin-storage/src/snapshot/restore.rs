@@ -7,11 +7,11 @@
 use super::{DIR, EngineSnapshot, RESTORED, check_name, read_index, snapshot_dir};
 use crate::LogPosition;
 use crate::commit_log::segment;
-use crate::document;
+use crate::document::{self, DocumentFormat, read_text};
 use crate::error::{EngineError, OpenError};
-use crate::fs::{Fs, create_dirs, parent, remove_tree, replace_file};
+use crate::fs::{Fs, create_dirs, if_found, parent, remove_tree, replace_file};
 use crate::manifest::{self, CATALOG, LOCK, Manifest, TABLES, join_path};
-use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
+use dunlin_types::codec::put_bytes;
 use std::collections::BTreeSet;
 use std::io;
 
@@ -20,8 +20,7 @@ use std::io;
 const PLAN: &str = "restoring";
 /// Directory that holds the pre-restore files until the engine has opened successfully.
 pub(crate) const REPLACED: &str = "replaced";
-const MAGIC: [u8; 4] = *b"DRST";
-const VERSION: u32 = 1;
+const PLAN_FORMAT: DocumentFormat = DocumentFormat { magic: *b"DRST", version: 1 };
 
 /// Phase of a snapshot restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -124,10 +123,7 @@ pub(crate) fn finish(fs: &dyn Fs) -> Result<(), EngineError> {
 
 impl SnapshotRestorePlan {
     fn read(fs: &dyn Fs) -> Result<Option<SnapshotRestorePlan>, OpenError> {
-        let Some(bytes) = manifest::read(fs, PLAN)? else { return Ok(None) };
-        let body = document::decode(PLAN, bytes, MAGIC, VERSION)?;
-        let parse = || -> Result<SnapshotRestorePlan, DecodeError> {
-            let mut reader = ByteReader::new(&body);
+        PLAN_FORMAT.load(fs, PLAN, |mut reader| {
             let bad = reader.error("phase");
             let phase = match reader.u8("phase")? {
                 1 => SnapshotRestorePhase::SaveCurrent,
@@ -135,12 +131,10 @@ impl SnapshotRestorePlan {
                 3 => SnapshotRestorePhase::Installed,
                 _ => return Err(bad),
             };
-            let bad = reader.error("name");
-            let name = String::from_utf8(reader.bytes("name")?.into()).map_err(|_| bad)?;
+            let name = read_text(&mut reader, "name")?;
             reader.finish("end of plan")?;
             Ok(SnapshotRestorePlan { phase, name })
-        };
-        parse().map(Some).map_err(|e| manifest::malformed(PLAN, e))
+        })
     }
 
     fn write(&self, fs: &dyn Fs) -> Result<(), EngineError> {
@@ -150,7 +144,7 @@ impl SnapshotRestorePlan {
             SnapshotRestorePhase::Installed => 3,
         }];
         put_bytes(&mut body, self.name.as_bytes());
-        manifest::write(fs, PLAN, &document::encode(MAGIC, VERSION, &body))
+        document::write(fs, PLAN, &PLAN_FORMAT.encode(&body))
     }
 }
 
@@ -178,11 +172,7 @@ fn check(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), OpenError> {
 /// Returns the paths of all live files: tables, commit log and catalog.
 fn live_files(fs: &dyn Fs) -> io::Result<Vec<String>> {
     fn walk(fs: &dyn Fs, dir: &str, out: &mut Vec<String>) -> io::Result<()> {
-        let entries = match fs.list(dir) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-            entries => entries?,
-        };
-        for entry in entries {
+        for entry in if_found(fs.list(dir))?.unwrap_or_default() {
             let path = join_path(dir, &entry.name);
             if entry.is_dir { walk(fs, &path, out)? } else { out.push(path) }
         }
@@ -244,6 +234,6 @@ fn install(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), OpenError> {
         manifest::write_manifest(fs, &table.dir, table.table, &manifest)?;
     }
     let catalog = manifest::read_catalog(fs, &root)?.unwrap_or_default();
-    manifest::write_catalog(fs, &catalog)?;
+    manifest::write_catalog(fs, "", &catalog)?;
     Ok(())
 }

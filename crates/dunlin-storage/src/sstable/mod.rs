@@ -40,7 +40,7 @@ pub(crate) use statistics::SstStatistics;
 
 use crate::cursor::SeekPosition;
 use crate::error::{EngineError, OpenError};
-use crate::fs::{Advice, Fs, FsFile, OpenMode};
+use crate::fs::{Advice, Fs, FsFile, OpenMode, if_found};
 use crate::options::ReadMode;
 use cache::{Pins, ThreadCounter};
 use dunlin_types::{TableId, Token, TokenRange};
@@ -142,13 +142,8 @@ impl SsTable {
         shared: &Arc<SstShared>,
     ) -> Result<SsTable, OpenError> {
         let io = |e: std::io::Error| EngineError::io(format!("open {path}"), &e);
-        let file = match fs.open(path, OpenMode::Read) {
-            Ok(file) => file,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-                return Err(EngineError::corrupt(path, 0, "SSTable is missing").into());
-            }
-            Err(e) => return Err(io(e).into()),
-        };
+        let file = if_found(fs.open(path, OpenMode::Read)).map_err(io)?;
+        let file = file.ok_or_else(|| EngineError::corrupt(path, 0, "SSTable is missing"))?;
         // The kernel's readahead would double the cost of point reads. Cursors read ahead by themselves.
         file.advise(Advice::Random);
         let file_bytes = file.length().map_err(io)?;
