@@ -191,7 +191,7 @@ impl BlockHeader {
         let count = u32_at(header, 0)? as usize;
         let prefix_bytes = usize::from(u16::from_le_bytes([header[4], header[5]]));
         let offset_bits = u32::from(header[6]);
-        let width = if offset_bits == 0 { WIDE_BYTES } else { NARROW_BYTES };
+        let width = slot_bytes(header[6]);
         let prefix = HEADER_BYTES.checked_add((count + 1).checked_mul(width)?)?;
         let data = prefix.checked_add(prefix_bytes)?;
         if count == 0 || offset_bits >= 64 || header[7] > 8 || data > bytes.len() {

@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use quick_cache::sync::Cache;
 use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
 use std::cell::Cell;
-use std::hash::{BuildHasher, Hasher};
+use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -79,15 +79,8 @@ impl Drop for EvictedBlocks {
 }
 
 /// Unseeded hasher, which makes eviction a deterministic function of the reads.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct FixedHash(u64);
-
-impl BuildHasher for FixedHash {
-    type Hasher = FixedHash;
-    fn build_hasher(&self) -> FixedHash {
-        FixedHash(0)
-    }
-}
 
 impl Hasher for FixedHash {
     fn finish(&self) -> u64 {
@@ -120,7 +113,7 @@ impl Weighter<BlockId, CachedBlock> for ByBytes {
 }
 
 pub(crate) struct BlockCache {
-    cache: Cache<BlockId, CachedBlock, ByBytes, FixedHash, Unpin>,
+    cache: Cache<BlockId, CachedBlock, ByBytes, BuildHasherDefault<FixedHash>, Unpin>,
     hits: ThreadCounter,
     misses: ThreadCounter,
 }
@@ -134,7 +127,7 @@ impl BlockCache {
             .estimated_items_capacity((bytes / block_bytes.max(1) as u64) as usize)
             .build()
             .expect("both capacities are set");
-        let cache = Cache::with_options(options, ByBytes, FixedHash::default(), Unpin);
+        let cache = Cache::with_options(options, ByBytes, BuildHasherDefault::new(), Unpin);
         BlockCache { cache, hits: ThreadCounter::default(), misses: ThreadCounter::default() }
     }
 

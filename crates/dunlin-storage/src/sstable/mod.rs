@@ -238,7 +238,7 @@ impl SsTable {
     #[inline]
     pub(crate) fn may_contain(&self, token: Token, hash: FilterHash, mode: ReadMode) -> bool {
         let may =
-            self.statistics.covers(token) && self.filter(mode).is_none_or(|filter| filter.may_contain(hash));
+            self.tokens().contains(token) && self.filter(mode).is_none_or(|filter| filter.may_contain(hash));
         let counters = &self.shared.counters;
         let counter = if may { &counters.passed } else { &counters.filtered };
         counter.add();

@@ -5,6 +5,7 @@
 //! checksum is seeded with the file's salt and the offset, so a part from another offset or file fails
 //! verification. It is verified before decompression.
 
+use super::footer::BlockHandle;
 use super::pack::{pack, unpack};
 use crate::checksum::{checksum, u32_at, u64_at};
 use dunlin_types::schema::Compression;
@@ -117,6 +118,36 @@ impl BlockCompressor {
                 Some((CODEC_ZSTD, length))
             }
         }
+    }
+}
+
+/// The end of an SSTable that is being written: the parts that are not in the file yet.
+pub(super) struct PartBuffer {
+    pub(super) bytes: Vec<u8>,
+    /// Number of bytes written to the file, which is the offset of the start of `bytes`.
+    pub(super) written: u64,
+    pub(super) salt: u64,
+    pub(super) compressor: BlockCompressor,
+}
+
+impl PartBuffer {
+    /// Returns the file offset of the next part.
+    pub(super) fn offset(&self) -> u64 {
+        self.written + self.bytes.len() as u64
+    }
+
+    /// Appends a data block or term block, compressed if that is worthwhile.
+    pub(super) fn append_block(&mut self, raw: &[u8]) -> BlockHandle {
+        let offset = self.offset();
+        self.compressor.seal_block(&mut self.bytes, raw, self.salt, offset);
+        BlockHandle { offset, bytes: self.offset() - offset }
+    }
+
+    /// Appends an index, filter, summary or directory uncompressed, because they are close to random data.
+    pub(super) fn append_plain(&mut self, raw: &[u8]) -> BlockHandle {
+        let offset = self.offset();
+        seal_plain(&mut self.bytes, raw, self.salt, offset);
+        BlockHandle { offset, bytes: self.offset() - offset }
     }
 }
 

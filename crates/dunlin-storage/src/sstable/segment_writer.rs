@@ -2,8 +2,7 @@
 
 use super::block::BlockBuilder;
 use super::filter::Filter;
-use super::footer::BlockHandle;
-use super::part::{BlockCompressor, seal_plain};
+use super::part::PartBuffer;
 use super::segment::{IndexSegment, Posting, SegmentSummary, StoredIndex, TERM_TOKEN, TermBlock, term_hash};
 use crate::LogPosition;
 use crate::terms::{TermExtractor, term_prefix};
@@ -31,22 +30,6 @@ impl BufferedPosting {
             0..=16 => self.length.cmp(&other.length),
             _ => self.term(terms).cmp(other.term(terms)),
         })
-    }
-}
-
-/// The end of the SSTable that is being written.
-pub(super) struct SegmentOutput<'a> {
-    pub(super) buffer: &'a mut Vec<u8>,
-    /// File offset of the start of `buffer`.
-    pub(super) written: u64,
-    pub(super) salt: u64,
-    pub(super) compressor: &'a mut BlockCompressor,
-    pub(super) block_bytes: usize,
-}
-
-impl SegmentOutput<'_> {
-    fn offset(&self) -> u64 {
-        self.written + self.buffer.len() as u64
     }
 }
 
@@ -83,7 +66,12 @@ impl SegmentWriter {
     }
 
     /// Writes the buffered postings, if there are any, as the segment of `data_blocks`.
-    pub(super) fn finish_segment(&mut self, data_blocks: Range<usize>, out: &mut SegmentOutput<'_>) {
+    pub(super) fn finish_segment(
+        &mut self,
+        data_blocks: Range<usize>,
+        block_bytes: usize,
+        out: &mut PartBuffer,
+    ) {
         let SegmentWriter { terms, postings, index, .. } = self;
         if postings.is_empty() {
             return;
@@ -99,7 +87,7 @@ impl SegmentWriter {
         let mut raw = Vec::new();
         while let Some(first) = rest.first() {
             while let Some(next) = rest.first() {
-                let room = out.block_bytes.saturating_sub(builder.bytes()) / size_of::<Posting>() + 1;
+                let room = block_bytes.saturating_sub(builder.bytes()) / size_of::<Posting>() + 1;
                 let count =
                     rest.iter().take(room).take_while(|other| other.compare(next, terms).is_eq()).count();
                 raw.clear();
@@ -107,21 +95,16 @@ impl SegmentWriter {
                 builder.push(TERM_TOKEN, next.term(terms), &raw, LogPosition(0));
                 hashes.push(term_hash(next.term(terms)));
                 rest = &rest[count..];
-                if builder.bytes() >= out.block_bytes {
+                if builder.bytes() >= block_bytes {
                     break;
                 }
             }
             builder.take(&mut raw);
-            let offset = out.offset();
-            out.compressor.seal_block(out.buffer, &raw, out.salt, offset);
-            let handle = BlockHandle { offset, bytes: out.offset() - offset };
+            let handle = out.append_block(&raw);
             blocks.push(TermBlock { term: first.term(terms).into(), posting: first.posting, handle });
         }
         // A lookup probes every segment of a table, so the filter gets the most bits per term.
-        let summary = SegmentSummary::encode(&blocks, &Filter::build(&hashes, u64::MAX));
-        let at = out.offset();
-        seal_plain(out.buffer, &summary, out.salt, at);
-        let summary = BlockHandle { offset: at, bytes: out.offset() - at };
+        let summary = out.append_plain(&SegmentSummary::encode(&blocks, &Filter::build(&hashes, u64::MAX)));
         index.segments.push(IndexSegment {
             data_blocks,
             postings: postings.len() as u64,

@@ -137,12 +137,6 @@ impl SstStatistics {
         Ok(view.written_max)
     }
 
-    /// Returns whether `token` is within the SSTable's token range.
-    #[inline]
-    pub(crate) fn covers(&self, token: Token) -> bool {
-        self.first <= token && token <= self.last
-    }
-
     /// Encodes the field count followed by the fields.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let fields: [u64; FIELDS] = [

@@ -5,9 +5,9 @@ use super::filter::{Filter, FilterHash};
 use super::footer::{BlockHandle, Footer};
 use super::index::{IndexBuilder, separator};
 use super::largest::LargestPartitions;
-use super::part::{BlockCompressor, seal_plain};
+use super::part::{BlockCompressor, PartBuffer};
 use super::segment::{Posting, SEGMENT_BLOCKS_MAX};
-use super::segment_writer::{SegmentOutput, SegmentWriter};
+use super::segment_writer::SegmentWriter;
 use super::statistics::SstStatistics;
 use crate::LogPosition;
 use crate::checksum::checksum;
@@ -38,9 +38,7 @@ pub(crate) struct SstWriter {
     file: Arc<dyn FsFile>,
     table: TableId,
     sequence: u64,
-    salt: u64,
     block_bytes: usize,
-    compressor: BlockCompressor,
     block: BlockBuilder,
     raw: Vec<u8>,
     index: IndexBuilder,
@@ -52,10 +50,7 @@ pub(crate) struct SstWriter {
     segment_start: usize,
     /// Total size of the buffered postings at which these segments are written, in bytes.
     segment_bytes: u64,
-    /// Bytes not yet written to the file.
-    buffer: Vec<u8>,
-    /// Number of bytes written to the file.
-    written: u64,
+    out: PartBuffer,
     /// Number of bytes between incremental fsyncs.
     sync_bytes: u64,
 }
@@ -72,14 +67,14 @@ impl SstWriter {
     ) -> Result<SstWriter, EngineError> {
         let file =
             fs.open(&path, OpenMode::Truncate).map_err(|e| EngineError::io(format!("create {path}"), &e))?;
+        let salt = checksum(table.0, &sequence.to_le_bytes());
+        let compressor = BlockCompressor::new(compression, ZSTD_LEVEL);
         Ok(SstWriter {
             path,
             file,
             table,
             sequence,
-            salt: checksum(table.0, &sequence.to_le_bytes()),
             block_bytes,
-            compressor: BlockCompressor::new(compression, ZSTD_LEVEL),
             block: BlockBuilder::default(),
             raw: Vec::new(),
             index: IndexBuilder::default(),
@@ -89,8 +84,7 @@ impl SstWriter {
             secondary: Vec::new(),
             segment_start: 0,
             segment_bytes: u64::MAX,
-            buffer: Vec::new(),
-            written: 0,
+            out: PartBuffer { bytes: Vec::new(), written: 0, salt, compressor },
             sync_bytes: SYNC_EVERY_BYTES,
         })
     }
@@ -113,7 +107,7 @@ impl SstWriter {
 
     /// Returns the stored size of the blocks finished so far.
     pub(crate) fn stored_bytes(&self) -> u64 {
-        self.written + self.buffer.len() as u64
+        self.out.offset()
     }
 
     pub(crate) fn entries(&self) -> u64 {
@@ -169,46 +163,41 @@ impl SstWriter {
         self.finish_block()?;
         let blocks = self.stored_bytes();
         self.finish_segments();
-        let index = self.index.encode(self.largest.finish());
-        let index = self.append_part(&index);
+        let index = self.out.append_plain(&self.index.encode(self.largest.finish()));
         let filter = Filter::build(&self.hashes, blocks);
         debug_assert!(
             self.hashes.iter().all(|hash| filter.may_contain(*hash)),
             "a filter hides no stored token"
         );
-        let filter = self.append_part(&filter.encode());
+        let filter = self.out.append_plain(&filter.encode());
         let mut directory = Vec::new();
         self.secondary.iter().for_each(|writer| writer.index.encode(&mut directory));
         let directory = match directory.is_empty() {
             true => BlockHandle { offset: self.stored_bytes(), bytes: 0 },
-            false => self.append_part(&directory),
+            false => self.out.append_plain(&directory),
         };
-        let SstWriter { table, sequence, salt, statistics, .. } = *self;
-        let footer = Footer { table, sequence, salt, index, filter, directory, statistics };
-        self.buffer.extend_from_slice(&footer.encode());
+        let SstWriter { table, sequence, statistics, .. } = *self;
+        let footer = Footer { table, sequence, salt: self.out.salt, index, filter, directory, statistics };
+        self.out.bytes.extend_from_slice(&footer.encode());
         self.write_out()?;
         self.sync()?;
-        Ok(self.written)
+        Ok(self.out.written)
     }
 
     fn finish_block(&mut self) -> Result<(), EngineError> {
         let Some(first) = self.block.first() else { return Ok(()) };
-        let mut raw = std::mem::take(&mut self.raw);
-        self.block.take(&mut raw);
-        let offset = self.stored_bytes();
-        self.compressor.seal_block(&mut self.buffer, &raw, self.salt, offset);
-        self.raw = raw;
-        self.index.push(first, self.stored_bytes() - offset);
+        self.block.take(&mut self.raw);
+        self.index.push(first, self.out.append_block(&self.raw).bytes);
         let buffered: usize = self.secondary.iter().map(SegmentWriter::bytes).sum();
         if buffered as u64 >= self.segment_bytes
             || self.index.blocks() - self.segment_start == SEGMENT_BLOCKS_MAX
         {
             self.finish_segments();
         }
-        if self.buffer.len() >= BUFFER_BYTES {
-            let before = self.written;
+        if self.out.bytes.len() >= BUFFER_BYTES {
+            let before = self.out.written;
             self.write_out()?;
-            if self.written / self.sync_bytes > before / self.sync_bytes {
+            if self.out.written / self.sync_bytes > before / self.sync_bytes {
                 self.sync()?;
             }
         }
@@ -217,20 +206,12 @@ impl SstWriter {
 
     /// Appends each secondary index's segment for the data blocks since the last call.
     fn finish_segments(&mut self) {
-        let SstWriter { written, salt, block_bytes, .. } = *self;
         let data_blocks = self.segment_start..self.index.blocks();
         self.segment_start = data_blocks.end;
-        let mut out = SegmentOutput {
-            buffer: &mut self.buffer,
-            written,
-            salt,
-            compressor: &mut self.compressor,
-            block_bytes,
-        };
         for index in &mut self.secondary {
-            let before = out.buffer.len();
-            index.finish_segment(data_blocks.clone(), &mut out);
-            self.index.add_gap((out.buffer.len() - before) as u64);
+            let before = self.out.offset();
+            index.finish_segment(data_blocks.clone(), self.block_bytes, &mut self.out);
+            self.index.add_gap(self.out.offset() - before);
         }
     }
 
@@ -238,19 +219,12 @@ impl SstWriter {
         self.file.sync().map_err(|e| EngineError::io(format!("sync {}", self.path), &e))
     }
 
-    /// Appends the index, filter or directory uncompressed, because they are close to random data.
-    fn append_part(&mut self, raw: &[u8]) -> BlockHandle {
-        let offset = self.stored_bytes();
-        seal_plain(&mut self.buffer, raw, self.salt, offset);
-        BlockHandle { offset, bytes: self.stored_bytes() - offset }
-    }
-
     fn write_out(&mut self) -> Result<(), EngineError> {
         self.file
-            .write_at(self.written, &self.buffer)
+            .write_at(self.out.written, &self.out.bytes)
             .map_err(|e| EngineError::io(format!("write {}", self.path), &e))?;
-        self.written += self.buffer.len() as u64;
-        self.buffer.clear();
+        self.out.written += self.out.bytes.len() as u64;
+        self.out.bytes.clear();
         Ok(())
     }
 }
