@@ -1,7 +1,7 @@
 //! Aligned memory buffer for direct I/O.
 
 /// Growable byte buffer whose start address is a multiple of [`AlignedBuffer::ALIGNMENT`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct AlignedBuffer {
     /// Invariant: the content is `memory[start..]`, and `start` is the first aligned offset.
     memory: Vec<u8>,
@@ -73,12 +73,6 @@ impl AlignedBuffer {
         memory.resize(start, 0);
         memory.extend_from_slice(self);
         *self = AlignedBuffer { memory, start };
-    }
-}
-
-impl Default for AlignedBuffer {
-    fn default() -> AlignedBuffer {
-        AlignedBuffer::new()
     }
 }
 

@@ -1,9 +1,8 @@
-//! [`FsFile`] implementation for direct I/O on Linux.
+//! The system calls for direct I/O (`O_DIRECT`) on Linux, which bypasses the page cache.
 // This file implements the I/O trait that the lint against std::fs refers to.
 #![allow(clippy::disallowed_methods)]
 
-use super::os_file::OsFile;
-use super::{AlignedBuffer, FsFile};
+use super::AlignedBuffer;
 use rustix::fs::{AtFlags, OFlags, StatxFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::fs;
@@ -11,25 +10,15 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// File opened for direct I/O (`O_DIRECT`), bypassing the page cache.
-pub(super) struct DirectFile {
-    file: OsFile,
-    block_bytes: usize,
-}
-
-impl DirectFile {
-    /// Opens a file for direct I/O. Returns `None` if the file system does not support it or needs a larger
-    /// alignment than [`AlignedBuffer`] provides.
-    pub(super) fn open(path: &Path, write: bool) -> io::Result<Option<DirectFile>> {
-        let flags = OFlags::DIRECT.bits() as i32;
-        let file = match fs::OpenOptions::new().read(true).write(write).custom_flags(flags).open(path) {
-            Ok(file) => file,
-            // A file system without direct I/O rejects the flag with `EINVAL`.
-            Err(e) if e.kind() == io::ErrorKind::InvalidInput => return Ok(None),
-            Err(e) => return Err(e),
-        };
-        let Some(block_bytes) = direct_block_bytes(&file) else { return Ok(None) };
-        Ok(Some(DirectFile { file: OsFile::new(file), block_bytes }))
+/// Opens a file for direct I/O, and returns it with its alignment in bytes. Returns `None` if the file system does
+/// not support direct I/O or needs a larger alignment than [`AlignedBuffer`] provides.
+pub(super) fn open(path: &Path, write: bool) -> io::Result<Option<(fs::File, usize)>> {
+    let flags = OFlags::DIRECT.bits() as i32;
+    match fs::OpenOptions::new().read(true).write(write).custom_flags(flags).open(path) {
+        Ok(file) => Ok(direct_block_bytes(&file).map(|block_bytes| (file, block_bytes))),
+        // A file system without direct I/O rejects the flag with `EINVAL`.
+        Err(e) if e.kind() == io::ErrorKind::InvalidInput => Ok(None),
+        Err(e) => Err(e),
     }
 }
 
@@ -47,51 +36,26 @@ fn direct_block_bytes(file: &fs::File) -> Option<usize> {
         .then_some(block)
 }
 
-impl FsFile for DirectFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.file.read_blocks_at(self.block_bytes, offset, buffer)
-    }
-
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_at(offset, bytes)
-    }
-
-    /// Writes with `RWF_DSYNC`: one system call that returns when the data is durable, which is a single
-    /// command on most disks.
-    fn write_synced_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut done = 0;
-        while done < bytes.len() {
-            let part = [IoSlice::new(&bytes[done..])];
-            match rustix::io::pwritev2(&self.file.file, &part, offset + done as u64, ReadWriteFlags::DSYNC) {
-                Ok(n) if done + n == bytes.len() => break,
-                // The remainder must be aligned too, so a partially written block is written again.
-                Ok(n) if n >= self.block_bytes => done = (done + n) & !(self.block_bytes - 1),
-                Ok(_) => return Err(io::Error::from(io::ErrorKind::WriteZero)),
-                Err(Errno::INTR) => {}
-                // The kernel does not support `RWF_DSYNC`: fall back to a write and an fsync.
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                    self.write_at(offset, bytes)?;
-                    return self.sync();
-                }
-                Err(e) => return Err(e.into()),
-            }
+/// Writes with `RWF_DSYNC`: one system call that returns when the data is durable, which is a single command on most
+/// disks. Returns `false` if the kernel does not support that.
+pub(super) fn write_synced_at(
+    file: &fs::File,
+    block_bytes: usize,
+    offset: u64,
+    bytes: &[u8],
+) -> io::Result<bool> {
+    let mut done = 0;
+    while done < bytes.len() {
+        let part = [IoSlice::new(&bytes[done..])];
+        match rustix::io::pwritev2(file, &part, offset + done as u64, ReadWriteFlags::DSYNC) {
+            Ok(n) if done + n == bytes.len() => break,
+            // The remainder must be aligned too, so a partially written block is written again.
+            Ok(n) if n >= block_bytes => done = (done + n) & !(block_bytes - 1),
+            Ok(_) => return Err(io::Error::from(io::ErrorKind::WriteZero)),
+            Err(Errno::INTR) => {}
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => return Ok(false),
+            Err(e) => return Err(e.into()),
         }
-        Ok(())
     }
-
-    fn block_bytes(&self) -> usize {
-        self.block_bytes
-    }
-
-    fn length(&self) -> io::Result<u64> {
-        self.file.length()
-    }
-
-    fn set_length(&self, bytes: u64) -> io::Result<()> {
-        self.file.set_length(bytes)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        self.file.sync()
-    }
+    Ok(true)
 }

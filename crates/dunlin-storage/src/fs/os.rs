@@ -4,7 +4,7 @@
 
 use super::os_file::OsFile;
 use super::{DirEntry, Fs, FsFile, LockGuard, OpenMode, Space, check_path, if_found};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -26,11 +26,6 @@ impl OsFs {
         Ok(OsFs { root })
     }
 
-    /// Returns the path of the data directory.
-    pub fn root(&self) -> &Path {
-        &self.root
-    }
-
     fn path(&self, path: &str) -> io::Result<PathBuf> {
         check_path(path)?;
         Ok(if path.is_empty() { self.root.clone() } else { self.root.join(path) })
@@ -41,9 +36,10 @@ impl Fs for OsFs {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn FsFile>> {
         #[cfg(target_os = "linux")]
         if matches!(mode, OpenMode::Direct | OpenMode::ReadDirect)
-            && let Some(file) = super::direct::DirectFile::open(&self.path(path)?, mode == OpenMode::Direct)?
+            && let Some((file, block_bytes)) =
+                super::direct::open(&self.path(path)?, mode == OpenMode::Direct)?
         {
-            return Ok(Arc::new(file));
+            return Ok(Arc::new(OsFile::new(file, block_bytes)));
         }
         let mut options = fs::OpenOptions::new();
         options.read(true);
@@ -53,7 +49,7 @@ impl Fs for OsFs {
             OpenMode::CreateNew => options.write(true).create_new(true),
             OpenMode::Truncate => options.write(true).create(true).truncate(true),
         };
-        Ok(Arc::new(OsFile::new(options.open(self.path(path)?)?)))
+        Ok(Arc::new(OsFile::new(options.open(self.path(path)?)?, 0)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -107,7 +103,7 @@ impl Fs for OsFs {
     fn lock(&self, path: &str) -> io::Result<Box<dyn LockGuard>> {
         let file = fs::OpenOptions::new().create(true).truncate(false).write(true).open(self.path(path)?)?;
         match file.try_lock() {
-            Ok(()) => Ok(Box::new(OsLock { _file: file })),
+            Ok(()) => Ok(Box::new(file)),
             Err(fs::TryLockError::WouldBlock) => Err(io::Error::from(io::ErrorKind::WouldBlock)),
             Err(fs::TryLockError::Error(e)) => Err(e),
         }
@@ -123,9 +119,5 @@ impl Fs for OsFs {
     }
 }
 
-/// File lock that is released when its descriptor is closed.
-struct OsLock {
-    _file: fs::File,
-}
-
-impl LockGuard for OsLock {}
+/// A file lock is released when its descriptor is closed.
+impl LockGuard for fs::File {}
