@@ -7,12 +7,11 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use dunlin_storage::engine::MaintenanceLane;
 use dunlin_storage::fs::OsFs;
-use dunlin_storage::options::Strategy;
 use dunlin_storage::parallel::Threads;
 use dunlin_storage::{Engine, EngineError, EngineOptions, LogPosition, ReadMode, TableOptions};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::record::raw::{latest_value, only_sibling};
-use dunlin_types::schema::Compression;
+use dunlin_types::schema::{Compaction, Compression};
 use dunlin_types::{Actor, Durability, Generation, HostId, Key as KeyBytes, KeyRef, Micros, Record};
 use dunlin_types::{RecordValue, TableId, Token, TokenRange};
 use siphasher::sip::SipHasher24;
@@ -75,7 +74,7 @@ impl Dunlin {
         let table = TableOptions {
             dir: "tables/bench/kv".to_owned(),
             compression: Compression::Lz4,
-            compaction: Strategy::Leveled,
+            compaction: Compaction::Leveled,
             definition: String::new(),
         };
         engine.create_table(TABLE, table)?;

@@ -12,10 +12,10 @@
 //! # Examples
 //!
 //! ```
-//! use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions};
+//! use dunlin_storage::{Engine, EngineOptions, ReadMode, TableOptions};
 //! use dunlin_testkit::fs::MemFs;
 //! use dunlin_types::record::LwwRecord;
-//! use dunlin_types::schema::Compression;
+//! use dunlin_types::schema::{Compaction, Compression};
 //! use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token};
 //! use std::sync::Arc;
 //!
@@ -25,7 +25,7 @@
 //! let options = TableOptions {
 //!     dir: "tables/shop/users".to_owned(),
 //!     compression: Compression::Lz4,
-//!     compaction: Strategy::Leveled,
+//!     compaction: Compaction::Leveled,
 //!     definition: String::new(),
 //! };
 //! engine.create_table(table, options)?;
@@ -90,7 +90,7 @@ pub use engine::{
 };
 pub use error::{EngineError, OpenError};
 pub use observer::{ObserverState, TableObserver};
-pub use options::{CompactionOptions, EngineOptions, ReadMode, Stopwatch, Strategy, TableOptions};
+pub use options::{CompactionOptions, EngineOptions, ReadMode, Stopwatch, TableOptions};
 pub use salvage::{DirectoryScrub, FileLoss, rebuild_catalog, scrub_directory};
 pub use snapshot::{EngineSnapshot, SnapshotTable};
 pub use sstable::PartitionSize;

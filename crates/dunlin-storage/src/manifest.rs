@@ -8,10 +8,10 @@ use crate::compaction::LEVEL_MAX;
 use crate::document::{self, DocumentFormat, read_text};
 use crate::error::{EngineError, OpenError};
 use crate::fs::{DirEntry, Fs, LockGuard, if_found, install_temporary, write_temporary};
-use crate::options::{Strategy, TableOptions};
+use crate::options::TableOptions;
 use dunlin_types::TableId;
 use dunlin_types::codec::{put_bytes, put_varint};
-use dunlin_types::schema::Compression;
+use dunlin_types::schema::{Compaction, Compression};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -87,8 +87,8 @@ fn encode_catalog(catalog: &Catalog) -> Vec<u8> {
             Compression::Zstd => 2,
         });
         body.push(match options.compaction {
-            Strategy::Leveled => 0,
-            Strategy::Tiered => 1,
+            Compaction::Leveled => 0,
+            Compaction::Tiered => 1,
         });
         body.push(u8::from(*has_files));
         put_bytes(&mut body, options.dir.as_bytes());
@@ -138,8 +138,8 @@ pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, O
             };
             let bad = reader.error("compaction");
             let compaction = match reader.u8("compaction")? {
-                0 => Strategy::Leveled,
-                1 => Strategy::Tiered,
+                0 => Compaction::Leveled,
+                1 => Compaction::Tiered,
                 _ => return Err(bad),
             };
             let has_files = reader.u8("has-files flag")? != 0;

@@ -2,7 +2,7 @@
 
 use crate::observer::TableObserver;
 use crate::parallel::{Parallel, Sequential};
-use dunlin_types::schema::Compression;
+use dunlin_types::schema::{Compaction, Compression};
 use std::sync::Arc;
 
 /// A function that returns the time on a monotonic clock, in nanoseconds.
@@ -78,31 +78,15 @@ impl EngineOptions {
             log_bytes_max: 512 << 10,
             log_block_bytes: 512,
             log_spares_max: 1,
-            archive_bytes_max: 0,
             memtable_bytes: 64 << 10,
             memtables_bytes_max: 4 << 20,
             block_bytes: 1024,
             block_cache_bytes: 1 << 20,
-            direct_reads: false,
             compaction: CompactionOptions::small(),
             step_bytes: 32 << 10,
-            parallel: Arc::new(Sequential),
-            stopwatch: None,
-            observer: None,
+            ..EngineOptions::default()
         }
     }
-}
-
-/// Compaction strategy of a table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Strategy {
-    /// Leveled compaction: levels of disjoint SSTables, each larger than the one above (O'Neil et al. 1996;
-    /// LevelDB). Low space and read amplification.
-    #[default]
-    Leveled,
-    /// Size-tiered compaction: SSTables of similar size are compacted into one (Bigtable, Chang et al. 2006).
-    /// Lower write amplification but higher space and read amplification, which suits write-heavy tables.
-    Tiered,
 }
 
 /// Sizes and thresholds for compaction.
@@ -180,7 +164,7 @@ pub struct TableOptions {
     /// Compression of SSTable blocks. Each block records its own codec, so this can be changed at any time.
     pub compression: Compression,
     /// Compaction strategy, which can be changed at any time.
-    pub compaction: Strategy,
+    pub compaction: Compaction,
     /// Table definition supplied by the caller, which the engine does not interpret. It is stored in
     /// snapshots, for tools that have only the files, and can be changed at any time.
     pub definition: String,

@@ -13,10 +13,10 @@ use crate::engine::quarantine;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, create_dirs, if_found, replace_file};
 use crate::manifest::{self, CATALOG, Catalog, Manifest, TABLES, TableCatalogEntry, list};
-use crate::options::{EngineOptions, Strategy, TableOptions};
+use crate::options::{EngineOptions, TableOptions};
 use crate::snapshot::{self, RESTORED};
 use crate::sstable::{SsTable, SstShared};
-use dunlin_types::schema::Compression;
+use dunlin_types::schema::{Compaction, Compression};
 use dunlin_types::{TableId, Token};
 use std::collections::BTreeMap;
 use std::io;
@@ -128,7 +128,7 @@ fn discover(fs: &dyn Fs) -> Result<Catalog, EngineError> {
     let mut catalog = Catalog::new();
     for (dir, file) in manifest::table_files(fs)? {
         let Some(table) = manifest::table_of(&file.name) else { continue };
-        let compaction = Strategy::default();
+        let compaction = Compaction::default();
         let options =
             TableOptions { dir, compression: Compression::Lz4, compaction, definition: String::new() };
         catalog.insert(table, TableCatalogEntry { options, has_files: true });

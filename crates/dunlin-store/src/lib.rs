@@ -36,9 +36,8 @@ mod threaded;
 mod waiters;
 pub mod warnings;
 
-use dunlin_storage::{Strategy, TableOptions};
+use dunlin_storage::TableOptions;
 use dunlin_types::TableDef;
-use dunlin_types::schema::Compaction;
 
 // `jobs`, `notifier`, `read_threads` and `waiters` import these names from here, so that
 // `tests/interleavings.rs` can substitute model-checked versions.
@@ -81,10 +80,7 @@ pub fn table_options(def: &TableDef) -> TableOptions {
     TableOptions {
         dir: table_directory(&def.keyspace, &def.name),
         compression: def.compression,
-        compaction: match def.compaction {
-            Compaction::Leveled => Strategy::Leveled,
-            Compaction::Tiered => Strategy::Tiered,
-        },
+        compaction: def.compaction,
         definition: dunlin_cql::schema::describe::stored_table(def),
     }
 }

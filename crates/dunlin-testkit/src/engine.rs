@@ -1,9 +1,28 @@
 //! Blocking shorthands for tests and checkers that inspect a storage engine.
 
-use dunlin_storage::{Engine, EngineError, LogPosition, ReadMode};
-use dunlin_types::{KeyRef, Record, TableId, Token, TokenRange, TokenRanges};
+use crate::fs::MemFs;
+use dunlin_storage::{Engine, EngineError, EngineOptions, LogPosition, ReadMode, TableOptions};
+use dunlin_types::record::LwwRecord;
+use dunlin_types::schema::{Compaction, Compression};
+use dunlin_types::{HostId, KeyRef, Micros, Record, RecordValue, TableId, Token, TokenRange, TokenRanges};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// Returns an engine in memory, its only table and a record to write, for the examples in the engine's documentation.
+pub fn example() -> (Engine, TableId, Record) {
+    let engine = Engine::open(Arc::new(MemFs::new()), EngineOptions::small()).expect("an empty disk opens");
+    let table = TableId(1);
+    let options = TableOptions {
+        dir: "tables/ks/t".to_owned(),
+        compression: Compression::Lz4,
+        compaction: Compaction::Leveled,
+        definition: String::new(),
+    };
+    engine.create_table(table, options).expect("the disk works");
+    let value = RecordValue { written: Micros(1), expires: None, data: Some("hello".into()) };
+    (engine, table, Record::Latest(LwwRecord::new(HostId([1; 16]), value)))
+}
 
 /// Result of [`EngineExt::get`].
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -4,9 +4,9 @@
 use crate::fs::MemFs;
 use dunlin_storage::fs::{Fs, OpenMode, create_dirs, parent, read_file};
 use dunlin_storage::fuzzing::{CATALOG_PATH, manifest_path, segment_path, with_valid_checksum};
-use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions, TermExtractor};
+use dunlin_storage::{Engine, EngineOptions, ReadMode, TableOptions, TermExtractor};
 use dunlin_types::record::LwwRecord;
-use dunlin_types::schema::{Compression, IndexId};
+use dunlin_types::schema::{Compaction, Compression, IndexId};
 use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token, TokenRange};
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ fn files() -> &'static [(String, Vec<u8>)] {
         let options = TableOptions {
             dir: DIR.to_owned(),
             compression: Compression::None,
-            compaction: Strategy::Leveled,
+            compaction: Compaction::Leveled,
             definition: String::new(),
         };
         engine.create_table(TABLE, options).expect("create the table");

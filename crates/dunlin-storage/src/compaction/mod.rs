@@ -2,7 +2,8 @@
 //! inspect.
 //!
 //! Records merge commutatively, so any set of a table's SSTables may be compacted in any order. The
-//! strategies differ only in write, space and read amplification.
+//! strategies differ only in write, space and read amplification: leveled compaction (O'Neil et al. 1996; LevelDB)
+//! has less of the last two, and size-tiered compaction (Bigtable, Chang et al. 2006) less of the first.
 
 pub(crate) mod leveled;
 mod plan;
@@ -12,17 +13,18 @@ pub(crate) mod tiered;
 pub use plan::CompactionReason;
 pub(crate) use plan::{CompactionCandidate, CompactionPlan, LEVEL_MAX};
 
-use crate::options::{CompactionOptions, Strategy};
+use crate::options::CompactionOptions;
+use dunlin_types::schema::Compaction;
 
 /// Returns the most urgent compaction, or `None` if none is worthwhile.
 pub(crate) fn choose(
     candidates: &[CompactionCandidate],
-    strategy: Strategy,
+    strategy: Compaction,
     options: &CompactionOptions,
 ) -> Option<CompactionPlan> {
     match strategy {
-        Strategy::Leveled => leveled::choose(candidates, options),
-        Strategy::Tiered => tiered::choose(candidates, options),
+        Compaction::Leveled => leveled::choose(candidates, options),
+        Compaction::Tiered => tiered::choose(candidates, options),
     }
     .or_else(|| choose_purge(candidates, strategy, options))
 }
@@ -30,23 +32,23 @@ pub(crate) fn choose(
 /// Returns an additional compaction that is only worthwhile for a table that receives no writes.
 pub(crate) fn choose_idle(
     candidates: &[CompactionCandidate],
-    strategy: Strategy,
+    strategy: Compaction,
     options: &CompactionOptions,
 ) -> Option<CompactionPlan> {
     match strategy {
-        Strategy::Leveled => leveled::choose_idle(candidates, options),
-        Strategy::Tiered => None,
+        Compaction::Leveled => leveled::choose_idle(candidates, options),
+        Compaction::Tiered => None,
     }
 }
 
 /// Returns a compaction that merges versions of the same keys, whatever the sizes of their SSTables.
 pub(crate) fn choose_overlapping(
     candidates: &[CompactionCandidate],
-    strategy: Strategy,
+    strategy: Compaction,
     options: &CompactionOptions,
 ) -> Option<CompactionPlan> {
     let reason = CompactionReason::StalePostings;
-    if strategy == Strategy::Leveled {
+    if strategy == Compaction::Leveled {
         return leveled::choose_overlapping(candidates, reason, options);
     }
     let available = candidates.iter().filter(|c| c.is_available());
@@ -58,7 +60,7 @@ pub(crate) fn choose_overlapping(
 /// after another.
 pub(crate) fn pending_bytes(
     candidates: &[CompactionCandidate],
-    strategy: Strategy,
+    strategy: Compaction,
     options: &CompactionOptions,
 ) -> u64 {
     let mut rest = candidates.to_vec();
@@ -76,7 +78,7 @@ pub(crate) fn pending_bytes(
 /// Picks the SSTable with the largest share of purgeable entries, if that share reaches `purge_percent`.
 fn choose_purge(
     candidates: &[CompactionCandidate],
-    strategy: Strategy,
+    strategy: Compaction,
     options: &CompactionOptions,
 ) -> Option<CompactionPlan> {
     let eligible = |c: &&CompactionCandidate| {
@@ -87,7 +89,7 @@ fn choose_purge(
     ranked.sort_by_key(|c| std::cmp::Reverse(share(c)));
     // The data that its tombstones shadow is in the SSTable itself or in deeper levels.
     ranked.into_iter().find_map(|c| match strategy {
-        Strategy::Leveled if c.level > 0 => leveled::push_down(c, candidates, CompactionReason::Purge),
+        Compaction::Leveled if c.level > 0 => leveled::push_down(c, candidates, CompactionReason::Purge),
         _ => Some(CompactionPlan::rewrite([c.sequence], 0, CompactionReason::Purge)),
     })
 }

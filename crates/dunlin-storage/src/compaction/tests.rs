@@ -43,7 +43,7 @@ fn busy(candidate: CompactionCandidate) -> CompactionCandidate {
 
 fn check(
     what: &str,
-    strategy: Strategy,
+    strategy: Compaction,
     candidates: &[CompactionCandidate],
     expected: Option<(&[u64], u8, CompactionReason, bool)>,
 ) {
@@ -63,7 +63,7 @@ fn check(
 #[test]
 fn level_0_is_first_compacted_into_bottommost_level() {
     let check = |what, candidates: &[CompactionCandidate], expected| {
-        check(what, Strategy::Leveled, candidates, expected)
+        check(what, Compaction::Leveled, candidates, expected)
     };
     check("no SSTables", &[], None);
     check("too few SSTables", &flushed(3, 60), None);
@@ -82,7 +82,7 @@ fn level_0_compaction_includes_overlapping_sstables() {
     let check = |what, more: &[CompactionCandidate], expected| {
         let level0 = (0..4).map(|i| sst(i, 0, 60, 100, 500));
         let candidates: Vec<_> = level0.chain(more.iter().copied()).collect();
-        check(what, Strategy::Leveled, &candidates, expected)
+        check(what, Compaction::Leveled, &candidates, expected)
     };
     let below =
         [sst(10, 6, 90, 0, 99), sst(11, 6, 90, 100, 300), sst(12, 6, 90, 500, 600), sst(13, 6, 90, 601, 700)];
@@ -110,9 +110,13 @@ fn small_level_0_of_mixed_sizes_waits_until_twice_the_trigger() {
     let sizes = [60, 150, 400, 900, 2_000, 4_500, 9_500];
     let mut candidates: Vec<_> = (0..7).map(|i| sst(i, 0, sizes[i as usize], 0, 1_000)).collect();
     candidates.extend((0..1_000).map(|i| sst(100 + i, 6, 900, i, i)));
-    assert_eq!(choose(&candidates, Strategy::Leveled, &options), None, "no two SSTables have a similar size");
+    assert_eq!(
+        choose(&candidates, Compaction::Leveled, &options),
+        None,
+        "no two SSTables have a similar size"
+    );
     candidates.push(sst(7, 0, 21_000, 0, 1_000));
-    let choice = choose(&candidates, Strategy::Leveled, &options).expect("a compaction is due");
+    let choice = choose(&candidates, Compaction::Leveled, &options).expect("a compaction is due");
     assert_eq!(
         (choice.inputs.len(), choice.output_level, choice.reason),
         (1_008, 6, CompactionReason::Level0)
@@ -122,8 +126,8 @@ fn small_level_0_of_mixed_sizes_waits_until_twice_the_trigger() {
 #[test]
 fn idle_table_compacts_level_0_early() {
     let choose = |candidates: &[CompactionCandidate]| {
-        assert_eq!(choose(candidates, Strategy::Leveled, &options()), None, "no regular compaction is due");
-        let choice = choose_idle(candidates, Strategy::Leveled, &options());
+        assert_eq!(choose(candidates, Compaction::Leveled, &options()), None, "no regular compaction is due");
+        let choice = choose_idle(candidates, Compaction::Leveled, &options());
         choice.map(|choice| (choice.inputs, choice.output_level, choice.reason))
     };
     assert_eq!(choose(&flushed(1, 60)), None, "a single SSTable costs the same to read in any level");
@@ -142,7 +146,7 @@ fn idle_table_compacts_level_0_early() {
         "below a quarter: compacted within level 0"
     );
     assert_eq!(choose(&with([60, 121], 900)), None, "sizes are not similar");
-    assert_eq!(choose_idle(&flushed(3, 60), Strategy::Tiered, &options()), None);
+    assert_eq!(choose_idle(&flushed(3, 60), Compaction::Tiered, &options()), None);
 }
 
 #[test]
@@ -168,7 +172,7 @@ fn full_level_compacts_sstable_with_least_overlap() {
     let deep: Vec<_> = (0..20).map(|i| sst(100 + i, 6, 100, i * 50, i * 50 + 49)).collect();
     let check = |what, above: &[CompactionCandidate], expected| {
         let candidates: Vec<_> = deep.iter().chain(above).copied().collect();
-        check(what, Strategy::Leveled, &candidates, expected)
+        check(what, Compaction::Leveled, &candidates, expected)
     };
     check("within the target size", &[sst(1, 5, 400, 0, 999)], None);
     let two = [sst(1, 5, 300, 0, 199), sst(2, 5, 300, 200, 299)];
@@ -197,12 +201,12 @@ fn pending_outputs_are_not_overlapped() {
     let coming = busy(sst(u64::MAX, 6, 0, 400, 2_000));
     let mut candidates = flushed(4, 60);
     candidates.push(coming);
-    check("level 0", Strategy::Leveled, &candidates, None);
+    check("level 0", Compaction::Leveled, &candidates, None);
     let beyond = busy(sst(u64::MAX, 6, 0, 2_000, 3_000));
     candidates[4] = beyond;
     check(
         "no overlap with the pending output",
-        Strategy::Leveled,
+        Compaction::Leveled,
         &candidates,
         Some((&[0, 1, 2, 3], 6, CompactionReason::Level0, false)),
     );
@@ -215,14 +219,14 @@ fn corrupt_sstables_move_to_level_0() {
     candidates.extend([corrupt(9, 6)]);
     check(
         "moved to level 0",
-        Strategy::Leveled,
+        Compaction::Leveled,
         &candidates,
         Some((&[9], 0, CompactionReason::Corrupt, true)),
     );
     candidates[4] = corrupt(9, 0);
     check(
         "excluded from compaction",
-        Strategy::Leveled,
+        Compaction::Leveled,
         &candidates,
         Some((&[0, 1, 2, 3], 6, CompactionReason::Level0, false)),
     );
@@ -235,8 +239,8 @@ fn purgeable_entries_trigger_compaction() {
         ..sst(sequence, level, 90, first, last)
     };
     let check_both = |what, candidates: &[CompactionCandidate], leveled, tiered| {
-        check(what, Strategy::Leveled, candidates, leveled);
-        check(what, Strategy::Tiered, candidates, tiered);
+        check(what, Compaction::Leveled, candidates, leveled);
+        check(what, Compaction::Tiered, candidates, tiered);
     };
     let alone = |sequence: &'static [u64], level| Some((sequence, level, CompactionReason::Purge, false));
     check_both("too few purgeable entries", &[old(1, 6, 19, 0, 9)], None, None);
@@ -260,7 +264,7 @@ fn full_tiers_are_merged_smallest_first() {
         let candidates: Vec<_> =
             (0..).zip(sizes).map(|(i, &bytes)| sst(i, (i % 3) as u8, bytes, 0, 9)).collect();
         let expected = expected.map(|inputs| (inputs, 0, CompactionReason::Tier, false));
-        check(&format!("{sizes:?}"), Strategy::Tiered, &candidates, expected);
+        check(&format!("{sizes:?}"), Compaction::Tiered, &candidates, expected);
     };
     check(&[], None);
     check(&[10, 20, 30], None);
@@ -277,9 +281,9 @@ fn full_tiers_are_merged_smallest_first() {
 fn tiers_are_compacted_before_writes_stall() {
     let options = CompactionOptions { level0_max: 8, ..options() };
     let mut candidates: Vec<_> = (0..5).map(|i| sst(i, 0, 100 << (2 * i), 0, 9)).collect();
-    assert_eq!(choose(&candidates, Strategy::Tiered, &options), None);
+    assert_eq!(choose(&candidates, Compaction::Tiered, &options), None);
     candidates.push(sst(5, 0, 1_000_000, 0, 9));
-    let inputs = choose(&candidates, Strategy::Tiered, &options).map(|choice| choice.inputs);
+    let inputs = choose(&candidates, Compaction::Tiered, &options).map(|choice| choice.inputs);
     assert_eq!(inputs, Some(vec![0, 1, 2, 3]));
 }
 
@@ -292,7 +296,7 @@ fn compaction_picking_terminates() {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) % bound
     };
-    for strategy in [Strategy::Leveled, Strategy::Tiered] {
+    for strategy in [Compaction::Leveled, Compaction::Tiered] {
         let (mut tables, mut sequence, mut merges) = (Vec::<CompactionCandidate>::new(), 0, 0u32);
         for _ in 0..300 {
             sequence += 1;
@@ -343,7 +347,7 @@ fn compaction_picking_terminates() {
 fn pending_bytes_counts_compaction_inputs() {
     let mut candidates = flushed(4, 60);
     candidates.push(sst(10, 6, 90, 0, 500));
-    assert_eq!(pending_bytes(&candidates, Strategy::Leveled, &options()), 330);
-    assert_eq!(pending_bytes(&candidates[1..], Strategy::Leveled, &options()), 0);
-    assert_eq!(pending_bytes(&candidates, Strategy::Tiered, &options()), 330);
+    assert_eq!(pending_bytes(&candidates, Compaction::Leveled, &options()), 330);
+    assert_eq!(pending_bytes(&candidates[1..], Compaction::Leveled, &options()), 0);
+    assert_eq!(pending_bytes(&candidates, Compaction::Tiered, &options()), 330);
 }

@@ -10,9 +10,10 @@ use crate::compaction::{
     CompactionCandidate, CompactionPlan, CompactionReason, choose, choose_idle, pending_bytes,
 };
 use crate::error::EngineError;
-use crate::options::{CompactionOptions, Strategy};
+use crate::options::CompactionOptions;
 use crate::sstable::{SsTable, SstStatistics};
 use dunlin_types::Micros;
+use dunlin_types::schema::Compaction;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -80,7 +81,7 @@ impl Engine {
         &self,
         jobs: &mut BackgroundJobs,
         table: &Arc<LsmTable>,
-        choose: impl Fn(&[CompactionCandidate], Strategy, &CompactionOptions) -> Option<CompactionPlan>,
+        choose: impl Fn(&[CompactionCandidate], Compaction, &CompactionOptions) -> Option<CompactionPlan>,
     ) -> Result<Option<NextCompaction>, EngineError> {
         let candidates = self.candidates(table, jobs);
         let Some(choice) = choose(&candidates, table.strategy(), &self.options.compaction) else {
@@ -200,7 +201,7 @@ mod tests {
         let options = TableOptions {
             dir: "tables/ks/t".to_owned(),
             compression: Compression::None,
-            compaction: Strategy::Leveled,
+            compaction: Compaction::Leveled,
             definition: String::new(),
         };
         engine.create_table(id, options).unwrap();

@@ -6,8 +6,8 @@ use super::job_runner::{EngineProgress, EngineProgressCallback, InterruptCount};
 use super::table::LsmTable;
 use crate::compaction::{CompactionPlan, CompactionReason, LEVEL_MAX};
 use crate::error::EngineError;
-use crate::options::Strategy;
 use crate::sstable::SsTable;
+use dunlin_types::schema::Compaction;
 use dunlin_types::{TableId, TokenRanges};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl Engine {
         for table in self.select_tables(table)? {
             self.run_exclusive(&table, interrupts, on_progress, || {
                 let all: Vec<_> = table.state().sstables.all().map(|s| s.sequence()).collect();
-                let level = if table.strategy() == Strategy::Leveled { LEVEL_MAX } else { 0 };
+                let level = if table.strategy() == Compaction::Leveled { LEVEL_MAX } else { 0 };
                 // Rewriting a single SSTable gains nothing unless it purges tombstones or changes indexes.
                 let is_current = table.purge_rule().is_none() && table.state().to_reindex().next().is_none();
                 if all.is_empty() || (all.len() == 1 && is_current) {

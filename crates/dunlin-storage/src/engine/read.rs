@@ -23,16 +23,9 @@ impl Engine {
     /// # Examples
     ///
     /// ```
-    /// # use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions};
-    /// # use dunlin_testkit::fs::MemFs;
-    /// # use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token};
-    /// # use dunlin_types::{record::LwwRecord, schema::Compression};
-    /// # let engine = Engine::open(std::sync::Arc::new(MemFs::new()), EngineOptions::small())?;
-    /// # let (table, dir, definition) = (TableId(1), "tables/ks/t".to_owned(), String::new());
-    /// # let (compression, compaction) = (Compression::Lz4, Strategy::Leveled);
-    /// # engine.create_table(table, TableOptions { dir, compression, compaction, definition })?;
-    /// # let value = RecordValue { written: Micros(1), expires: None, data: Some("hello".into()) };
-    /// # let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+    /// # use dunlin_storage::ReadMode;
+    /// # use dunlin_types::{Durability, KeyRef, Token};
+    /// # let (engine, table, record) = dunlin_testkit::engine::example();
     /// let key = KeyRef::new(table, Token(42), "alice");
     /// assert_eq!(engine.read(key, ReadMode::Blocking)?.record, None);
     ///

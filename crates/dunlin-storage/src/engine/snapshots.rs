@@ -23,16 +23,8 @@ impl Engine {
     /// # Examples
     ///
     /// ```
-    /// # use dunlin_storage::{Engine, EngineOptions, Strategy, TableOptions};
-    /// # use dunlin_testkit::fs::MemFs;
-    /// # use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token};
-    /// # use dunlin_types::{record::LwwRecord, schema::Compression};
-    /// # let engine = Engine::open(std::sync::Arc::new(MemFs::new()), EngineOptions::small())?;
-    /// # let (table, dir, definition) = (TableId(1), "tables/ks/t".to_owned(), String::new());
-    /// # let (compression, compaction) = (Compression::Lz4, Strategy::Leveled);
-    /// # engine.create_table(table, TableOptions { dir, compression, compaction, definition })?;
-    /// # let value = RecordValue { written: Micros(1), expires: None, data: Some("hello".into()) };
-    /// # let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+    /// # use dunlin_types::{Durability, KeyRef, Micros, Token};
+    /// # let (engine, table, record) = dunlin_testkit::engine::example();
     /// engine.merge(KeyRef::new(table, Token(42), "alice"), &record, Durability::Synced)?;
     /// let snapshot = engine.snapshot("before-upgrade", Micros(2), &[])?;
     /// assert_eq!(snapshot.tables[0].sstables.len(), 1);

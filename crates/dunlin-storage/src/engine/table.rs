@@ -12,11 +12,11 @@ use crate::fs::{Fs, OpenMode};
 use crate::manifest::{self, Manifest, Removals, TableCatalogEntry};
 use crate::memtable::{ChunkPool, Memtable};
 use crate::observer::{ObserverState, TableObserver};
-use crate::options::{CompactionOptions, Strategy, TableOptions};
+use crate::options::{CompactionOptions, TableOptions};
 use crate::sstable::{SsTable, SstShared};
 use crate::terms::TermExtractors;
 use arc_swap::{ArcSwap, Guard};
-use dunlin_types::schema::{Compression, PAXOS_TABLE_SUFFIX};
+use dunlin_types::schema::{Compaction, Compression, PAXOS_TABLE_SUFFIX};
 use dunlin_types::striped::Padded;
 use dunlin_types::{Micros, TableId, TokenRange};
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -315,7 +315,7 @@ impl LsmTable {
         self.options.lock().compression
     }
 
-    pub(crate) fn strategy(&self) -> Strategy {
+    pub(crate) fn strategy(&self) -> Compaction {
         self.options.lock().compaction
     }
 

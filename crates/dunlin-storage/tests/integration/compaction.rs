@@ -2,9 +2,10 @@
 
 use crate::support::{EngineDriver, TABLES, all, key, latest, table_options, tiny, value};
 use dunlin_storage::fs::Fs;
-use dunlin_storage::{EngineError, MaintenanceLane, Strategy, TableOptions, scrub_directory};
+use dunlin_storage::{EngineError, MaintenanceLane, TableOptions, scrub_directory};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, FsOperationKind};
+use dunlin_types::schema::Compaction;
 use dunlin_types::{Durability, KeyRef, Micros, RecordValue, Token, TokenRange};
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +20,7 @@ fn entries(driver: &EngineDriver) -> u64 {
 
 #[test]
 fn old_tombstones_are_purged_and_data_does_not_reappear() {
-    for strategy in [Strategy::Leveled, Strategy::Tiered] {
+    for strategy in [Compaction::Leveled, Compaction::Tiered] {
         let mut driver = EngineDriver::new(1, tiny());
         driver.strategy = strategy;
         driver.start().expect("open");
@@ -121,7 +122,7 @@ fn tombstone_is_kept_while_shadowed_data_may_exist() {
 /// Purgeable entries alone trigger a compaction.
 #[test]
 fn purge_compactions_start_automatically() {
-    for strategy in [Strategy::Leveled, Strategy::Tiered] {
+    for strategy in [Compaction::Leveled, Compaction::Tiered] {
         let mut driver = EngineDriver::new(2, tiny());
         driver.strategy = strategy;
         driver.start().expect("open");
@@ -219,7 +220,7 @@ fn compaction_strategy_can_be_changed() {
     let mut driver = EngineDriver::new(5, tiny());
     driver.start().expect("open");
     for round in 0..8 {
-        let compaction = if round % 2 == 0 { Strategy::Tiered } else { Strategy::Leveled };
+        let compaction = if round % 2 == 0 { Compaction::Tiered } else { Compaction::Leveled };
         for table in TABLES {
             let options = TableOptions { compaction, ..table_options(table) };
             driver.engine().create_table(table, options).expect("change");

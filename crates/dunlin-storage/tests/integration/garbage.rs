@@ -1,9 +1,10 @@
 //! Tests that deleted and expired data of an idle table is removed from disk without a manual compaction.
 
 use crate::support::{EngineDriver, EngineTestRng, TABLES, all, key, latest, tiny};
-use dunlin_storage::{MaintenanceLane, PurgeRule, Strategy};
+use dunlin_storage::{MaintenanceLane, PurgeRule};
 use dunlin_types::record::row::Row;
 use dunlin_types::record::{LwwRecord, SiblingSet};
+use dunlin_types::schema::Compaction;
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, TokenRange,
 };
@@ -11,7 +12,7 @@ use dunlin_types::{
 const KEYS: u64 = 40;
 const HOST: HostId = HostId([9; 16]);
 
-fn start(strategy: Strategy) -> EngineDriver {
+fn start(strategy: Compaction) -> EngineDriver {
     let mut driver = EngineDriver::new(1, tiny());
     driver.strategy = strategy;
     driver.start().expect("open");
@@ -73,7 +74,7 @@ fn disk_bytes(driver: &EngineDriver) -> u64 {
 #[test]
 fn deleted_rows_are_freed_immediately_and_tombstones_after_horizon() {
     let modes: [fn(u64, RecordValue) -> Record; 2] = [|_, value| latest(value), sibling];
-    for strategy in [Strategy::Leveled, Strategy::Tiered] {
+    for strategy in [Compaction::Leveled, Compaction::Tiered] {
         for (record, flushed) in modes.into_iter().flat_map(|mode| [(mode, true), (mode, false)]) {
             let driver = start(strategy);
             write_all(&driver, |n| record(1, value(10, None, large(n))));
@@ -96,7 +97,7 @@ fn deleted_rows_are_freed_immediately_and_tombstones_after_horizon() {
 #[test]
 fn expired_cells_of_live_rows_are_freed() {
     for (strategy, in_siblings) in
-        [Strategy::Leveled, Strategy::Tiered].into_iter().flat_map(|s| [(s, false), (s, true)])
+        [Compaction::Leveled, Compaction::Tiered].into_iter().flat_map(|s| [(s, false), (s, true)])
     {
         let driver = start(strategy);
         let row = |second: RecordValue| {
@@ -122,7 +123,7 @@ fn expired_cells_of_live_rows_are_freed() {
 
 #[test]
 fn deleted_cells_are_freed() {
-    for strategy in [Strategy::Leveled, Strategy::Tiered] {
+    for strategy in [Compaction::Leveled, Compaction::Tiered] {
         let driver = start(strategy);
         write_all(&driver, |_| cell(1, value(10, None, Some("name".into()))));
         write_all(&driver, |n| cell(2, value(11, None, large(n))));
@@ -138,7 +139,7 @@ fn deleted_cells_are_freed() {
 
 #[test]
 fn expired_value_is_freed_without_resurrecting_overwritten_value() {
-    for strategy in [Strategy::Leveled, Strategy::Tiered] {
+    for strategy in [Compaction::Leveled, Compaction::Tiered] {
         let driver = start(strategy);
         write_all(&driver, |_| latest(value(10, None, Some("old".into()))));
         flush_and_compact(&driver);
@@ -156,7 +157,7 @@ fn expired_value_is_freed_without_resurrecting_overwritten_value() {
 
 #[test]
 fn table_with_little_garbage_is_not_rewritten() {
-    let driver = start(Strategy::Tiered);
+    let driver = start(Compaction::Tiered);
     write_all(&driver, |n| latest(value(10, None, large(n))));
     flush_and_compact(&driver);
     write_all(&driver, |n| latest(value(20, None, large(n + 1).filter(|_| n != 7))));

@@ -5,11 +5,11 @@
 
 use crate::support::{key, latest};
 use dunlin_storage::fs::{Fs, OpenMode, OsFs, create_dirs, parent, read_file};
-use dunlin_storage::{Engine, EngineOptions, ReadMode, Strategy, TableOptions};
+use dunlin_storage::{Engine, EngineOptions, ReadMode, TableOptions};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::SiblingSet;
-use dunlin_types::schema::Compression;
+use dunlin_types::schema::{Compaction, Compression};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, TableId, TokenRange,
 };
@@ -51,7 +51,7 @@ fn write() -> MemFs {
     let table = TableOptions {
         dir: "tables/ks/golden".to_owned(),
         compression: Compression::None,
-        compaction: Strategy::Leveled,
+        compaction: Compaction::Leveled,
         definition: "CREATE TABLE ks.golden (k text PRIMARY KEY, v text);".to_owned(),
     };
     engine.create_table(TABLE, table).expect("create");

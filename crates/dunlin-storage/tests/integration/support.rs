@@ -2,13 +2,13 @@
 
 use dunlin_storage::{
     CompactionOptions, Engine, EngineError, EngineOptions, LogPosition, MaintenanceLane, OpenError,
-    PurgeRule, ReadMode, Strategy, TableOptions,
+    PurgeRule, ReadMode, TableOptions,
 };
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::schema::Compression;
+use dunlin_types::schema::{Compaction, Compression};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, Key, KeyRef, Micros, Record, RecordValue, TableId, Token,
     TokenRange,
@@ -56,7 +56,7 @@ pub fn table_options(table: TableId) -> TableOptions {
     TableOptions {
         dir: format!("tables/ks/t{:x}", table.0),
         compression,
-        compaction: Strategy::Leveled,
+        compaction: Compaction::Leveled,
         definition: format!("t{:x}", table.0),
     }
 }
@@ -119,7 +119,7 @@ pub struct EngineDriver {
     pub engine: Option<Engine>,
     pub rng: EngineTestRng,
     pub keys: u64,
-    pub strategy: Strategy,
+    pub strategy: Compaction,
     pub counter: u64,
     /// Purge horizon: tombstones written before this time may be purged.
     pub purge_horizon: u64,
@@ -136,7 +136,7 @@ impl EngineDriver {
 
     pub fn on(fs: MemFs, seed: u64, options: EngineOptions) -> EngineDriver {
         let (durable_rows, pending) = (ModelRows::new(), Vec::new());
-        let strategy = if seed.is_multiple_of(3) { Strategy::Tiered } else { Strategy::Leveled };
+        let strategy = if seed.is_multiple_of(3) { Compaction::Tiered } else { Compaction::Leveled };
         let rng = EngineTestRng(seed);
         EngineDriver {
             fs,

@@ -4,15 +4,14 @@ use super::{Member, TABLE, bundle, deletion, open, range, suffix};
 use crate::support::{EngineTestRng, table_options};
 use dunlin_storage::fs::{Fs, OpenMode, OsFs, read_file};
 use dunlin_storage::{
-    Engine, EngineError, IndexLookup, IndexStats, MaintenanceLane, ReadMode, Strategy, TableOptions,
-    TermExtractor,
+    Engine, EngineError, IndexLookup, IndexStats, MaintenanceLane, ReadMode, TableOptions, TermExtractor,
 };
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::raw::latest_value;
 use dunlin_types::record::row::{RawRow, Row};
 use dunlin_types::record::{LwwRecord, Origin};
-use dunlin_types::schema::{Compression, IndexId};
+use dunlin_types::schema::{Compaction, Compression, IndexId};
 use dunlin_types::{Durability, KeyRef, Micros, Record, RecordValue, Token, TokenRange};
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
@@ -250,7 +249,7 @@ fn overwrites_leave_no_postings_in_the_memtable() {
 
 #[test]
 fn lookups_of_stale_postings_trigger_a_compaction() {
-    for compaction in [Strategy::Leveled, Strategy::Tiered] {
+    for compaction in [Compaction::Leveled, Compaction::Tiered] {
         let engine = open(&MemFs::new());
         engine.create_table(TABLE, TableOptions { compaction, ..table_options(TABLE) }).unwrap();
         set_indexes(&engine, &[1]);

@@ -8,12 +8,12 @@ use dunlin_replication::replica::store::ScannedRecord;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::{self, RESTORED};
 use dunlin_storage::{
-    Engine, EngineError, EngineOptions, OpenError, ReadMode, Strategy, TableOptions, scrub_directory,
+    Engine, EngineError, EngineOptions, OpenError, ReadMode, TableOptions, scrub_directory,
 };
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::record::LwwRecord;
-use dunlin_types::schema::Compression;
+use dunlin_types::schema::{Compaction, Compression};
 use dunlin_types::{
     Durability, HostId, KeyRef, Micros, PartitionerKey, Record, RecordValue, Token, TokenRange,
 };
@@ -86,7 +86,7 @@ fn write(engine: &Engine, token: u64, at: u64) -> Result<(), EngineError> {
 fn checkpointed() -> (MemFs, Observed) {
     let fs = MemFs::new();
     let node = Observed::open(&fs).unwrap();
-    let (compression, compaction) = (Compression::None, Strategy::Leveled);
+    let (compression, compaction) = (Compression::None, Compaction::Leveled);
     let options =
         TableOptions { dir: "tables/ks/t".into(), compression, compaction, definition: String::new() };
     node.engine.create_table(TABLE, options).unwrap();
