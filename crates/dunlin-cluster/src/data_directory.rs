@@ -18,7 +18,7 @@ pub(crate) const LAYOUTS: StateFile<LayoutChain> = StateFile::new(
     "system/layouts",
     1,
     |chain| chain.encode().to_vec(),
-    |bytes| LayoutChain::decode(&bytes.to_vec().into()).map_err(|e| e.to_string()),
+    |bytes| Ok(LayoutChain::decode(&bytes.to_vec().into())?),
 );
 
 /// Chain and schema as loaded from the data directory at startup.

@@ -5,6 +5,7 @@
 use crate::fs::{Fs, if_found, read_file, replace_file};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::error::Error;
 use std::{fmt, io};
 
 /// Directory of the state files, relative to the data directory.
@@ -16,7 +17,7 @@ pub struct StateFile<T> {
     path: &'static str,
     version: u32,
     encode: fn(&T) -> Vec<u8>,
-    decode: fn(&[u8]) -> Result<T, String>,
+    decode: fn(&[u8]) -> Result<T, Box<dyn Error>>,
 }
 
 impl<T: Serialize + DeserializeOwned> StateFile<T> {
@@ -26,7 +27,7 @@ impl<T: Serialize + DeserializeOwned> StateFile<T> {
             path,
             version,
             |value| serde_json::to_vec(value).expect("plain values always serialise to JSON"),
-            |bytes| serde_json::from_slice(bytes).map_err(|error| error.to_string()),
+            |bytes| Ok(serde_json::from_slice(bytes)?),
         )
     }
 }
@@ -37,7 +38,7 @@ impl<T> StateFile<T> {
         path: &'static str,
         version: u32,
         encode: fn(&T) -> Vec<u8>,
-        decode: fn(&[u8]) -> Result<T, String>,
+        decode: fn(&[u8]) -> Result<T, Box<dyn Error>>,
     ) -> StateFile<T> {
         StateFile { path, version, encode, decode }
     }
@@ -55,7 +56,7 @@ impl<T> StateFile<T> {
             .split_first_chunk()
             .filter(|(sum, content)| checksum(content) == **sum)
             .ok_or_else(|| corrupt(self.path, "its checksum does not match"))?;
-        (self.decode)(content).map(Some).map_err(|reason| corrupt(self.path, &reason))
+        (self.decode)(content).map(Some).map_err(|error| corrupt(self.path, &error.to_string()))
     }
 
     /// Replaces the file atomically; the new content is durable on return. Blocks on disk I/O.
