@@ -5,7 +5,8 @@ use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord,
-    StoreError, StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
+    SnapshotRequest, StoreError, StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver,
+    read_for_update,
 };
 use dunlin_storage::{Engine, EngineOptions, LogHistory, ObserverState, PurgeRule, TableObserver};
 use dunlin_store::{Disk, StoreHandle, table_options};
@@ -333,6 +334,10 @@ impl TokenRecords for FaultyTokenRecords<'_> {
 impl ReplicaStore for FaultyStore {
     fn observe(&self, observer: Arc<dyn WriteObserver>) {
         self.inner.observe(observer);
+    }
+
+    fn snapshot(&self, request: SnapshotRequest) -> StoreFuture<()> {
+        self.inner.snapshot(request)
     }
 
     fn read(&self, at: KeyRef<'_>, slice: Option<&Slice>) -> MaybeReady<StoreResult<Option<RecordBytes>>> {

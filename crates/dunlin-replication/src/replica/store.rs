@@ -214,21 +214,15 @@ pub trait WriteObserver: Send + Sync {
 /// Storage of a node's local replica. All returned futures are safe to drop, but a dropped write may still be
 /// applied.
 pub trait ReplicaStore: Send + Sync {
-    /// Registers the write observer; only the first call has an effect. A store that is never repaired may
-    /// ignore it.
-    fn observe(&self, _observer: Arc<dyn WriteObserver>) {}
+    /// Registers the write observer; only the first call has an effect.
+    fn observe(&self, observer: Arc<dyn WriteObserver>);
 
     /// Takes a snapshot of all tables, which is durable once the future succeeds.
     ///
     /// # Errors
     ///
-    /// Fails if the snapshot cannot be written, or if the store has no files and so does not support
-    /// snapshots.
-    fn snapshot(&self, _snapshot: SnapshotRequest) -> StoreFuture<()> {
-        Box::pin(std::future::ready(Err(StoreError::ReadOnly(
-            "snapshots are not supported by this store".to_owned(),
-        ))))
-    }
+    /// Fails if the snapshot cannot be written.
+    fn snapshot(&self, request: SnapshotRequest) -> StoreFuture<()>;
 
     /// Returns the current record in encoded form, so that it can be forwarded without decoding. Waits for
     /// the shared fsync, so that it never returns data that a crash could lose (invariant D1).
@@ -261,15 +255,12 @@ pub trait ReplicaStore: Send + Sync {
     }
 
     /// Returns the key's latest write time, durable or not, if it is at or after `since`. Writes made after the
-    /// call do not count, even if the result is awaited later. Must be fast when there is no such write. A store
-    /// without `last_write_wins` tables need not implement it.
+    /// call do not count, even if the result is awaited later. Must be fast when there is no such write.
     ///
     /// # Errors
     ///
     /// Fails if the table is unknown, the record cannot be read, or too many reads are waiting for the disk.
-    fn written_since(&self, _at: KeyRef<'_>, _since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
-        MaybeReady::ready(Ok(None))
-    }
+    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>>;
 
     /// Reads a record into memory, and keeps it there and up to date for [`ReplicaStore::update`] until the
     /// guard is dropped. Writes, flushes and compactions do not undo this; a cleanup or a scrub may.
@@ -323,36 +314,28 @@ pub trait ReplicaStore: Send + Sync {
     /// # Errors
     ///
     /// Fails if the commit log cannot be fsynced.
-    fn sync(&self) -> StoreFuture<()> {
-        Box::pin(std::future::ready(Ok(())))
-    }
+    fn sync(&self) -> StoreFuture<()>;
 
     /// Checks that there is enough free disk space for a client write. Repair writes skip this check.
     ///
     /// # Errors
     ///
     /// Fails if the disk is too full for this kind of write.
-    fn check_client_write(&self, _write: ClientWrite) -> Result<(), StoreError> {
-        Ok(())
-    }
+    fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError>;
 
     /// Checks that a client may write elements to a `last_write_wins` row. Must be fast unless the row is large.
     ///
     /// # Errors
     ///
     /// Fails if the row has reached `limit` bytes, or too many reads are waiting.
-    fn check_row_size(&self, _at: KeyRef<'_>, _limit: usize) -> MaybeReady<Result<(), StoreError>> {
-        MaybeReady::ready(Ok(()))
-    }
+    fn check_row_size(&self, at: KeyRef<'_>, limit: usize) -> MaybeReady<Result<(), StoreError>>;
 
     /// Checks that a range may be read for clients. Repair can read the range regardless.
     ///
     /// # Errors
     ///
     /// Fails if data in the range was lost and has not been refetched from other replicas yet.
-    fn check_readable(&self, _table: TableId, _range: TokenRange) -> Result<(), StoreError> {
-        Ok(())
-    }
+    fn check_readable(&self, table: TableId, range: TokenRange) -> Result<(), StoreError>;
 
     /// Returns the records of a token range in (token, key) order, starting after `after`. The page has at
     /// most `limit` records and about `bytes` bytes, but at least one record if any exists. It may be shorter

@@ -8,15 +8,15 @@ use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::replica::store::{
-    DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord, StoreError,
-    StoreFuture, TokenFn, UpdateFn, Updated,
+    ClientWrite, DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord,
+    SnapshotRequest, StoreError, StoreFuture, TokenFn, UpdateFn, Updated, WriteObserver,
 };
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    Durability, Key, KeyRef, Position, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
+    Durability, Hlc, Key, KeyRef, Position, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -147,6 +147,34 @@ impl ReplicaStore for ColdStore {
 
     fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> StoreFuture<()> {
         self.inner.merge(at, record, durability)
+    }
+
+    fn observe(&self, observer: Arc<dyn WriteObserver>) {
+        self.inner.observe(observer);
+    }
+
+    fn snapshot(&self, request: SnapshotRequest) -> StoreFuture<()> {
+        self.inner.snapshot(request)
+    }
+
+    fn sync(&self) -> StoreFuture<()> {
+        self.inner.sync()
+    }
+
+    fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
+        self.inner.written_since(at, since)
+    }
+
+    fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError> {
+        self.inner.check_client_write(write)
+    }
+
+    fn check_row_size(&self, at: KeyRef<'_>, limit: usize) -> MaybeReady<Result<(), StoreError>> {
+        self.inner.check_row_size(at, limit)
+    }
+
+    fn check_readable(&self, table: TableId, range: TokenRange) -> Result<(), StoreError> {
+        self.inner.check_readable(table, range)
     }
 
     fn scan(
