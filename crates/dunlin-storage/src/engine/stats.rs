@@ -3,7 +3,6 @@
 use super::Engine;
 use super::jobs::RunningJob;
 use super::table::LsmTable;
-use crate::LogPosition;
 use crate::commit_log::LogStatistics;
 use crate::error::EngineError;
 use crate::options::ReadMode;
@@ -18,10 +17,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct EngineStats {
     /// Commit log statistics.
     pub log: LogStatistics,
-    /// Commit log position up to which writes survive a crash; see [`Engine::durable`].
-    pub durable: LogPosition,
-    /// Log position written to the OS; see [`Engine::written`].
-    pub written: LogPosition,
     /// Size of all memtables, including immutable ones, in bytes.
     pub memtable_bytes: u64,
     /// Number of completed flushes.
@@ -140,12 +135,9 @@ impl Engine {
     /// scrub can hold across an fsync.
     pub fn stats(&self) -> EngineStats {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let reads = &self.shared.counters;
         let jobs = self.jobs.lock();
         EngineStats {
             log: self.log.statistics(),
-            durable: self.log.durable(),
-            written: self.log.written(),
             memtable_bytes: count(&self.memtable_bytes),
             flushes: count(&self.counters.flushes),
             bytes_flushed: count(&self.counters.bytes_flushed),
@@ -157,9 +149,9 @@ impl Engine {
             cache_bytes: self.shared.cache.bytes(),
             cache_hits: self.shared.cache.hits(),
             cache_misses: self.shared.cache.misses(),
-            filtered: reads.filtered.get(),
-            unfiltered: reads.passed.get(),
-            corrupt_blocks: count(&reads.corrupt),
+            filtered: self.shared.filtered.get(),
+            unfiltered: self.shared.passed.get(),
+            corrupt_blocks: count(&self.shared.corrupt),
             failure: self.log.failure().map(|reason| reason.to_string()),
             tables: self
                 .tables

@@ -24,7 +24,9 @@ impl Engine {
     ) -> Result<LogPosition, EngineError> {
         let tables = self.tables.load();
         let table = tables.get(&at.table).ok_or(EngineError::UnknownTable(at.table))?;
-        self.admit(table)?;
+        self.check_backlog(table).inspect_err(|_| {
+            table.writes_rejected.fetch_add(1, Ordering::Relaxed);
+        })?;
         // Checked and decoded first, because nothing may fail after the write.
         let mut for_pins = Vec::new();
         for_each_stored(at.key, record, |key, record| {
@@ -45,12 +47,6 @@ impl Engine {
     }
 
     /// Rejects a write, before anything is applied, while flushes or compactions are too far behind.
-    fn admit(&self, table: &LsmTable) -> Result<(), EngineError> {
-        self.check_backlog(table).inspect_err(|_| {
-            table.writes_rejected.fetch_add(1, Ordering::Relaxed);
-        })
-    }
-
     pub(super) fn check_backlog(&self, table: &LsmTable) -> Result<(), EngineError> {
         let bytes = self.memtable_bytes.load(Ordering::Relaxed);
         if bytes >= self.options.memtables_bytes_max {

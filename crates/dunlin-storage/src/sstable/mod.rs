@@ -50,25 +50,19 @@ use index::Index;
 use parking_lot::Mutex;
 use part::SstPart;
 use segment::{StoredIndex, decode_directory};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Read counters shared by all SSTables of an engine.
-#[derive(Default)]
-pub(crate) struct ReadCounters {
+/// Block cache, counters and settings shared by all SSTables of an engine.
+pub(crate) struct SstShared {
+    pub(crate) cache: BlockCache,
     /// Number of lookups that a Bloom filter or token range ruled out.
     pub(crate) filtered: ThreadCounter,
     /// Number of lookups that passed the Bloom filter.
     pub(crate) passed: ThreadCounter,
     /// Number of file locations that failed verification.
     pub(crate) corrupt: AtomicU64,
-}
-
-/// Block cache, counters and settings shared by all SSTables of an engine.
-pub(crate) struct SstShared {
-    pub(crate) cache: BlockCache,
-    pub(crate) counters: ReadCounters,
     /// Number of SSTables and index segments opened so far; the source of the file ids in [`cache::BlockId`].
     pub(crate) opened: AtomicU64,
     /// Whether blocks are read with direct I/O once the SSTables no longer fit into the block cache.
@@ -82,7 +76,9 @@ impl SstShared {
     pub(crate) fn new(cache_bytes: u64, block_bytes: usize) -> SstShared {
         SstShared {
             cache: BlockCache::new(cache_bytes, block_bytes),
-            counters: ReadCounters::default(),
+            filtered: ThreadCounter::default(),
+            passed: ThreadCounter::default(),
+            corrupt: AtomicU64::new(0),
             opened: AtomicU64::new(0),
             direct_reads: false,
             cache_bytes,
@@ -127,8 +123,8 @@ pub(crate) struct SsTable {
     last_background_block: Mutex<Option<(usize, Arc<[u8]>)>>,
     shared: Arc<SstShared>,
     corrupt: AtomicBool,
-    /// Names of the parts of the file (such as footer, index or block) found corrupt, by file offset.
-    corruptions: Mutex<BTreeMap<u64, &'static str>>,
+    /// File offsets at which corruption was found.
+    corruptions: Mutex<BTreeSet<u64>>,
 }
 
 impl SsTable {
@@ -239,8 +235,7 @@ impl SsTable {
     pub(crate) fn may_contain(&self, token: Token, hash: FilterHash, mode: ReadMode) -> bool {
         let may =
             self.tokens().contains(token) && self.filter(mode).is_none_or(|filter| filter.may_contain(hash));
-        let counters = &self.shared.counters;
-        let counter = if may { &counters.passed } else { &counters.filtered };
+        let counter = if may { &self.shared.passed } else { &self.shared.filtered };
         counter.add();
         may
     }
@@ -374,8 +369,8 @@ impl SsTable {
     #[cold]
     fn report_corruption(&self, offset: u64, what: &'static str) -> EngineError {
         self.corrupt.store(true, Ordering::Relaxed);
-        if self.corruptions.lock().insert(offset, what).is_none() {
-            self.shared.counters.corrupt.fetch_add(1, Ordering::Relaxed);
+        if self.corruptions.lock().insert(offset) {
+            self.shared.corrupt.fetch_add(1, Ordering::Relaxed);
             tracing::error!(file = %self.path, offset, what, "SSTable is corrupt");
         }
         EngineError::corrupt(&self.path, offset, what)
@@ -385,7 +380,7 @@ impl SsTable {
     #[cold]
     fn disable_secondary(&self, offset: u64) -> EngineError {
         if !self.secondary_corrupt.swap(true, Ordering::Relaxed) {
-            self.shared.counters.corrupt.fetch_add(1, Ordering::Relaxed);
+            self.shared.corrupt.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(file = %self.path, offset, "secondary index is corrupt; queries scan this SSTable until it is rewritten");
         }
         EngineError::corrupt(&self.path, offset, SECONDARY_INDEX)

@@ -137,58 +137,44 @@ impl SstStatistics {
         Ok(view.written_max)
     }
 
+    /// Returns the fields in the order in which they are stored.
+    fn fields(&mut self) -> [&mut u64; FIELDS] {
+        [
+            &mut self.entries,
+            &mut self.tombstones,
+            &mut self.dead_or_expiring,
+            &mut self.key_bytes,
+            &mut self.record_bytes,
+            &mut self.first.0,
+            &mut self.last.0,
+            &mut self.written_min.0,
+            &mut self.written_max.0,
+            &mut self.tombstone_written_min.0,
+            &mut self.expires_min.0,
+            &mut self.dead_at_min.0,
+            &mut self.dead_at_max.0,
+            &mut self.range_tombstones,
+            &mut self.static_rows,
+            &mut self.lww_rows,
+            &mut self.collection_bytes_max,
+            &mut self.changed_max.0,
+        ]
+    }
+
     /// Encodes the field count followed by the fields.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let fields: [u64; FIELDS] = [
-            self.entries,
-            self.tombstones,
-            self.dead_or_expiring,
-            self.key_bytes,
-            self.record_bytes,
-            self.first.0,
-            self.last.0,
-            self.written_min.0,
-            self.written_max.0,
-            self.tombstone_written_min.0,
-            self.expires_min.0,
-            self.dead_at_min.0,
-            self.dead_at_max.0,
-            self.range_tombstones,
-            self.static_rows,
-            self.lww_rows,
-            self.collection_bytes_max,
-            self.changed_max.0,
-        ];
-        let count = FIELDS as u32;
-        out.extend_from_slice(&count.to_le_bytes());
-        fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
+    pub(crate) fn encode(mut self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&(FIELDS as u32).to_le_bytes());
+        self.fields().iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<SstStatistics> {
         if u32_at(bytes, 0)? as usize != FIELDS {
             return None;
         }
-        let field = |i: usize| u64_at(bytes, 4 + i * 8);
-        let time = |i: usize| field(i).map(Micros);
-        Some(SstStatistics {
-            entries: field(0)?,
-            tombstones: field(1)?,
-            dead_or_expiring: field(2)?,
-            key_bytes: field(3)?,
-            record_bytes: field(4)?,
-            first: Token(field(5)?),
-            last: Token(field(6)?),
-            written_min: time(7)?,
-            written_max: time(8)?,
-            tombstone_written_min: time(9)?,
-            expires_min: time(10)?,
-            dead_at_min: time(11)?,
-            dead_at_max: time(12)?,
-            range_tombstones: field(13)?,
-            static_rows: field(14)?,
-            lww_rows: field(15)?,
-            collection_bytes_max: field(16)?,
-            changed_max: LogPosition(field(17)?),
-        })
+        let mut statistics = SstStatistics::new();
+        for (number, field) in statistics.fields().into_iter().enumerate() {
+            *field = u64_at(bytes, 4 + number * 8)?;
+        }
+        Some(statistics)
     }
 }

@@ -263,7 +263,7 @@ fn absent_keys_touch_no_block() {
         (0..1000u64).filter(|&n| get(&table, Token(n << 53 | 77), b"none").unwrap().is_some()).count();
     let cache = &table.shared.cache;
     assert!(passed == 0 && cache.misses() < 40, "{} blocks were read", cache.misses());
-    assert!(table.shared.counters.filtered.get() > 900);
+    assert!(table.shared.filtered.get() > 900);
 }
 
 /// A full scan must not evict the blocks that other reads need.
