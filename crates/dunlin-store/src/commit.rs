@@ -10,10 +10,10 @@ use arc_swap::ArcSwap;
 use dunlin_ranges::Ranges;
 use dunlin_replication::load::latencies::{BOUNDS_US, seconds};
 use dunlin_replication::replica::store::{StoreError, StoreFuture, WriteObserver};
-use dunlin_storage::{Engine, LockedToken, LogPosition};
+use dunlin_storage::{Engine, EngineError, LockedToken, LogPosition};
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::runtime::SharedRuntime;
-use dunlin_types::{Durability, Hlc, KeyRef, MonoTime, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{Durability, Hlc, KeyRef, MonoTime, RecordBytes, TableId, TokenRange};
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use std::future::ready;
@@ -74,19 +74,23 @@ impl StoreCore {
         }
     }
 
-    /// Tells the registered `WriteObserver`, which tracks writes for repair, that a write is about to be
-    /// applied.
-    pub(crate) fn before_write(&self, table: TableId, token: Token, oldest_tombstone: Option<Hlc>) {
+    /// Runs `write`, and tells the observer, which tracks writes for repair, before it and after its success. The
+    /// caller holds the token's mutex, so that `sync` waits for both.
+    #[inline]
+    pub(crate) fn observed(
+        &self,
+        at: KeyRef<'_>,
+        oldest_deletion: Option<Hlc>,
+        write: impl FnOnce() -> Result<LogPosition, EngineError>,
+    ) -> Result<LogPosition, StoreError> {
         if let Some(observer) = self.observer.get() {
-            observer.before_write(table, token, oldest_tombstone);
+            observer.before_write(at.table, at.token, oldest_deletion);
         }
-    }
-
-    /// Tells the registered `WriteObserver`, which tracks writes for repair, that a write was applied.
-    pub(crate) fn after_write(&self, table: TableId, token: Token, oldest_tombstone: Option<Hlc>) {
+        let position = write()?;
         if let Some(observer) = self.observer.get() {
-            observer.after_write(table, token, oldest_tombstone);
+            observer.after_write(at.table, at.token, oldest_deletion);
         }
+        Ok(position)
     }
 
     /// Invariant R2: fails with [`StoreError::Corrupt`] unless the data in all of `range` may be served.
@@ -181,7 +185,7 @@ impl StoreCore {
         Ok(position)
     }
 
-    /// Merges a record and tells the observer, both under the token's mutex, so that `sync` waits for both.
+    /// Merges an encoded record and tells the observer.
     #[inline]
     pub(crate) fn merge_locked(
         &self,
@@ -191,10 +195,7 @@ impl StoreCore {
         durability: Durability,
     ) -> Result<LogPosition, StoreError> {
         let oldest_deletion = RecordView::parse(record)?.oldest_deletion;
-        self.before_write(at.table, at.token, oldest_deletion);
-        let position = locked.merge_bytes(at.table, at.key, record, durability)?;
-        self.after_write(at.table, at.token, oldest_deletion);
-        Ok(position)
+        self.observed(at, oldest_deletion, || locked.merge_bytes(at.table, at.key, record, durability))
     }
 
     /// Signals the queues in which the commit log has reached the position of a request. Takes no lock of a

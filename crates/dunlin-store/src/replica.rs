@@ -63,16 +63,11 @@ impl ReplicaStore for StoreHandle {
         limit: usize,
         bytes: usize,
     ) -> StoreFuture<RecordPage> {
+        let limit = limit.min(PAGE_ENTRIES_MAX);
+        let bytes = bytes.min(PAGE_BYTES_MAX);
         let read = move |engine: &Engine, mode| {
             let after = after.as_ref().map(|(token, key)| (*token, key));
-            let found = engine.scan(
-                table,
-                range,
-                after,
-                limit.min(PAGE_ENTRIES_MAX),
-                bytes.min(PAGE_BYTES_MAX),
-                mode,
-            )?;
+            let found = engine.scan(table, range, after, limit, bytes, mode)?;
             let entry = |(token, key, record)| ScannedRecord { token, key, record };
             let entries = found.entries.into_iter().map(entry).collect();
             Ok((RecordPage { entries, more: found.more, resume: found.resume }, found.visible_at))
@@ -221,11 +216,9 @@ impl ReplicaStore for StoreHandle {
         // after the read, because a scrub marks a range as lost before it removes data (invariant S3).
         core.check_trusted(at.table, TokenRange { first: at.token, last: at.token })?;
         let record = update.change(present?)?;
-        let oldest_deletion = record.oldest_deletion();
-        core.before_write(at.table, at.token, oldest_deletion);
-        let position = locked.merge(at.table, at.key, &record, durability)?;
-        update.applied();
-        core.after_write(at.table, at.token, oldest_deletion);
+        let position = core.observed(at, record.oldest_deletion(), || {
+            locked.merge(at.table, at.key, &record, durability).inspect(|_| update.applied())
+        })?;
         drop((locked, admitted));
         Ok(Updated { record, durable: core.wait(position, durability, &self.queue) })
     }

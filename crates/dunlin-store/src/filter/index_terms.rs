@@ -104,7 +104,12 @@ impl ColumnTerms {
         while let Some((column, content)) = row.next_column()?.filter(|(column, _)| *column <= self.column) {
             match content {
                 _ if column < self.column => {}
-                RawColumn::Cell(cell) => self.emit_value(cell.data, term, emit),
+                RawColumn::Cell(cell) => {
+                    if let Some(value) = cell.data.filter(|_| self.target == IndexTarget::Full) {
+                        self.encoder.value_term(value, term);
+                        emit(term);
+                    }
+                }
                 RawColumn::Elements(block) => {
                     let mut elements = RawElements::new(block);
                     while let Some((path, cell)) = elements.next_element()? {
@@ -116,12 +121,5 @@ impl ColumnTerms {
             }
         }
         Ok(())
-    }
-
-    fn emit_value(&self, value: Option<&[u8]>, term: &mut Vec<u8>, emit: &mut dyn FnMut(&[u8])) {
-        if let Some(value) = value.filter(|_| self.target == IndexTarget::Full) {
-            self.encoder.value_term(value, term);
-            emit(term);
-        }
     }
 }
