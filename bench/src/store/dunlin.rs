@@ -244,7 +244,7 @@ impl Store for Dunlin {
     }
 
     fn compact(&self) -> Result<()> {
-        self.engine.compact(Some(TABLE))?;
+        self.engine.compact_with_progress(Some(TABLE), &mut |_| ControlFlow::Continue(()))?;
         self.settle()
     }
 

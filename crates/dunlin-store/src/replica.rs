@@ -281,7 +281,7 @@ impl ReplicaStore for StoreHandle {
                 metadata.completed_us = runtime.wall().0;
                 serde_json::to_vec_pretty(&metadata).expect("snapshot metadata always serialises to JSON")
             };
-            engine.snapshot_with(&name, created, &build_metadata).map(drop)
+            engine.snapshot(&name, created, &build_metadata).map(drop)
         }))
     }
 }

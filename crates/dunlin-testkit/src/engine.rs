@@ -70,6 +70,9 @@ pub trait EngineExt {
         Ok(RangeDigest { entries, bytes, digest: hasher.finish() })
     }
 
+    /// Runs a full compaction of one table or of all, as [`Engine::compact_with_progress`] does.
+    fn compact(&self, table: Option<TableId>) -> Result<(), EngineError>;
+
     /// Deletes every entry of a range, as [`Engine::cleanup`] does.
     fn delete_range(&self, table: TableId, range: TokenRange) -> Result<(), EngineError>;
 }
@@ -93,6 +96,10 @@ impl EngineExt for Engine {
             record.map_or(ControlFlow::Continue(()), |record| visitor(token, key, record))
         };
         self.examine(table, range, None, usize::MAX, ReadMode::Background, visit).map(drop)
+    }
+
+    fn compact(&self, table: Option<TableId>) -> Result<(), EngineError> {
+        self.compact_with_progress(table, &mut |_| ControlFlow::Continue(()))
     }
 
     fn delete_range(&self, table: TableId, range: TokenRange) -> Result<(), EngineError> {

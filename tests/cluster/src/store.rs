@@ -10,6 +10,7 @@ use dunlin_replication::replica::store::{
 };
 use dunlin_storage::{Engine, EngineOptions, LogHistory, ObserverState, PurgeRule, TableObserver};
 use dunlin_store::{Disk, StoreHandle, table_options};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::executor::{SimRuntime, SimWorld};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::codec::DecodeError;

@@ -139,7 +139,7 @@ mod tests {
             "{definition}"
         );
         let day = Duration::from_secs(86_400);
-        engine.snapshot("mine", at, &[]).unwrap();
+        engine.snapshot("mine", at, &Vec::new).unwrap();
         all = engine.snapshots().unwrap();
         expire(&engine, &mut all, Micros(at.0 + 86_400_000_000), day, false);
         assert_eq!(all.len(), 3);
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(all.iter().map(|s| s.name.as_str()).collect::<Vec<_>>(), ["mine"]);
         assert_eq!(engine.snapshots().unwrap(), all);
         for n in 0..3 {
-            engine.snapshot(&format!("{PREFIX}{n}"), at, &[]).unwrap();
+            engine.snapshot(&format!("{PREFIX}{n}"), at, &Vec::new).unwrap();
         }
         all = engine.snapshots().unwrap();
         expire(&engine, &mut all, at, day, true);

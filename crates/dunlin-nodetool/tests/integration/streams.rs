@@ -44,7 +44,7 @@ fn every_subcommand_exits_correctly_with_broken_output_streams() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("node.toml"), "data_format = 1\n").unwrap();
     let engine = Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default()).unwrap();
-    engine.snapshot("s", Micros(1), &[]).unwrap();
+    engine.snapshot("s", Micros(1), &Vec::new).unwrap();
     drop(engine);
     let stopped = dir.path().to_str().unwrap();
 

@@ -30,6 +30,7 @@ use crate::options::SimOptions;
 use crate::random::RandomPurpose;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_node::Node;
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::executor::{MachineId, SimWorld};
 use dunlin_testkit::network::Network;
 use dunlin_types::TableId;

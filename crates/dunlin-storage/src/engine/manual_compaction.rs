@@ -15,22 +15,13 @@ use std::sync::atomic::Ordering;
 
 impl Engine {
     /// Runs a full compaction of one table, or of all tables if `table` is `None`, into as few SSTables as
-    /// possible. Memtables are not flushed first. Automatic compactions of the table are cancelled.
+    /// possible. Memtables are not flushed first. Automatic compactions of the table are cancelled. `on_progress` may
+    /// abort the compaction, which leaves the table's SSTables unchanged.
     ///
     /// # Errors
     ///
-    /// Fails if the table does not exist, an SSTable is corrupt (scrub it first), free space is insufficient,
-    /// I/O fails, or the call is interrupted.
-    pub fn compact(&self, table: Option<TableId>) -> Result<(), EngineError> {
-        self.compact_with_progress(table, &mut |_| ControlFlow::Continue(()))
-    }
-
-    /// Like [`Engine::compact`], but reports progress to a callback that may abort the compaction, leaving
-    /// the table's SSTables unchanged.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Engine::compact`], and with [`EngineError::Interrupted`] if the callback aborts.
+    /// Fails if the table does not exist, an SSTable is corrupt (scrub it first), free space is insufficient, or
+    /// I/O fails. Fails with [`EngineError::Interrupted`] if the call is interrupted or the callback aborts.
     pub fn compact_with_progress(
         &self,
         table: Option<TableId>,

@@ -12,9 +12,9 @@ use dunlin_types::{Micros, TableId, Token};
 use std::io;
 
 impl Engine {
-    /// Flushes all tables and takes a snapshot named `name`, storing `metadata` with it
-    /// ([`snapshot::METADATA`]). The snapshot is durable on return; a crash before that leaves no valid
-    /// snapshot. Paxos tables are left out.
+    /// Flushes all tables and takes a snapshot named `name`, storing the result of `metadata` with it
+    /// ([`snapshot::METADATA`]). That is called only after the snapshot's content is fixed. The snapshot is durable on
+    /// return; a crash before that leaves no valid snapshot. Paxos tables are left out.
     ///
     /// # Errors
     ///
@@ -26,7 +26,7 @@ impl Engine {
     /// # use dunlin_types::{Durability, KeyRef, Micros, Token};
     /// # let (engine, table, record) = dunlin_testkit::engine::example();
     /// engine.merge(KeyRef::new(table, Token(42), "alice"), &record, Durability::Synced)?;
-    /// let snapshot = engine.snapshot("before-upgrade", Micros(2), &[])?;
+    /// let snapshot = engine.snapshot("before-upgrade", Micros(2), &Vec::new)?;
     /// assert_eq!(snapshot.tables[0].sstables.len(), 1);
     /// assert_eq!(engine.snapshots()?, vec![snapshot]);
     ///
@@ -34,16 +34,7 @@ impl Engine {
     /// assert!(engine.snapshots()?.is_empty());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn snapshot(&self, name: &str, now: Micros, metadata: &[u8]) -> Result<EngineSnapshot, EngineError> {
-        self.snapshot_with(name, now, &|| metadata.to_vec())
-    }
-
-    /// Like [`Engine::snapshot`], but calls `metadata` only after the snapshot's content is fixed.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the name is invalid or already in use, or I/O fails.
-    pub fn snapshot_with(
+    pub fn snapshot(
         &self,
         name: &str,
         now: Micros,

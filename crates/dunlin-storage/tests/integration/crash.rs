@@ -2,6 +2,7 @@
 
 use crate::support::{EngineDriver, tiny};
 use dunlin_storage::{EngineError, MaintenanceLane};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::FsFault;
 
 /// Runs writes, commits, flushes and compactions until the disk stops, after which errors are expected.

@@ -2,6 +2,7 @@
 
 use crate::support::{EngineDriver, EngineTestRng, TABLES, all, key, latest, tiny};
 use dunlin_storage::{MaintenanceLane, PurgeRule};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_types::record::row::Row;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::Compaction;

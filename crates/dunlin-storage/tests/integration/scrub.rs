@@ -3,6 +3,7 @@
 use crate::crash::workload;
 use crate::support::{EngineDriver, ModelRows, TABLES, all, tiny};
 use dunlin_storage::{EngineError, EngineProgress};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::{Token, TokenRange, TokenRanges};
 use std::ops::ControlFlow;

@@ -5,6 +5,7 @@ use super::{
     write, write_sstable,
 };
 use dunlin_storage::{Engine, MaintenanceLane, ReadMode};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::partition::{KeyRange, Slice, key};
 use dunlin_types::record::RangeTombstones;

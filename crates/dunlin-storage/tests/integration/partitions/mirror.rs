@@ -5,6 +5,7 @@ use super::model::PartitionModel;
 use super::{TABLE, allow_purge, open, range, suffix};
 use crate::support::EngineTestRng;
 use dunlin_storage::{Engine, MaintenanceLane, ReadMode};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::record::BundleMember;

@@ -2,6 +2,7 @@
 
 use super::{PARTITION, allow_purge, cell, open};
 use dunlin_storage::{Engine, ReadMode};
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::paxos::{Ballot, PaxosScope, Proposal};
 use dunlin_types::record::{PartitionChanges, PaxosRecord};
