@@ -7,11 +7,13 @@
 //! all others wait behind it.
 
 use crate::connection::Connection;
+use crate::error::timed_out;
 use crate::reply::{ErrorReply, StatementReply, outcome};
 use crate::stream::MaybeTlsStream;
 use bytes::Bytes;
 use dunlin_cql::text::reply::ReplyReader;
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -37,30 +39,7 @@ pub(crate) struct SubmittedStatement {
 }
 
 /// Result of a statement that was sent: its reply, the node's error reply, or the loss of the connection.
-pub(crate) type ReplyOutcome = Result<Result<StatementReply, ErrorReply>, ConnectionLost>;
-
-/// The error that ended a shared connection, reported to every statement in flight on it.
-#[derive(Debug, Clone)]
-pub(crate) struct ConnectionLost {
-    kind: io::ErrorKind,
-    why: Arc<str>,
-}
-
-impl ConnectionLost {
-    fn new(kind: io::ErrorKind, why: &str) -> ConnectionLost {
-        ConnectionLost { kind, why: why.into() }
-    }
-
-    pub(crate) fn into_error(self) -> io::Error {
-        io::Error::new(self.kind, self.why.to_string())
-    }
-}
-
-impl From<io::Error> for ConnectionLost {
-    fn from(error: io::Error) -> ConnectionLost {
-        ConnectionLost::new(error.kind(), &error.to_string())
-    }
-}
+pub(crate) type ReplyOutcome = io::Result<Result<StatementReply, ErrorReply>>;
 
 /// Handle to a shared connection. Dropping it closes the connection.
 #[derive(Debug)]
@@ -99,11 +78,11 @@ impl SharedConnection {
 async fn drive(stream: MaybeTlsStream, reader: ReplyReader, queued: mpsc::Receiver<SubmittedStatement>) {
     let pending = PendingReplies::default();
     let (read, write) = tokio::io::split(stream);
-    let lost = tokio::select! {
+    let Err(lost) = tokio::select! {
         biased;
         // Polled first, so that replies that have arrived are delivered before a write error fails the rest.
-        lost = receive(read, reader, &pending) => lost,
-        lost = send(write, queued, &pending) => lost,
+        ended = receive(read, reader, &pending) => ended,
+        ended = send(write, queued, &pending) => ended,
     };
     pending.fail_all(&lost);
 }
@@ -112,22 +91,17 @@ async fn send(
     mut stream: WriteHalf<MaybeTlsStream>,
     mut queued: mpsc::Receiver<SubmittedStatement>,
     pending: &PendingReplies,
-) -> ConnectionLost {
+) -> io::Result<Infallible> {
     let mut coalesced = Vec::new();
     loop {
-        let mut next = queued.recv().await;
-        if next.is_none() {
-            return client_closed();
-        }
+        let mut next = Some(queued.recv().await.ok_or_else(client_closed)?);
         while let Some(request) = next {
             // Skip statements whose callers were already cancelled.
             if !request.response.is_closed() {
                 // Register the caller before writing, so that the reply always finds it.
                 let text = pending.push(request);
                 if text.len() > COALESCE_BYTES {
-                    if let Err(error) = write_both(&mut stream, &mut coalesced, &text).await {
-                        return error.into();
-                    }
+                    write_both(&mut stream, &mut coalesced, &text).await?;
                 } else {
                     coalesced.extend_from_slice(&text);
                 }
@@ -135,9 +109,7 @@ async fn send(
             // Only statements that are already queued are added, so coalescing never waits for more.
             next = if coalesced.len() < COALESCE_BYTES { queued.try_recv().ok() } else { None };
         }
-        if let Err(error) = write_both(&mut stream, &mut coalesced, &[]).await {
-            return error.into();
-        }
+        write_both(&mut stream, &mut coalesced, &[]).await?;
     }
 }
 
@@ -156,44 +128,29 @@ async fn receive(
     mut stream: ReadHalf<MaybeTlsStream>,
     mut reader: ReplyReader,
     pending: &PendingReplies,
-) -> ConnectionLost {
+) -> io::Result<Infallible> {
     loop {
-        loop {
-            match reader.take_reply() {
-                Ok(Some(reply)) => match pending.pop() {
-                    Some(waiting) => waiting.complete(Ok(outcome(reply))),
-                    None => return protocol_error("received a reply although no statement is pending"),
-                },
-                Ok(None) => break,
-                Err(error) => return protocol_error(&error.to_string()),
-            }
+        while let Some(reply) = reader.take_reply().map_err(protocol_error)? {
+            let unexpected = || protocol_error("received a reply although no statement is pending");
+            pending.pop().ok_or_else(unexpected)?.complete(Ok(outcome(reply)));
         }
         let more = stream.read_buf(reader.buffer_mut());
         let read = match pending.overdue_at() {
-            Some(at) => match timeout_at(at, more).await {
-                Ok(read) => read,
-                Err(_) => {
-                    return ConnectionLost::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
-                }
-            },
+            Some(at) => timeout_at(at, more).await.map_err(|_| timed_out())?,
             None => tokio::select! {
                 biased;
                 read = more => read,
                 () = pending.added.notified() => continue,
             },
         };
-        match read {
-            Ok(0) => {
-                return ConnectionLost::new(io::ErrorKind::UnexpectedEof, "the node closed the connection");
-            }
-            Ok(_) => {}
-            Err(error) => return error.into(),
+        if read? == 0 {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the node closed the connection"));
         }
     }
 }
 
-fn protocol_error(what: &str) -> ConnectionLost {
-    ConnectionLost::new(io::ErrorKind::InvalidData, &format!("protocol error: {what}"))
+fn protocol_error(what: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("protocol error: {what}"))
 }
 
 /// Statements that were sent and await their replies, oldest first.
@@ -252,9 +209,11 @@ impl PendingReplies {
         self.waiting().front().map(|oldest| oldest.since + oldest.stall_timeout)
     }
 
-    fn fail_all(&self, lost: &ConnectionLost) {
+    fn fail_all(&self, lost: &io::Error) {
         let all = std::mem::take(&mut *self.waiting());
-        all.into_iter().for_each(|waiting| waiting.complete(Err(lost.clone())));
+        for waiting in all {
+            waiting.complete(Err(io::Error::new(lost.kind(), lost.to_string())));
+        }
     }
 }
 
@@ -266,6 +225,6 @@ impl Drop for PendingReplies {
     }
 }
 
-fn client_closed() -> ConnectionLost {
-    ConnectionLost::new(io::ErrorKind::NotConnected, "the client was closed")
+fn client_closed() -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, "the client was closed")
 }

@@ -189,7 +189,7 @@ impl PooledNode {
             });
             match timeout_at(limits.response, receiver).await {
                 Ok(Ok(Ok(outcome))) => return Ok(outcome?),
-                Ok(Ok(Err(lost))) => return Err(self.no_response_error(lost.into_error(), statement)),
+                Ok(Ok(Err(lost))) => return Err(self.no_response_error(lost, statement)),
                 // The statement was never written, so resending is safe even if it is not idempotent.
                 Ok(Err(_never_sent)) => {}
                 Err(_) => return Err(self.no_response_error(timed_out(), statement)),
