@@ -1,18 +1,23 @@
-//! A single connection to a node. Replies arrive in the order in which statements were sent.
+//! A single connection to a node, over plain TCP or TLS. Replies arrive in the order in which statements were sent.
 
 use crate::address::NodeAddress;
 use crate::error::{ClientError, timed_out};
 use crate::reply::{ErrorReply, StatementReply, outcome};
 use crate::schema::TableSchema;
-use crate::stream::{HANDSHAKE_MAX, MaybeTlsStream, speaks_tls};
-use crate::{statement, tls};
+use crate::statement;
+use crate::tls::{self, ClientTls};
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::text::reply::ReplyReader;
+use std::fmt::Debug;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Waker};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
 
 /// Maximum reply size in bytes. Large enough for a key's maximum-size siblings with every byte escaped, or
 /// for a large page.
@@ -279,4 +284,64 @@ fn is_native_response(bytes: &[u8]) -> bool {
 /// Returns whether the peer's first bytes are a TLS alert or handshake record.
 fn is_tls(bytes: &[u8]) -> bool {
     matches!(bytes, [0x15 | 0x16, 0x03, ..])
+}
+
+/// The stream of a connection, with or without TLS.
+pub(crate) type MaybeTlsStream = Box<dyn NodeStream>;
+
+/// A byte stream over a TCP socket.
+pub(crate) trait NodeStream: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
+    fn socket(&self) -> &TcpStream;
+}
+
+impl NodeStream for TcpStream {
+    fn socket(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl NodeStream for TlsStream<TcpStream> {
+    fn socket(&self) -> &TcpStream {
+        self.get_ref().0
+    }
+}
+
+impl dyn NodeStream {
+    /// Returns whether the peer has neither sent data nor closed the connection, without blocking. May
+    /// consume a byte, which is harmless because no reply is expected.
+    pub(crate) fn is_quiet(&mut self) -> bool {
+        let mut byte = [0];
+        let mut context = Context::from_waker(Waker::noop());
+        Pin::new(self).poll_read(&mut context, &mut ReadBuf::new(&mut byte)).is_pending()
+    }
+
+    /// Returns the peer's socket address, if available.
+    pub(crate) fn peer_addr(&self) -> Option<SocketAddr> {
+        self.socket().peer_addr().ok()
+    }
+
+    /// Makes dropping the stream reset the connection, if the socket allows it.
+    pub(crate) fn reset_on_drop(&self) {
+        // If this fails, the peer sees an orderly close instead.
+        let _ = self.socket().set_zero_linger();
+    }
+}
+
+/// Maximum wait for a TLS handshake, and for a silent peer before it is probed for TLS. A wrong kind of port
+/// is thus reported quickly, regardless of the client's timeout.
+pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
+
+/// Probes whether the address serves TLS. Returns false if the probe times out.
+async fn speaks_tls(node: &NodeAddress) -> bool {
+    let Some(tls) = ClientTls::probe_only() else { return false };
+    let Ok(name) = tls.name_for("dunlin") else { return false };
+    let attempt = async {
+        let stream = TcpStream::connect((node.host(), node.port())).await?;
+        tls.connector().connect(name, stream).await
+    };
+    match timeout(HANDSHAKE_MAX / 3, attempt).await {
+        Err(_) => false,
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => tls::indicates_tls_peer(&error),
+    }
 }

@@ -1,9 +1,8 @@
 //! Connection setup: TCP, TLS and login.
 
 use crate::address::NodeAddress;
-use crate::connection::Connection;
+use crate::connection::{Connection, HANDSHAKE_MAX, MaybeTlsStream};
 use crate::error::{ClientError, timed_out};
-use crate::stream::{HANDSHAKE_MAX, MaybeTlsStream};
 use crate::tls::{self, ClientTls};
 use dunlin_cql::Literal;
 use std::sync::Arc;
@@ -23,7 +22,7 @@ pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 #[derive(Clone)]
 pub struct Connector {
     timeout: Duration,
-    long_query_timeout: Option<Duration>,
+    pub(crate) long_query_timeout: Option<Duration>,
     tls: Option<ClientTls>,
     login: Option<Arc<ConnectorLogin>>,
 }
@@ -55,10 +54,6 @@ impl Connector {
     #[must_use]
     pub fn with_long_query_timeout(self, timeout: Duration) -> Connector {
         Connector { long_query_timeout: Some(timeout), ..self }
-    }
-
-    pub(crate) fn long_query_timeout(&self) -> Option<Duration> {
-        self.long_query_timeout
     }
 
     /// Returns the connect and reply timeout.

@@ -75,7 +75,7 @@ impl Dispatch {
 
     /// Returns the deadline for a long query that starts now.
     pub(crate) fn long_query_deadline(&self, timeout: Option<Duration>) -> CallDeadline {
-        let timeout = timeout.or(self.cluster.settings.connector.long_query_timeout());
+        let timeout = timeout.or(self.cluster.settings.connector.long_query_timeout);
         CallDeadline { is_long_query: true, ..self.deadline(timeout) }
     }
 

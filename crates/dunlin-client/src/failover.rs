@@ -237,7 +237,7 @@ impl FailoverConnection {
     fn long_timeout(&self, statement: &str) -> Option<Duration> {
         match watch_wait(statement) {
             Some(wait) => Some(self.connector.timeout().saturating_add(wait)),
-            None => self.connector.long_query_timeout().filter(|_| is_long_query(statement)),
+            None => self.connector.long_query_timeout.filter(|_| is_long_query(statement)),
         }
     }
 

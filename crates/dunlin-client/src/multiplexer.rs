@@ -6,10 +6,9 @@
 //! leave a partial statement or reply. If the oldest statement times out, the connection is closed, because
 //! all others wait behind it.
 
-use crate::connection::Connection;
+use crate::connection::{Connection, MaybeTlsStream};
 use crate::error::timed_out;
 use crate::reply::{ErrorReply, StatementReply, outcome};
-use crate::stream::MaybeTlsStream;
 use bytes::Bytes;
 use dunlin_cql::text::reply::ReplyReader;
 use std::collections::VecDeque;

@@ -1,6 +1,6 @@
 //! The changes that a watch delivers, and their decoding from a reply to `WATCH`.
 
-use super::selection::decode_cell;
+use super::clauses::decode_cell;
 use crate::reply::StatementReply;
 use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, TableSchema};

@@ -2,9 +2,8 @@
 
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
-use crate::exactly_once::ExactlyOnceStatement;
 use crate::reply::StatementReply;
-use crate::retry::Idempotence;
+use crate::retry::{ExactlyOnceStatement, Idempotence};
 use crate::statement;
 use dunlin_cql::Statement;
 use futures::future::BoxFuture;

@@ -1,7 +1,8 @@
 //! Reads by key.
 
-use super::clauses::{CallOptions, row_condition};
-use super::selection::{ColumnSelection, DecodeCells, decode_row, decode_value, selectors};
+use super::clauses::{
+    CallOptions, ColumnSelection, DecodeCells, decode_row, decode_value, row_condition, selectors,
+};
 use crate::dispatch::{CONCURRENCY_MAX, CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::reply::StatementReply;

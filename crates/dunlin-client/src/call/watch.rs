@@ -1,10 +1,12 @@
-//! The options of a watch, and the statement of each poll.
+//! A watch: its options, and its polls as a stream that fails over.
 
-use super::clauses::{CallOptions, ClusteringBounds, RowScope, where_clause};
-use super::selection::{ColumnSelection, selectors};
+use super::changes::{ChangeBatch, decode_batch};
+use super::clauses::{CallOptions, ClusteringBounds, ColumnSelection, RowScope, selectors, where_clause};
+use crate::connection::Connection;
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
-use crate::retry::{Idempotence, server_timeout};
+use crate::node::PooledNode;
+use crate::retry::{BACKOFF, Idempotence, server_timeout};
 use crate::row::CqlKey;
 use crate::schema::TableSchema;
 use crate::tokens::ResumeToken;
@@ -14,20 +16,26 @@ use dunlin_cql::limits::{WATCH_WAIT_DEFAULT, WATCH_WAIT_MAX};
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::Since;
 use dunlin_types::{Consistency, Token};
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt as _};
+use std::fmt;
 use std::ops::{RangeBounds, RangeInclusive};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// A watch, created by [`crate::Client::watch`]. By default it follows all columns of the whole table, and begins
 /// with a reset and the existing rows.
 #[derive(Debug, Clone)]
 #[must_use = "a watch does nothing until its stream() is polled"]
 pub struct WatchCall {
-    pub(super) dispatch: Arc<Dispatch>,
-    pub(super) table: TableName,
-    pub(super) selection: ColumnSelection,
-    pub(super) since: Option<Since>,
-    pub(super) wait: Duration,
+    dispatch: Arc<Dispatch>,
+    table: TableName,
+    selection: ColumnSelection,
+    since: Option<Since>,
+    wait: Duration,
     scope: RowScope,
     page_size: Option<u32>,
     consistency: Option<Consistency>,
@@ -105,7 +113,26 @@ impl WatchCall {
         self
     }
 
-    pub(super) fn statement(&self, schema: &TableSchema, wait: Duration) -> Result<String, ClientError> {
+    /// Returns the changes as a stream.
+    pub fn stream(self) -> WatchStream {
+        let poller = WatchPoller {
+            call: self,
+            schema: None,
+            session: None,
+            is_caught_up: false,
+            failures: 0,
+            tried: Vec::new(),
+        };
+        let updates = stream::unfold(Some(poller), |poller| async {
+            let mut poller = poller?;
+            let update = poller.next().await;
+            let poller = update.is_ok().then_some(poller);
+            Some((update, poller))
+        });
+        WatchStream(updates.fuse().boxed())
+    }
+
+    fn statement(&self, schema: &TableSchema, wait: Duration) -> Result<String, ClientError> {
         let selectors = match &self.selection {
             // A list of names would silently leave out a column that is added later.
             ColumnSelection::All => "*".to_owned(),
@@ -123,5 +150,140 @@ impl WatchCall {
         let table = &self.table;
         let wait_ms = wait.as_millis();
         Ok(format!("WATCH {selectors} FROM {table}{condition}{limit}{using} AND WAIT {wait_ms}ms{since}"))
+    }
+}
+
+/// An item of a [`WatchStream`].
+#[derive(Debug)]
+pub enum WatchUpdate {
+    /// A poll succeeded.
+    Batch(ChangeBatch),
+    /// A poll failed for a temporary reason, and will be repeated on another node if there is one. No change is
+    /// lost, but the watcher may be out of date until a batch is caught up.
+    Retrying(ClientError),
+}
+
+/// The changes of a [`WatchCall`] as a [`Stream`].
+///
+/// It has its own connection, so it does not delay the client's other calls. It polls only when the next item is
+/// requested, and buffers nothing. Dropping it cancels the poll.
+///
+/// Temporary errors are reported as [`WatchUpdate::Retrying`], and retried with a backoff of up to 2 s for as long as
+/// the stream is read. It ends only after yielding any other error, such as a dropped table, a revoked permission or
+/// an invalid token.
+#[must_use = "a watch stream does nothing until it is polled"]
+pub struct WatchStream(BoxStream<'static, Result<WatchUpdate, ClientError>>);
+
+impl WatchStream {
+    /// Returns the next update, or `None` after an error. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Result<WatchUpdate, ClientError>> {
+        self.0.next().await
+    }
+}
+
+impl Stream for WatchStream {
+    type Item = Result<WatchUpdate, ClientError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(context)
+    }
+}
+
+impl fmt::Debug for WatchStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WatchStream").finish_non_exhaustive()
+    }
+}
+
+/// The state of a watch between two polls.
+struct WatchPoller {
+    /// The options, with the token of the last batch.
+    call: WatchCall,
+    /// The schema of the last batch.
+    schema: Option<Arc<TableSchema>>,
+    /// The node and connection of the last poll, if it succeeded.
+    session: Option<(Arc<PooledNode>, Connection)>,
+    /// Whether the last poll was caught up. Only then does the next one wait, so that the caller learns at once
+    /// when it has caught up or recovered.
+    is_caught_up: bool,
+    /// Number of consecutive failed polls.
+    failures: u32,
+    /// The nodes that have failed in the current round of retries.
+    tried: Vec<Arc<PooledNode>>,
+}
+
+impl WatchPoller {
+    async fn next(&mut self) -> Result<WatchUpdate, ClientError> {
+        if let Some(retries) = self.failures.checked_sub(1) {
+            sleep(BACKOFF.delay(retries)).await;
+        }
+        let (node, connection) = self.session.take().unzip();
+        let node = node.unwrap_or_else(|| self.call.dispatch.cluster.pick(&self.tried));
+        let began = Instant::now();
+        let outcome = self.poll(&node, connection).await;
+        node.record_outcome(outcome.as_ref(), began.elapsed());
+        let (batch, connection) = match outcome {
+            Ok(polled) => polled,
+            Err(error) => return self.on_failure(node, error),
+        };
+        self.call.since = Some(Since::Token(batch.token.to_string()));
+        self.schema = Some(batch.schema.clone());
+        self.session = Some((node, connection));
+        (self.is_caught_up, self.failures) = (batch.is_caught_up, 0);
+        self.tried.clear();
+        Ok(WatchUpdate::Batch(batch))
+    }
+
+    fn on_failure(&mut self, node: Arc<PooledNode>, error: ClientError) -> Result<WatchUpdate, ClientError> {
+        let cluster = &self.call.dispatch.cluster;
+        (self.is_caught_up, self.failures) = (false, self.failures.saturating_add(1));
+        self.tried.push(node);
+        let has_untried = cluster.has_untried(&self.tried);
+        if !has_untried {
+            self.tried.clear();
+        }
+        let is_retried = match &error {
+            // A failing node also breaks TLS handshakes. The settings are wrong only if they work with no node.
+            ClientError::Handshake { .. } => has_untried || self.schema.is_some(),
+            other => other.is_temporary(),
+        };
+        if is_retried { Ok(WatchUpdate::Retrying(error)) } else { Err(error) }
+    }
+
+    /// Polls one node. Repeats the poll if the table was altered so that the reply does not match the schema.
+    async fn poll(
+        &self,
+        node: &PooledNode,
+        connection: Option<Connection>,
+    ) -> Result<(ChangeBatch, Connection), ClientError> {
+        let call = &self.call;
+        let mut connection = match connection {
+            Some(connection) => connection,
+            None => call.dispatch.open_dedicated(node).await?,
+        };
+        let mut schema = match &self.schema {
+            Some(schema) => schema.clone(),
+            None => self.fetch_schema(&mut connection).await?,
+        };
+        let wait = if self.is_caught_up { call.wait } else { Duration::ZERO };
+        let timeout = call.dispatch.timeout.saturating_add(wait);
+        loop {
+            let reply = connection.execute_long_query(&call.statement(&schema, wait)?, timeout).await?;
+            let error = match decode_batch(&reply, &schema, &call.selection.resolve(&schema)?) {
+                Ok(batch) => return Ok((batch, connection)),
+                Err(error) => error,
+            };
+            let fresh = self.fetch_schema(&mut connection).await?;
+            if fresh == schema {
+                return Err(ClientError::Protocol { addr: node.addr.clone(), what: error.to_string() });
+            }
+            schema = fresh;
+        }
+    }
+
+    /// Fetches the schema from the polled node, since another one may not have the same version yet.
+    async fn fetch_schema(&self, connection: &mut Connection) -> Result<Arc<TableSchema>, ClientError> {
+        let found = connection.schema(&self.call.table).await?;
+        found.map(Arc::new).ok_or_else(|| ClientError::NoTable { table: self.call.table.to_string() })
     }
 }

@@ -3,8 +3,7 @@
 use super::clauses::{CallOptions, ClusteringBounds, check_key, joined, row_condition, slice_condition};
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
-use crate::exactly_once::new_request_id;
-use crate::retry::{Idempotence, server_timeout};
+use crate::retry::{Idempotence, new_request_id, server_timeout};
 use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, KEYSPACE, TableSchema};
 use crate::tokens::Context;
