@@ -1,14 +1,11 @@
 //! `dunlin bench`: a closed-loop or open-loop load generator with latency histograms.
 //!
-//! [`table`] creates and cleans up the benchmark table; [`plan`] builds the statements; [`fill`] writes or
-//! deletes every key once; [`load`] runs the measured workload, [`stats`] collects its results, and
-//! [`report`] prints them. [`check`] verifies responses instead of timing them.
+//! [`table`] creates, fills and cleans up the benchmark table; [`plan`] builds the statements; [`load`] runs the
+//! measured workload, and [`stats`] collects and prints its results. [`check`] verifies responses instead of timing them.
 
 mod args;
-mod fill;
 mod load;
 mod plan;
-mod report;
 mod stats;
 mod table;
 
@@ -63,7 +60,7 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
 async fn measure_all(plan: &Arc<BenchPlan>) -> anyhow::Result<bool> {
     table::prepare(plan).await?;
     if plan.args.mix.iter().any(|mix| mix.read_fraction() > 0.0) {
-        fill::write_all(plan).await.context("cannot preload the keys for the read workload")?;
+        table::write_all(plan).await.context("cannot preload the keys for the read workload")?;
     }
     let mut good = true;
     let mut all = Vec::new();
@@ -71,12 +68,12 @@ async fn measure_all(plan: &Arc<BenchPlan>) -> anyhow::Result<bool> {
         let outcome = load::measure(plan, mix).await?;
         good &= outcome.is_success(plan.args.rate.is_some());
         match plan.args.format {
-            Format::Text => report::text(plan, &outcome)?,
-            Format::Json => all.push(report::json(&outcome)),
+            Format::Text => stats::print_text(plan, &outcome)?,
+            Format::Json => all.push(stats::mix_json(&outcome)),
         }
     }
     if plan.args.format == Format::Json {
-        outln!("{:#}", report::summary(plan, &all))?;
+        outln!("{:#}", stats::summary_json(plan, &all))?;
     }
     Ok(good)
 }

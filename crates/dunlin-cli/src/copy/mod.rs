@@ -8,7 +8,6 @@
 //!
 //! TO ([`unload`]): pages through the table into a file that appears atomically.
 
-mod cqlsh;
 pub mod dialect;
 mod load;
 pub mod mapping;

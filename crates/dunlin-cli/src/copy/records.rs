@@ -3,8 +3,7 @@
 //! Parsing is strict: a record with a misplaced quote is ambiguous and is rejected. Only its first line is
 //! skipped and parsing resumes on the next line, so an unclosed quote does not swallow the rest of the file.
 
-use super::cqlsh;
-use super::dialect::CsvDialect;
+use super::dialect::{CsvDialect, unescape_cqlsh};
 use anyhow::anyhow;
 use bytes::{Buf, Bytes, BytesMut};
 use memchr::{memchr, memchr_iter, memchr2, memchr3};
@@ -68,7 +67,7 @@ impl CsvCells {
                 .map(Cow::Owned)
                 .map_err(|error| describe(error.as_bytes(), error.utf8_error())),
         }?;
-        Ok(if self.dialect.is_from_cqlsh { cqlsh::unescape(text) } else { text })
+        Ok(if self.dialect.is_from_cqlsh { unescape_cqlsh(text) } else { text })
     }
 }
 

@@ -1,6 +1,6 @@
 //! COPY TO: exports a table page by page into a file that appears only once it is complete.
 
-use super::cqlsh;
+use super::dialect::cell_for_cqlsh;
 use super::mapping::{Mapping, listed};
 use super::progress::{CopyProgress, STALL_TIMEOUT};
 use super::statement::{CopyColumn, CopyStatement};
@@ -87,7 +87,7 @@ fn export_cells(mapping: &Mapping, row: &mut [Option<SharedText>]) -> anyhow::Re
     let Mapping { key, statics, regulars, fields, .. } = mapping;
     for (index, column) in key.iter().chain(&statics.columns).chain(&regulars.columns) {
         if let Some(Some(cell)) = row.get_mut(*index) {
-            *cell = cqlsh::exported(&column.ty, cell);
+            *cell = cell_for_cqlsh(&column.ty, cell);
         }
     }
     for index in statics.ttl.into_iter().chain(regulars.ttl) {

@@ -1,11 +1,9 @@
 //! Executes one shell statement: classifies it, runs it and prints the result.
 
 use super::classify::StatementClass;
-use super::command::{self, ShellCommand};
+use super::command::{self, HELP_OVERVIEW, ShellCommand};
 use super::failure::{ExecutionStatus, StatementContext, StatementOrigin};
-use super::help::OVERVIEW;
-use super::response::{ResponsePrinter, show_fields};
-use super::result_types::conditional_types;
+use super::response::{ResponsePrinter, conditional_types, show_fields};
 use super::state::ShellState;
 use super::statements::ScriptReader;
 use crate::output::RowFormat;
@@ -153,7 +151,7 @@ impl ShellState {
         match self.exchange(ctx.text, &class).await {
             Ok(reply) => {
                 let lines = reply.rows.iter().filter_map(|row| row.first()?.as_deref());
-                self.show_help(lines.chain(OVERVIEW.lines()))?;
+                self.show_help(lines.chain(HELP_OVERVIEW.lines()))?;
                 Ok(ExecutionStatus::Done)
             }
             Err(failure) => Ok(self.report_failure(failure, &class, ctx)),

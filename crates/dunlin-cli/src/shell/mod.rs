@@ -7,14 +7,10 @@
 mod classify;
 mod command;
 mod copy;
-mod exchange;
 mod execute;
 mod failure;
-mod help;
-mod history;
 mod repl;
 mod response;
-mod result_types;
 mod select;
 mod session;
 mod state;

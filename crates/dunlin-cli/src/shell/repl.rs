@@ -2,18 +2,19 @@
 
 use super::command::{expand_shortcut, first_keyword};
 use super::failure::{ExecutionStatus, StatementOrigin};
-use super::history::{self, HistoryFile};
 use super::state::ShellState;
 use dunlin_client::TableSchema;
 use dunlin_cql::syntax::complete;
 use dunlin_cql::syntax::complete::CompletionNames;
-use dunlin_cql::syntax::splitter::ConstructKind;
-use dunlin_cql::syntax::splitter::{self, ScriptSegment};
+use dunlin_cql::syntax::splitter::{self, ConstructKind, ScriptSegment};
 use dunlin_terminal::{errln, outln_or_stop};
 use rustyline::completion::{Completer, FilenameCompleter, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{Config, Context, Editor, Helper, Highlighter, Hinter, Validator};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
 
@@ -31,9 +32,12 @@ pub async fn run(shell: &mut ShellState) -> anyhow::Result<ExitCode> {
     outln_or_stop!(
         "Connected to {host}. End statements with a semicolon. Type HELP; for help or press Ctrl-D to exit."
     )?;
-    let config = Config::builder().max_history_size(history::ENTRIES_MAX)?.auto_add_history(false).build();
+    let config = Config::builder().max_history_size(HISTORY_ENTRIES_MAX)?.auto_add_history(false).build();
     let mut editor: Editor<CompletionHelper, FileHistory> = Editor::with_config(config)?;
-    editor.set_helper(Some(CompletionHelper::new(names(shell).await.unwrap_or_default())));
+    editor.set_helper(Some(CompletionHelper {
+        names: names(shell).await.unwrap_or_default(),
+        ..Default::default()
+    }));
     let mut history = HistoryFile::open(&mut editor);
     while !shell.ended {
         let Some(text) = read(&mut editor)? else { break };
@@ -152,20 +156,13 @@ async fn names(shell: &mut ShellState) -> Option<CompletionNames> {
 }
 
 /// Rustyline helper that completes statements, and file names in COPY and SOURCE.
-#[derive(Helper, Highlighter, Hinter, Validator)]
-pub struct CompletionHelper {
+#[derive(Default, Helper, Highlighter, Hinter, Validator)]
+struct CompletionHelper {
     /// Earlier lines of the statement being typed.
-    pub before: String,
+    before: String,
     /// Keyspace, table and column names to complete.
-    pub names: CompletionNames,
+    names: CompletionNames,
     files: FilenameCompleter,
-}
-
-impl CompletionHelper {
-    /// Creates a helper that completes the given schema names.
-    pub fn new(names: CompletionNames) -> CompletionHelper {
-        CompletionHelper { before: String::new(), names, files: FilenameCompleter::new() }
-    }
 }
 
 /// Returns the start offset of the file name if `text` ends inside the quoted file name of a COPY or SOURCE.
@@ -197,6 +194,71 @@ impl Completer for CompletionHelper {
         let Some(start) = completion.start.checked_sub(before) else { return Ok((at, Vec::new())) };
         let candidates = completion.candidates.into_iter();
         Ok((start, candidates.map(|text| Pair { display: text.clone(), replacement: text }).collect()))
+    }
+}
+
+/// Maximum number of history entries kept.
+const HISTORY_ENTRIES_MAX: usize = 10_000;
+/// Header line of rustyline's history file format.
+const HISTORY_HEADER: &[u8] = b"#V2\n";
+
+/// The file of the prompt history. Every statement is appended at once, so that concurrent shells can share it.
+struct HistoryFile {
+    path: Option<PathBuf>,
+}
+
+impl HistoryFile {
+    /// Loads the history from `$DUNLIN_HISTORY`, or `.dunlin_history` in the home directory. History is not
+    /// saved if the variable is empty or does not name a regular file.
+    fn open<H: Helper>(editor: &mut Editor<H, FileHistory>) -> HistoryFile {
+        let path = match std::env::var_os("DUNLIN_HISTORY") {
+            Some(path) if path.is_empty() => None,
+            Some(path) => Some(PathBuf::from(path)),
+            None => std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".dunlin_history")),
+        };
+        let mut history = HistoryFile { path };
+        if let Some(path) = &history.path {
+            match create_history(path) {
+                Ok(true) => {
+                    if let Err(error) = editor.load_history(path) {
+                        history.disable(&error);
+                    }
+                }
+                Ok(false) => history.path = None,
+                Err(error) => history.disable(&error),
+            }
+        }
+        history
+    }
+
+    /// Adds an entry to the history and appends it to the file, unless `is_secret` is set.
+    fn add<H: Helper>(&mut self, editor: &mut Editor<H, FileHistory>, text: &str, is_secret: bool) {
+        if is_secret {
+            return;
+        }
+        let _ = editor.add_history_entry(text.trim_end());
+        if let Some(path) = &self.path
+            && let Err(error) = editor.append_history(path)
+        {
+            self.disable(&error);
+        }
+    }
+
+    fn disable(&mut self, error: &dyn std::error::Error) {
+        let path = self.path.take().unwrap_or_default();
+        errln!("cannot save the history to {}: {error}", path.display());
+    }
+}
+
+/// Creates the history file with owner-only permissions if it is missing. Returns false if the path is not a
+/// regular file.
+fn create_history(path: &Path) -> std::io::Result<bool> {
+    match std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
+        Ok(mut file) => file.write_all(HISTORY_HEADER).map(|()| true),
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
+            Ok(std::fs::metadata(path)?.is_file())
+        }
+        Err(error) => Err(error),
     }
 }
 

@@ -2,8 +2,7 @@
 
 use super::classify::StatementClass;
 use super::failure::{ExecutionStatus, StatementContext};
-use super::response::ResponsePrinter;
-use super::result_types::result_types;
+use super::response::{ResponsePrinter, result_types};
 use super::session::{StatementFailure, StatementOutcome};
 use super::state::{PausedSelect, ShellState};
 use crate::output::RowFormat;

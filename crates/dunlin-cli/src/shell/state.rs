@@ -1,9 +1,16 @@
-//! State that the shell keeps between statements, and Ctrl-C (SIGINT) as an awaitable event.
+//! State that the shell keeps between statements, the exchange of one statement with the cluster, and Ctrl-C (SIGINT)
+//! as an awaitable event.
 
+use super::classify::StatementClass;
+use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};
 use super::response::Style;
-use super::session::ShellSession;
+use super::session::{ShellSession, StatementFailure, StatementOutcome};
+use dunlin_client::RETRY_WINDOW;
 use dunlin_cql::syntax::statement::SelectStatement;
+use dunlin_terminal::outln_or_stop;
 use futures::FutureExt as _;
+use std::pin::pin;
+use std::time::Instant;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// State of a running shell.
@@ -56,5 +63,68 @@ impl Interrupts {
                 return;
             }
         }
+    }
+}
+
+impl ShellState {
+    /// Sends a statement to the cluster and returns its successful reply, or else why there is none (an
+    /// error, a lost connection or Ctrl-C).
+    pub(super) async fn exchange(&mut self, text: &str, class: &StatementClass) -> StatementOutcome {
+        self.session.exchange(text, class.changes, &mut pin!(self.interrupts.next())).await
+    }
+
+    /// Like [`Self::exchange`], but sends the statement with a request id if `class` has one. If that form is invalid,
+    /// it is removed from `class`, and the statement is sent as it was typed.
+    pub(super) async fn exchange_with_retries(
+        &mut self,
+        text: &str,
+        class: &mut StatementClass,
+    ) -> StatementOutcome {
+        if let Some(once) = &class.exactly_once {
+            let mut interrupted = pin!(self.interrupts.next());
+            match self.session.exchange_once(once, &mut interrupted).await {
+                Err(StatementFailure::Rejected(error)) if error.is_invalid() => class.exactly_once = None,
+                outcome => return outcome,
+            }
+        }
+        self.exchange(text, class).await
+    }
+
+    pub(super) fn report_failure(
+        &self,
+        failure: StatementFailure,
+        class: &StatementClass,
+        ctx: &StatementContext<'_>,
+    ) -> ExecutionStatus {
+        let may_be_applied =
+            |sent: bool| if sent && class.changes { "; it may have been applied" } else { "" };
+        let is_unknown = failure.is_unknown();
+        let (mut error, status) = match failure {
+            StatementFailure::Rejected(error) => (ShellError::from_failure(error), ExecutionStatus::Failed),
+            StatementFailure::Unsent(message) => (ShellError::new(message), ExecutionStatus::Failed),
+            StatementFailure::Lost(message) => {
+                (ShellError::new(message + may_be_applied(true)), ExecutionStatus::Failed)
+            }
+            StatementFailure::Cancelled(sent) => {
+                (ShellError::new(format!("cancelled{}", may_be_applied(sent))), ExecutionStatus::Interrupted)
+            }
+        };
+        if let Some(once) = class.exactly_once.as_ref().filter(|_| is_unknown) {
+            let seconds = RETRY_WINDOW.as_secs();
+            let id = once.request;
+            error.message += &format!(
+                "; within {seconds} s of the first attempt, it is safe to repeat in the same data centre \
+                 with USING REQUEST '{id}'"
+            );
+        }
+        ctx.report_error(&error);
+        status
+    }
+
+    pub(super) fn print_elapsed(&self, origin: &StatementOrigin<'_>, started: Instant) -> anyhow::Result<()> {
+        if origin.is_prompt() {
+            outln_or_stop!("{:.1} ms", started.elapsed().as_secs_f64() * 1000.0)?;
+        }
+        Ok(())
     }
 }

@@ -2,8 +2,7 @@
 
 use super::classify::StatementClass;
 use super::failure::{ExecutionStatus, StatementContext};
-use super::response::ResponsePrinter;
-use super::result_types::watch_types;
+use super::response::{ResponsePrinter, watch_types};
 use super::session::StatementFailure;
 use super::state::ShellState;
 use dunlin_client::StatementReply;
