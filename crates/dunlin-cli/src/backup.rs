@@ -32,7 +32,7 @@ pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
         BackupCommand::Create { name, to, data_dir, node } => {
             dunlin_backup::create(&open(&to)?, &name, data_dir, &node, out).await?
         }
-        BackupCommand::Archive(ArchiveArgs { to, data_dir, every, once }) => {
+        BackupCommand::Archive { to, data_dir, every, once } => {
             let interval = (!once).then_some(Duration::from_secs(every));
             dunlin_backup::archive(&open(&to)?, &data_dir, interval, out).await?
         }
@@ -79,7 +79,20 @@ pub enum BackupCommand {
     },
     /// Continuously move the local node's archived commit log (storage.archive) to the backup store, for
     /// `restore --until`. Run on each node, as the node's user
-    Archive(ArchiveArgs),
+    Archive {
+        /// The backup store, as given to `create --to`
+        #[arg(long, value_name = "DIR|URL")]
+        to: String,
+        /// The node's data directory (node.data_dir); the node need not be running
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+        /// Seconds between uploads; writes from this interval are lost if all machines are lost
+        #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=240))]
+        every: u64,
+        /// Move the archived commit log once and exit
+        #[arg(long, conflicts_with = "every")]
+        once: bool,
+    },
     /// List backups with their nodes and, for incomplete backups, the reason
     List {
         /// The backup store: a directory or s3://BUCKET/PREFIX
@@ -106,20 +119,4 @@ pub enum BackupCommand {
         #[arg(long, value_name = "DIR|URL")]
         from: String,
     },
-}
-
-#[derive(Args, Debug)]
-pub struct ArchiveArgs {
-    /// The backup store, as given to `create --to`
-    #[arg(long, value_name = "DIR|URL")]
-    pub to: String,
-    /// The node's data directory (node.data_dir); the node need not be running
-    #[arg(long, value_name = "DIR")]
-    pub data_dir: PathBuf,
-    /// Seconds between uploads; writes from this interval are lost if all machines are lost
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=240))]
-    pub every: u64,
-    /// Move the archived commit log once and exit
-    #[arg(long, conflicts_with = "every")]
-    pub once: bool,
 }

@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     };
     let format = cli.command.format();
     let done = match cli.command {
-        DunlinCommand::Server(args) => server::run(&args),
+        DunlinCommand::Server(args) => Ok(server::run(&args)),
         DunlinCommand::CheckConfig(args) => server::check(&args),
         DunlinCommand::Local(args) => block_on(local::run(args)),
         DunlinCommand::Shell(args) => block_on(shell::run(args)),

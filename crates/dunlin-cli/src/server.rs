@@ -7,24 +7,20 @@ use dunlin_terminal::{errln, explain, outln, printable};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Runs a node until it is asked to shut down.
-///
-/// # Errors
-///
-/// Never returns an error: a node failure is printed and reported as a failure status.
-pub fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
+/// Runs a node until it is asked to shut down. A node failure is printed and reported as a failure status.
+pub fn run(args: &ConfigArgs) -> ExitCode {
     let entry = match &args.replace {
         Some(dead) => JoinMode::Replace(dead.clone()),
         None if args.bootstrap => JoinMode::Bootstrap,
         None => JoinMode::Discover,
     };
-    Ok(match dunlin_server::process::serve(&args.config, args.until_stdin_closes, entry) {
+    match dunlin_server::process::serve(&args.config, args.until_stdin_closes, entry) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             errln!("dunlin server: {}", explain(&error));
             ExitCode::FAILURE
         }
-    })
+    }
 }
 
 /// Validates a configuration file and, unless `--text-only` is given, the resources it refers to. Returns a

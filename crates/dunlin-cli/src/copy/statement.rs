@@ -2,9 +2,8 @@
 
 use super::dialect::CsvDialect;
 use dunlin_cql::SyntaxError;
-use dunlin_cql::syntax::lexer::{LexToken, Lexer, TokenKind};
-use dunlin_cql::syntax::name::Quoted;
-use dunlin_cql::syntax::name::TableName;
+use dunlin_cql::syntax::lexer::{LexToken, Lexer, TokenKind, shorten};
+use dunlin_cql::syntax::name::{Quoted, TableName};
 use std::fmt;
 use std::path::PathBuf;
 
@@ -148,24 +147,16 @@ impl<'t> CopyParser<'t> {
         let mut columns = Vec::new();
         loop {
             let name = self.lexer.next_token()?;
-            let function = match &name {
-                token if is_keyword(token, "CONTEXT") => {
-                    Some(CopyColumn::Context as fn(String) -> CopyColumn)
-                }
-                token if is_keyword(token, "TTL") => Some(CopyColumn::Ttl as fn(String) -> CopyColumn),
-                _ => None,
-            };
             let mut token = self.lexer.next_token()?;
-            let named = match function {
-                Some(function) if token.kind == TokenKind::Symbol("(") => {
-                    let inner = function(self.name("a column")?);
-                    self.symbol(")")?;
-                    token = self.lexer.next_token()?;
-                    inner
-                }
-                _ => CopyColumn::Column(self.name_in(&name, "a column")?),
-            };
-            columns.push(named);
+            let is_context = is_keyword(&name, "CONTEXT");
+            if (is_context || is_keyword(&name, "TTL")) && token.kind == TokenKind::Symbol("(") {
+                let column = self.name("a column")?;
+                columns.push(if is_context { CopyColumn::Context(column) } else { CopyColumn::Ttl(column) });
+                self.symbol(")")?;
+                token = self.lexer.next_token()?;
+            } else {
+                columns.push(CopyColumn::Column(self.name_in(&name, "a column")?));
+            }
             match token.kind {
                 TokenKind::Symbol(",") => {}
                 TokenKind::Symbol(")") => return Ok(columns),
@@ -269,13 +260,11 @@ impl<'t> CopyParser<'t> {
         let TokenKind::Text(text) = &value.kind else {
             return Err(self.expected(&format!("{option} = 'x' in single quotes"), value));
         };
+        let invalid = || format!("{option} must be one ASCII character or '\\t', not {text:?}");
         match text.as_bytes() {
             b"\\t" => Ok(b'\t'),
             [byte] if byte.is_ascii() && *byte != b'\n' && *byte != b'\r' => Ok(*byte),
-            _ => {
-                Err(self
-                    .error_at(value, format!("{option} must be one ASCII character or '\\t', not {text:?}")))
-            }
+            _ => Err(self.error_at(value, invalid())),
         }
     }
 
@@ -302,10 +291,7 @@ impl<'t> CopyParser<'t> {
             Some("") | None => "the end",
             Some(found) => found,
         };
-        self.error_at(
-            token,
-            format!("expected {expected}, found {}", dunlin_cql::syntax::lexer::shorten(found)),
-        )
+        self.error_at(token, format!("expected {expected}, found {}", shorten(found)))
     }
 
     fn error_at(&self, token: &LexToken<'_>, message: String) -> SyntaxError {
