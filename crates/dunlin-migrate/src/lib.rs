@@ -13,10 +13,8 @@
 mod args;
 mod catalog;
 mod checkpoint;
-mod compare;
 mod connection;
 mod copy;
-mod list;
 mod part;
 mod reader;
 mod scan;

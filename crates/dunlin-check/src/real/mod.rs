@@ -10,10 +10,8 @@ mod record;
 mod report;
 mod run;
 mod state;
-mod unavailability;
 
 pub use nodes::{ClusterUnderTest, connector, write_file};
 pub use record::{HistoryLine, Note, RunRecord};
-pub use report::CheckReport;
+pub use report::{CheckReport, Unavailability};
 pub use state::{CheckOptions, CheckRun, failure_kind};
-pub use unavailability::Unavailability;
