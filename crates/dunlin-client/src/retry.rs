@@ -1,5 +1,5 @@
 //! Retry policy: based on whether the statement may have been applied and whether it is idempotent. Also
-//! the time limits of attempts.
+//! the time limits of attempts, and request ids for conditional statements and counter updates given as text.
 
 use crate::error::ClientError;
 use dunlin_cql::limits::TIMEOUT_MAX;
@@ -112,7 +112,7 @@ impl DualStopwatch {
 }
 
 /// A conditional statement or counter update with a request id. However often it is sent within
-/// [`crate::RETRY_WINDOW`], it is evaluated once and has the same result.
+/// [`RETRY_WINDOW`], it is evaluated once and has the same result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExactlyOnceStatement {
     /// The statement with `USING REQUEST`, terminated by `;` and a newline.

@@ -270,11 +270,8 @@ impl CqlValue {
                 terms.collect::<Result<_, _>>().map(Term::Tuple)
             }
             (ColumnType::User(user), CqlValue::User(fields)) => {
-                let field = |(name, value): (String, CqlValue)| match user
-                    .fields
-                    .iter()
-                    .find(|field| field.name == name)
-                {
+                let declared = |name: &str| user.fields.iter().find(|field| field.name == name);
+                let field = |(name, value): (String, CqlValue)| match declared(&name) {
                     Some(field) => Ok((name, value.into_term(&field.ty)?)),
                     None => Err(TypeError(format!("type {} has no field {name}", user.name))),
                 };
