@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 /// An output file that replaces `path` on [`AtomicFile::commit`], and is discarded if dropped before that.
 pub struct AtomicFile {
     file: BufWriter<File>,
-    path: PathBuf,
+    /// The path that the file gets on commit.
+    pub path: PathBuf,
     temporary: PathBuf,
     /// Whether the file currently exists under the `temporary` path.
     is_linked: bool,
@@ -35,11 +36,6 @@ impl AtomicFile {
             None => (File::create(&temporary)?, true),
         };
         Ok(AtomicFile { file: BufWriter::new(file), path, temporary, is_linked })
-    }
-
-    /// Returns the path that the file gets on commit.
-    pub fn path(&self) -> &Path {
-        &self.path
     }
 
     /// Appends bytes to the file.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// Client, table schema and deadline of one key-value subcommand. The deadline also covers connecting and
 /// fetching the schema.
 pub(crate) struct TableClient {
-    settings: Settings,
+    timeout: Duration,
     pub client: Client,
     pub schema: Arc<TableSchema>,
     deadline: Instant,
@@ -22,13 +22,12 @@ pub(crate) struct TableClient {
 impl TableClient {
     pub(crate) async fn open(target: &TargetArgs) -> anyhow::Result<TableClient> {
         let settings = target.settings()?;
-        let deadline = Instant::now() + settings.timeout;
+        let timeout = settings.timeout;
+        let deadline = Instant::now() + timeout;
         let client = settings.client()?;
-        let schema = client
-            .schema(&target.table)
-            .await
-            .map_err(|error| explain_error(error, settings.timeout, false))?;
-        Ok(TableClient { settings, client, schema, deadline })
+        let schema =
+            client.schema(&target.table).await.map_err(|error| explain_error(error, timeout, false))?;
+        Ok(TableClient { timeout, client, schema, deadline })
     }
 
     /// Returns the time remaining until the subcommand's deadline, at least 1 ms.
@@ -37,7 +36,7 @@ impl TableClient {
     }
 
     pub(crate) fn explain_error(&self, error: ClientError, is_write: bool) -> anyhow::Error {
-        explain_error(error, self.settings.timeout, is_write)
+        explain_error(error, self.timeout, is_write)
     }
 
     /// Parses a key argument: the values of the primary key or of its first columns, separated by colons.

@@ -178,7 +178,7 @@ impl CopyOutput {
         match self {
             CopyOutput::Standard(out) => Ok(out.write(bytes)?),
             CopyOutput::Stream(file) => file.write_all(bytes).context("cannot write"),
-            CopyOutput::File(file) => file.write_all(bytes).with_context(|| cannot_write(file.path())),
+            CopyOutput::File(file) => file.write_all(bytes).with_context(|| cannot_write(&file.path)),
         }
     }
 
@@ -187,7 +187,7 @@ impl CopyOutput {
         match self {
             CopyOutput::Standard(mut out) => Ok(out.flush()?),
             CopyOutput::Stream(mut file) => file.flush().context("cannot write"),
-            CopyOutput::File(mut file) => file.commit().with_context(|| cannot_write(file.path())),
+            CopyOutput::File(mut file) => file.commit().with_context(|| cannot_write(&file.path)),
         }
     }
 }

@@ -101,9 +101,7 @@ impl ShellState {
         };
         let schema = match schema {
             Ok(schema) => schema,
-            Err(failure) => {
-                return Ok(self.report_failure(failure, &StatementClass::default(), ctx));
-            }
+            Err(failure) => return Ok(self.report_failure(failure, &StatementClass::default(), ctx)),
         };
         let started = Instant::now();
         let reply = match self.exchange_with_retries(ctx.text, &mut class).await {

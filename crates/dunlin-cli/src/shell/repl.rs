@@ -7,7 +7,7 @@ use dunlin_client::TableSchema;
 use dunlin_cql::syntax::complete;
 use dunlin_cql::syntax::complete::CompletionNames;
 use dunlin_cql::syntax::splitter::{self, ConstructKind, ScriptSegment};
-use dunlin_terminal::{errln, outln_or_stop};
+use dunlin_terminal::{errln, outln_or_stop, printable};
 use rustyline::completion::{Completer, FilenameCompleter, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
@@ -34,10 +34,8 @@ pub async fn run(shell: &mut ShellState) -> anyhow::Result<ExitCode> {
     )?;
     let config = Config::builder().max_history_size(HISTORY_ENTRIES_MAX)?.auto_add_history(false).build();
     let mut editor: Editor<CompletionHelper, FileHistory> = Editor::with_config(config)?;
-    editor.set_helper(Some(CompletionHelper {
-        names: names(shell).await.unwrap_or_default(),
-        ..Default::default()
-    }));
+    let known = names(shell).await.unwrap_or_default();
+    editor.set_helper(Some(CompletionHelper { names: known, ..CompletionHelper::default() }));
     let mut history = HistoryFile::open(&mut editor);
     while !shell.ended {
         let Some(text) = read(&mut editor)? else { break };
@@ -48,7 +46,7 @@ pub async fn run(shell: &mut ShellState) -> anyhow::Result<ExitCode> {
             }
             continue;
         }
-        history.add(&mut editor, &text, splitter::statements(&text).any(|piece| has_password(&piece)));
+        history.add(&mut editor, &text);
         run_all(shell, &expand_shortcut(&text).unwrap_or(text)).await?;
         if std::mem::take(&mut shell.names_changed)
             && let Some(names) = names(shell).await
@@ -82,10 +80,7 @@ fn read(editor: &mut Editor<CompletionHelper, FileHistory>) -> anyhow::Result<Op
             Err(ReadlineError::Interrupted) => text.clear(),
             Err(ReadlineError::Eof) => {
                 if !text.is_empty() {
-                    errln!(
-                        "unterminated statement was not run: {}",
-                        dunlin_terminal::printable(text.trim_end())
-                    );
+                    errln!("unterminated statement was not run: {}", printable(text.trim_end()));
                 }
                 return Ok(None);
             }
@@ -231,9 +226,9 @@ impl HistoryFile {
         history
     }
 
-    /// Adds an entry to the history and appends it to the file, unless `is_secret` is set.
-    fn add<H: Helper>(&mut self, editor: &mut Editor<H, FileHistory>, text: &str, is_secret: bool) {
-        if is_secret {
+    /// Adds an entry to the history and appends it to the file, unless it may contain a password.
+    fn add<H: Helper>(&mut self, editor: &mut Editor<H, FileHistory>, text: &str) {
+        if splitter::statements(text).any(|piece| has_password(&piece)) {
             return;
         }
         let _ = editor.add_history_entry(text.trim_end());

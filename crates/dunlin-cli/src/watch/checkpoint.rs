@@ -21,9 +21,10 @@ struct SavedWatch {
 
 /// A checkpoint file that this process has locked.
 pub struct WatchCheckpoint {
-    path: PathBuf,
+    pub path: PathBuf,
     scope: String,
-    token: Option<ResumeToken>,
+    /// The token that the file holds, if any.
+    pub token: Option<ResumeToken>,
     _lock: File,
 }
 
@@ -43,16 +44,6 @@ impl WatchCheckpoint {
             Ok(WatchCheckpoint { path: path.to_owned(), scope, token, _lock: lock })
         };
         open().with_context(|| format!("cannot use {} as the checkpoint", path.display()))
-    }
-
-    /// Returns the path of the file.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Returns the token that the file holds, if any.
-    pub fn token(&self) -> Option<&ResumeToken> {
-        self.token.as_ref()
     }
 
     /// Replaces the file atomically and durably.

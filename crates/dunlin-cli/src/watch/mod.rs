@@ -40,7 +40,7 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<ExitCode> {
         (None, None) => (watch, name.to_string()),
     };
     let checkpoint = args.checkpoint.as_deref().map(|path| WatchCheckpoint::open(path, scope)).transpose()?;
-    let watch = match (checkpoint.as_ref().and_then(WatchCheckpoint::token), &args.since) {
+    let watch = match (checkpoint.as_ref().and_then(|saved| saved.token.as_ref()), &args.since) {
         (Some(token), _) => watch.since(token),
         (None, Some(since)) if since.eq_ignore_ascii_case("now") => watch.since_now(),
         (None, Some(token)) => watch.since(ResumeToken::new(token)),
@@ -87,9 +87,9 @@ async fn follow(
 
 /// Adds advice to an error that the saved token may have caused.
 fn explain(error: ClientError, checkpoint: Option<&WatchCheckpoint>) -> anyhow::Error {
-    match (&error, checkpoint.filter(|checkpoint| checkpoint.token().is_some())) {
+    match (&error, checkpoint.filter(|checkpoint| checkpoint.token.is_some())) {
         (ClientError::Failed(failure), Some(checkpoint)) if failure.is_invalid() => {
-            anyhow::anyhow!("{error}\nto discard the saved position, delete {}", checkpoint.path().display())
+            anyhow::anyhow!("{error}\nto discard the saved position, delete {}", checkpoint.path.display())
         }
         _ => error.into(),
     }
