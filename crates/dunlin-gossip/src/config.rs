@@ -1,18 +1,11 @@
 //! Gossip configuration.
 
-use crate::phi::PhiSettings;
 use dunlin_types::ClusterId;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Maximum [`GossipConfig::interval`]. A dead node is detected after about ten intervals.
 pub const INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// [`PhiSettings::acceptable_pause`] at short gossip intervals. It and the two deviations are scaled up for long ones.
-const ACCEPTABLE_PAUSE: Duration = Duration::from_secs(2);
-const DEVIATION_MIN: Duration = Duration::from_millis(300);
-const DEVIATION_MAX: Duration = Duration::from_millis(500);
-/// Number of heartbeat intervals that the failure detector keeps per peer.
-const WINDOW: usize = 100;
 
 /// Gossip settings of one node. They may differ between nodes.
 #[derive(Clone, Debug)]
@@ -57,17 +50,8 @@ impl GossipConfig {
         }
     }
 
-    /// Returns the failure detector settings for a peer with the given gossip interval. A heartbeat that
-    /// takes another route or is lost with an exchange arrives one or two intervals late, so with long
-    /// intervals a silent peer is marked down after eight to eleven of them.
-    pub(crate) fn phi_settings(&self, interval: Duration) -> PhiSettings {
-        let interval = interval.clamp(self.interval, INTERVAL_MAX.max(self.interval));
-        PhiSettings {
-            interval,
-            acceptable_pause: ACCEPTABLE_PAUSE.max(interval * 4),
-            deviation_min: DEVIATION_MIN.max(interval / 2),
-            deviation_max: DEVIATION_MAX.max(interval),
-            window: WINDOW,
-        }
+    /// Returns the time between heartbeats to expect from a peer that advertises the gossip interval `advertised`.
+    pub(crate) fn expected_interval(&self, advertised: Duration) -> Duration {
+        advertised.clamp(self.interval, INTERVAL_MAX.max(self.interval))
     }
 }

@@ -9,27 +9,25 @@ use dunlin_types::MonoTime;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Parameters of the failure detector.
-#[derive(Clone, Copy, Debug)]
-pub struct PhiSettings {
-    /// Heartbeat interval assumed before any has been observed.
-    pub interval: Duration,
-    /// Extra heartbeat delay that is always tolerated, to absorb scheduling delays, pauses and a busy disk.
-    pub acceptable_pause: Duration,
-    /// Lower bound on the standard deviation of heartbeat intervals, so that a very regular peer is not marked down
-    /// after one brief delay.
-    pub deviation_min: Duration,
-    /// Upper bound on the standard deviation of heartbeat intervals, so that a very irregular peer is still marked
-    /// down eventually.
-    pub deviation_max: Duration,
-    /// Number of recent heartbeat intervals kept.
-    pub window: usize,
-}
+/// Extra heartbeat delay that is always tolerated, to absorb scheduling delays, pauses and a busy disk.
+const ACCEPTABLE_PAUSE: Duration = Duration::from_secs(2);
+/// Lower bound on the standard deviation of heartbeat intervals, so that a very regular peer is not marked down after
+/// one brief delay.
+const DEVIATION_MIN: Duration = Duration::from_millis(300);
+/// Upper bound on the standard deviation of heartbeat intervals, so that a very irregular peer is still marked down
+/// eventually.
+const DEVIATION_MAX: Duration = Duration::from_millis(500);
+/// Number of recent heartbeat intervals kept.
+const WINDOW: usize = 100;
 
 /// Phi accrual failure detector for one peer.
+///
+/// A heartbeat that takes another route or is lost with an exchange arrives one or two intervals late. The tolerances
+/// therefore grow with long gossip intervals, and a silent peer is then marked down after eight to eleven of them.
 #[derive(Clone, Debug)]
 pub struct PhiDetector {
-    settings: PhiSettings,
+    /// Expected time between heartbeats.
+    interval: Duration,
     last: MonoTime,
     intervals_us: VecDeque<u32>,
     sum_us: u64,
@@ -38,24 +36,24 @@ pub struct PhiDetector {
 
 impl PhiDetector {
     /// Creates a detector for a peer first seen at `now`. It is seeded with two intervals, one shorter and
-    /// one longer than expected.
-    pub fn new(settings: PhiSettings, now: MonoTime) -> PhiDetector {
+    /// one longer than the expected `interval`.
+    pub fn new(interval: Duration, now: MonoTime) -> PhiDetector {
         let mut detector =
-            PhiDetector { settings, last: now, intervals_us: VecDeque::new(), sum_us: 0, squares_us: 0 };
-        detector.push(settings.interval / 2);
-        detector.push(settings.interval * 3 / 2);
+            PhiDetector { interval, last: now, intervals_us: VecDeque::new(), sum_us: 0, squares_us: 0 };
+        detector.push(interval / 2);
+        detector.push(interval * 3 / 2);
         detector
     }
 
     /// Returns the extra heartbeat delay that is always tolerated.
     pub fn acceptable_pause(&self) -> Duration {
-        self.settings.acceptable_pause
+        ACCEPTABLE_PAUSE.max(self.interval * 4)
     }
 
     /// Records a heartbeat. The interval is capped at the acceptable pause, so that one long gap does not
     /// desensitise the detector.
     pub fn record_heartbeat(&mut self, now: MonoTime) {
-        self.push(now.since(self.last).min(self.settings.acceptable_pause));
+        self.push(now.since(self.last).min(self.acceptable_pause()));
         self.last = self.last.max(now);
     }
 
@@ -76,10 +74,9 @@ impl PhiDetector {
         let mean_us = self.sum_us as f64 / count;
         // Rounding can make the difference slightly negative, and its square root would be NaN.
         let variance = (self.squares_us as f64 / count - mean_us * mean_us).max(0.0);
-        let deviation_us = variance
-            .sqrt()
-            .clamp(micros(self.settings.deviation_min) as f64, micros(self.settings.deviation_max) as f64);
-        let expected_us = mean_us + micros(self.settings.acceptable_pause) as f64;
+        let (least, most) = (DEVIATION_MIN.max(self.interval / 2), DEVIATION_MAX.max(self.interval));
+        let deviation_us = variance.sqrt().clamp(micros(least) as f64, micros(most) as f64);
+        let expected_us = mean_us + micros(self.acceptable_pause()) as f64;
         let y = (micros(now.since(self.last)) as f64 - expected_us) / deviation_us;
         let x = y * (1.5976 + 0.070566 * y * y);
         // log10(1 + e^x), which is x / ln 10 to full precision long before e^x overflows.
@@ -92,12 +89,11 @@ impl PhiDetector {
         self.intervals_us.push_back(interval_us);
         self.sum_us += us;
         self.squares_us += u128::from(us) * u128::from(us);
-        while self.intervals_us.len() > self.settings.window.max(2) {
-            if let Some(old) = self.intervals_us.pop_front() {
-                let old = u64::from(old);
-                self.sum_us -= old;
-                self.squares_us -= u128::from(old) * u128::from(old);
-            }
+        if self.intervals_us.len() > WINDOW
+            && let Some(old) = self.intervals_us.pop_front()
+        {
+            self.sum_us -= u64::from(old);
+            self.squares_us -= u128::from(old) * u128::from(old);
         }
     }
 }
@@ -110,13 +106,7 @@ fn micros(duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    const SETTINGS: PhiSettings = PhiSettings {
-        interval: Duration::from_millis(200),
-        acceptable_pause: Duration::from_secs(2),
-        deviation_min: Duration::from_millis(300),
-        deviation_max: Duration::from_millis(500),
-        window: 100,
-    };
+    const INTERVAL: Duration = Duration::from_millis(200);
 
     fn at(ms: u64) -> MonoTime {
         MonoTime(ms * 1_000_000)
@@ -126,7 +116,7 @@ mod tests {
     /// silence in ms after the last one at which phi reaches 8.
     fn run(gaps_ms: impl IntoIterator<Item = u64>) -> (f64, u64) {
         let mut now = 0;
-        let mut detector = PhiDetector::new(SETTINGS, at(now));
+        let mut detector = PhiDetector::new(INTERVAL, at(now));
         let mut worst = 0f64;
         for gap in gaps_ms {
             now += gap;
@@ -166,7 +156,7 @@ mod tests {
     #[test]
     fn outage_is_not_recorded_as_a_heartbeat_interval() {
         let convicted = |outage_ms: u64| {
-            let mut detector = PhiDetector::new(SETTINGS, at(0));
+            let mut detector = PhiDetector::new(INTERVAL, at(0));
             (1..=50).for_each(|beat| detector.record_heartbeat(at(beat * 200)));
             let back = 10_000 + outage_ms;
             detector.record_recovery(at(back));
@@ -177,7 +167,7 @@ mod tests {
 
     #[test]
     fn phi_is_monotonic_and_finite() {
-        let detector = PhiDetector::new(SETTINGS, at(0));
+        let detector = PhiDetector::new(INTERVAL, at(0));
         let mut last = 0.0;
         for ms in (0..100_000).step_by(50) {
             let phi = detector.phi(at(ms));
@@ -189,7 +179,7 @@ mod tests {
 
     #[test]
     fn stalled_clock_does_not_raise_phi() {
-        let mut detector = PhiDetector::new(SETTINGS, at(10));
+        let mut detector = PhiDetector::new(INTERVAL, at(10));
         for _ in 0..1000 {
             detector.record_heartbeat(at(10));
             detector.record_heartbeat(at(5));
@@ -199,7 +189,7 @@ mod tests {
 
     #[test]
     fn local_pause_is_discounted() {
-        let mut detector = PhiDetector::new(SETTINGS, at(0));
+        let mut detector = PhiDetector::new(INTERVAL, at(0));
         detector.discount_pause(Duration::from_secs(60), at(60_000));
         assert!(detector.phi(at(60_200)) < 0.1);
         detector.discount_pause(Duration::from_secs(600), at(60_300));

@@ -71,7 +71,7 @@ impl Gossip {
         }
         if applied.changed.iter().any(|name| name == key::INTERVAL) {
             // The heartbeat intervals recorded so far do not apply to the peer's new gossip interval.
-            peer.detector = PhiDetector::new(self.config.phi_settings(peer.state.interval()), now);
+            peer.detector = PhiDetector::new(self.config.expected_interval(peer.state.interval()), now);
         }
         self.events.extend(applied.changed.into_iter().map(|name| GossipEvent::Changed(host, name)));
         if peer.up && peer.state.is_shut_down() {
@@ -110,7 +110,7 @@ impl Gossip {
         );
         let peer = GossipPeer {
             state: NodeState::new(generation),
-            detector: PhiDetector::new(self.config.phi_settings(Duration::ZERO), now),
+            detector: PhiDetector::new(self.config.expected_interval(Duration::ZERO), now),
             up: self.peers.get(&host).is_some_and(|p| p.up),
             advances: 0,
             last_advance: now,
