@@ -10,7 +10,7 @@
 //! separate messages when their gossiped digests ([`key::CHAIN_DIGEST`], [`key::SCHEMA_DIGEST`]) differ.
 //!
 //! Start with [`membership::Gossip`], then [`state`] (per-node state), [`message`] (digests and
-//! deltas), [`phi`] (the failure detector) and [`peers`] (peer selection). Message size is bounded: in
+//! deltas), [`phi`] (the failure detector) and `peer` (peer selection). Message size is bounded: in
 //! large clusters, `membership/digest_selection.rs` chooses which nodes a digest lists. `benches/scale.rs`
 //! measures the resulting behaviour.
 
@@ -19,7 +19,6 @@ pub mod key;
 pub mod membership;
 pub mod message;
 mod peer;
-pub mod peers;
 pub mod phi;
 mod reachability;
 pub mod state;

@@ -7,8 +7,7 @@ mod merge;
 use crate::config::GossipConfig;
 use crate::key;
 use crate::message::{Ack, Delta, GossipDigest, GossipHeader, GossipRejection, Syn, SynAck};
-use crate::peer::{GossipEvent, GossipPeer};
-use crate::peers;
+use crate::peer::{GossipEvent, GossipPeer, choose_peers};
 use crate::reachability::{self, ReachabilityTracker, UnreachablePeer};
 use crate::state::NodeState;
 use bytes::Bytes;
@@ -166,7 +165,7 @@ impl Gossip {
             peers.filter_map(|p| p.state.address()).filter(|a| *a != me).collect()
         };
         let seeds: Vec<SocketAddr> = self.config.seeds.iter().copied().filter(|a| *a != me).collect();
-        peers::choose(addresses(true), addresses(false), &seeds, self.config.fanout, rng)
+        choose_peers(addresses(true), addresses(false), &seeds, self.config.fanout, rng)
     }
 
     /// Builds the [`Syn`] that starts an exchange. If the cluster is too large for one digest, each call

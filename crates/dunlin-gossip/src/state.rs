@@ -23,7 +23,7 @@ pub struct Versioned {
 /// Values are never removed within a generation.
 ///
 /// Invariant: `values` contains every value whose latest update has a version of at most `version`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeState {
     generation: Generation,
     heartbeat: u64,
@@ -35,26 +35,10 @@ pub struct NodeState {
     shut_down: bool,
 }
 
-/// Changes that resulted from applying a delta to a node's state.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct AppliedDelta {
-    /// Names of values that are new or changed.
-    pub changed: Vec<String>,
-    /// Whether the heartbeat increased.
-    pub heartbeat: bool,
-}
-
 impl NodeState {
     /// Creates an empty state for the given generation.
     pub fn new(generation: Generation) -> NodeState {
-        NodeState {
-            generation,
-            heartbeat: 0,
-            version: 0,
-            values: BTreeMap::new(),
-            address: None,
-            shut_down: false,
-        }
+        NodeState { generation, ..NodeState::default() }
     }
 
     /// Returns the generation that this state belongs to.
@@ -173,13 +157,13 @@ impl NodeState {
     }
 
     /// Applies the new parts of a delta for the same generation. A delta that starts above the known version
-    /// would leave a gap, so only its heartbeat is used.
-    pub fn apply(&mut self, delta: NodeDelta) -> AppliedDelta {
+    /// would leave a gap, so only its heartbeat is used. Returns the names of the values that are new or changed.
+    pub fn apply(&mut self, delta: NodeDelta) -> Vec<String> {
         debug_assert_eq!(self.generation, delta.generation);
-        let mut applied =
-            AppliedDelta { heartbeat: self.learn_heartbeat(delta.heartbeat), changed: Vec::new() };
+        self.learn_heartbeat(delta.heartbeat);
+        let mut changed = Vec::new();
         if delta.after > self.version {
-            return applied;
+            return changed;
         }
         for (name, version, value) in delta.values {
             if version <= self.version {
@@ -190,10 +174,10 @@ impl NodeState {
                 break;
             }
             if self.insert(name.clone(), version, value) {
-                applied.changed.push(name);
+                changed.push(name);
             }
         }
-        applied
+        changed
     }
 }
 

@@ -11,22 +11,16 @@ impl Gossip {
         if host == self.me { Some(&self.own) } else { self.peers.get(&host).map(|p| &p.state) }
     }
 
-    pub(super) fn states(&self) -> impl Iterator<Item = (HostId, &NodeState)> {
-        self.peers.iter().map(|(&host, p)| (host, &p.state)).chain([(self.me, &self.own)])
-    }
-
     /// Builds the digest for an outgoing `Syn`.
     pub(super) fn syn_digest(&mut self) -> GossipDigest {
         let max = self.config.digest_nodes_max;
-        if self.peers.len() + self.removed.len() <= max {
-            return GossipDigest::of(self.states(), &self.removed);
-        }
-        let mut hosts = self.selector.select_for_syn(max);
+        let complete = self.peers.len() + self.removed.len() <= max;
+        let mut hosts = match complete {
+            true => self.peers.keys().chain(self.removed.keys()).copied().collect(),
+            false => self.selector.select_for_syn(max),
+        };
         hosts.insert(self.me);
-        GossipDigest {
-            complete: false,
-            nodes: hosts.into_iter().map(|host| self.digest_entry(host)).collect(),
-        }
+        GossipDigest { complete, nodes: hosts.into_iter().map(|host| self.digest_entry(host)).collect() }
     }
 
     /// Builds the digest for a `SynAck`: the queried nodes on which this node's knowledge differs, plus nodes
@@ -55,7 +49,8 @@ impl Gossip {
     pub(super) fn delta_for(&self, digest: &GossipDigest) -> Delta {
         let max = self.config.delta_bytes_max;
         if digest.complete {
-            return Delta::for_digest(digest, self.states(), self.me, max);
+            let all = self.peers.iter().map(|(&host, p)| (host, &p.state)).chain([(self.me, &self.own)]);
+            return Delta::for_digest(digest, all, self.me, max);
         }
         let named = digest.nodes.iter().filter_map(|node| Some((node.host, self.state(node.host)?)));
         Delta::for_digest(digest, named, self.me, max)

@@ -65,21 +65,22 @@ impl Gossip {
         }
         let Some(peer) = self.peers.get_mut(&host) else { return };
         let first = known != Some(delta.generation);
-        let applied = peer.state.apply(delta);
-        if !applied.changed.is_empty() {
+        let is_new_heartbeat = delta.heartbeat > peer.state.heartbeat();
+        let changed = peer.state.apply(delta);
+        if !changed.is_empty() {
             self.selector.note_update(host, self.own.heartbeat());
         }
-        if applied.changed.iter().any(|name| name == key::INTERVAL) {
+        if changed.iter().any(|name| name == key::INTERVAL) {
             // The heartbeat intervals recorded so far do not apply to the peer's new gossip interval.
             peer.detector = PhiDetector::new(self.config.expected_interval(peer.state.interval()), now);
         }
-        self.events.extend(applied.changed.into_iter().map(|name| GossipEvent::Changed(host, name)));
+        self.events.extend(changed.into_iter().map(|name| GossipEvent::Changed(host, name)));
         if peer.up && peer.state.is_shut_down() {
             peer.mark_down(host, &mut self.events);
-        } else if direct && (first || applied.heartbeat) {
+        } else if direct && (first || is_new_heartbeat) {
             peer.record_heartbeat(host, true, now, &mut self.events);
         // A node first seen through another peer may be long dead, so that sighting is not a heartbeat.
-        } else if !first && applied.heartbeat {
+        } else if !first && is_new_heartbeat {
             peer.record_heartbeat(host, false, now, &mut self.events);
         }
     }
