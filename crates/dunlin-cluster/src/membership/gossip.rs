@@ -1,10 +1,13 @@
-//! Gossip rounds, the seeds that they contact, and the values that this node announces.
+//! Gossip rounds, the values that this node announces, and the fetching of chains and schemas that differ from its own.
 
-use crate::membership::fetcher::MetadataFetcher;
+use crate::layout::exchange;
 use crate::membership::shared::MembershipCore;
 use crate::membership::status::ClusterStatus;
+use crate::rollback::gate::TrafficGate;
+use crate::schema::distributor::SchemaDistributor;
 use dunlin_gossip::key;
 use dunlin_transport::routing::PeerPorts;
+use dunlin_types::HostId;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,10 +23,11 @@ const RESOLVE_INTERVAL_DEGRADED: Duration = Duration::from_secs(1);
 /// Interval between seed name resolutions while all names resolve and all members are up.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Runs this node's gossip rounds.
+/// Runs this node's gossip rounds, and fetches the chain and schema from peers whose digests differ.
 pub struct Gossiper {
     pub(super) core: Arc<MembershipCore>,
-    pub(super) fetcher: Arc<MetadataFetcher>,
+    pub(super) distributor: Arc<SchemaDistributor>,
+    pub(super) gate: Arc<TrafficGate>,
     pub(super) status: Arc<ClusterStatus>,
 }
 
@@ -124,10 +128,59 @@ impl Gossiper {
             let peer = this.core.exchange_gossip(address).await;
             this.core.contacts.exchanging.lock().remove(&address);
             if let Some(peer) = peer {
-                this.fetcher.reconcile_with(peer);
+                this.reconcile_with(peer);
             }
         };
         drop(self.core.runtime.spawn("gossip-exchange", Box::pin(task)));
+    }
+
+    /// Fetches a peer's chain and schema if its gossiped digests differ from this node's, or if this node is
+    /// starting and has not compared them with that peer yet.
+    pub(crate) fn reconcile_with(self: &Arc<Self>, peer: HostId) {
+        self.gate.report_progress(peer);
+        let (chain, schema, address) = {
+            let state = self.core.state.lock();
+            let differs = |name: &str| {
+                state.needs_startup_sync(peer)
+                    || (state.gossip.value(peer, name).is_some() && !state.agrees_on(peer, name))
+            };
+            if state.stopping || state.gossip.cluster().is_none() {
+                return;
+            }
+            (differs(key::CHAIN_DIGEST), differs(key::SCHEMA_DIGEST), state.address(peer))
+        };
+        if let Some(address) = address
+            && (chain || schema)
+        {
+            self.fetch(address, chain, schema);
+        }
+    }
+
+    /// Fetches a peer's chain and schema, after a request revealed that the peer has a newer ring.
+    pub(crate) fn fetch_from(self: &Arc<Self>, peer: HostId) {
+        let address = self.core.state.lock().address(peer);
+        if let Some(address) = address {
+            self.fetch(address, true, true);
+        }
+    }
+
+    /// Fetches the chain, the schema or both in a task, unless an exchange with that address is in progress.
+    pub(crate) fn fetch(self: &Arc<Self>, address: SocketAddr, chain: bool, schema: bool) {
+        if !self.core.contacts.exchanging.lock().insert(address) {
+            return;
+        }
+        let this = Arc::clone(self);
+        let task = async move {
+            // Fetch the schema first: a node may follow a layout only once it has the tables.
+            if schema {
+                this.distributor.exchange_schema(address).await;
+            }
+            if chain {
+                exchange::fetch_chain(&this.core, address).await;
+            }
+            this.core.contacts.exchanging.lock().remove(&address);
+        };
+        drop(self.core.runtime.spawn("cluster-fetch", Box::pin(task)));
     }
 
     /// Periodically re-resolves the seed host names.

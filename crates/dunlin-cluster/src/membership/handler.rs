@@ -50,7 +50,7 @@ impl Membership {
                 if let Err(reason) = admitted {
                     // The peer may have a newer layout that no longer contains the conflicting node.
                     if theirs.is_some() && theirs == self.core.cluster() {
-                        self.fetcher.fetch(incoming.peer_addr, true, false);
+                        self.gossiper.fetch(incoming.peer_addr, true, false);
                     }
                     return Err(reason);
                 }
@@ -71,7 +71,7 @@ impl Membership {
                     state.admit(from, name, at)?;
                     state.gossip.handle_ack(ack, now).map_err(ExchangeError::from)
                 })?;
-                self.fetcher.reconcile_with(from);
+                self.gossiper.reconcile_with(from);
                 Ok(MembershipMessage::Done)
             }
             MembershipMessage::Chain(message) => self.exchange_chain(message, name).await,
@@ -118,6 +118,6 @@ impl Membership {
             search.callers.insert(address);
         }
         drop(search);
-        self.fetcher.fetch(address, true, false);
+        self.gossiper.fetch(address, true, false);
     }
 }

@@ -2,11 +2,9 @@
 //! with the cluster, and starts and stops their tasks.
 
 pub(crate) mod contacts;
-pub(crate) mod fetcher;
 pub(crate) mod gossip;
 mod handler;
 pub(crate) mod parts;
-pub(crate) mod peers;
 pub(crate) mod shared;
 #[cfg(test)]
 mod shared_tests;
@@ -33,7 +31,6 @@ use dunlin_ring::{Layout, LayoutChain, LayoutStamp};
 use dunlin_transport::Lane;
 use dunlin_types::runtime::{BoxFuture, TaskHandle};
 use dunlin_types::{ClusterError, HostId, TableId, TokenRanges};
-use fetcher::MetadataFetcher;
 use gossip::Gossiper;
 use parking_lot::Mutex;
 use parts::MembershipParts;
@@ -58,7 +55,6 @@ pub struct Membership {
     gate: Arc<TrafficGate>,
     distributor: Arc<SchemaDistributor>,
     proposer: Arc<SchemaProposer>,
-    fetcher: Arc<MetadataFetcher>,
     tasks: Mutex<Vec<TaskHandle>>,
 }
 
@@ -87,17 +83,13 @@ impl Membership {
         let proposer = SchemaProposer::new(&core, &distributor, highest_round);
         let rollback = RollbackDetector::new(&core);
         let gate = TrafficGate::new(&core, &rollback);
-        let fetcher = Arc::new(MetadataFetcher {
-            core: core.clone(),
-            distributor: distributor.clone(),
-            gate: gate.clone(),
-        });
         Membership {
             topology: Topology { core: core.clone() },
             schema: SchemaChanges::new(&core, &proposer),
             gossiper: Arc::new(Gossiper {
                 core: core.clone(),
-                fetcher: fetcher.clone(),
+                distributor: distributor.clone(),
+                gate: gate.clone(),
                 status: status.clone(),
             }),
             streamer: RangeStreamer::new(&core, &proposer),
@@ -107,7 +99,6 @@ impl Membership {
             gate,
             distributor,
             proposer,
-            fetcher,
             tasks: Mutex::default(),
         }
     }
@@ -255,7 +246,7 @@ impl SyncControl for MembershipCallbacks {
 impl PeerSync for MembershipCallbacks {
     fn on_newer_layout(&self, peer: HostId, _stamp: LayoutStamp) {
         if let Some(membership) = self.0.upgrade() {
-            membership.fetcher.fetch_from(peer);
+            membership.gossiper.fetch_from(peer);
         }
     }
 

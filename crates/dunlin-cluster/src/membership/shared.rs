@@ -1,4 +1,5 @@
-//! The core that all membership components share: the state, its lock and the step that follows every change.
+//! The core that all membership components share: the state, its lock, the step that follows every change, and
+//! requests to peers.
 //!
 //! Every event (a message, a timer tick, an operator command) modifies the state through
 //! [`MembershipCore::update_state`], which then advances the layout chain, rebuilds the view and wakes the
@@ -10,14 +11,15 @@ use crate::discovery::DiscoveryState;
 use crate::discovery::seeds::Seeds;
 use crate::error::{ExchangeError, MetadataError};
 use crate::identity::Identity;
-use crate::membership::contacts::Contacts;
+use crate::membership::contacts::{ContactFailure, Contacts};
 use crate::membership::parts::{MembershipParts, MembershipSettings, SchemaSink};
 use crate::membership::state::join_request::JoinRequest;
 use crate::membership::state::loss_check::LossCheck;
 use crate::membership::state::{MembershipState, StartupSync, schema_digest};
-use crate::rollback::state::{RollbackState, VerifiedPeers};
+use crate::message::{MembershipMessage, MembershipRejection, gossiped_value};
+use crate::rollback::{RollbackState, VerifiedPeers};
 use crate::schema::acceptor::SchemaAcceptor;
-use dunlin_gossip::{Gossip, key};
+use dunlin_gossip::{Gossip, GossipRejection, key};
 use dunlin_paxos::Ballot;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::View;
@@ -25,15 +27,19 @@ use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_ring::{Layout, LayoutChain, Member};
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::snapshot::RESTORED;
-use dunlin_transport::Transport;
+use dunlin_transport::{Lane, Transport};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, Generation, HlcClock, HostId, NotReadyReason};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
+/// Timeout of a membership request to another node.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Data centre of a node whose configuration names none. It is Cassandra's default, because applications name it
 /// in their driver's settings.
 const DEFAULT_DATA_CENTER: &str = "datacenter1";
@@ -236,6 +242,71 @@ impl MembershipCore {
     pub(crate) fn committed(&self) -> CommittedSchema {
         let state = self.state.lock();
         CommittedSchema { ballot: state.schema_ballot, schema: state.schema.clone() }
+    }
+
+    /// Sends a membership request to a peer. Returns `None` if there is no response or the request is
+    /// rejected; the reason is kept for status reports, and rejections are logged.
+    pub(crate) async fn send_request(
+        &self,
+        address: SocketAddr,
+        message: &MembershipMessage,
+    ) -> Option<MembershipMessage> {
+        let response = self.transport.call(address, Lane::Gossip, message.encode(), CALL_TIMEOUT).await;
+        let failure = match response {
+            Err(error) => ContactFailure::Unreachable(error.to_string()),
+            Ok(response) => match MembershipMessage::decode(&response) {
+                Ok(MembershipMessage::Rejected(MembershipRejection { reason, cluster, cluster_name })) => {
+                    if let (Some(theirs), Some(ours)) = (cluster, self.cluster())
+                        && theirs != ours
+                        && cluster_name == self.settings.cluster_name
+                    {
+                        self.contacts.record_foreign_cluster(theirs, address, self.runtime.mono());
+                    }
+                    let failure = ContactFailure::Rejected(reason);
+                    self.contacts.log_rejection(address, &failure);
+                    failure
+                }
+                Ok(response) => {
+                    self.contacts.record(address, None);
+                    return Some(response);
+                }
+                Err(error) => {
+                    self.contacts.log_rejection(address, &error);
+                    ContactFailure::Rejected(error.to_string())
+                }
+            },
+        };
+        self.contacts.record(address, Some(failure));
+        None
+    }
+
+    /// Performs one gossip exchange, and returns the peer's host id if it succeeded.
+    pub(crate) async fn exchange_gossip(&self, address: SocketAddr) -> Option<HostId> {
+        let syn = MembershipMessage::Syn(self.state.lock().gossip.syn());
+        let sent_at = self.runtime.mono();
+        let MembershipMessage::SynAck(response, wall) = self.send_request(address, &syn).await? else {
+            return None;
+        };
+        let peer = response.header.from;
+        let now = self.runtime.mono();
+        let ack = self.update_state(|state| {
+            let name = gossiped_value(&response.delta, peer, key::NAME).unwrap_or_else(|| state.name(peer));
+            let at = gossiped_value(&response.delta, peer, key::INTERNODE).and_then(|at| at.parse().ok());
+            state.admit(peer, &name, at)?;
+            Ok(state.gossip.handle_syn_ack(response, now)?)
+        });
+        match ack {
+            Ok(ack) => {
+                self.clocks.record_sample(peer, wall, sent_at, now);
+                if !ack.delta.nodes.is_empty() {
+                    self.send_request(address, &MembershipMessage::Ack(ack)).await;
+                }
+                return Some(peer);
+            }
+            Err(ExchangeError::Gossip(GossipRejection::OwnHostId)) => {}
+            Err(reason) => self.contacts.log_rejection(address, &reason),
+        }
+        None
     }
 
     /// Runs blocking disk work off the node's main thread, one job at a time.

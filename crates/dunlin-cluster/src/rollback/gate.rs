@@ -5,8 +5,8 @@
 //! hints to a peer that has seen its newer state. The cost is one round trip per peer after startup, and no
 //! third node is involved.
 
+use super::VerifiedPeers;
 use super::detector::RollbackDetector;
-use super::state::VerifiedPeers;
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
 use arc_swap::ArcSwap;

@@ -16,7 +16,7 @@ mod resync;
 use crate::discovery::seeds::Seeds;
 use crate::membership::contacts::Contacts;
 use crate::message::common_revision;
-use crate::rollback::state::RollbackState;
+use crate::rollback::RollbackState;
 use bytes::Bytes;
 use down_log::DownPeer;
 use dunlin_gossip::{Gossip, PeerView, key};
