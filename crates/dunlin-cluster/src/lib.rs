@@ -26,7 +26,7 @@ mod rollback;
 pub mod schema;
 
 pub use data_directory::{check_data_directory, load_schema};
-pub use discovery::seeds::{NameResolver, NoNameResolver};
+pub use discovery::seeds::NameResolver;
 pub use error::{MembershipError, MetadataError};
 pub use layout::store::OperateError;
 pub use layout::streaming::{RangeStreamer, StreamProgress, SyncProgress};

@@ -21,15 +21,6 @@ pub trait NameResolver: Send + Sync {
     fn addresses(&self, name: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 }
 
-/// Resolver that fails for every host name, so that only literal addresses work.
-pub struct NoNameResolver;
-
-impl NameResolver for NoNameResolver {
-    fn addresses(&self, _: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-        Box::pin(std::future::ready(Err(io::Error::other("host name resolution is disabled"))))
-    }
-}
-
 struct Seed {
     configured: String,
     /// Addresses from the last resolution that returned any.

@@ -10,6 +10,7 @@ fn open(fs: &MemFs) -> Result<Identity, IdentityError> {
 fn every_start_opens_a_new_incarnation() {
     let fs = MemFs::new();
     let first = open(&fs).unwrap();
+    assert_eq!((first.cluster(), first.clean_predecessor()), (None, None));
     let (host, generation) = (first.host(), first.generation());
     assert_eq!(first.actor(), Actor { host, generation });
     drop(first);

@@ -6,7 +6,7 @@ use crate::error::MetadataError;
 use crate::identity::Identity;
 use crate::membership::shared::MembershipCore;
 use crate::schema::acceptor::SchemaAcceptor;
-use crate::{JoinMode, MembershipParts, MembershipSettings, NoNameResolver, RunLog, SchemaSink};
+use crate::{JoinMode, MembershipParts, MembershipSettings, NameResolver, RunLog, SchemaSink};
 use bytes::Bytes;
 use dunlin_ranges::{RangeStates, Ranges, StoredRanges};
 use dunlin_replication::view::View;
@@ -25,8 +25,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The transport and tables of a node that uses neither.
+/// The resolver, transport and tables of a node that uses none of them.
 struct UnusedParts;
+
+impl NameResolver for UnusedParts {
+    fn addresses(&self, _: &str) -> BoxFuture<'static, std::io::Result<Vec<SocketAddr>>> {
+        unreachable!()
+    }
+}
 
 impl Transport for UnusedParts {
     fn call(
@@ -105,7 +111,7 @@ fn new_node() -> Arc<MembershipCore> {
         clocks: ClusterClock::new(runtime.clone()),
         member: member(identity.host(), 1),
         seeds: Vec::new(),
-        resolver: Arc::new(NoNameResolver),
+        resolver: Arc::new(UnusedParts),
         settings,
         tables: Arc::new(UnusedParts),
         readiness: Arc::default(),

@@ -114,7 +114,7 @@ enum AcceptorEntry {
     },
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct SchemaVotes {
     promised: Ballot,
     accepted: Ballot,
@@ -189,15 +189,7 @@ impl SchemaAcceptor {
     /// Loads the acceptor state from `system/schema`. An unreadable final entry (other than the first) is
     /// treated as a write torn by a crash and ignored.
     pub(crate) fn open(fs: Arc<dyn Fs>) -> io::Result<SchemaAcceptor> {
-        let none = Arc::<Schema>::default();
-        let votes = SchemaVotes {
-            promised: Ballot::NONE,
-            accepted: Ballot::NONE,
-            proposal: none.clone(),
-            chosen: Ballot::NONE,
-            schema: none,
-        };
-        let mut acceptor = SchemaAcceptor { fs, votes, written: None };
+        let mut acceptor = SchemaAcceptor { fs, votes: SchemaVotes::default(), written: None };
         let bytes = match read_file(&*acceptor.fs, FILE) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(acceptor),

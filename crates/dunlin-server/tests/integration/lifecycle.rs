@@ -2,12 +2,12 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    address, config, is_converged, ok, sleep, start, start_cluster, start_to_bootstrap, stop, stop_all,
-    three_disks, try_start, until, wait_until_unlocked,
+    NoNameResolver, address, config, is_converged, ok, sleep, start, start_cluster, start_to_bootstrap, stop,
+    stop_all, three_disks, try_start, until, wait_until_unlocked,
 };
 use dunlin_admin::params::Params;
 use dunlin_cluster::message::MembershipMessage;
-use dunlin_cluster::{NameResolver, NoNameResolver, OperateError};
+use dunlin_cluster::{NameResolver, OperateError};
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::Fs;
 use dunlin_testkit::fs::{FsFault, FsOperation, FsOperationKind, MemFs};

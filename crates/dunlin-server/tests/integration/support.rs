@@ -1,16 +1,26 @@
 //! Test harness that runs whole nodes in one process, with in-memory disks.
 
 use crate::hub::{Hub, environment};
-use dunlin_cluster::{JoinMode, NameResolver, NoNameResolver};
+use dunlin_cluster::{JoinMode, NameResolver};
 use dunlin_node::config::{Config, Size};
 use dunlin_node::{Node, NodeParts};
 use dunlin_storage::fs::Fs;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::BoxFuture;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Resolver that fails for every host name, so that only literal addresses work.
+pub struct NoNameResolver;
+
+impl NameResolver for NoNameResolver {
+    fn addresses(&self, _: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        Box::pin(std::future::ready(Err(io::Error::other("host name resolution is disabled"))))
+    }
+}
 
 /// Returns the internode address of node `i`.
 pub fn address(i: u16) -> SocketAddr {
