@@ -7,15 +7,15 @@
 
 use crate::member::{read_text, read_u32};
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
-use dunlin_types::schema::{KeyspaceDef, Replication};
+use dunlin_types::schema::Replication;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Replication setting of an altered keyspace, which overrides the keyspace definition.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct ReplicationOverride {
-    /// The keyspace's [`KeyspaceDef::id`]. The override does not apply to a recreated keyspace with the same
-    /// name.
+    /// The keyspace's [id](dunlin_types::schema::KeyspaceDef::id). The override does not apply to a recreated
+    /// keyspace with the same name.
     pub id: u64,
     /// New replication strategy and factors.
     pub replication: Replication,
@@ -23,15 +23,6 @@ pub struct ReplicationOverride {
 
 /// Replication overrides, indexed by keyspace name.
 pub type AlteredKeyspaces = BTreeMap<String, ReplicationOverride>;
-
-/// Returns a keyspace's effective replication: its entry in `altered` (set by `ALTER KEYSPACE`) if there is
-/// one, otherwise that of its definition.
-pub(crate) fn replication_of<'a>(altered: &'a AlteredKeyspaces, def: &'a KeyspaceDef) -> &'a Replication {
-    match altered.get(&def.name) {
-        Some(altered) if altered.id == def.id => &altered.replication,
-        _ => &def.replication,
-    }
-}
 
 pub(crate) fn encode(keyspaces: &AlteredKeyspaces, out: &mut Vec<u8>) {
     put_varint(out, keyspaces.len() as u64);

@@ -99,7 +99,7 @@ pub const ABANDONED_MAX: usize = 1024;
 /// assert!(chain.completed().contains(second));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "::bytes::Bytes", into = "::bytes::Bytes")]
 pub struct LayoutChain {
     base: Arc<Layout>,

@@ -100,6 +100,7 @@ impl fmt::Display for DataLoss {
         let DataLoss { keyspace, vnodes, vnodes_total, .. } = self;
         let percent = (vnodes * 100).div_ceil(*vnodes_total);
         write!(f, "keyspace {keyspace} would lose {percent}% of its ranges ({vnodes} of {vnodes_total}): ")?;
+        let holders = self.holders.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         match self.cause {
             LossCause::NoOwner => write!(
                 f,
@@ -109,15 +110,13 @@ impl fmt::Display for DataLoss {
             ),
             LossCause::StaleSource => write!(
                 f,
-                "their replicas are on {}, and those that remain are still resynchronising data that they lost, so \
-                 writes would be missing and deleted rows could return (start the dead node and let that finish first)",
-                self.holders.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
+                "their replicas are on {holders}, and those that remain are still resynchronising data that they lost, so \
+                 writes would be missing and deleted rows could return (start the dead node and let that finish first)"
             ),
             LossCause::NoSource => write!(
                 f,
-                "their only replicas are on {} (if a disk is intact, start that node again and decommission it \
-                 instead)",
-                self.holders.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
+                "their only replicas are on {holders} (if a disk is intact, start that node again and decommission it \
+                 instead)"
             ),
         }
     }

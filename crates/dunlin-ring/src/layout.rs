@@ -139,9 +139,7 @@ impl Layout {
     ///
     /// Panics if `members` is empty or has more than [`MEMBERS_MAX`] entries.
     pub fn next(&self, version: u64, members: Vec<Member>, removed: Vec<HostId>) -> Layout {
-        let altered = self.altered.clone();
-        let replaced = BTreeMap::new();
-        self.next_from_spec(version, LayoutSpec { members, removed, altered, replaced, differs: true })
+        self.next_from_spec(version, LayoutSpec { members, removed, ..LayoutSpec::unchanged(self) })
     }
 
     /// Derives the next ring layout, with the members and replication settings in `spec`, and reassigns the
@@ -215,9 +213,10 @@ impl Layout {
         self.member(host).is_some()
     }
 
-    /// Returns a keyspace's effective replication under this layout.
+    /// Returns a keyspace's effective replication: its entry in `altered`, or else that of its definition.
     pub fn replication_of<'a>(&'a self, keyspace: &'a KeyspaceDef) -> &'a Replication {
-        altered::replication_of(&self.altered, keyspace)
+        let altered = self.altered.get(&keyspace.name).filter(|altered| altered.id == keyspace.id);
+        altered.map_or(&keyspace.replication, |altered| &altered.replication)
     }
 
     /// Computes the token of a storage key or partition prefix of `table` with the cluster's partitioner.

@@ -252,13 +252,13 @@ impl Staging {
 
     /// Cancels the changes staged for a host.
     pub(crate) fn cancel(&mut self, host: HostId) {
-        self.hosts.cancel(&host);
+        self.hosts.cancel(|other| *other == host);
         self.drop_acceptances(|other| other == host);
     }
 
     /// Cancels the replication change staged for a keyspace.
     pub(crate) fn cancel_keyspace(&mut self, name: &str) {
-        self.keyspaces.cancel(name);
+        self.keyspaces.cancel(|other| other == name);
     }
 
     /// Records that the change staged for `host` is allowed to lose data in the keyspace for the given cause.
@@ -288,7 +288,7 @@ impl Staging {
     /// Withdraws the operator's permission to lose data (`--accept-data-loss`) for every host that matches
     /// `is_over`.
     pub(crate) fn drop_acceptances(&mut self, is_over: impl Fn(HostId) -> bool) {
-        self.accepted.cancel_where(|loss| is_over(loss.host));
+        self.accepted.cancel(|loss| is_over(loss.host));
     }
 
     /// Merges a peer's staged changes and returns whether anything changed. Commutative, associative and

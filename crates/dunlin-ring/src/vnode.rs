@@ -28,8 +28,7 @@ impl fmt::Display for Vnode {
 /// assert!(VnodeCount::try_from(1000).is_err());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(try_from = "u32", into = "u32")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VnodeCount(u32);
 
 /// Error for a vnode count that is not a power of two or exceeds the maximum.
@@ -45,12 +44,6 @@ impl TryFrom<u32> for VnodeCount {
         } else {
             Err(BadVnodeCount(count))
         }
-    }
-}
-
-impl From<VnodeCount> for u32 {
-    fn from(count: VnodeCount) -> u32 {
-        count.0
     }
 }
 

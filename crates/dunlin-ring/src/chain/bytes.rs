@@ -8,7 +8,6 @@ use bytes::Bytes;
 use dunlin_types::HostId;
 use dunlin_types::codec::{ByteReader, put_varint};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 /// Format version, stored in the first byte.
@@ -146,18 +145,6 @@ impl PartialEq for LayoutChain {
 }
 
 impl Eq for LayoutChain {}
-
-impl fmt::Debug for LayoutChain {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LayoutChain")
-            .field("base", &self.base)
-            .field("candidates", &self.candidates)
-            .field("abandoned", &self.abandoned.len())
-            .field("staging", &self.staging)
-            .field("watermarks", &self.watermarks)
-            .finish()
-    }
-}
 
 impl From<LayoutChain> for Bytes {
     fn from(chain: LayoutChain) -> Bytes {

@@ -61,16 +61,8 @@ impl<K: Ord + Clone, C: Ranked + Ord + Clone> Changes<K, C> {
         self.staged.insert(subject, BTreeMap::from([((stamp, by), change)]));
     }
 
-    /// Cancels the changes of a host or keyspace that this node has seen; concurrent ones survive a merge.
-    pub(super) fn cancel<Q: Ord + ?Sized>(&mut self, subject: &Q)
-    where
-        K: Borrow<Q>,
-    {
-        self.staged.remove(subject);
-    }
-
-    /// Like [`Changes::cancel`], for every subject that matches.
-    pub(super) fn cancel_where(&mut self, matches: impl Fn(&K) -> bool) {
+    /// Cancels the changes that this node has seen of every subject that matches; concurrent ones survive a merge.
+    pub(super) fn cancel(&mut self, matches: impl Fn(&K) -> bool) {
         self.staged.retain(|subject, _| !matches(subject));
     }
 
