@@ -25,7 +25,6 @@ pub mod purge;
 pub mod streaming;
 
 pub use exchange::initiator::{RepairError, RepairOutcome};
-pub use exchange::repairer::{RepairStats, Repairer};
-pub use exchange::report::{Divergence, PairOutcome, PairReport, RepairProgress};
+pub use exchange::repairer::{Divergence, PairOutcome, RepairStats, Repairer};
 pub use exchange::respond::Responder;
-pub use exchange::schedule::RepairScope;
+pub use exchange::schedule::{PairReport, RepairProgress, RepairScope};

@@ -5,8 +5,7 @@ use super::initiator::{
     Exchange, ExchangePeer, LackingHandler, RangeDiff, RangeDiffBatch, RangeRepairResult, RepairError,
     RepairOutcome,
 };
-use super::repairer::{ExchangeParams, Repairer};
-use super::report::PairOutcome;
+use super::repairer::{ExchangeParams, PairOutcome, Repairer};
 use crate::merkle::tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};

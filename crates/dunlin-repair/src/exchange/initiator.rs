@@ -89,6 +89,14 @@ const READ_AGE_MAX: Duration = Duration::from_secs(30);
 /// deleted, and their tombstones purged, in the meantime.
 pub(super) const RESPONSE_AGE_MAX: Duration = Duration::from_secs(130);
 
+/// Fails if records are older than `age_max`. They may since have been deleted, and their tombstones purged.
+pub(super) fn check_age(age: Duration, age_max: Duration, problem: &str) -> Result<(), RepairError> {
+    if age > age_max {
+        return Err(RepairError::Unreachable(format!("{problem} and could resurrect deleted data")));
+    }
+    Ok(())
+}
+
 /// One repair exchange, covering some ranges of a table.
 pub struct Exchange<'a> {
     /// Reader of the local replica.
@@ -265,12 +273,8 @@ impl Exchange<'_> {
         let request = fetch_request(self.table, self.purpose, wanted);
         let requested_at = self.reader.runtime.mono();
         let response = self.peer.request(request).await?;
-        // After a long delay the records may have been deleted and their tombstones purged.
-        if self.reader.runtime.mono().since(requested_at) > RESPONSE_AGE_MAX {
-            return Err(RepairError::Unreachable(
-                "the fetched records arrived too late and could resurrect deleted data".to_owned(),
-            ));
-        }
+        let age = self.reader.runtime.mono().since(requested_at);
+        check_age(age, RESPONSE_AGE_MAX, "the fetched records arrived too late")?;
         match response {
             RepairResponse::Records { entries, .. } if !all_decodable(&entries) => {
                 Err(RepairError::Protocol("undecodable record in the response to Fetch"))
@@ -342,12 +346,9 @@ impl Exchange<'_> {
             "invariant R2: a replica that resynchronises or joins sends nothing"
         );
         self.reader.throttle(&entries).await;
-        // If this process was paused, the records may since have been deleted and their tombstones purged.
-        if self.reader.runtime.mono().since(read_at) > READ_AGE_MAX {
-            return Err(RepairError::Unreachable(
-                "the records to send were read too long ago and could resurrect deleted data".to_owned(),
-            ));
-        }
+        // This process may have been paused since the read.
+        let age = self.reader.runtime.mono().since(read_at);
+        check_age(age, READ_AGE_MAX, "the records to send were read too long ago")?;
         let tokens: Vec<Token> = entries.iter().map(|entry| entry.token).collect();
         match self.peer.request(RepairRequest::Store { table: self.table, entries }).await? {
             RepairResponse::Stored { rejected, .. } => {

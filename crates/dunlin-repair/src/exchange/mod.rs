@@ -9,7 +9,6 @@ pub(crate) mod initiator;
 mod narrow;
 mod probe;
 pub(crate) mod repairer;
-pub(crate) mod report;
 pub(crate) mod respond;
 pub(crate) mod schedule;
 mod stream;

@@ -1,8 +1,7 @@
 //! The repairer and its connections to peers, and the construction of the responder.
 
 use super::diff::RecordNaming;
-use super::initiator::{ExchangePeer, RepairError};
-use super::report::Divergence;
+use super::initiator::{ExchangePeer, RepairError, RepairOutcome};
 use super::respond::{RepairClusterInfo, Responder};
 use crate::merkle::read::RepairReader;
 use crate::merkle::tree_cache::TreeCache;
@@ -16,7 +15,7 @@ use dunlin_replication::view::current::Views;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_transport::Lane;
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{HostId, NotReadyReason, PartitionerKey, TableId, Token, TokenRange};
+use dunlin_types::{HostId, Micros, NotReadyReason, PartitionerKey, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,13 +40,36 @@ pub struct RepairStats {
     /// Records read to hash or list them, on either side of an exchange or for rolling verification.
     pub records_read: Arc<AtomicU64>,
     /// Bytes of all requests and responses in the exchanges that this node started.
-    pub message_bytes: Arc<AtomicU64>,
+    pub message_bytes: AtomicU64,
     /// Merkle tree leaves that rolling verification has read.
     pub leaves_verified: AtomicU64,
     /// Cached leaves whose sum differed from that of their records.
     pub leaves_wrong: AtomicU64,
     /// Leaves that rolling verification could not read because of corruption or an I/O error.
     pub leaves_unreadable: AtomicU64,
+}
+
+/// Result of repairing one table against one peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PairOutcome {
+    /// Number of ranges compared.
+    pub ranges: u64,
+    /// Number of ranges that differed. Unless this was a preview, they are now synchronised.
+    pub ranges_differing: u64,
+    /// Number of ranges skipped because one side lost data in them and must first refetch it from the other
+    /// replicas.
+    pub ranges_needing_resync: u64,
+    /// Record and byte counts of the repair.
+    pub outcome: RepairOutcome,
+}
+
+/// Differences found in the most recent repair of a table against a peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Divergence {
+    /// Completion time of the repair, by this node's clock.
+    pub at: Micros,
+    /// Differences that the repair found.
+    pub found: PairOutcome,
 }
 
 /// Table, peer and purpose of a repair exchange.

@@ -1,8 +1,7 @@
 //! Repair scheduling: decides which ranges to repair with which peers, and when.
 
 use super::initiator::{RangeRepairResult, RepairError};
-use super::repairer::{ExchangeParams, Repairer};
-use super::report::{Divergence, PairOutcome, PairReport, RepairProgress};
+use super::repairer::{Divergence, ExchangeParams, PairOutcome, Repairer};
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_replication::message::repair::RepairPurpose;
 use dunlin_replication::view::{TableView, View};
@@ -32,6 +31,28 @@ pub struct RepairScope {
     pub primary: bool,
     /// Count differences without transferring records.
     pub preview: bool,
+}
+
+/// Repair report for one table and peer.
+#[derive(Clone, Debug)]
+pub struct PairReport {
+    /// Table name, as `keyspace.table`.
+    pub table: String,
+    /// Peer that the table was repaired against.
+    pub peer: HostId,
+    /// Result of the repair; `None` if the peer was down and was skipped.
+    pub result: Option<Result<PairOutcome, RepairError>>,
+}
+
+/// Progress of a running repair.
+#[derive(Clone, Debug)]
+pub struct RepairProgress<'a> {
+    /// Ranges completed, counted once per table and peer.
+    pub done: u64,
+    /// Total number of ranges, counted once per table and peer.
+    pub total: u64,
+    /// Report of the table and peer that have just finished, if any.
+    pub pair: Option<&'a PairReport>,
 }
 
 /// Ranges of one table to repair against one peer in an operator-requested repair.
@@ -165,29 +186,21 @@ impl Repairer {
                 // Add jitter, so that nodes started together do not repair in lockstep.
                 let early = self.core.runtime.below(pause.as_nanos() as u64 / 4);
                 self.core.runtime.sleep(pause - Duration::from_nanos(early)).await;
-                if !self.core.views.peek().is_alive(peer) {
+                let view = self.core.views.load();
+                if !view.is_alive(peer) {
                     continue;
                 }
-                if let Err(error) = self.compare_with(table, peer).await {
+                let shared = view.table(table).and_then(|t| co_replicas(&view, t).remove(&peer));
+                let shared = shared.unwrap_or_default();
+                let params = ExchangeParams { table, host: peer, layout: 0, purpose: RepairPurpose::Repair };
+                if let Err(error) = self.compare_ranges(params, &shared, &mut |_| {}).await {
                     tracing::debug!(%peer, %table, %error, "scheduled repair failed");
                 }
             }
         }
     }
 
-    /// Repairs all ranges of a table shared with `peer`, after waiting for any running exchange.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the peer is unreachable, rejects a request or responds incorrectly, or if the local store
-    /// fails.
-    pub async fn compare_with(&self, table: TableId, peer: HostId) -> Result<PairOutcome, RepairError> {
-        let view = self.core.views.load();
-        let shared = view.table(table).and_then(|t| co_replicas(&view, t).remove(&peer)).unwrap_or_default();
-        let params = ExchangeParams { table, host: peer, layout: 0, purpose: RepairPurpose::Repair };
-        self.compare_ranges(params, &shared, &mut |_| {}).await
-    }
-
+    /// Repairs `ranges` with one peer, after waiting for any running exchange.
     async fn compare_ranges(
         &self,
         params: ExchangeParams,

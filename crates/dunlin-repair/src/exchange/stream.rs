@@ -4,7 +4,7 @@
 //! The peer has already responded with the range's root, so it knows the new layout ([`crate::streaming::transfer`]). A
 //! replica that lost data rejects scans.
 
-use super::initiator::{RESPONSE_AGE_MAX, RangeDiff, RepairError, RepairOutcome};
+use super::initiator::{RESPONSE_AGE_MAX, RangeDiff, RepairError, RepairOutcome, check_age};
 use super::repairer::{ExchangeParams, Repairer};
 use super::respond::{entry_bytes, merge_all};
 use crate::merkle::tree::RecordHasher;
@@ -75,12 +75,8 @@ impl Repairer {
         let ReplicaResponse::Page(page) = response else {
             return Err(RepairError::Protocol("wrong response type for Scan"));
         };
-        // After a long delay the records may have been deleted and their tombstones purged.
-        if runtime.mono().since(requested_at) > RESPONSE_AGE_MAX {
-            return Err(RepairError::Unreachable(
-                "the streamed records arrived too late and could resurrect deleted data".to_owned(),
-            ));
-        }
+        let age = runtime.mono().since(requested_at);
+        check_age(age, RESPONSE_AGE_MAX, "the streamed records arrived too late")?;
         if !all_decodable(&page.entries) || (page.more && page.last_position() <= after) {
             return Err(RepairError::Protocol(
                 "a scan page has an undecodable record or does not advance the position",

@@ -54,17 +54,12 @@ impl LeafRead {
         horizon: Micros,
     ) -> Result<(), DecodeError> {
         let (digest, horizons) = trimmed_digest(&entry.record, horizon)?;
-        self.restrict_to(horizons);
+        // The sum is valid only for the horizons at which the record has this digest.
+        self.from = self.from.max(*horizons.start());
+        self.upto = self.upto.min(*horizons.end());
         let hash = || hasher.hash(entry.token, &entry.key, digest);
         self.add(entry.record.view()?.purgeable_at(), horizon, hash);
         Ok(())
-    }
-
-    /// Narrows the range of purge horizons (times before which deleted records are left out) for which the
-    /// leaf's hash sum is valid.
-    fn restrict_to(&mut self, horizons: RangeInclusive<Micros>) {
-        self.from = self.from.max(*horizons.start());
-        self.upto = self.upto.min(*horizons.end());
     }
 
     /// Appends the encoding that checkpoints use.

@@ -215,7 +215,14 @@ impl TreeCache {
 
     /// Returns the tables that have cached trees.
     pub fn tables(&self) -> Vec<TableId> {
-        tables_of(&self.index.lock().by_range)
+        let index = self.index.lock();
+        let mut tables = Vec::new();
+        let mut rest = index.by_range.range::<(TableId, Token), _>(..);
+        while let Some((&(table, _), _)) = rest.next() {
+            tables.push(table);
+            rest = index.by_range.range((Bound::Excluded((table, Token(u64::MAX))), Bound::Unbounded));
+        }
+        tables
     }
 
     /// Returns the ranges of a table that have cached trees.
@@ -353,18 +360,4 @@ impl TableObserver for TreeCache {
         }
         Ok(())
     }
-}
-
-/// Returns the distinct tables that have an entry in the map.
-fn tables_of<V>(by_table: &BTreeMap<(TableId, Token), V>) -> Vec<TableId> {
-    let mut tables = Vec::new();
-    let mut next = by_table.keys().next();
-    while let Some(&(table, _)) = next {
-        tables.push(table);
-        next = by_table
-            .range((Bound::Excluded((table, Token(u64::MAX))), Bound::Unbounded))
-            .next()
-            .map(|(at, _)| at);
-    }
-    tables
 }
