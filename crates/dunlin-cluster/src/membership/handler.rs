@@ -106,7 +106,7 @@ impl Membership {
         self.core.state.lock().check_name(from, name)?;
         // Merge the peer's layouts first: a newer layout may have freed the name.
         exchange::merge_chain(&self.core, message, false).await?;
-        self.core.state.lock().admit_joining_node(replaces.as_deref(), from, name, address)?;
+        self.core.state.lock().admit_replacing(replaces.as_deref(), from, name, Some(address))?;
         Ok(MembershipMessage::Chain(exchange::chain_message(&self.core)))
     }
 

@@ -35,30 +35,18 @@ impl MembershipState {
         self.admit_replacing(None, from, name, address)
     }
 
-    /// Checks, like `admit`, that a new node's name and address belong to no other node, except the dead
-    /// member that `replaces` names.
-    pub(crate) fn admit_joining_node(
+    /// Like `admit`, but a new node may have the name or address of the dead member that `replaces` names.
+    pub(crate) fn admit_replacing(
         &self,
         replaces: Option<&str>,
         from: HostId,
         name: &str,
-        address: SocketAddr,
-    ) -> Result<(), ExchangeError> {
-        let replaced = match replaces {
-            Some(dead) => self.check_replacement(dead, from, address)?,
-            None => None,
-        };
-        self.admit_replacing(replaced, from, name, Some(address))
-    }
-
-    /// Checks that a peer's name and address belong to no other node, except the dead member `replaced`.
-    fn admit_replacing(
-        &self,
-        replaced: Option<HostId>,
-        from: HostId,
-        name: &str,
         address: Option<SocketAddr>,
     ) -> Result<(), ExchangeError> {
+        let replaced = match replaces.zip(address) {
+            Some((dead, address)) => self.check_replacement(dead, from, address)?,
+            None => None,
+        };
         self.check_name(from, name)?;
         let is_member = self.members().any(|member| member.host == from);
         // A member already owns its name, so without an address (most messages) there is nothing more to

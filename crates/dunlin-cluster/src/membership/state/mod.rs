@@ -2,7 +2,7 @@
 //! performs no I/O.
 //!
 //! This file has the state and its queries. The transitions are in `reconcile` (run after every change),
-//! `join`, `readiness`, `admission` and `resync`.
+//! `join`, `readiness` and `admission`.
 
 mod admission;
 pub(crate) mod down_log;
@@ -11,7 +11,6 @@ pub(crate) mod join_request;
 pub(crate) mod loss_check;
 mod readiness;
 mod reconcile;
-mod resync;
 
 use crate::discovery::seeds::Seeds;
 use crate::membership::contacts::Contacts;
