@@ -28,11 +28,11 @@ pub mod text;
 pub mod value;
 
 #[cfg(feature = "planner")]
-pub use operation::{InMemoryQuery, Operation};
+pub use operation::Operation;
 #[cfg(feature = "planner")]
 pub use plan::{
-    BatchBuilder, ClientProtocol, FunctionSources, InMemorySelect, PlanError, PreparedStatement,
-    SessionState, plan,
+    BatchBuilder, ClientProtocol, FunctionSources, InMemoryQuery, InMemorySelect, PlanError,
+    PreparedStatement, SessionState, plan,
 };
 pub use syntax::error::SyntaxError;
 pub use syntax::literal::Literal;

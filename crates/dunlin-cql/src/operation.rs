@@ -3,7 +3,6 @@
 
 pub mod authorization;
 mod cas;
-mod in_memory;
 mod read;
 mod schema;
 mod write;
@@ -15,8 +14,6 @@ use dunlin_types::{Consistency, Key, KeyspaceDef, TableDef};
 use std::sync::Arc;
 
 pub use cas::{Addition, CasOperation};
-pub(crate) use in_memory::InMemoryFilter;
-pub use in_memory::InMemoryQuery;
 pub(crate) use read::narrow;
 pub use read::{
     Grouping, PartitionKeys, Partitions, SelectOperation, SiblingRows, TokenBounds, WatchOperation,

@@ -39,7 +39,7 @@ use lookup::Planner;
 pub use crate::error::PlanError;
 pub use crate::expression::FunctionSources;
 pub use batch::BatchBuilder;
-pub use in_memory::InMemorySelect;
+pub use in_memory::{InMemoryQuery, InMemorySelect};
 pub use prepared::PreparedStatement;
 pub use session::{ClientProtocol, SessionState};
 
