@@ -2,7 +2,6 @@
 //! filled in.
 
 pub mod authorization;
-mod cas;
 mod read;
 mod schema;
 mod write;
@@ -13,13 +12,14 @@ use dunlin_types::schema::{IndexDef, UserType};
 use dunlin_types::{Consistency, Key, KeyspaceDef, TableDef};
 use std::sync::Arc;
 
-pub use cas::{Addition, CasOperation};
 pub(crate) use read::narrow;
 pub use read::{
     Grouping, PartitionKeys, Partitions, SelectOperation, SiblingRows, TokenBounds, WatchOperation,
 };
 pub use schema::{ColumnChange, FieldChange, RoleChange, SchemaChange, SetRole, TypeChange};
-pub use write::{BatchOperation, ListChange, ListOperation, WriteOperation, WriteOrigin};
+pub use write::{
+    Addition, BatchOperation, CasOperation, ListChange, ListOperation, WriteOperation, WriteOrigin,
+};
 
 /// Validated statement, ready for execution.
 #[derive(Debug, Clone, PartialEq)]

@@ -5,20 +5,16 @@ mod batch;
 mod changes;
 mod conditions;
 mod filters;
-mod grouping;
 mod in_memory;
-mod index_lookup;
-mod index_rules;
+mod indexes;
 mod keys;
-mod lookup;
 mod operand;
+mod planner;
 mod prepared;
 mod restrictions;
 mod role;
 mod schema;
 mod select;
-mod session;
-mod token;
 mod using;
 mod vector_search;
 mod watch;
@@ -34,14 +30,14 @@ use crate::syntax::statement::{DescribeStatement, SelectStatement, Statement};
 use crate::system;
 use crate::text::help;
 use dunlin_types::schema::Schema;
-use lookup::Planner;
+use planner::Planner;
 
 pub use crate::error::PlanError;
 pub use crate::expression::FunctionSources;
 pub use batch::BatchBuilder;
 pub use in_memory::{InMemoryQuery, InMemorySelect};
+pub use planner::{ClientProtocol, SessionState};
 pub use prepared::PreparedStatement;
-pub use session::{ClientProtocol, SessionState};
 
 /// Validates a statement against the schema and the session, and fills in its defaults.
 ///
@@ -50,25 +46,25 @@ pub use session::{ClientProtocol, SessionState};
 /// Fails if the statement refers to an unknown object, creates one that already exists, has an invalid value
 /// or option, or exceeds a size limit.
 pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Result<Operation, PlanError> {
-    let lookup = Planner { schema, session };
+    let planner = Planner { schema, session };
     match statement {
-        Statement::Select(select) if lookup.keyspace_of(&select.table) == system::KEYSPACE => {
+        Statement::Select(select) if planner.keyspace_of(&select.table) == system::KEYSPACE => {
             in_memory::system_select(select)
         }
         Statement::Select(_) | Statement::Watch(_) | Statement::Write(_) | Statement::Batch { .. } => {
             PreparedStatement::new(statement, schema, session)?.bind(&[], schema, session)
         }
-        Statement::Explain(statement) => lookup.explain(statement),
-        Statement::Schema(statement) => lookup.schema_statement(statement),
+        Statement::Explain(statement) => planner.explain(statement),
+        Statement::Schema(statement) => planner.schema_statement(statement),
         Statement::Use { keyspace } => {
             if keyspace != system::KEYSPACE {
-                lookup.keyspace(&keyspace)?;
+                planner.keyspace(&keyspace)?;
             }
             Ok(Operation::Use(keyspace))
         }
         Statement::Session(statement) => Ok(Operation::Session(statement)),
-        Statement::Role(statement) => lookup.role_statement(statement),
-        Statement::Describe(what) => lookup.describe(what).map(Operation::Describe),
+        Statement::Role(statement) => planner.role_statement(statement),
+        Statement::Describe(what) => planner.describe(what).map(Operation::Describe),
         Statement::ShowVersion => Ok(Operation::ShowVersion),
         Statement::Help(topic) => match help::text(topic.as_deref()) {
             Some(text) => Ok(Operation::Help(text)),

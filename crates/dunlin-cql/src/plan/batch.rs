@@ -1,8 +1,7 @@
 //! Planning of batches: validates their statements and groups the writes by partition.
 
 use super::keys::check_expansion;
-use super::lookup::{Markers, Planner};
-use super::session::ClientProtocol;
+use super::planner::{ClientProtocol, Markers, Planner};
 use super::using;
 use super::write::PreparedWrite;
 use crate::error::{PlanError, PlanResult, invalid};

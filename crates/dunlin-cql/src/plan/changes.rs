@@ -2,8 +2,8 @@
 
 use super::assignment::RowChanges;
 use super::keys::{check_expansion, extend_key};
-use super::lookup::Planner;
 use super::operand::missing_value;
+use super::planner::Planner;
 use super::using::{text, token};
 use super::vector_search::check_written_vectors;
 use super::write::{PreparedWrite, WriteEffect};

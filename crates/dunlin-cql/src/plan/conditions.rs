@@ -1,7 +1,7 @@
 //! The `IF` clause of a write: typed once, and bound to values at each execution.
 
-use super::lookup::column;
 use super::operand::{missing_value, required};
+use super::planner::column;
 use crate::error::{PlanError, PlanResult, field_position, invalid};
 use crate::expression::condition::{ColumnCondition, RowCondition, TestedPart};
 use crate::expression::filter::items;

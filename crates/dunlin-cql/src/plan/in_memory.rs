@@ -2,10 +2,9 @@
 //! read. The first column is the partition key. Any column may be restricted, grouped or sorted by.
 
 use super::filters::PreparedFilter;
-use super::lookup::not_found;
 use super::operand::Constraint;
+use super::planner::{SessionState, not_found};
 use super::prepared::in_order;
-use super::session::SessionState;
 use super::using::{declare, limit};
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::filter::{matches, tested_value};

@@ -1,10 +1,9 @@
 //! Reads and writes that are validated once and then executed with different values.
 
 use super::batch::{BatchBuilder, in_batch};
-use super::lookup::{Markers, Planner};
+use super::planner::{Markers, Planner, SessionState};
 use super::restrictions::Restrictions;
 use super::select::PreparedSelect;
-use super::session::SessionState;
 use super::watch::PreparedWatch;
 use super::write::PreparedWrite;
 use crate::error::{PlanError, invalid};

@@ -1,6 +1,6 @@
 //! Planning of role and permission statements: `CREATE ROLE`, `GRANT`, `LIST` and related ones.
 
-use super::lookup::Planner;
+use super::planner::Planner;
 use super::schema::change;
 use super::schema::with::check_options;
 use crate::error::{PlanResult, already_exists, hint, invalid};

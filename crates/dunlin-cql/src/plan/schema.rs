@@ -5,8 +5,7 @@ mod index;
 mod table_options;
 pub(super) mod with;
 
-use super::lookup::Planner;
-use super::session::ClientProtocol;
+use super::planner::{ClientProtocol, Planner};
 use crate::error::{PlanError, PlanResult, already_exists, invalid};
 use crate::limits::NAME_BYTES_MAX;
 use crate::operation::{ColumnChange, FieldChange, Operation, SchemaChange, TypeChange};

@@ -1,20 +1,18 @@
 //! Planning of `SELECT` from user tables.
 
-use super::grouping::grouping;
-use super::index_lookup::{apply_text_options, index_predicates};
-use super::index_rules::{SelectClauses, check_access};
-use super::lookup::{Markers, Planner, column, column_names};
-use super::restrictions::{Restrictions, has_in};
-use super::session::{ClientProtocol, SessionState};
-use super::token::token_bounds;
+use super::indexes::{SelectClauses, apply_text_options, check_access, index_predicates};
+use super::planner::{ClientProtocol, Markers, Planner, SessionState, column, column_names};
+use super::restrictions::{Restrictions, has_in, token_bounds};
 use super::using::{declare, limit, token};
 use super::vector_search::PreparedVectorSearch;
-use crate::error::{PlanResult, invalid};
+use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::projection::Projection;
 use crate::expression::{Environment, Typer};
 use crate::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
+use crate::syntax::lexer::shorten;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{Bindable, OrderItem, SelectStatement, UsingOptions};
+use crate::syntax::term::{Selector, Term};
 use dunlin_types::partition::KeyRanges;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
 use dunlin_types::{Consistency, TableDef};
@@ -303,4 +301,72 @@ fn read_level(using: &UsingOptions, session: &SessionState) -> PlanResult<Consis
         return Err(invalid(format!("AFTER cannot be combined with consistency level {consistency}")));
     }
     Ok(consistency)
+}
+
+/// Functions that never decrease when their first argument increases, without the optional underscores.
+const MONOTONIC: [&str; 4] = ["floor", "todate", "totimestamp", "tounixtimestamp"];
+
+/// Validates the terms of `GROUP BY`; `None` if there are none. The rows of a group must be adjacent in the order of
+/// the primary key.
+fn grouping(
+    table: &TableDef,
+    typer: &mut Typer<'_>,
+    restrictions: &Restrictions,
+    terms: &[Term],
+) -> PlanResult<Option<Box<Grouping>>> {
+    let Some(last) = terms.last() else { return Ok(None) };
+    let mut remaining = table.primary_key().iter();
+    for (at, term) in terms.iter().enumerate() {
+        let is_allowed = at + 1 == terms.len() || matches!(term, Term::Column(_));
+        let name = grouped_column(term).filter(|_| is_allowed).ok_or_else(|| invalid_term(term))?;
+        let id = column(table, name)?.id;
+        let next = remaining.find(|column| column.id == id || !restrictions.is_fixed(table, column));
+        if next.is_none_or(|column| column.id != id) {
+            return Err(invalid(format!(
+                "cannot group by {}: GROUP BY must follow the primary key ({}), and may skip only columns that \
+                 are restricted with =",
+                Quoted(name),
+                column_names(table.primary_key())
+            )));
+        }
+    }
+    let columns = table.clustering().len().checked_sub(remaining.len()).ok_or_else(|| {
+        invalid(format!(
+            "GROUP BY must cover the whole partition key ({})",
+            column_names(table.partition_key())
+        ))
+    })?;
+    if matches!(last, Term::Column(_)) {
+        return Ok(Some(Box::new(Grouping { columns, function: None })));
+    }
+    let columns = columns.checked_sub(1).ok_or_else(|| invalid_term(last))?;
+    let function = typer.projection(&[Selector { term: last.clone(), alias: None }], false)?;
+    Ok(Some(Box::new(Grouping { columns, function: Some(function) })))
+}
+
+/// Returns the column that `term` is, or is a monotonic function of.
+fn grouped_column(term: &Term) -> Option<&str> {
+    match term {
+        Term::Column(name) => Some(name),
+        Term::Call { name, arguments } if MONOTONIC.contains(&name.replace('_', "").as_str()) => {
+            let (first, others) = arguments.split_first()?;
+            grouped_column(first).filter(|_| others.iter().all(is_constant))
+        }
+        _ => None,
+    }
+}
+
+fn is_constant(term: &Term) -> bool {
+    match term {
+        Term::Hint(_, term) => is_constant(term),
+        _ => matches!(term, Term::Literal(_) | Term::Marker(_)),
+    }
+}
+
+fn invalid_term(term: &Term) -> PlanError {
+    invalid(format!(
+        "cannot group by {}: GROUP BY takes key columns, and at its end floor(), to_date(), to_timestamp() or \
+         to_unix_timestamp() of a clustering column",
+        shorten(&term.to_string())
+    ))
 }

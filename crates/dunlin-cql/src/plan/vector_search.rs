@@ -1,7 +1,7 @@
 //! Planning of `ORDER BY ... ANN OF`, and the check of vectors that are written to an indexed column.
 
-use super::lookup::column;
 use super::operand::required;
+use super::planner::column;
 use crate::error::{PlanResult, invalid};
 use crate::expression::{Environment, Expression, Typer};
 use crate::limits::ANN_LIMIT_MAX;

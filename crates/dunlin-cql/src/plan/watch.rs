@@ -1,8 +1,7 @@
 //! Planning of `WATCH`: a `SELECT` that is restricted to what can be followed row by row.
 
-use super::lookup::{Markers, Planner};
+use super::planner::{ClientProtocol, Markers, Planner, SessionState};
 use super::select::PreparedSelect;
-use super::session::{ClientProtocol, SessionState};
 use super::using::{self, declare};
 use crate::error::{PlanResult, invalid};
 use crate::expression::{ColumnSpec, Environment, Typer};

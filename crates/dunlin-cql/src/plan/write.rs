@@ -2,7 +2,7 @@
 
 use super::assignment::Assignment;
 use super::conditions::PreparedIf;
-use super::lookup::{Markers, Planner, column};
+use super::planner::{Markers, Planner, column};
 use super::restrictions::Restrictions;
 use super::using::{self, declare};
 use crate::error::{PlanResult, invalid};

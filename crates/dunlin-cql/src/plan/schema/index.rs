@@ -4,7 +4,7 @@
 use super::with::{self, SubOptions, config};
 use crate::error::{PlanResult, hint, invalid};
 use crate::limits::INDEX_NAME_BYTES_MAX;
-use crate::plan::lookup;
+use crate::plan::planner;
 use crate::syntax::lexer::shorten;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::CreateIndex;
@@ -38,7 +38,7 @@ pub(super) fn define(table: &TableDef, create: &CreateIndex, options: SubOptions
     let [declared] = &create.columns[..] else {
         return Err(invalid("an index covers exactly one column: create one for each, with USING 'sai'"));
     };
-    let column = lookup::column(table, &declared.name)?;
+    let column = planner::column(table, &declared.name)?;
     let rejected = |reason| invalid(format!("cannot index column {}: {reason}", Quoted(&column.name)));
     check_column(table, column).map_err(rejected)?;
     let target = target_of(column, declared.target).map_err(rejected)?;
