@@ -8,7 +8,7 @@ use crate::logins::AuthenticatedUser;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
-use crate::{cas, ddl, describe, roles, routing, select, system, watch, write};
+use crate::{cas, routing, schema, select, system, watch, write};
 use dunlin_cql::Operation;
 use dunlin_cql::operation::Partitions;
 use dunlin_cql::operation::authorization::requirements;
@@ -186,22 +186,22 @@ async fn execute_other(
     let rows = match operation {
         Operation::Batch(batch) => return write::batch(services, batch, diagnostics).await,
         Operation::Schema(change) => {
-            return ddl::change_schema(services, login, change, false, diagnostics).await;
+            return schema::change_schema(services, login, change, false, diagnostics).await;
         }
         Operation::SchemaIfNeeded(change) => {
-            return ddl::change_schema(services, login, change, true, diagnostics).await;
+            return schema::change_schema(services, login, change, true, diagnostics).await;
         }
         Operation::SetRole { role, password, if_needed } => {
-            let change = ddl::role_change(services, login, role, password).await?;
-            return ddl::change_schema(services, login, change, if_needed, diagnostics).await;
+            let change = schema::role_change(services, login, role, password).await?;
+            return schema::change_schema(services, login, change, if_needed, diagnostics).await;
         }
         Operation::Nothing => return Ok(QueryResult::Done),
         Operation::System(statement) => system::select(services, &statement)?,
-        Operation::ListRoles { of } => roles::roles(services, login, of),
+        Operation::ListRoles { of } => schema::list_roles(services, login, of),
         Operation::ListPermissions { permissions, on, of } => {
-            roles::permissions(services, login, &permissions, on, of)
+            schema::list_permissions(services, login, &permissions, on, of)
         }
-        Operation::Describe(what) => describe::describe(services, what),
+        Operation::Describe(what) => schema::describe(services, what),
         Operation::Explain { table, key, consistency } => {
             routing::explain(services, &table, &key, consistency)?
         }

@@ -10,8 +10,6 @@ mod cas;
 pub mod concurrency_limit;
 pub mod connected;
 pub mod context_token;
-mod ddl;
-mod describe;
 mod diagnostics;
 pub mod error;
 pub mod execute;
@@ -22,8 +20,8 @@ pub mod quota;
 #[cfg(test)]
 mod quota_tests;
 mod result;
-pub mod roles;
 pub mod routing;
+pub mod schema;
 mod secret;
 mod select;
 pub mod services;

@@ -121,6 +121,11 @@ impl ClientServices {
             && self.current_role(login, &self.coordinator.core().views.peek().schema).is_err()
     }
 
+    /// Returns whether the user is a superuser, as everyone is if authentication is disabled.
+    pub(crate) fn is_superuser(&self, login: Option<&AuthenticatedUser>) -> bool {
+        self.authorize(login, || vec![AuthRequirement::Superuser]).is_ok()
+    }
+
     /// Checks that the user has all permissions that `needs` returns. Always succeeds if authentication is
     /// disabled.
     ///

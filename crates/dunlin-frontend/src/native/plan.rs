@@ -13,7 +13,7 @@ use dunlin_native::request::Parameters;
 use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType, WriteType};
 use dunlin_query::QueryError;
 use dunlin_query::error::ErrorDetail;
-use dunlin_query::roles;
+use dunlin_query::schema::ROLE_COLUMNS;
 use dunlin_query::system::{SystemRead, is_system_keyspace};
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::schema::{Schema, UserType};
@@ -131,7 +131,7 @@ fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseForm
         }
         Operation::Watch(watch) => ResponseFormat { is_paged: watch.is_paged, ..shape },
         Operation::ListRoles { .. } => {
-            let columns = roles::COLUMNS.iter().map(|(name, ty)| (*name, ty.clone()));
+            let columns = ROLE_COLUMNS.iter().map(|(name, ty)| (*name, ty.clone()));
             let specs = ColumnSpecs::new("system_auth", "roles", columns);
             ResponseFormat { columns: Some(Arc::new(specs)), ..shape }
         }

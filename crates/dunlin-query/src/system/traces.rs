@@ -3,7 +3,6 @@
 use super::definition::{SystemCell, SystemSource, SystemTable, inet, int, text, text_map};
 use crate::services::ClientServices;
 use bytes::Bytes;
-use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::text::reply::TraceLine;
 use dunlin_replication::message::trace::{TraceId, TraceSession, TraceSessionEvent};
 use dunlin_types::{HostId, Micros, MonoTime};
@@ -83,7 +82,7 @@ fn address_and_port(source: &SystemSource<'_>, host: HostId) -> (SystemCell, Sys
 /// Returns the traces that the requesting user may see. Statements contain data values, so superusers see all
 /// traces and other users only their own.
 fn visible<'a>(source: &'a SystemSource<'_>) -> impl Iterator<Item = &'a TraceSession> {
-    let sees_all = source.services.authorize(source.user, || vec![AuthRequirement::Superuser]).is_ok();
+    let sees_all = source.services.is_superuser(source.user);
     let name = source.user.map(|user| user.name.as_str());
     source.traces.iter().map(Arc::as_ref).filter(move |traced| sees_all || traced.user.as_deref() == name)
 }
