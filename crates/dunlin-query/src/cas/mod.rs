@@ -3,7 +3,6 @@
 //! The node that receives a write encodes it as a [`statement`]. The partition's proposer, which may be another node,
 //! calls [`evaluate`] with the [`stored`] rows. That returns the changes, or the [`result`] of a failed condition.
 
-mod counter;
 pub(crate) mod evaluate;
 #[cfg(feature = "testing")]
 mod fuzzing;

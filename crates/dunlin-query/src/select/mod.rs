@@ -1,14 +1,13 @@
 //! Execution of `SELECT` on user tables.
 //!
-//! [`keys`] reads named partitions and [`scan`] a token range. Both pass each [`partition`] to [`fill`], which reads
-//! it until the [`page`] is full. [`row`] decodes records, and [`cursor`] encodes the position at which the next page
+//! [`scan`] goes through named partitions or a token range. It passes each [`partition`] to [`fill`], which reads it
+//! until the [`page`] is full. [`row`] decodes records, and [`cursor`] encodes the position at which the next page
 //! begins. [`step`] has the replicas filter rows, with an [`index`] if there is one.
 
 mod buffer;
 mod cursor;
 mod fill;
 mod index;
-mod keys;
 mod page;
 mod partition;
 pub(crate) mod row;
@@ -78,8 +77,8 @@ async fn read_page(
             reader.fill(&mut page).await?;
             (!reader.is_done()).then(|| reader.position())
         }
-        (Partitions::Keys(keys), from) => boxed(keys::read(&mut page, keys, from)).await?,
-        (Partitions::Tokens(bounds), from) => boxed(scan::read(&mut page, bounds, from)).await?,
+        (Partitions::Keys(keys), from) => boxed(scan::read_keys(&mut page, keys, from)).await?,
+        (Partitions::Tokens(bounds), from) => boxed(scan::read_tokens(&mut page, bounds, from)).await?,
     };
     page.finish(next, diagnostics)
 }

@@ -1,4 +1,4 @@
-//! Reading the partitions of a token range.
+//! Reading several partitions: those that a statement names, with bounded concurrency, or those of a token range.
 //!
 //! A step of a scan always begins between two partitions. If it ends within one, the rest of that partition is
 //! read on its own, in steps that each bring its static row.
@@ -9,6 +9,7 @@ use super::partition::{PartitionReader, RECORDS_PER_YIELD, split};
 use super::row::corrupt_record;
 use super::step::{ScanSteps, StepSize};
 use crate::error::QueryError;
+use crate::yield_budget::KeyYieldBudget;
 use bytes::Bytes;
 use dunlin_cql::operation::TokenBounds;
 use dunlin_replication::message::scan::{ScanBatch, ScanSource};
@@ -16,9 +17,78 @@ use dunlin_ring::Layout;
 use dunlin_types::partition::Cut;
 use dunlin_types::partition::key::{self, END};
 use dunlin_types::{Key, Position, TableDef, Token};
+use futures::future::{pending, select};
+use futures::stream::{FuturesOrdered, StreamExt};
+use std::collections::VecDeque;
+use std::pin::pin;
+
+/// Fills the page from the partitions `keys`, in that order. Returns where it stopped, unless at the end.
+pub(super) async fn read_keys(
+    page: &mut ResultPage<'_>,
+    keys: &[Key],
+    from: Option<ReadPosition>,
+) -> Result<Option<ReadPosition>, QueryError> {
+    let (services, request, clock) = (page.services, page.request, page.clock);
+    let filtered = filter_by_token(page, keys)?;
+    let mut keys = filtered.as_deref().unwrap_or(keys);
+    let mut last = None;
+    if let Some(from) = from {
+        let is_resumed = |key| request.table.storage_key(key, &[]).is_ok_and(|key| key == from.key);
+        keys = &keys[keys.iter().position(is_resumed).ok_or_else(invalid_page_token)? + 1..];
+        last.insert(PartitionReader::resume(request, from)).fill(page).await?;
+    }
+    let rows = page.wanted();
+    let yield_budget = &KeyYieldBudget::default();
+    let prefetch = |index: usize| async move {
+        yield_budget.consume(&**services.runtime()).await;
+        let reader = PartitionReader::of_key(request, &keys[index])?;
+        if request.serial().is_some() {
+            return Ok((reader, None));
+        }
+        let record = reader.fetch(services, rows.min(reader.wanted()), clock.remaining(services)).await?;
+        Ok((reader, Some(record)))
+    };
+    let mut waiting = 0..keys.len();
+    let mut running = FuturesOrdered::new();
+    let mut ready = VecDeque::new();
+    let mut unread = keys.len();
+    while unread > 0 && last.as_ref().is_none_or(PartitionReader::is_done) && page.next_timeout()?.is_some() {
+        let free = services.settings.keys_in_parallel - running.len() - ready.len();
+        running.extend(waiting.by_ref().take(free).map(prefetch));
+        let fetched = if ready.is_empty() { running.next().await } else { ready.pop_front() };
+        let Some((reader, record)) = page.unless_timed_out(fetched.transpose())?.flatten() else { break };
+        unread -= 1;
+        let reader = last.insert(reader);
+        if let Some(record) = record {
+            reader.add(page, record.as_ref())?;
+        }
+        if !reader.is_done() {
+            // The running prefetches must be polled while the rest is read, or they might time out.
+            let collect = async {
+                while let Some(fetched) = running.next().await {
+                    ready.push_back(fetched);
+                }
+                pending::<Result<(), QueryError>>().await
+            };
+            select(pin!(reader.fill(page)), pin!(collect)).await.factor_first().0?;
+        }
+    }
+    Ok(last.filter(|last| unread > 0 || !last.is_done()).map(|last| last.position()))
+}
+
+/// Returns the keys that satisfy the statement's conditions on `TOKEN`; `None` if it has no such conditions.
+fn filter_by_token(page: &ResultPage<'_>, keys: &[Key]) -> Result<Option<Vec<Key>>, QueryError> {
+    let Some(bounds) = &page.request.token_filter else { return Ok(None) };
+    let layout = page.services.view().read_layout().cloned().ok_or_else(QueryError::no_cluster)?;
+    let token = |key: &Key| token_of(&layout, &page.request.table, key);
+    let range = bounds.tokens(token);
+    Ok(Some(
+        keys.iter().filter(|key| range.is_some_and(|range| range.contains(token(key)))).cloned().collect(),
+    ))
+}
 
 /// Fills the page from a token range. Returns where it stopped, unless at the end.
-pub(super) async fn read(
+pub(super) async fn read_tokens(
     page: &mut ResultPage<'_>,
     bounds: &TokenBounds,
     from: Option<ReadPosition>,
