@@ -7,7 +7,7 @@ use super::cursor::{ReadPosition, invalid_page_token};
 use super::page::ResultPage;
 use super::partition::{PartitionReader, RECORDS_PER_YIELD, split};
 use super::row::corrupt_record;
-use super::step::{ScanSteps, StepSize};
+use super::step::ScanSteps;
 use crate::error::QueryError;
 use crate::yield_budget::KeyYieldBudget;
 use bytes::Bytes;
@@ -122,7 +122,7 @@ pub(super) async fn read_tokens(
         let Some(step) = page.unless_timed_out(step)?.flatten() else { break };
         page.has_advanced = true;
         page.add_count(step.counted.into());
-        let fits = add_batch(page, &step, &mut last, &mut steps.size).await?;
+        let fits = add_batch(page, &step, &mut last, &mut steps).await?;
         page.rows.end_slice(step.bytes());
         if !fits {
             break;
@@ -146,7 +146,7 @@ async fn add_batch<'a>(
     page: &mut ResultPage<'a>,
     batch: &ScanBatch,
     last: &mut Option<PartitionReader<'a>>,
-    size: &mut StepSize,
+    steps: &mut ScanSteps,
 ) -> Result<bool, QueryError> {
     let request = page.request;
     let table = &*page.request.table;
@@ -180,7 +180,7 @@ async fn add_batch<'a>(
             reader.add_scanned(page, unfinished, may_continue.then(|| Cut::after_row(suffix, false))).await?;
         }
         if reader.is_done() && !batch.ends_partition && unfinished.len() > batch.examined as usize / 2 {
-            *size = StepSize::SMALL;
+            steps.shrink();
         }
     }
     Ok(true)

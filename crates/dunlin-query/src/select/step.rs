@@ -17,16 +17,26 @@ const RETURNED_RECORDS: u64 = 512;
 const RETURNED_BYTES: u64 = 128 << 10;
 /// Factor by which a step may exceed the previous one. It bounds the work that a digest mismatch wastes.
 const GROWTH_MAX: u64 = 4;
+/// Least number of records that a step other than the first examines.
+const SMALL_STEP: u64 = 8;
 
 /// What the steps of one scan for a page have in common.
 pub(super) struct ScanSteps {
-    pub size: StepSize,
+    /// Number of records for the next step to examine, adapted to the share that the last one has returned.
+    size: u64,
     filter: Option<Arc<ScanFilter>>,
 }
 
 impl ScanSteps {
     pub fn new(page: &ResultPage<'_>) -> ScanSteps {
-        ScanSteps { size: StepSize::first(page), filter: replica_filter(page) }
+        let size = if !page.request.indexes.is_empty() {
+            page.wanted().clamp(1, IndexStepRequest::SHORT_CANDIDATES.into())
+        } else if page.request.is_unbounded() {
+            RETURNED_RECORDS
+        } else {
+            page.wanted().clamp(1, RETURNED_RECORDS)
+        };
+        ScanSteps { size, filter: replica_filter(page) }
     }
 
     /// Reads the next step of `source`, and adapts the size to it. Returns `None` only for a partition, whose next
@@ -44,7 +54,7 @@ impl ScanSteps {
         }
         let table = Arc::clone(&request.table);
         let consistency = request.consistency.without_paxos();
-        let limit = self.size.records();
+        let limit = u32::try_from(self.size).unwrap_or(u32::MAX);
         let leading = page.indexes.leading(request, matches!(source, ScanSource::Partition { .. }));
         let step = match (source, self.filter.clone(), leading) {
             (source, Some(filter), Some((position, predicate))) => {
@@ -75,8 +85,30 @@ impl ScanSteps {
             // Candidates are read one by one, so reading ahead saves little.
             let is_limited = leading.is_some() && request.grouping.is_none();
             let left = page.wanted().checked_sub(batch.entries.len() as u64).filter(|left| *left > 0);
-            self.size.adapt(batch, if is_limited { left.unwrap_or_else(|| page.wanted()) } else { u64::MAX });
+            self.adapt(batch, if is_limited { left.unwrap_or_else(|| page.wanted()) } else { u64::MAX });
         }))
+    }
+
+    /// Makes the next step small. Call it after a partition of which most rows were not needed, as the next is likely
+    /// to be similar.
+    pub fn shrink(&mut self) {
+        self.size = SMALL_STEP;
+    }
+
+    /// Adapts the size to the result of a step, so that the next returns no more than about `wanted` records. A step
+    /// that was merged returns everything, so the next is small.
+    fn adapt(&mut self, batch: &ScanBatch, wanted: u64) {
+        let scaled =
+            |target: u64, returned: usize| (target * u64::from(batch.examined)).checked_div(returned as u64);
+        let limits = [
+            scaled(RETURNED_RECORDS.min(wanted), batch.entries.len()),
+            scaled(RETURNED_BYTES, batch.bytes()),
+        ];
+        self.size = limits
+            .into_iter()
+            .flatten()
+            .fold(self.size * GROWTH_MAX, u64::min)
+            .clamp(SMALL_STEP, ScanStepRequest::RECORDS_MAX.into());
     }
 }
 
@@ -101,45 +133,6 @@ fn replica_filter(page: &ResultPage<'_>) -> Option<Arc<ScanFilter>> {
     })
 }
 
-/// Number of records for the next step to examine, adapted to the share that the last one has returned.
-pub(super) struct StepSize(u64);
-
-impl StepSize {
-    /// Size after a partition of which most rows were not needed, as the next is likely to be similar.
-    pub const SMALL: StepSize = StepSize(8);
-
-    fn first(page: &ResultPage<'_>) -> StepSize {
-        if !page.request.indexes.is_empty() {
-            return StepSize(page.wanted().clamp(1, IndexStepRequest::SHORT_CANDIDATES.into()));
-        }
-        StepSize(if page.request.is_unbounded() {
-            RETURNED_RECORDS
-        } else {
-            page.wanted().clamp(1, RETURNED_RECORDS)
-        })
-    }
-
-    fn records(&self) -> u32 {
-        u32::try_from(self.0).unwrap_or(u32::MAX)
-    }
-
-    /// Adapts the size to the result of a step, so that the next returns no more than about `wanted` records. A step
-    /// that was merged returns everything, so the next is small.
-    fn adapt(&mut self, batch: &ScanBatch, wanted: u64) {
-        let scaled =
-            |target: u64, returned: usize| (target * u64::from(batch.examined)).checked_div(returned as u64);
-        let limits = [
-            scaled(RETURNED_RECORDS.min(wanted), batch.entries.len()),
-            scaled(RETURNED_BYTES, batch.bytes()),
-        ];
-        self.0 = limits
-            .into_iter()
-            .flatten()
-            .fold(self.0 * GROWTH_MAX, u64::min)
-            .clamp(StepSize::SMALL.0, ScanStepRequest::RECORDS_MAX.into());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -148,15 +141,15 @@ mod tests {
 
     #[test]
     fn steps_grow_while_little_is_returned() {
-        let mut size = StepSize(512);
+        let mut steps = ScanSteps { size: 512, filter: None };
         let mut after = |examined, returned, bytes| {
             let record = RecordBytes::new(vec![0; bytes].into());
             let entry = ScannedRecord { token: Token(0), key: Key::new("k").unwrap(), record };
-            size.adapt(
+            steps.adapt(
                 &ScanBatch { entries: vec![entry; returned], examined, ..ScanBatch::default() },
                 u64::MAX,
             );
-            size.records()
+            steps.size
         };
         assert_eq!([after(512, 0, 0), after(2048, 20, 99), after(8192, 80, 99)], [2048, 8192, 8192]);
         assert_eq!([after(8192, 4096, 99), after(300, 300, 99), after(200, 200, 4095)], [1024, 512, 32]);
