@@ -197,7 +197,7 @@ fn replica_message(data: &[u8]) {
             let list = ColumnType::List(ColumnType::Varint.into());
             for ty in [ColumnType::Int, ColumnType::Double, ColumnType::Decimal, ColumnType::Uuid, list] {
                 for condition in &filter.conditions {
-                    dunlin_cql::expression::filter::matches(
+                    dunlin_cql::expression::condition::matches(
                         &ty,
                         &condition.test,
                         Some(&[0, 0, 0, 1, 0, 0, 0, 1, 7]),

@@ -8,7 +8,6 @@ mod calls;
 pub mod condition;
 mod elements;
 mod environment;
-pub mod filter;
 pub(crate) mod function;
 pub(crate) mod json;
 pub mod projection;

@@ -16,7 +16,6 @@ mod role;
 mod schema;
 mod select;
 mod using;
-mod vector_search;
 mod watch;
 mod write;
 

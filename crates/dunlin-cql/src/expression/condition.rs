@@ -1,13 +1,16 @@
-//! The conditions of `IF` with their bound values, and their evaluation.
+//! Evaluation of conditions on stored values: those of `IF`, and the filters that the primary key cannot serve.
 //!
-//! These types are sent between nodes: append new variants, and change no existing one.
+//! [`RowCondition`] and its parts are sent between nodes: append new variants, and change no existing one.
 
-use crate::expression::filter::{entries, items, matches};
+use crate::expression::row::{RowSource, column_value};
 use crate::value::key::compare;
-use crate::value::nested::{element_type, split};
+use crate::value::nested::{element_type, join, split};
+use crate::value::similarity::score;
+use crate::value::text_options::transform;
 use bytes::Bytes;
-use dunlin_types::filter::ValueTest;
-use dunlin_types::schema::{ColumnId, ColumnType};
+use dunlin_types::TableDef;
+use dunlin_types::filter::{ColumnFilter, ValueTest};
+use dunlin_types::schema::{ColumnDef, ColumnId, ColumnKind, ColumnType, IndexTarget};
 use serde::{Deserialize, Serialize};
 
 /// Condition of a statement or batch on one row, or on the static row.
@@ -73,4 +76,100 @@ impl TestedPart {
             _ => None,
         }
     }
+}
+
+/// Filters with their columns looked up, for testing many rows.
+#[derive(Debug)]
+pub struct ResolvedFilters<'a>(Vec<(&'a ColumnDef, usize, &'a ValueTest)>);
+
+impl<'a> ResolvedFilters<'a> {
+    /// Looks up the columns of filters that were planned for `table`.
+    pub fn new(table: &'a TableDef, filters: &'a [ColumnFilter]) -> ResolvedFilters<'a> {
+        let resolve = |filter: &'a ColumnFilter| {
+            locate(table, filter.column).map(|(column, position)| (column, position, &filter.test))
+        };
+        ResolvedFilters(filters.iter().filter_map(resolve).collect())
+    }
+
+    /// Returns whether a column of the given kinds has a filter.
+    pub fn reads(&self, is_kind: impl Fn(ColumnKind) -> bool) -> bool {
+        self.0.iter().any(|(column, ..)| is_kind(column.kind))
+    }
+
+    /// Returns whether `row` passes all filters on columns of the given kinds.
+    pub fn accepts(&self, is_kind: impl Fn(ColumnKind) -> bool, row: &impl RowSource) -> bool {
+        self.0.iter().all(|(column, position, test)| {
+            !is_kind(column.kind)
+                || matches(&column.ty, test, column_value(row, column, *position).as_deref())
+        })
+    }
+}
+
+/// Returns a column, and its position in the partition key or the clustering key if it is part of one.
+pub(crate) fn locate(table: &TableDef, id: ColumnId) -> Option<(&ColumnDef, usize)> {
+    let at = table.columns().iter().position(|column| column.id == id)?;
+    Some((&table.columns()[at], at.checked_sub(table.partition_key().len()).unwrap_or(at)))
+}
+
+/// Returns whether a value of type `ty` passes `test`. Null passes no test, and nothing passes a test that does not
+/// apply to the type.
+pub fn matches(ty: &ColumnType, test: &ValueTest, value: Option<&[u8]>) -> bool {
+    let Some(value) = value else { return false };
+    let equal = |ty, a: &[u8], b: &[u8]| compare(ty, a, b).is_eq();
+    match (test, ty) {
+        (ValueTest::Compare(comparison, bound), _) => comparison.accepts(compare(ty, value, bound)),
+        (ValueTest::In(listed), _) => listed.binary_search_by(|one| compare(ty, one, value)).is_ok(),
+        (ValueTest::Contains(wanted), ColumnType::List(ty) | ColumnType::Set(ty)) => {
+            items(value).any(|element| equal(ty, element, wanted))
+        }
+        (ValueTest::Contains(wanted), ColumnType::Map(types)) => {
+            entries(value).any(|entry| equal(&types.1, entry.1, wanted))
+        }
+        (ValueTest::ContainsKey(key), ColumnType::Map(types)) => {
+            entries(value).any(|entry| equal(&types.0, entry.0, key))
+        }
+        (ValueTest::Entry(key, wanted), ColumnType::Map(types)) => entries(value)
+            .find(|entry| equal(&types.0, entry.0, key))
+            .is_some_and(|entry| equal(&types.1, entry.1, wanted)),
+        (ValueTest::Text { target, options, text }, _) => {
+            let is_wanted = |part: &[u8]| *transform(*options, part) == **text;
+            match (target, ty) {
+                (IndexTarget::Full, _) => is_wanted(value),
+                (IndexTarget::Values, ColumnType::List(_) | ColumnType::Set(_)) => {
+                    items(value).any(is_wanted)
+                }
+                (IndexTarget::Values, ColumnType::Map(_)) => entries(value).any(|entry| is_wanted(entry.1)),
+                (IndexTarget::Keys, ColumnType::Map(_)) => entries(value).any(|entry| is_wanted(entry.0)),
+                _ => false,
+            }
+        }
+        (ValueTest::Similar { similarity, vector, threshold }, _) => score(*similarity, value, vector)
+            .is_some_and(|score| threshold.is_none_or(|bits| score > f32::from_bits(bits))),
+        _ => false,
+    }
+}
+
+/// Returns the value of a relation's only column, or those of several as a tuple of type `ty`.
+pub(crate) fn tested_value(ty: &ColumnType, values: &[Bytes]) -> Bytes {
+    match values {
+        [value] => value.clone(),
+        _ => join(ty, &values.iter().map(Some).collect::<Vec<_>>()),
+    }
+}
+
+/// Iterates over the elements of an encoded collection.
+pub(crate) fn items(collection: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = collection.get(size_of::<i32>()..).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let (length, tail) = rest.split_first_chunk()?;
+        let (item, tail) = tail.split_at_checked(usize::try_from(i32::from_be_bytes(*length)).ok()?)?;
+        rest = tail;
+        Some(item)
+    })
+}
+
+/// Iterates over the keys and values of an encoded map.
+pub(crate) fn entries(map: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut items = items(map);
+    std::iter::from_fn(move || items.next().zip(items.next()))
 }

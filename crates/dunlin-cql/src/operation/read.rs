@@ -1,6 +1,6 @@
 //! Planned `SELECT` or `WATCH` on a user table.
 
-use crate::expression::filter::locate;
+use crate::expression::condition::locate;
 use crate::expression::projection::Projection;
 use crate::expression::row::{RowSource, column_value};
 use crate::syntax::statement::{Comparison, Since};

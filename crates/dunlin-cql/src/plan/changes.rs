@@ -1,11 +1,11 @@
 //! Binding of a validated write: turns its values into one mutation for each partition.
 
 use super::assignment::RowChanges;
+use super::indexes::check_written_vectors;
 use super::keys::{check_expansion, extend_key};
 use super::operand::missing_value;
 use super::planner::Planner;
 use super::using::{text, token};
-use super::vector_search::check_written_vectors;
 use super::write::{PreparedWrite, WriteEffect};
 use crate::error::{PlanResult, invalid, too_large};
 use crate::expression::{Environment, json_row};

@@ -3,8 +3,7 @@
 use super::operand::{missing_value, required};
 use super::planner::column;
 use crate::error::{PlanError, PlanResult, field_position, invalid};
-use crate::expression::condition::{ColumnCondition, RowCondition, TestedPart};
-use crate::expression::filter::items;
+use crate::expression::condition::{ColumnCondition, RowCondition, TestedPart, items};
 use crate::expression::{Environment, Expression, Typer};
 use crate::operation::CasOperation;
 use crate::syntax::name::Quoted;

@@ -2,7 +2,7 @@
 
 use super::operand::{Constraint, Operand, missing_value, required, tuple_type};
 use crate::error::{PlanResult, invalid};
-use crate::expression::filter::tested_value;
+use crate::expression::condition::tested_value;
 use crate::expression::{Environment, Expression, Typer};
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{Comparison, ElementPredicate};

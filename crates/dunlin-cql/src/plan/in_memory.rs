@@ -7,7 +7,7 @@ use super::planner::{SessionState, not_found};
 use super::prepared::in_order;
 use super::using::{declare, limit};
 use crate::error::{PlanError, PlanResult, invalid};
-use crate::expression::filter::{matches, tested_value};
+use crate::expression::condition::{matches, tested_value};
 use crate::expression::projection::{Projection, RowSource};
 use crate::expression::{ColumnSpec, Environment, Typer};
 use crate::operation::Operation;

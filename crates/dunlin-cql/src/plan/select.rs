@@ -1,10 +1,11 @@
 //! Planning of `SELECT` from user tables.
 
-use super::indexes::{SelectClauses, apply_text_options, check_access, index_predicates};
+use super::indexes::{
+    PreparedVectorSearch, SelectClauses, apply_text_options, check_access, index_predicates,
+};
 use super::planner::{ClientProtocol, Markers, Planner, SessionState, column, column_names};
 use super::restrictions::{Restrictions, has_in, token_bounds};
 use super::using::{declare, limit, token};
-use super::vector_search::PreparedVectorSearch;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::projection::Projection;
 use crate::expression::{Environment, Typer};

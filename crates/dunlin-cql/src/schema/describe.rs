@@ -1,18 +1,14 @@
 //! Formats schema definitions as the statements that recreate them, for `DESCRIBE`.
 
-mod user_types;
-
 use crate::syntax::literal::write_string;
 use crate::syntax::name::{Quoted, TableName};
 use crate::syntax::statement::{ColumnDeclaration, IndexColumnDeclaration, PrimaryKey};
 use crate::syntax::type_name::TypeName;
 use dunlin_types::schema::{
-    ColumnDef, ColumnKind, ColumnType, Columns, Compaction, Compression, ConflictMode, IndexDef, KeptOption,
-    KeyspaceDef, Replication, Schema, TableDef,
+    ColumnDef, ColumnKind, ColumnType, Columns, Compaction, Compression, ConflictMode, FieldDef, IndexDef,
+    KeptOption, KeyspaceDef, Replication, Schema, TableDef, UserType,
 };
-use std::collections::BTreeMap;
-
-pub use user_types::{cassandra_type, type_difference, types_of_keyspace, types_of_table, user_type};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Keyspace and table created at cluster bootstrap. They already exist when `DESCRIBE` output is replayed.
 const DEFAULT_TABLE: (&str, &str) = ("dunlin", "kv");
@@ -110,7 +106,7 @@ pub fn stored_table(def: &TableDef) -> String {
             def.columns.last_id()
         )
     });
-    let types = types_of_table(def).into_iter().map(user_types::unqualified);
+    let types = types_of_table(def).into_iter().map(unqualified_type);
     let statements = [create_table("CREATE TABLE", def, layout)].into_iter().chain(types).chain(indexes(def));
     statements.collect::<Vec<_>>().join(" ")
 }
@@ -368,4 +364,76 @@ fn compression(algorithm: Compression) -> KeptOption {
         Compression::None => return map(&[("enabled", "false")]),
     };
     map(&[("chunk_length_in_kb", "16"), ("class", &format!("{COMPRESSION_PACKAGE}.{class}"))])
+}
+
+/// Returns the `CREATE TYPE` statement for a type, on one line and with a keyspace-qualified name.
+pub fn user_type(def: &UserType) -> String {
+    format!("CREATE TYPE {} ({});", name_of_type(def, true), fields(def, ", "))
+}
+
+/// Returns the `CREATE TYPE` statement for a type in Cassandra's layout.
+pub fn cassandra_type(def: &UserType) -> String {
+    format!("CREATE TYPE {} (\n    {}\n);", name_of_type(def, true), fields(def, ",\n    "))
+}
+
+/// Describes how an existing type differs from a requested one, if it does.
+pub fn type_difference(existing: &UserType, requested: &UserType) -> Option<String> {
+    let [existing, requested] = [existing, requested].map(|def| fields(def, ", "));
+    (existing != requested).then(|| format!("its fields are ({existing}), not ({requested})"))
+}
+
+/// Returns the user types of a keyspace in an order in which they can be created.
+pub fn types_of_keyspace<'a>(schema: &'a Schema, keyspace: &str) -> Vec<&'a UserType> {
+    let mut order = DependencyOrder::default();
+    schema.user_types().filter(|def| def.keyspace == keyspace).for_each(|def| order.add(def));
+    order.sorted
+}
+
+/// Returns the user types in the columns of a table in an order in which they can be created.
+pub fn types_of_table(table: &TableDef) -> Vec<&UserType> {
+    let mut order = DependencyOrder::default();
+    table.columns().iter().for_each(|column| order.visit(&column.ty));
+    order.sorted
+}
+
+/// Returns the statement that creates a type in the current keyspace.
+fn unqualified_type(def: &UserType) -> String {
+    format!("CREATE TYPE {} ({});", name_of_type(def, false), fields(def, ", "))
+}
+
+fn name_of_type(def: &UserType, is_qualified: bool) -> TypeName {
+    TypeName::User(TableName {
+        keyspace: is_qualified.then(|| def.keyspace.clone()),
+        table: def.name.clone(),
+    })
+}
+
+fn fields(def: &UserType, separator: &str) -> String {
+    let field = |field: &FieldDef| {
+        format!("{} {}", Quoted(&field.name), TypeName::of(&field.ty, field.is_multi_cell))
+    };
+    def.fields.iter().map(field).collect::<Vec<_>>().join(separator)
+}
+
+/// Depth-first topological sort of the user types of one keyspace.
+#[derive(Default)]
+struct DependencyOrder<'a> {
+    seen: BTreeSet<&'a str>,
+    sorted: Vec<&'a UserType>,
+}
+
+impl<'a> DependencyOrder<'a> {
+    fn add(&mut self, def: &'a UserType) {
+        if self.seen.insert(&def.name) {
+            def.fields.iter().for_each(|field| self.visit(&field.ty));
+            self.sorted.push(def);
+        }
+    }
+
+    fn visit(&mut self, ty: &'a ColumnType) {
+        match ty {
+            ColumnType::User(def) => self.add(def),
+            _ => ty.children().for_each(|child| self.visit(child)),
+        }
+    }
 }

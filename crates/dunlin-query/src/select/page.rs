@@ -10,7 +10,7 @@ use crate::error::QueryError;
 use crate::result::QueryRows;
 use crate::services::ClientServices;
 use bytes::Bytes;
-use dunlin_cql::expression::filter::ResolvedFilters;
+use dunlin_cql::expression::condition::ResolvedFilters;
 use dunlin_cql::expression::projection::Aggregation;
 use dunlin_cql::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
 use dunlin_cql::value::key::KeyValues;

@@ -4,7 +4,7 @@
 use crate::scan_step::RowVerdict;
 use bytes::{Bytes, BytesMut};
 use dunlin_cql::PlanError;
-use dunlin_cql::expression::filter::matches;
+use dunlin_cql::expression::condition::matches;
 use dunlin_cql::value::key::{KeyValues, clustering_values, partition_values};
 use dunlin_cql::value::multi_cell::assemble_block;
 use dunlin_replication::message::scan::ScanFilter;

@@ -2,7 +2,7 @@
 
 use super::nested::{any_type, unsorted_value, user_type};
 use super::*;
-use crate::expression::filter::matches;
+use crate::expression::condition::matches;
 use crate::value::build;
 use crate::value::index_term::{TERM_BYTES_MAX, TermEncoder};
 use crate::value::multi_cell::set_entry;
