@@ -86,8 +86,10 @@ pub(crate) async fn batch(
     let mut tables = batch.writes.iter().map(|write| &write.table);
     if let Some(table) = tables.find(|table| table.gc_grace_s < REPLAY_GRACE_MIN_S) {
         diagnostics.warnings.push(format!(
-"table {}.{} has gc_grace_seconds = {}, so a logged batch may expire before it is replayed and stay \
-             partly applied: use at least {REPLAY_GRACE_MIN_S}", table.keyspace, table.name, table.gc_grace_s));
+            "table {}.{} has gc_grace_seconds = {}, so a logged batch may expire before it is replayed and \
+             stay partly applied: use at least {REPLAY_GRACE_MIN_S}",
+            table.keyspace, table.name, table.gc_grace_s
+        ));
     }
     logged_batch(services, batch).await
 }

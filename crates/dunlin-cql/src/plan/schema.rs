@@ -171,6 +171,43 @@ impl Planner<'_> {
         }
         Ok(change(create.if_not_exists, SchemaChange::CreateTable(def)))
     }
+
+    fn create_type(&self, create: &CreateType) -> PlanResult<Operation> {
+        let keyspace = self.keyspace(self.keyspace_of(&create.name))?.name.clone();
+        let name = create.name.table.clone();
+        columns::check_name(&name, "type")?;
+        let fields =
+            create.fields.iter().map(|field| self.field_def(field, &keyspace)).collect::<PlanResult<_>>()?;
+        let def = Arc::new(UserType { keyspace, name, fields });
+        Ok(change(create.if_not_exists, SchemaChange::Type(TypeChange::Create(def))))
+    }
+
+    fn alter_type(&self, name: &TableName, alteration: TypeAlteration) -> PlanResult<TypeChange> {
+        let def = self.user_type(name)?.clone();
+        let (change, if_needed) = match alteration {
+            TypeAlteration::Add { if_not_exists, field } => {
+                (FieldChange::Add(self.field_def(&field, &def.keyspace)?), if_not_exists)
+            }
+            TypeAlteration::Rename { if_exists, fields } => {
+                fields.iter().try_for_each(|(_, to)| columns::check_name(to, "field"))?;
+                (FieldChange::Rename(fields), if_exists)
+            }
+        };
+        Ok(TypeChange::Alter { def, change, if_needed })
+    }
+
+    fn field_def(&self, field: &FieldDeclaration, keyspace: &str) -> PlanResult<FieldDef> {
+        let FieldDeclaration { name, type_name } = field;
+        columns::check_name(name, "field")?;
+        let ty = type_name.resolve(self.schema, keyspace)?;
+        if ty == ColumnType::Counter {
+            return Err(invalid(format!("field {} cannot be a counter: use bigint", Quoted(name))));
+        }
+        if let TypeName::User(_) = type_name {
+            return Err(invalid(format!("field {} must be frozen: use frozen<{type_name}>", Quoted(name))));
+        }
+        Ok(FieldDef { name: name.clone(), ty, is_multi_cell: type_name.is_multi_cell() })
+    }
 }
 
 /// Plans an `ALTER TABLE`. Whether columns exist is checked when the change is applied to the latest schema.
@@ -216,45 +253,6 @@ fn check_name(name: &str, what: &str) -> PlanResult<()> {
         "invalid {what} name {}: use 1 to {NAME_BYTES_MAX} letters, digits or underscores",
         Quoted(name)
     )))
-}
-
-impl Planner<'_> {
-    fn create_type(&self, create: &CreateType) -> PlanResult<Operation> {
-        let keyspace = self.keyspace(self.keyspace_of(&create.name))?.name.clone();
-        let name = create.name.table.clone();
-        columns::check_name(&name, "type")?;
-        let fields =
-            create.fields.iter().map(|field| self.field_def(field, &keyspace)).collect::<PlanResult<_>>()?;
-        let def = Arc::new(UserType { keyspace, name, fields });
-        Ok(change(create.if_not_exists, SchemaChange::Type(TypeChange::Create(def))))
-    }
-
-    fn alter_type(&self, name: &TableName, alteration: TypeAlteration) -> PlanResult<TypeChange> {
-        let def = self.user_type(name)?.clone();
-        let (change, if_needed) = match alteration {
-            TypeAlteration::Add { if_not_exists, field } => {
-                (FieldChange::Add(self.field_def(&field, &def.keyspace)?), if_not_exists)
-            }
-            TypeAlteration::Rename { if_exists, fields } => {
-                fields.iter().try_for_each(|(_, to)| columns::check_name(to, "field"))?;
-                (FieldChange::Rename(fields), if_exists)
-            }
-        };
-        Ok(TypeChange::Alter { def, change, if_needed })
-    }
-
-    fn field_def(&self, field: &FieldDeclaration, keyspace: &str) -> PlanResult<FieldDef> {
-        let FieldDeclaration { name, type_name } = field;
-        columns::check_name(name, "field")?;
-        let ty = type_name.resolve(self.schema, keyspace)?;
-        if ty == ColumnType::Counter {
-            return Err(invalid(format!("field {} cannot be a counter: use bigint", Quoted(name))));
-        }
-        if let TypeName::User(_) = type_name {
-            return Err(invalid(format!("field {} must be frozen: use frozen<{type_name}>", Quoted(name))));
-        }
-        Ok(FieldDef { name: name.clone(), ty, is_multi_cell: type_name.is_multi_cell() })
-    }
 }
 
 const KEYSPACE_OPTIONS: [&str; 3] = ["replication", "sloppy_quorum", "durable_writes"];

@@ -87,14 +87,8 @@ impl SystemRead {
     ) -> Result<Vec<Vec<ReplyCell>>, QueryError> {
         let tables = tables(ClientProtocol::Native);
         let columns = &self.table.columns;
-        let rows = (self.table.rows)(&SystemSource {
-            services,
-            traces,
-            view: services.view(),
-            columns,
-            tables,
-            user,
-        });
+        let source = SystemSource { services, traces, view: services.view(), columns, tables, user };
+        let rows = (self.table.rows)(&source);
         debug_assert!(
             rows.iter().all(|row| row.len() == columns.len()),
             "a row of {} does not have one cell for each column",

@@ -196,8 +196,7 @@ fn dropped_columns(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
             ]
         }));
     }
-    rows.sort_unstable();
-    rows
+    sorted(rows)
 }
 
 const COLUMNS: &str = "CREATE TABLE system_schema.columns (
@@ -254,8 +253,8 @@ fn built_indexes(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     sorted(built.map(|(table, index)| vec![text(&table.keyspace), text(&index.name), None]))
 }
 
-fn sorted(rows: impl Iterator<Item = Vec<SystemCell>>) -> Vec<Vec<SystemCell>> {
-    let mut rows: Vec<_> = rows.collect();
+fn sorted(rows: impl IntoIterator<Item = Vec<SystemCell>>) -> Vec<Vec<SystemCell>> {
+    let mut rows = Vec::from_iter(rows);
     rows.sort_unstable();
     rows
 }

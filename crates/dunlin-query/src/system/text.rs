@@ -95,24 +95,21 @@ const PEERS: &str = "CREATE TABLE system.peers (
 
 fn peers(SystemSource { view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     let Some(layout) = view.newest_layout() else { return Vec::new() };
-    layout
-        .members
-        .iter()
-        .filter(|member| member.host != view.me)
-        .map(|member| {
-            vec![
-                text(&member.name),
-                text(member.host.to_string()),
-                text(&member.data_center),
-                text(&member.rack),
-                text(status(view.not_serving.get(&member.host).copied())),
-                text(view.is_alive(member.host).to_string()),
-                text(member.client.to_string()),
-                text(member.internode.to_string()),
-                text(member.admin.to_string()),
-            ]
-        })
-        .collect()
+    let others = layout.members.iter().filter(|member| member.host != view.me);
+    let rows = others.map(|member| {
+        vec![
+            text(&member.name),
+            text(member.host.to_string()),
+            text(&member.data_center),
+            text(&member.rack),
+            text(status(view.not_serving.get(&member.host).copied())),
+            text(view.is_alive(member.host).to_string()),
+            text(member.client.to_string()),
+            text(member.internode.to_string()),
+            text(member.admin.to_string()),
+        ]
+    });
+    rows.collect()
 }
 
 const TABLES: &str = "CREATE TABLE system.tables (
@@ -121,27 +118,25 @@ const TABLES: &str = "CREATE TABLE system.tables (
     compaction text, compression text, speculative_retry text, comment text, columns text)";
 
 fn tables(SystemSource { view, .. }: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
-    view.schema
-        .tables()
-        .map(|def| {
-            let joined = |parts: Vec<&str>| text(parts.join(", "));
-            vec![
-                text(&def.keyspace),
-                text(&def.name),
-                text(def.id.to_string()),
-                joined(def.primary_key().iter().map(|column| column.name.as_str()).collect()),
-                joined(def.primary_key().iter().map(|column| column.ty.name()).collect()),
-                joined(def.value_columns().map(|column| column.name.as_str()).collect()),
-                joined(def.value_columns().map(|column| column.ty.name()).collect()),
-                text(def.conflicts.name()),
-                text(def.default_time_to_live_s.to_string()),
-                text(def.gc_grace_s.to_string()),
-                text(def.compaction.name()),
-                text(def.compression.name()),
-                text(&def.speculative_retry),
-                text(&def.comment),
-                text(column_list::format(def.columns())),
-            ]
-        })
-        .collect()
+    let rows = view.schema.tables().map(|def| {
+        let joined = |parts: Vec<&str>| text(parts.join(", "));
+        vec![
+            text(&def.keyspace),
+            text(&def.name),
+            text(def.id.to_string()),
+            joined(def.primary_key().iter().map(|column| column.name.as_str()).collect()),
+            joined(def.primary_key().iter().map(|column| column.ty.name()).collect()),
+            joined(def.value_columns().map(|column| column.name.as_str()).collect()),
+            joined(def.value_columns().map(|column| column.ty.name()).collect()),
+            text(def.conflicts.name()),
+            text(def.default_time_to_live_s.to_string()),
+            text(def.gc_grace_s.to_string()),
+            text(def.compaction.name()),
+            text(def.compression.name()),
+            text(&def.speculative_retry),
+            text(&def.comment),
+            text(column_list::format(def.columns())),
+        ]
+    });
+    rows.collect()
 }

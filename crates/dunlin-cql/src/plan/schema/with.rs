@@ -1,8 +1,7 @@
 //! Reading the values of `WITH` options. As in Cassandra, numbers and booleans may be quoted, an unknown
 //! option or a value of the wrong form is a `SYNTAX` error, and any other invalid value is a `CONFIG` error.
 
-use crate::error::nearest;
-use crate::error::{PlanError, PlanResult};
+use crate::error::{PlanError, PlanResult, nearest};
 use crate::limits::COMMENT_BYTES_MAX;
 use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
