@@ -7,11 +7,10 @@
 mod calls;
 pub mod condition;
 mod elements;
-mod environment;
 pub(crate) mod function;
+pub(crate) mod inputs;
 pub(crate) mod json;
 pub mod projection;
-pub(crate) mod row;
 mod selection;
 #[cfg(test)]
 mod tests;
@@ -19,7 +18,7 @@ pub(crate) mod tree;
 mod typer;
 mod types;
 
-pub use environment::{Environment, FunctionSources};
+pub use inputs::{Environment, FunctionSources};
 pub use json::json_row;
 pub use tree::{ColumnSpec, Expression};
 pub use typer::Typer;

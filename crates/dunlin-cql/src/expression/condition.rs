@@ -2,7 +2,7 @@
 //!
 //! [`RowCondition`] and its parts are sent between nodes: append new variants, and change no existing one.
 
-use crate::expression::row::{RowSource, column_value};
+use crate::expression::inputs::{RowSource, column_value};
 use crate::value::key::compare;
 use crate::value::nested::{element_type, join, split};
 use crate::value::similarity::score;

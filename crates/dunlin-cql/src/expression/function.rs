@@ -7,7 +7,7 @@ mod mask;
 mod numeric;
 mod time;
 
-use super::environment::Environment;
+use super::inputs::Environment;
 use super::json::{self, cassandra_text};
 use super::types::{is_meaningless, is_number, is_text};
 use crate::error::{PlanResult, function_failure, invalid, too_large};

@@ -2,8 +2,8 @@
 
 use crate::error::{PlanError, PlanResult};
 use crate::expression::function::aggregate::Accumulator;
+use crate::expression::inputs::RowInput;
 use crate::expression::json::{object_key, to_json};
-use crate::expression::row::RowInput;
 use crate::expression::tree::{AggregateCall, Evaluation, ExpressionNode, check_computed_size};
 use crate::expression::{ColumnSpec, Environment, FunctionSources, Typer};
 use crate::syntax::literal::Literal;
@@ -15,7 +15,7 @@ use crate::value::BoundValue;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use std::sync::Arc;
 
-pub use crate::expression::row::RowSource;
+pub use crate::expression::inputs::RowSource;
 
 /// Type-checked `SELECT` clause. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq)]

@@ -6,7 +6,7 @@
 use super::function::NativeFunction as Function;
 use super::function::aggregate::AggregateFunction;
 use super::function::collection::{Accessor, CollectionFunction};
-use super::row::{CellTime, RowInput};
+use super::inputs::{CellTime, RowInput};
 use super::tree::{AggregateCall, Expression, ExpressionNode, TokenCall};
 use super::typer::{Typed, Typer, apply, argument_name};
 use super::types::is_number;

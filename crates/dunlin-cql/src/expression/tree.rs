@@ -1,10 +1,9 @@
 //! The typed expression tree and its evaluation.
 
-use super::environment::Environment;
 use super::function::aggregate::AggregateFunction;
 use super::function::collection::Accessor;
 use super::function::{NativeFunction, Overload};
-use super::row::{RowInput, RowSource};
+use super::inputs::{Environment, RowInput, RowSource};
 use crate::error::{PlanError, PlanResult, invalid, too_large};
 use crate::limits::COMPUTED_ROW_BYTES_MAX;
 use crate::value::BoundValue;

@@ -1,8 +1,8 @@
 //! Planned `SELECT` or `WATCH` on a user table.
 
 use crate::expression::condition::locate;
+use crate::expression::inputs::{RowSource, column_value};
 use crate::expression::projection::Projection;
-use crate::expression::row::{RowSource, column_value};
 use crate::syntax::statement::{Comparison, Since};
 use crate::value::similarity::score;
 use dunlin_types::filter::{ColumnFilter, IndexPredicate, ValueTest};

@@ -2,7 +2,7 @@
 
 use super::numeric::low_bits;
 use crate::error::{PlanError, PlanResult, function_failure, invalid};
-use crate::expression::environment::Environment;
+use crate::expression::inputs::Environment;
 use crate::value::duration::CqlDuration;
 use crate::value::time::{CivilDate, DAY_MS, DAY_NS};
 use bytes::Bytes;

@@ -2,9 +2,9 @@
 
 use super::{Environment, Type, Typer, check, evaluate, term};
 use crate::error::PlanResult;
+use crate::expression::inputs::RowSource;
 use crate::expression::json::to_json;
 use crate::expression::projection::Projection;
-use crate::expression::row::RowSource;
 use crate::expression::tree::ExpressionNode;
 use crate::syntax::term::Selector;
 use crate::text::reply::ReplyCell;
