@@ -106,7 +106,7 @@ pub fn stored_table(def: &TableDef) -> String {
             def.columns.last_id()
         )
     });
-    let types = types_of_table(def).into_iter().map(unqualified_type);
+    let types = types_of_table(def).into_iter().map(|ty| create_type(ty, None));
     let statements = [create_table("CREATE TABLE", def, layout)].into_iter().chain(types).chain(indexes(def));
     statements.collect::<Vec<_>>().join(" ")
 }
@@ -368,12 +368,12 @@ fn compression(algorithm: Compression) -> KeptOption {
 
 /// Returns the `CREATE TYPE` statement for a type, on one line and with a keyspace-qualified name.
 pub fn user_type(def: &UserType) -> String {
-    format!("CREATE TYPE {} ({});", name_of_type(def, true), fields(def, ", "))
+    create_type(def, Some(&def.keyspace))
 }
 
 /// Returns the `CREATE TYPE` statement for a type in Cassandra's layout.
 pub fn cassandra_type(def: &UserType) -> String {
-    format!("CREATE TYPE {} (\n    {}\n);", name_of_type(def, true), fields(def, ",\n    "))
+    format!("CREATE TYPE {} (\n    {}\n);", name_of_type(def, Some(&def.keyspace)), fields(def, ",\n    "))
 }
 
 /// Describes how an existing type differs from a requested one, if it does.
@@ -396,16 +396,13 @@ pub fn types_of_table(table: &TableDef) -> Vec<&UserType> {
     order.sorted
 }
 
-/// Returns the statement that creates a type in the current keyspace.
-fn unqualified_type(def: &UserType) -> String {
-    format!("CREATE TYPE {} ({});", name_of_type(def, false), fields(def, ", "))
+/// Returns the `CREATE TYPE` statement for a type on one line. Without `keyspace`, it applies to the current one.
+fn create_type(def: &UserType, keyspace: Option<&str>) -> String {
+    format!("CREATE TYPE {} ({});", name_of_type(def, keyspace), fields(def, ", "))
 }
 
-fn name_of_type(def: &UserType, is_qualified: bool) -> TypeName {
-    TypeName::User(TableName {
-        keyspace: is_qualified.then(|| def.keyspace.clone()),
-        table: def.name.clone(),
-    })
+fn name_of_type(def: &UserType, keyspace: Option<&str>) -> TypeName {
+    TypeName::User(TableName { keyspace: keyspace.map(str::to_owned), table: def.name.clone() })
 }
 
 fn fields(def: &UserType, separator: &str) -> String {

@@ -183,9 +183,8 @@ const DROPPED_COLUMNS: &str = "CREATE TABLE system_schema.dropped_columns (
     PRIMARY KEY (keyspace_name, table_name, column_name))";
 
 fn dropped_columns(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
-    let mut rows = Vec::new();
-    for def in source.view.schema.tables() {
-        rows.extend(def.dropped_columns.iter().map(|(column, dropped)| {
+    sorted(source.view.schema.tables().flat_map(|def| {
+        def.dropped_columns.iter().map(move |(column, dropped)| {
             vec![
                 text(&def.keyspace),
                 text(&def.name),
@@ -194,9 +193,8 @@ fn dropped_columns(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
                 text(column.kind.name()),
                 text(TypeName::of(&column.ty.map_user_types(&as_tuple), column.is_multi_cell).to_string()),
             ]
-        }));
-    }
-    sorted(rows)
+        })
+    }))
 }
 
 const COLUMNS: &str = "CREATE TABLE system_schema.columns (
@@ -253,8 +251,8 @@ fn built_indexes(source: &SystemSource<'_>) -> Vec<Vec<SystemCell>> {
     sorted(built.map(|(table, index)| vec![text(&table.keyspace), text(&index.name), None]))
 }
 
-fn sorted(rows: impl IntoIterator<Item = Vec<SystemCell>>) -> Vec<Vec<SystemCell>> {
-    let mut rows = Vec::from_iter(rows);
+fn sorted(rows: impl Iterator<Item = Vec<SystemCell>>) -> Vec<Vec<SystemCell>> {
+    let mut rows: Vec<_> = rows.collect();
     rows.sort_unstable();
     rows
 }
