@@ -12,7 +12,9 @@ use dunlin_storage::{Engine, EngineError, EngineOptions, LogPosition, ReadMode, 
 use dunlin_types::record::SiblingSet;
 use dunlin_types::record::raw::{latest_value, only_sibling};
 use dunlin_types::schema::{Compaction, Compression};
-use dunlin_types::{Actor, Durability, Generation, HostId, Key as KeyBytes, KeyRef, Micros, Record};
+use dunlin_types::{
+    Actor, Durability, Generation, HostId, Key as KeyBytes, KeyRef, Micros, Record, ScannedRecord,
+};
 use dunlin_types::{RecordValue, TableId, Token, TokenRange};
 use siphasher::sip::SipHasher24;
 use std::cell::RefCell;
@@ -190,9 +192,9 @@ impl Store for Dunlin {
     fn scan(&self, from: &Key, limit: usize, show: &mut dyn FnMut(&[u8], &[u8])) -> Result<usize> {
         let range = TokenRange { first: self.token(from), last: Token(u64::MAX) };
         if self.mode == AccessMode::Replica {
-            let found = self.engine.scan(TABLE, range, None, limit, usize::MAX, ReadMode::Blocking)?;
+            let (found, _) = self.engine.scan(TABLE, range, None, limit, usize::MAX, ReadMode::Blocking)?;
             let count = found.entries.len();
-            for (_, key, record) in found.entries {
+            for ScannedRecord { key, record, .. } in found.entries {
                 let row = only_sibling(record.as_slice())?.or(latest_value(record.as_slice())?);
                 let value = row
                     .and_then(|row| row.data?.get(1..))

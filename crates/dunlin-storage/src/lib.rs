@@ -97,8 +97,6 @@ pub use sstable::PartitionSize;
 pub use sstable::verify::FileCorruption;
 pub use terms::TermExtractor;
 
-use dunlin_types::{Key, Position, RecordBytes, Token};
-
 // `memtable` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
 // versions.
 use {parking_lot::RwLock, std::sync::atomic};
@@ -121,18 +119,4 @@ pub struct EngineRead {
     /// Log position that [`Engine::durable`] must reach before the result is returned to a client. Until then a
     /// crash could lose the write. That also holds without a record, which a range tombstone may hide.
     pub visible_at: LogPosition,
-}
-
-/// One page of a range scan, returned by [`Engine::scan`].
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct EngineScanPage {
-    /// Encoded records in (token, key) order, including tombstones. All keys and records share one buffer.
-    pub entries: Vec<(Token, Key, RecordBytes)>,
-    /// Log position that must be durable before the page is returned; see [`EngineRead::visible_at`].
-    pub visible_at: LogPosition,
-    /// Whether a limit truncated the page. If so, continue the scan after `resume`, or else the last entry.
-    pub more: bool,
-    /// Last position examined, if the page ended among rows that range tombstones cover. It may then have no
-    /// entries.
-    pub resume: Option<Position>,
 }

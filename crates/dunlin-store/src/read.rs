@@ -12,11 +12,13 @@ use crate::read_pool::ReadPriority;
 use crate::scan_step::{RowVerdict, StepBuilder};
 use bytes::Bytes;
 use dunlin_replication::message::scan::{ScanOutput, ScanSource, ScanStepReply, ScanStepRequest};
-use dunlin_replication::replica::store::{ScannedRecord, StoreError, StoreFuture};
+use dunlin_replication::replica::store::{StoreError, StoreFuture};
 use dunlin_storage::{Engine, EngineError, EngineRead, LogPosition, ReadMode};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::MaybeReady;
-use dunlin_types::{Durability, Key, KeyAddress, KeyRef, RecordBytes, TableDef, TableId, Token, TokenRange};
+use dunlin_types::{
+    Durability, Key, KeyAddress, KeyRef, RecordBytes, ScannedRecord, TableDef, TableId, Token, TokenRange,
+};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 

@@ -12,15 +12,16 @@ use dunlin_admin::SnapshotMetadata;
 use dunlin_replication::message::index::{CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::replica::store::{
-    ClientWrite, DurabilityFuture, PinGuard, RecordPage, ReplicaStore, ScannedRecord, SnapshotRequest,
-    StoreError, StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
+    ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError, StoreFuture, TokenFn,
+    TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };
 use dunlin_storage::{ChangeSource, Engine, EngineError, LockedToken, LogPosition, ReadMode};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    Durability, Hlc, Key, KeyRef, Position, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
+    Durability, Hlc, Key, KeyRef, Position, Record, RecordBytes, RecordPage, ScannedRecord, TableDef,
+    TableId, Token, TokenRange,
 };
 use futures::FutureExt;
 use std::future::ready;
@@ -67,10 +68,7 @@ impl ReplicaStore for StoreHandle {
         let bytes = bytes.min(PAGE_BYTES_MAX);
         let read = move |engine: &Engine, mode| {
             let after = after.as_ref().map(|(token, key)| (*token, key));
-            let found = engine.scan(table, range, after, limit, bytes, mode)?;
-            let entry = |(token, key, record)| ScannedRecord { token, key, record };
-            let entries = found.entries.into_iter().map(entry).collect();
-            Ok((RecordPage { entries, more: found.more, resume: found.resume }, found.visible_at))
+            engine.scan(table, range, after, limit, bytes, mode)
         };
         self.when_durable(self.core.reads.run(ReadPriority::Background, read), move |large, page| {
             large.note_reads(table, &page.entries);

@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use dunlin_replication::message::scan::{ScanBatch, ScanOutput, ScanStepReply, ScanStepRequest, last_row};
-use dunlin_replication::replica::store::{ScannedRecord, StoreError};
+use dunlin_replication::replica::store::StoreError;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::partition::{KeyRanges, Slice};
 use dunlin_types::record::RawBundle;
-use dunlin_types::{Key, Record, RecordBytes, Token};
+use dunlin_types::{Key, Record, RecordBytes, ScannedRecord, Token};
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 

@@ -50,10 +50,10 @@ fn open_with(path: &str, data: &[u8]) {
     file.write_at(0, data).expect("write an in-memory file");
     if let Ok(engine) = Engine::open(Arc::new(fs), EngineOptions::small()) {
         for table in engine.tables() {
-            let scanned = engine
+            let (scanned, _) = engine
                 .scan(table, TokenRange::ALL, None, 100, 1 << 16, ReadMode::Blocking)
                 .unwrap_or_default();
-            scanned.entries.iter().for_each(|(_, _, record)| drop(record.decode()));
+            scanned.entries.iter().for_each(|entry| drop(entry.record.decode()));
         }
     }
 }

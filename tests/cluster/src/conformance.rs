@@ -4,13 +4,13 @@
 //! A failing case panics.
 
 use dunlin_replication::replica::store::{
-    RecordUpdate, ReplicaStore, ScannedRecord, StoreError, TokenRecords, WriteObserver,
+    RecordUpdate, ReplicaStore, StoreError, TokenRecords, WriteObserver,
 };
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest, WatchScope};
 use dunlin_types::{
     Actor, ClusterError, Context, Dot, Durability, ErrorCode, Generation, Hlc, HostId, Key, KeyRef, Micros,
-    Record, RecordBytes, RecordValue, TableId, Token, TokenRange,
+    Record, RecordBytes, RecordValue, ScannedRecord, TableId, Token, TokenRange,
 };
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -4,9 +4,8 @@ use bytes::Bytes;
 use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::replica::store::{
-    ClientWrite, DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord,
-    SnapshotRequest, StoreError, StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver,
-    read_for_update,
+    ClientWrite, DurabilityFuture, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest, StoreError,
+    StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };
 use dunlin_storage::{Engine, EngineOptions, LogHistory, ObserverState, PurgeRule, TableObserver};
 use dunlin_store::{Disk, StoreHandle, table_options};
@@ -18,8 +17,8 @@ use dunlin_types::partition::{Slice, key};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    ConflictMode, Durability, Hlc, Key, KeyAddress, KeyRef, Micros, Position, Record, RecordBytes, TableDef,
-    TableId, Token, TokenRange,
+    ConflictMode, Durability, Hlc, Key, KeyAddress, KeyRef, Micros, Position, Record, RecordBytes,
+    RecordPage, ScannedRecord, TableDef, TableId, Token, TokenRange,
 };
 use futures::FutureExt;
 use parking_lot::Mutex;

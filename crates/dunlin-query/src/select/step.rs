@@ -136,8 +136,7 @@ fn replica_filter(page: &ResultPage<'_>) -> Option<Arc<ScanFilter>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_replication::replica::store::ScannedRecord;
-    use dunlin_types::{Key, RecordBytes, Token};
+    use dunlin_types::{Key, RecordBytes, ScannedRecord, Token};
 
     #[test]
     fn steps_grow_while_little_is_returned() {

@@ -9,9 +9,9 @@ use dunlin_replication::message::repair::{
     DifferingRange, RECORDS_MAX, RepairDigest, RepairPurpose, RepairRequest, RepairResponse,
 };
 use dunlin_replication::replica::local::LocalReplica;
-use dunlin_replication::replica::store::{ScannedRecord, StoreError, all_decodable};
+use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, Micros, MonoTime, Position, TableId, Token, TokenRange};
+use dunlin_types::{Key, Micros, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
 use futures::future::join;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

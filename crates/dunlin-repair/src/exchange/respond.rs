@@ -12,13 +12,13 @@ use dunlin_replication::message::repair::{
     RepairRequest, RepairResponse, SLICES_MAX, TokenTail,
 };
 use dunlin_replication::replica::local::LocalReplica;
-use dunlin_replication::replica::store::{ScannedRecord, StoreError, all_decodable};
+use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::partition::key;
 use dunlin_types::record::RangeTombstones;
 use dunlin_types::{
-    Durability, Hlc, HostId, Key, KeyRef, Micros, NotReadyReason, PartitionerKey, Position, Record, TableId,
-    Token, TokenRange,
+    Durability, Hlc, HostId, Key, KeyRef, Micros, NotReadyReason, PartitionerKey, Position, Record,
+    ScannedRecord, TableId, Token, TokenRange,
 };
 use futures::future::{join, join_all};
 use std::collections::BTreeSet;

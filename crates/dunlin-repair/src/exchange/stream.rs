@@ -10,8 +10,8 @@ use super::respond::{entry_bytes, merge_all};
 use crate::merkle::tree::RecordHasher;
 use dunlin_replication::message::repair::RepairPurpose;
 use dunlin_replication::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
-use dunlin_replication::replica::store::{RecordPage, all_decodable};
-use dunlin_types::{Position, TokenRange};
+use dunlin_replication::replica::store::all_decodable;
+use dunlin_types::{Position, RecordPage, TokenRange};
 use futures::future::join;
 
 /// Streaming threshold: a range is streamed if the peer's tree has at least `2^LARGER_LOG2` times as many

@@ -5,8 +5,8 @@ use super::leaf::LeafRead;
 use super::read::{RepairReader, SlicePages};
 use super::tree::RecordHasher;
 use dunlin_replication::message::repair::{KeySlice, TokenTail};
-use dunlin_replication::replica::store::{ScannedRecord, StoreError};
-use dunlin_types::{Key, TableId};
+use dunlin_replication::replica::store::StoreError;
+use dunlin_types::{Key, ScannedRecord, TableId};
 
 /// Number of chunks after which a scan yields to other tasks.
 const CHUNKS_PER_YIELD: u64 = 512;

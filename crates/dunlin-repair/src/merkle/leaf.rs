@@ -2,10 +2,9 @@
 
 use super::tree::{HashSum, RecordHasher};
 use dunlin_replication::message::repair::RepairDigest;
-use dunlin_replication::replica::store::ScannedRecord;
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
 use dunlin_types::record::trim::{Trimmed, trim_expired};
-use dunlin_types::{Micros, RecordBytes};
+use dunlin_types::{Micros, RecordBytes, ScannedRecord};
 use std::ops::RangeInclusive;
 
 /// Result of reading the records of one Merkle tree leaf.

@@ -6,8 +6,8 @@ use super::read::RepairReader;
 use super::tree::{self, HashSum, MerkleTree, RecordHasher};
 use super::tree_cache::TreeReadPlan;
 use dunlin_replication::message::repair::{KeySlice, TokenTail};
-use dunlin_replication::replica::store::{RecordPage, StoreError};
-use dunlin_types::{Micros, TableId, Token, TokenRange};
+use dunlin_replication::replica::store::StoreError;
+use dunlin_types::{Micros, RecordPage, TableId, Token, TokenRange};
 use std::ops::Range;
 
 /// Factor by which most leaves may exceed their target record count before the tree is rebuilt with more leaves.

@@ -7,10 +7,10 @@ use dunlin_replication::load::foreground::ForegroundLoad;
 use dunlin_replication::message::repair::{
     KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, RECORD_BYTES_MAX, RECORDS_MAX,
 };
-use dunlin_replication::replica::store::{RecordPage, ReplicaStore, ScannedRecord, StoreError};
+use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
-use dunlin_types::{Key, Position, Record, TableId, Token, TokenRange};
+use dunlin_types::{Key, Position, Record, RecordPage, ScannedRecord, TableId, Token, TokenRange};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

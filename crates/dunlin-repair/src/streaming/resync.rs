@@ -25,13 +25,13 @@ use crate::exchange::schedule::co_replicas;
 use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
-use dunlin_replication::replica::store::{ScannedRecord, StoreError};
+use dunlin_replication::replica::store::StoreError;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{
-    Dot, Durability, HostId, KeyRef, Micros, Position, Record, RecordBytes, RecordValue, TableId, Token,
-    TokenRange, TokenRanges,
+    Dot, Durability, HostId, KeyRef, Micros, Position, Record, RecordBytes, RecordValue, ScannedRecord,
+    TableId, Token, TokenRange, TokenRanges,
 };
 use futures::future::try_join_all;
 use std::collections::BTreeMap;

@@ -3,10 +3,9 @@
 
 use crate::load::hot_keys::{KeyAccess, RequestSampler, SampledRequest};
 use crate::load::throttle::BackgroundThrottle;
-use crate::replica::store::ScannedRecord;
 use dunlin_types::runtime::Runtime;
 use dunlin_types::striped::{Padded, StripedCounter};
-use dunlin_types::{Key, MonoTime, TableId};
+use dunlin_types::{Key, MonoTime, ScannedRecord, TableId};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

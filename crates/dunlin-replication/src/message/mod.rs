@@ -16,14 +16,14 @@ pub mod watch;
 
 pub use rejection::ReplicaRejection;
 
-use crate::replica::store::{RecordPage, SnapshotRequest};
+use crate::replica::store::SnapshotRequest;
 use bytes::Bytes;
 use dunlin_ring::Fence;
 use dunlin_transport::codec::{self, CodecError};
 use dunlin_types::partition::Slice;
 use dunlin_types::{
     ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Position, Record,
-    RecordBytes, TableId, TokenRange,
+    RecordBytes, RecordPage, TableId, TokenRange,
 };
 use hints::{BatchLogRequest, HintsRequest, HintsResponse};
 use repair::{RepairRequest, RepairResponse};
@@ -369,10 +369,9 @@ impl ReplicaResponse {
 mod tests {
     use super::hints::{Hint, HintOutcome, HintsPurpose};
     use super::*;
-    use crate::replica::store::ScannedRecord;
     use dunlin_ring::LayoutStamp;
     use dunlin_types::record::SiblingSet;
-    use dunlin_types::{Actor, Generation, Micros, RecordValue, Token};
+    use dunlin_types::{Actor, Generation, Micros, RecordValue, ScannedRecord, Token};
     use proptest::prelude::*;
 
     fn record(data: Vec<u8>) -> Record {

@@ -1,8 +1,7 @@
 //! Anti-entropy messages with which two replicas find and repair their differences. Sent on the `Bulk` lane.
 
 use super::rejection::ReplicaRejection;
-use crate::replica::store::ScannedRecord;
-use dunlin_types::{Hlc, Key, Micros, Position, TableId, Token, TokenRange};
+use dunlin_types::{Hlc, Key, Micros, Position, ScannedRecord, TableId, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 
 /// Digest of a Merkle tree node, key or record: BLAKE3 truncated to 16 bytes.

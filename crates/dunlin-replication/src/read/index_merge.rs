@@ -8,12 +8,13 @@ use crate::core::count;
 use crate::message::index::{CandidateOutput, IndexCandidate, IndexStepReply};
 use crate::message::scan::{ScanBatch, last_row};
 use crate::quorum::failure::{Failure, corrupt};
-use crate::replica::store::ScannedRecord;
 use dunlin_types::partition::key::{self, END, STATICS};
 use dunlin_types::partition::{KeyRange, KeyRanges, Slice};
 use dunlin_types::record::RawBundle;
 use dunlin_types::schema::ColumnKind;
-use dunlin_types::{ClusterError, Key, MonoTime, Position, RecordBytes, TokenRange, TokenRanges};
+use dunlin_types::{
+    ClusterError, Key, MonoTime, Position, RecordBytes, ScannedRecord, TokenRange, TokenRanges,
+};
 use futures::stream::{self, StreamExt};
 use std::sync::Arc;
 

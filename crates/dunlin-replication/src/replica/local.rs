@@ -4,7 +4,7 @@ use crate::message::index::{IndexStepReply, IndexStepRequest};
 use crate::message::scan::{ScanStepReply, ScanStepRequest};
 use crate::message::{MergeReason, MergeRequest, ScanReplicaRequest};
 use crate::replica::store::{
-    ClientWrite, DurabilityFuture, PinGuard, RecordPage, ReplicaStore, SnapshotRequest, StoreError,
+    ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError,
 };
 use crate::trace::local_span;
 use dunlin_types::partition::Slice;
@@ -12,7 +12,9 @@ use dunlin_types::record::RawBundle;
 use dunlin_types::record::raw::{RecordView, latest_value};
 use dunlin_types::record::row::RawRow;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
-use dunlin_types::{Durability, Hlc, HlcClock, KeyRef, RecordBytes, TableDef, TableId, TokenRange};
+use dunlin_types::{
+    Durability, Hlc, HlcClock, KeyRef, RecordBytes, RecordPage, TableDef, TableId, TokenRange,
+};
 use futures::FutureExt;
 use futures::future::try_join_all;
 use std::sync::Arc;

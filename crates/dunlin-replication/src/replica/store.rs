@@ -3,7 +3,7 @@
 //! In production, commits run on a dedicated thread with group commit. The simulator runs them inline in
 //! virtual time. Both are built on `dunlin_storage::Engine`.
 
-pub use crate::message::scan::{RecordPage, ScannedRecord, all_decodable};
+pub use crate::message::scan::all_decodable;
 
 use crate::message::index::{IndexStepReply, IndexStepRequest};
 use crate::message::scan::{ScanStepReply, ScanStepRequest};
@@ -17,8 +17,8 @@ use dunlin_types::record::Bundle;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    ClusterError, Durability, Hlc, Key, KeyRef, Micros, Position, Record, RecordBytes, TableDef, TableId,
-    Token, TokenRange,
+    ClusterError, Durability, Hlc, Key, KeyRef, Micros, Position, Record, RecordBytes, RecordPage,
+    ScannedRecord, TableDef, TableId, Token, TokenRange,
 };
 use std::sync::Arc;
 

@@ -3,10 +3,9 @@
 
 use crate::coordinator::Coordinator;
 use crate::core::count;
-use crate::replica::store::ScannedRecord;
 use dunlin_types::record::fold::FoldRule;
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{KeyAddress, Micros, Record, TableDef, TokenRange};
+use dunlin_types::{KeyAddress, Micros, Record, ScannedRecord, TableDef, TokenRange};
 use std::time::Duration;
 
 /// Timeout for reading or writing a row on all its replicas.

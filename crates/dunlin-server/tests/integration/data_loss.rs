@@ -79,6 +79,7 @@ fn stored(node: &Node) -> usize {
         .engine()
         .scan(table, TokenRange::ALL, None, ROWS, usize::MAX, ReadMode::Blocking)
         .unwrap()
+        .0
         .entries
         .len()
 }
@@ -256,13 +257,13 @@ fn cleanup_keeps_a_range_until_its_owner_confirms_it() {
         hub.cut(address(4), true);
         // Put unowned data on a node that is not a replica for it.
         let table = nodes[3].view().schema.table("ks", "t").unwrap().id;
-        let scanned = nodes[3]
+        let (scanned, _) = nodes[3]
             .store
             .engine()
             .scan(table, TokenRange::ALL, None, ROWS, usize::MAX, ReadMode::Blocking)
             .unwrap();
-        for (token, key, _) in &scanned.entries {
-            let at = dunlin_types::KeyRef::new(table, *token, key);
+        for entry in &scanned.entries {
+            let at = dunlin_types::KeyRef::new(table, entry.token, &entry.key);
             let record = nodes[3].store.get(at).await.unwrap().unwrap();
             nodes[0].store.engine().merge(at, &record, dunlin_types::Durability::Buffered).unwrap();
         }

@@ -36,12 +36,12 @@ async fn create(nodes: &[Arc<Node>], mode: &str, columns: &str) -> TableId {
 }
 
 fn stored_bytes(node: &Node, table: TableId) -> usize {
-    let page = node
+    let (page, _) = node
         .store
         .engine()
         .scan(table, TokenRange::ALL, None, 10, usize::MAX, ReadMode::Blocking)
         .expect("a readable table");
-    page.entries.iter().map(|entry| entry.2.length()).sum()
+    page.entries.iter().map(|entry| entry.record.length()).sum()
 }
 
 fn set_of(elements: impl Iterator<Item = u32>) -> String {

@@ -69,9 +69,9 @@ impl SimCluster {
 fn paxos_records(node: &Node) -> anyhow::Result<Vec<Record>> {
     let (engine, all, mut records) = (node.store.engine(), usize::MAX, Vec::new());
     for table in node.view().tables().filter(|table| table.base.is_some()) {
-        let page = engine.scan(table.def.id, TokenRange::ALL, None, all, all, ReadMode::Background)?;
-        for (_, _, record) in page.entries {
-            records.push(record.decode()?);
+        let (page, _) = engine.scan(table.def.id, TokenRange::ALL, None, all, all, ReadMode::Background)?;
+        for entry in page.entries {
+            records.push(entry.record.decode()?);
         }
     }
     Ok(records)

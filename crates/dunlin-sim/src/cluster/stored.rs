@@ -28,8 +28,8 @@ pub(super) fn range_deleted_at(engine: &Engine, table: TableId, token: Token, ro
     let (tokens, suffix) = (TokenRange { first: token, last: token }, key::split(row.as_bytes())?.1);
     let next = |after: Option<&Key>| {
         let page = engine.scan(table, tokens, after.map(|key| (token, key)), 1, 1, ReadMode::Background);
-        let (_, key, record) = page.ok()?.entries.pop()?;
-        Some((key, RangeTombstones::decode(record.as_slice()).ok()?))
+        let entry = page.ok()?.0.entries.pop()?;
+        Some((entry.key, RangeTombstones::decode(entry.record.as_slice()).ok()?))
     };
     // Range tombstones are the first records of a partition.
     let periods = std::iter::successors(next(None), |(key, _)| next(Some(key)));

@@ -8,15 +8,16 @@ use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
 use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::replica::store::{
-    ClientWrite, DurabilityFuture, PinGuard, RecordPage, RecordUpdate, ReplicaStore, ScannedRecord,
-    SnapshotRequest, StoreError, StoreFuture, TokenFn, UpdateFn, Updated, WriteObserver,
+    ClientWrite, DurabilityFuture, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest, StoreError,
+    StoreFuture, TokenFn, UpdateFn, Updated, WriteObserver,
 };
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
 use dunlin_types::{
-    Durability, Hlc, Key, KeyRef, Position, Record, RecordBytes, TableDef, TableId, Token, TokenRange,
+    Durability, Hlc, Key, KeyRef, Position, Record, RecordBytes, RecordPage, ScannedRecord, TableDef,
+    TableId, Token, TokenRange,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

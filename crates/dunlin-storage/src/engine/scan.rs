@@ -4,6 +4,7 @@ use super::Engine;
 use super::merged_record::MEMTABLE;
 use super::partition_head::PartitionHead;
 use super::state::{LsmState, sstable_cursors};
+use crate::LogPosition;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
@@ -12,9 +13,8 @@ use crate::memtable::MemtableCursor;
 use crate::options::ReadMode;
 use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
 use crate::sstable::{BlockReadMode, SstCursor};
-use crate::{EngineScanPage, LogPosition};
 use bytes::Bytes;
-use dunlin_types::{Key, RecordBytes, TableId, Token, TokenRange};
+use dunlin_types::{Key, RecordBytes, RecordPage, ScannedRecord, TableId, Token, TokenRange};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ impl Engine {
     /// Returns one page of records from a token range in (token, key) order, starting strictly after `after`.
     /// The page has at most `limit` records and about `bytes` bytes; the byte limit never excludes the first
     /// record. It also ends after some thousand rows that range tombstones cover; see
-    /// [`EngineScanPage::resume`].
+    /// [`RecordPage::resume`]. Also returns the page's [`crate::EngineRead::visible_at`] position.
     ///
     /// # Errors
     ///
@@ -44,12 +44,12 @@ impl Engine {
     /// for (token, key) in [(1, "a"), (2, "b"), (3, "c")] {
     ///     engine.merge(KeyRef::new(table, Token(token), key), &record, Durability::Buffered)?;
     /// }
-    /// let first = engine.scan(table, TokenRange::ALL, None, 2, usize::MAX, ReadMode::Blocking)?;
+    /// let (first, _) = engine.scan(table, TokenRange::ALL, None, 2, usize::MAX, ReadMode::Blocking)?;
     /// assert_eq!((first.entries.len(), first.more), (2, true));
     ///
     /// // Continue after the last entry of the first page.
-    /// let (token, key, _) = &first.entries[1];
-    /// let second = engine.scan(table, TokenRange::ALL, Some((*token, key)), 2, usize::MAX, ReadMode::Blocking)?;
+    /// let after = Some((first.entries[1].token, &first.entries[1].key));
+    /// let (second, _) = engine.scan(table, TokenRange::ALL, after, 2, usize::MAX, ReadMode::Blocking)?;
     /// assert_eq!((second.entries.len(), second.more), (1, false));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -61,7 +61,7 @@ impl Engine {
         limit: usize,
         bytes: usize,
         mode: ReadMode,
-    ) -> Result<EngineScanPage, EngineError> {
+    ) -> Result<(RecordPage, LogPosition), EngineError> {
         // All keys and records of the page share one buffer.
         let preallocated = limit.min(SCAN_PREALLOCATED_ENTRIES);
         let mut page = Vec::with_capacity((preallocated * ENTRY_BYTES).min(bytes));
@@ -105,11 +105,11 @@ impl Engine {
         let mut entries = Vec::with_capacity(offsets.len());
         for (token, key_end, end) in offsets {
             let key = stored_key(page.slice(start..key_end))?;
-            entries.push((token, key, RecordBytes::new(page.slice(key_end..end))));
+            entries.push(ScannedRecord { token, key, record: RecordBytes::new(page.slice(key_end..end)) });
             start = end;
         }
         let resume = resume.map(|(token, key)| stored_key(key).map(|key| (token, key))).transpose()?;
-        Ok(EngineScanPage { entries, more, visible_at, resume })
+        Ok((RecordPage { entries, more, resume }, visible_at))
     }
 
     /// Calls `visitor` with each token, key and canonical record of a token range in (token, key) order,

@@ -52,7 +52,7 @@ fn encoded_and_decoded_apis_agree() {
         }
     }
     for table in TABLES {
-        let scanned =
+        let (scanned, _) =
             engine.scan(table, TokenRange::ALL, None, 100, usize::MAX, ReadMode::Blocking).expect("scan");
         let mut visited = Vec::new();
         let visitor = |token: Token, key: &[u8], record: &[u8]| {
@@ -61,8 +61,9 @@ fn encoded_and_decoded_apis_agree() {
         };
         engine.visit(table, TokenRange::ALL, visitor).expect("visit");
         let expected = scanned.entries.iter().take(15);
-        let expected = expected
-            .map(|(t, k, r)| (*t, k.as_bytes().to_vec(), r.decode().expect("a record").to_bytes().to_vec()));
+        let expected = expected.map(|e| {
+            (e.token, e.key.as_bytes().to_vec(), e.record.decode().expect("a record").to_bytes().to_vec())
+        });
         assert_eq!(visited, expected.collect::<Vec<_>>());
     }
 }

@@ -69,7 +69,7 @@ fn write() -> MemFs {
 }
 
 fn check(engine: &Engine) {
-    let scanned =
+    let (scanned, _) =
         engine.scan(TABLE, TokenRange::ALL, None, 100, usize::MAX, ReadMode::Blocking).expect("scan");
     assert_eq!(scanned.entries.len(), 5);
     for (n, record) in (0..).zip(records()).chain([(9, records()[0].clone())]) {

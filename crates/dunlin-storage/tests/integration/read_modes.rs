@@ -35,7 +35,7 @@ fn get(driver: &EngineDriver, n: u64, mode: ReadMode) -> Result<bool, EngineErro
 
 fn scan(driver: &EngineDriver, mode: ReadMode) -> Result<u64, EngineError> {
     let page = driver.engine().scan(TABLES[0], TokenRange::ALL, None, usize::MAX, usize::MAX, mode);
-    page.map(|page| page.entries.len() as u64)
+    page.map(|(page, _)| page.entries.len() as u64)
 }
 
 #[test]

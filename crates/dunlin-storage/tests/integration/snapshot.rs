@@ -118,13 +118,13 @@ fn table_snapshot_keeps_definition_and_rows_after_drop() {
     let engine = driver.engine();
     for table in engine.tables() {
         let name = format!("of-{table}");
-        let scanned = engine
+        let (scanned, _) = engine
             .scan(table, TokenRange::ALL, None, usize::MAX, usize::MAX, ReadMode::Blocking)
             .expect("scan");
         let rows: Vec<_> = scanned
             .entries
             .into_iter()
-            .map(|(_, key, record)| (key, record.decode().expect("a record")))
+            .map(|entry| (entry.key, entry.record.decode().expect("a record")))
             .collect();
         let snapshot =
             engine.snapshot_table(table, &name, Micros(2), &[]).expect("taken").expect("not empty");

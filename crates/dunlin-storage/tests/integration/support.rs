@@ -10,8 +10,8 @@ use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::schema::{Compaction, Compression};
 use dunlin_types::{
-    Actor, Context, Durability, Generation, HostId, Key, KeyRef, Micros, Record, RecordValue, TableId, Token,
-    TokenRange,
+    Actor, Context, Durability, Generation, HostId, Key, KeyRef, Micros, Record, RecordValue, ScannedRecord,
+    TableId, Token, TokenRange,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -366,9 +366,9 @@ pub fn try_all(engine: &Engine) -> Result<ModelRows, EngineError> {
         let mut limit = 1;
         loop {
             let from = after.as_ref().map(|(token, key)| (*token, key));
-            let page = engine.scan(table, TokenRange::ALL, from, limit, 4096, ReadMode::Blocking)?;
+            let (page, _) = engine.scan(table, TokenRange::ALL, from, limit, 4096, ReadMode::Blocking)?;
             assert!(page.entries.len() <= limit);
-            for (token, key, record) in page.entries {
+            for ScannedRecord { token, key, record } in page.entries {
                 assert!(
                     after.as_ref().is_none_or(|a| *a < (token, key.clone())),
                     "scan results must be in order"

@@ -20,11 +20,11 @@ fn reads_wait_for_synced_writes_only() {
         engine.merge(KeyRef::new(TABLES[0], token, &key), &record, durability).expect("write")
     };
     let visible = || {
-        let scanned = engine
+        let (_, visible_at) = engine
             .scan(TABLES[0], dunlin_types::TokenRange::ALL, None, 9, 999, ReadMode::Blocking)
             .expect("scan");
         let found = engine.get(KeyRef::new(TABLES[0], token, &key)).expect("get").expect("found");
-        assert_eq!(found.visible_at, scanned.visible_at);
+        assert_eq!(found.visible_at, visible_at);
         found.visible_at
     };
     put(1, Durability::Buffered);

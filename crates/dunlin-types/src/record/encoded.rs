@@ -5,6 +5,7 @@ use super::decoded::{Record, RecordVisitor};
 use super::raw::{self, JoinResult, RecordView};
 use super::value::RawValue;
 use crate::codec::DecodeError;
+use crate::key::{Key, Position, Token};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -127,3 +128,34 @@ impl<'de> Deserialize<'de> for RecordBytes {
         deserializer.deserialize_bytes(RecordVisitor(|bytes| Ok(RecordBytes(Bytes::copy_from_slice(bytes)))))
     }
 }
+
+/// A record with its token and key, as returned by scans.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ScannedRecord {
+    /// Token of the key.
+    pub token: Token,
+    /// Key of the record.
+    pub key: Key,
+    /// Encoded record as stored, including tombstones.
+    pub record: RecordBytes,
+}
+
+/// One page of records from a range scan.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RecordPage {
+    /// Records in (token, key) order.
+    pub entries: Vec<ScannedRecord>,
+    /// Whether more records may follow [`RecordPage::last_position`].
+    pub more: bool,
+    /// Last position examined, if that is beyond the last entry because range tombstones cover the rows in
+    /// between. The page may then have no entries.
+    pub resume: Option<Position>,
+}
+
+impl RecordPage {
+    /// Returns the position after which the next page starts.
+    pub fn last_position(&self) -> Option<Position> {
+        self.resume.clone().or_else(|| self.entries.last().map(|last| (last.token, last.key.clone())))
+    }
+}
+

@@ -22,7 +22,7 @@ mod value;
 
 pub use bundle::{Bundle, BundleMember, BundleWriter, RawBundle};
 pub use decoded::Record;
-pub use encoded::RecordBytes;
+pub use encoded::{RecordBytes, RecordPage, ScannedRecord};
 pub use lww::LwwRecord;
 pub use paxos_changes::{PartitionChanges, Receipt, ReceiptOutcome};
 pub use paxos_state::{PaxosRecord, PaxosView, RawChanges};

@@ -6,7 +6,6 @@ use dunlin_node::Node;
 use dunlin_repair::merkle::leaf::LeafRead;
 use dunlin_repair::merkle::tree::{RecordHasher, slice};
 use dunlin_repair::merkle::tree_cache::TreeReadPlan;
-use dunlin_replication::replica::store::ScannedRecord;
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_types::{Position, TokenRange};
 
@@ -68,10 +67,10 @@ fn read_leaf(
     let (mut read, mut last) = (LeafRead::default(), None::<Position>);
     loop {
         let after = last.as_ref().map(|(token, key)| (*token, key));
-        let page = engine.scan(plan.table, tokens, after, 512, 1 << 20, ReadMode::Background).ok()?;
-        last = page.resume.or_else(|| page.entries.last().map(|(token, key, _)| (*token, key.clone())));
-        for (token, key, record) in page.entries {
-            read.add_stored(&ScannedRecord { token, key, record }, hasher, plan.horizon).ok()?;
+        let (page, _) = engine.scan(plan.table, tokens, after, 512, 1 << 20, ReadMode::Background).ok()?;
+        last = page.last_position();
+        for entry in &page.entries {
+            read.add_stored(entry, hasher, plan.horizon).ok()?;
         }
         if !page.more {
             return (read.from <= read.upto).then_some(read);

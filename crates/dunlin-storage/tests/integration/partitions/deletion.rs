@@ -40,7 +40,7 @@ fn covered_rows_are_skipped_in_memtables_and_sstables() {
             let found = read(&engine, &all_rows(reversed));
             assert_eq!((&rows_of(&found), found.cut()), (&expected, None));
         }
-        let page =
+        let (page, _) =
             engine.scan(TABLE, TokenRange::ALL, None, 100, usize::MAX, ReadMode::Blocking).expect("scan");
         assert_eq!((page.entries.len(), page.more), (1 + expected.len(), false));
         assert!(engine.stats().cache_misses < 30, "of about a thousand blocks");
@@ -60,9 +60,10 @@ fn reads_stop_among_covered_rows_that_cannot_be_skipped() {
             read(&engine, &Slice { ranges: first.cut().expect("a cut").remaining(&slice.ranges), ..slice });
         assert_eq!((rows_of(&first).len() + rows_of(&rest).len(), rest.cut()), (live, None));
     }
-    let first = engine.scan(TABLE, TokenRange::ALL, None, 512, usize::MAX, ReadMode::Blocking).expect("scan");
+    let (first, _) =
+        engine.scan(TABLE, TokenRange::ALL, None, 512, usize::MAX, ReadMode::Blocking).expect("scan");
     let (token, key) = first.resume.expect("a position");
-    let rest = engine
+    let (rest, _) = engine
         .scan(TABLE, TokenRange::ALL, Some((token, &key)), 512, usize::MAX, ReadMode::Blocking)
         .expect("scan");
     assert_eq!((first.more, first.entries.len() + rest.entries.len(), rest.more), (true, 1 + live, false));
@@ -75,12 +76,12 @@ fn absence_of_a_covered_row_waits_for_its_tombstone() {
     write(&engine, [deletion(range(0, 9), 5)]);
     let key = Key::new([PARTITION.key, &suffix(1)].concat()).expect("a key");
     let got = engine.read(KeyRef { key: key.as_bytes(), ..PARTITION }, ReadMode::Blocking).expect("get");
-    let page = engine
+    let (page, scanned_at) = engine
         .scan(TABLE, TokenRange::ALL, Some((PARTITION.token, &key)), 9, 999, ReadMode::Blocking)
         .expect("scan");
     let slice = engine.slice(PARTITION, &all_rows(false), ReadMode::Blocking).expect("slice");
     assert!(got.record.is_none() && page.entries.is_empty());
-    assert!([got.visible_at, page.visible_at, slice.visible_at].iter().all(|at| *at > engine.durable()));
+    assert!([got.visible_at, scanned_at, slice.visible_at].iter().all(|at| *at > engine.durable()));
 }
 
 #[test]

@@ -68,9 +68,11 @@ impl EngineMirror {
         let stored = engine
             .scan(TABLE, self.scope.tokens(), None, 9999, usize::MAX, ReadMode::Blocking)
             .expect("scan")
+            .0
             .entries;
-        let stored = stored.into_iter().filter(|(token, key, _)| self.scope.contains(*token, key.as_bytes()));
-        let stored = stored.filter_map(|(_, key, record)| live((key, record.decode().expect("a record"))));
+        let stored =
+            stored.into_iter().filter(|entry| self.scope.contains(entry.token, entry.key.as_bytes()));
+        let stored = stored.filter_map(|entry| live((entry.key, entry.record.decode().expect("a record"))));
         let mirrored = self.rows.clone().into_iter().filter_map(live);
         assert_eq!(BTreeMap::from_iter(mirrored), BTreeMap::from_iter(stored), "{:?}", self.scope);
         let again = page(engine, self.request(), true);

@@ -9,7 +9,7 @@ use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::partition::read_slice;
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::Bundle;
-use dunlin_types::{Durability, Key, KeyRef, Micros, Record, Token, TokenRange};
+use dunlin_types::{Durability, Key, KeyRef, Micros, Record, ScannedRecord, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -118,10 +118,10 @@ impl PartitionModel {
         let (expected, mut found, mut last) = (expected.collect(), Vec::new(), None::<(Token, Key)>);
         loop {
             let after = last.as_ref().map(|(token, key)| (*token, key));
-            let page = engine
+            let (page, _) = engine
                 .scan(TABLE, TokenRange::ALL, after, 1 << self.rng.below(8), 9999, ReadMode::Blocking)
                 .expect("scan");
-            for (token, key, record) in page.entries {
+            for ScannedRecord { token, key, record } in page.entries {
                 found.push((token, key.as_bytes().to_vec(), record.decode().expect("a record")));
                 last = Some((token, key));
             }

@@ -4,7 +4,6 @@ use super::TABLE;
 use crate::merkle::leaf::LeafRead;
 use crate::merkle::tree::{RecordHasher, slice};
 use crate::merkle::tree_cache::TreeCache;
-use dunlin_replication::replica::store::ScannedRecord;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::{self, RESTORED};
 use dunlin_storage::{
@@ -53,12 +52,10 @@ impl Observed {
     fn read(&self, range: TokenRange, leaf: u32) -> Result<LeafRead, EngineError> {
         let hasher = RecordHasher::new(PartitionerKey([1; 16]));
         let mut read = LeafRead::default();
-        for (token, key, record) in self
-            .engine
-            .scan(TABLE, slice(range, LEAVES_LOG2, leaf), None, 9, 9999, ReadMode::Blocking)?
-            .entries
-        {
-            read.add_stored(&ScannedRecord { token, key, record }, &hasher, Micros(0)).unwrap();
+        let tokens = slice(range, LEAVES_LOG2, leaf);
+        let (page, _) = self.engine.scan(TABLE, tokens, None, 9, 9999, ReadMode::Blocking)?;
+        for entry in &page.entries {
+            read.add_stored(entry, &hasher, Micros(0)).unwrap();
         }
         Ok(read)
     }
