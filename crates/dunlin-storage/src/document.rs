@@ -1,4 +1,5 @@
-//! Container format for small files that are replaced atomically: checksum, magic, version, body.
+//! Container format of checksum, magic, version and body. It is used for the small files that are replaced
+//! atomically, the header of a commit log segment and the footer of an SSTable.
 
 use crate::checksum::{checksum, u32_at, u64_at};
 use crate::error::{EngineError, OpenError};
@@ -6,7 +7,7 @@ use crate::fs::{Fs, if_found, read_file, replace_file};
 use dunlin_types::codec::{ByteReader, DecodeError};
 
 /// Size of the header that precedes the body.
-const HEADER_BYTES: usize = 16;
+pub(crate) const HEADER_BYTES: usize = 16;
 
 /// Magic number and version of one kind of file.
 pub(crate) struct DocumentFormat {
@@ -21,15 +22,16 @@ impl DocumentFormat {
         [&checksum(0, &checked).to_le_bytes()[..], &checked].concat()
     }
 
-    /// Verifies the checksum, magic and version of a file, and returns what `parse` reads from its body.
-    pub(crate) fn decode<T>(
+    /// Verifies the checksum, magic and version of `bytes`, which are at `offset` of a file, and returns the body.
+    /// Corruption is reported as `what`.
+    pub(crate) fn verify<'a>(
         &self,
+        bytes: &'a [u8],
         path: &str,
-        bytes: &[u8],
-        parse: impl FnOnce(ByteReader<'_>) -> Result<T, DecodeError>,
-    ) -> Result<T, OpenError> {
-        let corrupt =
-            || OpenError::Engine(EngineError::corrupt(path, 0, "bad file checksum or magic number"));
+        offset: u64,
+        what: &str,
+    ) -> Result<&'a [u8], OpenError> {
+        let corrupt = || OpenError::Engine(EngineError::corrupt(path, offset, what));
         let sum = checksum(0, bytes.get(8..).ok_or_else(corrupt)?);
         if u64_at(bytes, 0) != Some(sum) || bytes.get(8..12) != Some(&self.magic[..]) {
             return Err(corrupt());
@@ -39,7 +41,18 @@ impl DocumentFormat {
         if version != self.version {
             return Err(OpenError::Version { file: path.to_owned(), version, known: self.version });
         }
-        parse(ByteReader::from_slice(&bytes[HEADER_BYTES..])).map_err(|error| malformed(path, error))
+        Ok(&bytes[HEADER_BYTES..])
+    }
+
+    /// Verifies a whole file, and returns what `parse` reads from its body.
+    pub(crate) fn decode<T>(
+        &self,
+        path: &str,
+        bytes: &[u8],
+        parse: impl FnOnce(ByteReader<'_>) -> Result<T, DecodeError>,
+    ) -> Result<T, OpenError> {
+        let body = self.verify(bytes, path, 0, "bad file checksum or magic number")?;
+        parse(ByteReader::from_slice(body)).map_err(|error| malformed(path, error))
     }
 
     /// Reads and [decodes](DocumentFormat::decode) a file. Returns `None` if it does not exist.

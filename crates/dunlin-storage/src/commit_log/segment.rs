@@ -4,7 +4,8 @@
 //! means corruption and never an interrupted creation.
 
 use super::frame::{FRAME_HEADER_BYTES, FrameHeader, seal};
-use crate::checksum::{checksum, u32_at, u64_at};
+use crate::checksum::u64_at;
+use crate::document::DocumentFormat;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{AlignedBuffer, Fs, FsFile, OpenMode};
 use crate::options::{EngineOptions, Stopwatch};
@@ -13,8 +14,7 @@ use std::sync::Arc;
 
 /// Directory of the commit log.
 pub(crate) const DIR: &str = "commitlog";
-const VERSION: u32 = 1;
-const MAGIC: u32 = u32::from_le_bytes(*b"DLOG");
+const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DLOG", version: 1 };
 /// Size of the segment header, excluding the padding to a full block.
 pub(crate) const HEADER_BYTES: usize = 56;
 /// Minimum frame alignment in bytes. `BLOCK_BYTES_MAX` is the maximum.
@@ -39,19 +39,12 @@ pub(crate) struct SegmentHeader {
 impl SegmentHeader {
     /// Appends the header block to `out`. Returns its checksum, which starts the frame checksum chain.
     pub(crate) fn encode(&self, out: &mut AlignedBuffer) -> u64 {
-        let start = out.len();
-        out.resize(start + self.block_bytes as usize);
-        let bytes = &mut out[start..];
-        bytes[8..12].copy_from_slice(&MAGIC.to_le_bytes());
-        bytes[12..16].copy_from_slice(&VERSION.to_le_bytes());
-        bytes[16..24].copy_from_slice(&self.id.to_le_bytes());
-        bytes[24..32].copy_from_slice(&self.base.to_le_bytes());
-        bytes[32..40].copy_from_slice(&self.previous_end.to_le_bytes());
-        bytes[40..48].copy_from_slice(&self.low.to_le_bytes());
-        bytes[48..56].copy_from_slice(&self.block_bytes.to_le_bytes());
-        let sum = checksum(0, &bytes[8..HEADER_BYTES]);
-        bytes[..8].copy_from_slice(&sum.to_le_bytes());
-        sum
+        let fields = [self.id, self.base, self.previous_end, self.low, self.block_bytes];
+        let mut block = FORMAT.encode(fields.map(u64::to_le_bytes).as_flattened());
+        debug_assert_eq!(block.len(), HEADER_BYTES, "recovery reads only this much of the block");
+        block.resize(self.block_bytes as usize, 0);
+        out.extend_from_slice(&block);
+        u64_at(&block, 0).expect("a header starts with its checksum")
     }
 
     /// Appends the segment's first frame to `out`, which holds the header block with the checksum `previous`.
@@ -76,20 +69,9 @@ impl SegmentHeader {
     pub(crate) fn decode(file: &[u8], id: u64) -> Result<(SegmentHeader, u64), OpenError> {
         let path = path(id);
         let corrupt = |what: &str| OpenError::from(EngineError::corrupt(&path, 0, what));
-        let read_u64 = |at| u64_at(file, at).ok_or_else(|| corrupt("log segment header"));
-        if u32_at(file, 8) != Some(MAGIC) {
-            return Err(corrupt("log segment header"));
-        }
-        // Verify the checksum first. Its location is the same in all versions, so a flipped bit is never
-        // reported as a version mismatch.
-        let sum = read_u64(0)?;
-        if sum != checksum(0, file.get(8..HEADER_BYTES).unwrap_or_default()) {
-            return Err(corrupt("log segment header"));
-        }
-        let version = u32_at(file, 12).unwrap_or_default();
-        if version != VERSION {
-            return Err(OpenError::Version { file: path, version, known: VERSION });
-        }
+        let bytes = file.get(..HEADER_BYTES).unwrap_or_default();
+        FORMAT.verify(bytes, &path, 0, "log segment header")?;
+        let read_u64 = |at| u64_at(bytes, at).ok_or_else(|| corrupt("log segment header"));
         let header = SegmentHeader {
             id: read_u64(16)?,
             base: read_u64(24)?,
@@ -105,7 +87,7 @@ impl SegmentHeader {
         {
             return Err(corrupt("invalid block size in the commit log segment header"));
         }
-        Ok((header, sum))
+        Ok((header, read_u64(0)?))
     }
 }
 

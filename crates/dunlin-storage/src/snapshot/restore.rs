@@ -22,15 +22,15 @@ const PLAN: &str = "restoring";
 pub(crate) const REPLACED: &str = "replaced";
 const PLAN_FORMAT: DocumentFormat = DocumentFormat { magic: *b"DRST", version: 1 };
 
-/// Phase of a snapshot restore.
+/// Phase of a snapshot restore, with the number by which it is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SnapshotRestorePhase {
     /// The live files are being hard-linked into `replaced/`.
-    SaveCurrent,
+    SaveCurrent = 1,
     /// The snapshot's files are being installed.
-    Install,
+    Install = 2,
     /// The snapshot is installed, and the engine has yet to start a new commit log.
-    Installed,
+    Installed = 3,
 }
 
 /// Snapshot and phase of a restore in progress, as stored in the `restoring` file.
@@ -138,11 +138,7 @@ impl SnapshotRestorePlan {
     }
 
     fn write(&self, fs: &dyn Fs) -> Result<(), EngineError> {
-        let mut body = vec![match self.phase {
-            SnapshotRestorePhase::SaveCurrent => 1,
-            SnapshotRestorePhase::Install => 2,
-            SnapshotRestorePhase::Installed => 3,
-        }];
+        let mut body = vec![self.phase as u8];
         put_bytes(&mut body, self.name.as_bytes());
         document::write(fs, PLAN, &PLAN_FORMAT.encode(&body))
     }

@@ -2,15 +2,16 @@
 
 use super::statistics::{STATISTICS_BYTES, SstStatistics};
 use crate::LogPosition;
-use crate::checksum::{checksum, u32_at, u64_at};
+use crate::checksum::u64_at;
+use crate::document::{DocumentFormat, HEADER_BYTES};
 use crate::error::{EngineError, OpenError};
 use dunlin_types::TableId;
 
 /// Length of the footer, always the last bytes of the file.
 pub(crate) const FOOTER_BYTES: usize = 256;
-const MAGIC: u32 = u32::from_le_bytes(*b"DSST");
-const VERSION: u32 = 1;
-const STATISTICS_AT: usize = 80;
+const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DSST", version: 1 };
+/// Offset of the statistics in the footer's body.
+const STATISTICS_AT: usize = 64;
 
 /// Offset and stored length of a part of an SSTable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -41,39 +42,28 @@ pub(crate) struct Footer {
 
 impl Footer {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = vec![0; 8];
-        out.extend_from_slice(&MAGIC.to_le_bytes());
-        out.extend_from_slice(&VERSION.to_le_bytes());
         let Footer { table, sequence, salt, index, filter, directory, statistics } = self;
         let offset = directory.offset + directory.bytes;
         let fields =
             [table.0, *sequence, *salt, index.offset, index.bytes, filter.offset, filter.bytes, offset];
-        fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
-        statistics.encode(&mut out);
-        out.resize(FOOTER_BYTES, 0);
-        let sum = checksum(0, &out[8..]);
-        out[..8].copy_from_slice(&sum.to_le_bytes());
-        out
+        let mut body = fields.map(u64::to_le_bytes).concat();
+        statistics.encode(&mut body);
+        body.resize(FOOTER_BYTES - HEADER_BYTES, 0);
+        FORMAT.encode(&body)
     }
 
     /// Verifies and decodes the footer located at `offset` in the file.
     pub(crate) fn decode(bytes: &[u8], file: &str, offset: u64) -> Result<Footer, OpenError> {
-        let corrupt = || OpenError::Engine(EngineError::corrupt(file, offset, "SSTable footer"));
+        let what = "SSTable footer";
+        let corrupt = || OpenError::Engine(EngineError::corrupt(file, offset, what));
         let bytes: &[u8; FOOTER_BYTES] = bytes.try_into().map_err(|_| corrupt())?;
-        if u64_at(bytes, 0) != Some(checksum(0, &bytes[8..])) || u32_at(bytes, 8) != Some(MAGIC) {
-            return Err(corrupt());
-        }
-        let version = u32_at(bytes, 12).unwrap_or_default();
-        if version != VERSION {
-            return Err(OpenError::Version { file: file.to_owned(), version, known: VERSION });
-        }
-        Footer::fields(bytes, offset).ok_or_else(corrupt)
+        Footer::fields(FORMAT.verify(bytes, file, offset, what)?, offset).ok_or_else(corrupt)
     }
 
-    /// Decodes the footer fields. Returns `None` unless they are consistent and the blocks, index, filter and
+    /// Decodes the footer's body. Returns `None` unless its fields are consistent and the blocks, index, filter and
     /// footer are contiguous.
-    fn fields(bytes: &[u8; FOOTER_BYTES], offset: u64) -> Option<Footer> {
-        let field = |i: usize| u64_at(bytes, 16 + i * 8);
+    fn fields(bytes: &[u8], offset: u64) -> Option<Footer> {
+        let field = |i: usize| u64_at(bytes, i * 8);
         let handle = |i: usize| Some(BlockHandle { offset: field(i)?, bytes: field(i + 1)? });
         let (index, filter) = (handle(3)?, handle(5)?);
         let directory = BlockHandle { offset: filter.end()?, bytes: offset.checked_sub(filter.end()?)? };
@@ -104,6 +94,7 @@ impl Footer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::checksum::checksum;
 
     #[test]
     fn any_flipped_footer_bit_is_detected() {
@@ -138,6 +129,9 @@ mod tests {
         let sum = checksum(0, &bytes[8..]);
         bytes[..8].copy_from_slice(&sum.to_le_bytes());
         let rejected = Footer::decode(&bytes, "f", 1100);
-        assert_eq!(rejected, Err(OpenError::Version { file: "f".to_owned(), version: 5, known: VERSION }));
+        assert_eq!(
+            rejected,
+            Err(OpenError::Version { file: "f".to_owned(), version: 5, known: FORMAT.version })
+        );
     }
 }
