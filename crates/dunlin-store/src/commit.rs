@@ -39,8 +39,6 @@ pub(crate) struct StoreCore {
     pub(crate) backlog: BacklogMonitor,
     /// Moving average of recent commit log sync durations.
     pub(crate) sync_time: Average,
-    /// Commit log position at the last check for a needed flush.
-    flush_checked_at: AtomicU64,
     /// Time of the last check for tables that are no longer watched.
     unwatched_released_at: Mutex<MonoTime>,
     /// Observer that is notified of each write.
@@ -68,7 +66,6 @@ impl StoreCore {
             large: LargeRecords::default(),
             backlog: BacklogMonitor::default(),
             sync_time: Average::default(),
-            flush_checked_at: AtomicU64::new(0),
             unwatched_released_at: Mutex::new(MonoTime(0)),
             observer: OnceLock::new(),
         }
@@ -239,18 +236,6 @@ impl StoreCore {
         let queues = self.queues.load();
         let required = queues.iter().filter_map(|queue| queue.waiters.required_durability(durable, written));
         required.max_by_key(|durability| *durability == Durability::Synced)
-    }
-
-    /// Returns whether the commit log has grown by `bytes` since this method last returned `true`, in which
-    /// case memtables may need a flush.
-    pub(crate) fn has_grown(&self, bytes: u64) -> bool {
-        let now = self.engine.written().0;
-        let before = self.flush_checked_at.load(Ordering::Relaxed);
-        now.saturating_sub(before) >= bytes
-            && self
-                .flush_checked_at
-                .compare_exchange(before, now, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok()
     }
 
     /// Frees the memory of tables that are no longer watched, if a period has ended.

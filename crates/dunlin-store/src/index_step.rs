@@ -111,12 +111,8 @@ impl<'a> CandidateList<'a> {
                     CandidateOutput::Record(RecordBytes::new(buffer.slice(middle..end)))
                 }
             };
-            candidates.push(IndexCandidate {
-                token,
-                key: stored_key(buffer.slice(start..middle))?,
-                digest,
-                output,
-            });
+            let key = stored_key(buffer.slice(start..middle))?;
+            candidates.push(IndexCandidate { token, key, digest, output });
             start = end;
         }
         let end = if self.is_full { Some((self.last.0, stored_key(self.last.1.into())?)) } else { None };

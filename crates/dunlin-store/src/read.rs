@@ -113,11 +113,8 @@ pub(crate) fn many(
         let (entries, position) = match key {
             Some(key) => {
                 let stored = engine.read(KeyRef::new(table, token, &key), mode)?;
-                let entry = stored.record.map(|record| ScannedRecord {
-                    token,
-                    key,
-                    record: RecordBytes::new(record),
-                });
+                let record = stored.record.map(RecordBytes::new);
+                let entry = record.map(|record| ScannedRecord { token, key, record });
                 (Vec::from_iter(entry), stored.visible_at)
             }
             None => of_token(engine, table, token, mode)?,
@@ -139,19 +136,13 @@ fn of_token(
     mode: ReadMode,
 ) -> Result<(Vec<ScannedRecord>, LogPosition), EngineError> {
     let mut entries = Vec::new();
-    let position = engine.examine(
-        table,
-        TokenRange { first: token, last: token },
-        None,
-        2,
-        mode,
-        |_, key, record| {
-            if let Some(record) = record.map(Bytes::copy_from_slice).map(RecordBytes::new) {
-                entries.push(Key::new(key.to_vec()).map(|key| ScannedRecord { token, key, record }));
-            }
-            ControlFlow::Continue(())
-        },
-    )?;
+    let range = TokenRange { first: token, last: token };
+    let position = engine.examine(table, range, None, 2, mode, |_, key, record| {
+        if let Some(record) = record.map(Bytes::copy_from_slice).map(RecordBytes::new) {
+            entries.push(Key::new(key.to_vec()).map(|key| ScannedRecord { token, key, record }));
+        }
+        ControlFlow::Continue(())
+    })?;
     let entries: Result<_, _> = entries.into_iter().collect();
     Ok((entries.map_err(|_| EngineError::Malformed { what: "key length", offset: 0 })?, position))
 }

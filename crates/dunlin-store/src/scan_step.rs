@@ -178,11 +178,8 @@ impl<'a, F: FnMut(&[u8], &[u8]) -> RowVerdict> StepBuilder<'a, F> {
         batch.entries.reserve_exact(self.ends.len());
         for (token, middle, end) in self.ends {
             let key = stored_key(buffer.slice(start..middle))?;
-            batch.entries.push(ScannedRecord {
-                token,
-                key,
-                record: RecordBytes::new(buffer.slice(middle..end)),
-            });
+            let record = RecordBytes::new(buffer.slice(middle..end));
+            batch.entries.push(ScannedRecord { token, key, record });
             start = end;
         }
         if !last.is_empty() {

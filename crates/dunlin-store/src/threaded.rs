@@ -111,6 +111,8 @@ impl ThreadedDriver {
     /// Runs group commit. Writes that arrive during a commit form the next batch, so batches grow with load
     /// and an idle node adds no delay.
     fn commit_loop(&self) {
+        // Commit log position at which the flush thread was last told to check for full memtables.
+        let mut notified_at = 0;
         loop {
             self.commit.wait();
             if self.stopping() {
@@ -118,7 +120,9 @@ impl ThreadedDriver {
             }
             let has_committed = self.core.commit();
             self.core.signal_committed();
-            if has_committed && self.core.has_grown(self.options.flush_every_bytes) {
+            let written = self.core.engine.written().0;
+            if has_committed && written.saturating_sub(notified_at) >= self.options.flush_every_bytes {
+                notified_at = written;
                 self.flush.notifier.notify();
             }
         }
