@@ -118,7 +118,8 @@ impl Dunlin {
     fn merge(&self, key: &Key, value: &[u8], durability: Durability) -> Result<LogPosition, EngineError> {
         SCRATCH.with_borrow_mut(|bytes| {
             record::encode(self.now(), value, bytes);
-            self.engine.merge_bytes(KeyRef::new(TABLE, self.token(key), &key.text), bytes, durability)
+            let at = KeyRef::new(TABLE, self.token(key), &key.text);
+            self.engine.lock(at.token).merge_bytes(at.table, at.key, bytes, durability)
         })
     }
 

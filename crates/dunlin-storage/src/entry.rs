@@ -95,17 +95,14 @@ impl<C: Cursor + ?Sized> MergingCursor<C> {
                 heads.push(MergeHead { token: cursor.token(), cursor, at_current: false });
             }
         }
-        let merged = None;
-        let spare = Vec::new();
-        let scratch = Vec::new();
         Ok(MergingCursor {
             heads,
             direction,
             first: 0,
             others_from: Token(0),
-            merged,
-            spare,
-            scratch,
+            merged: None,
+            spare: Vec::new(),
+            scratch: Vec::new(),
             position: LogPosition(0),
         })
     }

@@ -79,7 +79,7 @@ pub(crate) struct CommitLog {
     marked_segment: AtomicU64,
     /// Statistics, except those of `appender`. No other lock is taken while this one is held.
     counters: Mutex<LogStatistics>,
-    recovered_end: LogPosition,
+    pub(crate) recovered_end: LogPosition,
 }
 
 impl CommitLog {
@@ -190,10 +190,6 @@ impl CommitLog {
     /// Returns the current end of the log, a lower bound for the position of the next append.
     pub(crate) fn end(&self) -> LogPosition {
         LogPosition(self.appender.lock().end())
-    }
-
-    pub(crate) fn recovered_end(&self) -> LogPosition {
-        self.recovered_end
     }
 
     /// Returns the base of the segment whose frames reach `position`, if the log still has one. Every start begins

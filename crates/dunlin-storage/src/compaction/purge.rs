@@ -15,7 +15,7 @@ use dunlin_types::{Micros, Token, TokenRange};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PurgeRule {
     /// Reference time: values that expire at or before it count as expired.
-    now: Micros,
+    pub(crate) now: Micros,
     /// The purge horizon of each token range. The ranges are sorted and disjoint.
     horizons: Vec<(TokenRange, Micros)>,
 }
@@ -35,11 +35,6 @@ impl PurgeRule {
     /// it stays as it is.
     pub(crate) fn trim(&self, token: Token, record: &[u8]) -> Option<Bytes> {
         trim_expired(record, self.horizon(token)?.min(self.now)).ok()?.record
-    }
-
-    /// Returns the time at which the rule was made.
-    pub(crate) fn now(&self) -> Micros {
-        self.now
     }
 
     /// Returns the purge horizon of a token: the time before which its tombstones may be purged.

@@ -12,6 +12,7 @@
 //! it.
 
 use super::job::BackgroundJob;
+use super::merged_record::MergedRecord;
 use super::partition_head::PartitionHead;
 use super::state::LsmState;
 use crate::LogPosition;
@@ -131,10 +132,10 @@ pub(super) fn collect(
             };
         return Ok(if purged { FilterDecision::Purged } else { trim(rule, entry) });
     };
-    let mut merged = others.clone();
+    let mut merged = others.to_vec();
     merge_into(&mut merged, entry.record, &mut Vec::new(), "a record to be merged")?;
     // Merging this entry changes nothing, so the other SSTables already contain all of it.
-    if merged == others {
+    if merged[..] == others[..] {
         return Ok(FilterDecision::Shadowed(remaining_bytes(rule, EntryRef { record: &merged, ..entry })?));
     }
     // A concurrent compaction may purge a range tombstone that is older than all of this SSTable, so cells that
@@ -191,25 +192,19 @@ fn merge_other_copies(
     state: &LsmState,
     except: u64,
     EntryRef { token, key, .. }: EntryRef<'_>,
-) -> Result<Option<(Vec<u8>, LogPosition)>, EngineError> {
+) -> Result<Option<(Bytes, LogPosition)>, EngineError> {
     let hash = FilterHash::new(token);
-    let mut merged = None::<Vec<u8>>;
+    let mut merged = MergedRecord::default();
     let mut changed = LogPosition::default();
     for sstable in state
         .sstables
         .covering(token)
         .filter(|s| s.sequence() != except && s.may_contain(token, hash, ReadMode::Background))
     {
-        let add = |record: &[u8]| match &mut merged {
-            Some(merged) => merge_into(merged, record, &mut Vec::new(), sstable.path()),
-            None => {
-                merged = Some(record.to_vec());
-                Ok(())
-            }
-        };
+        let add = |record: &[u8]| merged.add(record, sstable.path());
         if sstable.get_with(token, key, ReadMode::Background, add)?.transpose()?.is_some() {
             changed = changed.max(sstable.changed(token, key, ReadMode::Background)?);
         }
     }
-    Ok(merged.map(|merged| (merged, changed)))
+    Ok(merged.into_bytes().map(|merged| (merged, changed)))
 }

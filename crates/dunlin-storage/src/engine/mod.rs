@@ -249,7 +249,7 @@ impl Engine {
     /// Returns where the commit log ended when the engine was opened. After any crash that is at least the last
     /// [`Engine::durable`] position.
     pub fn recovered_end(&self) -> LogPosition {
-        self.log.recovered_end()
+        self.log.recovered_end
     }
 
     /// Returns the log position up to which writes survive a crash.

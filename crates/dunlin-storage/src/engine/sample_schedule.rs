@@ -53,7 +53,7 @@ impl Sampler {
                     sstables: state.sstables.len(),
                     // An overwrite does not grow a memtable, so any write to the log counts.
                     last_write: if state.active.is_empty() { 0 } else { log.written().0 },
-                    rule_time: table.purge_rule().map(|rule| rule.now()),
+                    rule_time: table.purge_rule().map(|rule| rule.now),
                 };
                 self.sampled.insert(table.id, version);
                 if before.get(&table.id) != Some(&version) {

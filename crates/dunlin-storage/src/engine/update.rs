@@ -72,11 +72,11 @@ impl LockedToken<'_> {
         record.with_bytes(|bytes| engine.merge_locked(&mut self.pinned, at, bytes, durability))
     }
 
-    /// Merges an encoded record into the stored one, like [`Engine::merge_bytes`].
+    /// Like [`LockedToken::merge`], for a record in canonical encoding.
     ///
     /// # Errors
     ///
-    /// Fails like [`Engine::merge_bytes`].
+    /// Fails like [`Engine::merge`], and if `record` is not a canonical encoding.
     pub fn merge_bytes(
         &mut self,
         table: TableId,
@@ -86,12 +86,8 @@ impl LockedToken<'_> {
     ) -> Result<LogPosition, EngineError> {
         // Validate before logging: a logged record that cannot be merged closes the log permanently.
         raw::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
-        self.engine.merge_locked(
-            &mut self.pinned,
-            KeyRef { table, token: self.token, key },
-            record,
-            durability,
-        )
+        let at = KeyRef { table, token: self.token, key };
+        self.engine.merge_locked(&mut self.pinned, at, record, durability)
     }
 }
 
@@ -132,21 +128,7 @@ impl Engine {
         record: &Record,
         durability: Durability,
     ) -> Result<LogPosition, EngineError> {
-        record.with_bytes(|bytes| self.merge_bytes(at, bytes, durability))
-    }
-
-    /// Like [`Engine::merge`], for a record in canonical encoding.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Engine::merge`], and if `record` is not a canonical encoding.
-    pub fn merge_bytes(
-        &self,
-        at: KeyRef<'_>,
-        record: &[u8],
-        durability: Durability,
-    ) -> Result<LogPosition, EngineError> {
-        self.lock(at.token).merge_bytes(at.table, at.key, record, durability)
+        record.with_bytes(|bytes| self.lock(at.token).merge_bytes(at.table, at.key, bytes, durability))
     }
 
     /// Locks a token for an atomic read-modify-write of its keys.

@@ -114,8 +114,8 @@ impl Weighter<BlockId, CachedBlock> for ByBytes {
 
 pub(crate) struct BlockCache {
     cache: Cache<BlockId, CachedBlock, ByBytes, BuildHasherDefault<FixedHash>, Unpin>,
-    hits: ThreadCounter,
-    misses: ThreadCounter,
+    pub(crate) hits: ThreadCounter,
+    pub(crate) misses: ThreadCounter,
 }
 
 impl BlockCache {
@@ -185,14 +185,6 @@ impl BlockCache {
 
     pub(crate) fn bytes(&self) -> u64 {
         self.cache.weight()
-    }
-
-    pub(crate) fn hits(&self) -> u64 {
-        self.hits.get()
-    }
-
-    pub(crate) fn misses(&self) -> u64 {
-        self.misses.get()
     }
 }
 
@@ -267,7 +259,7 @@ mod tests {
         let kept = (0..2000).filter(|&n| cache.get(&pins, (1, n)).is_some()).count() as u64;
         assert_eq!(cache.bytes(), kept * (block.len() as u64 + OVERHEAD_BYTES));
         assert!(kept > 200 && pinned == kept, "{kept} kept, {pinned} pinned");
-        assert_eq!((cache.hits(), cache.misses()), (kept, 2000));
+        assert_eq!((cache.hits.get(), cache.misses.get()), (kept, 2000));
     }
 
     #[test]

@@ -117,18 +117,15 @@ impl Index {
         let ends = ends.collect::<Option<Vec<u64>>>()?;
         let starts = first.iter().enumerate().map(|(block, token)| (token, separators.key(block)));
         let sorted = starts.is_sorted_by(|a, b| a < b) && ends.is_sorted_by(|a, b| a < b) && ends[0] > 0;
-        (sorted && end.checked_add(gap(count)) == Some(blocks_end))
-            .then(|| Index::new(first, ends, gaps, separators, largest))
+        if !sorted || end.checked_add(gap(count)) != Some(blocks_end) {
+            return None;
+        }
+        let (segments, shift) = Index::segment_table(&first);
+        Some(Index { first, ends, gaps, segments, shift, separators, largest })
     }
 
-    /// Builds the segment table. `first` must be sorted and non-empty.
-    fn new(
-        first: Vec<u64>,
-        ends: Vec<u64>,
-        gaps: BTreeMap<usize, u64>,
-        separators: Separators,
-        largest: Vec<PartitionSize>,
-    ) -> Index {
+    /// Returns `segments` and `shift` for the blocks' first tokens, which must be sorted and non-empty.
+    fn segment_table(first: &[u64]) -> (Vec<u32>, u32) {
         let low = first[0];
         let span = first[first.len() - 1] - low;
         let bits = span.checked_ilog2().map_or(0, |log| log + 1);
@@ -140,7 +137,7 @@ impl Index {
             segments.resize(segment.max(segments.len() - 1) + 1, number as u32);
         }
         segments.push(first.len() as u32);
-        Index { first, ends, gaps, segments, shift, separators, largest }
+        (segments, shift)
     }
 
     pub(crate) fn blocks(&self) -> usize {

@@ -262,7 +262,7 @@ fn absent_keys_touch_no_block() {
     let passed =
         (0..1000u64).filter(|&n| get(&table, Token(n << 53 | 77), b"none").unwrap().is_some()).count();
     let cache = &table.shared.cache;
-    assert!(passed == 0 && cache.misses() < 40, "{} blocks were read", cache.misses());
+    assert!(passed == 0 && cache.misses.get() < 40, "{} blocks were read", cache.misses.get());
     assert!(table.shared.filtered.get() > 900);
 }
 

@@ -34,7 +34,8 @@ fn encoded_and_decoded_apis_agree() {
         let (token, key) = key(n % 20);
         let (one, other) = (latest(value(n)), siblings(n + 1));
         engine
-            .merge_bytes(KeyRef::new(TABLES[0], token, key.as_bytes()), &one.to_bytes(), Durability::Synced)
+            .lock(token)
+            .merge_bytes(TABLES[0], key.as_bytes(), &one.to_bytes(), Durability::Synced)
             .expect("write");
         engine.merge(KeyRef::new(TABLES[1], token, &key), &other, Durability::Synced).expect("write");
         if n % 25 == 24 {
@@ -75,7 +76,7 @@ fn malformed_key_or_record_is_rejected() {
     let engine = driver.engine();
     let good = siblings(3).to_bytes();
     let put = |key: &[u8], record: &[u8]| {
-        engine.merge_bytes(KeyRef::new(TABLES[1], Token(5), key), record, Durability::Synced)
+        engine.lock(Token(5)).merge_bytes(TABLES[1], key, record, Durability::Synced)
     };
     for cut in 0..good.len() {
         assert!(matches!(put(b"key", &good[..cut]), Err(EngineError::Malformed { .. })), "{cut}");

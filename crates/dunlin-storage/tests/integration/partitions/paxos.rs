@@ -23,7 +23,10 @@ fn accepted(round: u64, step: u64) -> PaxosRecord {
 }
 
 fn write(engine: &Engine, state: &PaxosRecord) {
-    engine.merge_bytes(STATE, state.bytes(), Durability::Synced).expect("write");
+    engine
+        .lock(STATE.token)
+        .merge_bytes(STATE.table, STATE.key, state.bytes(), Durability::Synced)
+        .expect("write");
 }
 
 /// Returns the promised round, and the round and step of the proposal.
