@@ -21,11 +21,10 @@ pub(crate) mod recovery;
 pub(crate) mod scrub;
 pub(crate) mod segment;
 mod state;
-mod statistics;
 mod writer;
 
 pub(crate) use segment::LogOptions;
-pub use statistics::LogStatistics;
+pub use state::LogStatistics;
 
 use crate::LogPosition;
 use crate::error::{EngineError, OpenError};

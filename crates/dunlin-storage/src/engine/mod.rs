@@ -3,11 +3,9 @@
 mod background;
 mod catalog;
 mod change_page;
-mod change_waiters;
 mod changes;
 mod checkpoints;
 mod compact;
-mod contents;
 mod garbage;
 mod index_build;
 mod index_lookup;
@@ -30,23 +28,22 @@ mod state;
 mod stats;
 mod table;
 mod token_locks;
-mod update;
 mod write;
 mod write_time;
 
 pub use background::MaintenanceLane;
 pub use change_page::ChangeSource;
 pub use changes::ChangesRead;
-pub use contents::TableContents;
 pub use index_build::IndexStats;
 pub use index_lookup::IndexLookup;
 pub use job_runner::{EngineProgress, EngineProgressCallback, MaintenanceStep};
 pub use jobs::RunningJob;
 pub use recent_changes::ChangeWait;
+pub use scan::TableContents;
 pub use scrub::SstScrubReport;
 pub(crate) use scrub::quarantine;
 pub use stats::{Backlog, EngineStats, TableStats};
-pub use update::{LockedToken, RecordPin};
+pub use write::{LockedToken, RecordPin};
 pub use write_time::WriteTimeLookup;
 
 use crate::LogPosition;

@@ -5,7 +5,6 @@
 
 // Imported from the parent, so that `tests/interleavings.rs` can substitute a model-checked version.
 use super::Mutex;
-use super::change_waiters::{ChangeWaiterId, ChangeWaiters};
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{Record, Token};
 use smallvec::SmallVec;
@@ -235,6 +234,92 @@ impl Drop for ChangeWait {
     fn drop(&mut self) {
         if let Some((recent, id)) = &self.0 {
             recent.0.lock().waiters.remove(*id);
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ChangeWaiterId {
+    /// Base-2 logarithm of the size of the aligned range.
+    bits: u32,
+    /// The high bits that its tokens share.
+    prefix: u64,
+    number: u64,
+}
+
+impl ChangeWaiterId {
+    fn new(bits: u32, token: Token, number: u64) -> ChangeWaiterId {
+        ChangeWaiterId { bits, prefix: token.0.unbounded_shr(bits), number }
+    }
+}
+
+/// The tasks that wait for a change, indexed so that a write examines few of those that it does not wake.
+///
+/// Each is filed under the smallest aligned range of 2^n tokens that contains its scope. A token lies in one such
+/// range for each n, and a partition has n = 0.
+#[derive(Default)]
+struct ChangeWaiters {
+    waiting: BTreeMap<ChangeWaiterId, (WatchScope, Waker)>,
+    added: u64,
+}
+
+impl ChangeWaiters {
+    fn add(&mut self, scope: WatchScope) -> ChangeWaiterId {
+        let tokens = scope.tokens();
+        let bits = u64::BITS - (tokens.first.0 ^ tokens.last.0).leading_zeros();
+        self.added += 1;
+        let id = ChangeWaiterId::new(bits, tokens.first, self.added);
+        self.waiting.insert(id, (scope, Waker::noop().clone()));
+        id
+    }
+
+    /// Returns `false` if the waiter has been taken.
+    fn set_waker(&mut self, id: ChangeWaiterId, waker: &Waker) -> bool {
+        let Some((_, stored)) = self.waiting.get_mut(&id) else { return false };
+        stored.clone_from(waker);
+        true
+    }
+
+    fn remove(&mut self, id: ChangeWaiterId) {
+        self.waiting.remove(&id);
+    }
+
+    /// Moves the waiters that a change of `token` affects to `woken`.
+    fn take(&mut self, token: Token, affects: impl Fn(&WatchScope) -> bool, woken: &mut Vec<Waker>) {
+        let mut from = ChangeWaiterId::new(0, Token(0), 0);
+        while let Some(bits) = self.waiting.range(from..).next().map(|(id, _)| id.bits) {
+            let range = ChangeWaiterId::new(bits, token, 0)..=ChangeWaiterId::new(bits, token, u64::MAX);
+            let affected = self.waiting.extract_if(range, |_, (scope, _)| affects(scope));
+            woken.extend(affected.map(|(_, (_, waker))| waker));
+            from.bits = bits + 1;
+        }
+    }
+
+    fn take_all(&mut self) -> impl Iterator<Item = Waker> + use<> {
+        std::mem::take(&mut self.waiting).into_values().map(|(_, waker)| waker)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_types::TokenRange;
+
+    #[test]
+    fn takes_exactly_the_ranges_that_contain_the_token() {
+        let tokens = [0, 1, 2, 7, 8, u64::MAX / 2, u64::MAX / 2 + 1, u64::MAX - 1, u64::MAX].map(Token);
+        for token in tokens {
+            let mut waiters = ChangeWaiters::default();
+            let ranges = tokens.into_iter().flat_map(|first| tokens.map(|last| TokenRange { first, last }));
+            let added = Vec::from_iter(ranges.map(|range| (range, waiters.add(WatchScope::Tokens(range)))));
+            waiters.take(token, |scope| scope.contains(token, b"k"), &mut Vec::new());
+            for (range, id) in added {
+                assert_eq!(
+                    waiters.set_waker(id, Waker::noop()),
+                    !range.contains(token),
+                    "{range:?} {token:?}"
+                );
+            }
         }
     }
 }

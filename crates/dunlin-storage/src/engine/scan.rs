@@ -1,4 +1,4 @@
-//! Scans of token ranges.
+//! Scans of token ranges, and checks whether a range contains any record.
 
 use super::Engine;
 use super::merged_record::MEMTABLE;
@@ -12,7 +12,7 @@ use crate::members::split_member;
 use crate::memtable::MemtableCursor;
 use crate::options::ReadMode;
 use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
-use crate::sstable::{BlockReadMode, SstCursor};
+use crate::sstable::{BlockReadMode, SsTable, SstCursor};
 use bytes::Bytes;
 use dunlin_types::{Key, RecordBytes, RecordPage, ScannedRecord, TableId, Token, TokenRange};
 use std::ops::ControlFlow;
@@ -156,6 +156,15 @@ impl Engine {
         }
         Ok(self.visible_at(position))
     }
+
+    /// Returns a table's current memtables and SSTables, without waiting for the disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist.
+    pub fn contents(&self, table: TableId) -> Result<TableContents, EngineError> {
+        Ok(TableContents(self.table(table)?.state()))
+    }
 }
 
 pub(super) fn stored_key(key: Bytes) -> Result<Key, EngineError> {
@@ -191,4 +200,45 @@ pub(super) fn cursors<'a>(
         cursors.push(Box::new(MemtableCursor::new(memtable.clone(), from.clone(), last, expected)));
     }
     cursors
+}
+
+/// A table's memtables and SSTables at one moment. The SSTables stay readable, and keep their disk space,
+/// while it exists. The active memtable also shows later writes. Tombstones count as records.
+#[derive(Clone)]
+pub struct TableContents(Arc<LsmState>);
+
+impl TableContents {
+    /// Returns whether a memtable has a record in `range`, without waiting for the disk.
+    pub fn memtables_have_records(&self, range: TokenRange) -> bool {
+        let from = SeekPosition::start_of(range.first);
+        let cursor = |memtable| MemtableCursor::new(Arc::clone(memtable), from.clone(), range.last, 1);
+        self.0.memtables().map(cursor).any(has_entry)
+    }
+
+    /// Returns whether an SSTable has a record in `range` or cannot be read. Blocks on disk I/O.
+    pub fn sstables_have_records(&self, range: TokenRange) -> bool {
+        let from = SeekPosition::start_of(range.first);
+        let mode = BlockReadMode::Cached(ReadMode::Background);
+        let cursor = |sstable| SstCursor::new(Arc::clone(sstable), from.clone(), range.last, mode);
+        self.overlapping(range).map(cursor).any(has_entry)
+    }
+
+    /// Returns whether there is a record in `range`, or an SSTable cannot be read. Blocks on disk I/O.
+    pub fn has_records(&self, range: TokenRange) -> bool {
+        self.memtables_have_records(range) || self.sstables_have_records(range)
+    }
+
+    /// Returns `false` only if there is no record in `range`. Does not wait for the disk.
+    pub fn may_have_records(&self, range: TokenRange) -> bool {
+        self.overlapping(range).next().is_some() || self.memtables_have_records(range)
+    }
+
+    fn overlapping(&self, range: TokenRange) -> impl Iterator<Item = &Arc<SsTable>> {
+        self.0.sstables.all().filter(move |sstable| sstable.tokens().overlaps(range))
+    }
+}
+
+/// Counts an error as an entry, so that unreadable data is never trusted to be absent.
+fn has_entry(mut cursor: impl Cursor) -> bool {
+    cursor.advance().unwrap_or(true)
 }

@@ -4,12 +4,11 @@
 //! is a B-tree keyed only by the integer token, with keys and records in a separate arena: a skip list would
 //! cost one cache miss per level. A token with several keys has an ordered index of its own. Records are
 //! merged in place; one that outgrows its slot moves to the end of the arena. Large collections are
-//! merged lazily instead ([`operands`]).
+//! merged lazily instead ([`arena::OperandRow`]).
 
 mod arena;
 mod cursor;
 mod key_index;
-mod operands;
 mod posting_cursor;
 mod postings;
 mod shard;

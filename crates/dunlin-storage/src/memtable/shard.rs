@@ -1,8 +1,7 @@
 //! One shard of a memtable: the entries of a range of tokens, under one lock.
 
-use super::arena::{Arena, ArenaAddress, CHUNK_BYTES_MAX, ChunkPool, EntryPositions};
+use super::arena::{Arena, ArenaAddress, CHUNK_BYTES_MAX, ChunkPool, EntryPositions, OperandRow};
 use super::key_index::KeyIndex;
-use super::operands::OperandRow;
 use super::token_cursor::{TokenEntries, TokenKeys};
 use crate::error::EngineError;
 use dunlin_types::codec::DecodeError;

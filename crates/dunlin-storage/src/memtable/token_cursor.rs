@@ -1,8 +1,7 @@
 //! Access to the entries of one token, borrowed from a locked shard.
 
-use super::arena::{Arena, ArenaAddress, ArenaEntryHeader, EntryPositions};
+use super::arena::{Arena, ArenaAddress, ArenaEntryHeader, EntryPositions, OperandRow};
 use super::key_index::{KeyIndex, KeyLeaf, KeySlot};
-use super::operands::OperandRow;
 use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction};
 use crate::error::EngineError;

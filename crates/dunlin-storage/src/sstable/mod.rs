@@ -15,7 +15,6 @@ mod footer;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
 mod index;
-mod largest;
 mod pack;
 mod part;
 mod posting_cursor;
@@ -34,7 +33,7 @@ pub(crate) use cache::BlockCache;
 pub(crate) use cursor::{BlockReadMode, SstCursor};
 pub(crate) use filter::FilterHash;
 pub(crate) use footer::FOOTER_BYTES;
-pub use largest::PartitionSize;
+pub use index::PartitionSize;
 pub(crate) use posting_cursor::SstPostingCursor;
 pub(crate) use statistics::SstStatistics;
 

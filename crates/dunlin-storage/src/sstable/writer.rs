@@ -3,8 +3,7 @@
 use super::block::BlockBuilder;
 use super::filter::{Filter, FilterHash};
 use super::footer::{BlockHandle, Footer};
-use super::index::{IndexBuilder, separator};
-use super::largest::LargestPartitions;
+use super::index::{IndexBuilder, LargestPartitions, separator};
 use super::part::{BlockCompressor, PartBuffer};
 use super::segment::{Posting, SEGMENT_BLOCKS_MAX};
 use super::segment_writer::SegmentWriter;

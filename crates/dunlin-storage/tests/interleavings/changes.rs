@@ -1,8 +1,5 @@
 //! A watcher misses no change, although writers reach the index of recent changes out of log order.
 
-#[allow(dead_code, reason = "the tests drop no table")]
-#[path = "../../src/engine/change_waiters.rs"]
-mod change_waiters;
 #[allow(dead_code, reason = "the tests use only part of the index")]
 #[path = "../../src/engine/recent_changes.rs"]
 mod recent_changes;
