@@ -92,8 +92,8 @@ pub enum ReplicaRequest {
 pub struct SiblingWrite {
     /// Table to write to.
     pub table: TableId,
-    /// Storage key of the only row, or the partition's prefix if the rows are written as a bundle.
-    pub key: Key,
+    /// The partition's prefix if the rows are written as a bundle; `None` if the only row is written under its own key.
+    pub prefix: Option<Key>,
     /// Rows in ascending order. The response has the causal context of the last one.
     pub rows: SmallVec<[RowWrite; 1]>,
     /// Request id that makes a client's retry idempotent.
@@ -414,7 +414,7 @@ mod tests {
             }),
             ReplicaRequest::Coordinate(SiblingWrite {
                 table: TableId(1),
-                key: key.clone(),
+                prefix: None,
                 rows: smallvec::smallvec![RowWrite {
                     key: key.clone(),
                     value: Some(Bytes::from_static(b"v")),

@@ -43,7 +43,7 @@ impl Coordinator {
             return Err(ReplicaRejection::Malformed.into());
         }
         let layout = view.newest_layout().ok_or(ReplicaRejection::NotServing(NotReadyReason::Joining))?;
-        let token = layout.token(&table.def, &request.key);
+        let token = layout.token(&table.def, request.key());
         let target = Arc::new(RequestTarget::of_write(view, table, token, request.consistency));
         let write = CoordinatedWrite { coordinator: self, request, sender: Some(&sender), deadline, target };
         write.coordinate().await
@@ -67,7 +67,7 @@ impl Coordinator {
             return Err(not_applied(ErrorCode::WriteTimeout, message, level));
         }
         // No replica is reachable, so only this node's idempotency cache can detect a duplicate.
-        let known = request.request_id.and_then(|id| self.requests.get(id, request.table, &request.key));
+        let known = request.request_id.and_then(|id| self.requests.get(id, request.table, request.key()));
         if let Some(write) = known {
             return Ok(context_with(request.last_context(), write.mark));
         }
@@ -78,7 +78,7 @@ impl Coordinator {
         let last = request.rows.last().and_then(|row| SiblingWrite::siblings_in(&record, row));
         let context = last.map(SiblingSet::seen).cloned().unwrap_or_default();
         let idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: WriteMark::Dot(dot) });
-        let key = &request.key;
+        let key = request.key();
         if level == Consistency::Any {
             let others: SmallVec<[HostId; 6]> =
                 target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();
@@ -110,7 +110,7 @@ impl<'a> CoordinatedWrite<'a> {
         let known = match request.request_id {
             Some(id) => {
                 let rows = request.members();
-                boxed(coordinator.find_duplicate(&self.target, &request.key, &rows, id, deadline)).await?
+                boxed(coordinator.find_duplicate(&self.target, request.key(), &rows, id, deadline)).await?
             }
             None => None,
         };
@@ -149,11 +149,11 @@ impl<'a> CoordinatedWrite<'a> {
         version: Version,
     ) -> (WriteFanout<'a>, Context) {
         let CoordinatedWrite { coordinator, request, deadline, target, .. } = self;
-        let SiblingWrite { ref key, request_id, durability, .. } = *request;
+        let SiblingWrite { request_id, durability, .. } = *request;
         let idempotent = request_id.map(|id| IdempotentWrite { id, mark: version.mark() });
 
         let gc_grace_s = target.table.def.gc_grace_s;
-        let write = (key, RecordBytes::from_record(&record));
+        let write = (request.key(), RecordBytes::from_record(&record));
         let mut fanout = WriteFanout::new(coordinator, target, write, durability, deadline);
         let client_context = match (version, request.rows.last()) {
             (Version::New(dot), Some(row)) => new_write_context(dot, &record, row),

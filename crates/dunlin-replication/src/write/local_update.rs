@@ -109,7 +109,7 @@ impl AssignmentAttempt<'_> {
         };
         // A concurrent attempt of the same write may have been applied since the lookup.
         if let Some(known) =
-            request.request_id.and_then(|id| coordinator.requests.get(id, request.table, &request.key))
+            request.request_id.and_then(|id| coordinator.requests.get(id, request.table, request.key()))
             && let Some(old) = old.as_ref().filter(|old| known.mark.is_in(old))
         {
             return Ok((old.clone(), Version::Duplicate(known.mark)));
@@ -151,7 +151,7 @@ impl RecordUpdate for AssignmentAttempt<'_> {
         let CoordinatedWrite { coordinator, request, .. } = *self.write;
         if let (Some(id), Some(version)) = (request.request_id, self.version) {
             let write = IdempotentWrite { id, mark: version.mark() };
-            coordinator.requests.record(write, self.write.target.table_id(), &request.key);
+            coordinator.requests.record(write, self.write.target.table_id(), request.key());
         }
     }
 }
@@ -246,7 +246,7 @@ impl CoordinatedWrite<'_> {
         let request = self.request;
         let mut attempt =
             AssignmentAttempt { write: self, observed, members: request.members(), version: None };
-        let at = self.target.address(request.key.as_bytes());
+        let at = self.target.address(request.key().as_bytes());
         // The ring layout may change from here on. The version is assigned by the one that holds under the mutex.
         core.runtime.preemption_point("local_update");
         let error = match (core.local.store.update(at, &mut attempt, request.durability), attempt.version) {

@@ -41,7 +41,7 @@ impl Coordinator {
         let mut layout_retry = LayoutRetry::new(&self.core, deadline);
         let mut view = self.core.views.load();
         loop {
-            let target = self.target(view, def, &request.key, level)?;
+            let target = self.target(view, def, request.key(), level)?;
             let (rejection, reasons) = match self.attempt(&target, request, &layout_retry, deadline).await {
                 Attempt::Done(result) => return result,
                 Attempt::Rejected(rejection, reasons) => (rejection, reasons),

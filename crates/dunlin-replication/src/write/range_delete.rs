@@ -54,7 +54,7 @@ impl<'a> RangeReader<'a> {
         }
         let slice =
             Slice::new(ranges.iter().filter_map(|range| range.intersection(&KeyRange::rows())).collect());
-        let read = GetRequest { timeout, ..request.read_of(&self.named.key, Some(slice)) };
+        let read = GetRequest { timeout, ..request.read_of(self.named.key(), Some(slice)) };
         let Some(Record::Bundle(page)) = coordinator.read_for(request, &read).await? else {
             self.remaining.clear();
             return Ok(PerRow::new());
@@ -111,7 +111,7 @@ impl Coordinator {
                 let rows = reader.next_page(self, deadline).await?;
                 let write = match reader.is_done() {
                     true => reader.finish(rows),
-                    false => SiblingWrite { rows, key: named.key.clone(), request_id: None, ..*named },
+                    false => SiblingWrite { rows, prefix: named.prefix.clone(), request_id: None, ..*named },
                 };
                 if !write.rows.is_empty() {
                     self.put_siblings(&write, &request.table, deadline).await?;

@@ -24,7 +24,7 @@ impl PutRequest {
     /// Returns the write to the rows that the request names. Other rows in its ranges have yet to be read.
     pub(crate) fn sibling_write(&self, wall: Micros) -> Result<SiblingWrite, Box<ClusterError>> {
         let key = self.key()?;
-        let rows = match (&self.mutation.changes[..], self.only_row()) {
+        let rows: PerRow<RowWrite> = match (&self.mutation.changes[..], self.only_row()) {
             ([change], Some(row)) => smallvec![self.row_write(key.clone(), row, &[change], wall)],
             _ => {
                 let mut rows = PerRow::new();
@@ -35,7 +35,9 @@ impl PutRequest {
             }
         };
         let PutRequest { request_id, consistency, durability, .. } = *self;
-        Ok(SiblingWrite { table: self.table.id, key, rows, request_id, consistency, durability })
+        let is_bundle = !matches!(&rows[..], [row] if row.key == key);
+        let prefix = is_bundle.then_some(key);
+        Ok(SiblingWrite { table: self.table.id, prefix, rows, request_id, consistency, durability })
     }
 
     /// Returns the changes of each named row, from the last deletion of a range around it.
@@ -100,8 +102,9 @@ fn combine(table: &TableDef, suffix: &[u8], changes: &[&Change], wall: Micros) -
 }
 
 impl SiblingWrite {
-    fn is_bundle(&self) -> bool {
-        !matches!(&self.rows[..], [row] if row.key == self.key)
+    /// Returns the key under which the write is stored. One from another node must be [valid](Self::is_valid).
+    pub(crate) fn key(&self) -> &Key {
+        self.prefix.as_ref().unwrap_or_else(|| &self.rows[0].key)
     }
 
     /// Returns whether a write from another node names distinct rows of one partition.
@@ -110,18 +113,19 @@ impl SiblingWrite {
             Some((prefix, [key::STATICS] | [key::ROW, ..])) => Some(prefix),
             _ => None,
         };
-        if !self.is_bundle() {
-            return !table.is_clustered() || prefix_of(self.key.as_bytes()).is_some();
-        }
+        let Some(prefix) = &self.prefix else {
+            return self.rows.len() == 1
+                && (!table.is_clustered() || prefix_of(self.key().as_bytes()).is_some());
+        };
         table.is_clustered()
             && (1..=MUTATION_CHANGES_MAX).contains(&self.rows.len())
             && self.rows.is_sorted_by(|a, b| a.key < b.key)
-            && self.rows.iter().all(|row| prefix_of(row.key.as_bytes()) == Some(self.key.as_bytes()))
+            && self.rows.iter().all(|row| prefix_of(row.key.as_bytes()) == Some(prefix.as_bytes()))
     }
 
     /// Returns the suffixes of the rows if they are written as a bundle, and none otherwise.
     pub(crate) fn members(&self) -> Vec<Bytes> {
-        if self.is_bundle() { self.rows.iter().map(RowWrite::suffix).collect() } else { Vec::new() }
+        if self.prefix.is_some() { self.rows.iter().map(RowWrite::suffix).collect() } else { Vec::new() }
     }
 
     /// Returns the context that the client sent for the last row.
@@ -149,7 +153,7 @@ impl SiblingWrite {
 
     /// Combines the siblings of each row into a record under this write's key.
     pub(crate) fn join(&self, mut sets: PerRow<SiblingSet>) -> Record {
-        if !self.is_bundle() {
+        if self.prefix.is_none() {
             return Record::Siblings(sets.pop().unwrap_or_default());
         }
         let members = self.rows.iter().map(RowWrite::suffix).zip(sets.into_iter().map(Record::Siblings));

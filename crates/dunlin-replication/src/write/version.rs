@@ -580,9 +580,8 @@ mod tests {
         let actor = Actor { host: HostId::from_words(1, 2), generation: Generation(7) };
         for (complete, kept) in [(true, false), (false, true)] {
             let table = &TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
-            let key = Key::new("k").expect("a key");
             let row = RowWrite {
-                key: key.clone(),
+                key: Key::new("k").expect("a key"),
                 value: Some("new".into()),
                 is_partial: false,
                 expires: None,
@@ -590,7 +589,7 @@ mod tests {
             };
             let write = SiblingWrite {
                 table: table.id,
-                key,
+                prefix: None,
                 rows: [row].into(),
                 request_id: None,
                 consistency: Consistency::One,
