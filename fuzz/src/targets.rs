@@ -16,6 +16,7 @@ use dunlin_native::frame::{self, FrameFormat, NativeFrameError};
 use dunlin_native::request::DecodedRequest;
 use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_replication::hints::segment::{HEADER_BYTES, HintSegmentReader, header, put_hint};
+use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::index::IndexStepRequest;
 use dunlin_replication::message::scan::{
     ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepReply, ScanStepRequest,
@@ -35,7 +36,7 @@ use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{LwwRecord, PartitionChanges, PaxosRecord, Receipt, ReceiptOutcome, SiblingSet};
 use dunlin_types::schema::{ColumnType, IndexId, Schema};
 use dunlin_types::{
-    Actor, Context, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes,
+    Actor, Context, Durability, Generation, HostId, Key, KeyAddress, Micros, Record, RecordBytes,
     RecordValue, TableId, Token, TokenRange,
 };
 use dunlin_watch::token::{fuzz_watch_token, watch_token_seeds};
@@ -166,9 +167,9 @@ fn hint_segment(data: &[u8]) {
 
 fn hint_seeds() -> Vec<Vec<u8>> {
     let mut segment = header(HostId([1; 16])).to_vec();
-    let key = Key::new("key").expect("a short key");
+    let at = KeyAddress { table: TableId(3), token: Token(9), key: Key::new("key").expect("a short key") };
     for record in records() {
-        put_hint(&mut segment, Micros(5), KeyRef::new(TableId(3), Token(9), &key), &record);
+        put_hint(&mut segment, &Hint { created: Micros(5), at: at.clone(), record });
     }
     vec![segment.clone(), segment[HEADER_BYTES + 8..].to_vec()]
 }

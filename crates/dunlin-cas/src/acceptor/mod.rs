@@ -108,15 +108,15 @@ pub(crate) async fn begin_step<'a>(
 /// Checks a request as both a write and a read, and returns the layouts by which it did.
 fn admit(
     core: &ReplicationCore,
-    (from, fence): (HostId, Fence),
+    sender: (HostId, Fence),
     PaxosRequest { at, reads, .. }: &PaxosRequest,
 ) -> Result<Fence, ReplicaRejection> {
     if !reads.is_valid() {
         return Err(ReplicaRejection::Malformed);
     }
     let view = core.views.peek();
-    check_write(core, &view, from, fence, at.table.paxos(), at.token)?;
-    check_read(core, &view, from, fence, at.table, &[at.token])?;
+    check_write(core, &view, sender, at.table.paxos(), at.token)?;
+    check_read(core, &view, sender, at.table, &[at.token])?;
     check_may_vote(core, at.table, at.token).map_err(|error| store_rejection(core, error))?;
     Ok(view.fence)
 }

@@ -340,7 +340,7 @@ impl HintSender<'_> {
         let count = hints.len();
         debug_assert!(count <= HINTS_MAX, "the receiver would reject this batch every time");
         if host == core.me() {
-            let outcomes = apply_locally(core, host, view.fence, hints).await.ok()?;
+            let outcomes = apply_locally(core, (host, view.fence), hints).await.ok()?;
             return Some(HintsResponse { outcomes, rate_bytes: config.rate_bytes.get() });
         }
         let peer = view.peers.get(&host)?;

@@ -17,8 +17,7 @@ impl HintStore {
     pub(crate) async fn receive(
         self: &Arc<Self>,
         core: &ReplicationCore,
-        from: HostId,
-        fence: Fence,
+        sender: (HostId, Fence),
         request: HintsRequest,
     ) -> Result<HintsResponse, ReplicaRejection> {
         if request.hints.len() > HINTS_MAX {
@@ -31,7 +30,7 @@ impl HintStore {
             return Err(ReplicaRejection::DiskFull);
         }
         let outcomes = match request.purpose {
-            HintsPurpose::Deliver => apply_locally(core, from, fence, request.hints).await?,
+            HintsPurpose::Deliver => apply_locally(core, sender, request.hints).await?,
             HintsPurpose::Fallback(target) => {
                 self.store_synced(target, request.hints, HintOrigin::Write).await
             }
@@ -40,7 +39,7 @@ impl HintStore {
             }
         };
         let now = core.runtime.mono();
-        let rate_bytes = self.intake.grant(from, now, self.config.rate_bytes.get(), &core.foreground);
+        let rate_bytes = self.intake.grant(sender.0, now, self.config.rate_bytes.get(), &core.foreground);
         Ok(HintsResponse { outcomes, rate_bytes })
     }
 }
@@ -59,14 +58,13 @@ pub(super) fn is_too_old(core: &ReplicationCore, view: &View, hint: &Hint) -> bo
 /// `transfer`).
 pub(super) async fn apply_locally(
     core: &ReplicationCore,
-    from: HostId,
-    fence: Fence,
+    sender: (HostId, Fence),
     hints: Vec<Hint>,
 ) -> Result<Vec<HintOutcome>, ReplicaRejection> {
     let view = core.views.load();
     // Hints go to the owners in every layout that the sender knows, so a sender that lacks a layout must
     // catch up first.
-    core.views.check(&view, (from, fence), Fence::check_write)?;
+    core.views.check(&view, sender, Fence::check_write)?;
     let view_here = &view;
     let joins = hints.into_iter().map(|hint| async move {
         // The sender checks this too, but a sender that was rolled back may use an outdated grace period.
@@ -89,7 +87,7 @@ pub(super) async fn apply_locally(
     // Invariant S3: the layouts are checked again after the store was written.
     let now = core.views.load();
     if now.fence.newest != view.fence.newest {
-        core.views.check(&now, (from, fence), Fence::check_write)?;
+        core.views.check(&now, sender, Fence::check_write)?;
     }
     Ok(outcomes)
 }

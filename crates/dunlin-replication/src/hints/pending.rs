@@ -80,8 +80,8 @@ impl PendingHints {
         let oldest = taken.oldest.unwrap_or_default();
         let mut bytes = Vec::with_capacity(usize::try_from(taken.bytes).unwrap_or(0));
         let count = taken.len();
-        for Hint { created, at, record } in taken.hints.values() {
-            segment::put_hint(&mut bytes, *created, at.borrowed(), record);
+        for hint in taken.hints.values() {
+            segment::put_hint(&mut bytes, hint);
         }
         EncodedHints { bytes, count, oldest, estimate: taken.bytes }
     }

@@ -4,7 +4,7 @@
 use crate::message::hints::Hint;
 use bytes::Bytes;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
-use dunlin_types::{HostId, Key, KeyAddress, KeyRef, Micros, Record, TableId, Token};
+use dunlin_types::{HostId, Key, KeyAddress, Micros, Record, TableId, Token};
 
 /// Magic bytes at the start of every segment; the last two are the format version.
 pub const MAGIC: &[u8; 8] = b"DNLHNT01";
@@ -31,19 +31,14 @@ pub fn check_header(bytes: &[u8], target: HostId) -> bool {
 }
 
 /// Encodes a hint, with its length and checksum, and appends it to `out`.
-pub fn put_hint(
-    out: &mut Vec<u8>,
-    created: Micros,
-    KeyRef { table, token, key }: KeyRef<'_>,
-    record: &Record,
-) {
+pub fn put_hint(out: &mut Vec<u8>, Hint { created, at, record }: &Hint) {
     let start = out.len();
     // The length and checksum are filled in afterwards, so that the body needs no buffer of its own.
     out.extend_from_slice(&[0; FRAME_BYTES]);
     put_varint(out, created.0);
-    out.extend_from_slice(&table.0.to_le_bytes());
-    out.extend_from_slice(&token.0.to_le_bytes());
-    put_bytes(out, key);
+    out.extend_from_slice(&at.table.0.to_le_bytes());
+    out.extend_from_slice(&at.token.0.to_le_bytes());
+    put_bytes(out, at.key.as_bytes());
     record.encode(out);
     let body = &out[start + FRAME_BYTES..];
     let length = u32::try_from(body.len()).expect("value size limits keep a hint record below 4 GiB");
@@ -62,11 +57,6 @@ impl HintSegmentReader {
     /// Creates a reader over a whole segment whose header has already been checked.
     pub fn new(segment: Bytes) -> HintSegmentReader {
         HintSegmentReader { bytes: segment, at: HEADER_BYTES }
-    }
-
-    /// Returns the byte offset just past the last hint read.
-    pub fn position(&self) -> usize {
-        self.at
     }
 
     fn frame(&self) -> Option<Bytes> {
@@ -113,15 +103,15 @@ mod tests {
         Record::Latest(LwwRecord::new(HostId([7; 16]), value))
     }
 
+    fn hint(created: u64, data: Vec<u8>) -> Hint {
+        let at = KeyAddress { table: TableId(3), token: Token(9), key: Key::new("k").unwrap() };
+        Hint { created: Micros(created), at, record: record(data) }
+    }
+
     fn segment(values: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = header(HostId([1; 16])).to_vec();
         for (i, value) in values.iter().enumerate() {
-            put_hint(
-                &mut bytes,
-                Micros(i as u64),
-                KeyRef::new(TableId(3), Token(9), &Key::new("k").unwrap()),
-                &record(value.clone()),
-            );
+            put_hint(&mut bytes, &hint(i as u64, value.clone()));
         }
         bytes
     }
@@ -129,12 +119,7 @@ mod tests {
     #[test]
     fn encoding_matches_golden_bytes() {
         let mut bytes = header(HostId([1; 16])).to_vec();
-        put_hint(
-            &mut bytes,
-            Micros(300),
-            KeyRef::new(TableId(3), Token(9), &Key::new("k").unwrap()),
-            &record(b"v".to_vec()),
-        );
+        put_hint(&mut bytes, &hint(300, b"v".to_vec()));
         let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(hex, GOLDEN);
     }

@@ -14,8 +14,7 @@ use dunlin_types::{HostId, TableId, Token};
 pub fn check_write(
     core: &ReplicationCore,
     view: &View,
-    from: HostId,
-    fence: Fence,
+    (from, fence): (HostId, Fence),
     table: TableId,
     token: Token,
 ) -> Result<(), ReplicaRejection> {
@@ -33,8 +32,7 @@ pub fn check_write(
 pub fn check_read(
     core: &ReplicationCore,
     view: &View,
-    from: HostId,
-    fence: Fence,
+    (from, fence): (HostId, Fence),
     table: TableId,
     tokens: &[Token],
 ) -> Result<(), ReplicaRejection> {

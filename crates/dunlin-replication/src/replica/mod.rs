@@ -17,7 +17,7 @@ use crate::quorum::errors::outcome_of;
 use crate::readiness::Readiness;
 use crate::replica::checks::{check_read, check_write, store_rejection};
 use crate::replica::local::later_write;
-use crate::replica::store::StoreError;
+use crate::replica::store::{DurabilityFuture, StoreError};
 use crate::view::unknown_tables::UnknownTables;
 use crate::write::local_update::CoordinateError;
 use dunlin_ring::{Fence, LayoutStamp};
@@ -66,9 +66,8 @@ pub struct PendingRead {
 
 /// State of a merge that is waiting for the store.
 pub struct PendingMerge {
-    merged: BoxFuture<'static, Result<(), StoreError>>,
-    from: HostId,
-    fence: Fence,
+    merged: DurabilityFuture,
+    sender: (HostId, Fence),
     table: TableId,
     token: Token,
     /// This node's newest ring layout when the write was admitted. If that changes during the merge, the
@@ -133,15 +132,12 @@ impl Replica {
     /// Starts a request whose tables are resolved, performing the part that needs no waiting. Requests of Paxos,
     /// `WATCH` and repair have other receivers, and are rejected as malformed.
     #[inline]
-    pub fn start(
-        &self,
-        Envelope { from, fence, request }: Envelope,
-        timeout: Duration,
-    ) -> StartedRequest<'_> {
-        let started = match request {
-            ReplicaRequest::Merge(request) => self.merge(from, fence, request),
-            ReplicaRequest::Read(request) => self.read(from, fence, request, timeout),
-            request => Ok(StartedRequest::Other(boxed(self.handle_other(from, fence, request, timeout)))),
+    pub fn start(&self, envelope: Envelope, timeout: Duration) -> StartedRequest<'_> {
+        let sender = (envelope.from, envelope.fence);
+        let started = match envelope.request {
+            ReplicaRequest::Merge(request) => self.merge(sender, request),
+            ReplicaRequest::Read(request) => self.read(sender, request, timeout),
+            request => Ok(StartedRequest::Other(boxed(self.handle_other(sender, request, timeout)))),
         };
         started.unwrap_or_else(StartedRequest::Rejected)
     }
@@ -176,12 +172,10 @@ impl Replica {
     /// Executes any request other than a merge or a single-key read.
     async fn handle_other(
         &self,
-        from: HostId,
-        fence: Fence,
+        sender: (HostId, Fence),
         request: ReplicaRequest,
         timeout: Duration,
     ) -> Result<ReplicaResponse, ReplicaRejection> {
-        let sender = (from, fence);
         let local = &self.core.local;
         match request {
             ReplicaRequest::Coordinate(ref write) => {
@@ -214,9 +208,8 @@ impl Replica {
                 found.map(ReplicaResponse::Lookup).map_err(|error| store_rejection(&self.core, error))
             }
             ReplicaRequest::Hints(request) => {
-                boxed(self.coordinator.hints.receive(&self.core, from, fence, request))
-                    .await
-                    .map(ReplicaResponse::Hints)
+                let received = boxed(self.coordinator.hints.receive(&self.core, sender, request));
+                received.await.map(ReplicaResponse::Hints)
             }
             ReplicaRequest::BatchLog(request) => {
                 self.coordinator.hints.batches.receive(&self.core, request).await
@@ -253,8 +246,7 @@ impl Replica {
 
     fn merge(
         &self,
-        from: HostId,
-        fence: Fence,
+        sender: (HostId, Fence),
         request: MergeRequest,
     ) -> Result<StartedRequest<'_>, ReplicaRejection> {
         let MergeRequest { at, record, reason, .. } = &request;
@@ -263,7 +255,7 @@ impl Replica {
         let token = at.token;
         let checked = {
             let view = self.core.views.peek();
-            check_write(&self.core, &view, from, fence, table, token)?;
+            check_write(&self.core, &view, sender, table, token)?;
             view.fence.newest
         };
         let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
@@ -278,16 +270,8 @@ impl Replica {
         }
         let merged = local.merge_request(&request, &times);
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));
-        Ok(StartedRequest::Merge(PendingMerge {
-            merged,
-            from,
-            fence,
-            table,
-            token,
-            checked,
-            superseded_by,
-            idempotent,
-        }))
+        let pending = PendingMerge { merged, sender, table, token, checked, superseded_by, idempotent };
+        Ok(StartedRequest::Merge(pending))
     }
 
     /// Acknowledges a merge that the store has applied, unless a ring layout change in the meantime has made
@@ -297,7 +281,7 @@ impl Replica {
         merging: &PendingMerge,
         superseded_by: Result<Option<Hlc>, StoreError>,
     ) -> Result<ReplicaResponse, ReplicaRejection> {
-        let PendingMerge { from, fence, table, token, checked, .. } = *merging;
+        let PendingMerge { sender, table, token, checked, .. } = *merging;
         // Never `Overloaded`, which would tell the sender that nothing was applied.
         let superseded_by = superseded_by.map_err(|error| {
             ReplicaRejection::Failed(format!("cannot check the write against the stored timestamp: {error}"))
@@ -306,7 +290,7 @@ impl Replica {
         // this replica. Acknowledging now would count a write that they lack (see `transfer`).
         let now = self.core.views.peek();
         if now.fence.newest != checked {
-            check_write(&self.core, &now, from, fence, table, token)?;
+            check_write(&self.core, &now, sender, table, token)?;
         }
         if let Some((write, key)) = merging.idempotent.as_deref() {
             self.coordinator.requests.record_with_conflict(*write, table, key, superseded_by);
@@ -316,8 +300,7 @@ impl Replica {
 
     fn read(
         &self,
-        from: HostId,
-        fence: Fence,
+        sender: (HostId, Fence),
         request: ReadRequest,
         timeout: Duration,
     ) -> Result<StartedRequest<'_>, ReplicaRejection> {
@@ -325,7 +308,7 @@ impl Replica {
         if slice.as_ref().is_some_and(|slice| !slice.is_valid()) {
             return Err(ReplicaRejection::Malformed);
         }
-        check_read(&self.core, &self.core.views.peek(), from, fence, at.table, &[at.token])?;
+        check_read(&self.core, &self.core.views.peek(), sender, at.table, &[at.token])?;
         let record = match self.core.local.read(at.borrowed(), slice.as_ref()) {
             // Dropped when the sender stops waiting, so that an overloaded disk does not serve abandoned reads.
             MaybeReady::Pending(read) => {
@@ -336,7 +319,7 @@ impl Replica {
             }
             ready => ready,
         };
-        Ok(StartedRequest::Read(PendingRead { record, table: at.table, wanted, layout: fence.read }))
+        Ok(StartedRequest::Read(PendingRead { record, table: at.table, wanted, layout: sender.1.read }))
     }
 
     /// Checks, after reading for a sender that reads from the ring layout with version `layout`, that this
@@ -369,7 +352,7 @@ impl Replica {
     /// Runs `read` with the table's definition, if this node may serve the ranges to the sender.
     async fn scan<T, F: Future<Output = Result<T, StoreError>> + Send>(
         &self,
-        (from, fence): (HostId, Fence),
+        sender: (HostId, Fence),
         (table, ranges): (TableId, &[TokenRange]),
         timeout: Duration,
         read: impl FnOnce(Arc<TableDef>) -> F,
@@ -378,13 +361,13 @@ impl Replica {
         // A range may span several vnodes. Checking its ends suffices, because the coordinator groups
         // vnodes by owners.
         let ends: Vec<_> = ranges.iter().flat_map(|range| [range.first, range.last]).collect();
-        check_read(&self.core, &view, from, fence, table, &ends)?;
+        check_read(&self.core, &view, sender, table, &ends)?;
         let page = read(Arc::clone(&view.table(table).ok_or(ReplicaRejection::UnknownTable)?.def));
         // The store reads ranges one at a time, so a scan whose sender has timed out must leave the queue.
         let page = runtime::timeout(&*self.core.runtime, timeout, page).await;
         let page = page.ok_or_else(|| ReplicaRejection::Failed("the scan timed out".into()))?;
         let page = page.map_err(|error| store_rejection(&self.core, error))?;
-        self.finish_read(fence.read)?;
+        self.finish_read(sender.1.read)?;
         Ok(page)
     }
 }
