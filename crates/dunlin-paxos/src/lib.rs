@@ -10,16 +10,14 @@
 //!   Its value is not the data, but the changes that a quorum may not have applied yet, so the size of a
 //!   message does not depend on that of the partition.
 //!
-//! The caller sends the messages, stores the state and applies the changes; `tests/model.rs` is a complete
+//! The caller sends the messages, stores the state and applies the changes; `tests/integration` has a complete
 //! small example. `docs/decisions/paxos.md` has the rules for topology changes, lost data and purging.
 
 pub mod acceptor;
-mod phase;
-mod register;
+mod proposer;
 #[cfg(test)]
 mod tests;
 
 pub use acceptor::Preempted;
 pub use dunlin_types::paxos::{AcceptorState, Ballot, ChangeSet, Proposal};
-pub use phase::{Phase, Quorum, next_ballot};
-pub use register::{NextProposal, is_quiescent};
+pub use proposer::{NextProposal, Phase, Quorum, is_quiescent, next_ballot};

@@ -2,15 +2,14 @@
 
 use super::Proposer;
 use super::queue::Submission;
-use super::read_plan::QuorumReads;
-use super::rows::MergedRows;
+use super::read_plan::{MergedRows, QuorumReads};
 use super::voters::PartitionVoters;
 use crate::request::{CasDecision, CasEvaluator, CasInput};
 use bytes::Bytes;
 use dunlin_paxos::NextProposal;
 use dunlin_replication::coordinator::{PutRequest, WriteTime};
 use dunlin_replication::core::count;
-use dunlin_replication::message::propose::{ProposeOutcome, ProposedOperation, ProposedWrite};
+use dunlin_replication::message::paxos::{ProposeOutcome, ProposedOperation, ProposedWrite};
 use dunlin_replication::quorum::errors::{store_error, with_applied};
 use dunlin_replication::replica::store::ClientWrite;
 use dunlin_types::codec::DecodeError;

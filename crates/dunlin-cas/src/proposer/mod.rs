@@ -7,11 +7,9 @@
 mod evaluation;
 mod partition;
 mod queue;
-mod quick_read;
 mod read_plan;
 mod round;
 mod route;
-mod rows;
 mod statements;
 mod submit;
 mod voters;

@@ -12,8 +12,9 @@ use super::round::{BallotError, PaxosRound};
 use super::voters::{PartitionVoters, corrupt};
 use dunlin_paxos::{Ballot, ChangeSet, NextProposal, next_ballot};
 use dunlin_replication::core::count;
-use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest, PaxosVote};
-use dunlin_replication::message::propose::{ProposeOutcome, ProposedOperation};
+use dunlin_replication::message::paxos::{
+    PaxosAction, PaxosReads, PaxosRequest, PaxosVote, ProposeOutcome, ProposedOperation,
+};
 use dunlin_replication::trace;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::{PartitionChanges, PaxosRecord};

@@ -6,7 +6,7 @@
 use super::Proposer;
 use super::voters::PartitionVoters;
 use dunlin_replication::core::{CallError, count, decode_response};
-use dunlin_replication::message::propose::{ProposeRequest, ProposeResult};
+use dunlin_replication::message::paxos::{ProposeRequest, ProposeResult};
 use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::quorum::calls::ReplicaCalls;
 use dunlin_replication::quorum::errors::{not_applied, outcome_unknown, rejection_error, with_applied};

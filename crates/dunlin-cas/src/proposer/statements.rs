@@ -1,22 +1,32 @@
 //! Conditional statements and serial reads on the node that receives them from a client.
 
 use super::Proposer;
+use super::round::vote_in;
 use super::voters::{PartitionVoters, corrupt};
+use crate::acceptor::begin_step;
 use crate::request::{CasOutcome, CasReads, CasRequest, SerialRead};
+use dunlin_paxos::is_quiescent;
 use dunlin_replication::coordinator::GetRequest;
 use dunlin_replication::core::{ReplicationCore, count};
 use dunlin_replication::load::hot_keys::KeyAccess;
-use dunlin_replication::message::propose::{
-    ProposeOutcome, ProposeRequest, ProposedOperation, ProposedWrite,
+use dunlin_replication::message::paxos::{
+    PaxosAction, PaxosReads, PaxosResponse, PaxosVote, ProposeOutcome, ProposeRequest, ProposedOperation,
+    ProposedWrite,
 };
 use dunlin_replication::quorum::errors::outcome_unknown;
+use dunlin_replication::quorum::fanout::Fanout;
+use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::view::View;
 use dunlin_types::error::WriteApplied;
+use dunlin_types::partition::Slice;
 use dunlin_types::paxos::{PaxosScope, ReceiptId};
+use dunlin_types::record::row::{Row, sibling_rows};
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
-    ClusterError, Consistency, ErrorCode, Key, MonoTime, RecordBytes, SerialConsistency, TableId,
+    ClusterError, Consistency, ErrorCode, Key, Micros, MonoTime, Record, RecordBytes, ReplicaOutcome,
+    SerialConsistency, TableId,
 };
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -129,6 +139,75 @@ impl Proposer {
         }
     }
 
+    /// Reads a partition on which no change is in progress: one round from any node, and no write.
+    ///
+    /// Returns `None` if the read needs a proposer: a change may be in progress, the voters differ or do not
+    /// respond, or a cell has a TTL. Only a proposal can record that a read has seen such a cell expired.
+    async fn quick_read(
+        &self,
+        voters: &PartitionVoters,
+        slice: Option<Slice>,
+        deadline: MonoTime,
+    ) -> Option<SerialRead> {
+        let core = &*self.core;
+        let within = self.failover_delay(&voters.scope, deadline).min(core.remaining(deadline));
+        let votes = timeout(&*core.runtime, within, self.read_voters(voters, slice, deadline)).await??;
+        let states: SmallVec<[_; 3]> = votes.iter().map(|vote| vote.state.summary()).collect();
+        let record = votes.first()?.rows.first()?;
+        if core.views.peek().supersedes(&voters.target.view)
+            || !is_quiescent(&states)
+            || votes.iter().any(|vote| vote.rows.first() != Some(record))
+        {
+            return None;
+        }
+        if let Some(record) = record {
+            let record = record.decode().ok().filter(|record| !has_ttl(record))?;
+            core.local.observe(record.written_max());
+        }
+        count(&self.stats.quick_reads);
+        core.runtime.event("paxos_quick_read", voters.target.token.0, 0);
+        Some(SerialRead { record: record.clone(), now: core.runtime.wall() })
+    }
+
+    /// Returns the states and rows of the first quorum that responds.
+    async fn read_voters(
+        &self,
+        voters: &PartitionVoters,
+        slice: Option<Slice>,
+        deadline: MonoTime,
+    ) -> Option<Vec<PaxosVote>> {
+        let core = &*self.core;
+        let target = &voters.target;
+        let request =
+            voters.request(PaxosAction::Read, PaxosReads { rows: [slice].into(), receipts: Vec::new() });
+        let mut fanout = Fanout::new(&self.core, target, deadline);
+        fanout.send(voters.members, &request, core.runtime.mono());
+        let local = async {
+            let own = voters.own_index(voters.members)?;
+            let step = begin_step(core, (core.me(), target.view.fence), &request, deadline).await.ok()?;
+            Some((own, step.finish().await.ok()?))
+        };
+        let mut local = std::pin::pin!(local);
+        let mut is_local_done = false;
+        let mut votes = Vec::new();
+        while fanout.responses.progress() != QuorumProgress::Enough {
+            let response = tokio::select! {
+                biased;
+                response = &mut local, if !is_local_done => {
+                    is_local_done = true;
+                    response
+                }
+                Some(response) = fanout.next_response() => vote_in(core, target, response),
+                else => return None,
+            };
+            let Some((index, response)) = response else { continue };
+            let PaxosResponse::Granted(vote) = response else { return None };
+            fanout.responses.record(index, ReplicaOutcome::Ok);
+            votes.push(vote);
+        }
+        Some(votes)
+    }
+
     /// Has a proposer finish the changes in a register of the base table `table`. All replicas vote if the data
     /// centre of `scope` has none any more. The caller has checked that this node is ready. Cancel-safe.
     ///
@@ -222,4 +301,18 @@ fn as_read_error(error: ClusterError) -> Box<ClusterError> {
         code => code,
     };
     Box::new(ClusterError { code, applied: None, ..error })
+}
+
+/// Returns whether any cell expires. A row's own expiry does not tell: it is that of its last cell.
+fn has_ttl(record: &Record) -> bool {
+    let expires = |row: &Row| {
+        let mut values = row.cells().iter().map(|cell| &cell.value);
+        values.any(|value| value.data.is_some() && value.expires.is_some())
+    };
+    match record {
+        Record::Bundle(bundle) => bundle.records().any(has_ttl),
+        Record::Siblings(set) => sibling_rows(set, Micros(0)).iter().any(expires),
+        Record::Latest(latest) => latest.to_row().as_ref().is_ok_and(expires),
+        Record::RangeTombstones(_) | Record::Paxos(_) => false,
+    }
 }

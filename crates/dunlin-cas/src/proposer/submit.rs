@@ -7,7 +7,7 @@ use super::voters::PartitionVoters;
 use dunlin_replication::core::count;
 use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::propose::{ProposeRequest, ProposeResult, ProposedOperation};
+use dunlin_replication::message::paxos::{ProposeRequest, ProposeResult, ProposedOperation};
 use dunlin_replication::quorum::errors::{not_applied, overloaded, with_applied};
 use dunlin_replication::trace;
 use dunlin_replication::view::unknown_tables::sync_schema_with;

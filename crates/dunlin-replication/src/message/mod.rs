@@ -6,7 +6,6 @@
 pub mod hints;
 pub mod index;
 pub mod paxos;
-pub mod propose;
 mod rejection;
 pub mod repair;
 pub mod rows;
@@ -80,7 +79,7 @@ pub enum ReplicaRequest {
     /// rejected.
     Paxos(Box<paxos::PaxosRequest>),
     /// Has the replica's proposer decide an operation.
-    Propose(Arc<propose::ProposeRequest>),
+    Propose(Arc<paxos::ProposeRequest>),
     /// Reads for a poll of `WATCH`, or wakes one.
     Watch(Box<watch::WatchMessage>),
     /// Executes one step of a query that uses an index.
@@ -303,7 +302,7 @@ pub enum ReplicaResponse {
     /// Response to `Paxos`.
     Paxos(Box<paxos::PaxosResponse>),
     /// Response to `Propose`.
-    Proposed(propose::ProposeResult),
+    Proposed(paxos::ProposeResult),
     /// Response to `Watch`.
     Watch(Box<watch::WatchReply>),
     /// Response to `IndexStep`.
