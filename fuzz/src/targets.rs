@@ -17,9 +17,8 @@ use dunlin_native::request::DecodedRequest;
 use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_replication::hints::segment::{HEADER_BYTES, HintSegmentReader, header, put_hint};
 use dunlin_replication::message::hints::Hint;
-use dunlin_replication::message::index::IndexStepRequest;
 use dunlin_replication::message::scan::{
-    ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepReply, ScanStepRequest,
+    IndexStepRequest, ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepReply, ScanStepRequest,
 };
 use dunlin_replication::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRequest,

@@ -2,8 +2,9 @@
 
 use crate::scan_step::{RowVerdict, stored_key};
 use bytes::Bytes;
-use dunlin_replication::message::index::{CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest};
-use dunlin_replication::message::scan::ScanStepRequest;
+use dunlin_replication::message::scan::{
+    CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanStepRequest,
+};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::partition::key::{self, END};
 use dunlin_types::{RecordBytes, TableDef, Token, TokenRange};

@@ -9,8 +9,9 @@ use crate::large::LargeRecords;
 use crate::read::{self, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use crate::read_pool::ReadPriority;
 use dunlin_admin::SnapshotMetadata;
-use dunlin_replication::message::index::{CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest};
-use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
+use dunlin_replication::message::scan::{
+    CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest,
+};
 use dunlin_replication::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError, StoreFuture, TokenFn,
     TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,

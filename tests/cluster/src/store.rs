@@ -1,8 +1,7 @@
 //! The real store on [`MemFs`], behind switches that make its operations fail or take time.
 
 use bytes::Bytes;
-use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
-use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
+use dunlin_replication::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use dunlin_replication::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest, StoreError,
     StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,

@@ -4,7 +4,6 @@
 //! information can reject it. The deadline is carried by the transport call.
 
 pub mod hints;
-pub mod index;
 pub mod paxos;
 mod rejection;
 pub mod repair;
@@ -83,7 +82,7 @@ pub enum ReplicaRequest {
     /// Reads for a poll of `WATCH`, or wakes one.
     Watch(Box<watch::WatchMessage>),
     /// Executes one step of a query that uses an index.
-    IndexStep(Box<index::IndexStepRequest>),
+    IndexStep(Box<scan::IndexStepRequest>),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -306,7 +305,7 @@ pub enum ReplicaResponse {
     /// Response to `Watch`.
     Watch(Box<watch::WatchReply>),
     /// Response to `IndexStep`.
-    IndexStep(Box<index::IndexStepReply>),
+    IndexStep(Box<scan::IndexStepReply>),
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the

@@ -4,10 +4,8 @@
 //! replicas differ, [`read_repair`] updates the stale ones before the read returns.
 
 pub mod get;
-mod index_merge;
 mod index_scan;
 pub mod inspect;
 pub mod read_repair;
 pub mod scan;
 mod scan_calls;
-mod scan_merge;

@@ -4,22 +4,34 @@
 //! step, and one of them also filters and counts them. Its result is used only if all digests are equal, which
 //! is the replica filtering protection. Otherwise the records are read unfiltered, merged and repaired.
 
+use super::read_repair::ReadRepair;
 use super::scan_calls::ScanExecutor;
 use crate::coordinator::{Coordinator, ScanRequest, check_read_level};
 use crate::core::count;
 use crate::message::ScanReplicaRequest;
 use crate::message::scan::{ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepRequest};
-use crate::quorum::failure::{Failure, FailureCause};
+use crate::quorum::failure::{Failure, FailureCause, corrupt};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::view::{ReplicaSet, View};
-use dunlin_types::{ClusterError, Consistency, TableDef, Token, TokenRange};
+use dunlin_types::record::{BundleWriter, RawBundle};
+use dunlin_types::{
+    ClusterError, Consistency, HostId, Key, Position, Record, RecordBytes, RecordPage, ScannedRecord,
+    TableDef, Token, TokenRange,
+};
+use futures::stream::{self, StreamExt};
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Maximum number of sub-ranges scanned concurrently.
 const SUB_RANGES_MAX: u32 = 16;
+/// Maximum number of partitions that one step repairs concurrently.
+const REPAIRS_MAX: usize = 32;
+
+/// The records that each replica has returned for one partition.
+type PartitionCopies<'a> = SmallVec<[(HostId, &'a [ScannedRecord]); 3]>;
 
 /// Adjacent vnodes with the same replicas, scanned with one request per replica.
 struct ScanSubRange {
@@ -210,6 +222,79 @@ impl ScanExecutor<'_> {
         }
         Ok(replies.into_iter().find_map(|reply| reply.batch))
     }
+
+    /// Reads a page on which replicas differ. Their unfiltered pages are merged, and each partition that differs is
+    /// repaired like the result of a read of that partition.
+    async fn merge(self, request: ScanReplicaRequest) -> Result<ScanBatch, Box<Failure>> {
+        let pages = self.read_pages(&request).await?;
+        let (last, more) = common_end(&pages);
+        let end = last.as_ref().map(|(token, key)| (*token, key));
+        let mut rest = PartitionCopies::new();
+        for (host, RecordPage { entries, .. }) in &pages {
+            rest.push((*host, &entries[..entries.partition_point(|e| Some((e.token, &e.key)) <= end)]));
+        }
+        let (mut entries, mut repairs) = (Vec::new(), Vec::new());
+        while let Some((token, prefix, copies)) = self.next_partition(&mut rest) {
+            match copies.windows(2).all(|pair| pair[0].1 == pair[1].1) {
+                true => entries.extend_from_slice(copies[0].1),
+                false => repairs.push(Box::pin(self.reconcile(token, prefix, copies))),
+            }
+        }
+        let mut repairs = stream::iter(repairs).buffered(REPAIRS_MAX);
+        while let Some(merged) = repairs.next().await {
+            entries.extend(merged?);
+        }
+        let examined = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+        entries.retain(|entry| !Record::is_range_tombstones(entry.record.as_slice()));
+        entries.sort_by(|a, b| (a.token, &a.key).cmp(&(b.token, &b.key)));
+        Ok(ScanBatch { entries, counted: 0, examined, last, more, ends_partition: false })
+    }
+
+    /// Removes the first partition from the replicas' records. Returns it with its token and prefix.
+    fn next_partition<'p>(
+        self,
+        rest: &mut PartitionCopies<'p>,
+    ) -> Option<(Token, &'p [u8], PartitionCopies<'p>)> {
+        let table = &self.target.table.def;
+        let partition =
+            |ScannedRecord { token, key, .. }: &'p ScannedRecord| (*token, table.split_key(key.as_bytes()).0);
+        let first = rest.iter().filter_map(|(_, records)| records.first()).map(partition).min()?;
+        let mut copies = PartitionCopies::new();
+        for (host, records) in rest {
+            let (copy, later) =
+                records.split_at(records.iter().map(partition).take_while(|p| *p == first).count());
+            copies.push((*host, copy));
+            *records = later;
+        }
+        Some((first.0, first.1, copies))
+    }
+
+    /// Returns the merged records of a partition, after read repair.
+    async fn reconcile(
+        self,
+        token: Token,
+        prefix: &[u8],
+        copies: PartitionCopies<'_>,
+    ) -> Result<Vec<ScannedRecord>, Box<Failure>> {
+        let RequestTarget { view, table, level, .. } = self.target;
+        let key = Key::new(prefix.to_vec()).map_err(corrupt)?;
+        let is_clustered = table.def.is_clustered();
+        let target = RequestTarget::of_read(Arc::clone(view), table.clone(), token, *level);
+        let mut records = Vec::with_capacity(copies.len());
+        for (host, copy) in copies {
+            target.replicas.index_of(host).ok_or_else(|| corrupt("token outside the range"))?;
+            let whole = |first: &ScannedRecord| {
+                if is_clustered { bundle(prefix, copy) } else { first.record.clone() }
+            };
+            records.push((host, copy.first().map(whole)));
+        }
+        match ReadRepair::new(self.coordinator, &target, &key, self.deadline).reconcile(records).await? {
+            Some(bundle) if is_clustered => unbundle(token, prefix, &bundle),
+            merged => {
+                Ok(Vec::from_iter(merged.map(|record| ScannedRecord { token, key: key.clone(), record })))
+            }
+        }
+    }
 }
 
 /// Returns whether two tokens have the same owners in each ring layout.
@@ -219,4 +304,47 @@ fn same_owners(left: &ReplicaSet, right: &ReplicaSet) -> bool {
         right.index_of(host).is_some_and(|j| masks.all(|(left, right)| left >> i & 1 == right >> j & 1))
     };
     left.hosts.len() == right.hosts.len() && left.hosts.iter().copied().enumerate().all(has_same_layouts)
+}
+
+/// Returns the last position for which all pages are complete, and whether more records may follow. A truncated
+/// page says nothing about later keys.
+fn common_end(pages: &[(HostId, RecordPage)]) -> (Option<Position>, bool) {
+    let pages = pages.iter().map(|(_, page)| page);
+    match pages.clone().filter(|page| page.more).filter_map(RecordPage::last_position).min() {
+        Some(end) => (Some(end), true),
+        None => (pages.filter_map(RecordPage::last_position).max(), false),
+    }
+}
+
+/// Merging bundles applies the range tombstones of each to the rows of the others.
+fn bundle(prefix: &[u8], records: &[ScannedRecord]) -> RecordBytes {
+    let mut bundle = BundleWriter::new(false);
+    for ScannedRecord { key, record, .. } in records {
+        bundle.push(&key.as_bytes()[prefix.len()..], record.as_slice());
+    }
+    RecordBytes::new(bundle.finish(None))
+}
+
+fn unbundle(token: Token, prefix: &[u8], bundle: &RecordBytes) -> Result<Vec<ScannedRecord>, Box<Failure>> {
+    let members = RawBundle::parse(bundle.as_slice()).map_err(corrupt)?.members;
+    let entries = members.into_iter().map(|(suffix, record)| {
+        let key = Key::new([prefix, suffix].concat()).map_err(corrupt)?;
+        Ok(ScannedRecord { token, key, record: RecordBytes::new(bundle.bytes().slice_ref(record)) })
+    });
+    entries.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_page_ends_with_the_first_truncated_one() {
+        let at = |token| Some((Token(token), Key::new("k").unwrap()));
+        let page = |token, more| (HostId::NONE, RecordPage { entries: Vec::new(), more, resume: at(token) });
+        assert_eq!(common_end(&[page(4, true), page(2, true)]), (at(2), true));
+        assert_eq!(common_end(&[page(1, false), page(5, true), page(9, false)]), (at(5), true));
+        assert_eq!(common_end(&[page(7, false), page(3, false)]), (at(7), false));
+        assert_eq!(common_end(&[(HostId::NONE, RecordPage::default())]), (None, false));
+    }
 }

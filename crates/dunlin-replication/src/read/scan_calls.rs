@@ -3,8 +3,9 @@
 
 use crate::coordinator::Coordinator;
 use crate::core::ReplicationCore;
-use crate::message::index::{IndexStepReply, IndexStepRequest};
-use crate::message::scan::{ScanBatch, ScanOutput, ScanStepReply, ScanStepRequest};
+use crate::message::scan::{
+    IndexStepReply, IndexStepRequest, ScanBatch, ScanOutput, ScanStepReply, ScanStepRequest,
+};
 use crate::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
 use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::quorum::failure::Failure;

@@ -1,7 +1,6 @@
 //! The local replica as used by both coordinator and replica: the store combined with the hybrid clock.
 
-use crate::message::index::{IndexStepReply, IndexStepRequest};
-use crate::message::scan::{ScanStepReply, ScanStepRequest};
+use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use crate::message::{MergeReason, MergeRequest, ScanReplicaRequest};
 use crate::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError,

@@ -5,8 +5,7 @@
 
 pub use crate::message::scan::all_decodable;
 
-use crate::message::index::{IndexStepReply, IndexStepRequest};
-use crate::message::scan::{ScanStepReply, ScanStepRequest};
+use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use bytes::Bytes;
 use dunlin_storage::EngineError;
 use dunlin_types::codec::DecodeError;

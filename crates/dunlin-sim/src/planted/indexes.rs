@@ -2,7 +2,7 @@
 
 use crate::bug::Bug;
 use dunlin_node::Node;
-use dunlin_replication::message::index::{CandidateOutput, IndexCandidate};
+use dunlin_replication::message::scan::{CandidateOutput, IndexCandidate};
 use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_storage::TermExtractor;
 use dunlin_store::term_extractors;

@@ -4,8 +4,7 @@
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_node::{Dispatcher, Node};
-use dunlin_replication::message::index::{IndexStepReply, IndexStepRequest};
-use dunlin_replication::message::scan::{ScanStepReply, ScanStepRequest};
+use dunlin_replication::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest, StoreError,

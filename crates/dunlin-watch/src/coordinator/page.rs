@@ -1,13 +1,13 @@
 //! Turns the changes of a round into events, and advances the cursors over exactly those that it has handled.
 
-use super::clear::PageEvents;
 use super::compare::{JoinedPages, ReplicaPages, ReportedChange};
 use super::owners::{ScopeOwners, WatchRound};
 use crate::progress::{DeletedRanges, WatchProgress};
 use crate::request::{PAGE_BYTES, WatchEvent, WatchRequest};
+use bytes::Bytes;
 use dunlin_replication::core::count;
 use dunlin_replication::quorum::failure::{Failure, corrupt};
-use dunlin_types::partition::{KeyRange, Slice, key};
+use dunlin_types::partition::{Cut, KeyRange, Slice, key};
 use dunlin_types::record::{BundleWriter, RangeTombstones, RawBundle};
 use dunlin_types::runtime::boxed;
 use dunlin_types::{Key, Micros, RecordBytes};
@@ -248,4 +248,89 @@ async fn repair(
 fn split(key: &Key) -> Result<(Key, &[u8]), Box<Failure>> {
     let (prefix, suffix) = key::split(key.as_bytes()).ok_or_else(|| corrupt("malformed key"))?;
     Ok((Key::new(key.bytes().slice_ref(prefix)).map_err(corrupt)?, suffix))
+}
+
+/// The events of a page, and the room that is left in it.
+struct PageEvents {
+    events: Vec<WatchEvent>,
+    rows_left: u32,
+    ranges_left: u32,
+    bytes_left: usize,
+}
+
+impl PageEvents {
+    fn new(limit: u32) -> PageEvents {
+        PageEvents {
+            events: Vec::new(),
+            rows_left: limit,
+            ranges_left: limit,
+            bytes_left: PAGE_BYTES as usize,
+        }
+    }
+
+    fn push_row(&mut self, key: Key, record: RecordBytes) {
+        self.rows_left = self.rows_left.saturating_sub(1);
+        self.bytes_left = self.bytes_left.saturating_sub(key.as_bytes().len() + record.length());
+        self.events.push(WatchEvent::Row { key, record });
+    }
+
+    /// Clears as much of `deleted` as fits in the page together with its rows, which
+    /// [`WatchRound::read_survivors`] has read with the page's limit. Returns the rest.
+    fn clear(
+        &mut self,
+        deleted: &DeletedRanges,
+        rows: Option<&RecordBytes>,
+    ) -> Result<Option<DeletedRanges>, Box<Failure>> {
+        let bundle = rows.map(|rows| RawBundle::parse(rows.as_slice())).transpose().map_err(corrupt)?;
+        let RawBundle { members, cut } = bundle.unwrap_or_default();
+        let mut end = if let Some(Cut::Before(end)) = cut { end } else { KeyRange::partition().end };
+        for range in &deleted.ranges {
+            if self.ranges_left == 0 || self.bytes_left == 0 {
+                end = end.min(range.start.clone());
+            }
+            if range.start >= end {
+                break;
+            }
+            let first = self.events.len();
+            let later = &members[members.partition_point(|(suffix, _)| **suffix < range.start[..])..];
+            for (suffix, record) in later.iter().take_while(|(suffix, _)| range.contains(suffix)) {
+                if self.rows_left == 0 || self.bytes_left == 0 {
+                    end = Bytes::copy_from_slice(suffix);
+                    break;
+                }
+                let record = RecordBytes::new(Bytes::copy_from_slice(record));
+                if !record.view().map_err(corrupt)?.tombstone {
+                    let key = Key::new([deleted.partition.as_bytes(), suffix].concat()).map_err(corrupt)?;
+                    self.push_row(key, record);
+                }
+            }
+            if let Some(bounds) = range.intersection(&KeyRange { start: Bytes::new(), end: end.clone() }) {
+                let bytes = deleted.partition.as_bytes().len() + bounds.start.len() + bounds.end.len();
+                (self.ranges_left, self.bytes_left) =
+                    (self.ranges_left - 1, self.bytes_left.saturating_sub(bytes));
+                // Invariant W4: the surviving rows follow in the same page.
+                self.events.insert(first, WatchEvent::Clear { partition: deleted.partition.clone(), bounds });
+            }
+        }
+        let rest = KeyRange { start: end, ..KeyRange::partition() };
+        let ranges: Vec<_> = deleted.ranges.iter().filter_map(|range| range.intersection(&rest)).collect();
+        let token = deleted.token;
+        let partition = deleted.partition.clone();
+        Ok((!ranges.is_empty()).then(|| DeletedRanges { token, partition, ranges }.bounded()))
+    }
+}
+
+impl WatchRound<'_> {
+    /// Reads the static row, and up to `limit` rows of the first `limit` ranges. Rows with later timestamps survive a
+    /// range deletion, so each cleared range is read again.
+    async fn read_survivors(
+        &self,
+        deleted: &DeletedRanges,
+        limit: u32,
+    ) -> Result<Option<RecordBytes>, Box<Failure>> {
+        let ranges = deleted.ranges.iter().take(limit as usize);
+        let ranges = ranges.filter_map(|range| range.intersection(&KeyRange::rows())).collect();
+        let slice = Slice { rows: limit.min(Slice::ROWS_MAX), ..Slice::new(ranges) };
+        self.read_slice(deleted.token, &deleted.partition, slice).await
+    }
 }
