@@ -3,7 +3,6 @@
 //! `write` assigns the versions of all parts, stores them in the batch [`log`], and then replicates them.
 //! Replay is a part of hinted handoff (`hints/batch_replay`).
 
-mod file;
 pub mod log;
 mod part;
 pub(crate) mod peers;

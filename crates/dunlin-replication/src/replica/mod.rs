@@ -14,11 +14,11 @@ use crate::message::{
     ReplicaRequest, ReplicaResponse, ScanReplicaRequest,
 };
 use crate::quorum::errors::outcome_of;
+use crate::quorum::stale_layout::UnknownTables;
 use crate::readiness::Readiness;
 use crate::replica::checks::{check_read, check_write, store_rejection};
 use crate::replica::local::later_write;
 use crate::replica::store::{DurabilityFuture, StoreError};
-use crate::view::unknown_tables::UnknownTables;
 use crate::write::local_update::CoordinateError;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};

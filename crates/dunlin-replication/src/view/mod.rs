@@ -9,7 +9,6 @@ pub mod current;
 mod current_tests;
 pub mod peer;
 pub(crate) mod replica_set;
-pub mod unknown_tables;
 
 // `current` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked
 // versions.
