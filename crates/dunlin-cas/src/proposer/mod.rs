@@ -1,6 +1,6 @@
 //! The proposer's side of Paxos.
 //!
-//! An operation starts in `statements`, on the node that received it. `route` sends it to a replica, where `submit`
+//! An operation starts in `statements`, on the node that received it. `route` sends it to a replica, which
 //! puts it in the `queue` of its partition. That queue's task (`partition`) alternates between a `round` of votes and
 //! the `evaluation` of the operations for which the round has read.
 
@@ -11,7 +11,6 @@ mod read_plan;
 mod round;
 mod route;
 mod statements;
-mod submit;
 mod voters;
 
 use crate::request::CasEvaluator;

@@ -28,6 +28,10 @@ const REPLAY_DELAY: Duration = Duration::from_secs(10);
 /// Delay between attempts to replay a batch.
 const REPLAY_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(1), max: REPLAY_DELAY };
 const PATH: &str = "hints/batches.log";
+/// Magic bytes at the start of the file; the last two are the format version.
+const MAGIC: &[u8; 8] = b"DNLBAT01";
+/// Number of bytes by which the file may exceed twice its size after the last rewrite.
+const SLACK_BYTES: u64 = 4 << 20;
 
 /// Batch log of one node, shared by its workers.
 pub struct BatchLog {
@@ -279,10 +283,6 @@ impl BatchLog {
         }
     }
 }
-/// Magic bytes at the start of the file; the last two are the format version.
-const MAGIC: &[u8; 8] = b"DNLBAT01";
-/// Number of bytes by which the file may exceed twice its size after the last rewrite.
-const SLACK_BYTES: u64 = 4 << 20;
 
 /// The file of the batch log (`docs/formats.md`), open for appending. Every function blocks on disk I/O.
 ///

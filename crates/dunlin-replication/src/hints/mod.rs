@@ -160,13 +160,13 @@ impl HintStore {
         let buffer_full = {
             let mut targets = self.targets.lock();
             let total: u64 = targets.values().map(|t| t.bytes).sum();
-            let pending: u64 = targets.values().map(|t| t.pending.bytes()).sum();
+            let pending: u64 = targets.values().map(|t| t.pending.bytes).sum();
             let target = targets.entry(host).or_default();
             if !self.admits(target, total, pending, origin) {
                 return false;
             }
             target.push(hint);
-            target.pending.bytes() >= self.config.segment_bytes / 4
+            target.pending.bytes >= self.config.segment_bytes / 4
         };
         if buffer_full {
             self.buffer_full.notify_one();

@@ -19,8 +19,9 @@ pub(super) fn hint_key(hint: &Hint, number: usize) -> HintKey {
 #[derive(Default)]
 pub(super) struct PendingHints {
     hints: BTreeMap<HintKey, Hint>,
-    bytes: u64,
-    oldest: Option<Micros>,
+    /// Estimated encoded size in bytes.
+    pub bytes: u64,
+    pub oldest: Option<Micros>,
 }
 
 /// Encoded hints, ready to be appended to a segment.
@@ -57,21 +58,8 @@ impl PendingHints {
         }
     }
 
-    pub(super) fn len(&self) -> u64 {
-        self.hints.len() as u64
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.hints.is_empty()
-    }
-
-    /// Returns the estimated encoded size in bytes.
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    pub(super) fn oldest(&self) -> Option<Micros> {
-        self.oldest
     }
 
     /// Removes all pending hints and encodes them in segment format.
@@ -79,7 +67,7 @@ impl PendingHints {
         let taken = std::mem::take(self);
         let oldest = taken.oldest.unwrap_or_default();
         let mut bytes = Vec::with_capacity(usize::try_from(taken.bytes).unwrap_or(0));
-        let count = taken.len();
+        let count = taken.hints.len() as u64;
         for hint in taken.hints.values() {
             segment::put_hint(&mut bytes, hint);
         }
@@ -124,14 +112,14 @@ mod tests {
         assert!(pending.add(hint("a", 5, "five")));
         assert!(!pending.add(hint("a", 7, "seven")));
         assert!(!pending.add(hint("a", 3, "three")));
-        let alone = pending.bytes();
+        let alone = pending.bytes;
         assert!(pending.add(hint("b", 9, "nine")));
-        assert_eq!((pending.len(), pending.oldest()), (2, Some(Micros(3))));
+        assert_eq!((pending.hints.len(), pending.oldest), (2, Some(Micros(3))));
         let mut other = PendingHints::default();
         other.add(hint("a", 3, "seven"));
-        assert_eq!(alone, other.bytes(), "the size estimate is that of the merged hint");
+        assert_eq!(alone, other.bytes, "the size estimate is that of the merged hint");
         let encoded = pending.take();
-        assert_eq!((encoded.count, encoded.oldest, pending.len(), pending.bytes()), (2, Micros(3), 0, 0));
+        assert_eq!((encoded.count, encoded.oldest, pending.hints.len(), pending.bytes), (2, Micros(3), 0, 0));
         let mut bytes = segment::header(HostId([9; 16])).to_vec();
         bytes.extend(&encoded.bytes);
         let read: Vec<Hint> = segment::HintSegmentReader::new(bytes.into()).collect();

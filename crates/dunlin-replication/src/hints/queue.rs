@@ -111,7 +111,7 @@ impl HintQueue {
     /// Returns the creation time of the oldest hint.
     pub(super) fn oldest(&self) -> Option<Micros> {
         // Hints that are being written are in neither the buffer nor a segment, but must still count.
-        self.segments.iter().map(|s| s.oldest).chain(self.writing).chain(self.pending.oldest()).min()
+        self.segments.iter().map(|s| s.oldest).chain(self.writing).chain(self.pending.oldest).min()
     }
 
     pub(super) fn has_segments(&self) -> bool {
@@ -120,18 +120,18 @@ impl HintQueue {
 
     /// Adds a hint to the write buffer.
     pub(super) fn push(&mut self, hint: Hint) {
-        let before = self.pending.bytes();
+        let before = self.pending.bytes;
         if self.pending.add(hint) {
             self.count += 1;
             self.added += 1;
         }
-        self.bytes = (self.bytes + self.pending.bytes()).saturating_sub(before);
+        self.bytes = (self.bytes + self.pending.bytes).saturating_sub(before);
     }
 
     /// Takes the open segment and the pending hints, so that they can be written without holding the lock.
     pub(super) fn take_pending(&mut self) -> (OpenHintSegment, PendingHints) {
         let pending = std::mem::take(&mut self.pending);
-        self.writing = pending.oldest();
+        self.writing = pending.oldest;
         let open = self.open.take().unwrap_or_else(|| {
             self.next_number += 1;
             OpenHintSegment { number: self.next_number - 1, length: 0, file: None, dirty: false }

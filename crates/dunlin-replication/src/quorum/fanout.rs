@@ -193,14 +193,8 @@ impl<'a, C: Call> RangeFanout<'a, C> {
             let Some(local) = call.local(self.core) else { return };
             OutstandingCall::local(tag, now, local)
         } else {
-            OutstandingCall::remote(
-                self.core,
-                self.view,
-                (tag, host),
-                call.encode(self.view),
-                now,
-                self.deadline,
-            )
+            let body = call.encode(self.view);
+            OutstandingCall::remote(self.core, self.view, (tag, host), body, now, self.deadline)
         });
         self.update(host, &targets, Responses::record_call);
         self.sent.push(Some((host, targets)));

@@ -5,7 +5,7 @@
 //! is the replica filtering protection. Otherwise the records are read unfiltered, merged and repaired.
 
 use super::read_repair::ReadRepair;
-use super::scan_calls::ScanExecutor;
+use super::scan_calls::{StepCall, gather};
 use crate::coordinator::{Coordinator, ScanRequest, check_read_level};
 use crate::core::count;
 use crate::message::ScanReplicaRequest;
@@ -16,8 +16,8 @@ use crate::quorum::target::RequestTarget;
 use crate::view::{ReplicaSet, View};
 use dunlin_types::record::{BundleWriter, RawBundle};
 use dunlin_types::{
-    ClusterError, Consistency, HostId, Key, Position, Record, RecordBytes, RecordPage, ScannedRecord,
-    TableDef, Token, TokenRange,
+    ClusterError, Consistency, HostId, Key, MonoTime, Position, Record, RecordBytes, RecordPage,
+    ScannedRecord, TableDef, Token, TokenRange,
 };
 use futures::stream::{self, StreamExt};
 use smallvec::SmallVec;
@@ -178,6 +178,14 @@ impl Coordinator {
     }
 }
 
+/// One attempt to scan tokens that all have the replicas of `target`.
+#[derive(Clone, Copy)]
+struct ScanExecutor<'a> {
+    coordinator: &'a Coordinator,
+    target: &'a RequestTarget,
+    deadline: MonoTime,
+}
+
 impl ScanExecutor<'_> {
     /// Reads the start of a sub-range: filtered if its replicas agree, and merged otherwise.
     async fn step(
@@ -213,7 +221,15 @@ impl ScanExecutor<'_> {
             bytes: bytes.min(ScanStepRequest::BYTES_MAX),
             output: filter.cloned().map_or(ScanOutput::All, ScanOutput::Filtered),
         };
-        let replies = self.read_steps(&request).await?;
+        // One replica returns the result, and the others its digest.
+        let replies = gather(core, std::slice::from_ref(self.target), self.deadline, |assignment| {
+            let mut request = request.clone();
+            if assignment.with_data.is_empty() {
+                request.output = ScanOutput::Digest;
+            }
+            StepCall { table: Arc::clone(&self.target.table.def), request }
+        });
+        let replies: Vec<_> = replies.await?.into_iter().map(|(_, _, reply)| reply).collect();
         // Invariant F1: one replica's filter result is used only if all that were read have the same records.
         if replies.windows(2).any(|pair| pair[0].digest != pair[1].digest) {
             count(&core.stats.scan_digest_mismatches);
@@ -226,7 +242,9 @@ impl ScanExecutor<'_> {
     /// Reads a page on which replicas differ. Their unfiltered pages are merged, and each partition that differs is
     /// repaired like the result of a read of that partition.
     async fn merge(self, request: ScanReplicaRequest) -> Result<ScanBatch, Box<Failure>> {
-        let pages = self.read_pages(&request).await?;
+        let targets = std::slice::from_ref(self.target);
+        let pages = gather(&self.coordinator.core, targets, self.deadline, |_| request.clone()).await?;
+        let pages: Vec<_> = pages.into_iter().map(|(host, _, page)| (host, page)).collect();
         let (last, more) = common_end(&pages);
         let end = last.as_ref().map(|(token, key)| (*token, key));
         let mut rest = PartitionCopies::new();

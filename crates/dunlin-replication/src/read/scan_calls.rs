@@ -1,11 +1,8 @@
 //! The calls of one step of a scan or an index query, which must meet its consistency level in each of several sets
 //! of tokens. A node gets one call for all the sets for which it is chosen at the same time.
 
-use crate::coordinator::Coordinator;
 use crate::core::ReplicationCore;
-use crate::message::scan::{
-    IndexStepReply, IndexStepRequest, ScanBatch, ScanOutput, ScanStepReply, ScanStepRequest,
-};
+use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanBatch, ScanStepReply, ScanStepRequest};
 use crate::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
 use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::quorum::failure::Failure;
@@ -20,39 +17,6 @@ use dunlin_types::{HostId, MonoTime, RecordPage, TableDef};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// One attempt to scan tokens that all have the replicas of `target`.
-#[derive(Clone, Copy)]
-pub(super) struct ScanExecutor<'a> {
-    pub coordinator: &'a Coordinator,
-    pub target: &'a RequestTarget,
-    pub deadline: MonoTime,
-}
-
-impl ScanExecutor<'_> {
-    /// Requests the result of a step from one replica, and its digest from the others.
-    pub async fn read_steps(self, request: &ScanStepRequest) -> Result<Vec<ScanStepReply>, Box<Failure>> {
-        let targets = std::slice::from_ref(self.target);
-        let replies = gather(&self.coordinator.core, targets, self.deadline, |assignment| {
-            let mut request = request.clone();
-            if assignment.with_data.is_empty() {
-                request.output = ScanOutput::Digest;
-            }
-            StepCall { table: Arc::clone(&self.target.table.def), request }
-        });
-        Ok(replies.await?.into_iter().map(|(_, _, reply)| reply).collect())
-    }
-
-    /// Requests an unfiltered page from each replica.
-    pub async fn read_pages(
-        self,
-        request: &ScanReplicaRequest,
-    ) -> Result<Vec<(HostId, RecordPage)>, Box<Failure>> {
-        let targets = std::slice::from_ref(self.target);
-        let pages = gather(&self.coordinator.core, targets, self.deadline, |_| request.clone()).await?;
-        Ok(pages.into_iter().map(|(host, _, page)| (host, page)).collect())
-    }
-}
 
 /// The targets for which a node is called.
 #[derive(Default)]
