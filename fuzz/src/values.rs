@@ -6,12 +6,11 @@ use dunlin_cql::Literal;
 use dunlin_cql::expression::{Environment, Typer};
 use dunlin_cql::syntax::term::Term;
 use dunlin_cql::text::cell_text::parse_cell;
-use dunlin_cql::value::BoundValue;
 use dunlin_cql::value::key::{clustering_intervals, decode_ordered, encode_ordered, is_lossy};
 use dunlin_cql::value::{validate, value_text};
 use dunlin_types::partition::{KeyRange, key::ROW};
 use dunlin_types::schema::{ColumnKind, ColumnType as Type, Columns, FieldDef, SortOrder, UserType};
-use dunlin_types::{ConflictMode, TableDef, TableId};
+use dunlin_types::{BoundValue, ConflictMode, TableDef, TableId};
 use std::sync::{Arc, LazyLock};
 
 /// The types, each with a value in JSON.

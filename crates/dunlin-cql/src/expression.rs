@@ -20,5 +20,5 @@ mod types;
 
 pub use inputs::{Environment, FunctionSources};
 pub use json::json_row;
-pub use tree::{ColumnSpec, Expression};
+pub use tree::Expression;
 pub use typer::Typer;

@@ -229,14 +229,3 @@ pub fn value_literal_from_text(value_type: &ColumnType, text: &str) -> Result<Li
     let bytes = value_bytes(value_type, literal)?;
     value_literal(value_type, &bytes).ok_or_else(wrong)
 }
-
-/// Value supplied for one bind marker.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BoundValue {
-    /// Null.
-    Null,
-    /// Unset value: a column bound to it stays unchanged, and an option counts as not given.
-    Unset,
-    /// Value in the native protocol's encoding of the marker's type.
-    Value(Bytes),
-}

@@ -4,17 +4,9 @@
 use crate::frame::ProtocolVersion;
 use crate::wire::{put_int, put_short, put_short_count, put_string};
 use bytes::Bytes;
+use dunlin_types::ColumnSpec;
 
 pub use dunlin_types::schema::ColumnType;
-
-/// Name and type of a result column or bind marker.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Column {
-    /// Column name.
-    pub name: String,
-    /// Column type.
-    pub column_type: ColumnType,
-}
 
 /// Column metadata of a result or of a statement's bind markers. All columns belong to one table.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -24,7 +16,7 @@ pub struct ColumnSpecs {
     /// Table name.
     pub table: String,
     /// The columns, in wire order.
-    pub columns: Vec<Column>,
+    pub columns: Vec<ColumnSpec>,
 }
 
 /// Flag bits of the `<metadata>` part of a native protocol result.
@@ -39,8 +31,7 @@ impl ColumnSpecs {
         table: &str,
         columns: impl IntoIterator<Item = (N, ColumnType)>,
     ) -> ColumnSpecs {
-        let columns =
-            columns.into_iter().map(|(name, column_type)| Column { name: name.into(), column_type });
+        let columns = columns.into_iter().map(|(name, ty)| ColumnSpec { name: name.into(), ty });
         ColumnSpecs { keyspace: keyspace.to_owned(), table: table.to_owned(), columns: columns.collect() }
     }
 
@@ -91,7 +82,7 @@ impl ColumnSpecs {
         put_string(out, &self.table);
         for column in &self.columns {
             put_string(out, &column.name);
-            put_type(out, &column.column_type, version);
+            put_type(out, &column.ty, version);
         }
     }
 }

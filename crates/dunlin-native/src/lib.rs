@@ -11,7 +11,7 @@ pub mod request;
 pub mod response;
 pub mod wire;
 
-pub use column::{Column, ColumnSpecs, ColumnType};
+pub use column::{ColumnSpecs, ColumnType};
 pub use compression::FrameCompression;
 pub use frame::{FrameFormat, NativeFrame, NativeFrameError, ProtocolVersion};
 pub use request::NativeRequest;

@@ -2,10 +2,10 @@
 
 use crate::frame::{FrameFormat, NativeFrame, ProtocolVersion, flags};
 use crate::response::NativeError;
-use crate::wire::{BodyReader, Malformed, WireValue, consistency_code};
+use crate::wire::{BodyReader, Malformed, consistency_code};
 use bytes::Bytes;
-use dunlin_types::Consistency;
 use dunlin_types::mutation::BatchKind;
+use dunlin_types::{BoundValue, Consistency};
 
 /// Maximum number of values in all statements of a batch. Limits memory use: a null takes four bytes on the
 /// wire, less if compressed, and ten times as much once decoded.
@@ -48,7 +48,7 @@ pub struct RequestStatement {
     /// Statement text or prepared statement id.
     pub query: QueryOrId,
     /// Values for the statement's bind markers.
-    pub values: Vec<WireValue>,
+    pub values: Vec<BoundValue>,
 }
 
 /// A statement given as text or as a prepared statement id.
@@ -225,10 +225,10 @@ impl RequestDecoder {
         }
     }
 
-    fn value(&mut self) -> Result<WireValue, Malformed> {
+    fn value(&mut self) -> Result<BoundValue, Malformed> {
         Ok(match self.body.value("value")? {
             // Version 3 has no unset values: every negative length means null.
-            WireValue::Unset if self.version == ProtocolVersion::V3 => WireValue::Null,
+            BoundValue::Unset if self.version == ProtocolVersion::V3 => BoundValue::Null,
             value => value,
         })
     }
@@ -283,7 +283,7 @@ mod tests {
             serial: Some(Consistency::Serial),
             ..Parameters::default()
         };
-        let values = vec![WireValue::Bytes(Bytes::from_static(&[9])), WireValue::Unset];
+        let values = vec![BoundValue::Value(Bytes::from_static(&[9])), BoundValue::Unset];
         let statement = RequestStatement { query: QueryOrId::Text("x".to_owned()), values };
         assert_eq!(read(7, &body), Ok(NativeRequest::Query { statement, parameters }));
         for end in 0..body.len() {
@@ -300,7 +300,7 @@ mod tests {
         };
         assert_eq!(statements[0].query, QueryOrId::Text("x".to_owned()));
         assert_eq!(statements[1].query, QueryOrId::Prepared(Bytes::from_static(&[5])));
-        assert_eq!(statements[1].values, [WireValue::Null]);
+        assert_eq!(statements[1].values, [BoundValue::Null]);
         assert_eq!(parameters.consistency, Consistency::Quorum);
         let counters = [&[2][..], &body[1..]].concat();
         assert!(matches!(read(13, &counters), Ok(NativeRequest::Batch { kind: BatchKind::Counter, .. })));
@@ -345,7 +345,7 @@ mod tests {
     #[test]
     fn unset_is_null_in_version_3() {
         let body = Bytes::from_static(b"\0\0\0\x01x\0\x01\x01\0\x01\xff\xff\xff\xfe");
-        for (version, value) in ProtocolVersion::ALL.into_iter().zip([WireValue::Null, WireValue::Unset]) {
+        for (version, value) in ProtocolVersion::ALL.into_iter().zip([BoundValue::Null, BoundValue::Unset]) {
             let frame = NativeFrame { flags: 0, stream: 1, opcode: opcode::QUERY, body: body.clone() };
             let format = FrameFormat { negotiated: Some(version), compression: None };
             let request = DecodedRequest::read(frame, format, 100).unwrap().request;

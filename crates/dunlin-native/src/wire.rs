@@ -1,7 +1,7 @@
 //! Encoding and decoding of the native protocol's primitive types (section 3).
 
 use bytes::{Buf, Bytes};
-use dunlin_types::Consistency;
+use dunlin_types::{BoundValue, Consistency};
 use std::net::SocketAddr;
 
 /// A truncated or invalid message. Carries the name of the field that could not be decoded.
@@ -13,17 +13,6 @@ pub struct Malformed(pub &'static str);
 /// received.
 #[derive(Debug)]
 pub struct BodyReader(Bytes);
-
-/// A value bound to a bind marker (`[value]`).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WireValue {
-    /// A CQL null.
-    Null,
-    /// The marker was left unset.
-    Unset,
-    /// The value, serialised for its type as in section 6.
-    Bytes(Bytes),
-}
 
 type WireResult<T> = Result<T, Malformed>;
 
@@ -127,12 +116,12 @@ impl BodyReader {
     /// # Errors
     ///
     /// Fails if the message is truncated or the length is below -2.
-    pub fn value(&mut self, field: &'static str) -> WireResult<WireValue> {
+    pub fn value(&mut self, field: &'static str) -> WireResult<BoundValue> {
         match self.int(field)? {
-            -1 => Ok(WireValue::Null),
-            -2 => Ok(WireValue::Unset),
+            -1 => Ok(BoundValue::Null),
+            -2 => Ok(BoundValue::Unset),
             length => match usize::try_from(length) {
-                Ok(length) => self.take(length, field).map(WireValue::Bytes),
+                Ok(length) => self.take(length, field).map(BoundValue::Value),
                 Err(_) => Err(Malformed(field)),
             },
         }

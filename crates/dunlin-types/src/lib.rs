@@ -10,8 +10,9 @@
 //! | [`partition`], [`ranges`], [`error`], [`random`] | slices of partitions, token ranges, errors for clients, seeded randomness |
 //! | [`schema`], [`mutation`], [`paxos`] | definitions of tables, writes without versions, ballots and proposals |
 //! | [`record`], [`filter`] | **what a replica stores, and how two replicas merge it**; conditions on columns |
-//! | [`watch`] | changes for watchers |
+//! | [`watch`], [`binding`] | changes for watchers; bind markers and their values |
 
+pub mod binding;
 pub mod codec;
 pub mod consistency;
 pub mod error;
@@ -33,6 +34,7 @@ pub mod time;
 pub mod version;
 pub mod watch;
 
+pub use binding::{BoundValue, ColumnSpec};
 pub use consistency::{Consistency, Durability, SerialConsistency};
 pub use error::{ClusterError, ErrorCode, NotReadyReason, ReplicaOutcome};
 pub use ids::{Actor, ClusterId, Generation, HostId, TableId};

@@ -5,14 +5,14 @@ use crate::expression::function::aggregate::Accumulator;
 use crate::expression::inputs::RowInput;
 use crate::expression::json::{object_key, to_json};
 use crate::expression::tree::{AggregateCall, Evaluation, ExpressionNode, check_computed_size};
-use crate::expression::{ColumnSpec, Environment, FunctionSources, Typer};
+use crate::expression::{Environment, FunctionSources, Typer};
 use crate::syntax::literal::Literal;
 use crate::syntax::name::TableName;
 use crate::syntax::term::{Selector, Term};
 use crate::syntax::type_name::TypeName;
 use crate::text::reply::ReplyCell;
-use crate::value::BoundValue;
 use dunlin_types::schema::{ColumnDef, ColumnType};
+use dunlin_types::{BoundValue, ColumnSpec};
 use std::sync::Arc;
 
 pub use crate::expression::inputs::RowSource;

@@ -5,13 +5,12 @@ mod nested;
 
 use super::{Environment, FunctionSources, Typer};
 use crate::syntax::term::Term;
-use crate::value::BoundValue;
 use crate::value::{validate, value_text};
 use crate::{PlanError, Statement, SyntaxError, parse_with_markers};
 use bytes::Bytes;
 use dunlin_types::runtime::{Clock, Rng};
 use dunlin_types::schema::ColumnType as Type;
-use dunlin_types::{ErrorCode, Micros, MonoTime};
+use dunlin_types::{BoundValue, ErrorCode, Micros, MonoTime};
 use proptest::prelude::*;
 use proptest::sample::select;
 use std::sync::Arc;

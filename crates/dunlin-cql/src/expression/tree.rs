@@ -6,13 +6,12 @@ use super::function::{NativeFunction, Overload};
 use super::inputs::{Environment, RowInput, RowSource};
 use crate::error::{PlanError, PlanResult, invalid, too_large};
 use crate::limits::COMPUTED_ROW_BYTES_MAX;
-use crate::value::BoundValue;
 use crate::value::key::{KeyValues, serialize_partition_key};
 use crate::value::validate::validate_counting;
 use bytes::Bytes;
-use dunlin_types::Token;
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use dunlin_types::schema::{ColumnDef, ColumnType};
+use dunlin_types::{BoundValue, ColumnSpec, Token};
 use smallvec::SmallVec;
 
 /// Maximum size of an argument of a call that is evaluated when it is prepared. It keeps the size of a prepared
@@ -20,15 +19,6 @@ use smallvec::SmallVec;
 const FOLDED_BYTES_MAX: usize = 256;
 /// Maximum size of the result of such a call, for the same reason.
 const FOLDED_RESULT_BYTES_MAX: usize = 4096;
-
-/// Name and type of a bind marker or of a result column.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ColumnSpec {
-    /// Name that clients see.
-    pub name: String,
-    /// Type of the values.
-    pub ty: ColumnType,
-}
 
 /// Type-checked expression that does not depend on a row.
 #[derive(Debug, Clone, PartialEq)]

@@ -5,7 +5,7 @@
 //! receiver's.
 
 use super::function::{NativeFunction, Overload};
-use super::tree::{AggregateCall, ColumnSpec, Expression, ExpressionNode, invalid_value};
+use super::tree::{AggregateCall, Expression, ExpressionNode, invalid_value};
 use super::types::{
     accepts_literal, arithmetic_type, default_type, has_own_type, is_assignable, is_castable, is_number,
 };
@@ -15,8 +15,8 @@ use crate::syntax::literal::Literal;
 use crate::syntax::term::{BindMarker, Operator, Term};
 use crate::syntax::type_name::TypeName;
 use crate::value::value_bytes;
-use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType, Schema};
+use dunlin_types::{ColumnSpec, TableDef};
 
 /// Type checker for the terms of one statement on one table. It collects the statement's bind markers.
 #[derive(Debug)]

@@ -11,14 +11,13 @@ use crate::syntax::statement::{
     Bindable, ColumnPart, Comparison, IfClause, IfCondition, IfPredicate, Predicate,
 };
 use crate::syntax::term::Term;
-use crate::value::BoundValue;
 use crate::value::key::compare;
 use bytes::Bytes;
-use dunlin_types::TableDef;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
+use dunlin_types::{BoundValue, TableDef};
 use std::sync::Arc;
 
 /// A typed `IF` clause that lacks only its bound values.

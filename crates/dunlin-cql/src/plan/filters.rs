@@ -6,9 +6,9 @@ use crate::expression::condition::tested_value;
 use crate::expression::{Environment, Expression, Typer};
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{Comparison, ElementPredicate};
-use crate::value::BoundValue;
 use crate::value::key::compare;
 use bytes::Bytes;
+use dunlin_types::BoundValue;
 use dunlin_types::filter::{ColumnFilter, ValueTest};
 use dunlin_types::schema::{ColumnDef, ColumnType, IndexTarget};
 

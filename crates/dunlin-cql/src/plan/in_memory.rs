@@ -9,7 +9,7 @@ use super::using::{declare, limit};
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::condition::{matches, tested_value};
 use crate::expression::projection::{Projection, RowSource};
-use crate::expression::{ColumnSpec, Environment, Typer};
+use crate::expression::{Environment, Typer};
 use crate::operation::Operation;
 use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
@@ -17,12 +17,11 @@ use crate::syntax::statement::{Bindable, Comparison, Predicate, Relation, Select
 use crate::syntax::term::Term;
 use crate::system;
 use crate::text::reply::ReplyCell;
-use crate::value::BoundValue;
 use crate::value::key::{KeyValues, compare};
 use bytes::Bytes;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
-use dunlin_types::{Key, Micros, Token};
+use dunlin_types::{BoundValue, ColumnSpec, Key, Micros, Token};
 use std::collections::BTreeMap;
 
 /// A validated `SELECT` from an in-memory table. The id of a column is its position in the table.

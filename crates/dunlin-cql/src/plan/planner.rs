@@ -1,14 +1,14 @@
 //! The context of planning: the state of the session, and name resolution with errors that suggest the intended name.
 
 use crate::error::{PlanError, PlanResult, hint, invalid, unknown_column};
-use crate::expression::{ColumnSpec, FunctionSources};
+use crate::expression::FunctionSources;
 use crate::limits::PAGE_ROWS_DEFAULT;
 use crate::syntax::lexer::shorten;
 use crate::syntax::name::{Quoted, TableName};
 use crate::system;
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use dunlin_types::schema::{ColumnDef, IndexDef, KeyspaceDef, Schema, UserType};
-use dunlin_types::{Consistency, SerialConsistency, TableDef};
+use dunlin_types::{ColumnSpec, Consistency, SerialConsistency, TableDef};
 use std::sync::Arc;
 
 /// Wire protocol of a client. Native protocol clients were written for Cassandra, so they get Cassandra's

@@ -7,13 +7,12 @@ use super::select::PreparedSelect;
 use super::watch::PreparedWatch;
 use super::write::PreparedWrite;
 use crate::error::{PlanError, invalid};
-use crate::expression::{ColumnSpec, Environment};
+use crate::expression::Environment;
 use crate::operation::Operation;
 use crate::syntax::statement::{Statement, UsingOptions};
-use crate::value::BoundValue;
-use dunlin_types::TableDef;
 use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::Schema;
+use dunlin_types::{BoundValue, ColumnSpec, TableDef};
 use std::sync::Arc;
 
 /// A read of a user table, a write or a batch, with all names resolved and all terms typed. It is valid

@@ -447,7 +447,7 @@ fn system_table_reads_filter_and_project_rows() {
         else {
             panic!("{clauses}")
         };
-        let column = |name: &str| crate::expression::ColumnSpec {
+        let column = |name: &str| dunlin_types::ColumnSpec {
             name: name.to_owned(),
             ty: dunlin_types::schema::ColumnType::Text,
         };

@@ -6,11 +6,10 @@ use crate::limits::{TIMEOUT_MAX, TOKEN_TEXT_BYTES_MAX, TTL_S_MAX, WATCH_WAIT_MAX
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{Bindable, Since, UsingOptions, WriteAction, WriteStatement};
 use crate::syntax::term::Term;
-use crate::value::BoundValue;
 use crate::value::duration::CqlDuration;
 use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::ColumnType;
-use dunlin_types::{ConflictMode, Durability, Micros, TableDef};
+use dunlin_types::{BoundValue, ConflictMode, Durability, Micros, TableDef};
 use std::time::Duration;
 use uuid::Uuid;
 

@@ -4,7 +4,7 @@ use super::planner::{ClientProtocol, Markers, Planner, SessionState};
 use super::select::PreparedSelect;
 use super::using::{self, declare};
 use crate::error::{PlanResult, invalid};
-use crate::expression::{ColumnSpec, Environment, Typer};
+use crate::expression::{Environment, Typer};
 use crate::limits::WATCH_WAIT_DEFAULT;
 use crate::operation::WatchOperation;
 use crate::syntax::name::Quoted;
@@ -12,8 +12,8 @@ use crate::syntax::statement::{Bindable, SelectStatement, Since, UsingOptions};
 use crate::syntax::term::{Selector, Term};
 use crate::system;
 use crate::text::watch::{CHANGE_COLUMN, TOKEN_COLUMN};
-use dunlin_types::TableDef;
 use dunlin_types::schema::ColumnType;
+use dunlin_types::{ColumnSpec, TableDef};
 use std::time::Duration;
 
 /// Default `WAIT` in the native protocol. The shortest default timeout of a driver is 600 ms, in older versions of gocql.

@@ -1,7 +1,6 @@
 //! Statements that are parsed and validated, but not yet bound to values.
 
 use super::reply::{context_column, invalid};
-use dunlin_cql::expression::ColumnSpec;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::{
     ClientProtocol, InMemorySelect, PreparedStatement, SessionState, Statement, parse_with_markers,
@@ -10,7 +9,7 @@ use dunlin_native::column::{ColumnSpecs, ColumnType};
 use dunlin_query::QueryError;
 use dunlin_query::system::{self, SystemTable, is_system_keyspace};
 use dunlin_types::schema::Schema;
-use dunlin_types::{ErrorCode, TableDef};
+use dunlin_types::{ColumnSpec, ErrorCode, TableDef};
 use std::sync::Arc;
 
 /// Maximum number of types in the bind markers and result columns of a statement. Responses spell out each use
@@ -118,7 +117,7 @@ fn check_metadata_size(markers: &[ColumnSpec], columns: &[ColumnSpec]) -> Result
 }
 
 fn specs(keyspace: &str, table: &str, columns: &[ColumnSpec]) -> ColumnSpecs {
-    ColumnSpecs::new(keyspace, table, columns.iter().map(|column| (&column.name, column.ty.clone())))
+    ColumnSpecs { keyspace: keyspace.to_owned(), table: table.to_owned(), columns: columns.to_vec() }
 }
 
 #[cfg(test)]

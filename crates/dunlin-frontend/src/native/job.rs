@@ -5,16 +5,13 @@ use super::payload;
 use super::plan::{self, NativePlan};
 use super::prepared::CachedStatement;
 use super::reply::invalid;
-use dunlin_cql::expression::ColumnSpec;
-use dunlin_cql::value::BoundValue;
 use dunlin_cql::{BatchBuilder, SessionState};
 use dunlin_native::request::Parameters;
 use dunlin_native::response::WriteType;
-use dunlin_native::wire::WireValue;
 use dunlin_query::QueryError;
-use dunlin_types::ErrorCode;
 use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::Schema;
+use dunlin_types::{BoundValue, ColumnSpec, ErrorCode};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,15 +32,6 @@ pub(super) enum StatementSource {
 }
 
 impl JobStatement {
-    pub fn new(text: StatementSource, values: Vec<WireValue>) -> JobStatement {
-        let bound = |value| match value {
-            WireValue::Null => BoundValue::Null,
-            WireValue::Unset => BoundValue::Unset,
-            WireValue::Bytes(bytes) => BoundValue::Value(bytes),
-        };
-        JobStatement { text, values: values.into_iter().map(bound).collect() }
-    }
-
     /// Returns the prepared statement, or `None` if the statement was sent as text.
     pub fn prepared(&self) -> Option<&CachedStatement> {
         match &self.text {

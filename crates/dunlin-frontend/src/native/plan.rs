@@ -6,7 +6,6 @@ use super::reply::{ResponseFormat, invalid};
 use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::syntax::statement::Statement as Parsed;
 use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement, Since};
-use dunlin_cql::value::BoundValue;
 use dunlin_cql::{Operation, SessionState, plan};
 use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::Parameters;
@@ -17,7 +16,7 @@ use dunlin_query::schema::ROLE_COLUMNS;
 use dunlin_query::system::{SystemRead, is_system_keyspace};
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::schema::{Schema, UserType};
-use dunlin_types::{ConflictMode, Micros, TableDef};
+use dunlin_types::{BoundValue, ConflictMode, Micros, TableDef};
 use std::sync::Arc;
 
 /// The plan for one native protocol statement.

@@ -268,7 +268,7 @@ impl NativeSession {
             QueryOrId::Text(text) => StatementSource::Text(text),
             QueryOrId::Prepared(id) => StatementSource::Prepared(self.lookup_prepared(&id)?),
         };
-        Ok(JobStatement::new(text, values))
+        Ok(JobStatement { text, values })
     }
 
     fn resolve_batch(&self, statements: Vec<RequestStatement>) -> Result<Vec<JobStatement>, NativeError> {

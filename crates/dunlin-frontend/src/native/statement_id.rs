@@ -40,8 +40,8 @@ pub(super) fn id_of(statement: &CachedStatement, markers: &ColumnSpecs) -> Bytes
     let text = [keyspace, &statement.text];
     let markers = MarkerSignature::new(keyspace, markers, &[]);
     let result = statement.compiled.columns.iter().flat_map(|result| &result.columns).flat_map(|column| {
-        let fields = column.column_type.user_types().map(|def| describe::user_type(def));
-        [column.name.clone(), column.column_type.to_string()].into_iter().chain(fields)
+        let fields = column.ty.user_types().map(|def| describe::user_type(def));
+        [column.name.clone(), column.ty.to_string()].into_iter().chain(fields)
     });
     let parts = [
         &hash(text)[..TEXT_BYTES],
@@ -75,8 +75,8 @@ impl<'a> MarkerSignature<'a> {
         let mut signature =
             MarkerSignature { parts: vec![keyspace.to_owned()], ..MarkerSignature::default() };
         for column in &markers.columns {
-            signature.parts.push(column.column_type.to_string());
-            signature.add_fields(&column.column_type, field_counts);
+            signature.parts.push(column.ty.to_string());
+            signature.add_fields(&column.ty, field_counts);
         }
         signature
     }

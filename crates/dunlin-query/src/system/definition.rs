@@ -2,14 +2,13 @@
 
 use crate::logins::AuthenticatedUser;
 use crate::services::ClientServices;
-use dunlin_cql::expression::ColumnSpec;
 use dunlin_cql::syntax::statement::{ColumnDeclaration, SchemaStatement, SelectStatement};
 use dunlin_cql::{InMemorySelect, PlanError, Statement, parse};
 use dunlin_native::wire::{inet_bytes, put_bytes, put_int};
 use dunlin_replication::message::trace::TraceSession;
 use dunlin_replication::view::View;
-use dunlin_types::TableId;
 use dunlin_types::schema::{ColumnDef, ColumnKind, Columns, ConflictMode, Schema, SortOrder, TableDef};
+use dunlin_types::{ColumnSpec, TableId};
 use std::net::IpAddr;
 use std::sync::Arc;
 

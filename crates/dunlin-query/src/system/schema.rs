@@ -3,13 +3,12 @@
 use super::definition::{
     RowGenerator, SystemCell, SystemSource, SystemTable, boolean, double, int, text, text_map, texts,
 };
-use dunlin_cql::expression::ColumnSpec;
 use dunlin_cql::schema::describe::{cassandra_options, index_target};
 use dunlin_cql::syntax::type_name::TypeName;
 use dunlin_types::schema::{
     ColumnKind, ColumnType, FieldDef, IndexKind, KeptOption, Replication, Schema, UserType,
 };
-use dunlin_types::{TableDef, TableId};
+use dunlin_types::{ColumnSpec, TableDef, TableId};
 use std::sync::{Arc, OnceLock};
 
 /// System keyspaces that `system_schema` describes, as in Cassandra.

@@ -8,12 +8,11 @@ use crate::expression::projection::Projection;
 use crate::expression::tree::ExpressionNode;
 use crate::syntax::term::Selector;
 use crate::text::reply::ReplyCell;
-use crate::value::BoundValue;
 use crate::value::{join_elements, validate, value_text};
 use bytes::Bytes;
 use dunlin_types::limits::{COLLECTION_ELEMENTS_MAX, VALUE_BYTES_MAX};
 use dunlin_types::schema::{ColumnDef, ColumnKind, FieldDef, UserType};
-use dunlin_types::{ErrorCode, Key, Micros, Token};
+use dunlin_types::{BoundValue, ErrorCode, Key, Micros, Token};
 use std::sync::Arc;
 
 fn point() -> Type {

@@ -3,7 +3,7 @@
 use super::partitions::{MIXED, clustered};
 use super::*;
 use crate::parse_with_markers;
-use crate::value::BoundValue::{self, Null, Unset};
+use dunlin_types::BoundValue::{self, Null, Unset};
 
 fn session() -> SessionState {
     SessionState { protocol: ClientProtocol::Native, ..SessionState::default() }

@@ -2,11 +2,10 @@
 
 use super::partitions::{MIXED, clustered};
 use super::*;
-use crate::expression::ColumnSpec;
 use crate::parse_with_markers;
 use crate::syntax::statement::Since;
-use crate::value::BoundValue;
 use crate::value::duration::CqlDuration;
+use dunlin_types::{BoundValue, ColumnSpec};
 
 fn prepared(text: &str) -> PreparedStatement {
     PreparedStatement::new(parse_with_markers(text).unwrap(), &clustered(MIXED), &SessionState::default())

@@ -67,7 +67,7 @@ fn functions_can_be_selected() {
         let rows = client
             .rows("SELECT toTimestamp(k), blobAsText(a), blobAsInt(b) FROM t", TestParameters::default())
             .await;
-        let types: Vec<_> = rows.columns.columns.iter().map(|c| c.column_type.to_string()).collect();
+        let types: Vec<_> = rows.columns.columns.iter().map(|c| c.ty.to_string()).collect();
         assert_eq!(types, ["timestamp", "text", "int"]);
         assert_eq!(
             cells(&rows),

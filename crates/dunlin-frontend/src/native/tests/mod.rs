@@ -365,7 +365,7 @@ fn system_schema_tables_match_cassandra() {
         assert_eq!(cells(&local)[tokens].as_ref().unwrap().clone().get_i32(), 16, "the node owns all vnodes");
         let prepared =
             client.prepare("SELECT table_name FROM system_schema.tables WHERE keyspace_name IN ?").await;
-        assert!(matches!(prepared.markers.columns[0].column_type, ColumnType::List(_)));
+        assert!(matches!(prepared.markers.columns[0].ty, ColumnType::List(_)));
         for unknown in
             ["SELECT * FROM system_schema.scylla_tables", "SELECT toJson(missing) FROM system.local"]
         {
@@ -466,7 +466,7 @@ fn every_type_round_trips_as_bound_value() {
                 )
                 .await;
             let insert = client.prepare(&format!("INSERT INTO of_{name} (k, v) VALUES (?, ?)")).await;
-            let types: Vec<_> = insert.markers.columns.iter().map(|c| c.column_type.to_string()).collect();
+            let types: Vec<_> = insert.markers.columns.iter().map(|c| c.ty.to_string()).collect();
             assert_eq!(types, [name, name]);
             let value = value_bytes(value_type, value_literal_from_text(value_type, shown).unwrap()).unwrap();
             let values = [Some(&value[..]), Some(&value[..])];
