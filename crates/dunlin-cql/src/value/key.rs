@@ -1,15 +1,284 @@
 //! Conversion between the values of primary key columns and the bytes of storage keys.
 //!
+//! A clustering key is the [order-preserving encodings](crate::value::ordered) of the columns' values,
+//! concatenated. A range of such keys can be converted back to conditions on the values.
+//!
 //! All values are in the native protocol's encoding and have been validated; see [`crate::value`].
 
-mod clustering;
-mod partition;
 #[cfg(test)]
 mod tests;
 
+use crate::error::{PlanError, invalid, too_large};
+use crate::syntax::name::Quoted;
+use crate::value::decimal::Decimal;
+use crate::value::ordered::{decode_next, xor};
+use crate::value::validate;
+use bytes::{Buf, Bytes};
+use dunlin_types::limits::KEY_BYTES_MAX;
+use dunlin_types::partition::KeyRange;
+use dunlin_types::partition::key::{ROW, prefix_end};
+use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
+use dunlin_types::{ErrorCode, Key, TableDef};
+use smallvec::{SmallVec, smallvec};
+
 pub use crate::value::ordered::{compare, decode_ordered, encode_ordered, is_lossy};
-pub use clustering::{
-    ClusteringBound, clustering_intervals, clustering_values, encode_clustering, needs_cell,
-};
-pub(crate) use partition::serialize_partition_key;
-pub use partition::{KeyValues, partition_key, partition_values};
+
+/// Values of the partition key columns or of the clustering columns, in key order.
+pub type KeyValues = SmallVec<[Bytes; 4]>;
+
+/// Serialises one value for each partition key column. A composite key has the form that drivers hash: a
+/// 2-byte length, the value and a zero byte for each column.
+///
+/// A key of one column is its value, except that a `bigint` has its sign bit flipped. If it is the whole primary
+/// key, numerically equal values are the same key: `1.50` and `1.5`, `0.0` and `-0.0`.
+///
+/// # Errors
+///
+/// Fails if the number of values is wrong, or if the key is empty or too long.
+pub fn partition_key(table: &TableDef, values: &[Bytes]) -> Result<Key, PlanError> {
+    serialize_partition_key(table.partition_key(), table.is_clustered(), values)
+}
+
+/// Like [`partition_key`], for a table that is given by its partition key columns.
+pub(crate) fn serialize_partition_key(
+    columns: &[ColumnDef],
+    is_clustered: bool,
+    values: &[Bytes],
+) -> Result<Key, PlanError> {
+    let bytes = match (columns, values) {
+        ([column], [value]) if column.ty == ColumnType::Bigint => flip_sign_bit(value),
+        ([column], [value]) if !is_clustered => {
+            normalized(&column.ty, value).unwrap_or_else(|| value.clone())
+        }
+        ([_], [value]) => value.clone(),
+        _ if columns.len() == values.len() => composite(values)?,
+        _ => {
+            return Err(invalid(format!(
+                "the partition key has {} columns, but {} values were given",
+                columns.len(),
+                values.len()
+            )));
+        }
+    };
+    Key::new(bytes).map_err(|error| match error.length {
+        0 => invalid(error.to_string()),
+        _ => too_large(error.to_string()),
+    })
+}
+
+/// Converts a `bigint` between its value encoding and its key encoding.
+fn flip_sign_bit(bytes: &Bytes) -> Bytes {
+    match <[u8; 8]>::try_from(bytes.as_ref()) {
+        Ok(n) => Bytes::copy_from_slice(&(i64::from_be_bytes(n) ^ i64::MIN).to_be_bytes()),
+        Err(_) => bytes.clone(),
+    }
+}
+
+/// Returns the encoding that all numerically equal values share, if there can be several.
+fn normalized(ty: &ColumnType, value: &[u8]) -> Option<Bytes> {
+    match ty {
+        ColumnType::Decimal => Some(Decimal::from_bytes(value)?.normalize().to_bytes()),
+        ColumnType::Float if value == (-0.0_f32).to_be_bytes() => Some(Bytes::from_static(&[0; 4])),
+        ColumnType::Double if value == (-0.0_f64).to_be_bytes() => Some(Bytes::from_static(&[0; 8])),
+        _ => None,
+    }
+}
+
+fn composite(values: &[Bytes]) -> Result<Bytes, PlanError> {
+    let mut out =
+        Vec::with_capacity(values.iter().map(|value| value.len() + 3).sum::<usize>().min(KEY_BYTES_MAX));
+    for value in values {
+        let length = u16::try_from(value.len()).map_err(|_| {
+            too_large(format!(
+                "partition key too large: a value has {} bytes, the maximum is {KEY_BYTES_MAX}",
+                value.len()
+            ))
+        })?;
+        out.extend_from_slice(&length.to_be_bytes());
+        out.extend_from_slice(value);
+        out.push(0);
+    }
+    Ok(out.into())
+}
+
+/// Splits a serialised partition key into the values of its columns; the inverse of [`partition_key`].
+///
+/// # Errors
+///
+/// Fails if the bytes are not a partition key of the table.
+pub fn partition_values(table: &TableDef, key: &Bytes) -> Result<KeyValues, PlanError> {
+    if let [column] = table.partition_key() {
+        return Ok(smallvec![if column.ty == ColumnType::Bigint { flip_sign_bit(key) } else { key.clone() }]);
+    }
+    let mut rest = key.clone();
+    let component = |_| {
+        let length = usize::from(rest.try_get_u16().ok()?);
+        let value = (length <= rest.len()).then(|| rest.split_to(length))?;
+        (rest.try_get_u8().ok()? == 0).then_some(value)
+    };
+    let values: Option<KeyValues> = table.partition_key().iter().map(component).collect();
+    values.filter(|_| rest.is_empty()).ok_or_else(|| corrupt_key(table))
+}
+
+fn corrupt_key(table: &TableDef) -> PlanError {
+    let message =
+        format!("corrupt key: a stored key does not match the primary key of table {}", Quoted(&table.name));
+    PlanError { code: ErrorCode::ReadFailure, message }
+}
+
+/// Appends the encoding of a validated value of a clustering column to `out`.
+pub fn encode_clustering(column: &ColumnDef, value: &[u8], out: &mut Vec<u8>) {
+    let start = out.len();
+    encode_ordered(&column.ty, value, out);
+    xor(&mut out[start..], order_mask(column));
+}
+
+/// Decodes the clustering values of a row from the part of its storage key that follows the partition prefix.
+///
+/// # Errors
+///
+/// Fails if `suffix` is not that of a row of the table.
+pub fn clustering_values(table: &TableDef, suffix: &Bytes) -> Result<KeyValues, PlanError> {
+    let mut at = 1;
+    let mut values = KeyValues::new();
+    for column in table.clustering() {
+        values.push(
+            decode_next(&column.ty, suffix, &mut at, order_mask(column)).ok_or_else(|| corrupt_key(table))?,
+        );
+    }
+    let is_row = !table.is_clustered() || suffix.first() == Some(&ROW) && at == suffix.len();
+    if is_row { Ok(values) } else { Err(corrupt_key(table)) }
+}
+
+/// Returns whether `column` is a clustering column whose value must also be stored as a cell, because the key
+/// loses part of it: the decimals 1.5 and 1.50 are one key, but are read back as written.
+pub fn needs_cell(column: &ColumnDef) -> bool {
+    matches!(column.kind, ColumnKind::Clustering(_)) && is_lossy(&column.ty)
+}
+
+fn order_mask(column: &ColumnDef) -> u8 {
+    if matches!(column.kind, ColumnKind::Clustering(SortOrder::Descending)) { 0xff } else { 0 }
+}
+
+/// One end of an interval of rows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusteringBound {
+    /// Values of the first clustering columns; empty for an open end.
+    pub prefix: KeyValues,
+    /// Whether the interval includes the rows that have this prefix.
+    pub is_inclusive: bool,
+}
+
+impl ClusteringBound {
+    /// Returns the bound on at most `length` columns that includes as many rows as possible, but no further ones.
+    fn inner(&self, length: usize) -> ClusteringBound {
+        ClusteringBound {
+            is_inclusive: self.is_inclusive && self.prefix.len() <= length,
+            ..self.outer(length)
+        }
+    }
+
+    /// Returns the inclusive bound on the first `length` columns.
+    fn outer(&self, length: usize) -> ClusteringBound {
+        ClusteringBound { prefix: self.prefix.iter().take(length).cloned().collect(), is_inclusive: true }
+    }
+}
+
+/// Returns the lower and upper bounds of disjoint intervals that together contain exactly the rows in `range`.
+///
+/// Each interval fixes some leading columns and limits the next one. Its bounds therefore compare by value, in
+/// ascending order, even if the columns have different clustering orders. There are fewer than two per column.
+///
+/// # Errors
+///
+/// Fails unless each end of the range is directly before or after a prefix of clustering values.
+pub fn clustering_intervals(
+    table: &TableDef,
+    range: &KeyRange,
+) -> Result<impl Iterator<Item = [ClusteringBound; 2]>, PlanError> {
+    let decode = |rows| decode_bounds(table.clustering(), &rows).ok_or_else(|| corrupt_key(table));
+    let bounds = range.intersection(&KeyRange::rows()).map(decode).transpose()?;
+    Ok(bounds.into_iter().flat_map(|(first, last)| split_by_column(table.clustering(), first, last)))
+}
+
+/// Splits the rows between two bounds in clustering order. It is lazy, because the result's size is quadratic.
+fn split_by_column(
+    columns: &[ColumnDef],
+    first: ClusteringBound,
+    last: ClusteringBound,
+) -> impl Iterator<Item = [ClusteringBound; 2]> {
+    let common = first.prefix.iter().zip(&last.prefix).take_while(|(a, b)| a == b).count();
+    let middle = (common, first.inner(common + 1), last.inner(common + 1));
+    let heads =
+        (common + 1..first.prefix.len()).rev().map(move |at| (at, first.inner(at + 1), first.outer(at)));
+    let tails = (common + 1..last.prefix.len()).map(move |at| (at, last.outer(at), last.inner(at + 1)));
+    heads.chain([middle]).chain(tails).map(|(at, from, to)| {
+        let is_descending = columns.get(at).is_some_and(|column| order_mask(column) != 0);
+        if is_descending { [to, from] } else { [from, to] }
+    })
+}
+
+/// Decodes both ends of a range.
+fn decode_bounds(
+    columns: &[ColumnDef],
+    KeyRange { start, end }: &KeyRange,
+) -> Option<(ClusteringBound, ClusteringBound)> {
+    let first = choose_bound(starting_at(columns, start), || ending_at(columns, start));
+    let last = choose_bound(ending_at(columns, end), || starting_at(columns, end));
+    first.zip(last)
+}
+
+/// Chooses between the two forms of a bound between adjacent values. The inclusive one is preferred unless it ends in
+/// an empty value, which drivers decode as null, and so as an open end.
+fn choose_bound(
+    inclusive: Option<KeyValues>,
+    exclusive: impl FnOnce() -> Option<KeyValues>,
+) -> Option<ClusteringBound> {
+    if inclusive.as_ref().is_none_or(|prefix| prefix.last().is_some_and(Bytes::is_empty))
+        && let Some(prefix) = exclusive()
+    {
+        return Some(ClusteringBound { prefix, is_inclusive: false });
+    }
+    inclusive.map(|prefix| ClusteringBound { prefix, is_inclusive: true })
+}
+
+/// Returns the prefix whose rows start at `position`.
+fn starting_at(columns: &[ColumnDef], position: &Bytes) -> Option<KeyValues> {
+    let (values, encoded) = decode_prefix(columns, position, position.len())?;
+    (encoded == position[..]).then_some(values)
+}
+
+/// Returns the prefix whose rows end directly before `position`.
+fn ending_at(columns: &[ColumnDef], position: &Bytes) -> Option<KeyValues> {
+    if let Some((row, encoded)) = decode_prefix(columns, position, position.len())
+        && encoded.len() < position.len()
+    {
+        // The position is a successor of a complete key.
+        return Some(row);
+    }
+    // Inverts `prefix_end`, which removes trailing `ff` bytes and increments the last remaining byte.
+    let mut key = position.to_vec();
+    *key.last_mut()? = position.last()?.checked_sub(1)?;
+    key.resize(key.len().max(KEY_BYTES_MAX), u8::MAX);
+    let (values, encoded) = decode_prefix(columns, &key.into(), position.len())?;
+    // The values are copied, because they would keep the padding allocated.
+    (prefix_end(&encoded) == *position)
+        .then(|| values.iter().map(|value| Bytes::copy_from_slice(value)).collect())
+}
+
+/// Decodes the values that begin in the first `length` bytes of `key`, and returns them with their encoding. Returns
+/// `None` unless they are valid, and `key` starts with that encoding.
+fn decode_prefix(columns: &[ColumnDef], key: &Bytes, length: usize) -> Option<(KeyValues, Vec<u8>)> {
+    let mut values = KeyValues::new();
+    let mut encoded = vec![ROW];
+    let mut at = 1;
+    for column in columns {
+        if at >= length {
+            break;
+        }
+        let value = validate(&column.ty, &decode_next(&column.ty, key, &mut at, order_mask(column))?).ok()?;
+        encode_clustering(column, &value, &mut encoded);
+        values.push(value);
+    }
+    key.starts_with(&encoded).then_some((values, encoded))
+}
