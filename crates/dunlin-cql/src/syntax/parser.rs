@@ -6,9 +6,7 @@
 //! with recording only if that fails.
 
 mod data;
-mod nested;
 pub(crate) mod options;
-mod relation;
 mod role;
 mod schema;
 mod session;
