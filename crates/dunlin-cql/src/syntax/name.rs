@@ -92,7 +92,7 @@ fn is_plain(name: &str) -> bool {
 }
 
 /// Table name, optionally qualified with a keyspace.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TableName {
     /// Keyspace name; `None` means the session's current keyspace.
     pub keyspace: Option<String>,

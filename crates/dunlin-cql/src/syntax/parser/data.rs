@@ -34,7 +34,8 @@ impl StatementParser<'_> {
             false => self.separated(SELECT_ITEMS_MAX, "items", Self::selector)?,
         };
         self.expect_keyword("FROM")?;
-        let mut select = SelectStatement { json, distinct, ..SelectStatement::new(self.table()?, items) };
+        let mut select =
+            SelectStatement { json, distinct, items, table: self.table()?, ..Default::default() };
         if self.accept_keyword("WHERE")? {
             select.relations = self.relations()?;
         }

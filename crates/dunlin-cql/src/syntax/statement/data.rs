@@ -115,7 +115,7 @@ pub enum ColumnPart {
 }
 
 /// Parsed `SELECT` or `WATCH` statement.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct SelectStatement {
     /// `JSON`: each row is returned as one JSON object.
     pub json: bool,
@@ -139,25 +139,6 @@ pub struct SelectStatement {
     pub allow_filtering: bool,
     /// `USING` options.
     pub using: UsingOptions,
-}
-
-impl SelectStatement {
-    /// Creates `SELECT items FROM table`, without other clauses.
-    pub fn new(table: TableName, items: Vec<Selector>) -> SelectStatement {
-        SelectStatement {
-            json: false,
-            distinct: false,
-            items,
-            table,
-            relations: Vec::new(),
-            group_by: Vec::new(),
-            order: Vec::new(),
-            per_partition_limit: None,
-            limit: None,
-            allow_filtering: false,
-            using: UsingOptions::default(),
-        }
-    }
 }
 
 /// One item of an `ORDER BY` clause.
