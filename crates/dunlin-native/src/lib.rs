@@ -5,14 +5,12 @@
 //! [`response`].
 
 pub mod column;
-pub mod compression;
 pub mod frame;
 pub mod request;
 pub mod response;
 pub mod wire;
 
 pub use column::{ColumnSpecs, ColumnType};
-pub use compression::FrameCompression;
-pub use frame::{FrameFormat, NativeFrame, NativeFrameError, ProtocolVersion};
+pub use frame::{FrameCompression, FrameFormat, NativeFrame, NativeFrameError, ProtocolVersion};
 pub use request::NativeRequest;
 pub use response::NativeResponse;

@@ -256,8 +256,7 @@ fn consistency(code: u16) -> RequestResult<Consistency> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compression::FrameCompression;
-    use crate::frame;
+    use crate::frame::{self, FrameCompression};
     use crate::response::NativeErrorKind;
     use proptest::prelude::*;
 
