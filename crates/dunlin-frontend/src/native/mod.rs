@@ -6,7 +6,6 @@
 //! [`dunlin_query::system`] when they connect, and receive [`events`] later.
 //! `docs/native.md` documents the behaviour for clients.
 
-mod compiled;
 pub mod connection;
 mod describe;
 mod events;
@@ -14,7 +13,6 @@ mod in_flight;
 mod input;
 mod job;
 mod order;
-mod payload;
 mod plan;
 mod prepared;
 mod reply;

@@ -1,7 +1,6 @@
 //! Planning of native protocol statements into cluster operations or results that this node produces locally.
 
-use super::compiled::{CompiledKind, CompiledStatement};
-use super::prepared::CachedStatement;
+use super::prepared::{CachedStatement, CompiledKind, CompiledStatement};
 use super::reply::{ResponseFormat, invalid};
 use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::syntax::statement::Statement as Parsed;

@@ -2,8 +2,8 @@
 
 use super::payload::query_with_payload;
 use super::{BATCH, NativeTestClient, TestParameters, cells, failure};
-use crate::native::compiled::CompiledStatement;
 use crate::native::plan::{NativePlan, bind};
+use crate::native::prepared::CompiledStatement;
 use crate::text::tests::{TestNode, run};
 use dunlin_cql::SessionState;
 use dunlin_native::NativeResponse;
