@@ -19,7 +19,6 @@
 //! Most types also have an empty value, which has no bytes and differs from null. Its literal is `0x`,
 //! except for text.
 
-pub(crate) mod build;
 pub(crate) mod decimal;
 pub mod duration;
 pub(crate) mod error;
@@ -55,10 +54,9 @@ use std::fmt::Write;
 use std::net::IpAddr;
 use uuid::{Uuid, Version};
 
-pub use build::build;
 pub use error::TypeError;
-pub use nested::{element_type, elements, join_elements};
-pub use validate::validate;
+pub use nested::{brackets, element_type, elements, join_elements};
+pub use validate::{build, validate};
 
 /// Encodes a literal as a stored value. The length is not checked.
 ///
@@ -125,18 +123,9 @@ pub fn value_text(value_type: &ColumnType, bytes: &Bytes) -> SharedText {
 
 /// Appends a value in CQL syntax.
 fn write_literal(ty: &ColumnType, bytes: &[u8], out: &mut String) -> Option<()> {
-    let (open, close) = match ty {
-        ColumnType::List(_) | ColumnType::Vector(_) => ('[', ']'),
-        ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::User(_) => ('{', '}'),
-        ColumnType::Tuple(_) => ('(', ')'),
-        _ => {
-            return write!(
-                out,
-                "{}",
-                value_literal(ty, bytes).unwrap_or_else(|| Literal::Blob(bytes.to_vec()))
-            )
-            .ok();
-        }
+    let Some([open, close]) = brackets(ty) else {
+        let literal = value_literal(ty, bytes).unwrap_or_else(|| Literal::Blob(bytes.to_vec()));
+        return write!(out, "{literal}").ok();
     };
     out.push(open);
     for (at, element) in nested::with_all_fields(ty, nested::split(ty, bytes)?).into_iter().enumerate() {

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use dunlin_client::{ColumnType, SharedText};
 use dunlin_cql::Literal;
 use dunlin_cql::syntax::name::Quoted;
-use dunlin_cql::text::cell_text::{brackets, parse_cell};
-use dunlin_cql::value::{element_type, elements, value_literal};
+use dunlin_cql::text::cell_text::parse_cell;
+use dunlin_cql::value::{brackets, element_type, elements, value_literal};
 use std::borrow::Cow;
 
 /// The special characters of a CSV file, one byte each.

@@ -5,8 +5,8 @@ use super::records::CsvCells;
 use anyhow::{anyhow, bail, ensure};
 use dunlin_client::{ColumnSchema, ColumnType, SharedText};
 use dunlin_cql::Literal;
-use dunlin_cql::text::cell_text::{brackets, parse_cell};
-use dunlin_cql::value::{value_literal_from_text, value_text};
+use dunlin_cql::text::cell_text::parse_cell;
+use dunlin_cql::value::{brackets, value_literal_from_text, value_text};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use std::fmt;
 

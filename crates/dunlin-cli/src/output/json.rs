@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use dunlin_client::{ColumnSchema, ColumnType, CqlValue, SharedText};
-use dunlin_cql::text::cell_text::{brackets, parse_cell};
-use dunlin_cql::value::{element_type, elements, value_text};
+use dunlin_cql::text::cell_text::parse_cell;
+use dunlin_cql::value::{brackets, element_type, elements, value_text};
 use serde_json::{Number, Value};
 use std::fmt::Write as _;
 

@@ -4,7 +4,7 @@
 
 use crate::expression::inputs::{RowSource, column_value};
 use crate::value::key::compare;
-use crate::value::nested::{element_type, join, split};
+use crate::value::nested::{element_type, join_elements, split};
 use crate::value::similarity::score;
 use crate::value::text_options::transform;
 use bytes::Bytes;
@@ -153,7 +153,7 @@ pub fn matches(ty: &ColumnType, test: &ValueTest, value: Option<&[u8]>) -> bool 
 pub(crate) fn tested_value(ty: &ColumnType, values: &[Bytes]) -> Bytes {
     match values {
         [value] => value.clone(),
-        _ => join(ty, &values.iter().map(Some).collect::<Vec<_>>()),
+        _ => join_elements(ty, &values.iter().map(Some).collect::<Vec<_>>()),
     }
 }
 

@@ -10,9 +10,9 @@ use super::types::{has_own_type, is_text};
 use crate::error::{PlanError, PlanResult, field_position, invalid};
 use crate::syntax::lexer::shorten;
 use crate::syntax::term::Term;
-use crate::value::build::check_count;
 use crate::value::error::sample;
 use crate::value::nested::field_count;
+use crate::value::validate::check_count;
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType as Type;
 

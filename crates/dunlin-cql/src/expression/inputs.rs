@@ -2,9 +2,9 @@
 //! selected.
 
 use crate::error::{PlanResult, invalid};
-use crate::value::build::OmittedFields;
 use crate::value::key::needs_cell;
 use crate::value::nested::entry_width;
+use crate::value::validate::OmittedFields;
 use crate::value::{elements, join_elements};
 use bytes::Bytes;
 use dunlin_types::runtime::{Clock, Rng, SharedRuntime};

@@ -5,9 +5,9 @@
 //! and times without quotes, field names without quotes, and `None` or nothing at all for a null.
 
 use crate::syntax::lexer::{LexToken, Lexer, TokenKind, shorten};
-use crate::value::build::{build, check_size};
 use crate::value::nested::entry_width;
-use crate::value::{TypeError, element_type, value_bytes, value_literal_from_text};
+use crate::value::validate::{build, check_size};
+use crate::value::{TypeError, brackets, element_type, value_bytes, value_literal_from_text};
 use bytes::Bytes;
 use dunlin_types::limits::COLLECTION_ELEMENTS_MAX;
 use dunlin_types::schema::{ColumnType, UserType};
@@ -26,16 +26,6 @@ pub fn parse_cell(ty: &ColumnType, text: &str) -> Result<Bytes, TypeError> {
         return Err(parser.expected("the end of the value"));
     }
     Ok(value)
-}
-
-/// Returns the brackets around the text of a collection, tuple, vector or user type; `None` for a scalar.
-pub fn brackets(ty: &ColumnType) -> Option<[char; 2]> {
-    match ty {
-        ColumnType::List(_) | ColumnType::Vector(_) => Some(['[', ']']),
-        ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::User(_) => Some(['{', '}']),
-        ColumnType::Tuple(_) => Some(['(', ')']),
-        _ => None,
-    }
 }
 
 /// Recursive-descent parser. Its depth is that of the type.

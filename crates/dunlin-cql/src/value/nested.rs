@@ -109,12 +109,7 @@ pub(crate) fn with_all_fields<T>(ty: &Type, mut elements: Vec<Option<T>>) -> Vec
 }
 
 /// Encodes elements in the given order and without any check; the inverse of [`elements`].
-pub fn join_elements(ty: &Type, elements: &[Option<Bytes>]) -> Bytes {
-    join(ty, elements)
-}
-
-/// Like [`join_elements`], for elements in any kind of buffer.
-pub(crate) fn join(ty: &Type, elements: &[Option<impl AsRef<[u8]>>]) -> Bytes {
+pub fn join_elements(ty: &Type, elements: &[Option<impl AsRef<[u8]>>]) -> Bytes {
     let int = |n: usize| i32::try_from(n).unwrap_or(i32::MAX).to_be_bytes();
     let data_bytes: usize = elements.iter().flatten().map(|element| element.as_ref().len()).sum();
     let mut out = Vec::with_capacity(4 + 4 * elements.len() + data_bytes);
@@ -131,6 +126,16 @@ pub(crate) fn join(ty: &Type, elements: &[Option<impl AsRef<[u8]>>]) -> Bytes {
         out.extend_from_slice(data);
     }
     out.into()
+}
+
+/// Returns the brackets around the text of a collection, tuple, vector or user type; `None` for a scalar.
+pub fn brackets(ty: &Type) -> Option<[char; 2]> {
+    match ty {
+        Type::List(_) | Type::Vector(_) => Some(['[', ']']),
+        Type::Set(_) | Type::Map(_) | Type::User(_) => Some(['{', '}']),
+        Type::Tuple(_) => Some(['(', ')']),
+        _ => None,
+    }
 }
 
 /// Returns the text that precedes element `at`, in both CQL and JSON.

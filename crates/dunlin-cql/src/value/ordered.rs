@@ -21,7 +21,7 @@
 //! null, and `00` at the end. Nulls at the end are omitted, so `ALTER TYPE ... ADD` changes no key.
 
 use super::decimal::Decimal;
-use super::nested::{element_type, join, next_element, read_count, split, with_all_fields};
+use super::nested::{element_type, join_elements, next_element, read_count, split, with_all_fields};
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
 use num_bigint::{BigInt, Sign};
@@ -314,7 +314,7 @@ impl OrderedReader<'_> {
         let mut elements = Vec::new();
         loop {
             elements.push(match self.array()? {
-                [END] => return Some(join(ty, &with_all_fields(ty, elements))),
+                [END] => return Some(join_elements(ty, &with_all_fields(ty, elements))),
                 [NULL] => None,
                 [ELEMENT] => {
                     let mut element = Vec::new();

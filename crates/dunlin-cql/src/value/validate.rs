@@ -1,14 +1,20 @@
-//! Validation of values that arrive as bytes.
+//! The rules and the canonical form of values: validation of those that arrive as bytes, and construction of those
+//! that contain other values.
 
-use super::build::{OmittedFields, build, check_count, check_size};
 use super::decimal::{BYTES_MAX, Decimal};
 use super::error::TypeError;
-use super::nested::{element_type, elements, field_count, read_count};
+use super::nested::{
+    element_type, elements, entry_width, field_count, fixed_width, join_elements, read_count, with_all_fields,
+};
+use super::ordered::encode_ordered;
 use super::time::DAY_NS;
+use crate::limits::OMITTED_FIELDS_MAX;
 use crate::value::duration::CqlDuration;
 use bytes::Bytes;
-use dunlin_types::schema::ColumnType;
+use dunlin_types::limits::{COLLECTION_ELEMENTS_MAX, VALUE_BYTES_MAX};
+use dunlin_types::schema::ColumnType as Type;
 use num_bigint::BigInt;
+use std::cell::Cell;
 use std::net::{IpAddr, Ipv6Addr};
 
 /// Validates a value in the native protocol's encoding and returns its canonical form.
@@ -16,13 +22,13 @@ use std::net::{IpAddr, Ipv6Addr};
 /// # Errors
 ///
 /// Fails if the bytes are not a value of the type, or if they violate a rule of [`build()`] at any level.
-pub fn validate(ty: &ColumnType, value: &Bytes) -> Result<Bytes, TypeError> {
+pub fn validate(ty: &Type, value: &Bytes) -> Result<Bytes, TypeError> {
     validate_counting(ty, value, &OmittedFields::default())
 }
 
 /// Like [`validate`], for one of several values that share the limit on omitted fields.
 pub(crate) fn validate_counting(
-    ty: &ColumnType,
+    ty: &Type,
     value: &Bytes,
     omitted: &OmittedFields,
 ) -> Result<Bytes, TypeError> {
@@ -30,7 +36,7 @@ pub(crate) fn validate_counting(
 }
 
 /// The depth of the recursion is that of the type.
-fn validate_nested(ty: &ColumnType, value: &Bytes, omitted: &OmittedFields) -> Result<Bytes, TypeError> {
+fn validate_nested(ty: &Type, value: &Bytes, omitted: &OmittedFields) -> Result<Bytes, TypeError> {
     let malformed = || {
         TypeError(format!(
             "the {}-byte bound value is not a valid {ty}: its length does not match its elements",
@@ -57,26 +63,23 @@ fn validate_nested(ty: &ColumnType, value: &Bytes, omitted: &OmittedFields) -> R
 }
 
 /// Fast path for embeddings, which have thousands of elements.
-fn is_canonical_float_vector(ty: &ColumnType, value: &[u8]) -> bool {
-    let (ColumnType::Vector(vector), (floats, [])) = (ty, value.as_chunks()) else { return false };
-    **vector == (ColumnType::Float, floats.len()) && !floats.iter().any(|x| f32::from_be_bytes(*x).is_nan())
+fn is_canonical_float_vector(ty: &Type, value: &[u8]) -> bool {
+    let (Type::Vector(vector), (floats, [])) = (ty, value.as_chunks()) else { return false };
+    **vector == (Type::Float, floats.len()) && !floats.iter().any(|x| f32::from_be_bytes(*x).is_nan())
 }
 
-fn validate_scalar(ty: &ColumnType, value: &Bytes) -> Result<Bytes, TypeError> {
+fn validate_scalar(ty: &Type, value: &Bytes) -> Result<Bytes, TypeError> {
     canonical(ty, value).ok_or_else(|| {
         let why = match (ty, value.len()) {
-            (ColumnType::Time, 8) => " of day: nanoseconds since midnight must be less than 86400000000000",
-            (ColumnType::Varint | ColumnType::Decimal, BYTES_MAX..) => {
-                ": a number can have at most 513 bytes"
-            }
+            (Type::Time, 8) => " of day: nanoseconds since midnight must be less than 86400000000000",
+            (Type::Varint | Type::Decimal, BYTES_MAX..) => ": a number can have at most 513 bytes",
             _ => ": bind a value of the type reported by PREPARE",
         };
         TypeError(format!("the {}-byte bound value is not a valid {ty}{why}", value.len()))
     })
 }
 
-fn canonical(ty: &ColumnType, value: &Bytes) -> Option<Bytes> {
-    use ColumnType as Type;
+fn canonical(ty: &Type, value: &Bytes) -> Option<Bytes> {
     let bytes = &value[..];
     let is_valid = match (ty, bytes.len()) {
         (Type::Blob, _) => true,
@@ -125,4 +128,94 @@ pub(super) fn inet_bytes(address: IpAddr) -> Bytes {
         IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
         IpAddr::V6(address) => Bytes::copy_from_slice(&address.octets()),
     }
+}
+
+/// Count of the fields that were filled in because values omit them. A few bytes of input can omit thousands, so
+/// all values of a statement share one limit.
+#[derive(Debug, Default)]
+pub(crate) struct OmittedFields(Cell<usize>);
+
+impl OmittedFields {
+    /// Counts more fields. Fails if the total exceeds [`OMITTED_FIELDS_MAX`].
+    pub fn add(&self, fields: usize) -> Result<(), TypeError> {
+        self.0.set(self.0.get() + fields);
+        if self.0.get() > OMITTED_FIELDS_MAX {
+            return Err(TypeError(format!(
+                "the statement is too large: its values omit more than {OMITTED_FIELDS_MAX} fields"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Builds a canonical collection, tuple, user-defined type or vector from canonical elements. A map's keys and
+/// values alternate.
+///
+/// Sets and maps are sorted. Of equal keys, the first is kept, with the last value. Missing fields become null.
+///
+/// # Errors
+///
+/// Fails if a collection or vector contains a null, if the number of elements does not fit the type, or if the
+/// value exceeds [`COLLECTION_ELEMENTS_MAX`] or [`VALUE_BYTES_MAX`].
+pub fn build(ty: &Type, elements: Vec<Option<Bytes>>) -> Result<Bytes, TypeError> {
+    check_elements(ty, &elements)?;
+    let value = match (ty, element_type(ty, 0)) {
+        (Type::Set(_) | Type::Map(_), Some(key)) => {
+            join_elements(ty, &sorted(key, entry_width(ty), &elements))
+        }
+        _ => join_elements(ty, &with_all_fields(ty, elements)),
+    };
+    check_size(value.len()).map(|()| value)
+}
+
+/// Checks the number of elements, and that they are null only where the type allows it.
+pub(crate) fn check_elements(ty: &Type, elements: &[Option<Bytes>]) -> Result<(), TypeError> {
+    check_count(ty, elements.len() / entry_width(ty))?;
+    if field_count(ty).is_none() && elements.contains(&None) {
+        return Err(TypeError(format!("a {} cannot contain null", ty.name())));
+    }
+    if let Type::Vector(vector) = ty
+        && fixed_width(&vector.0).is_some()
+        && elements.iter().flatten().any(Bytes::is_empty)
+    {
+        return Err(TypeError(format!("a vector cannot contain an empty {}", vector.0)));
+    }
+    Ok(())
+}
+
+/// Checks the number of entries, fields or dimensions of a value.
+pub(crate) fn check_count(ty: &Type, count: usize) -> Result<(), TypeError> {
+    let expected = match (ty, field_count(ty)) {
+        (Type::Vector(vector), _) if count != vector.1 => format!("{} elements", vector.1),
+        (_, Some(fields)) if count > fields => format!("at most {fields} fields"),
+        _ if count > COLLECTION_ELEMENTS_MAX => {
+            format!("at most {COLLECTION_ELEMENTS_MAX} elements in one value")
+        }
+        _ => return Ok(()),
+    };
+    Err(TypeError(format!("expected {expected}, found {count}")))
+}
+
+pub(crate) fn check_size(bytes: usize) -> Result<(), TypeError> {
+    if bytes > VALUE_BYTES_MAX {
+        return Err(TypeError(format!("the value is too large: the maximum is {VALUE_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}
+
+/// Sorts entries of `width` elements by their first element, and removes duplicates.
+fn sorted<'a>(key_type: &Type, width: usize, elements: &'a [Option<Bytes>]) -> Vec<Option<&'a Bytes>> {
+    let mut keys = Vec::new();
+    let mut entries = Vec::with_capacity(elements.len() / width);
+    for entry in elements.chunks_exact(width) {
+        let start = keys.len();
+        encode_ordered(key_type, entry[0].as_deref().unwrap_or_default(), &mut keys);
+        entries.push((start..keys.len(), entry));
+    }
+    entries.sort_by_key(|(key, _)| &keys[key.clone()]);
+    entries
+        .chunk_by(|(a, _), (b, _)| keys[a.clone()] == keys[b.clone()])
+        .flat_map(|equal| equal[0].1[..1].iter().chain(&equal[equal.len() - 1].1[1..]))
+        .map(Option::as_ref)
+        .collect()
 }

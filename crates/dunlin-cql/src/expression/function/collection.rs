@@ -3,7 +3,7 @@
 use super::aggregate::{Accumulator, AggregateFunction};
 use crate::error::{PlanResult, function_failure, invalid};
 use crate::value::key::compare;
-use crate::value::nested::{element_type, entry_width, join, split};
+use crate::value::nested::{element_type, entry_width, join_elements, split};
 use bytes::Bytes;
 use dunlin_types::schema::ColumnType;
 
@@ -44,7 +44,7 @@ impl Accessor {
                 let (Ok(start) | Err(start)) = first.unwrap_or(Ok(0));
                 let (Ok(end) | Err(end)) = found.next().unwrap_or(Err(entries.len())).map(|last| last + 1);
                 let slice = entries.get(start..end).unwrap_or_default();
-                (!slice.is_empty() || !is_multi_cell).then(|| join(ty, &slice.concat()))
+                (!slice.is_empty() || !is_multi_cell).then(|| join_elements(ty, &slice.concat()))
             }
         })
     }
@@ -73,7 +73,7 @@ impl CollectionFunction {
         let parts = elements.chunks_exact(entry_width(ty)).map(|entry| entry[at]);
         match self {
             CollectionFunction::Keys | CollectionFunction::Values => {
-                Ok(Some(join(result, &parts.collect::<Vec<_>>())))
+                Ok(Some(join_elements(result, &parts.collect::<Vec<_>>())))
             }
             CollectionFunction::Count => Ok(Some(Bytes::copy_from_slice(
                 &i32::try_from(parts.len()).unwrap_or(i32::MAX).to_be_bytes(),
