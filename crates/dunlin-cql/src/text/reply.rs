@@ -155,14 +155,6 @@ impl Body {
     }
 }
 
-impl From<crate::SyntaxError> for CqlReply {
-    fn from(error: crate::SyntaxError) -> CqlReply {
-        CqlReply::error(error.code, error.message)
-            .with("line", error.line.to_string())
-            .with("column", error.column.to_string())
-    }
-}
-
 impl From<Body> for CqlReply {
     fn from(body: Body) -> CqlReply {
         CqlReply { warnings: Vec::new(), trace: Vec::new(), body }

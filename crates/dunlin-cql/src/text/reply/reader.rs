@@ -239,14 +239,9 @@ mod tests {
         );
         assert_eq!(rows.to_bytes(), b"COLUMNS\tkey\tvalue\nROW\talice\t3 apples\nEND\trows=1\n");
         assert_eq!(CqlReply::ok_with("context", "AQEB").to_bytes(), b"OK\tcontext=AQEB\n");
-        let error = crate::SyntaxError {
-            code: ErrorCode::Syntax,
-            message: "expected a statement, found SELEC".into(),
-            line: 1,
-            column: 1,
-        };
+        let error = CqlReply::error(ErrorCode::Syntax, "expected a statement, found SELEC");
         assert_eq!(
-            CqlReply::from(error).to_bytes(),
+            error.with("line", "1").with("column", "1").to_bytes(),
             b"ERROR\tSYNTAX\texpected a statement, found SELEC\tline=1\tcolumn=1\n"
         );
     }
