@@ -7,6 +7,7 @@ use super::prepared::{CachedStatement, TABLE_REPLACED};
 use super::reply::{ResponseEnvelope, ResponseFormat, error_response, native_error, rows_response};
 use super::statement_id::{StatementAliases, accepts_values_of, id_of};
 use super::{NativeServices, describe};
+use crate::codec::LONG_BYTES;
 use bytes::Bytes;
 use dunlin_cql::limits::PAGE_ROWS_MAX;
 use dunlin_cql::operation::authorization::AuthRequirement;
@@ -28,10 +29,6 @@ use dunlin_types::{Consistency, MonoTime};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
-
-/// Size from which a request is charged to the memory budget for large statements and planned off the node's
-/// event-loop thread.
-const LONG_BYTES: usize = 16 << 10;
 
 /// Maximum text size of a prepared statement in bytes. A few larger ones would evict all others from the
 /// cache.

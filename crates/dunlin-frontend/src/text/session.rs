@@ -1,6 +1,7 @@
 //! A text protocol session: its settings and the execution of its statements.
 
 use super::reply::{error_reply, reply};
+use crate::codec::LONG_BYTES;
 use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
 use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_cql::{CqlReply, FunctionSources, Operation, SessionState, parse, plan};
@@ -15,9 +16,6 @@ use std::sync::atomic::Ordering;
 
 /// Leading keywords of statements that read or write data.
 const DATA_KEYWORDS: [&str; 6] = ["SELECT", "WATCH", "INSERT", "UPDATE", "DELETE", "BEGIN"];
-
-/// Size from which a statement is charged to the memory budget for large statements.
-const LONG_BYTES: usize = 16 << 10;
 
 /// Executes one client's statements, in order unless the caller runs them concurrently.
 pub struct TextSession {
