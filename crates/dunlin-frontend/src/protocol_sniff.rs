@@ -2,6 +2,8 @@
 //! wrong protocol.
 
 use dunlin_cql::CqlReply;
+use dunlin_native::response::NativeErrorKind;
+use dunlin_native::wire::{put_bytes, put_string};
 use dunlin_types::ErrorCode;
 use dunlin_types::error::WriteApplied;
 
@@ -152,18 +154,15 @@ fn http_error(message: &str) -> Vec<u8> {
 /// Encodes a native protocol `ERROR` frame (protocol error), in the client's protocol version if that is 3 to
 /// 5.
 fn binary_error(header: [u8; 4], message: &str) -> Vec<u8> {
-    const PROTOCOL_ERROR: u32 = 0x000a;
     let message = format!("Invalid or unsupported protocol version: {message}");
     let version = match header[0] & 0x7f {
         version @ 3..=5 => version,
         _ => 4,
     };
-    let mut body = PROTOCOL_ERROR.to_be_bytes().to_vec();
-    body.extend_from_slice(&(message.len() as u16).to_be_bytes());
-    body.extend_from_slice(message.as_bytes());
+    let mut body = NativeErrorKind::Protocol.code().to_be_bytes().to_vec();
+    put_string(&mut body, &message);
     let mut frame = vec![version | 0x80, 0, header[2], header[3], 0];
-    frame.extend_from_slice(&(body.len() as u32).to_be_bytes());
-    frame.extend_from_slice(&body);
+    put_bytes(&mut frame, Some(&body));
     frame
 }
 

@@ -138,12 +138,9 @@ impl fmt::Display for ExpectedSyntax {
 
 /// Formats alternatives as `A, B or C`.
 pub(crate) fn join(expected: &[ExpectedSyntax]) -> String {
-    let mut out = String::new();
-    for (i, one) in expected.iter().enumerate() {
-        if i > 0 {
-            out.push_str(if i + 1 == expected.len() { " or " } else { ", " });
-        }
-        out.push_str(&one.to_string());
+    let texts: Vec<_> = expected.iter().map(ExpectedSyntax::to_string).collect();
+    match texts.split_last() {
+        Some((last, others)) if !others.is_empty() => format!("{} or {last}", others.join(", ")),
+        _ => texts.concat(),
     }
-    out
 }

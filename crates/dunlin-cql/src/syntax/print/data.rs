@@ -198,11 +198,8 @@ impl Display for UsingOptions {
             ("SINCE", shown(self.since.as_ref())),
             ("WAIT", shown(self.wait.as_ref())),
         ];
-        let given = options.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        for (i, (name, value)) in given.enumerate() {
-            write!(f, " {} {name} {value}", if i > 0 { "AND" } else { "USING" })?;
-        }
-        Ok(())
+        let given = options.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value?)));
+        clause(" USING ", " AND ", given).fmt(f)
     }
 }
 
