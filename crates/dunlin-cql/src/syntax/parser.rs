@@ -7,7 +7,6 @@
 
 mod data;
 pub(crate) mod options;
-mod role;
 mod schema;
 mod session;
 mod term;
