@@ -177,14 +177,6 @@ pub trait TaskObserver: Send + Sync {
     fn after_poll(&self);
 }
 
-/// No-op observer.
-impl TaskObserver for () {
-    fn on_start(&self) {}
-    fn on_exit(&self) {}
-    fn before_poll(&self) {}
-    fn after_poll(&self) {}
-}
-
 /// Runs a future, reporting its start, its exit and every poll to the observer.
 pub async fn instrumented<F: Future>(observer: Arc<dyn TaskObserver>, future: F) -> F::Output {
     // A drop guard reports the exit even if the task is aborted.

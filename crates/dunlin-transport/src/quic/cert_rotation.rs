@@ -5,7 +5,7 @@
 
 use super::dial::{Cause, ConnectionFailure, chain};
 use super::endpoint::jittered;
-use super::shared::TransportShared;
+use super::state::TransportShared;
 use crate::tls::{PeerRole, TlsIdentity};
 use quinn::{Connection, VarInt};
 use rustls_pki_types::UnixTime;

@@ -3,7 +3,7 @@
 use super::endpoint;
 use super::frame::{self, LANES};
 use super::log_limiter::PeerLogLimiter;
-use super::shared::TransportShared;
+use super::state::TransportShared;
 use super::stats::TransportCounters;
 use crate::tls::{CertRejection, SERVER_NAME, TlsIdentity, peer_name};
 use quinn::{ConnectError, Connection, ConnectionError, RecvStream, SendStream, TransportErrorCode};

@@ -1,6 +1,6 @@
 //! QUIC endpoint setup: the socket and all transport parameters that Dunlin sets.
 
-use super::tasks::TransportSpawner;
+use super::runtime::TransportSpawner;
 use crate::tls::{CertRejection, TlsIdentity, TlsIdentityError};
 use quinn::congestion::CubicConfig;
 use quinn::crypto::{CryptoError, HmacKey};

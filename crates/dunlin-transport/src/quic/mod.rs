@@ -21,16 +21,14 @@ mod endpoint;
 mod frame;
 mod log_limiter;
 mod peer;
-mod peer_state;
+mod runtime;
 mod serve;
-mod shared;
-mod socket;
+mod state;
 mod stats;
-mod tasks;
 
 pub use endpoint::QuicError;
+pub use runtime::TransportObservers;
 pub use stats::{PeerStats, TransportStats};
-pub use tasks::TransportObservers;
 
 use crate::interface::{Handler, Lane, Transport, TransportError};
 use crate::tls::TlsIdentity;
@@ -39,15 +37,14 @@ use dunlin_types::runtime::BoxFuture;
 use endpoint::random_u64;
 use log_limiter::PeerLogLimiter;
 use parking_lot::Mutex;
-use peer_state::{CallOutcome, OutboundPeer};
-use shared::TransportShared;
+use runtime::TransportSpawner;
+use state::{CallOutcome, OutboundPeer, TransportShared};
 use stats::TransportCounters;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tasks::TransportSpawner;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -251,7 +248,9 @@ async fn sweep_loop(shared: Arc<TransportShared>) {
         let peers: Vec<Arc<OutboundPeer>> = shared.peers.lock().values().cloned().collect();
         let now = Instant::now();
         for peer in peers {
-            peer.expire(&shared, now);
+            let expired = peer.state.lock().calls.take_expired(now);
+            TransportCounters::add(&shared.counters.timeouts, expired.len() as u64);
+            shared.fail_calls(expired, &TransportError::Timeout);
         }
     }
 }

@@ -8,8 +8,7 @@ use super::calls::PendingCall;
 use super::cert_rotation;
 use super::dial::{self, Cause, ConnectionFailure, Dialled};
 use super::frame::{self, FrameBatch, LANE_BODY_MAX, LANE_FRAME_MAX, LANES, OWN_STREAM_MAX, ResponseStatus};
-use super::peer_state::{CallOutcome, LargeRequest, OutboundLink, OutboundPeer, OutboundState};
-use super::shared::TransportShared;
+use super::state::{CallOutcome, LargeRequest, OutboundLink, OutboundPeer, OutboundState, TransportShared};
 use super::stats::TransportCounters;
 use crate::interface::{Lane, TransportError};
 use crate::tls::{self, TlsIdentity};
@@ -108,19 +107,6 @@ impl OutboundPeer {
         shared.call_started();
         Ok(receiver)
     }
-
-    /// Fails the calls whose deadline has passed.
-    pub fn expire(&self, shared: &TransportShared, now: Instant) {
-        let expired = self.state.lock().calls.take_expired(now);
-        TransportCounters::add(&shared.counters.timeouts, expired.len() as u64);
-        finish(shared, expired, &TransportError::Timeout);
-    }
-
-    /// Fails all pending calls and discards unsent frames.
-    pub fn fail_all(&self, shared: &TransportShared, error: &TransportError) {
-        let calls = self.state.lock().take_all_calls();
-        finish(shared, calls, error);
-    }
 }
 
 /// Outgoing connection, shared by the tasks that use its streams.
@@ -161,17 +147,6 @@ impl OutboundSession {
     }
 }
 
-fn finish(
-    shared: &TransportShared,
-    calls: Vec<PendingCall<oneshot::Sender<CallOutcome>>>,
-    error: &TransportError,
-) {
-    shared.calls_ended(calls.len());
-    for call in calls {
-        let _ = call.responder.send(Err(error.clone()));
-    }
-}
-
 /// Dials the peer and runs the connection until it closes, then fails the remaining calls and marks the peer
 /// idle.
 async fn run(shared: Arc<TransportShared>, peer: Arc<OutboundPeer>) {
@@ -190,7 +165,7 @@ async fn run(shared: Arc<TransportShared>, peer: Arc<OutboundPeer>) {
             (state.take_all_calls(), TransportError::Unreachable(reason))
         }
     };
-    finish(&shared, calls, &error);
+    shared.fail_calls(calls, &error);
 }
 
 /// Runs an established connection, and any that replace it after a certificate change, until none is left.

@@ -11,7 +11,7 @@ use super::frame::{
 };
 use super::log_limiter::PeerLogLimiter;
 use super::peer::{close_malformed, reserve_read_space, write_batch};
-use super::shared::TransportShared;
+use super::state::TransportShared;
 use super::stats::TransportCounters;
 use super::{calls, cert_rotation};
 use crate::interface::{Incoming, Lane};

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dunlin_testkit::conformance::transport::{self, Sleeper, TransportHarness};
 use dunlin_transport::quic::{QuicOptions, QuicTransport, TransportObservers};
 use dunlin_transport::{Handler, Incoming, Lane, TlsIdentity, Transport, TransportError, certs};
-use dunlin_types::runtime::BoxFuture;
+use dunlin_types::runtime::{BoxFuture, TaskObserver};
 use futures::future::join_all;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -36,15 +36,22 @@ fn any_port() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
+struct NoObserver;
+
+impl TaskObserver for NoObserver {
+    fn on_start(&self) {}
+    fn on_exit(&self) {}
+    fn before_poll(&self) {}
+    fn after_poll(&self) {}
+}
+
+fn no_observers() -> TransportObservers {
+    TransportObservers { packets: Arc::new(NoObserver), calls: Arc::new(NoObserver) }
+}
+
 fn start_at(tls: TlsIdentity, listen: SocketAddr) -> Arc<QuicTransport> {
     Arc::new(
-        QuicTransport::bind(QuicOptions {
-            listen,
-            advertise: None,
-            tls,
-            observers: TransportObservers::default(),
-        })
-        .unwrap(),
+        QuicTransport::bind(QuicOptions { listen, advertise: None, tls, observers: no_observers() }).unwrap(),
     )
 }
 
@@ -105,7 +112,7 @@ impl TransportHarness for Loopback {
                     listen,
                     advertise: None,
                     tls,
-                    observers: TransportObservers::default(),
+                    observers: no_observers(),
                 }) {
                     Ok(transport) => return Arc::new(transport) as Arc<dyn Transport>,
                     // The stopped transport has not released its socket yet.
@@ -320,7 +327,7 @@ fn crashed_peer_is_detected_immediately_after_restart() {
                 listen: to,
                 advertise: None,
                 tls: tls(),
-                observers: TransportObservers::default(),
+                observers: no_observers(),
             }) {
                 Ok(b) => break b,
                 Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,

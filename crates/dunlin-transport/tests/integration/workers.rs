@@ -1,8 +1,7 @@
 //! Tests of the endpoints of a node's workers.
 
-use super::{Echo, TIMEOUT, any_port, ca, identity, on_one_thread, start};
+use super::{Echo, TIMEOUT, any_port, ca, identity, no_observers, on_one_thread, start};
 use bytes::Bytes;
-use dunlin_transport::quic::TransportObservers;
 use dunlin_transport::{Lane, Transport};
 use std::sync::Arc;
 
@@ -27,7 +26,7 @@ fn reload_covers_the_endpoints_of_all_workers() {
     on_one_thread(async {
         let (old, new) = (ca(), ca());
         let (main, peer) = (start(old.path(), "a"), start(new.path(), "b"));
-        let worker = main.bind_worker(1, any_port(), TransportObservers::default()).unwrap();
+        let worker = main.bind_worker(1, any_port(), no_observers()).unwrap();
         worker.listen(Arc::new(Echo));
         main.reload(identity(new.path(), "a")).unwrap();
         let body = Bytes::from("body");

@@ -1,24 +1,33 @@
-//! State that the dialling side keeps for one peer: its connection, calls in flight and unsent frames.
+//! State that the tasks of a transport share: for each peer that it calls, the connection, the calls in flight and
+//! the unsent frames.
 
 use super::calls::{CallTable, PendingCall};
 use super::endpoint::jittered;
 use super::frame::FrameBatch;
-use super::stats::PeerStats;
-use crate::interface::{Lane, TransportError};
+use super::log_limiter::PeerLogLimiter;
+use super::runtime::TransportSpawner;
+use super::stats::{PeerStats, TransportCounters};
+use crate::interface::{Handler, Lane, TransportError};
+use crate::tls::TlsIdentity;
 use bytes::Bytes;
 use dunlin_types::Backoff;
 use parking_lot::Mutex;
 use quinn::Connection;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+/// Number of tracked peers at which idle ones are evicted.
+const PEERS_MAX: usize = 4096;
 /// Backoff between connection attempts. Jitter shortens each delay by up to half.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(2) };
 
 pub(super) type CallOutcome = Result<Bytes, TransportError>;
+type Responder = oneshot::Sender<CallOutcome>;
 
 /// Outgoing connection and call state for one peer address.
 pub(super) struct OutboundPeer {
@@ -32,7 +41,7 @@ pub(super) struct OutboundState {
     pub(super) link: OutboundLink,
     /// Node name in the certificate of the current or last connection.
     pub(super) name: Option<Arc<str>>,
-    pub(super) calls: CallTable<oneshot::Sender<CallOutcome>>,
+    pub(super) calls: CallTable<Responder>,
     pub(super) unsent: [FrameBatch; 3],
     /// Large messages waiting for the connection to be established.
     pub(super) large: Vec<LargeRequest>,
@@ -101,7 +110,7 @@ impl OutboundState {
         matches!(self.link, OutboundLink::Up(_)) && self.name.as_deref() == Some(name)
     }
 
-    pub(super) fn take_all_calls(&mut self) -> Vec<PendingCall<oneshot::Sender<CallOutcome>>> {
+    pub(super) fn take_all_calls(&mut self) -> Vec<PendingCall<Responder>> {
         self.unsent = Default::default();
         self.large.clear();
         self.calls.take_all()
@@ -116,5 +125,70 @@ impl OutboundState {
         self.last_failure = Some(reason.to_owned());
         let retry_at = Some(now + jittered(pause));
         self.link = OutboundLink::Idle { retry_at, last_attempt: Some(now) };
+    }
+}
+
+/// State shared by all tasks of one transport.
+pub(super) struct TransportShared {
+    pub(super) endpoint: quinn::Endpoint,
+    /// TLS identity used for new handshakes, shared by all endpoints of a node.
+    pub(super) tls: Arc<Mutex<Arc<TlsIdentity>>>,
+    pub(super) server_config: quinn::ServerConfig,
+    pub(super) handler: OnceLock<Arc<dyn Handler>>,
+    pub(super) peers: Mutex<BTreeMap<SocketAddr, Arc<OutboundPeer>>>,
+    pub(super) counters: TransportCounters,
+    /// Rate limiter for log messages about outgoing connections.
+    pub(super) log_limiter: PeerLogLimiter,
+    pub(super) runtime: TransportSpawner,
+    pub(super) closed: AtomicBool,
+    /// Number of calls in flight to all peers. The timeout sweeper sleeps while it is zero.
+    pub(super) in_flight: AtomicUsize,
+    pub(super) sweep: Notify,
+}
+
+impl TransportShared {
+    pub(super) fn peer(&self, addr: SocketAddr) -> Arc<OutboundPeer> {
+        let mut peers = self.peers.lock();
+        if let Some(peer) = peers.get(&addr) {
+            return peer.clone();
+        }
+        if peers.len() >= PEERS_MAX {
+            peers.retain(|_, peer| !peer.is_idle());
+        }
+        let peer = Arc::new(OutboundPeer::new(addr));
+        peers.insert(addr, peer.clone());
+        peer
+    }
+
+    pub(super) fn close(&self) {
+        if self.closed.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        self.endpoint.close(quinn::VarInt::from_u32(0), b"closed");
+        let peers = std::mem::take(&mut *self.peers.lock());
+        for peer in peers.values() {
+            let calls = peer.state.lock().take_all_calls();
+            // These calls may have been delivered, so `Unreachable` would be wrong.
+            self.fail_calls(calls, &TransportError::Broken);
+        }
+        self.sweep.notify_one();
+    }
+
+    pub(super) fn call_started(&self) {
+        if self.in_flight.fetch_add(1, Ordering::Relaxed) == 0 {
+            self.sweep.notify_one();
+        }
+    }
+
+    pub(super) fn calls_ended(&self, count: usize) {
+        self.in_flight.fetch_sub(count, Ordering::Relaxed);
+    }
+
+    /// Completes calls that were taken from a peer's table with `error`.
+    pub(super) fn fail_calls(&self, calls: Vec<PendingCall<Responder>>, error: &TransportError) {
+        self.calls_ended(calls.len());
+        for call in calls {
+            let _ = call.responder.send(Err(error.clone()));
+        }
     }
 }

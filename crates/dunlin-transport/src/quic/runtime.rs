@@ -1,11 +1,10 @@
-//! UDP socket for the QUIC endpoint that makes fewer system calls than quinn's default one.
-//!
-//! The default socket is always registered for writability, so the kernel reports an event after every sent
-//! packet, and it reads until `WouldBlock`. On a lightly loaded node, each of these costs one extra system
-//! call per packet.
+//! The transport's tasks and UDP socket, on tokio. The tasks share a thread with the rest of the node, so every poll
+//! is instrumented.
 
+use dunlin_types::runtime::{TaskObserver, instrumented};
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
-use quinn::{AsyncUdpSocket, UdpPoller};
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use std::fmt;
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
@@ -14,11 +13,68 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
-/// UDP socket that registers for writability only while its send buffer is full; see the module
-/// documentation.
+/// Hooks that are notified of every poll of the transport's tasks, for instrumentation.
+#[derive(Clone)]
+pub struct TransportObservers {
+    /// Observer of the QUIC library's tasks, which send and receive packets.
+    pub packets: Arc<dyn TaskObserver>,
+    /// Observer of the tasks that carry calls and responses and run the handler.
+    pub calls: Arc<dyn TaskObserver>,
+}
+
+impl fmt::Debug for TransportObservers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TransportObservers")
+    }
+}
+
+/// Spawner of instrumented tasks on the transport's tokio runtime.
+#[derive(Clone, Debug)]
+pub(super) struct TransportSpawner {
+    pub(super) runtime: Handle,
+    pub(super) observers: TransportObservers,
+}
+
+impl TransportSpawner {
+    pub(super) fn spawn<F>(&self, future: F) -> JoinHandle<F::Output>
+    where
+        F: Future + Send + 'static,
+        F::Output: Send,
+    {
+        self.runtime.spawn(instrumented(self.observers.calls.clone(), future))
+    }
+}
+
+/// Runtime interface for quinn: tokio with instrumented tasks.
+impl Runtime for TransportSpawner {
+    fn new_timer(&self, at: std::time::Instant) -> Pin<Box<dyn AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        self.runtime.spawn(instrumented(self.observers.packets.clone(), future));
+    }
+
+    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        Ok(Arc::new(Socket::new(socket)?))
+    }
+
+    fn now(&self) -> std::time::Instant {
+        Instant::now().into_std()
+    }
+}
+
+/// UDP socket that registers for writability only while its send buffer is full.
+///
+/// quinn's default socket is always registered for writability, so the kernel reports an event after every sent
+/// packet, and it reads until `WouldBlock`. On a lightly loaded node, each of these costs one extra system
+/// call per packet.
 #[derive(Debug)]
-pub(super) struct Socket {
+struct Socket {
     io: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     /// Set when a send failed because the buffer was full. The sender polls for writability next.
@@ -27,7 +83,7 @@ pub(super) struct Socket {
 
 impl Socket {
     /// Registers the socket with the current tokio runtime.
-    pub(super) fn new(socket: UdpSocket) -> io::Result<Socket> {
+    fn new(socket: UdpSocket) -> io::Result<Socket> {
         let state = UdpSocketState::new((&socket).into())?;
         Ok(Socket { io: watch(socket, Interest::READABLE)?, state, is_full: false.into() })
     }
