@@ -5,9 +5,10 @@ use crate::tls::{CertRejection, TlsIdentity, TlsIdentityError};
 use quinn::congestion::CubicConfig;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
-    AckFrequencyConfig, ClientConfig, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig,
-    IdleTimeout, ServerConfig, TransportConfig, VarInt,
+    AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, ServerConfig, TransportConfig,
+    VarInt,
 };
+use quinn_proto::RandomConnectionIdGenerator;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +73,9 @@ pub(super) fn open(
         key = *blake3::keyed_hash(&key, &(worker as u64).to_le_bytes()).as_bytes();
     }
     let mut config = EndpointConfig::new(Arc::new(ResetKey(key)));
-    config.cid_generator(|| Box::new(RandomIds));
+    // The library's default ids carry a per-process checksum, which would prevent stateless resets for packets
+    // addressed to an earlier process.
+    config.cid_generator(|| Box::new(RandomConnectionIdGenerator::new(8)));
     Endpoint::new(config, Some(server_config), socket, Arc::new(tasks.clone()))
         .map_err(|source| QuicError::Bind { listen, source })
 }
@@ -147,24 +150,6 @@ impl HmacKey for ResetKey {
         let signature: [u8; blake3::OUT_LEN] = signature.try_into().map_err(|_| CryptoError)?;
         // `blake3::Hash` comparison is constant-time.
         if blake3::keyed_hash(&self.0, data) == signature { Ok(()) } else { Err(CryptoError) }
-    }
-}
-
-/// Generator of random 8-byte connection ids. The library's default ids carry a per-process checksum, which
-/// would prevent stateless resets for packets addressed to an earlier process.
-struct RandomIds;
-
-impl ConnectionIdGenerator for RandomIds {
-    fn generate_cid(&mut self) -> ConnectionId {
-        ConnectionId::new(&random_u64().to_le_bytes())
-    }
-
-    fn cid_len(&self) -> usize {
-        8
-    }
-
-    fn cid_lifetime(&self) -> Option<Duration> {
-        None
     }
 }
 

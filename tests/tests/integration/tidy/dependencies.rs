@@ -43,6 +43,7 @@ const TEST_ONLY: &[&str] =
 const CONFINED: &[(&str, &[&str])] = &[
     ("bincode", &["dunlin-transport"]),
     ("quinn", &["dunlin-transport"]),
+    ("quinn-proto", &["dunlin-transport"]),
     ("rustls", &["dunlin-transport"]),
     ("rcgen", &["dunlin-transport"]),
     ("axum", &["dunlin-server"]),
