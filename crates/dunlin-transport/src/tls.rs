@@ -5,18 +5,16 @@
 //! accepting side passes the peer's name to the handler with every call.
 //!
 //! Session resumption is disabled, because a resumed session skips certificate verification and would miss an
-//! expired certificate. [`verifier`] verifies certificates; [`validity`] reports on their validity periods.
+//! expired certificate. [`verifier`] verifies certificates; [`Validity`] reports on their validity periods.
 
 mod certificates;
-mod validity;
 mod verifier;
 
-pub use certificates::TlsIdentityError;
 pub(crate) use certificates::peer_name;
-pub use validity::{ExpiryStage, Validity};
-pub(crate) use verifier::{CertRejection, PeerRole};
+pub use certificates::{ExpiryStage, TlsIdentityError, Validity};
+pub(crate) use verifier::{PeerCertVerifier, PeerRole};
 
-use certificates::{read_certificates, unreadable};
+use certificates::{date, read_certificates, unreadable, unusable};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
@@ -25,8 +23,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use verifier::provider;
-use verifier::{NodeTrustStore, PeerCertVerifier};
+use verifier::{NodeTrustStore, provider};
 
 /// ALPN protocol name. Its number changes whenever the framing does.
 const ALPN: &[u8] = b"dunlin-internode/1";
@@ -103,8 +100,9 @@ impl TlsIdentity {
 
     /// Returns the remaining validity of a peer's certificate chain.
     pub(crate) fn remaining_validity(chain: &[CertificateDer<'_>], now: UnixTime) -> Duration {
-        Validity::of("certificate", Path::new(""), chain)
-            .map_or(Duration::ZERO, |validity| validity.remaining(now))
+        let until_s =
+            Validity::of("certificate", Path::new(""), chain).map_or(0, |validity| validity.until_s);
+        Duration::from_secs(u64::try_from(until_s).unwrap_or(0).saturating_sub(now.as_secs()))
     }
 
     /// Explains a TLS alert with which a peer rejected this node's certificate. Returns `None` if the alert
@@ -120,8 +118,8 @@ impl TlsIdentity {
             CERTIFICATE_EXPIRED => format!(
                 "the peer rejected this node's certificate {file} as expired or not yet valid, although it \
                  is valid from {} until {}: check the clocks of both nodes",
-                validity::date(own.from_s),
-                validity::date(own.until_s)
+                date(own.from_s),
+                date(own.until_s)
             ),
             UNKNOWN_CA => format!(
                 "the peer rejected this node's certificate: {file} was issued by a CA that the peer does \
@@ -141,39 +139,37 @@ impl TlsIdentity {
         blake3::derive_key(label, self.key.secret_der())
     }
 
-    /// Builds the TLS configuration for one incoming handshake, with a handle that records why the peer's
-    /// certificate was rejected.
-    pub(crate) fn server_config(&self) -> Result<(QuicServerConfig, CertRejection), TlsIdentityError> {
-        let verdict = CertRejection::default();
+    /// Builds the TLS configuration for one incoming handshake, with its verifier.
+    pub(crate) fn server_config(
+        &self,
+    ) -> Result<(QuicServerConfig, Arc<PeerCertVerifier>), TlsIdentityError> {
+        let verifier = Arc::new(PeerCertVerifier::new(self.trust.clone()));
         let mut config = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_client_cert_verifier(Arc::new(PeerCertVerifier::new(&self.trust, &verdict)))
+            .with_client_cert_verifier(verifier.clone())
             .with_single_cert(self.chain.clone(), self.key.clone_key())?;
         config.alpn_protocols = vec![ALPN.to_vec()];
         // Disable 0-RTT, because early data can be replayed.
         config.max_early_data_size = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        let config = QuicServerConfig::try_from(config)
-            .map_err(|error| TlsIdentityError::Unusable(error.to_string()))?;
-        Ok((config, verdict))
+        Ok((QuicServerConfig::try_from(config).map_err(unusable)?, verifier))
     }
 
-    /// Builds the TLS configuration for one outgoing handshake, with a handle that records why the peer's
-    /// certificate was rejected.
-    pub(crate) fn client_config(&self) -> Result<(QuicClientConfig, CertRejection), TlsIdentityError> {
-        let verdict = CertRejection::default();
+    /// Builds the TLS configuration for one outgoing handshake, with its verifier.
+    pub(crate) fn client_config(
+        &self,
+    ) -> Result<(QuicClientConfig, Arc<PeerCertVerifier>), TlsIdentityError> {
+        let verifier = Arc::new(PeerCertVerifier::new(self.trust.clone()));
         let mut config = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(PeerCertVerifier::new(&self.trust, &verdict)))
+            .with_custom_certificate_verifier(verifier.clone())
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())?;
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.enable_early_data = false;
         config.resumption = Resumption::disabled();
-        let config = QuicClientConfig::try_from(config)
-            .map_err(|error| TlsIdentityError::Unusable(error.to_string()))?;
-        Ok((config, verdict))
+        Ok((QuicClientConfig::try_from(config).map_err(unusable)?, verifier))
     }
 }
 

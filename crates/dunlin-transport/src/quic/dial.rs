@@ -5,7 +5,7 @@ use super::frame::{self, LANES};
 use super::log_limiter::PeerLogLimiter;
 use super::state::TransportShared;
 use super::stats::TransportCounters;
-use crate::tls::{CertRejection, SERVER_NAME, TlsIdentity, peer_name};
+use crate::tls::{PeerCertVerifier, SERVER_NAME, TlsIdentity, peer_name};
 use quinn::{ConnectError, Connection, ConnectionError, RecvStream, SendStream, TransportErrorCode};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use std::net::SocketAddr;
@@ -42,10 +42,10 @@ impl ConnectionFailure {
     /// Classifies a handshake error, on either the dialling or the accepting side.
     pub fn from_handshake(
         error: &ConnectionError,
-        verdict: &CertRejection,
+        verifier: &PeerCertVerifier,
         tls: &TlsIdentity,
     ) -> ConnectionFailure {
-        if let Some(reason) = verdict.reason() {
+        if let Some(reason) = verifier.rejection() {
             return ConnectionFailure { cause: Cause::TheirCertificate, reason };
         }
         match error {
@@ -129,7 +129,7 @@ pub(super) async fn connect(shared: &TransportShared, to: SocketAddr) -> Result<
 
 async fn attempt(shared: &TransportShared, to: SocketAddr) -> Result<Dialled, ConnectionFailure> {
     let tls = shared.tls.lock().clone();
-    let (config, verdict) = endpoint::client_config(&tls).map_err(ConnectionFailure::other)?;
+    let (config, verifier) = endpoint::client_config(&tls).map_err(ConnectionFailure::other)?;
     let attempt = async {
         let connecting =
             shared.endpoint.connect_with(config, to, SERVER_NAME).map_err(|error| match error {
@@ -138,7 +138,7 @@ async fn attempt(shared: &TransportShared, to: SocketAddr) -> Result<Dialled, Co
                 ),
                 other => ConnectionFailure::other(other),
             })?;
-        let failure = |error: ConnectionError| ConnectionFailure::from_handshake(&error, &verdict, &tls);
+        let failure = |error: ConnectionError| ConnectionFailure::from_handshake(&error, &verifier, &tls);
         let connection = connecting.await.map_err(failure)?;
         match open(&connection).await {
             Some(lanes) => {

@@ -1,7 +1,7 @@
 //! QUIC endpoint setup: the socket and all transport parameters that Dunlin sets.
 
 use super::runtime::TransportSpawner;
-use crate::tls::{CertRejection, TlsIdentity, TlsIdentityError};
+use crate::tls::{PeerCertVerifier, TlsIdentity, TlsIdentityError};
 use quinn::congestion::CubicConfig;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
@@ -90,13 +90,12 @@ pub(super) fn server_config(tls: &TlsIdentity) -> Result<ServerConfig, QuicError
     Ok(config)
 }
 
-/// Builds the configuration for one outgoing connection, with a handle that records why the peer's
-/// certificate was rejected.
-pub(super) fn client_config(tls: &TlsIdentity) -> Result<(ClientConfig, CertRejection), QuicError> {
-    let (crypto, verdict) = tls.client_config()?;
+/// Builds the configuration for one outgoing connection, with the verifier of the peer's certificate.
+pub(super) fn client_config(tls: &TlsIdentity) -> Result<(ClientConfig, Arc<PeerCertVerifier>), QuicError> {
+    let (crypto, verifier) = tls.client_config()?;
     let mut config = ClientConfig::new(Arc::new(crypto));
     config.transport_config(Arc::new(transport_config(Some(KEEP_ALIVE))));
-    Ok((config, verdict))
+    Ok((config, verifier))
 }
 
 fn transport_config(keep_alive: Option<Duration>) -> TransportConfig {

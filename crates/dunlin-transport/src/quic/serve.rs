@@ -59,11 +59,11 @@ pub(super) async fn accept_loop(shared: Arc<TransportShared>) {
             // Built per handshake, to use the current certificates and to record why this peer's was
             // rejected.
             let tls = shared.tls.lock().clone();
-            let (config, verdict) = match tls.server_config() {
-                Ok((crypto, verdict)) => {
+            let (config, verifier) = match tls.server_config() {
+                Ok((crypto, verifier)) => {
                     let mut config = shared.server_config.clone();
                     config.crypto = Arc::new(crypto);
-                    (Arc::new(config), verdict)
+                    (Arc::new(config), verifier)
                 }
                 Err(error) => return tracing::error!(%error, "this node's certificate cannot be used"),
             };
@@ -80,7 +80,7 @@ pub(super) async fn accept_loop(shared: Arc<TransportShared>) {
                     }
                 }
                 Ok(Err(error)) => {
-                    let failure = ConnectionFailure::from_handshake(&error, &verdict, &tls);
+                    let failure = ConnectionFailure::from_handshake(&error, &verifier, &tls);
                     if failure.cause == Cause::Other {
                         let reason = failure.reason;
                         return tracing::debug!(peer = %from, reason, "a peer did not complete its handshake");

@@ -1,7 +1,6 @@
 //! Verification of peer certificates, with rejection reasons that name the certificate's subject.
 
-use super::certificates::{TlsIdentityError, peer_name};
-use super::validity::date;
+use super::certificates::{TlsIdentityError, date, peer_name, unusable};
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -47,7 +46,7 @@ impl NodeTrustStore {
         }
         let diallers = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), provider())
             .build()
-            .map_err(|error| TlsIdentityError::Unusable(error.to_string()))?;
+            .map_err(unusable)?;
         let algorithms = provider().signature_verification_algorithms;
         Ok(NodeTrustStore { file: file.to_owned(), roots, algorithms, diallers })
     }
@@ -114,26 +113,21 @@ impl NodeTrustStore {
     }
 }
 
-/// Shared slot that records why the peer's certificate was rejected in one handshake, if it was.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct CertRejection(Arc<Mutex<Option<String>>>);
-
-impl CertRejection {
-    pub fn reason(&self) -> Option<String> {
-        self.0.lock().clone()
-    }
-}
-
 /// Verifier of the peer's certificate in one handshake; records the reason for a rejection.
 #[derive(Debug)]
-pub(super) struct PeerCertVerifier {
+pub(crate) struct PeerCertVerifier {
     trust: Arc<NodeTrustStore>,
-    verdict: CertRejection,
+    rejection: Mutex<Option<String>>,
 }
 
 impl PeerCertVerifier {
-    pub(super) fn new(trust: &Arc<NodeTrustStore>, verdict: &CertRejection) -> PeerCertVerifier {
-        PeerCertVerifier { trust: trust.clone(), verdict: verdict.clone() }
+    pub(super) fn new(trust: Arc<NodeTrustStore>) -> PeerCertVerifier {
+        PeerCertVerifier { trust, rejection: Mutex::default() }
+    }
+
+    /// Returns why the peer's certificate was rejected, if it was.
+    pub(crate) fn rejection(&self) -> Option<String> {
+        self.rejection.lock().clone()
     }
 
     fn verify_and_record(
@@ -145,7 +139,7 @@ impl PeerCertVerifier {
     ) -> Result<(), Error> {
         self.trust
             .verify(peer, cert, rest, now)
-            .inspect_err(|error| *self.verdict.0.lock() = Some(self.trust.describe_rejection(cert, error)))
+            .inspect_err(|error| *self.rejection.lock() = Some(self.trust.describe_rejection(cert, error)))
     }
 }
 
