@@ -95,12 +95,11 @@ impl<'a> ByteReader<'a> {
         Ok(byte)
     }
 
-    /// Consumes the next byte if it equals `byte`, and returns whether it did.
+    /// Reads one byte, which must equal `byte`.
     #[inline]
-    pub(crate) fn skip_if(&mut self, byte: u8) -> bool {
-        let matches = self.bytes.get(self.offset) == Some(&byte);
-        self.offset += usize::from(matches);
-        matches
+    pub(crate) fn expect_u8(&mut self, byte: u8, what: &'static str) -> Result<(), DecodeError> {
+        let bad = self.error(what);
+        if self.u8(what)? == byte { Ok(()) } else { Err(bad) }
     }
 
     /// Reads a canonical (shortest-form) LEB128 varint.

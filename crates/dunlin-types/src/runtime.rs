@@ -23,13 +23,6 @@ pub struct Tagged<I, T> {
     pub future: BoxFuture<'static, T>,
 }
 
-impl<I, T> Tagged<I, T> {
-    /// Attaches `tag` to `future`.
-    pub fn new(tag: I, future: BoxFuture<'static, T>) -> Tagged<I, T> {
-        Tagged { tag, future }
-    }
-}
-
 impl<I: Default + Unpin, T> Future for Tagged<I, T> {
     type Output = (I, T);
 

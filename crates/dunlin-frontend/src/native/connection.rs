@@ -211,11 +211,13 @@ impl NativeCodec {
                 }
             }
             RequestOutcome::Running(response) => {
-                self.submit(state, Tagged::new((stream, Access::default()), response), 0);
+                self.submit(state, Tagged { tag: (stream, Access::default()), future: response }, 0);
             }
-            RequestOutcome::Planning(planning) => self.planning = Some(Tagged::new(stream, planning)),
+            RequestOutcome::Planning(planning) => {
+                self.planning = Some(Tagged { tag: stream, future: planning })
+            }
             RequestOutcome::Data { response, access, bytes } => {
-                self.submit(state, Tagged::new((stream, access), response), bytes);
+                self.submit(state, Tagged { tag: (stream, access), future: response }, bytes);
             }
         }
     }

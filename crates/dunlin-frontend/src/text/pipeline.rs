@@ -62,7 +62,7 @@ impl Pipeline {
         let number = self.first + self.slots.len() as u64;
         self.slots.push_back(None);
         self.keys.extend(touched.map(|key| (key, number)));
-        self.running.push(Tagged::new(number, reply));
+        self.running.push(Tagged { tag: number, future: reply });
     }
 
     /// Polls the running statements. Ready if at least one completed; pending otherwise, even if none is

@@ -211,7 +211,7 @@ impl InboundSession {
                     // wake-up.
                     TransportCounters::add(&self.shared.counters.handled_later, 1);
                     outbox.call_started();
-                    unfinished.push(Tagged::new(id, response));
+                    unfinished.push(Tagged { tag: id, future: response });
                 }
             }
         }

@@ -122,9 +122,7 @@ impl<'a> RawBundle<'a> {
     /// the cut, or of a kind that does not belong under its suffix.
     pub fn parse(bytes: &'a [u8]) -> Result<RawBundle<'a>, DecodeError> {
         let mut reader = ByteReader::from_slice(bytes);
-        if reader.u8("record kind")? != BUNDLE_KIND {
-            return Err(DecodeError { what: "record kind", offset: 0 });
-        }
+        reader.expect_u8(BUNDLE_KIND, "record kind")?;
         let bundle = RawBundle::read(&mut reader)?;
         reader.finish("end of record").map(|()| bundle)
     }

@@ -51,9 +51,7 @@ impl<'a> PaxosView<'a> {
     /// Fails if the bytes are a record of another kind, malformed or not canonical.
     pub fn parse(bytes: &'a [u8]) -> Result<PaxosView<'a>, DecodeError> {
         let mut reader = ByteReader::from_slice(bytes);
-        if !reader.skip_if(PAXOS_KIND) {
-            return Err(reader.error("record kind"));
-        }
+        reader.expect_u8(PAXOS_KIND, "record kind")?;
         let mut view = PaxosView::default();
         view.state.promised = read_ballot(&mut reader)?;
         if reader.remaining() > 0 {

@@ -163,9 +163,7 @@ impl RangeTombstones {
         // One copy, which all bounds share.
         let bytes = Bytes::copy_from_slice(bytes);
         let mut reader = ByteReader::new(&bytes);
-        if reader.u8("record kind")? != TOMBSTONES_KIND {
-            return Err(DecodeError { what: "record kind", offset: 0 });
-        }
+        reader.expect_u8(TOMBSTONES_KIND, "record kind")?;
         let tombstones = RangeTombstones::read(&mut reader)?;
         reader.finish("end of record").map(|()| tombstones)
     }
