@@ -8,25 +8,23 @@
 mod column;
 mod column_type;
 mod index;
-mod nesting;
-mod options;
 pub mod role;
 mod table;
 
 use crate::ids::{HostId, TableId};
 use crate::time::Hlc;
-use options::merge_option;
 use role::{Resource, RoleDef};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use table::merge_option;
 
 pub use column::{COLUMNS_MAX, ColumnDef, ColumnError, ColumnId, ColumnKind, Columns, MARKER, SortOrder};
-pub use column_type::{ColumnType, DATE_EPOCH_DAYS, FieldDef, UserType};
+pub use column_type::{ColumnType, DATE_EPOCH_DAYS, FieldDef, NestingError, UserType};
 pub use index::{INDEXES_MAX, IndexDef, IndexId, IndexKind, IndexTarget, Similarity, TextOptions};
-pub use nesting::NestingError;
-pub use options::{Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption};
-pub use table::{PAXOS_TABLE_SUFFIX, TableDef};
+pub use table::{
+    Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption, PAXOS_TABLE_SUFFIX, TableDef,
+};
 
 /// Replication strategy of a keyspace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

@@ -3,9 +3,8 @@
 //! Live elements never change. A folded record wins the merge with the record that it was made from, so it
 //! replicates like any other write.
 
-use super::decoded::Record;
+use super::decoded::{LwwRecord, Record};
 use super::encoded::RecordBytes;
-use super::lww::LwwRecord;
 use super::row::{Row, RowCell};
 use super::siblings::SiblingSet;
 use super::trim::trim_expired;

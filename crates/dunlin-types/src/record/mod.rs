@@ -10,7 +10,6 @@ mod bundle;
 mod decoded;
 mod encoded;
 pub mod fold;
-mod lww;
 mod paxos_changes;
 mod paxos_state;
 mod range_tombstones;
@@ -21,9 +20,8 @@ pub mod trim;
 mod value;
 
 pub use bundle::{Bundle, BundleMember, BundleWriter, RawBundle};
-pub use decoded::Record;
+pub use decoded::{LwwRecord, Record};
 pub use encoded::{RecordBytes, RecordPage, ScannedRecord};
-pub use lww::LwwRecord;
 pub use paxos_changes::{PartitionChanges, Receipt, ReceiptOutcome};
 pub use paxos_state::{PaxosRecord, PaxosView, RawChanges};
 pub use range_tombstones::RangeTombstones;

@@ -5,8 +5,7 @@
 //! information is decoded and the values stay encoded.
 
 use super::bundle::{BundleMember, RawBundle};
-use super::decoded::Record;
-use super::lww::LwwRecord;
+use super::decoded::{LwwRecord, Record};
 use super::paxos_state::{PaxosView, merged_parts, parts};
 use super::range_tombstones::RangeTombstones;
 use super::row::{RawRow, is_single_cell, overwrites, put_insert};

@@ -10,8 +10,7 @@
 //! A cell tombstone stays until its column is written or its row is purged: at most about 30 bytes per
 //! column. The tombstones of elements are [folded](super::fold).
 
-use super::decoded::Record;
-use super::lww::LwwRecord;
+use super::decoded::{LwwRecord, Record};
 use super::raw::{for_each_value, latest_value};
 use super::row::{RawRow, Row, is_single_cell};
 use super::value::{Origin, RecordValue};

@@ -1,7 +1,6 @@
 //! The columns of a table: their ids, kinds and order.
 
-use super::column_type::ColumnType;
-use super::nesting::NestingError;
+use super::column_type::{ColumnType, NestingError};
 use crate::limits::TYPE_SIZE_MAX;
 use serde::{Deserialize, Serialize};
 
