@@ -40,9 +40,10 @@ pub struct TlsIdentity {
     trust: Arc<NodeTrustStore>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    name: Arc<str>,
+    /// Node name: the first DNS name in its certificate.
+    pub name: Arc<str>,
     /// Validity periods of the node's certificate and of the CA, in that order.
-    validity: [Validity; 2],
+    pub validity: [Validity; 2],
 }
 
 impl TlsIdentity {
@@ -66,16 +67,6 @@ impl TlsIdentity {
             reason: error.to_string(),
         })?;
         Ok(identity)
-    }
-
-    /// Returns the node name: the first DNS name in its certificate.
-    pub fn name(&self) -> &Arc<str> {
-        &self.name
-    }
-
-    /// Returns the validity periods of the node's certificate and of the CA, in that order.
-    pub fn validity(&self) -> &[Validity; 2] {
-        &self.validity
     }
 
     /// Returns whether the node's certificate was signed by the CA it trusts, ignoring expiry. If not, nodes

@@ -67,7 +67,8 @@ macro_rules! id128 {
 
 id128! {
     /// Unique id of a node, generated randomly at its first start and stored in its data directory. Displayed
-    /// as a UUID.
+    /// as a UUID. The default is [`HostId::NONE`].
+    #[derive(Default)]
     HostId
 }
 id128! {

@@ -13,8 +13,9 @@ const RECEIPT_SUFFIX_BYTES: usize = 18;
 const CLIENT_TAG: u8 = 0;
 const SERVER_TAG: u8 = 1;
 
-/// Paxos ballot number: identifies one attempt of one proposer. A higher ballot preempts a lower one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+/// Paxos ballot number: identifies one attempt of one proposer. A higher ballot preempts a lower one. The default
+/// is [`Ballot::NONE`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Ballot {
     /// Round number: a counter for the schema, and microseconds since the Unix epoch for a partition.
     pub round: u64,
@@ -29,12 +30,6 @@ impl Ballot {
     /// Returns the ballot of `host` for the following round.
     pub fn next(self, host: HostId) -> Ballot {
         Ballot { round: self.round.saturating_add(1), host }
-    }
-}
-
-impl Default for Ballot {
-    fn default() -> Ballot {
-        Ballot::NONE
     }
 }
 

@@ -39,7 +39,7 @@ impl Credentials {
         let mut loaded = LoadedCertificates::default();
         let identity = match TlsIdentity::from_files(&paths.ca, &paths.certificate, &paths.key) {
             Ok(identity) => {
-                errors.extend(name_mismatch(config, identity.name()));
+                errors.extend(name_mismatch(config, &identity.name));
                 if !identity.is_signed_by_own_ca() {
                     let (own, ca) = (paths.certificate.display(), paths.ca.display());
                     loaded.problems.push(format!(
@@ -47,7 +47,7 @@ impl Credentials {
                          other"
                     ));
                 }
-                let [own, ca] = identity.validity().clone();
+                let [own, ca] = identity.validity.clone();
                 for (holder, validity) in [(CertificateRole::Node, own), (CertificateRole::Authority, ca)] {
                     loaded.certificates.push(Certificate { holder, validity });
                 }

@@ -104,8 +104,8 @@ impl TransportHarness for Loopback {
             for _ in 0..500 {
                 let tls = TlsIdentity::from_files(
                     &self.ca.path().join("ca.crt"),
-                    &self.ca.path().join(format!("{}.crt", tls.name())),
-                    &self.ca.path().join(format!("{}.key", tls.name())),
+                    &self.ca.path().join(format!("{}.crt", tls.name)),
+                    &self.ca.path().join(format!("{}.key", tls.name)),
                 )
                 .unwrap();
                 match QuicTransport::bind(QuicOptions {
