@@ -19,6 +19,7 @@ use dunlin_types::runtime::blocking;
 use dunlin_types::{TableId, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
@@ -199,7 +200,7 @@ impl Cleanup {
                 let contents = engine.contents(table)?;
                 let any = kept.complement().into_iter().any(|run| contents.has_records(run));
                 drop(contents);
-                if !any || engine.cleanup(table, &|| plan.keep(&views))? {
+                if !any || engine.cleanup(table, &|| plan.keep(&views), &mut |_| ControlFlow::Continue(()))? {
                     let _ = had_data.set(any);
                 }
                 Ok(())

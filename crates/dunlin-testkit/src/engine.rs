@@ -103,6 +103,9 @@ impl EngineExt for Engine {
     }
 
     fn delete_range(&self, table: TableId, range: TokenRange) -> Result<(), EngineError> {
-        self.cleanup(table, &|| Some(TokenRanges::from(range).complement())).map(drop)
+        self.cleanup(table, &|| Some(TokenRanges::from(range).complement()), &mut |_| {
+            ControlFlow::Continue(())
+        })
+        .map(drop)
     }
 }

@@ -9,6 +9,7 @@ use dunlin_replication::view::View;
 use dunlin_storage::Engine;
 use dunlin_types::TableId;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +79,9 @@ impl ResyncTask<'_> {
             "invariant P7: Paxos state is emptied only where the node does not vote"
         );
         let kept = mark.ranges.complement();
-        let job = move |engine: &Engine| engine.cleanup(table, &|| Some(kept.clone())).map(drop);
+        let job = move |engine: &Engine| {
+            engine.cleanup(table, &|| Some(kept.clone()), &mut |_| ControlFlow::Continue(())).map(drop)
+        };
         if let Err(error) = self.node.store.run_long(Box::new(job)).await {
             tracing::debug!(%table, %error, "failed to delete outdated Paxos state; will retry");
             return false;

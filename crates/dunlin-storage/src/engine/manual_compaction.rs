@@ -9,7 +9,6 @@ use crate::error::EngineError;
 use crate::sstable::SsTable;
 use dunlin_types::schema::Compaction;
 use dunlin_types::{TableId, TokenRanges};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -54,28 +53,15 @@ impl Engine {
     /// as recent as every write they contain. If it returns `None`, ownership is unknown and nothing is
     /// deleted. Returns whether `keep` returned ranges.
     ///
-    /// # Errors
-    ///
-    /// Fails if the table does not exist, an SSTable is corrupt, free space is insufficient, I/O fails, or
-    /// the call is interrupted.
-    pub fn cleanup(
-        &self,
-        table: TableId,
-        keep: &dyn Fn() -> Option<TokenRanges>,
-    ) -> Result<bool, EngineError> {
-        self.cleanup_with_progress(table, keep, &mut |_| ControlFlow::Continue(()))
-    }
-
-    /// Like [`Engine::cleanup`], but reports progress to a callback that may abort the cleanup.
-    ///
     /// SSTables entirely inside the deleted ranges are dropped, and those that straddle a boundary are
     /// rewritten. All changes are applied in one manifest update, so no older version of a key can reappear
     /// in between.
     ///
     /// # Errors
     ///
-    /// Fails like [`Engine::cleanup`], and with [`EngineError::Interrupted`] if the callback aborts.
-    pub fn cleanup_with_progress(
+    /// Fails if the table does not exist, an SSTable is corrupt, free space is insufficient, or I/O fails. Fails
+    /// with [`EngineError::Interrupted`] if the call is interrupted or `on_progress` aborts it.
+    pub fn cleanup(
         &self,
         table: TableId,
         keep: &dyn Fn() -> Option<TokenRanges>,

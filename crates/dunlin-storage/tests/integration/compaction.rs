@@ -8,6 +8,7 @@ use dunlin_testkit::fs::{FsFault, FsOperationKind};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{Durability, KeyRef, Micros, RecordValue, Token, TokenRange};
 use std::io::ErrorKind;
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 fn deleted(written: u64) -> dunlin_types::Record {
@@ -358,15 +359,25 @@ fn cleanup_keeps_only_the_given_ranges() {
         TokenRange { first: Token(u64::MAX / 2), last: Token(u64::MAX / 4 * 3) },
     ];
     assert!(
-        !driver.engine().cleanup(TABLES[1], &|| None).expect("cleanup"),
+        !driver.engine().cleanup(TABLES[1], &|| None, &mut |_| ControlFlow::Continue(())).expect("cleanup"),
         "cleanup must do nothing if ownership is unknown"
     );
     driver.check_reads();
-    assert!(driver.engine().cleanup(TABLES[1], &|| Some(keep.to_vec().into())).expect("cleanup"));
+    assert!(
+        driver
+            .engine()
+            .cleanup(TABLES[1], &|| Some(keep.to_vec().into()), &mut |_| ControlFlow::Continue(()))
+            .expect("cleanup")
+    );
     driver.sync_model();
     driver.durable_rows.retain(|place, _| place.0 != TABLES[1] || keep.iter().any(|r| r.contains(place.1)));
     driver.check_reads();
-    assert!(driver.engine().cleanup(TABLES[1], &|| Some(Default::default())).expect("cleanup"));
+    assert!(
+        driver
+            .engine()
+            .cleanup(TABLES[1], &|| Some(Default::default()), &mut |_| ControlFlow::Continue(()))
+            .expect("cleanup")
+    );
     driver.durable_rows.retain(|place, _| place.0 != TABLES[1]);
     driver.check_reads();
     assert_eq!(driver.engine().stats().tables[1].sstables, 0);

@@ -174,8 +174,7 @@ pub(super) async fn cleanup(
             // Evaluated when the engine needs it, because the layout may have changed while the task was
             // queued.
             let keep = || weak.upgrade().and_then(|node| removal.keep(node.membership.views()));
-            cleaned +=
-                usize::from(engine.cleanup_with_progress(*table, &keep, &mut |step| report(name, step))?);
+            cleaned += usize::from(engine.cleanup(*table, &keep, &mut |step| report(name, step))?);
             if let Some(node) = weak.upgrade() {
                 node.repairer.invalidate(*table, &[TokenRange::ALL]);
             }
