@@ -173,13 +173,8 @@ fn purgeable(statistics: &SstStatistics, tried: Option<Micros>, before: Micros) 
     };
     let tombstones_only = statistics.dead_or_expiring == statistics.tombstones;
     let first = if tombstones_only { statistics.tombstone_written_min } else { statistics.written_min };
-    let old = |at| {
-        share(first, statistics.written_max, at).min(share(
-            statistics.dead_at_min,
-            statistics.dead_at_max,
-            at,
-        ))
-    };
+    let SstStatistics { written_max, dead_at_min, dead_at_max, .. } = *statistics;
+    let old = |at| share(first, written_max, at).min(share(dead_at_min, dead_at_max, at));
     let share = old(before).saturating_sub(tried.map_or(0, old));
     (u128::from(statistics.dead_or_expiring) * share / 1_000) as u64
 }

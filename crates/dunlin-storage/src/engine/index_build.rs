@@ -89,13 +89,8 @@ impl Engine {
         if !state.frozen.is_empty() {
             return;
         }
-        let entries = || {
-            state
-                .sstables
-                .all()
-                .map(|s| s.statistics().entries)
-                .fold(state.active.entries(), u64::saturating_add)
-        };
+        let in_sstables = state.sstables.all().map(|s| s.statistics().entries);
+        let entries = || in_sstables.fold(state.active.entries(), u64::saturating_add);
         if table.stale_postings.take_trigger(entries) {
             table.freeze(&self.log);
             table.stale_postings.compaction_due.store(true, Ordering::Release);
@@ -115,11 +110,8 @@ impl Engine {
         let intact = state.to_reindex().filter(|(_, s)| !s.is_corrupt());
         // An SSTable for which the disk has no room must not hold up the others.
         if let Some((output_level, sstable)) = intact.min_by_key(|(_, s)| s.file_bytes()) {
-            return Some(CompactionPlan::rewrite(
-                [sstable.sequence()],
-                output_level,
-                CompactionReason::Reindex,
-            ));
+            let inputs = [sstable.sequence()];
+            return Some(CompactionPlan::rewrite(inputs, output_level, CompactionReason::Reindex));
         }
         let due = &table.stale_postings.compaction_due;
         if !due.load(Ordering::Acquire) {

@@ -64,7 +64,7 @@ impl Engine {
                     break;
                 }
             }
-            found.extend_from_slice(verifier.corruptions());
+            found.append(&mut verifier.corruptions);
         }
         Ok(found)
     }

@@ -73,7 +73,7 @@ impl SstFile {
         }
         let mut verifier = SstVerifier::new(Arc::new(sstable));
         while verifier.step(1 << 20) > 0 {}
-        match verifier.corruptions().first() {
+        match verifier.corruptions.first() {
             Some(corruption) => {
                 Err(EngineError::corrupt(&self.path, corruption.offset, &corruption.what).into())
             }

@@ -191,7 +191,7 @@ fn read(fs: &dyn Fs, data: &[u8]) {
     assert!(entries.is_err() || whole, "salvage must not lose entries of a readable SSTable");
     let mut verifier = SstVerifier::new(table.clone());
     while verifier.step(1 << 16) > 0 {}
-    assert!(verifier.corruptions().iter().all(|found| found.what == SECONDARY_INDEX) || table.is_corrupt());
+    assert!(verifier.corruptions.iter().all(|found| found.what == SECONDARY_INDEX) || table.is_corrupt());
 }
 
 type Entries = Vec<(Token, Vec<u8>, Vec<u8>)>;

@@ -83,7 +83,8 @@ pub(crate) struct Index {
     /// A segment spans `1 << shift` tokens.
     shift: u32,
     separators: Separators,
-    largest: Vec<PartitionSize>,
+    /// The SSTable's largest partitions, largest first.
+    pub(super) largest: Vec<PartitionSize>,
 }
 
 impl Index {
@@ -171,11 +172,6 @@ impl Index {
     /// Returns the latest write time of `token` in a block, which is known if the block continues that token.
     pub(crate) fn written_max(&self, block: usize, token: Token) -> Option<Hlc> {
         self.separators.written_max(block).filter(|_| self.first(block) == Some(token))
-    }
-
-    /// Returns the SSTable's largest partitions, largest first.
-    pub(crate) fn largest(&self) -> &[PartitionSize] {
-        &self.largest
     }
 
     /// Returns the offset and stored length of a block.

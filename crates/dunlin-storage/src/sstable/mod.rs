@@ -346,7 +346,7 @@ impl SsTable {
 
     /// Returns the largest partitions with more than one record, largest first.
     pub(crate) fn largest_partitions(&self, mode: ReadMode) -> Result<&[PartitionSize], EngineError> {
-        self.index(mode).map(Index::largest)
+        Ok(&self.index(mode)?.largest)
     }
 
     /// Returns the token range that a block is responsible for.

@@ -92,8 +92,8 @@ fn verified(table: &Arc<SsTable>) -> Vec<verify::FileCorruption> {
     while let bytes @ 1.. = verifier.step(100) {
         read += bytes;
     }
-    assert!(!verifier.corruptions().is_empty() || read == table.file_bytes());
-    verifier.corruptions().to_vec()
+    assert!(!verifier.corruptions.is_empty() || read == table.file_bytes());
+    verifier.corruptions
 }
 
 fn rows() -> impl Strategy<Value = SstTestRows> {

@@ -59,7 +59,8 @@ pub(crate) struct SstVerifier {
     next: usize,
     /// Statistics recomputed from the entries read so far.
     statistics: SstStatistics,
-    corruptions: Vec<FileCorruption>,
+    /// The corruptions found so far, in the order they were read.
+    pub(crate) corruptions: Vec<FileCorruption>,
 }
 
 impl SstVerifier {
@@ -119,11 +120,6 @@ impl SstVerifier {
     fn add_secondary(&mut self, offset: u64) {
         self.table.disable_secondary(offset);
         self.record(offset, SECONDARY_INDEX, None);
-    }
-
-    /// Returns the corruptions found so far, in the order they were read.
-    pub(crate) fn corruptions(&self) -> &[FileCorruption] {
-        &self.corruptions
     }
 
     fn footer_at(&self) -> u64 {
