@@ -4,9 +4,8 @@
 //! was deleted before that. The check reads catalog records and listings only; `verify` also reads the
 //! SSTables.
 
-use crate::catalog::Backup;
+use crate::catalog::{Backup, BackupPart};
 use crate::output::format_time;
-use crate::part::BackupPart;
 use crate::sstables::Inventory;
 use dunlin_admin::{SnapshotMetadata, SnapshotTableDef};
 use std::collections::{BTreeMap, BTreeSet};

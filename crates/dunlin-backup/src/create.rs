@@ -1,12 +1,12 @@
 //! Uploads a snapshot of the local node to the backup store.
 
+use crate::catalog::{self, BackupPart};
 use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::options::AdminOptions;
 use crate::output::{BackupOutput, format_count, format_size, format_time};
-use crate::part::BackupPart;
+use crate::probe;
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
-use crate::{catalog, probe};
 use anyhow::{Context, bail};
 use dunlin_admin::{ClearSnapshotParams, InfoResponse, SnapshotMetadata, SnapshotParams, endpoint as api};
 use dunlin_storage::fs::{Fs, OsFs, read_file};

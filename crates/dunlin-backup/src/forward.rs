@@ -2,8 +2,8 @@
 //! detects missing ones.
 
 use crate::archive::bundles;
+use crate::catalog::BackupPart;
 use crate::output::format_time;
-use crate::part::BackupPart;
 use crate::store::BackupStore;
 use anyhow::{Context, bail};
 use dunlin_admin::SnapshotMetadata;

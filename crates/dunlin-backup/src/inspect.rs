@@ -1,10 +1,9 @@
 //! Lists and verifies backups.
 
-use crate::catalog;
+use crate::catalog::{self, BackupPart};
 use crate::completeness::{self, Assessment, Problem};
 use crate::forward::{LATEST, RollForward};
 use crate::output::{BackupOutput, format_count, format_size, format_time, show_progress};
-use crate::part::BackupPart;
 use crate::sstables::Inventory;
 use crate::store::BackupStore;
 use anyhow::bail;

@@ -22,7 +22,6 @@ mod loader;
 mod object_storage;
 mod options;
 mod output;
-mod part;
 mod probe;
 mod prune;
 mod restore;

@@ -4,13 +4,12 @@
 //! timestamps and tombstones. The running cluster routes each key, so its size need not match the source
 //! cluster's.
 
-use crate::catalog;
+use crate::catalog::{self, BackupPart, StoredSstable};
 use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::forward::RollForward;
 use crate::loader::{RestoreCheckpoint, RestoreRun, RestoreTable, SnapshotTimes};
 use crate::options::RestoreOptions;
 use crate::output::{BackupOutput, format_count};
-use crate::part::{BackupPart, StoredSstable};
 use crate::sstables::Inventory;
 use crate::store::BackupStore;
 use anyhow::{Context, bail};

@@ -14,9 +14,8 @@
 //!
 //! At least one of them sees the other. The full argument is in `docs/decisions/backup.md`.
 
-use crate::catalog;
+use crate::catalog::{self, BackupPart, StoredSstable};
 use crate::output::{BackupOutput, show_progress};
-use crate::part::{BackupPart, StoredSstable};
 use crate::store::{BackupStore, SSTABLES, new_tag};
 use anyhow::{Context, bail};
 use dunlin_storage::fs::{Fs, parent};

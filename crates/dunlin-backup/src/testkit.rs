@@ -1,8 +1,8 @@
 //! Fixtures for the backup tests: node snapshots (backup parts) and in-memory stores.
 
+use crate::catalog::{BackupPart, StoredSstable};
 use crate::completeness::{self, Assessment};
 use crate::output::BackupOutput;
-use crate::part::{BackupPart, StoredSstable};
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
 use dunlin_admin::{SnapshotMember, SnapshotMetadata, SnapshotTableDef};

@@ -7,7 +7,6 @@
 
 pub mod certificates;
 pub mod config;
-mod dispatch;
 pub mod handler;
 pub mod maintenance;
 mod node;
@@ -17,5 +16,4 @@ pub mod settings;
 pub mod tables;
 pub mod worker_ports;
 
-pub use dispatch::Dispatcher;
 pub use node::{Node, NodeParts, StartError, Worker, WorkerParts, load_bytes};

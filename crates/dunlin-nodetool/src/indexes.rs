@@ -1,10 +1,9 @@
 //! `nodetool indexes`, which asks every node how far it has built its secondary indexes.
 
 use crate::args::NodetoolCli;
-use crate::members::Members;
 use crate::render::CommandReport;
 use crate::render::format::{lines, plain_table, size};
-use crate::session::NodeSession;
+use crate::session::{Members, NodeSession};
 use anyhow::{anyhow, ensure};
 use dunlin_admin::{IndexStatus, endpoint as api};
 use dunlin_terminal::printable;

@@ -1,11 +1,16 @@
-//! The connection to the node that a subcommand asks, and the pauses between its polls.
+//! The connection to the node that a subcommand asks, the pauses between its polls, and the fan-out of requests
+//! to every node of the cluster, through each node's admin port.
 
 #![allow(clippy::disallowed_methods, reason = "command-line tools run on tokio, never in the simulator")]
 
 use crate::args::NodetoolCli;
-use dunlin_admin::client::{AdminClient, AdminResult, POLL_EVERY};
-use dunlin_admin::endpoint::Endpoint;
+use anyhow::{Context, ensure};
+use dunlin_admin::client::{AdminAddress, AdminClient, AdminResult, POLL_EVERY};
+use dunlin_admin::endpoint::{self as api, Endpoint};
+use dunlin_admin::{InfoResponse, NodeStatusEntry, StatusResponse};
 use dunlin_terminal::ProgressReporter;
+use futures::{StreamExt, stream};
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// A connection to a node, and the display of the progress of what it does.
@@ -50,5 +55,69 @@ impl NodeSession {
         self.progress.show(text, share);
         sleep(POLL_EVERY).await;
         !self.admin.is_past_deadline()
+    }
+}
+
+/// Maximum number of nodes queried concurrently.
+const CONCURRENCY: usize = 32;
+
+/// The cluster's nodes, as reported by the node that was contacted first.
+#[derive(Default)]
+pub struct Members {
+    /// Cluster status, excluding nodes that have left.
+    pub status: StatusResponse,
+    /// Host id of the node contacted first. It is reached at the command-line address, which may be a tunnel.
+    first: String,
+}
+
+impl Members {
+    /// Fetches the list of nodes from the connected node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the status or info request fails or cannot be parsed.
+    pub async fn fetch(admin: &mut AdminClient) -> anyhow::Result<Members> {
+        let mut status = admin.call(api::Status, &()).await?.read()?;
+        status.nodes.retain(|node| node.state != "left");
+        Ok(Members { status, first: admin.call(api::Info, &()).await?.read()?.host_id })
+    }
+
+    /// Runs `request` against every node and returns the results in node order. `limit` is the timeout per
+    /// node.
+    ///
+    /// # Errors
+    ///
+    /// A node's result is an error if it cannot be reached, if a different node responds at its address, or
+    /// if `request` fails.
+    pub async fn each<T>(
+        &self,
+        cli: &NodetoolCli,
+        limit: Option<Duration>,
+        request: impl AsyncFn(AdminClient, InfoResponse) -> anyhow::Result<T>,
+    ) -> Vec<(&NodeStatusEntry, anyhow::Result<T>)> {
+        let one = async |node: &NodeStatusEntry| {
+            let address = match node.host_id == self.first {
+                true => cli.address()?,
+                false => AdminAddress::from_options(
+                    Some(node.admin.as_deref().context("the node's admin address is unknown")?),
+                    None,
+                )?,
+            };
+            let mut admin = AdminClient::connect(&address, limit, cli.token_file.clone()).await?;
+            let info = admin.call(api::Info, &()).await?.read()?;
+            // A node that advertises a loopback address would be confused with whichever node runs on this
+            // machine.
+            ensure!(
+                info.host_id == node.host_id,
+                "{address} reaches {} from this machine, which is the wrong node: give {} a non-loopback \
+                 admin.address",
+                info.name,
+                node.name
+            );
+            request(admin, info).await
+        };
+        let responses: Vec<_> =
+            stream::iter(&self.status.nodes).map(&one).buffered(CONCURRENCY).collect().await;
+        self.status.nodes.iter().zip(responses).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Parser for `log.level`. It is strict, so that a misspelt level cannot silently disable logging.
 
-use super::error::{ConfigError, nearest};
+use super::{ConfigError, nearest};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 

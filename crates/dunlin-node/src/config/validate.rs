@@ -1,8 +1,7 @@
 //! Validation of configuration values.
 
-use super::error::ConfigError;
 use super::sections::{WORKERS_MAX, port_of};
-use super::{AdminSection, ClientSection, Config, Size, StorageSection, parse_log_levels};
+use super::{AdminSection, ClientSection, Config, ConfigError, Size, StorageSection, parse_log_levels};
 use dunlin_types::limits;
 use std::net::{IpAddr, SocketAddr};
 

@@ -2,8 +2,7 @@
 
 use super::parts::{NodeParts, WorkerParts};
 use super::startup::LocalData;
-use crate::dispatch::Dispatcher;
-use crate::handler::NodeHandler;
+use crate::handler::{Dispatcher, NodeHandler};
 use crate::observability::metrics::RequestMetrics;
 use crate::settings;
 use dunlin_cluster::Membership;

@@ -1,8 +1,8 @@
 //! Sampling of all nodes for `nodetool top`. Rates are computed from two consecutive samples.
 
 use crate::args::NodetoolCli;
-use crate::members::Members;
 use crate::render::format::size;
+use crate::session::Members;
 use crate::tasks;
 use dunlin_admin::client::AdminClient;
 use dunlin_admin::{

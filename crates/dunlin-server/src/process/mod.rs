@@ -9,8 +9,7 @@
 mod check;
 mod otlp;
 mod resolve;
-mod sighup;
-mod stop;
+mod signals;
 mod tls;
 mod workers;
 
@@ -29,13 +28,12 @@ use dunlin_query::{ClientServices, FileSecret};
 use dunlin_storage::fs::OsFs;
 use dunlin_store::StoreMode;
 use futures::future::join_all;
-use sighup::SighupHandler;
+use signals::{ShutdownSignal, SighupHandler};
 use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use stop::ShutdownSignal;
 use tls::Credentials;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;

@@ -3,7 +3,8 @@
 
 use crate::bug::Bug;
 use bytes::Bytes;
-use dunlin_node::{Dispatcher, Node};
+use dunlin_node::Node;
+use dunlin_node::handler::Dispatcher;
 use dunlin_replication::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::replica::store::{

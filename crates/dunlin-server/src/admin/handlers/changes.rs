@@ -137,7 +137,8 @@ fn streaming_status(node: String, progress: StreamProgress) -> StreamingStatus {
 
 /// Formats the pending topology changes and their progress as warning lines for `nodetool status` and the
 /// status page.
-pub(super) fn lines(Transition { changes, waits_for, copying }: &Transition) -> Vec<String> {
+pub(super) fn warnings(node: &Node) -> Vec<String> {
+    let Transition { changes, waits_for, copying } = transition(node);
     let mut lines: Vec<String> = changes
         .iter()
         .map(|change| {

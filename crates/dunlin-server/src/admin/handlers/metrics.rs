@@ -33,7 +33,7 @@ pub(super) fn samples(
     store(node, out);
     super::changes::samples(node, out);
     super::hints::samples(node, out);
-    super::paxos::samples(node, out);
+    super::traffic::paxos_samples(node, out);
     super::tombstones::samples(node, out);
     super::traffic::watch_samples(node, out);
     samples

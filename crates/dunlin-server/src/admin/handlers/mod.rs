@@ -3,14 +3,12 @@
 //! [`status`] reports on the cluster, [`stats`] and [`metrics`] on counters, and [`storage`] has the operations
 //! on local data, which run as [`tasks`] if they may take hours. [`AdminRoutes`] gives each endpoint its handler.
 
-mod builds;
 mod changes;
 mod config;
 mod define;
 mod explain;
 mod hints;
 mod metrics;
-mod paxos;
 mod plan;
 mod reachability;
 mod repairs;
@@ -201,7 +199,7 @@ impl AdminRoutes {
             .query(api::DescribeCluster, |a, ()| Ok(status::describe_cluster(&a.node)))
             .query(api::Gossip, |a, ()| Ok(status::gossip_info(&a.node)))
             .query(api::FailureDetector, |a, ()| Ok(reachability::failure_detector(&a.node)))
-            .query(api::Version, |a, ()| Ok(builds::versions(&a.node)))
+            .query(api::Version, |a, ()| Ok(status::versions(&a.node)))
             .query(api::Ring, |a, ()| Ok(status::ring(&a.node)))
             .query(api::Replicas, |a, key| status::endpoints(&a.node, &key))
             .query(api::Sstables, |a, key| status::sstables_of(&a.node, &key))
@@ -222,7 +220,7 @@ impl AdminRoutes {
             .query(api::Indexes, |a, ()| Ok(stats::indexes(&a.node)))
             .query(api::ClientStats, |a, ()| Ok(traffic::clients(&a.node)))
             .query(api::HotPartitions, |a, top| traffic::top_partitions(&a.node, &top))
-            .query(api::PaxosStats, |a, top| paxos::stats(&a.node, &top))
+            .query(api::PaxosStats, |a, top| traffic::paxos_stats(&a.node, &top))
             .query(api::ProxyLatencies, |a, ()| Ok(traffic::proxy_histograms(&a.node)))
             .run(api::TableLatencies, |a, table, _| async move {
                 traffic::table_histograms(&a.node, &table).await

@@ -3,11 +3,12 @@
 use crate::admin::AdminError;
 use dunlin_admin::{
     ChainProgress, ClusterDescription, EndpointsResponse, GossipEntry, GossipInfo, InfoResponse, KeyParams,
-    LayoutEntry, LayoutResponse, LayoutSummary, LocalStreaming, NodeStatusEntry, NodeWatermarks,
+    LayoutEntry, LayoutResponse, LayoutSummary, LocalStreaming, NodeStatusEntry, NodeVersion, NodeWatermarks,
     ReplicaEndpoint, RingResponse, RingVnode, SstablesResponse, StagedNodeChange, StagedReplication,
-    StatusResponse, VnodeGain,
+    StatusResponse, VersionResponse, VnodeGain,
 };
 use dunlin_cluster::ObservedNode;
+use dunlin_cluster::message::announced_revision;
 use dunlin_cql::schema::describe;
 use dunlin_gossip::key;
 use dunlin_node::observability::keys::KeyArgument;
@@ -110,6 +111,22 @@ pub(super) fn info(node: &Node) -> InfoResponse {
         writes_waiting: node.store.waiting(),
         store_failure: stats.failure,
         tables_incomplete: node.ranges.untrusted().len(),
+    }
+}
+
+/// Handles `version`: returns the version of every node that has not left the cluster.
+pub(super) fn versions(node: &Node) -> VersionResponse {
+    let nodes =
+        node.membership.status().nodes().into_iter().filter(|n| n.state != "left").map(|n| NodeVersion {
+            version: n.value(key::VERSION).map(str::to_owned),
+            revision: announced_revision(n.value(key::REVISION)),
+            up: n.up,
+            name: n.name,
+        });
+    VersionResponse {
+        version: VERSION.to_owned(),
+        revision_in_use: node.view().revision,
+        nodes: nodes.collect(),
     }
 }
 

@@ -1,18 +1,20 @@
 //! Client traffic endpoints: connections (`clientstats`), hot keys (`toppartitions`) and latencies
-//! (`proxyhistograms`, `tablehistograms`), and the statistics of `WATCH`.
+//! (`proxyhistograms`, `tablehistograms`), and the statistics of `WATCH` and of Paxos (`paxosstats`).
 
 use super::status::named_table;
-use super::work;
+use super::work::{self, age_s};
 use crate::admin::AdminError;
 use dunlin_admin::{
-    ClientGroup, ClientStatsResponse, PartitionCount, Percentiles, ProxyHistograms, TableHistograms,
-    TableParams, TopParams, TopPartitions,
+    ClientGroup, ClientStatsResponse, PartitionCount, PaxosStatsResponse, Percentiles, ProxyHistograms,
+    StalledPartition, TableHistograms, TableParams, TopParams, TopPartitions,
 };
+use dunlin_cas::PaxosStats;
 use dunlin_node::Node;
 use dunlin_node::observability::keys::partition_text;
 use dunlin_node::observability::metrics::SampleWriter;
 use dunlin_replication::load::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::load::latencies::LatencyBuckets;
+use dunlin_replication::unfinished_registers::StalledRegister;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::record::Origin;
 use dunlin_types::record::row::Row;
@@ -65,7 +67,7 @@ pub(super) fn top_partitions(node: &Node, params: &TopParams) -> Result<TopParti
 }
 
 /// Returns the partitions with the most requests of one kind, and the sampled period in seconds.
-pub(super) fn most_frequent(
+fn most_frequent(
     node: &Node,
     params: &TopParams,
     access: KeyAccess,
@@ -244,4 +246,63 @@ pub(super) fn watch_samples(node: &Node, out: &mut SampleWriter<'_>) {
     out.counter("watch_duplicates_skipped", help, watch_total(node, |stats| &stats.duplicates_skipped));
     let help = "Changes that WATCH had to repair because no quorum had the same record";
     out.counter("watch_quorum_reads", help, watch_total(node, |stats| &stats.quorum_reads));
+}
+
+/// Maximum number of stalled partitions that are listed.
+const STALLED_MAX: usize = 10;
+
+/// The metric name, description and field of each Paxos counter.
+const PAXOS_COUNTERS: [(&str, &str, fn(&PaxosStats) -> &AtomicU64); 11] = [
+    ("paxos_applied", "Conditional statements and counter updates that were applied", |s| &s.applied),
+    ("paxos_not_applied", "Conditional statements whose condition did not hold", |s| &s.not_applied),
+    (
+        "paxos_unknown_outcomes",
+        "Conditional statements and counter updates that failed with applied=maybe",
+        |s| &s.unknown_outcomes,
+    ),
+    ("paxos_serial_reads", "Reads at SERIAL or LOCAL_SERIAL", |s| &s.serial_reads),
+    ("paxos_quick_reads", "Serial reads that needed no proposer", |s| &s.quick_reads),
+    ("paxos_failovers", "Requests resent to another proposer", |s| &s.failovers),
+    ("paxos_rounds", "Prepare and Accept rounds of this node's proposers", |s| &s.rounds),
+    ("paxos_preemptions", "Ballots that were preempted by another proposer", |s| &s.preemptions),
+    ("paxos_contended", "Requests that waited for others on their partition", |s| &s.contended),
+    ("paxos_duplicates", "Retries that got the result of an earlier attempt", |s| &s.duplicates),
+    ("paxos_recoveries", "Ballots that found unfinished changes of an earlier one", |s| &s.recoveries),
+];
+
+/// Returns the sum of a Paxos counter over all workers.
+fn paxos_total(node: &Node, counter: fn(&PaxosStats) -> &AtomicU64) -> u64 {
+    node.total(|worker| counter(&worker.clients.proposer.stats))
+}
+
+/// Writes the Paxos metrics.
+pub(super) fn paxos_samples(node: &Node, out: &mut SampleWriter<'_>) {
+    for (name, help, counter) in PAXOS_COUNTERS {
+        out.counter(name, help, paxos_total(node, counter));
+    }
+    let help = "Partitions with unfinished Paxos changes, including those of running statements";
+    out.gauge("paxos_unfinished", help, node.coordinator().core().unfinished.count());
+}
+
+/// Handles `paxosstats`.
+pub(super) fn paxos_stats(node: &Node, params: &TopParams) -> Result<PaxosStatsResponse, AdminError> {
+    let view = node.view();
+    let unfinished = &node.coordinator().core().unfinished;
+    let describe = |StalledRegister { table, partition, oldest_change }| {
+        Some(StalledPartition {
+            table: view.name_of_table(table),
+            key: partition_text(view.schema.table_by_id(table)?, partition.as_bytes())?,
+            age_s: age_s(node, oldest_change),
+        })
+    };
+    let (contended, over_s) = most_frequent(node, params, KeyAccess::Contended)?;
+    let counts = PAXOS_COUNTERS
+        .map(|(name, _, counter)| (name.trim_start_matches("paxos_").to_owned(), paxos_total(node, counter)));
+    Ok(PaxosStatsResponse {
+        counts: counts.into(),
+        contended,
+        over_s,
+        unfinished: unfinished.count() as u64,
+        stalled: unfinished.stalled(STALLED_MAX).into_iter().filter_map(describe).collect(),
+    })
 }

@@ -1,7 +1,7 @@
 //! Warnings for operators, one line each, shown by `nodetool status` and the status page.
 
-use super::changes;
 use super::work::age_s;
+use dunlin_cluster::message::announced_revision;
 use dunlin_cluster::schema::too_few_nodes;
 use dunlin_gossip::key;
 use dunlin_node::Node;
@@ -9,7 +9,7 @@ use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_storage::ReadMode;
 use dunlin_store::warnings::{find_corruption, name_of};
 use dunlin_types::{NotReadyReason, TableDef};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of keys with large sibling sets that are listed by name.
 const KEYS_NAMED_MAX: usize = 3;
@@ -22,10 +22,10 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         blocked_worker_ports,
         replicas,
         split_clusters,
-        super::builds::warnings,
+        builds,
         serving,
         certificates,
-        layouts,
+        super::changes::warnings,
         corrupt_or_lost_data,
         backlog,
         orphaned_tables,
@@ -116,10 +116,6 @@ fn certificates(node: &Node) -> Vec<String> {
     let known = node.certificates.loaded();
     let now = node.runtime.wall();
     [known.rejection_reasons(now), known.warnings(now)].concat()
-}
-
-fn layouts(node: &Node) -> Vec<String> {
-    changes::lines(&changes::transition(node))
 }
 
 /// Warns about corrupt SSTables, and about data lost through corruption or a restore.
@@ -295,4 +291,47 @@ fn large_partitions(node: &Node) -> Vec<String> {
         .filter(|table| table.def.is_clustered() && table.base.is_none())
         .filter_map(|table| warning(&table.def))
         .collect()
+}
+
+/// Warns if the nodes that have reported a version run different builds.
+fn builds(node: &Node) -> Vec<String> {
+    let seen = node.membership.status().nodes();
+    let builds = seen.iter().filter(|n| n.state != "left").filter_map(|n| {
+        Some((n.name.as_str(), n.value(key::VERSION)?, announced_revision(n.value(key::REVISION))))
+    });
+    builds_line(builds, node.view().revision).into_iter().collect()
+}
+
+/// Formats the warning that nodes run different versions, from each node's name, software version and
+/// protocol revision; `None` if all are the same. `in_use` is the revision that the cluster currently uses.
+fn builds_line<'a>(nodes: impl Iterator<Item = (&'a str, &'a str, u32)>, in_use: u32) -> Option<String> {
+    let mut builds: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (name, version, revision) in nodes {
+        builds.entry((revision, version)).or_default().push(name);
+    }
+    let builds: Vec<String> = builds
+        .iter()
+        .map(|((revision, version), names)| {
+            format!("{version} (protocol revision {revision}) on {}", names.join(", "))
+        })
+        .collect();
+    (builds.len() > 1).then(|| {
+        format!("builds differ: {}. Revision {in_use} is in use; finish the upgrade", builds.join("; "))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::builds_line;
+
+    #[test]
+    fn builds_are_listed_only_if_they_differ() {
+        let nodes = [("n1", "0.2.0", 2), ("n2", "0.2.0", 2), ("n3", "0.1.0", 1)];
+        assert_eq!(builds_line(nodes.into_iter().take(2), 2), None);
+        assert_eq!(
+            builds_line(nodes.into_iter(), 1).unwrap(),
+            "builds differ: 0.1.0 (protocol revision 1) on n3; 0.2.0 (protocol revision 2) on n1, n2. Revision 1 is in use; \
+             finish the upgrade"
+        );
+    }
 }
