@@ -20,13 +20,13 @@ pub(crate) fn samples() -> Vec<MetricSample> {
     let mut samples = Vec::new();
     let mut out = SampleWriter::new(&mut samples);
     out.counter("process_cpu_seconds", "CPU time used by this process, in seconds", cpu.as_secs_f64());
-    if let Some(stat) = stat() {
+    if let Some((threads, start_ticks)) = stat() {
         static BOOT: OnceLock<Option<f64>> = OnceLock::new();
         if let Some(boot) = BOOT.get_or_init(boot_time) {
             let help = "Start time of this process, in seconds since 1970";
-            out.gauge("process_start_time_seconds", help, boot + stat.start_ticks / TICKS);
+            out.gauge("process_start_time_seconds", help, boot + start_ticks as f64 / TICKS);
         }
-        out.gauge("process_threads", "Number of threads in this process", stat.threads);
+        out.gauge("process_threads", "Number of threads in this process", threads);
     }
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     for (field, name, help) in [
@@ -47,19 +47,14 @@ pub(crate) fn samples() -> Vec<MetricSample> {
     samples
 }
 
-struct Stat {
-    threads: u64,
-    /// Process start time, in ticks since boot.
-    start_ticks: f64,
-}
-
-fn stat() -> Option<Stat> {
+/// Returns the number of threads of this process, and its start time in ticks since boot.
+fn stat() -> Option<(u64, u64)> {
     let text = fs::read_to_string("/proc/self/stat").ok()?;
     // The second field is the program name, which may contain any character; the field after it is number 3
     // in proc(5).
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
-    Some(Stat { threads: number(20)?, start_ticks: number(22)? as f64 })
+    number(20).zip(number(22))
 }
 
 /// Returns the system boot time, in seconds since 1970.

@@ -2,50 +2,27 @@
 
 use std::fmt::Write as _;
 
-/// Exposition format of `/metrics`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum MetricsFormat {
-    /// Prometheus text format 0.0.4, supported by every scraper.
-    Text,
-    /// OpenMetrics 1.0.
-    OpenMetrics,
-}
+/// Content type of the Prometheus text format, which every scraper supports.
+const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-impl MetricsFormat {
-    /// Returns the format preferred by an `Accept` header; Prometheus text unless the header requests
-    /// OpenMetrics.
-    pub(super) fn from_accept(accept: &str) -> MetricsFormat {
-        let weight = |kind: &str| {
-            let named = accept.split(',').filter_map(|range| {
-                let mut parts = range.split(';').map(str::trim);
-                let same = parts.next()?.eq_ignore_ascii_case(kind);
-                let q = parts.find_map(|part| part.strip_prefix("q=")).map_or(Some(1.0), |q| q.parse().ok());
-                q.filter(|_| same)
-            });
-            named.fold(0.0, f64::max)
-        };
-        let open = weight("application/openmetrics-text");
-        if open > 0.0 && open >= weight("text/plain") {
-            MetricsFormat::OpenMetrics
-        } else {
-            MetricsFormat::Text
-        }
-    }
-
-    /// Returns the `Content-Type` header value of the format.
-    pub(super) fn content_type(self) -> &'static str {
-        match self {
-            MetricsFormat::Text => "text/plain; version=0.0.4; charset=utf-8",
-            MetricsFormat::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-        }
-    }
-
-    /// Converts OpenMetrics text to this format.
-    pub(super) fn render(self, open_metrics: String) -> String {
-        match self {
-            MetricsFormat::Text => to_prometheus_text(&open_metrics),
-            MetricsFormat::OpenMetrics => open_metrics,
-        }
+/// Converts OpenMetrics text to the format that an `Accept` header prefers, and returns it with its content type.
+/// That is Prometheus text unless the header requests OpenMetrics.
+pub(super) fn negotiate(accept: &str, open_metrics: String) -> (&'static str, String) {
+    let weight = |kind: &str| {
+        let named = accept.split(',').filter_map(|range| {
+            let mut parts = range.split(';').map(str::trim);
+            let same = parts.next()?.eq_ignore_ascii_case(kind);
+            let q = parts.find_map(|part| part.strip_prefix("q=")).map_or(Some(1.0), |q| q.parse().ok());
+            q.filter(|_| same)
+        });
+        named.fold(0.0, f64::max)
+    };
+    let open = weight("application/openmetrics-text");
+    if open > 0.0 && open >= weight("text/plain") {
+        (OPEN_METRICS, open_metrics)
+    } else {
+        (TEXT, to_prometheus_text(&open_metrics))
     }
 }
 
@@ -78,16 +55,16 @@ mod tests {
         let prometheus = "application/openmetrics-text;version=1.0.0;q=0.5,application/openmetrics-text;version=0.0.1;q=0.4,\
                           text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
         for (accept, form) in [
-            ("", MetricsFormat::Text),
-            ("*/*", MetricsFormat::Text),
-            ("text/html, text/plain", MetricsFormat::Text),
-            ("text/plain;version=0.0.4", MetricsFormat::Text),
-            ("text/plain, application/openmetrics-text; q=0.5", MetricsFormat::Text),
-            ("application/openmetrics-text; q=0", MetricsFormat::Text),
-            ("application/openmetrics-text; version=1.0.0", MetricsFormat::OpenMetrics),
-            (prometheus, MetricsFormat::OpenMetrics),
+            ("", TEXT),
+            ("*/*", TEXT),
+            ("text/html, text/plain", TEXT),
+            ("text/plain;version=0.0.4", TEXT),
+            ("text/plain, application/openmetrics-text; q=0.5", TEXT),
+            ("application/openmetrics-text; q=0", TEXT),
+            ("application/openmetrics-text; version=1.0.0", OPEN_METRICS),
+            (prometheus, OPEN_METRICS),
         ] {
-            assert_eq!(MetricsFormat::from_accept(accept), form, "{accept}");
+            assert_eq!(negotiate(accept, String::new()).0, form, "{accept}");
         }
     }
 
@@ -96,10 +73,10 @@ mod tests {
         let open = "# HELP a_seconds A.\n# TYPE a_seconds histogram\n# UNIT a_seconds seconds\na_seconds_sum 0.5\n\
                     # HELP b B b.\n# TYPE b counter\nb_total{c=\"d\"} 1\n# EOF\n";
         assert_eq!(
-            MetricsFormat::Text.render(open.to_owned()),
+            negotiate(TEXT, open.to_owned()).1,
             "# HELP a_seconds A.\n# TYPE a_seconds histogram\na_seconds_sum 0.5\n\
              # HELP b_total B b.\n# TYPE b_total counter\nb_total{c=\"d\"} 1\n"
         );
-        assert_eq!(MetricsFormat::OpenMetrics.render(open.to_owned()), open);
+        assert_eq!(negotiate(OPEN_METRICS, open.to_owned()).1, open);
     }
 }

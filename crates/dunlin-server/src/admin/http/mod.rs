@@ -47,7 +47,6 @@ use guard::AdminCaller;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use metrics_format::MetricsFormat;
 use serde_json::{Number, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -192,13 +191,11 @@ async fn limit_requests(State(admin): State<Arc<AdminServer>>, request: Request,
     }
 }
 
-async fn metrics(State(admin): State<Arc<AdminServer>>, headers: HeaderMap) -> Response {
+async fn metrics(State(admin): State<Arc<AdminServer>>, headers: HeaderMap) -> Result<Response, AdminError> {
+    let text = admin.query(|api| Ok(api.metrics())).await?;
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
-    let form = MetricsFormat::from_accept(accept.unwrap_or_default());
-    match admin.query(|api| Ok(api.metrics())).await {
-        Ok(text) => ([(header::CONTENT_TYPE, form.content_type())], form.render(text)).into_response(),
-        Err(error) => json_response(Err(error)),
-    }
+    let (content_type, text) = metrics_format::negotiate(accept.unwrap_or_default(), text);
+    Ok(([(header::CONTENT_TYPE, content_type)], text).into_response())
 }
 
 async fn ready(State(admin): State<Arc<AdminServer>>) -> Response {
@@ -240,17 +237,18 @@ fn uploads() -> Router<Arc<AdminServer>> {
 }
 
 fn json_response(result: Result<Value, AdminError>) -> Response {
-    match result {
-        Ok(value) => Json(stringify(value)).into_response(),
-        Err(error) => {
-            let status = match &error {
-                AdminError::BadRequest(_) => StatusCode::BAD_REQUEST,
-                AdminError::UnknownEndpoint(_) => StatusCode::NOT_FOUND,
-                AdminError::Conflict(_) => StatusCode::CONFLICT,
-                AdminError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
-            };
-            error_response(status, &error.to_string())
-        }
+    result.map(|value| Json(stringify(value))).into_response()
+}
+
+impl IntoResponse for AdminError {
+    fn into_response(self) -> Response {
+        let status = match self {
+            AdminError::BadRequest(_) => StatusCode::BAD_REQUEST,
+            AdminError::UnknownEndpoint(_) => StatusCode::NOT_FOUND,
+            AdminError::Conflict(_) => StatusCode::CONFLICT,
+            AdminError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        error_response(status, &self.to_string())
     }
 }
 
