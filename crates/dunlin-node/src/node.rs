@@ -29,7 +29,6 @@ use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::hints::{HintStore, delivery};
-use dunlin_replication::load::foreground::ForegroundLoad;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::replica::store::{ClientWrite, ReplicaStore, StoreError};
 use dunlin_replication::view::View;
@@ -37,7 +36,6 @@ use dunlin_storage::Engine;
 use dunlin_storage::fs::Fs;
 use dunlin_store::warnings::find_corruption;
 use dunlin_store::{StoreHandle, run_job};
-use dunlin_transport::Transport;
 use dunlin_transport::routing::WorkerRoutes;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
 use dunlin_types::{HlcClock, HostId, MonoTime, NotReadyReason, TableId, TokenRange};
@@ -67,8 +65,8 @@ pub struct Node {
     pub store: Arc<StoreHandle>,
     /// State of the local ranges: trust, repair times and purge horizons.
     pub ranges: Arc<Ranges>,
-    /// Total size of all snapshots at the last periodic check.
-    snapshot_bytes: Arc<AtomicU64>,
+    /// Total size of the SSTables in snapshots, as of the last periodic check a few seconds ago.
+    pub snapshot_bytes: Arc<AtomicU64>,
     /// Hints stored for other nodes.
     pub hints: Arc<HintStore>,
     /// Anti-entropy repair service.
@@ -182,13 +180,8 @@ impl Node {
             store: self.store.clone(),
             snapshot_bytes: self.snapshot_bytes.clone(),
             hints: self.hints.clone(),
-            core: core.clone(),
             metrics: self.metrics.clone(),
-            foreground: self
-                .workers
-                .iter()
-                .map(|worker| worker.coordinator.core().foreground.clone())
-                .collect(),
+            cores: self.workers.iter().map(|worker| worker.coordinator.core().clone()).collect(),
             keep_dropped: settings::auto_snapshot(&self.config).retention,
         };
         self.spawn_background("report", reporter.run());
@@ -354,19 +347,9 @@ impl Node {
         self.store.run(Box::new(|engine| engine.flush(None))).await
     }
 
-    /// Returns the total size of the SSTables in snapshots, as of the last periodic check a few seconds ago.
-    pub fn snapshot_bytes(&self) -> u64 {
-        self.snapshot_bytes.load(Ordering::Relaxed)
-    }
-
     /// Returns the time since the node started.
     pub fn uptime(&self) -> Duration {
         self.runtime.mono().since(self.started)
-    }
-
-    /// Returns the main worker's transport.
-    pub fn transport(&self) -> &Arc<dyn Transport> {
-        &self.main().transport
     }
 }
 
@@ -384,10 +367,9 @@ struct StatusReporter {
     store: Arc<StoreHandle>,
     snapshot_bytes: Arc<AtomicU64>,
     hints: Arc<HintStore>,
-    core: Arc<ReplicationCore>,
     metrics: Arc<Metrics>,
-    /// Client load of each worker.
-    foreground: Vec<Arc<ForegroundLoad>>,
+    /// The replication core of each worker; the first is the main worker's.
+    cores: Vec<Arc<ReplicationCore>>,
     /// Retention period of the automatic snapshots of dropped tables.
     keep_dropped: Duration,
 }
@@ -397,18 +379,19 @@ impl StatusReporter {
         // Number of corrupt SSTables already logged, by table.
         let mut logged: BTreeMap<TableId, usize> = BTreeMap::new();
         let mut was_behind = false;
+        let core = &self.cores[0];
         loop {
-            self.metrics.checkpoint(self.core.runtime.mono());
-            self.foreground.iter().for_each(|load| load.sampler.rotate(self.core.runtime.mono()));
+            self.metrics.checkpoint(core.runtime.mono());
+            self.cores.iter().for_each(|other| other.foreground.sampler.rotate(core.runtime.mono()));
             // Inspecting all tables and deleting expired snapshots can block, so it runs off the node's
             // thread.
             let snapshots = self.snapshot_bytes.clone();
             let view = self.membership.views().load();
-            let now = self.core.runtime.wall();
+            let now = core.runtime.wall();
             let keep = self.keep_dropped;
             let is_full =
                 matches!(self.store.check_client_write(ClientWrite::Value), Err(StoreError::DiskFull(_)));
-            let behind = self.store.backlog().warnings(self.store.engine(), &view, self.core.runtime.mono());
+            let behind = self.store.backlog().warnings(self.store.engine(), &view, core.runtime.mono());
             // Warn only when the backlog first appears, not on every iteration.
             if !std::mem::replace(&mut was_behind, !behind.is_empty()) {
                 behind.iter().for_each(|line| tracing::warn!("{line}"));
@@ -433,8 +416,8 @@ impl StatusReporter {
                 }
             }
             self.membership.status().log_clock_skew(true);
-            siblings::check(&self.core, &self.store).await;
-            self.core.runtime.sleep(REPORT_INTERVAL).await;
+            siblings::check(core, &self.store).await;
+            core.runtime.sleep(REPORT_INTERVAL).await;
         }
     }
 }

@@ -360,7 +360,7 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
         };
         let (client, admin) = (server.client_addr, server.admin_addr);
         let mut seen =
-            format!("{} {} {}", client.ip(), admin.ip(), server.node.transport().local_addr().ip());
+            format!("{} {} {}", client.ip(), admin.ip(), server.node.main().transport.local_addr().ip());
         let ports = server.node.routes.ports();
         seen += &format!(" {} {}", ports.len(), ports.contains(&10_900));
         seen += if server.cql_addr.is_some() { " cql" } else { "" };

@@ -404,7 +404,7 @@ fn two_nodes_cannot_share_a_directory() {
         let first = start(&hub, &fs, config(1, 1), 1);
         let error = try_start(&hub, &fs, config(2, 1), 2).err().unwrap().to_string();
         assert!(error.contains("in use by another process"), "{error}");
-        assert_eq!(first.transport().local_addr(), address(1));
+        assert_eq!(first.main().transport.local_addr(), address(1));
         first.stop().await;
     });
 }

@@ -221,7 +221,7 @@ fn store(node: &Node, out: &mut SampleWriter<'_>) {
     let engine = node.store.engine();
     let view = node.view();
     out.gauge("store_waiting", "Writes and reads waiting for a commit log fsync", node.store.waiting());
-    out.gauge("snapshot_bytes", "Bytes of SSTables in snapshots", node.snapshot_bytes());
+    out.gauge("snapshot_bytes", "Bytes of SSTables in snapshots", &*node.snapshot_bytes);
     if let Ok(space) = engine.space() {
         out.gauge("disk_bytes", "Size of the data directory's file system", space.total_bytes);
         out.gauge("disk_free_bytes", "Free space on the data directory's file system", space.free_bytes);

@@ -208,7 +208,8 @@ fn owner_that_is_still_streaming_does_not_propose() {
         let to = script.cluster.address(other);
         script
             .node(entry)
-            .transport()
+            .main()
+            .transport
             .call(to, Lane::Request, forwarded, Duration::from_secs(1))
             .await
             .unwrap();
