@@ -66,8 +66,11 @@ pub struct SettingChange {
 
 /// Changes the log level until the next SIGHUP or restart.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "client", derive(clap::Args))]
 pub struct LevelParams {
-    /// A value for `log.level`.
+    /// off, error, warn, info, debug or trace, optionally followed by per-module levels, as in
+    /// info,dunlin_gossip=debug
+    #[cfg_attr(feature = "client", arg(value_name = "LEVEL|FILTER"))]
     pub level: String,
 }
 

@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand, ValueEnum};
 use dunlin_admin::client::AdminAddress;
-use dunlin_admin::{KeyParams, SettingChange, SettingKey, TableParams, TableScope};
+use dunlin_admin::{KeyParams, LevelParams, SettingChange, SettingKey, TableParams, TableScope};
 use dunlin_terminal::Format;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -205,12 +205,7 @@ pub enum NodetoolCommand {
     Stopdaemon,
     /// Change the log level until SIGHUP or a restart restores the configured log.level; prints the previous
     /// level
-    Setlogginglevel {
-        /// off, error, warn, info, debug or trace, optionally followed by per-module levels, as in
-        /// info,dunlin_gossip=debug
-        #[arg(value_name = "LEVEL|FILTER")]
-        level: String,
-    },
+    Setlogginglevel(LevelParams),
     /// Reload this node's certificates without a restart; new connections use them
     Reloadcerts,
     /// Preview a topology change without applying it: which data moves to which node, and the resulting

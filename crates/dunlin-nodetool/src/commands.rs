@@ -8,8 +8,8 @@ use anyhow::{bail, ensure};
 use dunlin_admin::client::AdminClient;
 use dunlin_admin::endpoint as api;
 use dunlin_admin::{
-    ClearSnapshotParams, ClusterSnapshot, InfoResponse, LevelParams, LoggingLevel, RestoreParams,
-    SnapshotParams, TaskParams, TopParams, VerifyResult,
+    ClearSnapshotParams, ClusterSnapshot, InfoResponse, LoggingLevel, RestoreParams, SnapshotParams,
+    TaskParams, TopParams, VerifyResult,
 };
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub fn supports_all(command: &Command) -> bool {
     );
     let is_safe = matches!(
         command,
-        Config { .. } | Setlogginglevel { .. } | Hints { .. } | Listpendinghints | Flush(_) | Reloadcerts
+        Config { .. } | Setlogginglevel(_) | Hints { .. } | Listpendinghints | Flush(_) | Reloadcerts
     );
     shows_cluster || shows_key || shows_node || shows_data || shows_traffic || is_safe
 }
@@ -99,8 +99,8 @@ pub async fn execute(cli: &NodetoolCli, mut node: NodeSession) -> anyhow::Result
 async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Report> {
     Ok(match &cli.subcommand {
         Command::Config { subcommand } => config(&mut node.admin, subcommand.as_ref()).await?,
-        Command::Setlogginglevel { level } => {
-            let set = node.admin.call(api::SetLoggingLevel, &LevelParams { level: level.clone() }).await?;
+        Command::Setlogginglevel(level) => {
+            let set = node.admin.call(api::SetLoggingLevel, level).await?;
             Report::new(set, |LoggingLevel { level, was }| format!("log.level is now {level} (was {was})\n"))
         }
         Command::Reloadcerts => Report::fields(node.admin.call(api::ReloadCerts, &()).await?),

@@ -31,6 +31,7 @@ use render::CommandReport;
 use serde::Serialize;
 use serde_json::Value;
 use session::{Members, NodeSession};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
@@ -88,12 +89,7 @@ async fn run(cli: &NodetoolCli) -> anyhow::Result<()> {
     failure.map_or(Ok(()), Err)
 }
 
-/// The JSON output of `--all`.
-#[derive(Serialize)]
-struct AllNodesOutput<'a> {
-    nodes: Vec<NodeOutput<'a>>,
-}
-
+/// One node's entry in the JSON output of `--all`.
 #[derive(Serialize)]
 struct NodeOutput<'a> {
     answer: Option<Value>,
@@ -126,7 +122,7 @@ async fn run_on_all_nodes(cli: &NodetoolCli) -> anyhow::Result<()> {
     let failed: Vec<_> = nodes.iter().filter(|node| node.error.is_some()).map(|node| node.name).collect();
     let output = match cli.format {
         Format::Text => texts.into_iter().collect::<anyhow::Result<Vec<_>>>()?.join("\n"),
-        Format::Json => serde_json::to_string_pretty(&AllNodesOutput { nodes })? + "\n",
+        Format::Json => serde_json::to_string_pretty(&BTreeMap::from([("nodes", nodes)]))? + "\n",
     };
     write_output(output.as_bytes())?;
     if !failed.is_empty() {
