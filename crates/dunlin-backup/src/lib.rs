@@ -2,7 +2,7 @@
 //!
 //! A [`BackupStore`] holds backups, each with one part (an uploaded snapshot) per node. [`create()`] uploads
 //! a node's snapshot, and [`archive()`] its commit log, for point-in-time restore. [`list`], [`verify`] and
-//! [`prune()`] maintain the store, and [`restore()`] loads the data of all nodes into a running cluster. Each
+//! [`prune`] maintain the store, and [`restore()`] loads the data of all nodes into a running cluster. Each
 //! operation sends its messages to a [`BackupOutput`]; only progress is drawn directly, on standard error.
 //!
 //! Stores at `s3://` URLs need the feature `s3`, which is on by default.
@@ -17,13 +17,12 @@ mod catalog;
 mod completeness;
 mod create;
 mod forward;
-mod inspect;
 mod loader;
+mod maintenance;
 mod object_storage;
 mod options;
 mod output;
 mod probe;
-mod prune;
 mod restore;
 #[cfg(feature = "s3")]
 mod s3;
@@ -34,9 +33,8 @@ mod testkit;
 
 pub use archive::archive;
 pub use create::create;
-pub use inspect::{list, verify};
+pub use maintenance::{list, prune, verify};
 pub use options::{AdminOptions, RestoreOptions};
 pub use output::BackupOutput;
-pub use prune::prune;
 pub use restore::restore;
 pub use store::BackupStore;

@@ -1,7 +1,7 @@
 //! The endpoint that each subcommand calls, and the way in which its response is shown.
 
 use crate::args::{ConfigCommand, HintsCommand, NodetoolCli, NodetoolCommand as Command};
-use crate::render::{self, CommandReport as Report, names, placement, plan, status, storage, traffic};
+use crate::render::{self, CommandReport as Report, names, placement, status, storage, traffic};
 use crate::session::NodeSession;
 use crate::{change, hints, indexes, selftest, tasks, wait};
 use anyhow::{bail, ensure};
@@ -58,7 +58,7 @@ pub async fn execute(cli: &NodetoolCli, mut node: NodeSession) -> anyhow::Result
         }
         Command::Layout => Report::fields(admin.call(api::Layouts, &()).await?),
         Command::Plan { subcommand } => {
-            Report::new(admin.call(api::Plan, &change::plan(subcommand.as_ref())).await?, plan::text)
+            Report::new(admin.call(api::Plan, &change::plan(subcommand.as_ref())).await?, placement::plan)
         }
         Command::Explain(key) => Report::new(admin.call(api::Explain, key).await?, placement::explain),
         Command::Getendpoints(key) => {

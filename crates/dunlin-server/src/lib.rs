@@ -5,6 +5,5 @@ pub mod admin;
 pub mod config;
 mod observability;
 pub mod process;
-mod reload;
 
 pub use admin::AdminApi;

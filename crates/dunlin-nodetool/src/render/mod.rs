@@ -3,7 +3,6 @@
 pub mod format;
 pub mod names;
 pub mod placement;
-pub mod plan;
 pub mod status;
 pub mod storage;
 pub mod traffic;

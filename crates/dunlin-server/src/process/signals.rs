@@ -2,9 +2,8 @@
 //! everything that can change without a restart, and never stops the node.
 
 use crate::admin::AdminGuard;
-use crate::config::changed_keys;
+use crate::config::{changed_keys, effective_config, reload_key};
 use crate::observability::log;
-use crate::reload;
 use dunlin_node::Node;
 use dunlin_node::config::{Config, ConfigError};
 use dunlin_query::FileSecret;
@@ -111,10 +110,9 @@ impl SighupHandler {
         }
         self.config.log.level.clone_from(&new.log.level);
         self.config.log.file.clone_from(&new.log.file);
-        let current =
-            Config { log: self.config.log.clone(), ..reload::effective_config(node, self.config.clone()) };
+        let current = Config { log: self.config.log.clone(), ..effective_config(node, self.config.clone()) };
         let mut needs_restart = changed_keys(&current, new);
-        needs_restart.retain(|key| !reload::apply(node, key, new));
+        needs_restart.retain(|key| !reload_key(node, key, new));
         if !needs_restart.is_empty() {
             tracing::warn!(
                 keys = needs_restart.join(", "),

@@ -1,31 +1,31 @@
 //! Shows the configuration in effect, and changes what is reloadable: settings, the log level and certificates.
 
 use crate::admin::AdminError;
-use crate::reload;
+use crate::config::{reload_key, reloadable_keys, value_of, with_value};
 use dunlin_admin::{CertificateEntry, CertificateList, LevelParams, LoggingLevel, Setting, SettingChange};
 use dunlin_node::Node;
 use dunlin_node::config::Config;
 
 pub(super) fn effective_config(node: &Node) -> Config {
-    reload::effective_config(node, node.config.clone())
+    crate::config::effective_config(node, node.config.clone())
 }
 
 pub(super) fn setting(node: &Node, key: &str) -> Result<Setting, AdminError> {
-    let value = crate::config::value_of(&effective_config(node), key)?;
-    Ok(Setting { key: key.to_owned(), value, was: None, live: reload::keys().any(|live| live == key) })
+    let value = value_of(&effective_config(node), key)?;
+    Ok(Setting { key: key.to_owned(), value, was: None, live: reloadable_keys().any(|live| live == key) })
 }
 
 /// Sets a setting until the next SIGHUP or restart. Fails if the setting is not
 /// reloadable.
 pub(super) fn set(node: &Node, SettingChange { key, value }: &SettingChange) -> Result<Setting, AdminError> {
     let was = Some(setting(node, key)?.value);
-    let new = crate::config::with_value(&effective_config(node), key, value)?;
-    if !reload::apply(node, key, &new) {
+    let new = with_value(&effective_config(node), key, value)?;
+    if !reload_key(node, key, &new) {
         let remedy = if key == "log.file" { "send SIGHUP" } else { "restart the node" };
         return Err(AdminError::Conflict(format!(
             "{key} was not changed: set it in the configuration file and {remedy}. Keys that can be changed \
              at runtime: {}",
-            reload::keys().collect::<Vec<_>>().join(", ")
+            reloadable_keys().collect::<Vec<_>>().join(", ")
         )));
     }
     Ok(Setting { was, ..setting(node, key)? })
