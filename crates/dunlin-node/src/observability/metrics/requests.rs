@@ -123,7 +123,10 @@ impl Recorded {
         all
     }
 
-    fn encode_statements(&self, metric: &mut MetricEncoder<'_>) -> fmt::Result {
+    fn encode_statements(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Latency of client statements.";
+        let mut metric =
+            encoder.encode_descriptor("client_request", help, Some(&Unit::Seconds), MetricType::Histogram)?;
         for (row, operation) in OPERATIONS.into_iter().enumerate() {
             for level in Consistency::ALL.into_iter().map(Some).chain([None]) {
                 let histogram = &self.statements[row][level.map_or(LEVELS - 1, |level| level as usize)];
@@ -139,7 +142,9 @@ impl Recorded {
         Ok(())
     }
 
-    fn encode_errors(&self, metric: &mut MetricEncoder<'_>) -> fmt::Result {
+    fn encode_errors(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Client statements that returned an error.";
+        let mut metric = encoder.encode_descriptor("client_errors", help, None, MetricType::Counter)?;
         for operation in OPERATIONS {
             for code in ErrorCode::ALL {
                 let count = self.errors.get(&(operation, code.name())).copied().unwrap_or(0);
@@ -150,7 +155,14 @@ impl Recorded {
         Ok(())
     }
 
-    fn encode_calls(&self, metric: &mut MetricEncoder<'_>) -> fmt::Result {
+    fn encode_calls(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Time taken by this node to handle a request from another node.";
+        let mut metric = encoder.encode_descriptor(
+            "replica_request",
+            help,
+            Some(&Unit::Seconds),
+            MetricType::Histogram,
+        )?;
         for (lane, histogram) in ["request", "bulk"].into_iter().zip(&self.calls) {
             let labels = [("lane", lane)];
             histogram.encode(&mut metric.encode_family(&labels)?)?;
@@ -161,24 +173,9 @@ impl Recorded {
 
 impl Collector for Recorded {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let unit = Unit::Seconds;
-        let histogram = MetricType::Histogram;
-        let help = "Latency of client statements.";
-        self.encode_statements(&mut encoder.encode_descriptor(
-            "client_request",
-            help,
-            Some(&unit),
-            histogram,
-        )?)?;
-        let help = "Client statements that returned an error.";
-        self.encode_errors(&mut encoder.encode_descriptor(
-            "client_errors",
-            help,
-            None,
-            MetricType::Counter,
-        )?)?;
-        let help = "Time taken by this node to handle a request from another node.";
-        self.encode_calls(&mut encoder.encode_descriptor("replica_request", help, Some(&unit), histogram)?)
+        self.encode_statements(&mut encoder)?;
+        self.encode_errors(&mut encoder)?;
+        self.encode_calls(&mut encoder)
     }
 }
 
