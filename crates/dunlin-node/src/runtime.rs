@@ -142,14 +142,19 @@ pub(crate) fn stopwatch() -> u64 {
     nanos(ClockId::Monotonic)
 }
 
+/// Returns the local system time, without the correction towards the other nodes' clocks.
+pub fn system_time() -> Micros {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Micros(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+}
+
 impl Clock for TokioRuntime {
     fn mono(&self) -> MonoTime {
         MonoTime(nanos(ClockId::Monotonic).saturating_sub(self.started))
     }
 
     fn wall(&self) -> Micros {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Micros(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+        system_time()
     }
 }
 

@@ -3,11 +3,12 @@
 #![allow(clippy::disallowed_methods)]
 
 use super::resolve::{advertised, check_advertised};
-use super::tls::{Credentials, now};
+use super::tls::Credentials;
 use crate::admin::AdminGuard;
 use crate::config;
 use dunlin_cluster::identity;
 use dunlin_node::config::Config;
+use dunlin_node::runtime::system_time;
 use dunlin_node::{settings, worker_ports};
 use dunlin_storage::fs::OsFs;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
@@ -82,8 +83,8 @@ fn log_file(config: &Config, report: &mut ConfigReport) {
 fn certificates(config: &Config, report: &mut ConfigReport) {
     match Credentials::read(config) {
         Ok(Credentials { loaded: known, .. }) => {
-            report.problems.extend(known.rejection_reasons(now()));
-            report.notes.extend(known.warnings(now()));
+            report.problems.extend(known.rejection_reasons(system_time()));
+            report.notes.extend(known.warnings(system_time()));
         }
         Err(wrong) => report.problems.extend(wrong),
     }
@@ -146,41 +147,21 @@ fn seeds(config: &Config, report: &mut ConfigReport) -> Vec<SocketAddr> {
 /// Checks that the ports can be bound. The TCP ports are held open together, so that duplicates are detected
 /// too.
 fn addresses(config: &Config, runs: bool, report: &mut ConfigReport) {
-    let mut open = Vec::new();
-    for (key, address) in
-        [("client.address", &config.client.address), ("admin.address", &config.admin.address)]
-    {
-        match resolve(address) {
-            Err(error) => report.problem(key, error),
-            Ok(_) if runs => {}
-            Ok(addr) => match TcpListener::bind(addr) {
-                Ok(listener) => open.push(listener),
-                Err(error) => report.problem(key, format!("cannot listen on {addr}: {error}")),
-            },
-        }
-    }
+    let _client = bind("client.address", &config.client.address, runs, report, TcpListener::bind);
+    let _admin = bind("admin.address", &config.admin.address, runs, report, TcpListener::bind);
     if let (false, Ok(client)) = (runs, resolve(&config.client.address))
         && let Some(addr) = settings::cql(config, client)
+        && let Err(error) = TcpListener::bind(addr)
     {
-        match TcpListener::bind(addr) {
-            Ok(listener) => open.push(listener),
-            Err(error) if settings::is_cql_port_optional(config, &error) => {
-                report.notes.push(format!(
-                    "client.cql_port: {addr} is already in use; this node will not serve Cassandra drivers"
-                ));
-            }
-            Err(error) => report.problem("client.cql_port", format!("cannot listen on {addr}: {error}")),
+        if settings::is_cql_port_optional(config, &error) {
+            report.notes.push(format!(
+                "client.cql_port: {addr} is already in use; this node will not serve Cassandra drivers"
+            ));
+        } else {
+            report.problem("client.cql_port", format!("cannot listen on {addr}: {error}"));
         }
     }
-    match resolve(&config.internode.address) {
-        Err(error) => report.problem("internode.address", error),
-        Ok(_) if runs => {}
-        Ok(addr) => {
-            if let Err(error) = UdpSocket::bind(addr) {
-                report.problem("internode.address", format!("cannot listen on {addr}: {error}"));
-            }
-        }
-    }
+    bind("internode.address", &config.internode.address, runs, report, UdpSocket::bind);
     for (key, address) in
         [("internode.advertise", &config.internode.advertise), ("client.advertise", &config.client.advertise)]
     {
@@ -190,6 +171,18 @@ fn addresses(config: &Config, runs: bool, report: &mut ConfigReport) {
             report.problem(key, error);
         }
     }
+}
+
+/// Resolves `address` and, unless a node `runs`, opens a socket on it. Reports a failure under `key`.
+fn bind<T>(
+    key: &str,
+    address: &str,
+    runs: bool,
+    report: &mut ConfigReport,
+    open: fn(SocketAddr) -> std::io::Result<T>,
+) -> Option<T> {
+    let addr = resolve(address).map_err(|error| report.problem(key, error)).ok().filter(|_| !runs)?;
+    open(addr).map_err(|error| report.problem(key, format!("cannot listen on {addr}: {error}"))).ok()
 }
 
 /// Reports the UDP ports of the workers, and those that cannot be bound.

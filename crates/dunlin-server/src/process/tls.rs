@@ -3,15 +3,14 @@
 use anyhow::anyhow;
 use dunlin_node::certificates::{Certificate, CertificateRole, Certificates, LoadedCertificates};
 use dunlin_node::config::Config;
+use dunlin_node::runtime::system_time;
 use dunlin_transport::quic::QuicTransport;
 use dunlin_transport::tls::{TlsIdentity, Validity};
-use dunlin_types::Micros;
 use parking_lot::RwLock;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
@@ -171,7 +170,8 @@ pub(super) fn reloadable(
             Credentials::read(&config).map_err(|errors| errors.join("; "))?;
         // Ignore problems that the current certificates have too, so that they do not block a partial
         // fix.
-        let (mut rejections, present) = (loaded.rejection_reasons(now()), before.rejection_reasons(now()));
+        let present = before.rejection_reasons(system_time());
+        let mut rejections = loaded.rejection_reasons(system_time());
         rejections.retain(|rejection| !present.contains(rejection));
         if !rejections.is_empty() {
             return Err(rejections.join("; "));
@@ -185,8 +185,3 @@ pub(super) fn reloadable(
     Certificates::new(loaded, Box::new(reload))
 }
 
-/// Returns the local system time, without the correction towards the other nodes' clocks.
-pub(super) fn now() -> Micros {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Micros(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
-}
