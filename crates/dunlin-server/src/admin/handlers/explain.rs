@@ -38,16 +38,8 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
             }
         }
     }
-    let copies = node
-        .coordinator()
-        .read_each_replica(
-            &view,
-            &KeyAddress { table: def.id, token, key: key.clone() },
-            slice.as_ref(),
-            &hosts,
-            READ_TIMEOUT,
-        )
-        .await;
+    let at = KeyAddress { table: def.id, token, key };
+    let copies = node.coordinator().read_each_replica(&view, &at, slice.as_ref(), &hosts, READ_TIMEOUT).await;
     let merged = copies.iter().flatten().flatten().cloned().reduce(|mut all, copy| {
         all.merge(&copy);
         all
