@@ -30,17 +30,13 @@ const PARTS_MAX: usize = 3;
 const TIMEOUT: &str = "2 minutes";
 const TEMPORARY: &str = ".tmp";
 
-/// A file system view of the objects under one bucket prefix.
-pub struct ObjectFs {
-    client: BlockingObjectClient,
-    prefix: String,
-}
-
-/// Blocking object store client, which runs its requests on a dedicated runtime thread.
+/// A file system view of the objects under one bucket prefix. Its operations block while their requests run on a
+/// dedicated runtime thread.
 #[derive(Clone)]
-struct BlockingObjectClient {
+pub struct ObjectFs {
     store: Arc<dyn ObjectStore>,
     runtime: Handle,
+    prefix: String,
 }
 
 impl ObjectFs {
@@ -67,16 +63,14 @@ impl ObjectFs {
         // another runtime.
         let run = move || runtime.block_on(std::future::pending::<()>());
         std::thread::Builder::new().name("objects".to_owned()).spawn(run)?;
-        Ok(ObjectFs { client: BlockingObjectClient { store, runtime: handle }, prefix: prefix.to_owned() })
+        Ok(ObjectFs { store, runtime: handle, prefix: prefix.to_owned() })
     }
 
     fn name(&self, path: &str) -> io::Result<Path> {
         let parts = [self.prefix.as_str(), path].into_iter().filter(|part| !part.is_empty());
         Path::parse(parts.collect::<Vec<_>>().join("/")).map_err(io::Error::other)
     }
-}
 
-impl BlockingObjectClient {
     /// Runs a request on the runtime thread and blocks until it completes.
     fn wait<T, F>(&self, work: impl FnOnce(Arc<dyn ObjectStore>) -> F) -> io::Result<T>
     where
@@ -99,7 +93,7 @@ fn unsupported<T>() -> io::Result<T> {
 impl ObjectStorage for ObjectFs {
     fn put_multipart(&self, path: &str, bytes: &'static [u8]) -> io::Result<()> {
         let name = self.name(path)?;
-        self.client.wait(|store| async move {
+        self.wait(|store| async move {
             let mut upload = WriteMultipart::new(store.put_multipart(&name).await?);
             upload.write(bytes);
             upload.finish().await.map(drop)
@@ -109,17 +103,16 @@ impl ObjectStorage for ObjectFs {
 
 impl Fs for ObjectFs {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn FsFile>> {
-        let client = self.client.clone();
         let name = self.name(path.strip_suffix(TEMPORARY).unwrap_or(path))?;
         match mode {
             OpenMode::Read => {
                 let at = name.clone();
-                let bytes = client.wait(|store| async move { store.head(&at).await })?.size;
-                Ok(Arc::new(ObjectReader { client, name, bytes, window: Mutex::default() }))
+                let bytes = self.wait(|store| async move { store.head(&at).await })?.size;
+                Ok(Arc::new(ObjectReader { fs: self.clone(), name, bytes, window: Mutex::default() }))
             }
             OpenMode::Truncate => {
                 let state = Arc::new(tokio::sync::Mutex::new(UploadState::Buffering(Vec::new())));
-                Ok(Arc::new(Upload { client, name, state }))
+                Ok(Arc::new(Upload { fs: self.clone(), name, state }))
             }
             _ => unsupported(),
         }
@@ -135,7 +128,7 @@ impl Fs for ObjectFs {
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let name = self.name(path)?;
-        self.client.wait(|store| async move { store.delete(&name).await })
+        self.wait(|store| async move { store.delete(&name).await })
     }
 
     fn remove_dir(&self, _: &str) -> io::Result<()> {
@@ -148,7 +141,7 @@ impl Fs for ObjectFs {
 
     fn list(&self, path: &str) -> io::Result<Vec<DirEntry>> {
         let name = self.name(path)?;
-        let found = self.client.wait(|store| async move { store.list_with_delimiter(Some(&name)).await })?;
+        let found = self.wait(|store| async move { store.list_with_delimiter(Some(&name)).await })?;
         let entry = |name: &Path, is_dir, bytes| {
             name.filename().map(|name| DirEntry { name: name.to_owned(), is_dir, bytes })
         };
@@ -174,7 +167,7 @@ impl Fs for ObjectFs {
 
 /// An existing object opened for reading.
 struct ObjectReader {
-    client: BlockingObjectClient,
+    fs: ObjectFs,
     name: Path,
     bytes: u64,
     /// Read-ahead buffer: the offset and contents of the last range fetched.
@@ -191,7 +184,7 @@ impl FsFile for ObjectReader {
         if offset < window.0 || end > window.0 + window.1.len() as u64 {
             let name = self.name.clone();
             let range = offset..self.bytes.min(end.max(offset + READ_AHEAD_BYTES));
-            let read = self.client.wait(|store| async move { store.get_range(&name, range).await })?;
+            let read = self.fs.wait(|store| async move { store.get_range(&name, range).await })?;
             *window = (offset, read);
         }
         let from = usize::try_from(offset - window.0).map_err(io::Error::other)?;
@@ -220,7 +213,7 @@ impl FsFile for ObjectReader {
 
 /// An object being written sequentially; `sync` completes the upload.
 struct Upload {
-    client: BlockingObjectClient,
+    fs: ObjectFs,
     name: Path,
     state: Arc<tokio::sync::Mutex<UploadState>>,
 }
@@ -242,7 +235,7 @@ impl FsFile for Upload {
         let state = self.state.clone();
         let name = self.name.clone();
         let bytes = bytes.to_vec();
-        self.client.wait(|store| async move {
+        self.fs.wait(|store| async move {
             let mut state = state.lock().await;
             match &mut *state {
                 UploadState::Buffering(buffer) => {
@@ -278,7 +271,7 @@ impl FsFile for Upload {
     fn sync(&self) -> io::Result<()> {
         let state = self.state.clone();
         let name = self.name.clone();
-        self.client.wait(|store| async move {
+        self.fs.wait(|store| async move {
             let state = std::mem::replace(&mut *state.lock().await, UploadState::Finished);
             match state {
                 UploadState::Buffering(buffer) => store.put(&name, buffer.into()).await.map(drop),
