@@ -116,8 +116,10 @@ pub struct CancelRepairParams {
 
 /// Takes a snapshot of all tables.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "client", derive(clap::Args))]
 pub struct SnapshotParams {
-    /// Its name; by default, the time in seconds.
+    /// Snapshot name: letters, digits, `-`, `_` and `.` [default: the current time in seconds]
+    #[cfg_attr(feature = "client", arg(long))]
     pub name: Option<String>,
 }
 

@@ -2,7 +2,9 @@
 
 use clap::{Parser, Subcommand, ValueEnum};
 use dunlin_admin::client::AdminAddress;
-use dunlin_admin::{KeyParams, LevelParams, SettingChange, SettingKey, TableParams, TableScope};
+use dunlin_admin::{
+    KeyParams, LevelParams, SettingChange, SettingKey, SnapshotParams, TableParams, TableScope,
+};
 use dunlin_terminal::Format;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -152,9 +154,8 @@ pub enum NodetoolCommand {
     Cleanup(TableScope),
     /// Take a named snapshot of all tables on this node
     Snapshot {
-        /// Snapshot name: letters, digits, `-`, `_` and `.` [default: the current time in seconds]
-        #[arg(long)]
-        name: Option<String>,
+        #[command(flatten)]
+        request: SnapshotParams,
         /// Take the snapshot on every node of the cluster under the same name; exit status 1 if any node
         /// fails
         #[arg(long)]

@@ -8,8 +8,8 @@ use anyhow::{bail, ensure};
 use dunlin_admin::client::AdminClient;
 use dunlin_admin::endpoint as api;
 use dunlin_admin::{
-    ClearSnapshotParams, ClusterSnapshot, InfoResponse, LoggingLevel, RestoreParams, SnapshotParams,
-    TaskParams, TopParams, VerifyResult,
+    ClearSnapshotParams, ClusterSnapshot, InfoResponse, LoggingLevel, RestoreParams, TaskParams, TopParams,
+    VerifyResult,
 };
 use std::collections::BTreeMap;
 
@@ -120,14 +120,13 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
             let cancelled = node.admin.call(api::Cancel, &TaskParams { id: *id }).await?;
             Report::new(cancelled, |_| format!("task {id} will stop after its current step\n"))
         }
-        Command::Snapshot { name, cluster: true } => {
-            let taken = node.run(api::SnapshotCluster, &SnapshotParams { name: name.clone() }).await?;
+        Command::Snapshot { request, cluster: true } => {
+            let taken = node.run(api::SnapshotCluster, request).await?;
             Report::checked(taken, storage::cluster_snapshot, check_taken)
         }
-        Command::Snapshot { name, .. } => Report::new(
-            node.run(api::Snapshot, &SnapshotParams { name: name.clone() }).await?,
-            storage::taken,
-        ),
+        Command::Snapshot { request, .. } => {
+            Report::new(node.run(api::Snapshot, request).await?, storage::taken)
+        }
         Command::Clearsnapshot { name, .. } => {
             let request = ClearSnapshotParams { name: name.clone(), all: name.is_none() };
             Report::fields(node.run(api::ClearSnapshot, &request).await?)
