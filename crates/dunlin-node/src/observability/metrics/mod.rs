@@ -21,6 +21,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Interval between snapshots of the latency histograms. Recent latencies are measured from the second-newest
+/// snapshot, so they cover every statement and cost no work per statement.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Metrics registry of one node, with the latency histograms and error counters of all its workers.
 pub struct Metrics {
     registry: Registry,
@@ -59,14 +63,7 @@ impl Metrics {
             .expect("writing to a String cannot fail");
         text
     }
-}
 
-/// Interval between snapshots of the latency histograms. Recent latencies are measured from the second-newest
-/// snapshot.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Recent latencies are derived from the histograms, which cover every statement, so they cost no work per statement.
-impl Metrics {
     /// Saves a snapshot of the latency histograms if the last one is at least a minute old, as the baseline
     /// for recent latencies. Call it every few seconds.
     pub fn checkpoint(&self, now: MonoTime) {
