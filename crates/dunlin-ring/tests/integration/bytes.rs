@@ -52,7 +52,7 @@ fn layout_round_trips_with_partitioner_and_altered_keyspaces() {
             );
         }
     }
-    assert_eq!((u32::from(VnodeCount::try_from(4).unwrap()), Vnode(3).to_string()), (4, "3".into()));
+    assert_eq!((VnodeCount::try_from(4).unwrap().get(), Vnode(3).to_string()), (4, "3".into()));
 }
 
 #[test]

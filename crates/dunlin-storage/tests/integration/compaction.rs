@@ -529,8 +529,8 @@ fn compaction_reports_progress_and_callback_can_abort_it() {
     }
     let before = driver.fs.files();
     let ended = driver.engine().compact_with_progress(Some(TABLES[1]), &mut |step| match step.bytes_done {
-        0 => std::ops::ControlFlow::Continue(()),
-        _ => std::ops::ControlFlow::Break(()),
+        0 => ControlFlow::Continue(()),
+        _ => ControlFlow::Break(()),
     });
     assert_eq!((ended, driver.fs.files()), (Err(EngineError::Interrupted), before));
     driver.check_reads();
