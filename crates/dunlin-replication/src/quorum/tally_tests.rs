@@ -186,10 +186,23 @@ fn tally_of<'a>(
 
 #[test]
 fn progress_matches_the_specification_in_any_response_order() {
+    let checked = check_every_state(5);
+    assert!(checked > 10_000, "{checked}");
+}
+
+// With more than seven replicas the state count explodes without adding coverage.
+#[test]
+#[ignore = "slow: run by `cargo xtask nightly`"]
+fn progress_matches_the_specification_with_seven_replicas() {
+    let checked = check_every_state(7);
+    assert!(checked > 100_000, "{checked}");
+}
+
+/// Checks every state of every case with at most this number of replicas, and returns the number of states.
+fn check_every_state(replicas_max: usize) -> u64 {
     let mut checked = 0u64;
     every_case(|case| {
-        // With more than seven replicas the state count explodes without adding coverage.
-        if case.size() > 7 {
+        if case.size() > replicas_max {
             return;
         }
         let one_center = case.centers.iter().all(|center| *center == 0);
@@ -210,7 +223,7 @@ fn progress_matches_the_specification_in_any_response_order() {
             });
         }
     });
-    assert!(checked > 100_000, "{checked}");
+    checked
 }
 
 /// Checks that the chosen replicas suffice whenever all replicas that have not responded would.
