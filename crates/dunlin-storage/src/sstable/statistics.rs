@@ -163,7 +163,7 @@ impl SstStatistics {
 
     /// Encodes the field count followed by the fields.
     pub(crate) fn encode(mut self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&(FIELDS as u32).to_le_bytes());
+        out.extend_from_slice(&u32::try_from(FIELDS).expect("there are few fields").to_le_bytes());
         self.fields().iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
     }
 

@@ -27,7 +27,7 @@ const PEERS_MAX: usize = 4096;
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(2) };
 
 pub(super) type CallOutcome = Result<Bytes, TransportError>;
-type Responder = oneshot::Sender<CallOutcome>;
+type OutcomeSender = oneshot::Sender<CallOutcome>;
 
 /// Outgoing connection and call state for one peer address.
 pub(super) struct OutboundPeer {
@@ -41,7 +41,7 @@ pub(super) struct OutboundState {
     pub(super) link: OutboundLink,
     /// Node name in the certificate of the current or last connection.
     pub(super) name: Option<Arc<str>>,
-    pub(super) calls: CallTable<Responder>,
+    pub(super) calls: CallTable<OutcomeSender>,
     pub(super) unsent: [FrameBatch; 3],
     /// Large messages waiting for the connection to be established.
     pub(super) large: Vec<LargeRequest>,
@@ -110,7 +110,7 @@ impl OutboundState {
         matches!(self.link, OutboundLink::Up(_)) && self.name.as_deref() == Some(name)
     }
 
-    pub(super) fn take_all_calls(&mut self) -> Vec<PendingCall<Responder>> {
+    pub(super) fn take_all_calls(&mut self) -> Vec<PendingCall<OutcomeSender>> {
         self.unsent = Default::default();
         self.large.clear();
         self.calls.take_all()
@@ -185,7 +185,7 @@ impl TransportShared {
     }
 
     /// Completes calls that were taken from a peer's table with `error`.
-    pub(super) fn fail_calls(&self, calls: Vec<PendingCall<Responder>>, error: &TransportError) {
+    pub(super) fn fail_calls(&self, calls: Vec<PendingCall<OutcomeSender>>, error: &TransportError) {
         self.calls_ended(calls.len());
         for call in calls {
             let _ = call.responder.send(Err(error.clone()));

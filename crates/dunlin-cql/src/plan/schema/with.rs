@@ -24,7 +24,7 @@ pub(super) fn syntax(message: String) -> PlanError {
 }
 
 /// Rejects duplicate and unknown options.
-pub(in crate::plan) fn check_options(options: &[WithOption], known: &[&str]) -> PlanResult<()> {
+pub(crate) fn check_options(options: &[WithOption], known: &[&str]) -> PlanResult<()> {
     for (i, option) in options.iter().enumerate() {
         if options[..i].iter().any(|other| other.name == option.name) {
             return Err(syntax(format!("option {} is specified more than once", Quoted(&option.name))));
