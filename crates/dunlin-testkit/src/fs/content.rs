@@ -195,11 +195,13 @@ impl FileContent {
 }
 
 fn apply(image: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
-    let end = offset + bytes.len();
-    if image.len() < end {
-        image.resize(end, 0);
+    if image.len() < offset {
+        image.resize(offset, 0);
     }
-    image[offset..end].copy_from_slice(bytes);
+    // Appending does not fill with zeros first, which is slow in a build for tests.
+    let (inside, beyond) = bytes.split_at(bytes.len().min(image.len() - offset));
+    image[offset..][..inside.len()].copy_from_slice(inside);
+    image.extend_from_slice(beyond);
 }
 
 /// Splits a write at the file's sector boundaries. Returns (start, end) offsets relative to the write.
