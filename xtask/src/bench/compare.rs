@@ -1,7 +1,7 @@
-//! Throughput and CPU time of several builds.
+//! Throughput, CPU time and disk space of several builds.
 
 use super::stats::{Measurements, table_header};
-use super::system;
+use super::{data, system};
 use crate::cluster::BenchCluster;
 use crate::load::{LoadResult, RunningLoad, generator};
 use crate::native_load::{KeyValueTable, NativeLoad};
@@ -41,7 +41,9 @@ const CASES: &[CompareCase] = &[
     ("get", 96, CaseLoad::Native("last_write_wins"), ", native, last_write_wins"),
 ];
 
-/// Compare the throughput and CPU time of builds with a base build, in both protocols and conflict modes
+const CONFLICT_MODES: [&str; 2] = ["siblings", "last_write_wins"];
+
+/// Compare the throughput, CPU time and disk space of builds with a base build, in both protocols and conflict modes
 ///
 /// A machine's speed changes within a minute, so all clusters run at once and take turns for each workload. A ratio is
 /// the median of the rounds' ratios, followed by their range. The first new build generates the text protocol's load.
@@ -102,9 +104,16 @@ impl CompareBench {
         let after = system::foreign_and_total_ticks()?;
         let foreign = 100.0 * (after.0 - before.0) / (after.1 - before.1);
         println!("Other processes used {:.0} % of the CPU time.", foreign.max(0.0));
+        let base_bytes = bytes_per_row(&self.base, work)?;
         for (index, directory) in self.new.iter().enumerate() {
             println!("\n{}:\n", directory.display());
             print_table(&rows, index + 1);
+            println!("\n{}", table_header("bytes on disk per row | base | new | new ÷ base"));
+            for ((mode, base), new) in
+                CONFLICT_MODES.iter().zip(base_bytes).zip(bytes_per_row(directory, work)?)
+            {
+                println!("| {mode} | {base:.1} | {new:.1} | {:.3} |", new / base);
+            }
         }
         Ok(())
     }
@@ -157,6 +166,27 @@ impl CompareBench {
             }
         }
     }
+}
+
+/// Returns the bytes in SSTables for a key with an incompressible value of 100 bytes, in each conflict mode.
+fn bytes_per_row(bin: &Path, work: &Path) -> Result<[f64; 2]> {
+    const ROWS: usize = 50_000;
+    let cluster = BenchCluster::start(bin, work, 3)?;
+    let csv = cluster.dir.join("rows.csv");
+    data::write_csv(&csv, 0..ROWS, 100)?;
+    let mut bytes = [0.0; 2];
+    for (mode, bytes) in CONFLICT_MODES.iter().zip(&mut bytes) {
+        let before = cluster.metric(1, "dunlin_sstable_bytes ")?;
+        cluster.execute(&format!(
+            "CREATE TABLE dunlin.{mode} (key text PRIMARY KEY, value text) WITH conflicts = '{mode}';\n\
+             CONSISTENCY ALL;\nCOPY dunlin.{mode} FROM '{}';",
+            csv.display()
+        ))?;
+        cluster.nodetool(1, "flush").read()?;
+        *bytes = (cluster.metric(1, "dunlin_sstable_bytes ")? - before) / ROWS as f64;
+    }
+    cluster.remove()?;
+    Ok(bytes)
 }
 
 fn print_table(rows: &[CompareRow], build: usize) {
