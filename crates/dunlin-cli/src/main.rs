@@ -36,7 +36,7 @@ fn main() -> ExitCode {
     // The container image has one executable and a `nodetool` link to it, since the two commands share most
     // of their libraries.
     if std::env::args_os().next().is_some_and(|name| Path::new(&name).ends_with("nodetool")) {
-        return dunlin_nodetool::main(std::env::args_os());
+        return dunlin_nodetool::main(std::env::args_os().collect());
     }
     let cli: DunlinCli = match dunlin_terminal::parse(std::env::args_os()) {
         Ok(cli) => cli,
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         DunlinCommand::Local(args) => block_on(local::run(args)),
         DunlinCommand::Shell(args) => block_on(shell::run(args)),
         DunlinCommand::Nodetool { arguments } => {
-            return dunlin_nodetool::main(std::iter::once("nodetool".into()).chain(arguments));
+            return dunlin_nodetool::main(std::iter::once("nodetool".into()).chain(arguments).collect());
         }
         DunlinCommand::Get(args) => block_on(oneshot::get(args)),
         DunlinCommand::Put(args) => block_on(oneshot::put(args)),

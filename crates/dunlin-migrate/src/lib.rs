@@ -30,6 +30,7 @@ use args::{MigrateCheckArgs, MigrateCommand, MigrationConsistency};
 use catalog::SchemaCatalog;
 use connection::{DriverSession, InvalidRequest};
 use dunlin_terminal::{explain, outln_or_stop, printable};
+use futures::future::LocalBoxFuture;
 use part::TablePart;
 use reader::PartReader;
 use std::process::ExitCode;
@@ -40,7 +41,12 @@ use std::process::ExitCode;
 /// # Errors
 ///
 /// Fails if the arguments do not fit the clusters, or a request still fails after its retries.
-pub async fn run(args: MigrateArgs) -> Result<ExitCode> {
+pub fn run(args: MigrateArgs) -> LocalBoxFuture<'static, Result<ExitCode>> {
+    // A future is compiled where it is polled. Boxed, it stays in this crate, which is optimised less.
+    Box::pin(execute(args))
+}
+
+async fn execute(args: MigrateArgs) -> Result<ExitCode> {
     let result = match args.command {
         MigrateCommand::Check(args) => check(args).await,
         MigrateCommand::Copy(args) => copy::run(args).await,

@@ -36,7 +36,8 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs `nodetool` with a command line that starts with the program's name, and returns the exit status.
-pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+// Not generic, or each caller would compile all subcommands again.
+pub fn main(arguments: Vec<OsString>) -> ExitCode {
     let cli: NodetoolCli = match dunlin_terminal::parse(arguments) {
         Ok(cli) => cli,
         Err(status) => return status,

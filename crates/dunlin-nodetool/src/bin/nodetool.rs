@@ -4,5 +4,5 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    dunlin_nodetool::main(std::env::args_os())
+    dunlin_nodetool::main(std::env::args_os().collect())
 }
