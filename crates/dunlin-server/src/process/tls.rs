@@ -184,4 +184,3 @@ pub(super) fn reloadable(
     };
     Certificates::new(loaded, Box::new(reload))
 }
-

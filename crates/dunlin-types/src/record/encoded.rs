@@ -158,4 +158,3 @@ impl RecordPage {
         self.resume.clone().or_else(|| self.entries.last().map(|last| (last.token, last.key.clone())))
     }
 }
-
