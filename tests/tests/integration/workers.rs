@@ -151,7 +151,8 @@ fn eight_workers_serve_both_protocols_in_order_from_tmpfs() {
 fn blocked_worker_port_fails_no_request_and_is_reported_until_it_is_opened() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = LocalCluster::start_with(dir.path(), 2, &[("DUNLIN_NODE__WORKERS", "2")]);
-    let port = restart_behind_firewall(&mut cluster, 2);
+    let blocked = restart_behind_firewall(&mut cluster, 2);
+    let port = blocked.port();
     wait_until("a request reaches both nodes", || {
         let read = statement(cluster.client(1), "SELECT * FROM kv WHERE key = 'k' USING CONSISTENCY ALL");
         read.is_ok_and(|reply| !reply.contains("ERROR"))
@@ -175,7 +176,7 @@ fn blocked_worker_port_fails_no_request_and_is_reported_until_it_is_opened() {
         let log = std::fs::read_to_string(dir.path().join("n1/log")).expect("a log");
         log.contains("worker ports are blocked")
     });
-    forward(port);
+    forward(blocked);
     wait_until("the warning ends", || warning_after_requests().is_none());
     assert_eq!(warning_after_requests(), None);
 }
