@@ -15,7 +15,7 @@ use dunlin_replication::replica::{Replica, StartedRequest};
 use dunlin_replication::trace;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::NotReadyReason;
-use dunlin_types::runtime::{BoxFuture, SharedRuntime, boxed};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime, boxed, boxed_in_place};
 use dunlin_watch::WatchReplica;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -164,7 +164,7 @@ impl Handler for NodeHandler {
         if incoming.lane == Lane::Gossip {
             return Box::pin(async move { parts.membership.handle(&incoming).await });
         }
-        Box::pin(async move {
+        boxed_in_place(|| async move {
             let Some(_permit) = self.try_admit() else {
                 self.stats.overloaded.fetch_add(1, Ordering::Relaxed);
                 return ReplicaResponse::Rejected(ReplicaRejection::Overloaded {

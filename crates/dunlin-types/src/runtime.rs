@@ -147,6 +147,17 @@ pub fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a
     Box::pin(future)
 }
 
+/// Boxes the future that `create` returns, for a path that most requests take.
+///
+/// [`Box::pin`] copies the whole future from the stack, although most of a new one is uninitialised. Allocating first
+/// lets the compiler write only the captured values, provided that `create` is inlined.
+#[inline(always)]
+pub fn boxed_in_place<'a, F: Future + Send + 'a>(create: impl FnOnce() -> F) -> BoxFuture<'a, F::Output> {
+    let place = Box::<F>::new_uninit();
+    let future: Pin<Box<F>> = Box::into_pin(Box::write(place, create()));
+    future
+}
+
 /// Runs `work` through [`Runtime::run_blocking`] and returns its result, or `None` if the process is shutting
 /// down.
 pub async fn blocking<T: Send + 'static>(

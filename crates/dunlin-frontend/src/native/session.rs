@@ -23,7 +23,7 @@ use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::system::{CQL_VERSION, fetch_traces, store_trace};
 use dunlin_query::{ClientServices, PlannedStatement, QueryError, execute};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
-use dunlin_types::runtime::{BoxFuture, blocking};
+use dunlin_types::runtime::{BoxFuture, blocking, boxed_in_place};
 use dunlin_types::schema::role::Secret;
 use dunlin_types::{Consistency, MonoTime};
 use std::collections::BTreeSet;
@@ -416,7 +416,7 @@ impl NativeSession {
                 };
                 let access = Access::of(&operation);
                 let bytes = planned_bytes(&operation).max(request.bytes);
-                let response = Box::pin(self.execute(request, operation, shape, text.to_owned()));
+                let response = boxed_in_place(|| self.execute(request, operation, shape, text.to_owned()));
                 match access {
                     Some(access) => {
                         RequestOutcome::Data { bytes: bytes + size_of_val(&*response), access, response }
@@ -428,6 +428,7 @@ impl NativeSession {
     }
 
     /// Not an `async fn`, whose future would hold the operation twice.
+    #[inline(always)]
     fn execute(
         &self,
         AcceptedRequest { started, tracing, held, .. }: AcceptedRequest,

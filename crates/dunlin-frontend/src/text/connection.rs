@@ -21,7 +21,7 @@ use dunlin_cql::{Body, CqlReply};
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::{ClientServices, PlannedStatement, QueryError};
 use dunlin_types::ErrorCode;
-use dunlin_types::runtime::{boxed, reschedule};
+use dunlin_types::runtime::{boxed, boxed_in_place, reschedule};
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -121,7 +121,7 @@ impl Codec for TextCodec {
                 admit_and_put(state, reply);
             }
             true if !self.is_exclusive && !self.pipeline.conflicts(touched) => {
-                self.pipeline.push_running(touched, Box::pin(self.session.start(prepared)));
+                self.pipeline.push_running(touched, boxed_in_place(|| self.session.start(prepared)));
             }
             false if alone && prepared.is_unbounded() => {
                 self.is_exclusive = true;

@@ -163,6 +163,7 @@ impl TextSession {
 
     /// Returns a future that executes a statement without borrowing the session. The statement must not be
     /// one that changes the session.
+    #[inline(always)]
     pub fn start(&self, mut prepared: PlannedStatement) -> impl Future<Output = CqlReply> + Send + 'static {
         let services = Arc::clone(&self.services);
         let tracing = self.state.tracing;

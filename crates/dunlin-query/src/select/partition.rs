@@ -373,6 +373,9 @@ impl<'a> PartitionReader<'a> {
         }
         let table = &self.request.table;
         let key = self.key.bytes();
+        if !table.is_clustered() {
+            return partition_values(table, key).map_err(corrupt_record);
+        }
         partition_values(table, &key.slice_ref(table.partition_of(key))).map_err(corrupt_record)
     }
 

@@ -45,6 +45,7 @@ impl RequestTarget {
     /// Returns the replicas and quorum requirements of a read. A monotonic level such as QUORUM must be met
     /// in every active ring layout, so that a value once read stays readable after a topology change. Other
     /// levels apply only to the layout that serves reads.
+    #[inline]
     pub fn of_read(view: Arc<View>, table: TableView, token: Token, level: Consistency) -> RequestTarget {
         let replicas = view.replicas(&table, token);
         let counted = if is_strong(level) { CountedLayouts::All } else { CountedLayouts::Read };

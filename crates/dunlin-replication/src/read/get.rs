@@ -81,6 +81,7 @@ impl Coordinator {
 
     /// Resolves the replicas of a client read under `view`. Fails if the table is unknown or too few replicas
     /// are up.
+    #[inline]
     fn read_target(&self, view: Arc<View>, request: &GetRequest) -> Result<RequestTarget, Box<Failure>> {
         let table = self.table_view(&view, &request.table)?;
         let Some(token) = view.newest_layout().map(|layout| layout.token(&table.def, &request.key)) else {
