@@ -199,7 +199,7 @@ impl Coordinator {
             return Err(failed(not_started_error(part.request.consistency)));
         }
         count(&self.core.stats.writes);
-        let mut fanout = self.fanout_for(part.request, &part.target, &part.key, write.encoded(), deadline);
+        let mut fanout = self.fanout_for(part.request, &part.target, &part.key, write, deadline);
         let (signal, copied) = oneshot::channel();
         // The batch leaves the log when the replicas have responded, so a crash must not lose their part.
         (fanout.write.durability, fanout.maybe_applied, fanout.copied) =

@@ -60,13 +60,14 @@ impl Coordinator {
             time.written = core.clock.tick_after(later, time.wall);
         }
         for is_repeated in [false, true] {
-            let write = match known.take() {
-                Some(known) => {
-                    Versioner::new(core, &request.table).repeat(request, known, time.wall).encoded()
-                }
-                None => Versioner::new(core, &request.table).timestamp_encoded(request, time),
+            let mut fanout = {
+                let versioner = Versioner::new(core, &request.table);
+                let write = match known.take() {
+                    Some(known) => versioner.repeat(request, known, time.wall),
+                    None => versioner.timestamp(request, time),
+                };
+                self.fanout_for(request, &target, key, &write, deadline)
             };
-            let mut fanout = self.fanout_for(request, &target, key, write, deadline);
             // The first round succeeded, so a failure of the second must not report `applied=no`.
             fanout.maybe_applied = is_repeated;
             let result = fanout.run().await;
@@ -91,11 +92,12 @@ impl Coordinator {
         request: &PutRequest,
         target: &Arc<RequestTarget>,
         key: &Key,
-        write: VersionedWrite<RecordBytes>,
+        write: &VersionedWrite,
         deadline: MonoTime,
     ) -> WriteFanout<'_> {
+        let record = RecordBytes::from_record(&write.record);
         let mut fanout =
-            WriteFanout::new(self, Arc::clone(target), (key, write.record), request.durability, deadline);
+            WriteFanout::new(self, Arc::clone(target), (key, record), request.durability, deadline);
         fanout.write.idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: write.mark });
         fanout.write.reason = write.reason;
         fanout

@@ -3,14 +3,10 @@
 use super::bundle::{BundleWriter, RawBundle};
 use super::decoded::{Record, RecordVisitor};
 use super::raw::{self, JoinResult, RecordView};
-use super::value::RawValue;
 use crate::codec::DecodeError;
 use crate::key::{Key, Position, Token};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
-
-/// Upper bound of the bytes that precede the data in the record of a single cell.
-const SINGLE_CELL_OVERHEAD_BYTES: usize = 64;
 
 /// A record in its canonical encoding, as replicas store and send it. Equal records have equal bytes. Bytes
 /// received from another node may be invalid, which is detected only when they are decoded. It is
@@ -27,14 +23,6 @@ impl RecordBytes {
     /// Encodes a record.
     pub fn from_record(record: &Record) -> RecordBytes {
         RecordBytes(record.to_bytes())
-    }
-
-    /// Encodes the record that [`LwwRecord::new`](super::LwwRecord::new) makes of `cell`, and copies its data only
-    /// once. A tombstone must have no expiry.
-    pub fn from_single_cell(cell: RawValue<'_>) -> RecordBytes {
-        let mut out = Vec::with_capacity(SINGLE_CELL_OVERHEAD_BYTES + cell.data.map_or(0, <[u8]>::len));
-        raw::put_single_cell_record(&mut out, cell);
-        RecordBytes(out.into())
     }
 
     /// Decodes the record. Its values reference these bytes without copying.

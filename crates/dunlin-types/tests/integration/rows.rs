@@ -1,7 +1,7 @@
 //! Tests of row semantics and of rejecting invalid row encodings.
 
 use bytes::Bytes;
-use dunlin_types::record::row::{Row, encode_cells, inserted_data, single_cell};
+use dunlin_types::record::row::{Row, encode_cells, single_cell};
 use dunlin_types::record::{LwwRecord, RawValue};
 use dunlin_types::schema::MARKER;
 use dunlin_types::{HostId, Micros, Record, RecordBytes, RecordValue};
@@ -59,15 +59,9 @@ fn shortcuts_for_a_single_cell_agree_with_the_general_encoding() {
         let cells = [(MARKER, Some(Bytes::new())), (1, Some(Bytes::from(vec![7; length])))];
         let general = LwwRecord::from_row(&Row::from_cells(HOST.into(), written, expires, &cells));
         assert_eq!(encode_cells(written, expires, &cells), general.value);
-        let data = inserted_data(&cells, expires);
+        let data = cells[1].1.as_deref().filter(|_| expires != Some(Micros(u64::MAX)));
         let cell = data.map(|_| RawValue { origin: HOST.into(), written, expires, data });
         assert_eq!(single_cell(general.as_raw()).map(|only| only.value), cell);
-        if let Some(cell) = cell {
-            assert_eq!(
-                RecordBytes::from_single_cell(cell),
-                RecordBytes::from_record(&Record::Latest(general))
-            );
-        }
     }
 }
 

@@ -25,9 +25,17 @@ impl AsRawCell for RawCell<'_> {
 /// Encodes the row that one write sets, without building a [`Row`](super::Row). `cells` must be in ascending order
 /// of column; `None` deletes a cell. They all have the origin of the value.
 pub fn encode_cells(written: Hlc, expires: Option<Micros>, cells: &[(u16, Option<Bytes>)]) -> RecordValue {
-    if let Some(data) = inserted_data(cells, expires) {
-        return encode_insert(written, expires, data);
-    }
+    let Some(data) = inserted_data(cells, expires) else { return encode_any_cells(written, expires, cells) };
+    let value = encode_insert(written, expires, data);
+    debug_assert_eq!(
+        value,
+        encode_any_cells(written, expires, cells),
+        "invariant V4: the encoding of a row depends only on its cells"
+    );
+    value
+}
+
+fn encode_any_cells(written: Hlc, expires: Option<Micros>, cells: &[(u16, Option<Bytes>)]) -> RecordValue {
     let mut raw = SmallVec::<[RawCell<'_>; 8]>::with_capacity(cells.len());
     for (column, data) in cells {
         let data = data.as_deref();
@@ -38,8 +46,7 @@ pub fn encode_cells(written: Hlc, expires: Option<Micros>, cells: &[(u16, Option
 }
 
 /// Returns the data of the first column, if a write of `cells` results in [a single cell](super::is_single_cell).
-#[inline]
-pub fn inserted_data(cells: &[(u16, Option<Bytes>)], expires: Option<Micros>) -> Option<&[u8]> {
+fn inserted_data(cells: &[(u16, Option<Bytes>)], expires: Option<Micros>) -> Option<&[u8]> {
     let [(MARKER, Some(marker)), (FIRST_COLUMN, Some(data))] = cells else { return None };
     // At the greatest time a cell expires but its record does not, so the cell needs an expiry of its own.
     (marker.is_empty() && expires != Some(Micros(u64::MAX))).then_some(&data[..])

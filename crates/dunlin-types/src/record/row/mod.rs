@@ -19,7 +19,7 @@ mod siblings;
 mod write;
 
 pub use cells::{Row, RowCell};
-pub use encode::{encode_cells, inserted_data};
+pub use encode::encode_cells;
 pub(super) use encode::{encode_insert, put_insert};
 pub(super) use merge::{merge_encoded, overwrites};
 pub use raw::{RawCell, RawColumn, RawElements, RawRow, is_single_cell, single_cell};

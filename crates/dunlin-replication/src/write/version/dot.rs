@@ -1,34 +1,23 @@
-//! Version assignment: turns a client's changes into the record that replicas merge. It performs no I/O.
-//!
-//! In a `last_write_wins` table, the version is a timestamp ([`Versioner::timestamp`]). In a `siblings` table it is a
-//! dot of the key's [vector clock](dunlin_types::version), and the write supersedes the versions in its context
-//! ([`Versioner::add_sibling`]). Which dot that is depends on the [`Author`].
+//! Versions in `siblings` tables: a write gets a dot of the key's [vector clock](dunlin_types::version), and supersedes
+//! the versions in its context ([`Versioner::add_sibling`]). Which dot that is depends on the [`Author`].
 
-use super::large_siblings::{LargeSiblingSets, SiblingSetSize};
-use super::mutation::{expiry, row_of};
-use super::sibling_write::PerRow;
-use crate::coordinator::{PutRequest, WriteTime};
-use crate::core::{FoldedRows, ReplicationCore};
+use super::Versioner;
+use crate::message::SiblingWrite;
 use crate::message::rows::RowWrite;
-use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
 use crate::quorum::errors::row_too_large;
-use bytes::Bytes;
+use crate::write::large_siblings::SiblingSetSize;
+use crate::write::sibling_write::PerRow;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{ROW_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
-use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::key;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::fold::fold_new_sibling;
-use dunlin_types::record::row::{RawRow, Row, encode_cells, inserted_data, sibling_rows};
-use dunlin_types::record::{Bundle, LwwRecord, Origin, RangeTombstones, RawValue, SiblingSet};
+use dunlin_types::record::row::{RawRow, Row, sibling_rows};
+use dunlin_types::record::{RawValue, SiblingSet};
 use dunlin_types::{
-    Actor, ClusterError, Context, Dot, ErrorCode, Generation, Hlc, HostId, Micros, Record, RecordBytes,
-    RecordValue, TableDef,
+    Actor, ClusterError, Context, Dot, ErrorCode, Generation, Hlc, HostId, Micros, Record, RecordValue,
 };
 use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 /// Maximum number of dots of one actor that a record lists outside its version vector. At this limit the
 /// actor's next write is sent together with the key's other siblings, which folds those dots into one version
@@ -98,25 +87,6 @@ impl From<SiblingSet> for PriorRow<'_> {
     }
 }
 
-/// A write whose timestamp or dot is fixed, so that it can be applied any number of times.
-pub(crate) struct VersionedWrite<R = Record> {
-    pub record: R,
-    /// Timestamp or dot by which a retry is recognised.
-    pub mark: WriteMark,
-    pub reason: MergeReason,
-}
-
-impl VersionedWrite {
-    /// Returns the write as it is sent to the replicas.
-    pub fn encoded(&self) -> VersionedWrite<RecordBytes> {
-        VersionedWrite {
-            record: RecordBytes::from_record(&self.record),
-            mark: self.mark,
-            reason: self.reason,
-        }
-    }
-}
-
 /// A new version of a row.
 struct NewSibling<'a> {
     dot: Dot,
@@ -125,148 +95,7 @@ struct NewSibling<'a> {
     supersedes: Cow<'a, Context>,
 }
 
-/// Assigns this node's versions to writes to one table.
-pub(crate) struct Versioner<'a> {
-    table: &'a TableDef,
-    /// The current incarnation of this node.
-    actor: Actor,
-    /// Counter of the latest dot of this incarnation.
-    dots: &'a AtomicU64,
-    /// Age of a client's timestamp beyond which it is backdated. A tombstone that is not needs no local deletion
-    /// time, because the purge margin covers the difference.
-    backdated_after: Duration,
-    tombstone_period_bits: u32,
-    large_siblings: &'a LargeSiblingSets,
-    folded_rows: &'a FoldedRows,
-}
-
-impl<'a> Versioner<'a> {
-    pub fn new(core: &'a ReplicationCore, table: &'a TableDef) -> Versioner<'a> {
-        Versioner {
-            table,
-            actor: core.actor,
-            dots: &core.dots,
-            backdated_after: core.config.repair.purge_margin / 4,
-            tombstone_period_bits: core.config.tombstone_period_bits,
-            large_siblings: &core.large_siblings,
-            folded_rows: &core.folded_rows,
-        }
-    }
-
-    /// Returns the write of a request to a `last_write_wins` table at `time`.
-    pub fn timestamp(&self, request: &PutRequest, time: WriteTime) -> VersionedWrite {
-        let record = self.latest_record(request, time);
-        let (written, reason) = match request.needs_timestamp() {
-            true => (time.written, MergeReason::Write),
-            false => (record.written_max(), MergeReason::TimestampedWrite),
-        };
-        VersionedWrite { record, mark: WriteMark::Time(written), reason }
-    }
-
-    /// Like [`Versioner::timestamp`], but encodes the record. For a put to a key-value table it builds no row first,
-    /// which saves an allocation and a copy of the value.
-    pub fn timestamp_encoded(&self, request: &PutRequest, time: WriteTime) -> VersionedWrite<RecordBytes> {
-        if let [change @ Change { kind: ChangeKind::Write { cells, elements, .. }, .. }] =
-            &request.mutation.changes[..]
-            && elements.is_empty()
-            && request.only_row().is_some()
-            && let Some(data) = inserted_data(cells, expiry(change, time.wall))
-        {
-            let written = change.timestamp.unwrap_or(time.written);
-            let expires = expiry(change, time.wall);
-            let cell = RawValue { origin: self.origin(change), written, expires, data: Some(data) };
-            let record = RecordBytes::from_single_cell(cell);
-            debug_assert_eq!(
-                record,
-                self.timestamp(request, time).encoded().record,
-                "invariant V4: the encoding of a row depends only on its cells"
-            );
-            let reason =
-                if change.timestamp.is_some() { MergeReason::TimestampedWrite } else { MergeReason::Write };
-            return VersionedWrite { record, mark: WriteMark::Time(written), reason };
-        }
-        self.timestamp(request, time).encoded()
-    }
-
-    /// Returns the write that repeats the `known` first attempt of a request. It keeps the original version, so
-    /// that it cannot overwrite later writes.
-    pub fn repeat(&self, request: &PutRequest, known: KnownWrite, wall: Micros) -> VersionedWrite {
-        let KnownWrite { mark, mut record } = known;
-        // A later timestamp in the stored row does not prove that it has the elements of this write.
-        let has_elements = request.mutation.changes.iter().any(|change| !change.kind.elements().is_empty());
-        if let WriteMark::Time(written) = mark
-            && (has_elements || matches!(record, Record::Bundle(_)))
-        {
-            record = self.latest_record(request, WriteTime { written, wall });
-        }
-        VersionedWrite { record, mark, reason: MergeReason::Repair }
-    }
-
-    /// Merges the changes of a request into the record of their only row, or into a bundle.
-    fn latest_record(&self, request: &PutRequest, time: WriteTime) -> Record {
-        let changes = &request.mutation.changes;
-        if let ([change], Some(_)) = (&changes[..], request.only_row()) {
-            return Record::Latest(self.latest_row(change, time));
-        }
-        let mut rows: Vec<_> = changes
-            .iter()
-            .filter_map(|change| Some((row_of(change)?, self.latest_row(change, time))))
-            .collect();
-        rows.sort_by_key(|(row, _)| *row);
-        let by_row = rows.chunk_by(|a, b| a.0 == b.0);
-        let mut members: Vec<_> = by_row.map(|writes| (writes[0].0.clone(), merge_writes(writes))).collect();
-        if let Some((_, record)) = request.only_row().and_then(|_| members.pop()) {
-            debug_assert!(members.is_empty(), "invariant V2: the rows of one write are one record");
-            return record;
-        }
-        let mut by_period = BTreeMap::<_, Vec<_>>::new();
-        for change in changes {
-            if let ChangeKind::DeleteRange(range) = &change.kind
-                && !range.is_empty()
-            {
-                let written = change.timestamp.unwrap_or(time.written);
-                let local = self.local_deletion_time(change, time.wall).unwrap_or_default();
-                let deleted = RangeTombstones::new(range.clone(), written).with_local_deletion_time(local);
-                let suffix = key::tombstones_suffix(written.max(local), self.tombstone_period_bits);
-                by_period.entry(suffix).or_default().push(deleted);
-            }
-        }
-        for (suffix, ranges) in by_period {
-            members.push((suffix, Record::RangeTombstones(RangeTombstones::union(&ranges))));
-        }
-        Record::Bundle(Bundle::new(members, None))
-    }
-
-    fn latest_row(&self, change: &Change, time: WriteTime) -> LwwRecord {
-        let written = change.timestamp.unwrap_or(time.written);
-        let expires = expiry(change, time.wall);
-        let origin = self.origin(change);
-        let backdated = self.local_deletion_time(change, time.wall);
-        let ChangeKind::Write { cells, elements, .. } = &change.kind else {
-            let origin = backdated.map_or(origin, Origin::Backdated);
-            return LwwRecord { origin, value: RecordValue::tombstone(written) };
-        };
-        if elements.is_empty() && backdated.is_none() {
-            return LwwRecord { origin, value: encode_cells(written, expires, cells) };
-        }
-        let mut row = Row::from_cells(origin, written, expires, cells);
-        row.add_elements(origin, written, expires, elements);
-        if let Some(time) = backdated {
-            row.set_local_deletion_time(time);
-        }
-        LwwRecord::from_row(&row)
-    }
-
-    fn origin(&self, change: &Change) -> Origin {
-        if change.timestamp.is_some() { Origin::Client } else { Origin::Node(self.actor.host) }
-    }
-
-    /// Returns `wall` if a change is backdated.
-    fn local_deletion_time(&self, change: &Change, wall: Micros) -> Option<Micros> {
-        let age = Duration::from_micros(wall.0.saturating_sub(change.timestamp?.0));
-        (age > self.backdated_after).then_some(wall)
-    }
-
+impl Versioner<'_> {
     /// Gives a write to a `siblings` table its dot, and returns that with the record to merge into every replica.
     /// The record may omit siblings of `priors`, which has an entry for each row of `write`.
     ///
@@ -488,15 +317,6 @@ impl<'a> Versioner<'a> {
     }
 }
 
-/// Merges the writes of a batch to one row. Rows are merged all at once, because each may add elements.
-fn merge_writes(writes: &[(&Bytes, LwwRecord)]) -> Record {
-    Record::Latest(match writes {
-        [(_, only)] => only.clone(),
-        _ => LwwRecord::merge_all(writes.iter().map(|(_, write)| write.as_raw()))
-            .expect("this node encoded the rows"),
-    })
-}
-
 /// Returns the version vector actor of all conditional writes in a scope. Each has read all earlier ones, so one
 /// entry covers them. The proposer's own actor would not do: its next plain write would cover a pending change.
 fn paxos_actor(scope: &PaxosScope) -> Actor {
@@ -535,8 +355,16 @@ fn too_many_siblings(set: &SiblingSet, context: Option<Context>) -> Box<ClusterE
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::FoldedRows;
+    use crate::write::large_siblings::LargeSiblingSets;
+    use bytes::Bytes;
+    use dunlin_types::partition::key;
+    use dunlin_types::record::Origin;
+    use dunlin_types::record::row::encode_cells;
     use dunlin_types::schema::{ColumnKind, ColumnType, Columns, ConflictMode, MARKER};
-    use dunlin_types::{Consistency, Durability, Key, TableId};
+    use dunlin_types::{Consistency, Durability, Key, TableDef, TableId};
+    use std::sync::atomic::AtomicU64;
+    use std::time::Duration;
 
     /// Stub replica state with a fixed completeness flag.
     struct StubRange(bool);

@@ -1,0 +1,53 @@
+//! Version assignment: turns a client's changes into the record that replicas merge. It performs no I/O.
+//!
+//! In a `last_write_wins` table, the version is a [`timestamp`]. In a `siblings` table it is a [`dot`] of the key's
+//! [vector clock](dunlin_types::version).
+
+mod dot;
+mod timestamp;
+
+pub(crate) use dot::{Author, LocalRangeState, PriorRow};
+
+use super::large_siblings::LargeSiblingSets;
+use crate::core::{FoldedRows, ReplicationCore};
+use crate::message::{MergeReason, WriteMark};
+use dunlin_types::{Actor, Record, TableDef};
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+/// A write whose timestamp or dot is fixed, so that it can be applied any number of times.
+pub(crate) struct VersionedWrite {
+    pub record: Record,
+    /// Timestamp or dot by which a retry is recognised.
+    pub mark: WriteMark,
+    pub reason: MergeReason,
+}
+
+/// Assigns this node's versions to writes to one table.
+pub(crate) struct Versioner<'a> {
+    table: &'a TableDef,
+    /// The current incarnation of this node.
+    actor: Actor,
+    /// Counter of the latest dot of this incarnation.
+    dots: &'a AtomicU64,
+    /// Age of a client's timestamp beyond which it is backdated. A tombstone that is not needs no local deletion
+    /// time, because the purge margin covers the difference.
+    backdated_after: Duration,
+    tombstone_period_bits: u32,
+    large_siblings: &'a LargeSiblingSets,
+    folded_rows: &'a FoldedRows,
+}
+
+impl<'a> Versioner<'a> {
+    pub fn new(core: &'a ReplicationCore, table: &'a TableDef) -> Versioner<'a> {
+        Versioner {
+            table,
+            actor: core.actor,
+            dots: &core.dots,
+            backdated_after: core.config.repair.purge_margin / 4,
+            tombstone_period_bits: core.config.tombstone_period_bits,
+            large_siblings: &core.large_siblings,
+            folded_rows: &core.folded_rows,
+        }
+    }
+}
