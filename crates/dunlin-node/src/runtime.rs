@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -129,6 +130,15 @@ impl TokioRuntime {
     pub fn watch(&self, name: &'static str) -> Arc<dyn TaskObserver> {
         Arc::<TaskCounts>::clone(self.tasks.lock().entry(name).or_default())
     }
+}
+
+/// Runs the tasks of a worker's runtime on this thread until `main` is done.
+///
+/// Tokio's scheduler is compiled for each type of `main`, in the crate that names the type. This function is not
+/// generic, so that the scheduler is fully optimised even if its caller is not.
+#[inline(never)]
+pub fn run_worker(tokio: &tokio::runtime::Runtime, main: Pin<&mut dyn Future<Output = ()>>) {
+    tokio.block_on(main);
 }
 
 impl Default for TokioRuntime {

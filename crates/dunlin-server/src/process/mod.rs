@@ -23,6 +23,7 @@ use dunlin_cluster::{JoinMode, identity};
 use dunlin_frontend::native::NativeServices;
 use dunlin_frontend::{ClientListener, Protocol, descriptors};
 use dunlin_node::config::Config;
+use dunlin_node::runtime::run_worker;
 use dunlin_node::{Node, NodeParts, settings};
 use dunlin_query::{ClientServices, FileSecret};
 use dunlin_storage::fs::OsFs;
@@ -32,6 +33,7 @@ use signals::{ShutdownSignal, SighupHandler};
 use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tls::Credentials;
@@ -63,7 +65,8 @@ pub fn serve(file: &Path, until_input_ends: bool, entry: JoinMode) -> anyhow::Re
         .enable_all()
         .build()
         .context("cannot start the tokio runtime")?;
-    let done = tokio.block_on(run(file, config, until_input_ends, entry));
+    let mut done = Ok(());
+    run_worker(&tokio, pin!(async { done = run(file, config, until_input_ends, entry).await }));
     // Do not wait for tasks that have been aborted.
     tokio.shutdown_background();
     log::flush();

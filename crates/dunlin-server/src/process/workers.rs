@@ -3,10 +3,11 @@
 use anyhow::Context;
 use dunlin_node::WorkerParts;
 use dunlin_node::config::Config;
-use dunlin_node::runtime::TokioRuntime;
+use dunlin_node::runtime::{TokioRuntime, run_worker};
 use dunlin_transport::TlsIdentity;
 use dunlin_transport::quic::{QuicOptions, QuicTransport, TransportObservers};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use tokio::runtime::Handle;
@@ -108,7 +109,7 @@ impl WorkerThread {
             match builder.enable_all().build() {
                 Ok(tokio) => {
                     let _ = report.send(Ok(tokio.handle().clone()));
-                    let _ = tokio.block_on(stopped);
+                    run_worker(&tokio, pin!(async { stopped.await.unwrap_or_default() }));
                     tokio.shutdown_background();
                 }
                 Err(error) => drop(report.send(Err(error))),
