@@ -47,14 +47,14 @@ pub(crate) fn prebuilt_or(build: impl FnOnce() -> Result<PathBuf>) -> Result<Pat
 
 /// Returns the directory of release builds of `dunlin` and `nodetool`, or `DUNLIN_BIN_DIR`.
 pub(crate) fn release() -> Result<PathBuf> {
-    release_of("--bin dunlin --bin nodetool")
+    in_profile("release", "--bin dunlin --bin nodetool")
 }
 
-/// Returns the directory of a release build with these cargo arguments, or `DUNLIN_BIN_DIR`.
-pub(crate) fn release_of(args: &str) -> Result<PathBuf> {
+/// Returns the directory of a build with this cargo profile and these arguments, or `DUNLIN_BIN_DIR`.
+pub(crate) fn in_profile(profile: &str, args: &str) -> Result<PathBuf> {
     prebuilt_or(|| {
-        cargo(&format!("build --release --locked {args}")).run()?;
-        Ok(target_dir().join("release"))
+        cargo(&format!("build --profile {profile} --locked {args}")).run()?;
+        Ok(target_dir().join(profile))
     })
 }
 

@@ -163,11 +163,7 @@ fn demo() -> Result<()> {
 }
 
 fn simulator() -> Result<PathBuf> {
-    let directory = build::prebuilt_or(|| {
-        build::cargo("build --profile sim --locked --package dunlin-sim").run()?;
-        Ok(build::target_dir().join("sim"))
-    })?;
-    Ok(directory.join("dunlin-sim"))
+    Ok(build::in_profile("sim", "--package dunlin-sim")?.join("dunlin-sim"))
 }
 
 /// Runs each of 100 seeds twice and compares the traces.

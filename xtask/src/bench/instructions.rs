@@ -37,7 +37,7 @@ impl InstructionsBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
         require(&[("valgrind", "Debian package valgrind")])?;
-        let bin = build::release_of("--bin dunlin --bin nodetool --features dunlin-cli/valgrind")?;
+        let bin = build::in_profile("release", "--bin dunlin --bin nodetool --features dunlin-cli/valgrind")?;
         let mut cluster = BenchCluster::start(&bin, work, 3)?;
         (1..=3).try_for_each(|node| cluster.stop_node(node, Signal::TERM))?;
         let hosts = cluster.hosts(3);

@@ -15,7 +15,7 @@ const STAGES: &[(&str, &[&str])] = &[
     ("kernel: commit log", &["vfs_write", "pwrite", "iomap", "ext4_"]),
     ("kernel: wake-ups and polling", &["futex", "epoll", "eventfd", "schedule"]),
     ("framing and parsing", &["cql::syntax::", "::input::"]),
-    ("planning and response encoding", &["dunlin_cql::", "dunlin_protocol::"]),
+    ("planning and response encoding", &["dunlin_cql::", "dunlin_native::"]),
     ("storage engine", &["dunlin_storage::", "dunlin_store::"]),
     ("digests", &["RecordBytes::digest", "blake3"]),
     ("internode message encoding", &["transport::codec", "bincode", "replication::message"]),
