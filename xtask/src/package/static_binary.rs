@@ -9,6 +9,25 @@ use std::path::{Path, PathBuf};
 /// link-time pass over the whole program uses the level of `dunlin-cli`.
 const OPTIMISED_FOR_SIZE: &[&str] = &["dunlin-cli", "dunlin-nodetool", "object_store"];
 
+/// Optimisation levels for crates that the release profile optimises less, to build sooner. A package is built once,
+/// and runs for long.
+const OPTIMISED_MORE: &[(u8, &[&str])] = &[
+    (
+        3,
+        &[
+            "aws-lc-sys",
+            "dunlin-backup",
+            "dunlin-cli",
+            "dunlin-cluster",
+            "dunlin-migrate",
+            "dunlin-server",
+            "h2",
+        ],
+    ),
+    (1, &["clap_complete", "clap_mangen", "dunlin-nodetool", "object_store", "reqwest"]),
+    (1, &["ratatui-core", "ratatui-widgets", "rustyline"]),
+];
+
 /// The part that a build plays in profile-guided optimisation.
 #[derive(Clone, Copy)]
 pub(super) enum Profile<'a> {
@@ -32,8 +51,13 @@ pub(super) fn build(profile: Profile<'_>) -> Result<PathBuf> {
         Profile::Use(path) => (format!("-Cprofile-use={}", path.display()), "lto='thin'", &[][..]),
     };
     // A node aborts on a panic anyway.
-    for setting in [lto, "codegen-units=1", "panic='abort'"] {
+    for setting in [lto, "package.dunlin-cli.codegen-units=1", "panic='abort'"] {
         build.arg(format!("--config=profile.release.{setting}"));
+    }
+    for (level, names) in OPTIMISED_MORE {
+        build.args(
+            names.iter().map(|name| format!("--config=profile.release.package.{name}.opt-level={level}")),
+        );
     }
     for name in optimised_for_size {
         build.arg(format!("--config=profile.release.package.{name}.opt-level='s'"));
