@@ -22,13 +22,13 @@ use std::process::ExitCode;
 
 /// Development tasks for Dunlin
 ///
-/// Tasks that need the dunlin and nodetool binaries build them, unless DUNLIN_BIN_DIR names a directory that has them.
+/// Tasks that need dunlin, nodetool or dunlin-sim build them, unless DUNLIN_BIN_DIR names a directory that has them.
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask")]
 enum XtaskCommand {
     /// Check formatting, lints, API documentation and dependencies, and run the tests and a short simulation
     Check(steps::StepFilter),
-    /// Run the slow tests: workflow lint, packaging, drivers, book, upgrade, fault injection, demo and simulation
+    /// Run the slow tests, such as all drivers, the book, fault injection and many simulations (--list names them)
     Nightly(nightly::NightlyArgs),
     /// Run a benchmark and print its results as Markdown
     #[command(subcommand)]

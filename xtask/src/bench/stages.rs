@@ -14,7 +14,7 @@ const STAGES: &[(&str, &[&str])] = &[
     ("kernel: UDP", &["udp_", "___sys_sendmsg", "recvmmsg"]),
     ("kernel: commit log", &["vfs_write", "pwrite", "iomap", "ext4_"]),
     ("kernel: wake-ups and polling", &["futex", "epoll", "eventfd", "schedule"]),
-    ("framing and parsing", &["cql::syntax::", "::input::"]),
+    ("framing and parsing", &["cql::syntax::", "::input::", "NativeInput"]),
     ("planning and response encoding", &["dunlin_cql::", "dunlin_native::"]),
     ("storage engine", &["dunlin_storage::", "dunlin_store::"]),
     ("digests", &["RecordBytes::digest", "blake3"]),

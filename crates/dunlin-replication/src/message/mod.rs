@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::sync::{Arc, LazyLock};
 
-/// Revision of the internode protocol, including membership messages. Existing messages never change. A new
+/// Revision of the internode protocol, including membership messages. Released messages never change. A new
 /// variant increments the revision, and is sent only once [`crate::view::View::revision`] has reached it.
 pub const REVISION: u32 = 1;
 

@@ -1,4 +1,4 @@
-//! Purge rule: decides which tombstones and expired values a compaction may drop.
+//! Applies purge horizons: decides which tombstones and expired values a compaction may drop.
 
 use bytes::Bytes;
 use dunlin_types::record::raw::RecordView;
@@ -10,8 +10,7 @@ use dunlin_types::{Micros, Token, TokenRange};
 ///
 /// A compaction drops a record that consists only of tombstones and expired values if all of them were
 /// written and expired before the horizon for its token, and no other part of the table may contain its key.
-/// The engine's owner sets the horizon to be older than the grace period, the last full repair and every
-/// undelivered hint.
+/// The engine's owner sets the horizon to be older than the grace period and the last repair with every other owner.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PurgeRule {
     /// Reference time: values that expire at or before it count as expired.
