@@ -6,7 +6,7 @@ use crate::workload::client::SimClient;
 use crate::workload::serial_log::LateRetry;
 use crate::workload::statement::{self, UsingClause};
 use dunlin_check::oracle::{Rule, Violation};
-use dunlin_cql::CqlReply;
+use dunlin_cql::{Body, CqlReply};
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{Consistency, ErrorCode};
 
@@ -34,6 +34,14 @@ pub(super) struct SerialAttempt {
 impl SerialAttempt {
     pub fn succeeded(&self) -> bool {
         self.reply.as_ref().is_some_and(|reply| reply.code().is_none())
+    }
+
+    fn is_timestamp_ahead(&self) -> bool {
+        matches!(
+            &self.reply,
+            Some(CqlReply { body: Body::Error { code: ErrorCode::Invalid, message, .. }, .. })
+                if message.contains("ahead of this node's clock")
+        )
     }
 }
 
@@ -136,6 +144,8 @@ impl SimClient {
         }
         self.count_failure(attempt.reply.as_ref());
         let rule = match attempt.reply.as_ref().and_then(CqlReply::code) {
+            // A node whose clock is behind is right to reject a client's timestamp.
+            _ if attempt.is_timestamp_ahead() && self.workload.options.skews_clocks() => return Ok(attempt),
             Some(ErrorCode::Syntax | ErrorCode::Invalid) => Rule::NodeHealth,
             _ if self.workload.options.faults == 0 => Rule::FailedWithoutFault,
             _ => return Ok(attempt),
