@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from nested import COLLECTIONS, distinct_values, element_pool, kind_of, nested_type
-from values import KEY_TYPES, TYPES, random_value
+from values import KEY_TYPES, TYPES
 
 
 @dataclass(eq=False)
@@ -50,9 +50,6 @@ class Table:
         if parts == 1:
             key = self.partition_key[0]
             key.pool = [value for value in key.pool if value.data] or key.pool
-            # A documented difference: Dunlin normalises a primary key that is a single number with a fraction.
-            if depth == 0 and key.type in ("decimal", "float", "double"):
-                key.type, key.pool = "bigint", [random_value(rng, "bigint") for _ in range(9)]
 
     @property
     def primary_key(self):

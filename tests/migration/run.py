@@ -190,6 +190,18 @@ def writes_to_both_clusters_are_merged(m):
     m.compare_table("cells", times=False)
 
 
+def keys_keep_their_bytes(m):
+    mapped = "blobAsInet(0x00000000000000000000ffffc0000201)"
+    for kind, keys in {"decimal": ["19.9", "19.90"], "double": ["0.0", "-0.0"], "inet": ["'192.0.2.1'", mapped]}.items():
+        table = f"by_{kind}"
+        m.source.execute(f"CREATE TABLE {table} (k {kind} PRIMARY KEY, v int)")
+        for v, k in enumerate(keys):
+            m.source.execute(f"INSERT INTO {table} (k, v) VALUES ({k}, {v})")
+        m.run("copy", table)
+        m.run("verify --repair", table, says=["No differences"])
+        m.compare(f"SELECT k, v FROM {m.keyspace}.{table}")
+
+
 def mistakes_are_explained(m):
     m.run("copy", "typo", status=1, says=[f"the source has no {m.keyspace}.typo"])
     migrate("copy", "--from", m.address, "--to", m.address, status=1, says=["the same cluster"])
@@ -298,6 +310,8 @@ def main():
                 writes_continue_during_the_copy(m)
                 a_row_can_need_several_batches(m)
                 what_dunlin_lacks_is_reported(m)
+        with Migration(source, target) as m:
+            keys_keep_their_bytes(m)
         for seed in range(args.seeds if args.cassandra else 0):
             print(f"random table {seed}", flush=True)
             with Migration(source, target) as m:

@@ -13,8 +13,8 @@
 //! - `text`, `ascii`, `blob`: the bytes themselves.
 //! - Collections, tuples, user-defined types and vectors: their [`elements`], each with its length.
 //!
-//! Encodings are canonical: there is a single NaN, sets and maps are sorted, and IPv4-mapped IPv6 addresses are
-//! stored as IPv4. Equal concurrent values therefore have equal bytes.
+//! Encodings are canonical: there is a single NaN, and sets and maps are sorted. Equal concurrent values therefore
+//! have equal bytes. The scale of a `decimal`, the sign of a zero and the length of an address are kept as written.
 //!
 //! Most types also have an empty value, which has no bytes and differs from null. Its literal is `0x`,
 //! except for text.
@@ -81,7 +81,8 @@ pub fn value_bytes(value_type: &ColumnType, literal: Literal) -> Result<Bytes, T
         }
         (Type::Inet | Type::Timestamp, Literal::Text(text)) if text.is_empty() => Bytes::new(),
         (Type::Inet, Literal::Text(text)) => match text.parse() {
-            Ok(address) => validate::inet_bytes(address),
+            Ok(IpAddr::V4(address)) => Bytes::copy_from_slice(&address.octets()),
+            Ok(IpAddr::V6(address)) => Bytes::copy_from_slice(&address.octets()),
             Err(_) => return Err(invalid_text(value_type, &text)),
         },
         (Type::Timestamp | Type::Date | Type::Time, Literal::Text(text)) => {

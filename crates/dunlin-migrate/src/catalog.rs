@@ -207,15 +207,10 @@ fn option_notes(table: &TableDef) -> impl Iterator<Item = String> {
 fn data_notes(table: &TableDef) -> impl Iterator<Item = String> {
     let has_list =
         table.value_columns().any(|column| column.is_multi_cell && matches!(column.ty, ColumnType::List(_)));
-    let is_number = |ty| [ColumnType::Decimal, ColumnType::Float, ColumnType::Double].contains(ty);
     let notes = [
         (table.has_counters(), "counters are exact only if they do not change during the copy"),
         (has_list, "change lists only by appending, prepending or overwriting during the copy"),
         (table.regulars().is_empty(), "the TTL of a row that has only a key cannot be read"),
-        (
-            matches!(table.primary_key(), [key] if is_number(&key.ty)),
-            "numerically equal keys, such as 1.5 and 1.50, become one row",
-        ),
     ];
     notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| format!("note: {note}"))
 }

@@ -190,6 +190,7 @@ fn node_file(fs: &OsFs) -> anyhow::Result<toml::Table> {
 mod tests {
     use super::*;
     use dunlin_storage::Engine;
+    use dunlin_storage::format::FORMAT;
     use dunlin_storage::fs::replace_file;
     use dunlin_types::Micros;
     use std::sync::Arc;
@@ -205,7 +206,7 @@ mod tests {
             || format!("{:#} {:#}", restore(dir.path(), "s").unwrap_err(), scrub(dir.path()).unwrap_err());
         assert_eq!(error().matches("contains no node.toml").count(), 2, "{}", error());
         let fs = OsFs::new(dir.path()).unwrap();
-        replace_file(&fs, NODE, b"data_format = 1\n").unwrap();
+        replace_file(&fs, NODE, format!("data_format = {FORMAT}\n").as_bytes()).unwrap();
         let _lock = fs.lock(LOCK).unwrap();
         assert_eq!(error().matches("a node is running on").count(), 2, "{}", error());
     }
@@ -214,7 +215,7 @@ mod tests {
     fn restore_sets_the_restored_marker_and_a_clean_scrub_does_not() {
         let dir = tempfile::tempdir().unwrap();
         let fs = OsFs::new(dir.path()).unwrap();
-        replace_file(&fs, NODE, b"data_format = 1\n").unwrap();
+        replace_file(&fs, NODE, format!("data_format = {FORMAT}\n").as_bytes()).unwrap();
         let open = || Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default());
         open().unwrap().snapshot("s", Micros(1), &Vec::new).unwrap();
         let found = scrub(dir.path()).unwrap();
@@ -254,7 +255,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let fs = OsFs::new(dir.path()).unwrap();
         let host_id = HostId([1; 16]).to_string();
-        replace_file(&fs, NODE, format!("data_format = 1\nhost_id = '{host_id}'\n").as_bytes()).unwrap();
+        replace_file(&fs, NODE, format!("data_format = {FORMAT}\nhost_id = '{host_id}'\n").as_bytes())
+            .unwrap();
         let of = SnapshotMetadata {
             host_id,
             ownership: Some(first.ownership_digest()),
@@ -280,7 +282,12 @@ mod tests {
     fn snapshot_of_another_node_or_cluster_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let fs = OsFs::new(dir.path()).unwrap();
-        replace_file(&fs, NODE, b"data_format = 1\nhost_id = \"h1\"\ncluster_id = \"c1\"\n").unwrap();
+        replace_file(
+            &fs,
+            NODE,
+            format!("data_format = {FORMAT}\nhost_id = 'h1'\ncluster_id = 'c1'\n").as_bytes(),
+        )
+        .unwrap();
         let engine =
             Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default()).unwrap();
         for (name, host, cluster) in [("own", "h1", "c1"), ("other", "h2", "c1"), ("lost", "h1", "c0")] {

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 /// Format of the data directories that this build reads and writes. Incremented whenever any file format
-/// changes. Stored as `data_format` in `node.toml`.
-pub const FORMAT: u32 = 1;
+/// or the meaning of stored keys changes. Stored as `data_format` in `node.toml`.
+pub const FORMAT: u32 = 2;
 
 /// Error for a data directory in a format that this build cannot read.
 #[derive(Debug, thiserror::Error)]

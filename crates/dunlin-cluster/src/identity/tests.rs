@@ -93,12 +93,16 @@ fn check_rejected(content: &str, expected: &str) {
 #[test]
 fn foreign_and_corrupt_directories_are_rejected_with_the_path() {
     check_rejected("data_format = 999\n", "/data/node.toml has format 999");
+    check_rejected("data_format = 1\n", "/data/node.toml has format 1");
     check_rejected("", "/data/node.toml is corrupt (no format)");
     check_rejected("data_format = [", "is corrupt");
-    check_rejected("data_format = 1\nhost_id = 'x'\n", "is corrupt");
-    let other = "data_format = 1\nhost_id = '00000000-0000-0000-0000-000000000001'\ncluster_name = 'other'\n\
+    check_rejected(&format!("data_format = {FORMAT}\nhost_id = 'x'\n"), "is corrupt");
+    let other = "host_id = '00000000-0000-0000-0000-000000000001'\ncluster_name = 'other'\n\
                  cluster_id = '00000000-0000-0000-0000-000000000001'\ngeneration = 1\nwritten_by = ''\nclean = true\n";
-    check_rejected(other, "belongs to cluster \"other\", this node is configured for \"c\"");
+    check_rejected(
+        &format!("data_format = {FORMAT}\n{other}"),
+        "belongs to cluster \"other\", this node is configured for \"c\"",
+    );
 }
 
 #[test]

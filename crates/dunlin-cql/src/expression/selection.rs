@@ -15,8 +15,8 @@ use crate::limits::NESTED_REFERENCES_MAX;
 use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
 use crate::syntax::term::Term;
+use dunlin_types::ConflictMode;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
-use dunlin_types::{ConflictMode, TableDef};
 
 impl<'a> Typer<'a> {
     /// Checks the arguments of `token(...)` against the partition key. Returns `None` for any other term.
@@ -59,8 +59,7 @@ impl<'a> Typer<'a> {
                 "token() is supported only on the rows of a SELECT and as a bound of a token range",
             ));
         }
-        let is_clustered = self.table.is_some_and(TableDef::is_clustered);
-        let call = TokenCall { partition_key: self.partition_key().to_vec(), is_clustered, arguments };
+        let call = TokenCall { partition_key: self.partition_key().to_vec(), arguments };
         Ok((ExpressionNode::Token(Box::new(call)), ColumnType::Bigint))
     }
 

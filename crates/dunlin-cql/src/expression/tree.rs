@@ -69,7 +69,6 @@ pub(crate) enum ExpressionNode {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct TokenCall {
     pub partition_key: Vec<ColumnDef>,
-    pub is_clustered: bool,
     pub arguments: Vec<ExpressionNode>,
 }
 
@@ -211,7 +210,7 @@ impl TokenCall {
         let values: Option<KeyValues> =
             evaluate_arguments(&self.arguments, evaluation)?.into_iter().collect();
         let (Some(values), Some(row)) = (values, evaluation.row) else { return Ok(None) };
-        Ok(row.token(&serialize_partition_key(&self.partition_key, self.is_clustered, &values)?))
+        Ok(row.token(&serialize_partition_key(&self.partition_key, &values)?))
     }
 }
 

@@ -15,8 +15,10 @@ use crate::syntax::literal::Literal;
 use crate::syntax::term::{BindMarker, Operator, Term};
 use crate::syntax::type_name::TypeName;
 use crate::value::value_bytes;
+use bytes::Bytes;
 use dunlin_types::schema::{ColumnDef, ColumnType, Schema};
 use dunlin_types::{ColumnSpec, TableDef};
+use std::net::Ipv6Addr;
 
 /// Type checker for the terms of one statement on one table. It collects the statement's bind markers.
 #[derive(Debug)]
@@ -27,6 +29,9 @@ pub struct Typer<'a> {
     pub(super) schema: Option<&'a Schema>,
     pub(crate) columns: &'a [ColumnDef],
     markers: Vec<(usize, ColumnSpec)>,
+    /// Whether the literal of an IPv4-mapped address means the IPv4 address. It does in Cassandra, and so over the
+    /// native protocol, and for system tables.
+    unmaps_addresses: bool,
     /// Present while a `SELECT` clause is checked.
     pub(crate) selection: Option<SelectionInputs>,
 }
@@ -44,14 +49,26 @@ pub(crate) struct SelectionInputs {
 pub(crate) type Typed = (ExpressionNode, ColumnType);
 
 impl<'a> Typer<'a> {
-    /// Creates a type checker for a statement on `table`.
-    pub fn new(schema: &'a Schema, table: &'a TableDef) -> Typer<'a> {
-        Typer { table: Some(table), schema: Some(schema), ..Typer::for_columns(table.columns()) }
+    /// Creates a type checker for a statement on `table`. `is_native` is whether it came over the native protocol.
+    pub fn new(schema: &'a Schema, table: &'a TableDef, is_native: bool) -> Typer<'a> {
+        Typer {
+            table: Some(table),
+            schema: Some(schema),
+            unmaps_addresses: is_native,
+            ..Typer::for_columns(table.columns())
+        }
     }
 
     /// Creates a type checker for a system table, given its columns in the order of `SELECT *`.
     pub fn for_columns(columns: &'a [ColumnDef]) -> Typer<'a> {
-        Typer { table: None, schema: None, columns, markers: Vec::new(), selection: None }
+        Typer {
+            table: None,
+            schema: None,
+            columns,
+            markers: Vec::new(),
+            unmaps_addresses: true,
+            selection: None,
+        }
     }
 
     /// Checks a term whose value goes to the column or option `receiver`, which also names a `?` marker.
@@ -76,7 +93,7 @@ impl<'a> Typer<'a> {
         ty: &ColumnType,
     ) -> PlanResult<ExpressionNode> {
         if let Term::Literal(literal) = term {
-            return constant(literal, receiver, ty);
+            return self.constant(literal, receiver, ty);
         }
         let (node, found) = self.infer(term, receiver, Some(ty))?;
         if !is_assignable(&found, ty) {
@@ -103,7 +120,7 @@ impl<'a> Typer<'a> {
             Term::Literal(literal) => {
                 let ty = expected.filter(|ty| accepts_literal(ty, literal)).cloned();
                 let ty = ty.or_else(|| default_type(literal)).ok_or_else(|| unknown_type(term))?;
-                Ok((constant(literal, receiver, &ty)?, ty))
+                Ok((self.constant(literal, receiver, &ty)?, ty))
             }
             Term::Marker(marker) => {
                 Ok(self.marker(marker, receiver, expected.ok_or_else(|| unknown_type(term))?))
@@ -144,6 +161,17 @@ impl<'a> Typer<'a> {
     /// Finds the type of a term that must not be a bare literal.
     pub(crate) fn infer_selected(&mut self, term: &Term) -> PlanResult<Typed> {
         if has_own_type(term) { self.infer(term, SELECTION, None) } else { Err(unknown_type(term)) }
+    }
+
+    fn constant(&self, literal: &Literal, receiver: &str, ty: &ColumnType) -> PlanResult<ExpressionNode> {
+        if matches!(literal, Literal::Null) {
+            return Ok(ExpressionNode::Constant(None));
+        }
+        let value = value_bytes(ty, literal.clone()).map_err(|error| invalid_value(receiver, ty, error))?;
+        Ok(ExpressionNode::Constant(Some(match ty {
+            ColumnType::Inet if self.unmaps_addresses => unmapped(&value).unwrap_or(value),
+            _ => value,
+        })))
     }
 
     fn resolve(&self, name: &TypeName) -> PlanResult<ColumnType> {
@@ -220,11 +248,10 @@ impl<'a> Typer<'a> {
 /// Name of an anonymous bind marker in a `SELECT` clause.
 const SELECTION: &str = "[selection]";
 
-fn constant(literal: &Literal, receiver: &str, ty: &ColumnType) -> PlanResult<ExpressionNode> {
-    Ok(ExpressionNode::Constant(match literal {
-        Literal::Null => None,
-        _ => Some(value_bytes(ty, literal.clone()).map_err(|error| invalid_value(receiver, ty, error))?),
-    }))
+/// Returns the IPv4 address that an IPv4-mapped `inet` value contains, or `None` for any other address.
+fn unmapped(address: &[u8]) -> Option<Bytes> {
+    let address = Ipv6Addr::from(<[u8; 16]>::try_from(address).ok()?).to_ipv4_mapped()?;
+    Some(Bytes::copy_from_slice(&address.octets()))
 }
 
 /// Builds a call.

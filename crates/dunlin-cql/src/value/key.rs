@@ -10,7 +10,6 @@ mod tests;
 
 use crate::error::{PlanError, invalid, too_large};
 use crate::syntax::name::Quoted;
-use crate::value::decimal::Decimal;
 use crate::value::ordered::{decode_next, xor};
 use crate::value::validate;
 use bytes::{Buf, Bytes};
@@ -29,27 +28,20 @@ pub type KeyValues = SmallVec<[Bytes; 4]>;
 /// Serialises one value for each partition key column. A composite key has the form that drivers hash: a
 /// 2-byte length, the value and a zero byte for each column.
 ///
-/// A key of one column is its value, except that a `bigint` has its sign bit flipped. If it is the whole primary
-/// key, numerically equal values are the same key: `1.50` and `1.5`, `0.0` and `-0.0`.
+/// A key of one column is its value, except that a `bigint` has its sign bit flipped. Keys compare by their bytes,
+/// so `1.50` and `1.5` are different partitions, as are `0.0` and `-0.0`.
 ///
 /// # Errors
 ///
 /// Fails if the number of values is wrong, or if the key is empty or too long.
 pub fn partition_key(table: &TableDef, values: &[Bytes]) -> Result<Key, PlanError> {
-    serialize_partition_key(table.partition_key(), table.is_clustered(), values)
+    serialize_partition_key(table.partition_key(), values)
 }
 
 /// Like [`partition_key`], for a table that is given by its partition key columns.
-pub(crate) fn serialize_partition_key(
-    columns: &[ColumnDef],
-    is_clustered: bool,
-    values: &[Bytes],
-) -> Result<Key, PlanError> {
+pub(crate) fn serialize_partition_key(columns: &[ColumnDef], values: &[Bytes]) -> Result<Key, PlanError> {
     let bytes = match (columns, values) {
         ([column], [value]) if column.ty == ColumnType::Bigint => flip_sign_bit(value),
-        ([column], [value]) if !is_clustered => {
-            normalized(&column.ty, value).unwrap_or_else(|| value.clone())
-        }
         ([_], [value]) => value.clone(),
         _ if columns.len() == values.len() => composite(values)?,
         _ => {
@@ -71,16 +63,6 @@ fn flip_sign_bit(bytes: &Bytes) -> Bytes {
     match <[u8; 8]>::try_from(bytes.as_ref()) {
         Ok(n) => Bytes::copy_from_slice(&(i64::from_be_bytes(n) ^ i64::MIN).to_be_bytes()),
         Err(_) => bytes.clone(),
-    }
-}
-
-/// Returns the encoding that all numerically equal values share, if there can be several.
-fn normalized(ty: &ColumnType, value: &[u8]) -> Option<Bytes> {
-    match ty {
-        ColumnType::Decimal => Some(Decimal::from_bytes(value)?.normalize().to_bytes()),
-        ColumnType::Float if value == (-0.0_f32).to_be_bytes() => Some(Bytes::from_static(&[0; 4])),
-        ColumnType::Double if value == (-0.0_f64).to_be_bytes() => Some(Bytes::from_static(&[0; 8])),
-        _ => None,
     }
 }
 

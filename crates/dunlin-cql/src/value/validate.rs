@@ -15,7 +15,6 @@ use dunlin_types::limits::{COLLECTION_ELEMENTS_MAX, VALUE_BYTES_MAX};
 use dunlin_types::schema::ColumnType as Type;
 use num_bigint::BigInt;
 use std::cell::Cell;
-use std::net::{IpAddr, Ipv6Addr};
 
 /// Validates a value in the native protocol's encoding and returns its canonical form.
 ///
@@ -98,10 +97,9 @@ fn canonical(ty: &Type, value: &Bytes) -> Option<Bytes> {
         | (Type::Smallint, 2)
         | (Type::Int | Type::Date | Type::Float | Type::Inet, 4)
         | (Type::Bigint | Type::Counter | Type::Timestamp | Type::Double, 8)
-        | (Type::Uuid, 16) => true,
+        | (Type::Uuid | Type::Inet, 16) => true,
         (Type::Time, _) => (0..DAY_NS).contains(&i64::from_be_bytes(bytes.try_into().ok()?)),
         (Type::Timeuuid, 16) => bytes[6] >> 4 == 1,
-        (Type::Inet, _) => return Some(inet_bytes(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).into())),
         (Type::Varint, ..=BYTES_MAX) => {
             return Some(BigInt::from_signed_bytes_be(bytes).to_signed_bytes_be().into());
         }
@@ -120,14 +118,6 @@ pub(crate) fn float_bytes(x: f32) -> Bytes {
 /// Encodes a `double`, with one bit pattern for every NaN.
 pub(crate) fn double_bytes(x: f64) -> Bytes {
     Bytes::copy_from_slice(&if x.is_nan() { 0x7ff8 << 48 } else { x.to_bits() }.to_be_bytes())
-}
-
-/// Encodes an IP address, storing an IPv4-mapped IPv6 address as IPv4.
-pub(super) fn inet_bytes(address: IpAddr) -> Bytes {
-    match address.to_canonical() {
-        IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
-        IpAddr::V6(address) => Bytes::copy_from_slice(&address.octets()),
-    }
 }
 
 /// Count of the fields that were filled in because values omit them. A few bytes of input can omit thousands, so

@@ -5,6 +5,7 @@
 use crate::scripted;
 
 use crate::scripted::{NODETOOL, admin, sample_response, without_environment};
+use dunlin_storage::format::FORMAT;
 use dunlin_storage::fs::OsFs;
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::conformance::terminal::{Invocation, check_every_subcommand};
@@ -42,7 +43,7 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
 fn every_subcommand_exits_correctly_with_broken_output_streams() {
     let port = admin(|endpoint| sample_response(endpoint, "n1"));
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("node.toml"), "data_format = 1\n").unwrap();
+    std::fs::write(dir.path().join("node.toml"), format!("data_format = {FORMAT}\n")).unwrap();
     let engine = Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default()).unwrap();
     engine.snapshot("s", Micros(1), &Vec::new).unwrap();
     drop(engine);

@@ -85,34 +85,35 @@ fn edge_bytes() -> impl Strategy<Value = Vec<u8>> {
     vec(prop_oneof![4 => select(&[0, 0, 1, 10, 0x10, 100, 0x7f, 0x80, 0xff][..]), 1 => any::<u8>()], 16)
 }
 
-/// Returns the key of a number in a table without clustering columns.
-fn number_key(ty: ColumnType, text: String) -> Bytes {
-    let value = value_bytes(&ty, Literal::number(text)).unwrap();
-    partition_key(&table(&[ty], &[]), &[value]).unwrap().bytes().clone()
-}
-
 #[test]
-fn both_zeros_are_the_same_primary_key() {
-    for ty in [ColumnType::Float, ColumnType::Double] {
-        assert_eq!(number_key(ty.clone(), "-0.0".into()), number_key(ty, "0.0".into()));
+fn partition_keys_keep_the_bytes_that_were_written() {
+    for (ty, literal) in [
+        (ColumnType::Decimal, Literal::number("19.90".to_owned())),
+        (ColumnType::Decimal, Literal::number("1e2".to_owned())),
+        (ColumnType::Float, Literal::number("-0.0".to_owned())),
+        (ColumnType::Double, Literal::number("-0.0".to_owned())),
+        (ColumnType::Inet, Literal::Text("::ffff:192.0.2.1".to_owned())),
+    ] {
+        let value = value_bytes(&ty, literal).unwrap();
+        for clustering in [&[][..], &[(ColumnType::Int, SortOrder::Ascending)]] {
+            let table = table(std::slice::from_ref(&ty), clustering);
+            let key = partition_key(&table, &[validate(&ty, &value).unwrap()]).unwrap();
+            assert_eq!(key.bytes(), &value, "{ty}");
+            assert_eq!(partition_values(&table, key.bytes()).unwrap()[0], value, "{ty}");
+        }
     }
 }
 
-/// With its trailing zeros expanded, this key would exceed the maximum number size.
+/// With its trailing zeros expanded, this value would exceed the maximum number size.
 #[test]
-fn longest_decimal_with_positive_exponent_is_a_valid_key() {
-    let key = number_key(ColumnType::Decimal, format!("{}e20", "7".repeat(1234)));
-    assert_eq!(validate(&ColumnType::Decimal, &key), Ok(key));
+fn longest_decimal_with_positive_exponent_is_a_valid_clustering_value() {
+    let ty = ColumnType::Decimal;
+    let value = value_bytes(&ty, Literal::number(format!("{}e20", "7".repeat(1234)))).unwrap();
+    let normalized = Decimal::from_bytes(&value).unwrap().normalize().to_bytes();
+    assert_eq!(validate(&ty, &normalized), Ok(normalized));
 }
 
 proptest! {
-    #[test]
-    fn equal_decimals_are_the_same_primary_key(digits in "-?[1-9][0-9]{0,30}", scale in -60..60, zeros in 0..45_u8) {
-        let longer = format!("{digits}{}e{}", "0".repeat(zeros.into()), scale - i32::from(zeros));
-        let key = |text| number_key(ColumnType::Decimal, text);
-        prop_assert_eq!(key(longer), key(format!("{digits}e{scale}")));
-    }
-
     #[test]
     fn keys_sort_like_their_values_and_decode_to_them(
         a in edge_bytes(), mut b in edge_bytes(), common in select(&[0, 0, 1, 3, 7, 9][..]), descending: bool

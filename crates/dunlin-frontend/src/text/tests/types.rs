@@ -85,3 +85,34 @@ fn functions_use_node_clock_and_rng() {
         assert_eq!(visits.matches("ROW\t2026-01-01T00:00:").count(), 2, "{visits}");
     });
 }
+
+#[test]
+fn partition_keys_with_different_bytes_are_different_rows() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut session = TextSession::new(Arc::clone(&node.services));
+        for conflicts in ["last_write_wins", "siblings"] {
+            for (ty, keys) in [
+                ("decimal", ["19.90", "19.9"]),
+                ("double", ["-0.0", "0.0"]),
+                ("inet", ["'::ffff:192.0.2.1'", "'192.0.2.1'"]),
+            ] {
+                let table = format!("{conflicts}_{ty}");
+                let create = format!(
+                    "CREATE TABLE {table} (k {ty} PRIMARY KEY, v int) WITH conflicts = '{conflicts}'"
+                );
+                assert!(execute(&mut session, &create).await.starts_with("OK"), "{create}");
+                for (v, k) in keys.iter().enumerate() {
+                    let insert = format!("INSERT INTO {table} (k, v) VALUES ({k}, {v})");
+                    assert!(execute(&mut session, &insert).await.starts_with("OK"), "{insert}");
+                }
+                for (v, k) in keys.iter().enumerate() {
+                    let select = format!("SELECT * FROM {table} WHERE k = {k}");
+                    let shown = k.trim_matches('\'');
+                    let rows = format!("COLUMNS\tk\tv\nROW\t{shown}\t{v}\nEND\trows=1\n");
+                    assert_eq!(execute(&mut session, &select).await, rows, "{select}");
+                }
+            }
+        }
+    });
+}
