@@ -1,8 +1,8 @@
 //! Serialisation of internode messages: one version byte followed by bincode (standard configuration:
 //! variable-length integers, little-endian).
 //!
-//! This is the only module that uses bincode, and no on-disk format does. Byte slices inside messages should
-//! be `Bytes` or marked `serde_bytes`; otherwise they are encoded element by element.
+//! This is the only module that uses bincode. The batch log stores this encoding on disk. Byte slices inside
+//! messages should be `Bytes` or marked `serde_bytes`; otherwise they are encoded element by element.
 
 use bytes::{Bytes, BytesMut};
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use std::cell::{Cell, RefCell};
 
 /// Version of the encoding that this build writes and reads.
-pub const VERSION: u8 = 1;
+pub const VERSION: u8 = 2;
 
 /// Allocation limit for decoding a message of up to [`SMALL_BYTES`].
 const SMALL_LIMIT: usize = 4 << 20;
@@ -157,9 +157,9 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        assert_eq!(encode(&SampleMessage::Ping).as_ref(), [1, 0]);
+        assert_eq!(encode(&SampleMessage::Ping).as_ref(), [2, 0]);
         let expected =
-            [1, 1, 5, b'a', b'l', b'i', b'c', b'e', 251, 0x2c, 0x01, 1, 7, 2, 1, 1, b'x', 2, 2, b'y', b'z'];
+            [2, 1, 5, b'a', b'l', b'i', b'c', b'e', 251, 0x2c, 0x01, 1, 7, 2, 1, 1, b'x', 2, 2, b'y', b'z'];
         assert_eq!(encode(&put()).as_ref(), expected);
         assert_eq!(decode::<SampleMessage>(&Bytes::copy_from_slice(&expected)), Ok(put()));
     }
@@ -168,12 +168,12 @@ mod tests {
     fn invalid_messages_are_rejected() {
         let check = |bytes: &[u8]| decode::<SampleMessage>(&Bytes::copy_from_slice(bytes));
         assert_eq!(check(&[]), Err(CodecError::Empty));
-        assert_eq!(check(&[2, 0]), Err(CodecError::Version { found: 2 }));
-        assert_eq!(check(&[1, 0, 0]), Err(CodecError::Trailing { extra: 1 }));
-        assert!(matches!(check(&[1, 9]), Err(CodecError::Malformed(_))));
-        assert!(matches!(check(&[1, 1, 5, b'a']), Err(CodecError::Malformed(_))));
+        assert_eq!(check(&[1, 0]), Err(CodecError::Version { found: 1 }));
+        assert_eq!(check(&[VERSION, 0, 0]), Err(CodecError::Trailing { extra: 1 }));
+        assert!(matches!(check(&[VERSION, 9]), Err(CodecError::Malformed(_))));
+        assert!(matches!(check(&[VERSION, 1, 5, b'a']), Err(CodecError::Malformed(_))));
         // A length prefix of 2^60 bytes is rejected before any memory is allocated.
-        let huge = [1, 1, 253, 0, 0, 0, 0, 0, 0, 0, 0x10];
+        let huge = [VERSION, 1, 253, 0, 0, 0, 0, 0, 0, 0, 0x10];
         assert!(matches!(check(&huge), Err(CodecError::Malformed(_))));
     }
 

@@ -54,8 +54,8 @@ pub enum ValueTest {
         similarity: Similarity,
         /// Vector to compare with.
         vector: Bytes,
-        /// Bits of the `f32` that the score must exceed, once the search has found as many rows as it needs.
-        threshold: Option<u32>,
+        /// Bits of the `f64` that the score must exceed, once the search has found as many rows as it needs.
+        threshold: Option<u64>,
     },
 }
 

@@ -144,7 +144,7 @@ pub fn matches(ty: &ColumnType, test: &ValueTest, value: Option<&[u8]>) -> bool 
             }
         }
         (ValueTest::Similar { similarity, vector, threshold }, _) => score(*similarity, value, vector)
-            .is_some_and(|score| threshold.is_none_or(|bits| score > f32::from_bits(bits))),
+            .is_some_and(|score| threshold.is_none_or(|bits| score > f64::from_bits(bits))),
         _ => false,
     }
 }

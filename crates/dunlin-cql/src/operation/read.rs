@@ -94,7 +94,7 @@ impl SelectOperation {
     }
 
     /// Returns the score of a row in a vector search; `None` if it has none, or the statement is not a search.
-    pub fn score(&self, row: &impl RowSource) -> Option<f32> {
+    pub fn score(&self, row: &impl RowSource) -> Option<f64> {
         let ColumnFilter { column, test: ValueTest::Similar { similarity, vector, .. } } =
             self.filters.last()?
         else {

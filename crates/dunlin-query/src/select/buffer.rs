@@ -11,7 +11,7 @@ type ResultRow = Vec<ReplyCell>;
 #[derive(Default)]
 struct SortEntry {
     /// Its score in a vector search.
-    score: f32,
+    score: f64,
     /// Its encoded `ORDER BY` columns.
     key: Vec<u8>,
     /// The result rows of its siblings.
@@ -29,7 +29,7 @@ pub(super) struct ResultBuffer<'a> {
     rows: BufferedRows,
     pub bytes: usize,
     /// Score that a row must exceed to enter the result of a vector search, once that is full.
-    pub threshold: Option<f32>,
+    pub threshold: Option<f64>,
     /// Number of entries and of bytes before the current slice.
     settled: (usize, usize),
 }
@@ -53,7 +53,7 @@ impl<'a> ResultBuffer<'a> {
     pub fn add(
         &mut self,
         clustering: &[Bytes],
-        score: Option<f32>,
+        score: Option<f64>,
         siblings: impl Iterator<Item = Result<ResultRow, PlanError>>,
     ) -> Result<(), PlanError> {
         let SelectOperation { table, ordered_columns, .. } = self.request;

@@ -221,7 +221,7 @@ impl<'a> ResultPage<'a> {
             row.versions.iter().map(|cells| VersionSource { partition, suffix, clustering, row, cells });
         match (&mut self.group, &request.grouping) {
             (None, None) => {
-                let score = versions.clone().filter_map(|row| request.score(&row)).reduce(f32::max);
+                let score = versions.clone().filter_map(|row| request.score(&row)).reduce(f64::max);
                 self.rows.add(clustering, score, versions.map(|row| request.projection.row(&row)))
             }
             (Some(group), _) => versions.try_for_each(|row| group.aggregation.add(&row)),

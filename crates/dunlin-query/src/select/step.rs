@@ -122,7 +122,7 @@ fn replica_filter(page: &ResultPage<'_>) -> Option<Arc<ScanFilter>> {
     (counts || has_ranges || !request.filters.is_empty()).then(|| {
         let mut conditions = request.filters.clone();
         if let Some(ColumnFilter { test: ValueTest::Similar { threshold, .. }, .. }) = conditions.last_mut() {
-            *threshold = page.rows.threshold.map(f32::to_bits);
+            *threshold = page.rows.threshold.map(f64::to_bits);
         }
         Arc::new(ScanFilter {
             columns_digest: ScanFilter::columns_digest(&request.table),

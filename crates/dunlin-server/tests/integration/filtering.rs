@@ -137,7 +137,8 @@ fn vector_search_ranks_merged_rows_and_transfers_few() {
         ok(&cluster.nodes[0], &format!("CREATE INDEX ON t (v) USING 'sai' {options}")).await;
         ok(&cluster.nodes[0], "CREATE INDEX ON t (b) USING 'sai'").await;
         let row_of = |a: usize| format!("WHERE k = 0 AND c = {}", a * 773 % 2000);
-        let update = |a| format!("UPDATE t SET a = {a}, b = {}, v = [{a}] {};", a % 2, row_of(a));
+        // The vectors are so close that their similarities are equal in single precision.
+        let update = |a| format!("UPDATE t SET a = {a}, b = {}, v = [{a}e-9] {};", a % 2, row_of(a));
         for batch in Vec::from_iter((0..2000).map(update)).chunks(100) {
             cluster.write_to_all(&format!("BEGIN BATCH {} APPLY BATCH", batch.concat())).await;
         }
@@ -150,7 +151,7 @@ fn vector_search_ranks_merged_rows_and_transfers_few() {
         assert_eq!(search("WHERE k = 0", 1000).await, Vec::from_iter(0..1000));
         // Each of the replicas that are read misses a change of the best rows.
         cluster.write_without(1, &format!("UPDATE t SET v = [9999] {}", row_of(1))).await;
-        cluster.write_without(2, &format!("UPDATE t SET v = [4.5] {}", row_of(1999))).await;
+        cluster.write_without(2, &format!("UPDATE t SET v = [4.5e-9] {}", row_of(1999))).await;
         cluster.write_without(1, &format!("DELETE FROM t {}", row_of(2))).await;
         assert_eq!(search("WHERE b = 1", 3).await, [3, 1999, 5]);
         assert_eq!(search("", 4).await, [0, 3, 4, 1999]);

@@ -149,6 +149,35 @@ fn vector_search_keeps_siblings_together_and_is_never_partial() {
 }
 
 #[test]
+fn vector_search_orders_rows_whose_similarities_round_to_the_same_float() {
+    // Each case has a function, the searched vector, and the stored vectors from the best to the worst.
+    let cases = [
+        ("euclidean", "[48.85, 2]", ["[48.85, 2]", "[48.85001, 2]", "[48.85002, 2]"]),
+        ("euclidean", "[-1e19, 0]", ["[1.1e19, 0]", "[1.2e19, 0]", "[1.3e19, 0]"]),
+        ("cosine", "[1, 0]", ["[1, 1e-5]", "[1, 2e-5]", "[1, 3e-5]"]),
+        ("dot_product", "[1, 0]", ["[3e-9, 1]", "[2e-9, 1]", "[1e-9, 1]"]),
+    ];
+    run(async {
+        let session = &mut session().await;
+        for mode in ["last_write_wins", "siblings"] {
+            for (case, (function, searched, stored)) in cases.iter().enumerate() {
+                let table = format!("{mode}_{case}");
+                let columns = "k int, c int, v vector<float, 2>, PRIMARY KEY (k, c)";
+                query(session, &format!("CREATE TABLE {table} ({columns}) WITH conflicts = '{mode}'")).await;
+                let options = format!("WITH OPTIONS = {{'similarity_function': '{function}'}}");
+                query(session, &format!("CREATE INDEX ON {table} (v) USING 'sai' {options}")).await;
+                // Rows that tie would come in the opposite order.
+                for (c, v) in stored.iter().rev().enumerate() {
+                    query(session, &format!("UPDATE {table} SET v = {v} WHERE k = 0 AND c = {c}")).await;
+                }
+                let search = format!("SELECT c FROM {table} ORDER BY v ANN OF {searched} LIMIT 2");
+                assert_eq!(query(session, &search).await, "2; 1", "{function}: {search}");
+            }
+        }
+    });
+}
+
+#[test]
 fn long_aggregate_frees_its_permit_and_ends_with_its_connection() {
     run(async {
         let node =
