@@ -153,6 +153,8 @@ pub struct DefineParams {
     /// Rejects a keyspace with more replicas than nodes, to which no row could be written on all replicas.
     #[serde(default)]
     pub for_rows: bool,
+    /// Id of the table that had the definition, in hexadecimal. Without it, no renamed column or field is accepted.
+    pub of: Option<String>,
 }
 
 /// Merges the records in the body: keys and encoded records, each prefixed with its length as a varint.
@@ -162,6 +164,8 @@ pub struct LoadParams {
     pub table: String,
     /// Id of the table that the records came from, in hexadecimal.
     pub of: String,
+    /// Id that the table to write to must still have, as returned by `define`.
+    pub into: String,
 }
 
 /// Requests or aborts a topology change.

@@ -86,7 +86,8 @@ impl RestoreRun<'_> {
         mut checkpoint: RestoreCheckpoint,
     ) -> anyhow::Result<u64> {
         let name = &table.name;
-        let request = LoadParams { table: name.clone(), of: table.source.id.clone() };
+        let request =
+            LoadParams { table: name.clone(), of: table.source.id.clone(), into: checkpoint.id.clone() };
         let (batches, mut ready) = mpsc::channel(READ_AHEAD_BATCHES);
         let fs = self.store.fs.clone();
         let files = table.files.clone();

@@ -102,12 +102,12 @@ impl RestoreRun<'_> {
             if is_whole || tables().next().is_some() {
                 // A keyspace without rows may require more replicas than this cluster has nodes.
                 let has_rows = tables().any(|table| !table.files.is_empty());
-                self.define(definition, has_rows).await?;
+                self.define(definition, has_rows, None).await?;
             }
         }
         // The definition of a single table includes the types that it needs.
         for definition in schema.types.iter().filter(|_| is_whole) {
-            self.define(definition, false).await?;
+            self.define(definition, false, None).await?;
         }
         Ok(())
     }
@@ -130,7 +130,8 @@ impl RestoreRun<'_> {
             .split_once('.')
             .with_context(|| format!("invalid destination table {name}: expected KEYSPACE.TABLE"))?;
         let quoted = TableName { keyspace: Some(keyspace.to_owned()), table: plain.to_owned() };
-        let defined = self.define(&format!("CREATE TABLE {quoted} ({columns}"), true).await?;
+        let statement = format!("CREATE TABLE {quoted} ({columns}");
+        let defined = self.define(&statement, true, Some(table.source.id.clone())).await?;
         // A different id means that the table was recreated, so the checkpointed rows are gone.
         if let Some(mut checkpoint) = saved.filter(|checkpoint| checkpoint.id == defined.id) {
             // Start over if a part was added or replaced since the checkpoint: it also has rows before the
@@ -219,9 +220,14 @@ impl RestoreRun<'_> {
         Ok(())
     }
 
-    async fn define(&mut self, statement: &str, has_rows: bool) -> anyhow::Result<DefineResponse> {
+    async fn define(
+        &mut self,
+        statement: &str,
+        has_rows: bool,
+        of: Option<String>,
+    ) -> anyhow::Result<DefineResponse> {
         // The statement is the body, because a URL has at most 64 KiB.
-        let request = DefineParams { statement: None, for_rows: has_rows };
+        let request = DefineParams { statement: None, for_rows: has_rows, of };
         let reply = self.admin.upload(api::Define, &request, statement.to_owned().into()).await?;
         self.warn_of(&reply)
     }

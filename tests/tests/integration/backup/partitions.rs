@@ -1,6 +1,6 @@
 //! Restores of tables with clustering columns, and of tables whose columns have changed.
 
-use super::{ARCHIVING, MURMUR3, archived, backup_ok, rows, run};
+use super::{ARCHIVING, MURMUR3, archived, backup_err, backup_ok, rows, run};
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection, wait_until};
 
 const TABLES: [&str; 3] = ["shop.last_write_wins", "shop.siblings", "shop.plain"];
@@ -89,4 +89,33 @@ fn partitions_and_changed_columns_survive_every_kind_of_restore() {
     assert_eq!(TABLES.map(|table| rows(&mut connection, table).lines().count()), [15, 15, 2]);
     backup_ok(&[&restore[..], &["--table", TABLES[0], "--as", "shop.night"]].concat());
     assert_eq!(rows(&mut connection, "shop.night"), at_backup);
+}
+
+#[test]
+fn a_restore_tells_renamed_key_columns_from_those_of_another_table() {
+    let [dir, store] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let store = store.path().to_str().expect("UTF-8");
+    let cluster = LocalCluster::start_with(&dir.path().join("cluster"), 1, ARCHIVING);
+    let host = format!("127.0.0.1:{}", cluster.admin_port(1));
+    let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
+    fill_partitions(&mut connection);
+    let table = TABLES[2];
+    let at_backup = rows(&mut connection, table);
+    backup_ok(&["create", "night", "--to", store, "--host", &host]);
+    let restore = ["restore", "night", "--from", store, "--host", &host, "--table", table, "--merge"];
+
+    run(&mut connection, "ALTER TABLE shop.plain RENAME k TO id");
+    backup_ok(&restore);
+    run(&mut connection, "TRUNCATE shop.plain");
+    wait_until("the automatic snapshot is taken", || {
+        cluster.nodetool_json(1, &["listsnapshots"]).to_string().contains("dropped-shop.plain")
+    });
+    backup_ok(&restore);
+    assert_eq!(rows(&mut connection, table), at_backup);
+
+    run(&mut connection, "CREATE TABLE shop.other (name text PRIMARY KEY, v text)");
+    run(&mut connection, "ALTER TABLE shop.other ADD a int");
+    let error = backup_err(&[&restore[..], &["--as", "shop.other"]].concat());
+    assert!(error.contains("has the key columns (name)"), "{error}");
+    assert_eq!(rows(&mut connection, "shop.other"), "");
 }

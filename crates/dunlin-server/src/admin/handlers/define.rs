@@ -1,5 +1,6 @@
 //! Recreates keyspaces, user types, tables, indexes and roles from their definitions in a snapshot or backup.
 
+use super::work::failed;
 use crate::admin::AdminError;
 use dunlin_admin::params::required;
 use dunlin_admin::{DefineParams, DefineResponse};
@@ -13,9 +14,10 @@ use dunlin_cql::{Operation, SessionState, Statement};
 use dunlin_node::Node;
 use dunlin_node::maintenance::snapshot_metadata::import_role;
 use dunlin_replication::coordinator::ScanRequest;
+use dunlin_storage::{Engine, EngineError};
+use dunlin_store::run_job;
 use dunlin_types::schema::{FieldDef, INDEXES_MAX, Schema, SchemaStamp, UserType};
-use dunlin_types::{Consistency, KeyspaceDef, Micros, TableDef, TokenRange};
-use std::collections::BTreeSet;
+use dunlin_types::{Consistency, KeyspaceDef, Micros, TableDef, TableId, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +45,8 @@ pub(super) async fn define(
         }
         SchemaChange::CreateKeyspace(requested) => keyspace(node, requested, params.for_rows).await,
         SchemaChange::CreateTable(requested) => {
-            let (table, warning) = create_table(node, requested).await?;
+            let of = params.of.as_deref().map(|of| table_id("of", of)).transpose()?;
+            let (table, warning) = create_table(node, requested, of).await?;
             let id = table.id.to_string();
             Ok(DefineResponse { id, holds_rows: holds_rows(node, table).await?, warning })
         }
@@ -51,10 +54,21 @@ pub(super) async fn define(
     }
 }
 
-/// Returns the table for a `CREATE TABLE` definition, creating it if it does not exist.
-pub(super) async fn table(node: &Arc<Node>, definition: &str) -> Result<Arc<TableDef>, AdminError> {
+/// Parses the table id in a request parameter.
+pub(super) fn table_id(parameter: &str, text: &str) -> Result<TableId, AdminError> {
+    u64::from_str_radix(text, 16)
+        .map(TableId)
+        .map_err(|_| AdminError::BadRequest(format!("parameter {parameter}={text} is not a table id")))
+}
+
+/// Returns the destination for rows that table `of` wrote under `definition`, creating it if it does not exist.
+pub(super) async fn table(
+    node: &Arc<Node>,
+    definition: &str,
+    of: TableId,
+) -> Result<Arc<TableDef>, AdminError> {
     match plan_definition(&node.view().schema, definition)? {
-        SchemaChange::CreateTable(requested) => Ok(create_table(node, requested).await?.0),
+        SchemaChange::CreateTable(requested) => Ok(create_table(node, requested, Some(of)).await?.0),
         _ => Err(not_a_definition(definition)),
     }
 }
@@ -178,20 +192,28 @@ async fn keyspace(
 }
 
 /// Creates a table and its user types if they do not exist. If they exist with other options or fields, the
-/// returned warning lists the differences.
+/// returned warning lists the differences. `of` is the table that had the definition.
 async fn create_table(
     node: &Arc<Node>,
     requested: TableDef,
+    of: Option<TableId>,
 ) -> Result<(Arc<TableDef>, Option<String>), AdminError> {
     check_types(&node.view().schema, &requested)?;
+    let has_other_names = check_names(&node.view().schema, &requested, &[]).is_err();
+    let known = match of {
+        Some(of) if has_other_names => known_definitions(node, of).await?,
+        _ => Vec::new(),
+    };
+    check_names(&node.view().schema, &requested, &known)?;
     let mut warnings = Vec::new();
     for def in describe::types_of_table(&requested) {
         warnings.extend(change(node, SchemaChange::Type(TypeChange::Create(Arc::new(def.clone())))).await?);
     }
     warnings.extend(change(node, SchemaChange::CreateTable(requested.clone())).await?);
     let view = node.view();
-    // Another client may have created one of the types meanwhile.
+    // Another client may have created the table or one of the types meanwhile.
     check_types(&view.schema, &requested)?;
+    check_names(&view.schema, &requested, &known)?;
     let present = view.schema.shared_table(&requested.keyspace, &requested.name);
     let present =
         present.ok_or_else(|| AdminError::conflict("the table was dropped right after it was created"))?;
@@ -209,7 +231,70 @@ async fn create_table(
     Ok((present.clone(), (!warnings.is_empty()).then(|| warnings.join("; "))))
 }
 
-/// Checks that values of the user types of `source` mean the same under the definitions that `schema` has.
+/// Returns the definitions of table `id` in the schema and in this node's snapshots. The automatic snapshot has
+/// the names that the table had when it was dropped or truncated.
+async fn known_definitions(node: &Arc<Node>, id: TableId) -> Result<Vec<TableDef>, AdminError> {
+    let stored = run_job(&node.store, move |engine| stored_definitions(engine, id)).await;
+    let stored = stored.map_err(failed)?.map_err(|error| failed(error.into()))?;
+    let view = node.view();
+    let mut known: Vec<TableDef> = view.schema.tables().filter(|def| def.id == id).cloned().collect();
+    for definition in &stored {
+        if let Ok(SchemaChange::CreateTable(def)) = plan_definition(&view.schema, definition) {
+            known.push(def);
+        }
+    }
+    Ok(known)
+}
+
+fn stored_definitions(engine: &Engine, id: TableId) -> Result<Vec<String>, EngineError> {
+    let all = engine.snapshots()?;
+    let holding = all.iter().filter(|snapshot| snapshot.tables.iter().any(|kept| kept.table == id));
+    // A snapshot may expire meanwhile.
+    Ok(holding.filter_map(|snapshot| engine.snapshot_table_definition(&snapshot.name, id).ok()).collect())
+}
+
+/// Checks that the key columns and fields in `schema` have the names that they have in `source`, or in one of the
+/// `known` definitions of the same table. Both are stored by position, so only that tells a rename from another
+/// table or type.
+fn check_names(schema: &Schema, source: &TableDef, known: &[TableDef]) -> Result<(), AdminError> {
+    let definitions = || std::iter::once(source).chain(known);
+    let key = |def: &TableDef| def.primary_key().iter().map(|column| column.name.clone()).collect::<Vec<_>>();
+    if let Some(present) = schema.shared_table(&source.keyspace, &source.name)
+        && can_hold(present, source)
+        && !definitions().any(|def| key(def) == key(present))
+    {
+        return Err(AdminError::Conflict(format!(
+            "table {}.{} has the key columns ({}), but the rows to restore have ({}): drop it or restore \
+             elsewhere. If the columns were only renamed, rename them back (ALTER TABLE ... RENAME), restore, \
+             and rename them again",
+            source.keyspace,
+            source.name,
+            key(present).join(", "),
+            key(source).join(", ")
+        )));
+    }
+    for def in describe::types_of_table(source) {
+        let Some(present) = schema.user_type(&def.keyspace, &def.name) else { continue };
+        let fields = |ty: &UserType| {
+            ty.fields.iter().take(def.fields.len()).map(|field| field.name.clone()).collect::<Vec<_>>()
+        };
+        let mut types = definitions().flat_map(describe::types_of_table);
+        if !types.any(|ty| ty.name == def.name && fields(ty) == fields(present)) {
+            return Err(AdminError::Conflict(format!(
+                "type {}.{} has the fields ({}), but the rows to restore have ({}): restore into another \
+                 keyspace. If the fields were only renamed, rename them back (ALTER TYPE ... RENAME), restore, \
+                 and rename them again",
+                def.keyspace,
+                def.name,
+                fields(present).join(", "),
+                fields(def).join(", ")
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that values of the user types of `source` can be read under the definitions that `schema` has.
 fn check_types(schema: &Schema, source: &TableDef) -> Result<(), AdminError> {
     for def in describe::types_of_table(source) {
         let Some(present) = schema.user_type(&def.keyspace, &def.name) else { continue };
@@ -227,29 +312,23 @@ fn check_types(schema: &Schema, source: &TableDef) -> Result<(), AdminError> {
     Ok(())
 }
 
-/// Returns whether `present` is `source` with fields appended or renamed, but none moved.
+/// Returns whether `present` is `source` with fields appended, apart from their names.
 fn extends(present: &UserType, source: &UserType) -> bool {
-    let names: BTreeSet<_> = present.fields.iter().map(|field| &field.name).collect();
-    let is_same = |(now, then): (&FieldDef, &FieldDef)| {
-        TypeName::of(&now.ty, false) == TypeName::of(&then.ty, false)
-            && (now.name == then.name || !names.contains(&then.name))
-    };
+    let is_same =
+        |(now, then): (&FieldDef, &FieldDef)| TypeName::of(&now.ty, false) == TypeName::of(&then.ty, false);
     present.fields.len() >= source.fields.len() && present.fields.iter().zip(&source.fields).all(is_same)
 }
 
 /// Returns whether records that were written under the definition `source` mean the same in `table`. Since
-/// then, `table` may have gained columns, and its key columns may have been renamed.
+/// then, `table` may have gained columns, and [`check_names`] checks the names of its key columns.
 fn can_hold(table: &TableDef, source: &TableDef) -> bool {
-    // The name of the only value column of a key-value table does not matter either.
-    let ignores_names = table.columns.last_id() == 2
-        && matches!(table.regulars(), [only] if only.id == 1 && !only.is_multi_cell);
     let shape = |def: &TableDef| {
         let columns = def
             .columns()
             .iter()
             .filter(|column| column.kind.is_key() || column.id <= source.columns.last_id());
         let columns = columns.map(|column| {
-            let name = (!ignores_names && !column.kind.is_key()).then(|| column.name.clone());
+            let name = (!column.kind.is_key()).then(|| column.name.clone());
             (column.id, column.kind, TypeName::of(&column.ty, column.is_multi_cell), name)
         });
         (columns.collect::<Vec<_>>(), def.conflicts)
@@ -287,11 +366,11 @@ async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminErro
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_types::HostId;
     use dunlin_types::schema::{ColumnKind, ColumnType, ConflictMode};
-    use dunlin_types::{HostId, TableId};
 
     #[test]
-    fn an_existing_type_may_have_more_fields_or_other_names() {
+    fn an_existing_type_may_have_more_fields() {
         let mut schema = dunlin_cql::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
         let present = plan_definition(&schema, "CREATE TYPE item (a int, b int)");
         let Ok(SchemaChange::Type(TypeChange::Create(present))) = present else { panic!("not a type") };
@@ -300,7 +379,6 @@ mod tests {
             ("int", "old int", true),
             ("frozen<item>", "a int, old int", true),
             ("frozen<item>", "a int", false),
-            ("int", "b int, a int", false),
             ("int", "a float", false),
             ("int", "a int, b int, c int", false),
         ] {
@@ -310,6 +388,36 @@ mod tests {
                 panic!("{stored}")
             };
             assert_eq!(check_types(&schema, &source).is_ok(), is_compatible, "{stored}");
+        }
+    }
+
+    #[test]
+    fn other_names_need_a_definition_of_the_same_table_that_has_them() {
+        let mut schema = dunlin_cql::schema::default_schema((Micros(1), HostId([1; 16])), 7, 3);
+        let table = |key: &str, fields: &str| {
+            let stored = format!(
+                "CREATE TABLE t (a int, b int, c int, v item, PRIMARY KEY ({key})); CREATE TYPE item ({fields});"
+            );
+            let Ok(SchemaChange::CreateTable(def)) = plan_definition(&schema, &stored) else {
+                panic!("{stored}")
+            };
+            def
+        };
+        let present = table("a, b, c", "x int, y int");
+        let sources = [
+            table("b, a, c", "x int, y int"),
+            table("a, c, b", "x int, y int"),
+            table("a, b, c", "y int, x int"),
+            table("a, b, c", "lat int, lon int"),
+        ];
+        for def in describe::types_of_table(&present) {
+            schema.set_user_type("dunlin", "item", next_stamp(&schema), Some(Arc::new(def.clone())));
+        }
+        schema.set_table("dunlin", "t", next_stamp(&schema), Some(present.clone()));
+        assert!(check_names(&schema, &present, &[]).is_ok());
+        for source in &sources {
+            assert!(check_names(&schema, source, &[]).is_err(), "{source:?}");
+            assert!(check_names(&schema, source, std::slice::from_ref(&present)).is_ok(), "{source:?}");
         }
     }
 

@@ -41,11 +41,10 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// A batch of rows now owned by other nodes, with the channel for the result of forwarding them.
 type ForwardBatch = (Vec<(Key, Record)>, oneshot::Sender<Result<(), EngineError>>);
 
-/// Contents of a snapshot for one table name: table ids, size, definition and the snapshot's metadata.
+/// Contents of a snapshot for one table name: table ids with their definitions, size and the snapshot's metadata.
 struct RestoreSource {
-    tables: Vec<TableId>,
+    tables: Vec<(TableId, String)>,
     bytes: u64,
-    definition: String,
     metadata: Option<Vec<u8>>,
 }
 
@@ -57,8 +56,7 @@ pub(super) async fn start(
 ) -> Result<TaskStatus, AdminError> {
     let (snapshot, wanted) = (name.clone(), table.clone());
     let found = run_job(&node.store, move |engine| find(engine, &snapshot, &wanted)).await.map_err(failed)?;
-    let RestoreSource { tables, bytes, definition, metadata } =
-        found.map_err(|error| failed(error.into()))?;
+    let RestoreSource { tables, bytes, metadata } = found.map_err(|error| failed(error.into()))?;
     if let Some(about) = &metadata {
         let origin: SnapshotMetadata = serde_json::from_slice(about).map_err(|error| {
             AdminError::Failed(format!("cannot parse the metadata of snapshot {name}: {error}"))
@@ -72,7 +70,12 @@ pub(super) async fn start(
             }
         }
     }
-    let target = define::table(node, &definition).await?;
+    let mut target = None;
+    for (of, definition) in &tables {
+        target = Some(define::table(node, definition, *of).await?);
+    }
+    let target = target.expect("`find` returns at least one table");
+    let tables = tables.into_iter().map(|(id, _)| id).collect();
     let restored = vec![TaskTable { id: target.id, name: table.clone(), bytes }];
     let work = restore_job(node, name, table, tables, bytes, target);
     tasks.start(node, api::Restore, restored, work)
@@ -89,18 +92,21 @@ fn find(engine: &Engine, name: &str, table: &str) -> Result<RestoreSource, Engin
     let snapshot = snapshot.ok_or_else(missing)?;
     let matching: Vec<_> =
         snapshot.tables.iter().filter(|kept| table_of_directory(&kept.dir) == table).collect();
-    let Some(first) = matching.first() else {
+    if matching.is_empty() {
         let available: Vec<String> =
             snapshot.tables.iter().map(|kept| table_of_directory(&kept.dir)).collect();
         let available = available.join(", ");
         return Err(EngineError::Rejected(format!(
             "snapshot {name} does not contain table {table}; it contains {available}"
         )));
-    };
+    }
+    let mut tables = Vec::new();
+    for kept in &matching {
+        tables.push((kept.table, engine.snapshot_table_definition(name, kept.table)?));
+    }
     Ok(RestoreSource {
-        tables: matching.iter().map(|kept| kept.table).collect(),
+        tables,
         bytes: matching.iter().map(|kept| kept.bytes()).sum(),
-        definition: engine.snapshot_table_definition(name, first.table)?,
         metadata: engine.snapshot_metadata(name)?,
     })
 }
@@ -308,12 +314,16 @@ pub(super) async fn load(
     params: &LoadParams,
     body: &Bytes,
 ) -> Result<LoadResponse, AdminError> {
-    let LoadParams { table: name, of } = params;
-    let of = u64::from_str_radix(of, 16)
-        .map_err(|_| AdminError::BadRequest(format!("parameter of={of} is not a table id")))?;
+    let LoadParams { table: name, of, into } = params;
+    let (of, into) = (define::table_id("of", of)?, define::table_id("into", into)?);
     let view = node.view();
     let table = name.split_once('.').and_then(|(keyspace, name)| view.schema.shared_table(keyspace, name));
     let table = table.cloned().ok_or_else(|| AdminError::BadRequest(format!("unknown table {name}")))?;
+    if table.id != into {
+        return Err(AdminError::Conflict(format!(
+            "table {name} was truncated or re-created during the restore: restore it again"
+        )));
+    }
     let mut reader = ByteReader::new(body);
     let mut records = Vec::new();
     let malformed = |e: DecodeError| AdminError::BadRequest(format!("malformed request body: {e}"));
@@ -329,7 +339,7 @@ pub(super) async fn load(
             yield_budget.consume(&*node.runtime).await;
             let key = Key::new(key).map_err(|e| AdminError::BadRequest(e.to_string()))?;
             let record = Record::decode(&record).map_err(malformed)?;
-            let record = convert_record(table, TableId(of), record).map_err(AdminError::conflict)?;
+            let record = convert_record(table, of, record).map_err(AdminError::conflict)?;
             let done = node.coordinator().restore_record(table, key, record, FORWARD_TIMEOUT).await;
             done.map_err(|error| AdminError::Conflict(error.message))
         }

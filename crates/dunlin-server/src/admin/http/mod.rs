@@ -7,7 +7,7 @@
 //! | `GET /metrics` | Prometheus text, or OpenMetrics if `Accept` requests it |
 //! | `GET /api/v1/ENDPOINT?name=value` | read-only query; returns JSON |
 //! | `POST /api/v1/ENDPOINT?name=value` | runs an operation; responds when it has finished or (repair) started |
-//! | `POST /api/v1/load?table=...&of=...` | merges the records in the body into a table |
+//! | `POST /api/v1/load?table=...&of=...&into=...` | merges the records in the body into a table |
 //! | `POST /api/v1/loadrole` | creates the role in the body, unless one of that name exists |
 //! | `GET /` | the status page, one self-contained file |
 //!
