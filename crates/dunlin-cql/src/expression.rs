@@ -19,6 +19,7 @@ mod typer;
 mod types;
 
 pub use inputs::{Environment, FunctionSources};
-pub use json::json_row;
+pub(crate) use json::json_row;
 pub use tree::Expression;
 pub use typer::Typer;
+pub use types::MappedAddress;

@@ -5,7 +5,9 @@ use super::function::collection::CollectionFunction::{self, Aggregate, Count, Ke
 use super::function::{MathFunction, NativeFunction as Function};
 use super::tree::ExpressionNode;
 use super::typer::{Typed, Typer, apply, argument_name, assign, unknown_type};
-use super::types::{NUMBERS, accepts_literal, default_type, has_own_type, is_assignable, is_number};
+use super::types::{
+    MappedAddress, NUMBERS, accepts_literal, default_type, has_own_type, is_assignable, is_number,
+};
 use crate::error::{PlanError, PlanResult, invalid, nearest};
 use crate::syntax::lexer::shorten;
 use crate::syntax::term::Term;
@@ -99,7 +101,10 @@ static FUNCTIONS: [(&str, Signature<'_>); 27] = [
     ("log10", math(MathFunction::Log10)),
     ("round", math(MathFunction::Round)),
     ("to_json", Signature(Function::ToJson, &[Any], 0, Fixed(Type::Text))),
-    ("from_json", Signature(Function::FromJson, &[Exactly(Type::Text)], 0, LikeReceiver)),
+    (
+        "from_json",
+        Signature(Function::FromJson(MappedAddress::Ipv6), &[Exactly(Type::Text)], 0, LikeReceiver),
+    ),
     ("mask_null", Signature(Function::MaskNull, &[Any], 0, LikeFirstArgument)),
     ("mask_default", Signature(Function::MaskDefault, &[Any], 0, LikeFirstArgument)),
     ("mask_replace", Signature(Function::MaskReplace, &[Any, LikeResult], 0, LikeFirstArgument)),
@@ -205,7 +210,11 @@ impl Typer<'_> {
             return Err(invalid("calls of to_json() must not be nested more than two levels deep"));
         }
         let result = result_type(&arguments)?;
-        Ok(apply(*function, arguments, result))
+        let function = match function {
+            Function::FromJson(_) => Function::FromJson(self.mapped),
+            other => *other,
+        };
+        Ok(apply(function, arguments, result))
     }
 
     /// Checks an argument that may have any of `types`.

@@ -9,7 +9,7 @@ mod time;
 
 use super::inputs::Environment;
 use super::json::{self, cassandra_text};
-use super::types::{is_meaningless, is_number, is_text};
+use super::types::{MappedAddress, is_meaningless, is_number, is_text};
 use crate::error::{PlanResult, function_failure, invalid, too_large};
 use crate::syntax::term::Operator;
 use crate::value::nested::with_all_fields;
@@ -53,7 +53,7 @@ pub(crate) enum NativeFunction {
     Collection(CollectionFunction),
     Similarity(Similarity),
     ToJson,
-    FromJson,
+    FromJson(MappedAddress),
     MaskNull,
     MaskDefault,
     MaskReplace,
@@ -116,8 +116,8 @@ impl Overload {
             (Function::MaskHash, [Some(value), algorithm @ ..]) => {
                 mask::hash(value, algorithm.iter().flatten().next())?
             }
-            (Function::FromJson, [Some(text)]) => {
-                return json::from_json(result, text, &environment.omitted)
+            (Function::FromJson(mapped), [Some(text)]) => {
+                return json::from_json(result, text, mapped, &environment.omitted)
                     .map_err(|error| function_failure(format!("from_json() failed: {error}")));
             }
             (Function::Reinterpret, [Some(value)]) => validate_counting(result, value, &environment.omitted)

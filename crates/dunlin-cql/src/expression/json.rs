@@ -1,6 +1,6 @@
 //! Values and rows as JSON, in the form that Cassandra reads and writes. Casts to text print values the same way.
 
-use super::types::{is_meaningless, is_number};
+use super::types::{MappedAddress, is_meaningless, is_number};
 use crate::error::{PlanError, PlanResult, field_position, invalid, too_large, unknown_column};
 use crate::limits::COMPUTED_ROW_BYTES_MAX;
 use crate::syntax::lexer::shorten;
@@ -25,9 +25,10 @@ use std::net::Ipv6Addr;
 /// # Errors
 ///
 /// Fails if the document is not a JSON object, names an unknown column, or has an invalid value.
-pub fn json_row<'a>(
+pub(crate) fn json_row<'a>(
     table: &'a TableDef,
     json: &[u8],
+    mapped: MappedAddress,
 ) -> Result<Vec<(&'a ColumnDef, Option<Bytes>)>, PlanError> {
     // Raw values keep all digits of a `decimal` or `varint`.
     let object: BTreeMap<String, &RawValue> = first_value(json)
@@ -42,7 +43,7 @@ pub fn json_row<'a>(
         let name = name_of_key(&key);
         let column =
             table.column(&name).ok_or_else(|| unknown_column(Some(table), table.columns(), &name))?;
-        let value = canonical_value(&column.ty, value.get(), &omitted).map_err(|error| {
+        let value = canonical_value(&column.ty, value.get(), mapped, &omitted).map_err(|error| {
             invalid(format!("invalid JSON value for column {} of type {}: {error}", Quoted(&name), column.ty))
         })?;
         // As in Cassandra, a key that is spelled like the column yields to any other spelling of it.
@@ -57,9 +58,10 @@ pub fn json_row<'a>(
 pub(super) fn from_json(
     ty: &ColumnType,
     json: &[u8],
+    mapped: MappedAddress,
     omitted: &OmittedFields,
 ) -> Result<Option<Bytes>, TypeError> {
-    canonical_value(ty, first_value(json).map_err(malformed)?.get(), omitted)
+    canonical_value(ty, first_value(json).map_err(malformed)?.get(), mapped, omitted)
 }
 
 /// Returns the first value of a document. As in Cassandra, any text after it is ignored.
@@ -81,25 +83,36 @@ fn malformed(error: serde_json::Error) -> TypeError {
 }
 
 /// Converts one well-formed JSON value. A value of any type may be given as a string.
-fn canonical_value(ty: &ColumnType, json: &str, omitted: &OmittedFields) -> Result<Option<Bytes>, TypeError> {
-    match unsorted_value(ty, json, omitted)? {
+fn canonical_value(
+    ty: &ColumnType,
+    json: &str,
+    mapped: MappedAddress,
+    omitted: &OmittedFields,
+) -> Result<Option<Bytes>, TypeError> {
+    match unsorted_value(ty, json, mapped, omitted)? {
         Some(value) if !ty.is_scalar() => validate(ty, &value).map(Some),
         value => Ok(value),
     }
 }
 
 /// Like [`canonical_value`], but keeps duplicates, so that the limit on the size also limits the work.
-fn unsorted_value(ty: &ColumnType, json: &str, omitted: &OmittedFields) -> Result<Option<Bytes>, TypeError> {
+fn unsorted_value(
+    ty: &ColumnType,
+    json: &str,
+    mapped: MappedAddress,
+    omitted: &OmittedFields,
+) -> Result<Option<Bytes>, TypeError> {
     if ty.is_scalar() || json == "null" {
-        return scalar(ty, json);
+        return Ok(scalar(ty, json)?.map(|value| mapped.apply(ty, value)));
     }
     let unquoted: Option<String> =
         json.starts_with('"').then(|| serde_json::from_str(json)).transpose().map_err(malformed)?;
     let mut elements = Vec::new();
     let mut bytes = 0;
     for (at, json) in element_texts(ty, unquoted.as_deref().unwrap_or(json), omitted)?.iter().enumerate() {
-        let element = unsorted_value(element_type(ty, at).unwrap_or(&ColumnType::Blob), json, omitted)
-            .map_err(|error| error.in_element(ty, at))?;
+        let element =
+            unsorted_value(element_type(ty, at).unwrap_or(&ColumnType::Blob), json, mapped, omitted)
+                .map_err(|error| error.in_element(ty, at))?;
         bytes += element.as_ref().map_or(0, Bytes::len);
         check_size(bytes)?;
         elements.push(element);

@@ -7,7 +7,8 @@
 use super::function::{NativeFunction, Overload};
 use super::tree::{AggregateCall, Expression, ExpressionNode, invalid_value};
 use super::types::{
-    accepts_literal, arithmetic_type, default_type, has_own_type, is_assignable, is_castable, is_number,
+    MappedAddress, accepts_literal, arithmetic_type, default_type, has_own_type, is_assignable, is_castable,
+    is_number,
 };
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::syntax::lexer::shorten;
@@ -15,10 +16,8 @@ use crate::syntax::literal::Literal;
 use crate::syntax::term::{BindMarker, Operator, Term};
 use crate::syntax::type_name::TypeName;
 use crate::value::value_bytes;
-use bytes::Bytes;
 use dunlin_types::schema::{ColumnDef, ColumnType, Schema};
 use dunlin_types::{ColumnSpec, TableDef};
-use std::net::Ipv6Addr;
 
 /// Type checker for the terms of one statement on one table. It collects the statement's bind markers.
 #[derive(Debug)]
@@ -29,9 +28,7 @@ pub struct Typer<'a> {
     pub(super) schema: Option<&'a Schema>,
     pub(crate) columns: &'a [ColumnDef],
     markers: Vec<(usize, ColumnSpec)>,
-    /// Whether the literal of an IPv4-mapped address means the IPv4 address. It does in Cassandra, and so over the
-    /// native protocol, and for system tables.
-    unmaps_addresses: bool,
+    pub(super) mapped: MappedAddress,
     /// Present while a `SELECT` clause is checked.
     pub(crate) selection: Option<SelectionInputs>,
 }
@@ -49,14 +46,9 @@ pub(crate) struct SelectionInputs {
 pub(crate) type Typed = (ExpressionNode, ColumnType);
 
 impl<'a> Typer<'a> {
-    /// Creates a type checker for a statement on `table`. `is_native` is whether it came over the native protocol.
-    pub fn new(schema: &'a Schema, table: &'a TableDef, is_native: bool) -> Typer<'a> {
-        Typer {
-            table: Some(table),
-            schema: Some(schema),
-            unmaps_addresses: is_native,
-            ..Typer::for_columns(table.columns())
-        }
+    /// Creates a type checker for a statement on `table`.
+    pub fn new(schema: &'a Schema, table: &'a TableDef, mapped: MappedAddress) -> Typer<'a> {
+        Typer { table: Some(table), schema: Some(schema), mapped, ..Typer::for_columns(table.columns()) }
     }
 
     /// Creates a type checker for a system table, given its columns in the order of `SELECT *`.
@@ -66,7 +58,7 @@ impl<'a> Typer<'a> {
             schema: None,
             columns,
             markers: Vec::new(),
-            unmaps_addresses: true,
+            mapped: MappedAddress::Ipv4,
             selection: None,
         }
     }
@@ -168,10 +160,7 @@ impl<'a> Typer<'a> {
             return Ok(ExpressionNode::Constant(None));
         }
         let value = value_bytes(ty, literal.clone()).map_err(|error| invalid_value(receiver, ty, error))?;
-        Ok(ExpressionNode::Constant(Some(match ty {
-            ColumnType::Inet if self.unmaps_addresses => unmapped(&value).unwrap_or(value),
-            _ => value,
-        })))
+        Ok(ExpressionNode::Constant(Some(self.mapped.apply(ty, value))))
     }
 
     fn resolve(&self, name: &TypeName) -> PlanResult<ColumnType> {
@@ -247,12 +236,6 @@ impl<'a> Typer<'a> {
 
 /// Name of an anonymous bind marker in a `SELECT` clause.
 const SELECTION: &str = "[selection]";
-
-/// Returns the IPv4 address that an IPv4-mapped `inet` value contains, or `None` for any other address.
-fn unmapped(address: &[u8]) -> Option<Bytes> {
-    let address = Ipv6Addr::from(<[u8; 16]>::try_from(address).ok()?).to_ipv4_mapped()?;
-    Some(Bytes::copy_from_slice(&address.octets()))
-}
 
 /// Builds a call.
 pub(super) fn apply(function: NativeFunction, arguments: Vec<Typed>, result: ColumnType) -> Typed {

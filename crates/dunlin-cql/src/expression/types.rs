@@ -3,7 +3,9 @@
 use crate::syntax::literal::Literal;
 use crate::syntax::term::{Operator, Term};
 use crate::value::number::{is_integer, parse_decimal};
+use bytes::Bytes;
 use dunlin_types::schema::ColumnType as Type;
+use std::net::Ipv6Addr;
 
 pub(super) static NUMBERS: [Type; 9] = [
     Type::Tinyint,
@@ -130,5 +132,27 @@ pub(super) fn is_castable(from: &Type, to: &Type) -> bool {
             is_text(to)
         }
         _ => is_number(from) && (is_number(to) || is_text(to)),
+    }
+}
+
+/// What the text of an IPv4-mapped address, such as `::ffff:192.0.2.1`, means in a literal or in JSON.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MappedAddress {
+    /// Its 16 bytes, so that every stored address has a literal.
+    Ipv6,
+    /// The IPv4 address that it contains, as in Cassandra.
+    Ipv4,
+}
+
+impl MappedAddress {
+    /// Returns the meaning of a scalar of type `ty` that was parsed from text.
+    pub(super) fn apply(self, ty: &Type, value: Bytes) -> Bytes {
+        let is_mapped = |octets: [u8; 16]| Ipv6Addr::from(octets).to_ipv4_mapped().is_some();
+        match (self, ty) {
+            (MappedAddress::Ipv4, Type::Inet) if value[..].try_into().is_ok_and(is_mapped) => {
+                value.slice(12..)
+            }
+            _ => value,
+        }
     }
 }

@@ -8,7 +8,7 @@ use super::planner::Planner;
 use super::using::{text, token};
 use super::write::{PreparedWrite, WriteEffect};
 use crate::error::{PlanResult, invalid, too_large};
-use crate::expression::{Environment, json_row};
+use crate::expression::{Environment, MappedAddress, json_row};
 use crate::operation::{Addition, CasOperation, ListChange, PartitionKeys, WriteOperation};
 use crate::value::key::{KeyValues, needs_cell, partition_key};
 use bytes::Bytes;
@@ -37,6 +37,7 @@ impl PreparedWrite {
             table,
             timestamp: using.bind_timestamp(values)?,
             ttl_s: using.bind_ttl(table, values)?,
+            mapped: planner.session.protocol.mapped_address(),
             statics: empty_row(table, table.statics(), planner.session.value_bytes_max),
             regulars: empty_row(table, table.regulars(), planner.session.value_bytes_max),
             lists: Vec::new(),
@@ -155,6 +156,7 @@ struct ChangeBuilder<'a> {
     table: &'a TableDef,
     timestamp: Option<Micros>,
     ttl_s: u32,
+    mapped: MappedAddress,
     statics: RowChanges,
     regulars: RowChanges,
     lists: Vec<ListChange>,
@@ -201,7 +203,7 @@ impl ChangeBuilder<'_> {
         let table = self.table;
         let omitted = table.columns().iter().filter(|_| !default_unset).map(|column| (column, None));
         let mut row = BTreeMap::new();
-        for (column, value) in omitted.chain(json_row(table, document.as_bytes())?) {
+        for (column, value) in omitted.chain(json_row(table, document.as_bytes(), self.mapped)?) {
             row.insert(column.id, (column, value));
         }
         let mut take = |key: &[ColumnDef]| -> PlanResult<KeyValues> {

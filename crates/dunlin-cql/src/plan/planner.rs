@@ -1,7 +1,7 @@
 //! The context of planning: the state of the session, and name resolution with errors that suggest the intended name.
 
 use crate::error::{PlanError, PlanResult, hint, invalid, unknown_column};
-use crate::expression::FunctionSources;
+use crate::expression::{FunctionSources, MappedAddress};
 use crate::limits::PAGE_ROWS_DEFAULT;
 use crate::syntax::lexer::shorten;
 use crate::syntax::name::{Quoted, TableName};
@@ -20,6 +20,15 @@ pub enum ClientProtocol {
     /// Cassandra's native protocol: ring tokens start at -2^63, new tables are `last_write_wins`, and reads
     /// that do not select the causal context return one row per key.
     Native,
+}
+
+impl ClientProtocol {
+    pub(super) fn mapped_address(self) -> MappedAddress {
+        match self {
+            ClientProtocol::Text => MappedAddress::Ipv6,
+            ClientProtocol::Native => MappedAddress::Ipv4,
+        }
+    }
 }
 
 /// Per-connection settings that persist between statements.

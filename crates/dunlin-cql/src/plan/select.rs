@@ -43,7 +43,7 @@ impl Planner<'_> {
         statement.using.check_for_read()?;
         let table = self.table(&statement.table)?;
         statement.using.check_conflict_mode(table)?;
-        let mut typer = Typer::new(self.schema, table, self.session.protocol == ClientProtocol::Native);
+        let mut typer = Typer::new(self.schema, table, self.session.protocol.mapped_address());
         let projection = typer.projection(&statement.items, statement.json)?;
         let restrictions = Restrictions::new(table, &mut typer, &statement.relations, self.session.protocol)?;
         let vector_search =

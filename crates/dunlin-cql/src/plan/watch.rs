@@ -38,7 +38,7 @@ impl Planner<'_> {
         let (since, wait) = (statement.using.since.take(), statement.using.wait.take());
         check_clauses(&statement)?;
         let table = self.table(&statement.table)?;
-        let mut typer = Typer::new(self.schema, table, self.session.protocol == ClientProtocol::Native);
+        let mut typer = Typer::new(self.schema, table, self.session.protocol.mapped_address());
         declare(&mut typer, since.as_ref(), "[since]", &ColumnType::Text)?;
         declare(&mut typer, wait.as_ref(), "[wait]", &ColumnType::Duration)?;
         markers.extend(typer.into_markers());

@@ -2,7 +2,7 @@
 
 use super::assignment::Assignment;
 use super::conditions::PreparedIf;
-use super::planner::{ClientProtocol, Markers, Planner, column};
+use super::planner::{Markers, Planner, column};
 use super::restrictions::Restrictions;
 use super::using::{self, declare};
 use crate::error::{PlanResult, invalid};
@@ -53,7 +53,7 @@ impl Planner<'_> {
             using::check_counter_write(&statement)?;
         }
         let WriteStatement { action, condition, using, .. } = statement;
-        let mut typer = Typer::new(self.schema, table, protocol == ClientProtocol::Native);
+        let mut typer = Typer::new(self.schema, table, protocol.mapped_address());
         let (effect, restrictions) = match action {
             WriteAction::Insert { columns, values } => insert(table, &mut typer, &columns, values)?,
             WriteAction::InsertJson { document, default_unset } => {

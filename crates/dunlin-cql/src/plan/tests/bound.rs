@@ -98,12 +98,12 @@ fn markers_have_cassandras_names_types_and_partition_key_indexes() {
 }
 
 #[test]
-fn mapped_address_is_shortened_only_in_a_native_literal() {
+fn mapped_address_is_shortened_only_in_text_over_the_native_protocol() {
     let mut schema = schema();
     define(&mut schema, "CREATE TABLE visits (k inet PRIMARY KEY, v int)");
-    let key_of = |protocol, term: &str, values: &[BoundValue]| {
+    let key_of = |protocol, statement: &str, values: &[BoundValue]| {
         let session = SessionState { protocol, ..SessionState::default() };
-        let statement = parse_with_markers(&format!("UPDATE visits SET v = 1 WHERE k = {term}")).unwrap();
+        let statement = parse_with_markers(statement).unwrap();
         let prepared = PreparedStatement::new(statement, &schema, &session).unwrap();
         match prepared.bind(values, &schema, &session).unwrap() {
             Operation::Write(write) => write.mutation.partition.as_bytes().to_vec(),
@@ -112,7 +112,13 @@ fn mapped_address_is_shortened_only_in_a_native_literal() {
     };
     let mapped = [0_u8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 192, 0, 2, 1];
     let value = BoundValue::Value(Bytes::copy_from_slice(&mapped));
-    assert_eq!(key_of(ClientProtocol::Native, "?", &[value]), mapped);
-    assert_eq!(key_of(ClientProtocol::Native, "'::ffff:192.0.2.1'", &[]), mapped[12..]);
-    assert_eq!(key_of(ClientProtocol::Text, "'::ffff:192.0.2.1'", &[]), mapped);
+    assert_eq!(key_of(ClientProtocol::Native, "INSERT INTO visits (k) VALUES (?)", &[value]), mapped);
+    for statement in [
+        "INSERT INTO visits (k) VALUES ('::ffff:192.0.2.1')",
+        r#"INSERT INTO visits (k) VALUES (fromJson('"::ffff:192.0.2.1"'))"#,
+        r#"INSERT INTO visits JSON '{"k": "::ffff:192.0.2.1"}'"#,
+    ] {
+        assert_eq!(key_of(ClientProtocol::Native, statement, &[]), mapped[12..], "{statement}");
+        assert_eq!(key_of(ClientProtocol::Text, statement, &[]), mapped, "{statement}");
+    }
 }
