@@ -212,7 +212,7 @@ impl RestoreRun<'_> {
             let count = self.load_table(table, checkpoint).await.with_context(|| {
                 format!(
                     "the restore of {name} is incomplete: run the same command to resume it, or DROP TABLE \
-                     {name} to undo it"
+                     {name} to undo it if the table holds nothing else"
                 )
             })?;
             self.out.line(&format!("{name}: {}", format_count(count, noun)))?;
