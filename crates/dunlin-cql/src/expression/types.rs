@@ -135,7 +135,7 @@ pub(super) fn is_castable(from: &Type, to: &Type) -> bool {
     }
 }
 
-/// What the text of an IPv4-mapped address, such as `::ffff:192.0.2.1`, means in a literal or in JSON.
+/// Meaning of an IPv4-mapped address, such as `::ffff:192.0.2.1`, in a literal or in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MappedAddress {
     /// Its 16 bytes, so that every stored address has a literal.
