@@ -266,6 +266,29 @@ def what_dunlin_lacks_is_reported(m):
     m.compare_table("cells", times=False)
 
 
+def keys_with_other_encodings_survive_a_repair(m):
+    """Dunlin removes the padding of a varint, and rejects one of 600 bytes."""
+    def insert(key, value):
+        m.source.execute(f"INSERT INTO padded (k, v) VALUES (blobAsVarint(0x{key}), {value})")
+    m.source.execute("CREATE TABLE padded (k varint PRIMARY KEY, v int)")
+    insert("0001", 1)
+    insert("02", 2)
+    m.run("copy", "padded")
+    m.run("verify --repair", "padded", says=["No differences"])
+    m.compare("SELECT v FROM padded")
+    expected = rows(m.target, "SELECT v FROM padded")
+    insert("0002", 3)
+    insert("01" * 600, 4)
+    collision = "k = 2: another key of the source is the same key in Dunlin"
+    m.run("copy", "padded", status=1, says=[collision, "Copied 2 rows; 2 failed"])
+    m.target.execute("INSERT INTO padded (k, v) VALUES (5, 5)")
+    for extra in ["k = 5: only on the target (repaired)", "3 rows differed"], ["2 rows differed"]:
+        m.run("verify --repair", "padded", status=1, says=[collision, "missing on the target (NOT repaired", *extra])
+        expect("padded", rows(m.target, "SELECT v FROM padded"), expected)
+    for side in m.source, m.target:
+        side.execute("DROP TABLE padded")
+
+
 def a_random_table_is_copied(m, seed):
     for step in Generator(seed).script(300):
         if "batch" in step or not step.get("cql", "SELECT").startswith("SELECT"):
@@ -309,6 +332,7 @@ def main():
             if args.cassandra:
                 writes_continue_during_the_copy(m)
                 a_row_can_need_several_batches(m)
+                keys_with_other_encodings_survive_a_repair(m)
                 what_dunlin_lacks_is_reported(m)
         with Migration(source, target) as m:
             keys_keep_their_bytes(m)

@@ -3,6 +3,7 @@
 use crate::args::MigrateCopyArgs;
 use crate::checkpoint::{CopyCheckpoint, PartProgress};
 use crate::connection::InvalidRequest;
+use crate::identity::{KEY_COLLISION, KeyCollisions};
 use crate::part::{CellLayout, TablePart, TimedRow};
 use crate::reader::PartReader;
 use crate::scan::{RingPosition, RingScanner, concurrently, count_rows};
@@ -53,10 +54,11 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
             errln!("  NOT copied completely: {}", count_rows(done.failed));
         }
         if done.key_only > 0 {
-            errln!(
-                "  note: no TTL can be read for {} with only a key; the table's default applies",
-                count_rows(done.key_only)
-            );
+            let outcome = match part.table.default_time_to_live_s {
+                0 => "such rows never expire",
+                _ => "the table's default applies",
+            };
+            errln!("  note: no TTL can be read for {} with only a key; {outcome}", count_rows(done.key_only));
         }
         (rows, failed) = (rows + copied, failed + done.failed);
     }
@@ -84,9 +86,10 @@ async fn copy_part(
     let (from, to) =
         (clusters.source.table_id(&part.table).await?, clusters.target.table_id(&part.table).await?);
     let start = resume(checkpoint.borrow_mut().part(&name), part, format!("{from} {to} {}", part.select()));
+    let collisions = KeyCollisions::new(source);
     let process = async |rows: Vec<TimedRow>| {
         wait_for_list_writes(part, &rows).await?;
-        concurrently(rows.iter().map(|row| copy_row(part, &writer, row))).await
+        concurrently(rows.iter().map(|row| copy_row(part, &writer, &collisions, row))).await
     };
     let advanced = |outcomes: Vec<CopiedRow>, position: &RingPosition| {
         let mut checkpoint = checkpoint.borrow_mut();
@@ -123,7 +126,15 @@ fn resume(saved: &mut PartProgress, part: &TablePart, identity: String) -> RingP
     saved.position.clone()
 }
 
-async fn copy_row(part: &TablePart, writer: &PartWriter<'_>, row: &TimedRow) -> Result<CopiedRow> {
+async fn copy_row(
+    part: &TablePart,
+    writer: &PartWriter<'_>,
+    collisions: &KeyCollisions<'_>,
+    row: &TimedRow,
+) -> Result<CopiedRow> {
+    if collisions.collides(&row.key).await? {
+        return Ok(CopiedRow::Failed(format!("{}: {KEY_COLLISION}", part.key_text(&row.key))));
+    }
     let reason = match writer.merge(row).await {
         Ok(true) if row.columns.iter().all(Vec::is_empty) => return Ok(CopiedRow::KeyOnly),
         Ok(true) => return Ok(CopiedRow::Complete),

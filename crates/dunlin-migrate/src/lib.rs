@@ -15,6 +15,7 @@ mod catalog;
 mod checkpoint;
 mod connection;
 mod copy;
+mod identity;
 mod part;
 mod reader;
 mod scan;

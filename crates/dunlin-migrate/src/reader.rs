@@ -54,6 +54,14 @@ impl<'a> PartReader<'a> {
         Ok(self.decode(&result.into_rows_result()?)?.pop())
     }
 
+    /// Reads a row by a key that this cluster may reject. It then has no such row.
+    pub async fn get_if_valid(&self, key: &[Bytes]) -> Result<Option<TimedRow>> {
+        match self.get(key).await {
+            Err(error) if error.is::<InvalidRequest>() => Ok(None),
+            result => result,
+        }
+    }
+
     /// Reads the next page, of at most `rows_max` rows, between two inclusive tokens.
     pub async fn page(
         &self,
