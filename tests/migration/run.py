@@ -279,7 +279,7 @@ def keys_with_other_encodings_survive_a_repair(m):
     expected = rows(m.target, "SELECT v FROM padded")
     insert("0002", 3)
     insert("01" * 600, 4)
-    collision = "k = 2: another key of the source is the same key in Dunlin"
+    collision = "k = blobasvarint(0x0002): another key of the source is the same key in Dunlin"
     m.run("copy", "padded", status=1, says=[collision, "Copied 2 rows; 2 failed"])
     m.target.execute("INSERT INTO padded (k, v) VALUES (5, 5)")
     for extra in ["k = 5: only on the target (repaired)", "3 rows differed"], ["2 rows differed"]:

@@ -44,6 +44,12 @@ fn canonical_key(part: &TablePart, key: &[Bytes]) -> Option<Vec<Bytes>> {
     part.key().iter().zip(key).map(|(column, value)| validate(&column.ty, value).ok()).collect()
 }
 
+/// Returns whether Dunlin stores the partition key of a row with these bytes.
+pub(crate) fn is_canonical(part: &TablePart, key: &[Bytes]) -> bool {
+    let length = part.table.partition_key().len();
+    canonical_key(part, key).is_some_and(|canonical| canonical[..length] == key[..length])
+}
+
 /// Finds the rows of the source that would overwrite another row of the source on the target.
 pub(crate) struct KeyCollisions<'a> {
     source: &'a PartReader<'a>,

@@ -3,10 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use dunlin_cql::syntax::name::Quoted;
-use dunlin_cql::value::{elements, join_elements, value_literal, value_text};
+use dunlin_cql::value::{elements, join_elements, validate, value_literal, value_text};
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::time::{Duration, Instant};
 
 /// Stands in for the write time of an element that cannot be read: September 2001, in microseconds. It loses to the
@@ -208,13 +209,26 @@ impl TablePart {
 
     /// Formats a key as the conditions of a `WHERE` clause.
     pub fn key_text(&self, key: &[Bytes]) -> String {
-        let condition = |(column, value): (&ColumnDef, &Bytes)| match value_literal(&column.ty, value) {
-            Some(literal) => format!("{} = {literal}", Quoted(&column.name)),
-            None => format!("{} = {}", Quoted(&column.name), &*value_text(&column.ty, value)),
+        let condition = |(column, value): (&ColumnDef, &Bytes)| {
+            format!("{} = {}", Quoted(&column.name), exact_term(&column.ty, value))
         };
         dunlin_terminal::printable(
             &self.key().iter().zip(key).map(condition).collect::<Vec<_>>().join(" AND "),
         )
+    }
+}
+
+/// Formats a value as a term. A scalar whose literal would name other bytes in Cassandra is given by its bytes.
+fn exact_term(ty: &ColumnType, value: &Bytes) -> String {
+    let is_mapped = |octets: [u8; 16]| Ipv6Addr::from(octets).to_ipv4_mapped().is_some();
+    let is_ambiguous = match ty {
+        ColumnType::Inet => value[..].try_into().is_ok_and(is_mapped),
+        _ => ty.is_scalar() && validate(ty, value).is_ok_and(|canonical| canonical != *value),
+    };
+    match value_literal(ty, value) {
+        _ if is_ambiguous => format!("blobas{ty}({})", &*value_text(&ColumnType::Blob, value)),
+        Some(literal) => literal.to_string(),
+        None => value_text(ty, value).to_string(),
     }
 }
 

@@ -10,7 +10,7 @@
 
 use crate::args::{MigrateVerifyArgs, MigrationConsistency};
 use crate::connection::InvalidRequest;
-use crate::identity::{KEY_COLLISION, KeyCollisions, KeyIdentity};
+use crate::identity::{KEY_COLLISION, KeyCollisions, KeyIdentity, is_canonical};
 use crate::part::{CellLayout, PartColumn, TablePart, TimedCell, TimedRow};
 use crate::reader::PartReader;
 use crate::scan::{RingPosition, RingScanner, concurrently, count_rows};
@@ -135,7 +135,17 @@ impl PartVerifier<'_> {
                 return Ok(None);
             }
             self.keys.update(part, &row.key, u64::wrapping_add);
-            Ok(Some(RowPair { target: self.target.get_if_valid(&row.key).await?, source: Some(row) }))
+            let target = self.target.get_if_valid(&row.key).await?;
+            // Otherwise the row would later count as only on the target.
+            ensure!(
+                target.as_ref().is_none_or(|found| {
+                    found.key == row.key
+                        || KeyIdentity::of(part, &found.key) == KeyIdentity::of(part, &row.key)
+                }),
+                "the target returns another key for {}: use the target's version of dunlin",
+                part.key_text(&row.key)
+            );
+            Ok(Some(RowPair { target, source: Some(row) }))
         });
         let rows = rows.await?;
         let hashing = self.pass(scanner, "reading the target's keys of", self.target, async |row| {
@@ -277,7 +287,11 @@ impl PartVerifier<'_> {
         mut difference: String,
         time: i64,
     ) -> Result<()> {
-        if let Some(writer) = &self.writer {
+        if self.writer.is_some() && pair.target.is_some() && !is_canonical(self.source.part, key) {
+            // Which of two such keys is met first differs between runs.
+            difference += " (NOT repaired: the target's row may belong to another encoding of this key; \
+                if it does not, delete it and repair again)";
+        } else if let Some(writer) = &self.writer {
             difference += &match writer.replace(key, pair.source, pair.target.as_ref(), time).await {
                 Err(error) if error.is::<InvalidRequest>() => format!(" (NOT repaired: {})", explain(&error)),
                 result => result.map(|()| " (repaired)".to_owned())?,
