@@ -64,6 +64,7 @@ def migrate(*arguments, status=0, says=()):
     output = done.stdout + done.stderr
     if done.returncode != status or not all(text in output for text in says):
         raise Failed(f"{arguments}: expected status {status} and {says}, got status {done.returncode}:\n{output}")
+    return output
 
 
 def rows(connection, query):
@@ -99,7 +100,14 @@ class Migration:
         return [*command.split(), *self.hosts, "--only", only, *["--checkpoint", self.checkpoint] * command.startswith("copy")]
 
     def run(self, command, table=None, **expected):
-        migrate(*self.arguments(command, table), **expected)
+        return migrate(*self.arguments(command, table), **expected)
+
+    def check_and_copy(self, table, *, says):
+        """Both commands must fail, and list the same keys."""
+        def keys(output):
+            return sorted(line.split(": ")[0] for line in output.splitlines() if line.startswith(f"{self.keyspace}.{table} WHERE "))
+        checked = migrate("check", self.address, "--only", f"{self.keyspace}.{table}", status=1, says=says)
+        expect("listed keys", keys(checked), keys(self.run("copy", table, status=1)))
 
     @contextmanager
     def running(self, command, table):
@@ -126,7 +134,10 @@ class Migration:
 def every_cell_is_copied_exactly(m):
     for statement in DATA.split(";\n")[:-1]:
         m.source.execute(statement)
-    migrate("check", m.address, "--only", m.keyspace, says=["by_v: supported", "ignored: read_repair", "6 supported, 0 unsupported"])
+    migrate("check", m.address, "--only", m.keyspace, says=["by_v: supported", "ignored: read_repair", "6 supported, 0 unsupported",
+                                                            "counts: 2 rows, 0 will be rejected"])
+    if "will be rejected" in migrate("check", m.address, "--only", m.keyspace, "--schema-only"):
+        raise Failed("check --schema-only has read rows")
     m.run("verify", status=1, says=["the target has no table"])
     m.run("copy", says=["'elsewhere'", "Copied 10 rows", "1 row with only a key"])
     m.target.execute(f"USE {m.keyspace}")
@@ -280,6 +291,7 @@ def keys_with_other_encodings_survive_a_repair(m):
     insert("0002", 3)
     insert("01" * 600, 4)
     collision = "k = blobasvarint(0x0002): another key of the source is the same key in Dunlin"
+    m.check_and_copy("padded", says=[collision, "4 rows, 2 will be rejected"])
     m.run("copy", "padded", status=1, says=[collision, "Copied 2 rows; 2 failed"])
     m.target.execute("INSERT INTO padded (k, v) VALUES (5, 5)")
     for extra in ["k = 5: only on the target (repaired)", "3 rows differed"], ["2 rows differed"]:
@@ -287,6 +299,22 @@ def keys_with_other_encodings_survive_a_repair(m):
         expect("padded", rows(m.target, "SELECT v FROM padded"), expected)
     for side in m.source, m.target:
         side.execute("DROP TABLE padded")
+
+
+def rejected_rows_are_predicted_and_not_deleted(m):
+    m.source.execute("CREATE TABLE odd (k int PRIMARY KEY, v int, n varint, l list<varint>)")
+    for k, timestamp in enumerate([1, -1, time.time_ns() // 1000 + 3600 * 10**6, time.time_ns()]):
+        m.source.execute(f"INSERT INTO odd (k, v) VALUES ({k}, 1) USING TIMESTAMP {timestamp}")
+    number = "9" * 1400
+    m.source.execute(f"INSERT INTO odd (k, n) VALUES (4, {number})")
+    m.source.execute(f"INSERT INTO odd (k, v, l) VALUES (5, 1, [{number}])")
+    m.check_and_copy("odd", says=["non-negative", "60 s ahead", "nanoseconds", "513 bytes", "6 rows, 5 will be rejected"])
+    m.target.execute("UPDATE odd SET v = 2, l = [7] WHERE k = 5")
+    expected = rows(m.target, "SELECT * FROM odd WHERE k = 5")
+    m.run("verify --repair", "odd", status=1, says=["NOT repaired"])
+    expect("odd", rows(m.target, "SELECT * FROM odd WHERE k = 5"), expected)
+    for side in m.source, m.target:
+        side.execute("DROP TABLE odd")
 
 
 def a_random_table_is_copied(m, seed):
@@ -333,6 +361,7 @@ def main():
                 writes_continue_during_the_copy(m)
                 a_row_can_need_several_batches(m)
                 keys_with_other_encodings_survive_a_repair(m)
+                rejected_rows_are_predicted_and_not_deleted(m)
                 what_dunlin_lacks_is_reported(m)
         with Migration(source, target) as m:
             keys_keep_their_bytes(m)

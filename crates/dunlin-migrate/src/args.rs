@@ -16,7 +16,7 @@ pub struct MigrateArgs {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MigrateCommand {
-    /// Report which parts of a Cassandra schema Dunlin supports, ignores and lacks
+    /// Report what Dunlin ignores or lacks of a Cassandra schema, and which rows it will reject
     Check(MigrateCheckArgs),
     /// Copy schema and data with write times and TTLs; run it again to resume
     Copy(MigrateCopyArgs),
@@ -29,8 +29,13 @@ pub(crate) struct MigrateCheckArgs {
     /// A Cassandra node; the default port is 9042
     #[arg(value_name = "HOST[:PORT]")]
     pub from: String,
+    /// Check the keyspaces, types, tables and indexes, but read no rows
+    #[arg(long)]
+    pub schema_only: bool,
     #[command(flatten)]
     pub scope: MigrationScope,
+    #[command(flatten)]
+    pub scan: SourceScanArgs,
     #[command(flatten)]
     pub source: SourceAccess,
 }
@@ -72,6 +77,16 @@ pub(crate) struct ClusterPairArgs {
     pub to: String,
     #[command(flatten)]
     pub scope: MigrationScope,
+    #[command(flatten)]
+    pub scan: SourceScanArgs,
+    #[command(flatten)]
+    pub source: SourceAccess,
+    #[command(flatten)]
+    pub target: TargetAccess,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct SourceScanArgs {
     /// Maximum number of rows to scan per second [default: no limit]
     #[arg(long, value_name = "ROWS")]
     pub rate: Option<NonZeroU32>,
@@ -88,10 +103,6 @@ pub(crate) struct ClusterPairArgs {
     /// Send requests only to this data centre of the source
     #[arg(long, value_name = "NAME")]
     pub from_data_center: Option<String>,
-    #[command(flatten)]
-    pub source: SourceAccess,
-    #[command(flatten)]
-    pub target: TargetAccess,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug)]

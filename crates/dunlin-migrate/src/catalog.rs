@@ -110,7 +110,8 @@ impl SchemaCatalog {
         self.objects.iter().filter_map(|object| self.table(object))
     }
 
-    fn add(&mut self, kind: String, keyspace: String, name: String, text: &str) {
+    /// Adds an object, given by its `CREATE` statement.
+    pub fn add(&mut self, kind: String, keyspace: String, name: String, text: &str) {
         let table = match kind.as_str() {
             "table" => Some(name.clone()),
             // An index follows its table.

@@ -53,17 +53,20 @@ impl SerializeValue for RawParameter {
         _: &ColumnType<'_>,
         writer: CellWriter<'b>,
     ) -> Result<WrittenCellProof<'b>, SerializationError> {
-        let remaining = |expiry: Instant| {
-            let seconds = (expiry.saturating_duration_since(Instant::now()).as_millis() + 500) / 1000;
-            i32::try_from(seconds.max(1)).unwrap_or(i32::MAX)
-        };
         match self {
             RawParameter::Unset => Ok(writer.set_unset()),
             RawParameter::Value(bytes) => writer.set_value(bytes),
-            RawParameter::Ttl(expiry) => writer.set_value(&expiry.map_or(0, remaining).to_be_bytes()),
+            RawParameter::Ttl(expiry) => writer.set_value(&remaining_ttl_s(*expiry).to_be_bytes()),
         }
         .map_err(SerializationError::new)
     }
+}
+
+/// Returns the TTL of a write that is sent now, in seconds; 0 without an expiry.
+pub(crate) fn remaining_ttl_s(expiry: Option<Instant>) -> i32 {
+    let Some(expiry) = expiry else { return 0 };
+    let seconds = (expiry.saturating_duration_since(Instant::now()).as_millis() + 500) / 1000;
+    i32::try_from(seconds.max(1)).unwrap_or(i32::MAX)
 }
 
 /// The message of a server that finds a statement or its values invalid.

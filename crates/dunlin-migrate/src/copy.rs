@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Time, in microseconds, within which an application's write is expected to reach both clusters.
 const DUAL_WRITE_DELAY_US: u64 = 1_000_000;
 /// Number of failed rows that are listed for each table.
-const FAILURES_SHOWN: u64 = 10;
+pub(crate) const FAILURES_SHOWN: u64 = 10;
 
 enum CopiedRow {
     Complete,
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
     }
     let checkpoint = RefCell::new(CopyCheckpoint::open(&args.checkpoint)?);
     clusters.create_schema().await?;
-    let scanner = RingScanner::new(&args.clusters);
+    let scanner = RingScanner::new(&args.clusters.scan);
     let mut rows = 0;
     let mut failed = 0;
     for source @ PartReader { part, .. } in &sources {

@@ -1,6 +1,6 @@
 //! Parallel, resumable scans by token range, with a rate limit and progress.
 
-use crate::args::ClusterPairArgs;
+use crate::args::SourceScanArgs;
 use crate::part::TimedRow;
 use crate::reader::PartReader;
 use anyhow::Result;
@@ -36,7 +36,7 @@ pub(crate) struct RingScanner {
 }
 
 impl RingScanner {
-    pub fn new(args: &ClusterPairArgs) -> RingScanner {
+    pub fn new(args: &SourceScanArgs) -> RingScanner {
         RingScanner { jobs: args.jobs.into(), rate: args.rate, next_page: Cell::new(Instant::now()) }
     }
 

@@ -24,12 +24,12 @@ pub(crate) struct ClusterPair {
 impl ClusterPair {
     /// Connects, and checks that every selected table is supported and fits the target's, if that exists.
     pub async fn connect(args: &ClusterPairArgs) -> Result<ClusterPair> {
-        let ClusterPairArgs { from, to, from_consistency, from_data_center, .. } = args;
+        let ClusterPairArgs { from, to, scan, .. } = args;
         let source = DriverSession::connect(
             from,
             (&args.source).into(),
-            *from_consistency,
-            from_data_center.as_deref(),
+            scan.from_consistency,
+            scan.from_data_center.as_deref(),
         )
         .await?;
         let target =
@@ -60,7 +60,7 @@ impl ClusterPair {
             }
         }
         let parts: Vec<_> =
-            selected.tables().flat_map(|table| TablePart::of(table, !args.without_element_times)).collect();
+            selected.tables().flat_map(|table| TablePart::of(table, !scan.without_element_times)).collect();
         ensure!(!parts.is_empty(), "no table of the source is selected");
         Ok(ClusterPair { source, target, parts, selected, existing })
     }

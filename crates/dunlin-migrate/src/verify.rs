@@ -36,11 +36,11 @@ const SUSPECTS_MAX: usize = 1_000_000;
 
 /// Returns whether the clusters were equal.
 pub(crate) async fn run(args: MigrateVerifyArgs) -> Result<bool> {
-    let may_be_stale = matches!(args.clusters.from_consistency, MigrationConsistency::One);
+    let may_be_stale = matches!(args.clusters.scan.from_consistency, MigrationConsistency::One);
     ensure!(!(args.repair && may_be_stale), "--repair at ONE could write stale rows: use a quorum");
     let clusters = ClusterPair::connect(&args.clusters).await?;
     clusters.require_tables()?;
-    let scanner = RingScanner::new(&args.clusters);
+    let scanner = RingScanner::new(&args.clusters.scan);
     let mut total = 0;
     for part in &clusters.parts {
         let source = &PartReader::prepare(&clusters.source, part).await?;
@@ -62,7 +62,7 @@ pub(crate) async fn run(args: MigrateVerifyArgs) -> Result<bool> {
         )?;
         total += verifier.differences.get();
     }
-    if args.clusters.without_element_times {
+    if args.clusters.scan.without_element_times {
         outln_or_stop!("The TTLs and write times of collections and user types were not compared.")?;
     }
     match total {

@@ -8,41 +8,43 @@ use bytes::Bytes;
 use scylla::statement::batch::{Batch, BatchType};
 use scylla::statement::prepared::PreparedStatement;
 use std::collections::BTreeMap;
+use std::iter::once;
 use std::time::Instant;
 use uuid::Uuid;
 
 /// Limits of one batch, below those of the server.
 const BATCH_STATEMENTS_MAX: usize = 4096;
 const BATCH_VALUES_MAX: usize = 200_000;
+/// Write time of a row without cells. Deletions must win over it, and time 0 would never be purged.
+const KEY_ONLY_WRITE_TIME: i64 = 1;
 const USING_TIMES: &str = "USING TIMESTAMP ? AND TTL ?";
 
 /// Write time and expiry.
 type CellTimes = (i64, Option<Instant>);
-type BoundWrite<'a> = (&'a PreparedStatement, Vec<RawParameter>);
+pub(crate) type BoundWrite<'a, S> = (&'a S, Vec<RawParameter>);
 
 /// The statements that change one list or counter.
-enum ColumnStatements {
-    List { delete: PreparedStatement, prepend: PreparedStatement, append: PreparedStatement },
-    Counter { delete: PreparedStatement, add: PreparedStatement },
+enum ColumnStatements<S> {
+    List { delete: S, prepend: S, append: S },
+    Counter { delete: S, add: S },
 }
 
-pub(crate) struct PartWriter<'a> {
-    target: &'a PartReader<'a>,
+/// The statements that write a table part, prepared by the target or by the local planner.
+pub(crate) struct PartStatements<'a, S> {
+    part: &'a TablePart,
     /// Sets the row marker and the single-cell columns. Static rows and counters have no marker.
-    insert: Option<PreparedStatement>,
+    insert: Option<S>,
     /// Sets the cells of all columns but lists and counters.
-    update: Option<PreparedStatement>,
+    update: Option<S>,
     /// Deletes a row that has no counters.
-    delete: Option<PreparedStatement>,
-    by_column: BTreeMap<usize, ColumnStatements>,
+    delete: Option<S>,
+    by_column: BTreeMap<usize, ColumnStatements<S>>,
 }
 
-impl<'a> PartWriter<'a> {
-    pub async fn prepare(target: &'a PartReader<'a>) -> Result<PartWriter<'a>> {
-        let part = target.part;
+impl<'a, S> PartStatements<'a, S> {
+    pub async fn prepare(part: &'a TablePart, prepare: impl AsyncFn(String) -> Result<S>) -> Result<Self> {
         let mut by_column = BTreeMap::new();
         let (table, key) = (part.table_name(), part.where_key());
-        let prepare = async |text: String| target.cluster.prepare(&text).await;
         let update = |using: &str, set: String| prepare(format!("UPDATE {table} {using} SET {set} {key}"));
         let delete = |using: &str, what: &str| prepare(format!("DELETE {what} FROM {table} {using} {key}"));
         let mut assignments = Vec::new();
@@ -64,91 +66,73 @@ impl<'a> PartWriter<'a> {
                 }
             }
         }
-        let mut writer = PartWriter { target, insert: None, update: None, delete: None, by_column };
+        let mut statements = PartStatements { part, insert: None, update: None, delete: None, by_column };
         if part.table.has_counters() {
-            return Ok(writer);
+            return Ok(statements);
         }
         if !part.is_static {
-            writer.insert = Some(prepare(insert_text(part)).await?);
+            statements.insert = Some(prepare(insert_text(part)).await?);
         }
         if !assignments.is_empty() {
-            writer.update = Some(update(USING_TIMES, assignments.join(", ")).await?);
+            statements.update = Some(update(USING_TIMES, assignments.join(", ")).await?);
         }
         let deleted = if part.is_static { part.table.statics() } else { &[] };
-        writer.delete = Some(delete("USING TIMESTAMP ?", &quoted_names(deleted).join(", ")).await?);
-        Ok(writer)
+        statements.delete = Some(delete("USING TIMESTAMP ?", &quoted_names(deleted).join(", ")).await?);
+        Ok(statements)
     }
 
-    /// Merges a row of the source into the target, where later writes and deletions win. It can be repeated. Returns
-    /// `false` if it has left a counter alone because that already has another value.
-    pub async fn merge(&self, row: &TimedRow) -> Result<bool> {
-        // Deletions must win over a row marker whose write time is unknown. Time 0 would never be purged.
-        self.send(self.cell_writes(row, 1)).await?;
-        self.merge_lists_and_counters(row).await
+    /// Returns the batches that copy a row to a target that lacks it. Counters can have any value, so for them only a
+    /// statement with the key is returned.
+    pub fn copy_batches(&self, row: &TimedRow) -> Vec<Vec<BoundWrite<'_, S>>> {
+        let columns = self.by_column.iter().map(|(&at, statements)| match statements {
+            ColumnStatements::List { .. } => self.list_writes(row, at, &[]),
+            ColumnStatements::Counter { delete, .. } => vec![bind(delete, [], &row.key)],
+        });
+        once(self.cell_writes(row, KEY_ONLY_WRITE_TIME)).chain(columns).flat_map(into_batches).collect()
     }
 
-    /// Replaces the target's row `present` by `row`, or deletes it. Writes after `time` (microseconds) stay.
-    pub async fn replace(
-        &self,
-        key: &[Bytes],
-        row: Option<TimedRow>,
-        present: Option<&TimedRow>,
-        time: i64,
-    ) -> Result<()> {
-        let Some(delete) = &self.delete else {
-            for at in self.by_column.keys() {
-                self.set_counter(key, *at, cells_of(row.as_ref(), *at), cells_of(present, *at)).await?;
-            }
-            return Ok(());
+    /// Returns the statements that add a row's list to the elements that are `present` on the target.
+    fn list_writes(&self, row: &TimedRow, at: usize, present: &[TimedCell]) -> Vec<BoundWrite<'_, S>> {
+        let Some(ColumnStatements::List { delete, prepend, append }) = self.by_column.get(&at) else {
+            return Vec::new();
         };
-        let cells = present.into_iter().flat_map(|row| row.columns.iter().flatten());
-        let time = cells.map(|cell| cell.written).fold(time, i64::max);
-        let mut writes = vec![bind(delete, [time.into()], key)];
-        let Some(mut row) = row else { return self.send(writes).await };
+        let plan = ListTransfer::plan(&row.columns[at], present);
+        let add = |statement, run: &[TimedCell]| {
+            let value = RawParameter::Value(self.part.columns[at].join(run.iter()));
+            bind(statement, using(times(&run[0])).chain([value]), &row.key)
+        };
+        let same_times = |a: &TimedCell, b: &TimedCell| times(a) == times(b);
+        let mut writes = Vec::from_iter(plan.delete_until.map(|time| bind(delete, [time.into()], &row.key)));
+        writes.extend(plan.prepend.chunk_by(same_times).rev().map(|run| add(prepend, run)));
+        writes.extend(plan.append.chunk_by(same_times).map(|run| add(append, run)));
+        writes
+    }
+
+    /// Returns the statements that delete what was written until `time`, and write `row` just after it. Each group
+    /// is sent by itself.
+    ///
+    /// If they fit in one batch, they are one group, so that nothing is deleted if a write is rejected. Otherwise
+    /// each list is a group, because its order is kept only within a batch.
+    fn replacement(&self, key: &[Bytes], row: Option<TimedRow>, time: i64) -> Vec<Vec<BoundWrite<'_, S>>> {
+        let mut groups =
+            vec![Vec::from_iter(self.delete.as_ref().map(|delete| bind(delete, [time.into()], key)))];
+        let Some(mut row) = row else { return groups };
         let written = time.saturating_add(1);
         row.columns.iter_mut().flatten().for_each(|cell| cell.written = written);
-        // In one batch, the row is not deleted if its new cells are rejected.
-        writes.extend(self.cell_writes(&row, written));
-        self.send(writes).await?;
-        self.merge_lists_and_counters(&row).await.map(drop)
-    }
-
-    async fn merge_lists_and_counters(&self, row: &TimedRow) -> Result<bool> {
-        if self.by_column.keys().all(|at| row.columns[*at].is_empty()) {
-            return Ok(true);
+        groups[0].extend(self.cell_writes(&row, written));
+        groups.extend(self.by_column.keys().map(|at| self.list_writes(&row, *at, &[])));
+        if groups.iter().flatten().count() <= batch_length(groups.iter().flatten()) {
+            return vec![groups.into_iter().flatten().collect()];
         }
-        let present = self.target.get(&row.key).await?;
-        let mut is_complete = true;
-        for (&at, statements) in &self.by_column {
-            let cells = &row.columns[at];
-            let present = cells_of(present.as_ref(), at);
-            if let ColumnStatements::List { delete, prepend, append } = statements {
-                let plan = ListTransfer::plan(cells, present);
-                let add = |statement, run: &[TimedCell]| {
-                    let value = RawParameter::Value(self.target.part.columns[at].join(run.iter()));
-                    bind(statement, using(times(&run[0])).chain([value]), &row.key)
-                };
-                let same_times = |a: &TimedCell, b: &TimedCell| times(a) == times(b);
-                let mut writes =
-                    Vec::from_iter(plan.delete_until.map(|time| bind(delete, [time.into()], &row.key)));
-                writes.extend(plan.prepend.chunk_by(same_times).rev().map(|run| add(prepend, run)));
-                writes.extend(plan.append.chunk_by(same_times).map(|run| add(append, run)));
-                self.send(writes).await?;
-            } else if let Some(present) = present.first() {
-                is_complete &= cells.iter().all(|cell| cell.value == present.value);
-            } else {
-                self.set_counter(&row.key, at, cells, present).await?;
-            }
-        }
-        Ok(is_complete)
+        groups
     }
 
     /// Returns a statement for each combination of write time and expiry, outside lists and counters.
     ///
     /// CQL does not reveal the row marker. It gets the times of the oldest cell, which most likely came from the
     /// `INSERT`, and therefore does not outlive the cells. A row without cells is written at `marker_time`.
-    fn cell_writes(&self, row: &TimedRow, marker_time: i64) -> Vec<BoundWrite<'_>> {
-        let part = self.target.part;
+    fn cell_writes(&self, row: &TimedRow, marker_time: i64) -> Vec<BoundWrite<'_, S>> {
+        let part = self.part;
         let columns = || part.columns.iter().enumerate().filter(|(at, _)| !self.by_column.contains_key(at));
         let mut groups: BTreeMap<CellTimes, BTreeMap<usize, Vec<&TimedCell>>> = BTreeMap::new();
         for (at, _) in columns() {
@@ -176,6 +160,67 @@ impl<'a> PartWriter<'a> {
         }
         writes
     }
+}
+
+pub(crate) struct PartWriter<'a> {
+    target: &'a PartReader<'a>,
+    statements: PartStatements<'a, PreparedStatement>,
+}
+
+impl<'a> PartWriter<'a> {
+    pub async fn prepare(target: &'a PartReader<'a>) -> Result<PartWriter<'a>> {
+        let prepare = async |text: String| target.cluster.prepare(&text).await;
+        Ok(PartWriter { target, statements: PartStatements::prepare(target.part, prepare).await? })
+    }
+
+    /// Merges a row of the source into the target, where later writes and deletions win. It can be repeated. Returns
+    /// `false` if it has left a counter alone because that already has another value.
+    pub async fn merge(&self, row: &TimedRow) -> Result<bool> {
+        self.send(self.statements.cell_writes(row, KEY_ONLY_WRITE_TIME)).await?;
+        self.merge_lists_and_counters(row).await
+    }
+
+    /// Replaces the target's row `present` by `row`, or deletes it. Writes after `time` (microseconds) stay.
+    pub async fn replace(
+        &self,
+        key: &[Bytes],
+        row: Option<TimedRow>,
+        present: Option<&TimedRow>,
+        time: i64,
+    ) -> Result<()> {
+        if self.target.part.table.has_counters() {
+            for at in self.statements.by_column.keys() {
+                self.set_counter(key, *at, cells_of(row.as_ref(), *at), cells_of(present, *at)).await?;
+            }
+            return Ok(());
+        }
+        let cells = present.into_iter().flat_map(|row| row.columns.iter().flatten());
+        let time = cells.map(|cell| cell.written).fold(time, i64::max);
+        for writes in self.statements.replacement(key, row, time) {
+            self.send(writes).await?;
+        }
+        Ok(())
+    }
+
+    async fn merge_lists_and_counters(&self, row: &TimedRow) -> Result<bool> {
+        if self.statements.by_column.keys().all(|at| row.columns[*at].is_empty()) {
+            return Ok(true);
+        }
+        let present = self.target.get(&row.key).await?;
+        let mut is_complete = true;
+        for (&at, statements) in &self.statements.by_column {
+            let cells = &row.columns[at];
+            let present = cells_of(present.as_ref(), at);
+            if matches!(statements, ColumnStatements::List { .. }) {
+                self.send(self.statements.list_writes(row, at, present)).await?;
+            } else if let Some(present) = present.first() {
+                is_complete &= cells.iter().all(|cell| cell.value == present.value);
+            } else {
+                self.set_counter(&row.key, at, cells, present).await?;
+            }
+        }
+        Ok(is_complete)
+    }
 
     /// Adds the difference to a counter. The request id makes a retry count once.
     async fn set_counter(
@@ -185,7 +230,9 @@ impl<'a> PartWriter<'a> {
         wanted: &[TimedCell],
         present: &[TimedCell],
     ) -> Result<()> {
-        let Some(ColumnStatements::Counter { delete, add }) = self.by_column.get(&at) else { return Ok(()) };
+        let Some(ColumnStatements::Counter { delete, add }) = self.statements.by_column.get(&at) else {
+            return Ok(());
+        };
         let count = |cells: &[TimedCell]| {
             cells.first().map(|cell| cell.value[..].try_into().map(i64::from_be_bytes)).transpose()
         };
@@ -207,11 +254,10 @@ impl<'a> PartWriter<'a> {
     }
 
     /// Executes statements on one row, in as few batches as possible.
-    async fn send(&self, writes: Vec<BoundWrite<'_>>) -> Result<()> {
+    async fn send(&self, writes: Vec<BoundWrite<'_, PreparedStatement>>) -> Result<()> {
         let cluster = self.target.cluster;
-        let width = writes.iter().map(|(_, values)| values.len()).fold(1, usize::max);
-        for chunk in writes.chunks((BATCH_VALUES_MAX / width).clamp(1, BATCH_STATEMENTS_MAX)) {
-            if let [(statement, values)] = chunk {
+        for chunk in into_batches(writes) {
+            if let [(statement, values)] = &chunk[..] {
                 cluster.retry(|| cluster.session.execute_unpaged(statement, values)).await?;
                 continue;
             }
@@ -225,6 +271,19 @@ impl<'a> PartWriter<'a> {
     }
 }
 
+/// Returns how many of these statements fit in a batch.
+fn batch_length<'a, 'b: 'a, S: 'b>(writes: impl Iterator<Item = &'a BoundWrite<'b, S>>) -> usize {
+    let width = writes.map(|(_, values)| values.len()).fold(1, usize::max);
+    (BATCH_VALUES_MAX / width).clamp(1, BATCH_STATEMENTS_MAX)
+}
+
+fn into_batches<S>(writes: Vec<BoundWrite<'_, S>>) -> Vec<Vec<BoundWrite<'_, S>>> {
+    let length = batch_length(writes.iter());
+    let count = writes.len().div_ceil(length);
+    let mut writes = writes.into_iter();
+    (0..count).map(|_| writes.by_ref().take(length).collect()).collect()
+}
+
 fn insert_text(part: &TablePart) -> String {
     let singles = part.columns.iter().filter(|column| column.layout == CellLayout::Single);
     let names: Vec<_> =
@@ -233,11 +292,11 @@ fn insert_text(part: &TablePart) -> String {
     format!("INSERT INTO {} ({}) VALUES ({markers}) {USING_TIMES}", part.table_name(), names.join(", "))
 }
 
-fn bind<'a>(
-    statement: &'a PreparedStatement,
+fn bind<'a, S>(
+    statement: &'a S,
     values: impl IntoIterator<Item = RawParameter>,
     key: &[Bytes],
-) -> BoundWrite<'a> {
+) -> BoundWrite<'a, S> {
     (statement, values.into_iter().chain(key.iter().cloned().map(RawParameter::Value)).collect())
 }
 
@@ -317,6 +376,35 @@ impl ListTransfer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_types::schema::{ColumnKind, ColumnType, Columns};
+    use dunlin_types::{ConflictMode, TableDef, TableId};
+    use futures::FutureExt;
+    use std::time::Duration;
+
+    #[test]
+    fn a_repair_is_one_batch_if_it_fits_and_otherwise_keeps_lists_apart() {
+        let columns = Columns::new([("k".to_owned(), ColumnType::Text, ColumnKind::PartitionKey)]);
+        let table = TableDef::new(TableId(1), "ks", "t", columns.unwrap(), ConflictMode::LastWriteWins);
+        let ty = ColumnType::list(ColumnType::Text);
+        let list = PartColumn { selector: "l".into(), ty, layout: CellLayout::List, has_times: true };
+        let part = TablePart { table, is_static: false, columns: vec![list] };
+        let statements = PartStatements::prepare(&part, async |text: String| Ok(text));
+        let statements = statements.now_or_never().unwrap().unwrap();
+        let now = Instant::now();
+        for (elements, lengths) in [(1, &[3][..]), (4095, &[2, 4095])] {
+            let cell = |seconds| TimedCell {
+                map_key: None,
+                value: "a".into(),
+                written: 1,
+                expiry: Some(now + Duration::from_secs(seconds)),
+            };
+            let key = [Bytes::from("k")];
+            let row = TimedRow { key: key.to_vec(), columns: vec![(0..elements).map(cell).collect()] };
+            let groups = statements.replacement(&key, Some(row), 7);
+            assert!(groups[0][0].0.starts_with("DELETE"));
+            assert_eq!(Vec::from_iter(groups.iter().map(Vec::len)), lengths);
+        }
+    }
 
     /// Lists are written as their values, each followed by its write time: `a1 b2`.
     fn plan(source: &str, target: &str) -> String {
