@@ -31,6 +31,12 @@ impl<I: Default + Unpin, T> Future for Tagged<I, T> {
     }
 }
 
+/// Largest error of a time by which data expires or is deleted. It is a quarter of the default purge margin.
+pub const CLOCK_ERROR_MAX: Duration = Duration::from_secs(60);
+
+/// Largest error of the time by which a Paxos proposer decides whether a lease has ended.
+pub const LEASE_ERROR_MAX: Duration = Duration::from_secs(2);
+
 /// Source of monotonic and wall-clock time.
 pub trait Clock: Send + Sync {
     /// Returns this node's monotonic time.
@@ -38,6 +44,18 @@ pub trait Clock: Send + Sync {
     /// Returns this node's wall-clock time. It may be wrong or jump in either direction, so safety must not
     /// depend on it.
     fn wall(&self) -> Micros;
+
+    /// Returns [`Self::wall`] if the clocks of a majority of the members are within `tolerance` of it. A clock
+    /// that belongs to no cluster confirms itself.
+    fn confirmed(&self, _tolerance: Duration) -> Option<Micros> {
+        Some(self.wall())
+    }
+
+    /// Returns the confirmed time without its recent forward steps. Whatever is deleted by age is checked against this
+    /// time. It may lag, so it never proves that something is still young.
+    fn steady(&self) -> Option<Micros> {
+        self.confirmed(CLOCK_ERROR_MAX)
+    }
 }
 
 /// Source of random numbers.
