@@ -15,6 +15,7 @@ mod planted;
 mod replace;
 mod rollback;
 mod saved_runs;
+mod script;
 mod seeds;
 mod topology;
 mod warnings;

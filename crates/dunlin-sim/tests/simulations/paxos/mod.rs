@@ -1,7 +1,6 @@
 //! Scripted tests of the Paxos rules that matter only in situations which random faults rarely produce.
 
-mod script;
-
+use crate::script::{options, row, run};
 use dunlin_replication::message::repair::RepairRequest;
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_sim::options::SimOptions;
@@ -10,7 +9,6 @@ use dunlin_storage::snapshot::RESTORED;
 use dunlin_transport::Lane;
 use dunlin_types::{KeyRef, Micros};
 use parking_lot::Mutex;
-use script::{options, row, run};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

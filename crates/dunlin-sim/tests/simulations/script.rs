@@ -1,4 +1,4 @@
-//! Harness for scripted tests of one Paxos register, that of key `a` in table `ks.t`, on a simulated cluster.
+//! Harness for scripted tests on a simulated cluster. Its helpers concern key `a` in table `ks.t`.
 
 use bytes::Bytes;
 use dunlin_node::Node;
@@ -41,7 +41,7 @@ impl Handler for FilteringHandler {
     }
 }
 
-pub(super) struct PaxosScript {
+pub(super) struct Script {
     pub cluster: Arc<SimCluster>,
     filter: RequestFilter,
 }
@@ -64,11 +64,11 @@ pub(super) fn options(nodes: u32) -> SimOptions {
 pub(super) fn run<F: Future<Output = ()> + Send>(
     options: SimOptions,
     replicas: &'static str,
-    test: impl FnOnce(PaxosScript) -> F + Send + 'static,
+    test: impl FnOnce(Script) -> F + Send + 'static,
 ) {
     let world = SimWorld::new(1);
     let cluster = SimCluster::new(world.clone(), options);
-    let script = PaxosScript { cluster: cluster.clone(), filter: Arc::new(Mutex::new(Box::new(|_| true))) };
+    let script = Script { cluster: cluster.clone(), filter: Arc::new(Mutex::new(Box::new(|_| true))) };
     let (done, mut is_done) = oneshot::channel();
     world.spawn_on_driver("supervisor", cluster.clone().supervise());
     world.spawn_on_driver("script", async move {
@@ -95,7 +95,7 @@ pub(super) fn row(value: &'static str, written: Micros) -> RecordBytes {
     RecordBytes::from_record(&Record::Latest(LwwRecord::new(Origin::Client, value)))
 }
 
-impl PaxosScript {
+impl Script {
     async fn form(&self, replicas: &str) {
         for machine in self.machines() {
             self.start(machine).await;
@@ -138,6 +138,13 @@ impl PaxosScript {
         *self.filter.lock() = Box::new(filter);
     }
 
+    /// Sets the wall clocks of the machines to `micros` ahead of true time.
+    pub fn set_clocks(&self, machines: &[u32], micros: i64) {
+        for machine in machines {
+            self.cluster.world.set_wall_offset(self.cluster.host(*machine), micros);
+        }
+    }
+
     pub async fn sleep(&self, seconds: u64) {
         self.cluster.world.sleep(seconds * SECOND).await;
     }
@@ -157,13 +164,17 @@ impl PaxosScript {
 
     /// Executes a statement that must succeed, and returns the reply as text.
     pub async fn execute(&self, machine: u32, statement: &str) -> String {
+        self.try_execute(machine, statement).await.unwrap_or_else(|error| panic!("{statement}: {error}"))
+    }
+
+    /// Executes a statement, and returns the reply or the error as text.
+    pub async fn try_execute(&self, machine: u32, statement: &str) -> Result<String, String> {
         let (node, text, (done, reply)) = (self.node(machine), statement.to_owned(), oneshot::channel());
         let task = async move { drop(done.send(node.session().execute(&text).await)) };
         self.cluster.world.spawn(self.cluster.host(machine), "statement", Box::pin(task));
         let reply = reply.await.expect("the node keeps running");
         let text = String::from_utf8_lossy(&reply.to_bytes()).into_owned();
-        assert!(reply.code().is_none(), "{statement}: {text}");
-        text
+        if reply.code().is_none() { Ok(text) } else { Err(text) }
     }
 
     /// Reads the value at a consistency level.
