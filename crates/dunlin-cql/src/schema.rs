@@ -91,7 +91,9 @@ pub fn apply(
             change_keyspace(context, &to.name, |present| Some(present.with_changes(&from, &to)))
         }
         SchemaChange::DropKeyspace(name) => change_keyspace(context, &name, |_| None),
-        SchemaChange::CreateTable(def) => create_table(context, TableDef { id: TableId(id), ..def }),
+        SchemaChange::CreateTable(def) => {
+            create_table(context, TableDef { id: TableId(id), lineage: TableId(id), ..def })
+        }
         SchemaChange::AlterTable { from, to } => {
             // Several nodes may ask for the same Paxos table at once, and a dropped or truncated table needs none.
             let adds_paxos_table = to.has_paxos_table && !from.has_paxos_table;

@@ -103,7 +103,7 @@ async fn dispatch(
         // The latency of Paxos is not recorded: it includes the wait for other statements on the partition, which a
         // lower limit would not shorten. Rounds would only decide fewer statements each.
         Operation::Write(write) if write.cas.is_some() => return boxed(cas::execute(services, write)).await,
-        Operation::Write(write) => write::put(services, write, diagnostics).await,
+        Operation::Write(write) => write::put(services, write, started, diagnostics).await,
         Operation::Select(request) if request.is_unbounded() => {
             let read = boxed(select::select(services, request, started, diagnostics));
             return boxed(supervise(services, &prepared.client, permit, read)).await.map(QueryResult::Rows);

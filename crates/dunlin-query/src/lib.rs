@@ -19,6 +19,7 @@ mod passwords;
 pub mod quota;
 #[cfg(test)]
 mod quota_tests;
+mod replan;
 mod result;
 pub mod routing;
 pub mod schema;

@@ -125,10 +125,10 @@ pub fn row_hash(partition: u64, change: &Change) -> Option<u64> {
 }
 
 /// Hashes a table and a partition key, for ordering the statements of a connection. A collision only delays a
-/// statement.
+/// statement. The hash outlasts a `TRUNCATE`, so that a statement that is run again keeps its place.
 pub fn key_hash(table: &TableDef, key: &Key) -> u64 {
     let mut hasher = DefaultHasher::new();
-    hasher.write_u64(table.id.0);
+    hasher.write_u64(table.lineage.0);
     hasher.write(key.as_bytes());
     hasher.finish()
 }

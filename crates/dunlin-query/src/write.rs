@@ -4,63 +4,115 @@ use crate::cas;
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::{BatchLogState, BatchProgress, QueryError};
 use crate::list_editor::{ListEditor, by_list};
+use crate::replan::follow_truncation;
 use crate::result::QueryResult;
 use crate::services::ClientServices;
 use crate::yield_budget::KeyYieldBudget;
 use bytes::Bytes;
 use dunlin_cql::operation::{BatchOperation, ListChange, WriteOperation, WriteOrigin};
 use dunlin_replication::batch::BatchError;
-use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::coordinator::{PutOutcome, PutRequest, WriteTime};
 use dunlin_replication::write::mutation::row_key;
-use dunlin_types::ClusterError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::{ChangeKind, Mutation};
 use dunlin_types::record::row::Row;
 use dunlin_types::runtime::boxed;
 use dunlin_types::schema::ConflictMode;
+use dunlin_types::{ClusterError, Context, MonoTime};
 use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
 
 /// Shortest `gc_grace_seconds` that leaves time for several attempts to replay a logged batch.
 const REPLAY_GRACE_MIN_S: u32 = 60;
 
-/// Writes to one partition.
+/// Writes to one partition. The statement was admitted at `started`.
 pub(crate) async fn put(
     services: &ClientServices,
     write: &mut WriteOperation,
+    started: MonoTime,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
     let tokens = services.tokens().ok_or_else(QueryError::no_cluster)?;
     let mut request = to_request(services, write)?;
     if !write.lists.is_empty() {
-        boxed(resolve_lists(services, &mut request, &write.lists, &AtomicUsize::new(0))).await?;
+        boxed(resolve_lists(services, &mut request, write, &AtomicUsize::new(0))).await?;
     }
     let outcome = services.coordinator.put(&request).await;
-    let outcome = outcome.map_err(|error| write_error(services, &request, *error))?;
+    let outcome = match outcome {
+        Ok(outcome) => outcome,
+        Err(error) => boxed(put_again(services, &mut request, write, (started, None), error)).await?,
+    };
     diagnostics.trace(services, || format!("acknowledged at {}", write.consistency));
     let context = outcome
         .context
-        .and_then(|context| Some(tokens.seal(write.table.id, &request.context_key()?, &context)));
+        .and_then(|context| Some(tokens.seal(request.table.id, &request.context_key()?, &context)));
     Ok(QueryResult::Written { context })
 }
 
-/// Moves the changes of a write into a request, with their decoded contexts.
+/// Repeats a write that has failed with `error` if its table was truncated, and otherwise returns the error. The
+/// write began at `started`, and `time` is that of its batch.
+async fn put_again(
+    services: &ClientServices,
+    request: &mut PutRequest,
+    write: &WriteOperation,
+    (started, time): (MonoTime, Option<WriteTime>),
+    mut error: Box<ClusterError>,
+) -> Result<PutOutcome, QueryError> {
+    while replan(services, request, write, started) {
+        resolve_lists(services, request, write, &AtomicUsize::new(0)).await?;
+        match services.coordinator.put_at(request, time).await {
+            Ok(outcome) => return Ok(outcome),
+            Err(next) => error = next,
+        }
+    }
+    Err(write_error(services, request, *error))
+}
+
+/// Turns `request` into one for the emptied table, with the time that is left since `started`, if its table was
+/// truncated. Returns whether it was. Its lists must then be resolved again.
+fn replan(
+    services: &ClientServices,
+    request: &mut PutRequest,
+    write: &WriteOperation,
+    started: MonoTime,
+) -> bool {
+    if !follow_truncation(services, &mut request.table) {
+        return false;
+    }
+    request.timeout = write_timeout(services, write).saturating_sub(services.runtime().mono().since(started));
+    if !write.lists.is_empty() {
+        request.mutation.changes.clone_from(&write.mutation.changes);
+    }
+    // The client has read nothing of the emptied table. Without a context, it would supersede the writes of others.
+    for context in request.mutation.changes.iter_mut().filter_map(|change| change.context.as_mut()) {
+        *context = Context::new();
+    }
+    true
+}
+
+fn write_timeout(services: &ClientServices, write: &WriteOperation) -> Duration {
+    write.timeout.unwrap_or(services.settings.write_timeout.get())
+}
+
+/// Moves the changes of a write into a request, with their decoded contexts. A write to lists keeps a copy, because
+/// their cells depend on the stored rows.
 fn to_request(services: &ClientServices, write: &mut WriteOperation) -> Result<PutRequest, QueryError> {
-    let mut changes = std::mem::take(&mut write.mutation.changes);
-    let partition = &write.mutation.partition;
+    let Mutation { partition, changes } = &mut write.mutation;
     for (index, token) in &write.contexts {
         let key = row_key(&write.table, partition, &changes[*index]);
         changes[*index].context =
             key.map(|key| services.open_context(&write.table, &key, token)).transpose()?;
     }
+    let changes = if write.lists.is_empty() { std::mem::take(changes) } else { changes.clone() };
     Ok(PutRequest {
         table: Arc::clone(&write.table),
         mutation: Mutation { partition: partition.clone(), changes },
         request_id: write.request.map(|id| id.into_bytes()),
         consistency: write.consistency,
-        timeout: write.timeout.unwrap_or(services.settings.write_timeout.get()),
+        timeout: write_timeout(services, write),
         durability: write.durability,
     })
 }
@@ -112,9 +164,7 @@ async fn to_requests(
         if !write.lists.is_empty() {
             yield_budget.consume(&**services.runtime()).await;
             running.push(boxed(async move {
-                resolve_lists(services, request, &write.lists, searched)
-                    .await
-                    .map_err(|error| failed(index, error))
+                resolve_lists(services, request, write, searched).await.map_err(|error| failed(index, error))
             }));
         }
         if running.len() >= services.settings.keys_in_parallel {
@@ -161,11 +211,14 @@ async fn unlogged_batch(
 ) -> Result<QueryResult, QueryError> {
     let requests = to_requests(services, &mut batch).await?;
     let time = services.coordinator.write_time();
-    let put = |request: PutRequest| async move {
+    let writes = &batch.writes;
+    let put = |(index, mut request): (usize, PutRequest)| async move {
+        let times = (services.runtime().mono(), Some(time));
         let outcome = services.coordinator.put_at(&request, Some(time)).await;
-        outcome.map(drop).map_err(|error| write_error(services, &request, *error))
+        let Err(error) = outcome else { return Ok(()) };
+        boxed(put_again(services, &mut request, &writes[index], times, error)).await.map(drop)
     };
-    write_each(services, requests, batch.origins, put).await
+    write_each(services, requests.into_iter().enumerate().collect(), batch.origins, put).await
 }
 
 /// Writes the partitions of a batch concurrently. After an error no more writes are started, and the error of
@@ -219,11 +272,30 @@ fn batch_error(error: QueryError, position: usize, applied: u64, unknown: bool) 
     }
 }
 
+/// Calls [`edit_lists`] for the lists of `write`, and again if the table is truncated meanwhile.
+async fn resolve_lists(
+    services: &ClientServices,
+    request: &mut PutRequest,
+    write: &WriteOperation,
+    searched: &AtomicUsize,
+) -> Result<(), QueryError> {
+    if write.lists.is_empty() {
+        return Ok(());
+    }
+    let started = services.runtime().mono();
+    loop {
+        let outcome = edit_lists(services, request, &write.lists, searched).await;
+        if outcome.is_ok() || !replan(services, request, write, started) {
+            return outcome;
+        }
+    }
+}
+
 /// Adds the cells of `lists` to their changes in `request`, and removes changes that have no effect. `searched`
 /// counts the elements that the statement or batch has examined.
 ///
 /// The write has no `IF`. An operation by index or by value first reads the list at the level of the write.
-async fn resolve_lists(
+async fn edit_lists(
     services: &ClientServices,
     request: &mut PutRequest,
     lists: &[ListChange],

@@ -127,7 +127,13 @@ impl Proposer {
             peer.health.record_response(core.runtime.mono());
         }
         let (what, applied) = match decode_response(response) {
-            Ok(ReplicaResponse::Proposed(result)) => return result,
+            Ok(ReplicaResponse::Proposed(result)) => {
+                // The proposer may know of a `TRUNCATE` that the caller must see in order to repeat the statement.
+                if result.as_ref().is_err_and(|error| error.code == ErrorCode::Invalid) {
+                    boxed(sync_schema_with(core, peer.host, core.remaining(deadline))).await;
+                }
+                return result;
+            }
             Ok(ReplicaResponse::Rejected(rejection)) => {
                 if let ReplicaRejection::StaleLayout(stamp) = rejection {
                     core.views.report(peer.host, stamp);

@@ -171,7 +171,7 @@ fn stamp_write(write: &mut WriteOperation, micros: i64, index: u32) {
             let mut hasher = blake3::Hasher::new();
             hasher.update(&micros.to_le_bytes());
             hasher.update(&index.to_le_bytes());
-            hasher.update(&write.table.id.0.to_le_bytes());
+            hasher.update(&write.table.lineage.0.to_le_bytes());
             hasher.update(&(write.mutation.partition.as_bytes().len() as u64).to_le_bytes());
             hasher.update(write.mutation.partition.as_bytes());
             for change in &write.mutation.changes {

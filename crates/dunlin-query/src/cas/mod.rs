@@ -15,6 +15,7 @@ pub use fuzzing::{condition_seeds, fuzz_condition};
 pub use statement::CasStatement;
 
 use crate::error::QueryError;
+use crate::replan::follow_truncation;
 use crate::result::QueryResult;
 use crate::services::ClientServices;
 use dunlin_cas::{CasOutcome, CasRequest};
@@ -33,7 +34,7 @@ pub(crate) async fn execute(
     let partition = &write.mutation.partition;
     let reads = statement.reads(table);
     let (statement, fingerprint) = statement.encode(&cas.generated);
-    let request = CasRequest {
+    let mut request = CasRequest {
         table: Arc::clone(table),
         partition: partition.clone(),
         reads,
@@ -44,7 +45,14 @@ pub(crate) async fn execute(
         consistency: write.consistency,
         timeout: write.timeout.unwrap_or(services.settings.write_timeout.get()),
     };
-    let outcome = services.proposer.compare_and_set(request).await;
+    let deadline = services.runtime().mono().after(request.timeout);
+    let outcome = loop {
+        let outcome = services.proposer.compare_and_set(request.clone()).await;
+        if outcome.is_ok() || !follow_truncation(services, &mut request.table) {
+            break outcome;
+        }
+        request.timeout = deadline.since(services.runtime().mono());
+    };
     let result = match outcome
         .map_err(|error| services.key_error(*error, table, partition).with_request(write.request))?
     {

@@ -24,6 +24,7 @@ pub(crate) use scan::token_of;
 
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
+use crate::replan::follow_truncation;
 use crate::result::QueryRows;
 use crate::services::ClientServices;
 use cursor::{PageCursor, invalid_page_token};
@@ -39,13 +40,15 @@ const SERIAL_ATTEMPTS_MAX: u8 = 32;
 /// Reads one page of a `SELECT` that was admitted at `started`.
 pub(crate) async fn select(
     services: &ClientServices,
-    request: &SelectOperation,
+    request: &mut SelectOperation,
     started: MonoTime,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
     let mut attempts = 1;
     loop {
-        match read_page(services, request, started, attempts > 1, diagnostics).await {
+        let outcome = read_page(services, request, started, attempts > 1, diagnostics).await;
+        match outcome {
+            Err(_) if follow_truncation(services, &mut request.table) => {}
             Err(error) if error.code == ErrorCode::Stale && request.serial().is_some() => {
                 let timeout = request.timeout.unwrap_or(services.settings.read_timeout.get());
                 if attempts == SERIAL_ATTEMPTS_MAX || services.runtime().mono().since(started) >= timeout {
@@ -65,7 +68,7 @@ async fn read_page(
     is_retry: bool,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
-    let open = |text: &String| PageCursor::open(request.table.id, text).ok_or_else(invalid_page_token);
+    let open = |text: &String| PageCursor::open(request.table.lineage, text).ok_or_else(invalid_page_token);
     let cursor = request.page.as_ref().map(open).transpose()?;
     let mut page =
         ResultPage::new(services, request, cursor.as_ref().and_then(|cursor| cursor.left), started);

@@ -280,7 +280,7 @@ impl<'a> ResultPage<'a> {
         self.warn(&mut diagnostics.warnings);
         let page = next
             .filter(|_| left != Some(0))
-            .map(|position| PageCursor { position, left }.seal(request.table.id));
+            .map(|position| PageCursor { position, left }.seal(request.table.lineage));
         if self.page_rows.is_none() {
             self.check_unpaged_size(page.is_some(), &mut diagnostics.warnings)?;
         }

@@ -9,7 +9,7 @@ use crate::quorum::failure::{FailureCause, RetryReasons};
 use crate::quorum::levels::is_strong;
 use crate::quorum::liveness::order_by_liveness;
 use crate::quorum::responses::Responses;
-use crate::quorum::stale_layout::LayoutRetry;
+use crate::quorum::stale_layout::{LayoutRetry, sync_schema_with};
 use crate::quorum::target::RequestTarget;
 use dunlin_transport::Lane;
 use dunlin_types::error::WriteApplied;
@@ -162,13 +162,18 @@ impl Coordinator {
         count(&self.core.stats.forwarded_writes);
         self.core.runtime.event("write_forwarded", host.short(), 0);
         let body = RequestRef::Coordinate(request).encode(self.core.me(), view.fence);
-        match self.core.call(peer, Lane::Request, body, self.core.remaining(deadline)).await? {
-            ReplicaResponse::Coordinated(Ok(context)) => Ok(Ok(context)),
-            ReplicaResponse::Coordinated(Err(error)) => Ok(Err(CoordinateError::Failed(error))),
-            ReplicaResponse::Rejected(rejection) => Ok(Err(CoordinateError::Rejected(rejection))),
+        let error = match self.core.call(peer, Lane::Request, body, self.core.remaining(deadline)).await? {
+            ReplicaResponse::Coordinated(Ok(context)) => return Ok(Ok(context)),
+            ReplicaResponse::Coordinated(Err(error)) => error,
+            ReplicaResponse::Rejected(rejection) => return Ok(Err(CoordinateError::Rejected(rejection))),
             // The request was sent, so an unexpected response does not prove that nothing was applied.
-            _ => Err(CallError::Unknown(ReplicaOutcome::Failed)),
+            _ => return Err(CallError::Unknown(ReplicaOutcome::Failed)),
+        };
+        // The replica may know of a `TRUNCATE` that the caller must see in order to repeat the write.
+        if error.code == ErrorCode::Invalid {
+            boxed(sync_schema_with(&self.core, host, self.core.remaining(deadline))).await;
         }
+        Ok(Err(CoordinateError::Failed(error)))
     }
 
     /// Returns the live replicas in the order in which they are tried as coordinator.

@@ -98,6 +98,8 @@ pub enum KeptOption {
 pub struct TableDef {
     /// Unique id of the table.
     pub id: TableId,
+    /// Id with which the table was created. `TRUNCATE` keeps it, so it tells a truncated table from a re-created one.
+    pub lineage: TableId,
     /// Name of the keyspace that contains the table.
     pub keyspace: String,
     /// Table name.
@@ -139,6 +141,7 @@ impl TableDef {
     ) -> TableDef {
         TableDef {
             id,
+            lineage: id,
             keyspace: keyspace.to_owned(),
             name: name.to_owned(),
             columns,

@@ -13,6 +13,7 @@ mod rows;
 mod scan;
 mod session;
 mod tls;
+mod truncate;
 pub(crate) mod types;
 mod unsent;
 mod watch;
