@@ -15,7 +15,8 @@
 //! A tombstone may arrive late: written before the repair time, but received only now (through a hint, repair
 //! with another replica, or a slow clock). The guarantee does not cover it. So **before** it is applied, all
 //! times of its vnode are lowered to its write time, including those of running exchanges and the purge limit.
-//! This does not depend on clock accuracy.
+//! This does not depend on clock accuracy. In all these rules, a local deletion time or an expiry takes the place
+//! of an earlier write time.
 //!
 //! The *purge horizon* of a vnode is the highest purge limit that it, or a replica from which its data came, has
 //! ever had. Exchanges ignore records deleted before it, and a replica that lost data uses the horizons of the

@@ -47,7 +47,7 @@ pub enum RangeEvent<'a> {
     ExchangeStarted(TokenRange, ExchangeId, Hlc),
     /// The exchange succeeded, and its records are durable on both sides. Ignored unless it is running.
     ExchangeEnded(TokenRange, ExchangeId),
-    /// A record whose earliest tombstone or expiring value has this write time is about to be, or was just, applied.
+    /// A record with a tombstone or expiring value that counts from this time is about to be, or was just, applied.
     Tombstone(Token, Hlc),
     /// Earlier repairs of these ranges prove nothing, because records were removed or their Merkle tree was wrong.
     Invalidated(&'a [TokenRange]),

@@ -263,8 +263,7 @@ impl EngineDriver {
 
     fn is_purgeable(&self, record: &Record) -> bool {
         let view = RecordView::parse(&record.to_bytes()).expect("canonical");
-        let dated = view.written_max > Micros(0) && view.written_max < Micros(self.purge_horizon);
-        dated && view.dead_at.is_some_and(|at| at < Micros(self.purge_horizon))
+        view.purgeable_at().is_some_and(|at| at < Micros(self.purge_horizon))
     }
 
     /// Returns a record without what the engine may or may not have purged: all of it, or a row tombstone that it

@@ -140,19 +140,6 @@ impl Record {
         }
     }
 
-    /// Returns the earliest write time among the record's tombstones and expiring values.
-    pub fn oldest_deletion(&self) -> Option<Hlc> {
-        let of =
-            |value: &RecordValue| (value.data.is_none() || value.expires.is_some()).then_some(value.written);
-        match self {
-            Record::Siblings(set) => set.values().iter().filter_map(|(_, value)| of(value)).min(),
-            Record::Latest(latest) => of(&latest.value),
-            Record::RangeTombstones(ranges) => ranges.written_min(),
-            Record::Paxos(_) => self.is_tombstone().then(|| self.written_max()),
-            Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
-        }
-    }
-
     /// Returns the approximate encoded size of the record, in bytes.
     pub fn approximate_size(&self) -> usize {
         match self {

@@ -66,11 +66,6 @@ impl RangeTombstones {
         self.covering(suffix).map(|(_, written)| *written)
     }
 
-    /// Returns the earliest deletion time.
-    pub fn written_min(&self) -> Option<Hlc> {
-        self.intervals.iter().map(|(_, written)| *written).min()
-    }
-
     /// Returns the latest deletion time.
     pub fn written_max(&self) -> Option<Hlc> {
         self.intervals.iter().map(|(_, written)| *written).max()

@@ -31,13 +31,30 @@ pub struct RecordView {
     /// Time from which the record contains only tombstones and expired values. `None` if a value never
     /// expires. A tombstone counts with its local deletion time, which is zero unless it is backdated.
     pub dead_at: Option<Micros>,
-    /// Earliest write time of a tombstone or expiring value; see [`Record::oldest_deletion`].
+    /// Lower bound of [`RecordView::purgeable_at`] for any merge that keeps one of the record's tombstones or
+    /// expiring values; `None` if it has none.
     pub oldest_deletion: Option<Hlc>,
     /// Whether the record has a last_write_wins row with elements, live or not.
     pub has_elements: bool,
     /// Whether the record is a last_write_wins row with [a single cell](is_single_cell). Of two such rows, the later
     /// one replaces the other completely.
     pub is_single_cell: bool,
+}
+
+impl Record {
+    /// Returns [`RecordView::oldest_deletion`].
+    pub fn oldest_deletion(&self) -> Option<Hlc> {
+        let of =
+            |value: &RecordValue| (value.data.is_none() || value.expires.is_some()).then_some(value.written);
+        match self {
+            Record::Siblings(set) => set.values().iter().filter_map(|(_, value)| of(value)).min(),
+            Record::Latest(_) | Record::RangeTombstones(_) => {
+                self.with_bytes(RecordView::parse).ok()?.oldest_deletion
+            }
+            Record::Paxos(_) => self.is_tombstone().then(|| self.written_max()),
+            Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
+        }
+    }
 }
 
 impl RecordView {
@@ -71,15 +88,18 @@ impl RecordView {
                 let value = RawValue::read(&mut reader, origin)?;
                 view.add(value);
                 view.is_single_cell = value.data.is_some_and(is_single_cell);
+                let mut dead_min = view.dead_at;
                 // A corrupt row is ignored here and reported when it is read.
                 if !view.is_single_cell
-                    && let Ok((earliest, local_deletion, has_elements)) =
-                        RawRow::open(value).and_then(RawRow::times)
+                    && let Ok(times) = RawRow::open(value).and_then(RawRow::times)
                 {
-                    view.has_elements = has_elements;
-                    view.written_min = view.written_min.min(earliest);
-                    view.dead_at = view.dead_at.map(|at| at.max(local_deletion));
+                    view.has_elements = times.has_elements;
+                    view.written_min = view.written_min.min(times.earliest);
+                    view.dead_at = view.dead_at.map(|at| at.max(times.local_deletion));
+                    // Invariant R8: the earliest time counts, because a merge may supersede all other cells.
+                    dead_min = times.dead_min.or(dead_min);
                 }
+                view.oldest_deletion = dead_min.map(|at| at.max(value.written));
             }
             Record::RANGE_TOMBSTONES => {
                 let ranges = RangeTombstones::read(&mut reader)?;
@@ -87,6 +107,7 @@ impl RecordView {
                 for (_, written) in ranges.intervals() {
                     view.add(RawValue::new(Origin::Client, &RecordValue::tombstone(*written)));
                 }
+                view.oldest_deletion = view.oldest_deletion.map(|at| at.max(ranges.local_deletion_time));
             }
             Record::PAXOS => {
                 let state = PaxosView::parse(bytes)?.state;
@@ -113,8 +134,7 @@ impl RecordView {
     /// (the purge horizon). Returns `None` if a value never expires, or if the record has no values and the
     /// age of its causal context is therefore unknown.
     pub fn purgeable_at(&self) -> Option<Micros> {
-        let dated = self.written_max > Hlc::default();
-        self.dead_at.filter(|_| dated).map(|at| at.max(self.written_max))
+        self.dead_at.map(|at| at.max(self.written_max)).filter(|at| *at > Micros(0))
     }
 
     fn add_member(&mut self, member: &RecordView) {

@@ -186,3 +186,27 @@ fn row_keeps_the_latest_local_deletion_time_when_later_cells_expire() {
         assert_eq!(row.view().unwrap().purgeable_at(), expected.map(Micros));
     }
 }
+
+#[test]
+fn deletion_counts_from_the_earliest_time_at_which_it_can_be_purged() {
+    let times = |record: &Record| {
+        let view = RecordBytes::from_record(record).view().unwrap();
+        [view.oldest_deletion, view.purgeable_at()].map(|time| time.map(|at| at.0))
+    };
+    for written in [0, 1] {
+        assert_eq!(times(&row_tombstone(written, Micros(30))), [Some(30); 2]);
+        assert_eq!(times(&single(written, Some(40), Some(0))), [Some(40); 2]);
+        let range = RangeTombstones::new(KeyRange::rows(), Micros(written));
+        assert_eq!(
+            times(&Record::RangeTombstones(range.with_local_deletion_time(Micros(30)))),
+            [Some(30); 2]
+        );
+    }
+    // A later deletion of the cell may make the row purgeable before the cell's expiry.
+    let deleted = row_tombstone(1, Micros(30));
+    assert_eq!(times(&merged(&deleted, &single(2, Some(40), Some(0)))), [Some(30), Some(40)]);
+    assert_eq!(times(&merged(&deleted, &single(2, None, Some(0)))), [Some(30), None]);
+    let row = Row::from_cells(Origin::Client, Micros(6), None, &[(1, Some("a".into())), (2, None)]);
+    assert_eq!(times(&Record::Latest(LwwRecord::from_row(&row))), [Some(6), None]);
+    assert_eq!(times(&single(2, None, Some(0))), [None; 2]);
+}

@@ -168,6 +168,17 @@ fn read_content<'a>(
     Ok(RawValue { expires, data, ..write })
 }
 
+/// Summary of the cells and tombstones of a row.
+pub(crate) struct RowTimes {
+    /// Earliest write time.
+    pub earliest: Hlc,
+    /// Latest local deletion time.
+    pub local_deletion: Micros,
+    /// Earliest expiry of a value or local deletion time of a tombstone; `None` if the row has neither.
+    pub dead_min: Option<Micros>,
+    pub has_elements: bool,
+}
+
 /// Cursor over the cells of an encoded row.
 #[derive(Clone, Debug)]
 pub struct RawRow<'a> {
@@ -318,21 +329,26 @@ impl<'a> RawRow<'a> {
         self.elements.map(|_| ROW_BYTES_HARD_MAX)
     }
 
-    /// Returns the earliest time of a cell or tombstone, the latest local deletion time, and whether there are
-    /// elements.
-    pub(crate) fn times(mut self) -> Result<(Hlc, Micros, bool), DecodeError> {
-        let mut local_deletion = self.deleted.map_or(Micros(0), |(_, origin)| origin.local_deletion_time());
+    /// Reads all cells, and returns their times.
+    pub(crate) fn times(mut self) -> Result<RowTimes, DecodeError> {
+        let mut dead_min = self.deleted.map(|(_, origin)| origin.local_deletion_time());
+        let mut local_deletion = dead_min.unwrap_or_default();
         let mut earliest = self.deleted.map_or(self.record.written, |(at, _)| at);
         while let Some(RawCell { value: cell, .. }) = self.next_cell()? {
             earliest = earliest.min(cell.written);
+            let mut dead_at = cell.expires;
             if cell.data.is_none() {
                 local_deletion = local_deletion.max(cell.origin.local_deletion_time());
+                dead_at = Some(cell.origin.local_deletion_time());
+            }
+            if let Some(at) = dead_at {
+                dead_min = Some(dead_min.map_or(at, |min| min.min(at)));
             }
         }
         if let folded @ [_, ..] = self.unread() {
             earliest = earliest.min(RangeTombstones::written_min_of(folded)?);
         }
-        Ok((earliest, local_deletion, self.elements.is_some()))
+        Ok(RowTimes { earliest, local_deletion, dead_min, has_elements: self.elements.is_some() })
     }
 
     /// Returns whether this row has a later cell for every cell of `older`, and at least its row tombstone,
