@@ -20,7 +20,7 @@ use dunlin_types::paxos::{Ballot, ReceiptId};
 use dunlin_types::record::raw::{RecordView, check};
 use dunlin_types::record::{PaxosRecord, RawChanges, Receipt};
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{Durability, HostId, KeyRef, MonoTime, Record};
+use dunlin_types::{Durability, HostId, KeyRef, Micros, MonoTime, Record};
 use futures::future::try_join_all;
 
 /// Maximum number of receipts for which one step waits for the disk at a time.
@@ -271,6 +271,10 @@ impl AcceptorReader<'_> {
         for ids in reads.receipts.chunks(CONCURRENT_LOOKUPS_MAX) {
             let found = try_join_all(ids.iter().map(|id| self.receipt(*id))).await?;
             vote.receipts.extend(found.into_iter().flatten());
+        }
+        if reads.written {
+            let latest = self.core.local.store.written_since(at.borrowed(), Micros(0));
+            vote.written = before_deadline(self.core, self.deadline, latest).await?.unwrap_or_default();
         }
         Ok(())
     }

@@ -43,6 +43,9 @@ pub struct CasReads {
     pub rows: KeyRanges,
     /// Whether the first rows of the partition are read too, to tell whether it has a live row.
     pub any_row: bool,
+    /// Ranges that the statement deletes in a `last_write_wins` table. Only the partition's latest write time is
+    /// read for them, so they may hold any number of rows.
+    pub deleted: KeyRanges,
 }
 
 /// Result of a conditional statement that was decided.

@@ -3,7 +3,7 @@
 use super::Proposer;
 use super::queue::Submission;
 use super::read_plan::{MergedRows, QuorumReads};
-use super::voters::PartitionVoters;
+use super::voters::{PartitionVoters, corrupt};
 use crate::request::{CasDecision, CasEvaluator, CasInput};
 use bytes::Bytes;
 use dunlin_paxos::NextProposal;
@@ -15,7 +15,7 @@ use dunlin_replication::replica::store::ClientWrite;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX};
-use dunlin_types::mutation::Mutation;
+use dunlin_types::mutation::{Change, ChangeKind, Mutation};
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::{PartitionChanges, Receipt, ReceiptOutcome};
 use dunlin_types::{ClusterError, Durability, ErrorCode, Micros, Record, RecordBytes};
@@ -124,9 +124,13 @@ impl<'a> BatchEvaluation<'a> {
         if let Some(receipt) = receipts.into_iter().flatten().find(|receipt| receipt.id == write.id) {
             // Invariant P4: if this attempt fails, it must not deny what an earlier one has done.
             submission.mark_proposed();
-            return Ok(self.repeat(receipt, write, evaluator, input));
+            let mut outcome = self.repeat(receipt, write, evaluator, input);
+            if let (ProposeOutcome::Applied { written, rows }, true) = (&mut outcome, write.returns_rows) {
+                self.repeat_deletions(write, *written, scope).await.add_to(rows).map_err(corrupt)?;
+            }
+            return Ok(outcome);
         }
-        let seen = input.current.map(Record::written_max).unwrap_or_default();
+        let seen = input.current.map(Record::written_max).unwrap_or_default().max(self.state.written);
         let written = self.proposal.next_write_time(core.clock.tick_after(seen, core.runtime.wall()));
         debug_assert!(
             written > seen || seen.0 == u64::MAX,
@@ -236,6 +240,24 @@ impl<'a> BatchEvaluation<'a> {
                 decode_error(error).unwrap_or_else(|| invalid("an earlier attempt of the statement failed")),
             ),
         }
+    }
+
+    /// Returns range tombstones for an earlier attempt, because the rows that were read do not include them. They
+    /// are dated just before `written`, so that they delete all that the statement superseded, and none of its rows.
+    async fn repeat_deletions(
+        &self,
+        write: &ProposedWrite,
+        written: Micros,
+        scope: &PaxosScope,
+    ) -> MergedRows {
+        let mut all = MergedRows::default();
+        for range in &write.deleted {
+            let deletion = CasDecision::Apply([Change::from(ChangeKind::DeleteRange(range.clone()))].into());
+            let (_, record) =
+                self.execute(Ok(deletion), None, Micros(written.0.saturating_sub(1)), scope).await;
+            record.into_iter().for_each(|record| all.merge(record));
+        }
+        all
     }
 
     /// Adds the rows of the batch to the proposal's pending changes, and the read repairs to its committed ones.

@@ -42,6 +42,7 @@ impl ReadPlan {
                 self.reads.receipts.push(write.id);
                 self.bytes += write.statement.len();
                 if is_clustered {
+                    self.reads.written |= !write.deleted.is_empty();
                     self.bytes +=
                         write.rows.iter().map(|range| range.start.len() + range.end.len()).sum::<usize>();
                     self.written.extend_from_slice(&write.rows);
@@ -82,6 +83,8 @@ pub(super) struct QuorumReads {
     /// The rows that some voter lacks. Read repair keeps what an operation has seen from vanishing again.
     pub repairs: MergedRows,
     pub receipts: Vec<Receipt>,
+    /// Latest write time in the partition, if it was requested.
+    pub written: Micros,
     /// Highest ballot floor.
     pub floor: Micros,
     /// The purge horizon.
@@ -118,6 +121,7 @@ impl QuorumReads {
         }
         for vote in votes {
             all.floor = all.floor.max(vote.floor);
+            all.written = all.written.max(vote.written);
             all.receipts.extend(vote.receipts);
         }
         Ok(all)
@@ -145,7 +149,7 @@ impl QuorumReads {
         let fits =
             self.pages * (Slice::ROWS_MAX as usize) < MUTATION_CHANGES_MAX && self.bytes < MUTATION_BYTES_MAX;
         let slice = (fits && !self.unread.is_empty()).then(|| Slice::new(self.unread.clone()))?;
-        Some(PaxosReads { rows: [Some(slice)].into(), receipts: Vec::new() })
+        Some(PaxosReads { rows: [Some(slice)].into(), ..PaxosReads::default() })
     }
 
     pub fn add_page(&mut self, votes: &[PaxosVote]) -> Result<(), DecodeError> {

@@ -63,7 +63,7 @@ impl Proposer {
         deadline: MonoTime,
     ) -> Result<CasOutcome, Box<ClusterError>> {
         let CasRequest { table, partition, reads, statement, fingerprint, consistency, .. } = request;
-        let (core, CasReads { rows, any_row }) = (&self.core, reads);
+        let (core, CasReads { rows, any_row, deleted }) = (&self.core, reads);
         let voters = self.live_voters(table.id, partition, request.serial, deadline).await?;
         let returns_rows = !voters.majority_meets(consistency);
         if returns_rows {
@@ -71,7 +71,7 @@ impl Proposer {
         }
         let generated = || ReceiptId::Server { issued: core.runtime.wall(), nonce: core.runtime.random() };
         let id = request.request_id.map_or_else(generated, ReceiptId::Client);
-        let write = ProposedWrite { id, fingerprint, statement, rows, any_row, returns_rows };
+        let write = ProposedWrite { id, fingerprint, statement, rows, any_row, deleted, returns_rows };
         match self.route(&voters, request_for(&voters, ProposedOperation::Write(write)), deadline).await? {
             ProposeOutcome::Applied { written, rows } => {
                 if let Some(rows) = rows {
@@ -179,7 +179,7 @@ impl Proposer {
         let core = &*self.core;
         let target = &voters.target;
         let request =
-            voters.request(PaxosAction::Read, PaxosReads { rows: [slice].into(), receipts: Vec::new() });
+            voters.request(PaxosAction::Read, PaxosReads { rows: [slice].into(), ..PaxosReads::default() });
         let mut fanout = Fanout::new(&self.core, target, deadline);
         fanout.send(voters.members, &request, core.runtime.mono());
         let local = async {

@@ -72,7 +72,7 @@ async fn send(cluster: &RequestTestCluster, action: PaxosAction) -> StepResult {
         at: KeyAddress { table: cluster.latest.id, token: Token(1), key: key("k") },
         register: register_key(b"k", &PaxosScope::Global),
         action,
-        reads: PaxosReads { rows: [None].into(), receipts: IDS.into() },
+        reads: PaxosReads { rows: [None].into(), receipts: IDS.into(), written: false },
     }));
     let sent = Envelope { from: host(1), fence: node.views.load().fence, request }.encode();
     let response = node.handler.dispatch(Envelope::decode(&sent).unwrap(), Duration::from_millis(100)).await;

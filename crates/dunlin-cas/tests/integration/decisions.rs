@@ -1,14 +1,15 @@
 //! Conditional statements and serial reads without faults.
 
 use crate::statement::CasCluster;
-use crate::statement::NumberStatement::{Increment, Insert, Reset};
+use crate::statement::NumberStatement::{Clear, Increment, Insert, Reset};
 use dunlin_cas::{CasOutcome, CasRequest};
 use dunlin_testcluster::RequestTestCluster;
 use dunlin_testcluster::wide_table::{MODES, set};
+use dunlin_testkit::network::LinkState;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::Change;
 use dunlin_types::partition::{KeyRange, Slice};
-use dunlin_types::{ErrorCode, Record, SerialConsistency};
+use dunlin_types::{ConflictMode, Consistency, ErrorCode, Micros, Record, SerialConsistency};
 use futures::future::join_all;
 
 fn in_both_modes(test: impl AsyncFn(&CasCluster)) {
@@ -98,6 +99,35 @@ fn plain_and_conditional_writes_supersede_each_other_whatever_the_clocks() {
         assert_eq!(cluster.partition_texts("p").await, ["6b"]);
         cluster.put(0, cluster.mutate("p", [set(0, 1, "2")])).await.unwrap();
         assert_eq!(cluster.decide(2, Insert(0)).await, rejected("2"));
+    });
+}
+
+#[test]
+fn range_deletion_supersedes_rows_that_it_does_not_read() {
+    let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::LastWriteWins);
+    cluster.sim.run(async {
+        let ahead = Change { timestamp: Some(Micros(cluster.wall().0 + 30_000_000)), ..set(5, 1, "x") };
+        cluster.put(0, cluster.mutate("p", [ahead])).await.unwrap();
+        cluster.decide(0, Clear).await;
+        assert!(cluster.partition_texts("p").await.is_empty());
+    });
+}
+
+#[test]
+fn retry_of_a_range_deletion_reaches_all_replicas_of_its_level() {
+    let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::LastWriteWins);
+    cluster.sim.run(async {
+        let [proposer, _, last] = cluster.proposer_order();
+        cluster.put(0, cluster.mutate("p", [set(5, 1, "x")])).await.unwrap();
+        cluster.pause(10).await;
+        let first = CasRequest { request_id: Some([1; 16]), ..cluster.conditional(Clear) };
+        cluster.link(last, LinkState::RequestLost);
+        cluster.cas(proposer, first.clone()).await.unwrap();
+        cluster.pause(10).await;
+        cluster.link(last, LinkState::Up);
+        assert_eq!(cluster.stored_texts(last), ["x"]);
+        cluster.cas(proposer, CasRequest { consistency: Consistency::All, ..first }).await.unwrap();
+        assert!(cluster.stored_texts(last).is_empty());
     });
 }
 

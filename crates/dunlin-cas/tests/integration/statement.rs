@@ -7,6 +7,7 @@ use dunlin_replication::message::{Envelope, ReplicaRequest, ReplicaResponse};
 use dunlin_testcluster::wide_table::{delete, set, suffix};
 use dunlin_testcluster::{RequestTestCluster, TestClusterNode, key};
 use dunlin_transport::codec;
+use dunlin_types::mutation::ChangeKind;
 use dunlin_types::partition::key::prefix;
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::{
@@ -26,6 +27,8 @@ pub enum NumberStatement {
     Increment(u16),
     /// Deletes all rows, and sets one to 1.
     Reset(u16),
+    /// Deletes all rows of a `last_write_wins` table, and reads only the first.
+    Clear,
 }
 
 struct NumberEvaluator;
@@ -48,6 +51,7 @@ impl CasEvaluator for NumberEvaluator {
                 vec![set(row, 1, &(old + 1).to_string())]
             }
             NumberStatement::Reset(row) => vec![delete(0..u16::MAX), set(row, 1, "1")],
+            NumberStatement::Clear => vec![ChangeKind::DeleteRange(KeyRange::rows()).into()],
         };
         Ok(CasDecision::Apply(changes.into()))
     }
@@ -129,12 +133,14 @@ impl CasCluster {
         let rows = match statement {
             NumberStatement::Insert(row) | NumberStatement::Increment(row) => KeyRange::single(&suffix(row)),
             NumberStatement::Reset(_) => KeyRange::rows(),
+            NumberStatement::Clear => KeyRange::single(&suffix(0)),
         };
+        let deleted = matches!(statement, NumberStatement::Clear).then(KeyRange::rows).into_iter().collect();
         let statement = codec::encode(&statement);
         CasRequest {
             table: Arc::clone(&self.rows),
             partition: key("p"),
-            reads: CasReads { rows: [rows].into(), any_row: false },
+            reads: CasReads { rows: [rows].into(), any_row: false, deleted },
             fingerprint: xxhash_rust::xxh3::xxh3_128(&statement).to_le_bytes(),
             statement,
             request_id: None,

@@ -63,7 +63,13 @@ impl CasStatement {
             self.conditions.iter().filter_map(|(row, _)| single(row)).chain(written).collect();
         rows.sort_unstable();
         rows.dedup();
-        CasReads { rows, any_row: self.tests_only_statics() }
+        let deleted = self.changes.iter().filter_map(|(kind, _)| match kind {
+            ChangeKind::DeleteRange(range) if table.conflicts != ConflictMode::Siblings => {
+                Some(range.clone())
+            }
+            _ => None,
+        });
+        CasReads { rows, any_row: self.tests_only_statics(), deleted: deleted.collect() }
     }
 
     /// Returns the encoding, and a fingerprint that ignores the `generated` columns.

@@ -49,6 +49,8 @@ pub struct PaxosReads {
     pub rows: SmallVec<[Option<Slice>; 1]>,
     /// Statements that may have been decided already.
     pub receipts: Vec<ReceiptId>,
+    /// Whether [`PaxosVote::written`] is needed. Only for a table with clustering columns.
+    pub written: bool,
 }
 
 impl PaxosReads {
@@ -85,6 +87,8 @@ pub struct PaxosVote {
     pub rows: SmallVec<[Option<RecordBytes>; 1]>,
     /// Those of [`PaxosReads::receipts`] that exist.
     pub receipts: Vec<Receipt>,
+    /// Latest write time in the partition, if it was [requested](PaxosReads::written); otherwise zero.
+    pub written: Micros,
 }
 
 /// Request to order an operation among the others on its partition. Safe to repeat, also at another replica.
@@ -126,6 +130,8 @@ pub struct ProposedWrite {
     pub rows: KeyRanges,
     /// Whether the first rows of the partition are read too.
     pub any_row: bool,
+    /// Ranges that the statement deletes without reading them.
+    pub deleted: KeyRanges,
     /// Whether the sender needs the changed rows, to write them to more replicas than a majority of the voters.
     pub returns_rows: bool,
 }
