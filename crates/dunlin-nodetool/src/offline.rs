@@ -29,6 +29,7 @@ pub struct OfflineRestore {
     tables: Vec<String>,
     files: usize,
     size_bytes: u64,
+    discarded: &'static str,
     next: &'static str,
     dropped_since: String,
 }
@@ -77,6 +78,7 @@ pub fn restore(dir: &Path, name: &str) -> anyhow::Result<OfflineRestore> {
             .collect(),
         files: tables.clone().map(|t| t.sstables.len()).sum(),
         size_bytes: tables.map(|t| t.bytes()).sum(),
+        discarded: "this node's commit log, and the hints and batches that it had not delivered",
         next: NEXT_STEPS,
         dropped_since: format!(
             "tables dropped or truncated after the snapshot are not restored: once the node is running, run \

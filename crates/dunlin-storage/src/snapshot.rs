@@ -8,7 +8,7 @@ mod files;
 mod restore;
 
 pub use files::{SstFile, UnreadableSstRanges, visit};
-pub use restore::restore;
+pub use restore::{HINTS, restore};
 pub(crate) use restore::{REPLACED, finish, resume};
 
 use crate::document::{self, DocumentFormat, read_text};

@@ -300,7 +300,7 @@ fn path(host: HostId, number: u64) -> String {
 }
 
 /// Root directory of the hint files.
-pub(super) const DIR: &str = "hints";
+pub(super) const DIR: &str = dunlin_storage::snapshot::HINTS;
 
 #[cfg(test)]
 mod tests {

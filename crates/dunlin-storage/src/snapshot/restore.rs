@@ -20,6 +20,8 @@ use std::io;
 const PLAN: &str = "restoring";
 /// Directory that holds the pre-restore files until the engine has opened successfully.
 pub(crate) const REPLACED: &str = "replaced";
+/// Directory of the hints and the batch log. Their writes are newer than the snapshot and would undo the restore.
+pub const HINTS: &str = "hints";
 const PLAN_FORMAT: DocumentFormat = DocumentFormat { magic: *b"DRST", version: 1 };
 
 /// Phase of a snapshot restore, with the number by which it is stored.
@@ -40,9 +42,9 @@ struct SnapshotRestorePlan {
     name: String,
 }
 
-/// Restores a snapshot into a data directory that no engine has open, and empties the commit log. Tables
-/// created after the snapshot are removed, and tables dropped after it reappear. The [`RESTORED`] marker
-/// informs the node.
+/// Restores a snapshot into a data directory that no engine has open, and empties the commit log and
+/// [`HINTS`]. Tables created after the snapshot are removed, and tables dropped after it reappear. The
+/// [`RESTORED`] marker informs the node.
 ///
 /// All snapshot files are verified first. A crash at any point leaves the old or the new content: an
 /// interrupted restore is finished by the next [`crate::Engine::open`] or by calling this again.
@@ -165,15 +167,17 @@ fn check(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), OpenError> {
     Ok(())
 }
 
+/// Appends the paths of all files under `dir`.
+fn walk(fs: &dyn Fs, dir: &str, out: &mut Vec<String>) -> io::Result<()> {
+    for entry in if_found(fs.list(dir))?.unwrap_or_default() {
+        let path = join_path(dir, &entry.name);
+        if entry.is_dir { walk(fs, &path, out)? } else { out.push(path) }
+    }
+    Ok(())
+}
+
 /// Returns the paths of all live files: tables, commit log and catalog.
 fn live_files(fs: &dyn Fs) -> io::Result<Vec<String>> {
-    fn walk(fs: &dyn Fs, dir: &str, out: &mut Vec<String>) -> io::Result<()> {
-        for entry in if_found(fs.list(dir))?.unwrap_or_default() {
-            let path = join_path(dir, &entry.name);
-            if entry.is_dir { walk(fs, &path, out)? } else { out.push(path) }
-        }
-        Ok(())
-    }
     let mut out = Vec::new();
     walk(fs, TABLES, &mut out)?;
     walk(fs, segment::DIR, &mut out)?;
@@ -204,8 +208,11 @@ fn link(fs: &dyn Fs, from: &str, to: &str) -> io::Result<()> {
 }
 
 fn remove_live_files(fs: &dyn Fs) -> io::Result<()> {
+    let mut paths = live_files(fs)?;
+    // Hints are not saved in `replaced/`: they may be on another volume, which allows no hard link.
+    walk(fs, HINTS, &mut paths)?;
     let mut dirs = BTreeSet::new();
-    for path in live_files(fs)? {
+    for path in paths {
         fs.remove(&path)?;
         dirs.insert(parent(&path).to_owned());
     }

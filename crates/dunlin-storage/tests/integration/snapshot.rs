@@ -2,7 +2,7 @@
 
 use crate::crash::workload;
 use crate::support::{EngineDriver, ModelRows, all, tiny};
-use dunlin_storage::fs::{Fs, read_file};
+use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
 use dunlin_storage::snapshot::{NAME_BYTES_MAX, RESTORED, restore};
 use dunlin_storage::{Engine, EngineError, OpenError, ReadMode};
 use dunlin_testkit::engine::EngineExt;
@@ -185,8 +185,12 @@ fn snapshot_is_atomic() {
 /// Injects a power failure at each operation of a restore and of the engine startup that follows.
 #[test]
 fn restore_is_atomic() {
+    const HINT: &str = "hints/a/1.hints";
     for (again, power) in [(false, true), (true, true), (true, false)] {
         let (driver, then, now) = with_snapshot(5);
+        create_dirs(&driver.fs, "hints/a")
+            .and_then(|()| replace_file(&driver.fs, HINT, b"x"))
+            .expect("a hint");
         let (mut old, mut new) = (0, 0);
         for at in 1.. {
             let mut copy = EngineDriver::on(driver.fs.fork(), 5, tiny());
@@ -219,6 +223,7 @@ fn restore_is_atomic() {
                 rows == now || (rows == then && marked),
                 "at {at}: the rows are neither the old nor the restored ones"
             );
+            assert_eq!(read_file(&copy.fs, HINT).is_ok(), rows == now, "at {at}: hints go with the data");
             if rows == now { old += 1 } else { new += 1 }
         }
         assert!(old > 0 && new > 30, "{old} old, {new} new");
