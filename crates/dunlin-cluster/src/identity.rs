@@ -99,6 +99,7 @@ pub struct Identity {
     dir: PathBuf,
     host: HostId,
     generation: Generation,
+    previous_generation: Generation,
     clean_predecessor: Option<Generation>,
     rolled_back: bool,
     file: Mutex<NodeFile>,
@@ -150,6 +151,7 @@ impl Identity {
             dir: dir.to_owned(),
             host,
             generation: Generation(generation),
+            previous_generation: Generation(previous),
             clean_predecessor,
             rolled_back,
             file: Mutex::new(file),
@@ -165,6 +167,11 @@ impl Identity {
     /// Returns the generation of this process: a number that increases at every start of the node.
     pub fn generation(&self) -> Generation {
         self.generation
+    }
+
+    /// Returns the generation that `node.toml` had before this start; zero at the first start.
+    pub(crate) fn previous_generation(&self) -> Generation {
+        self.previous_generation
     }
 
     /// Returns the generation of the node's previous start, if that process shut down cleanly and lost no

@@ -387,7 +387,7 @@ impl StatusReporter {
             // thread.
             let snapshots = self.snapshot_bytes.clone();
             let view = self.membership.views().load();
-            let now = core.runtime.wall();
+            let now = core.runtime.steady().unwrap_or_default();
             let keep = self.keep_dropped;
             let is_full =
                 matches!(self.store.check_client_write(ClientWrite::Value), Err(StoreError::DiskFull(_)));

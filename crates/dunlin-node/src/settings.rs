@@ -145,6 +145,7 @@ pub fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipS
         default_replication_factor: config.cluster.default_replication_factor,
         gossip_interval: Duration::from_millis(config.gossip.interval_ms),
         phi_threshold: config.gossip.phi_threshold,
+        clock_step_hold: Duration::from_secs(config.repair.clock_step_hold_s),
         version: VERSION,
     }
 }

@@ -7,11 +7,12 @@ use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineOptions, OpenError, TableOptions, rebuild_catalog};
 use dunlin_store::{StoreHandle, table_directory, table_options, term_extractors};
-use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime, wait_confirmed};
 use dunlin_types::schema::{PAXOS_TABLE_SUFFIX, Schema};
 use dunlin_types::{TableDef, TableId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Receiver of schema changes that creates and drops the storage engine's tables to match.
 pub struct EngineTables {
@@ -38,11 +39,16 @@ impl SchemaSink for EngineTables {
         view: &View,
     ) -> BoxFuture<'static, Result<(), MetadataError>> {
         let store = self.store.clone();
-        let now = self.runtime.wall();
+        let runtime = self.runtime.clone();
         let metadata = self.auto_snapshot.then(|| {
             serde_json::to_vec(&members_only(view)).expect("snapshot metadata always serialises to JSON")
         });
         Box::pin(async move {
+            // Invariant T1: a snapshot that is dated too early would expire too early.
+            let now = match metadata {
+                Some(_) => wait_confirmed(&*runtime, Duration::MAX).await.unwrap_or_default(),
+                None => runtime.wall(),
+            };
             // The store's thread is shared, so submit one table per job.
             for table in tables {
                 let metadata = metadata.clone();

@@ -48,6 +48,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("the batch log has a torn or corrupt batch", DISK),
     // A starting node runs on to the end of its step after the power has failed.
     ("failed to read system/held", &["power-at-operation"]),
+    ("cannot read system/time", &["power-at-operation"]),
     ("failed to remove an incomplete snapshot", DISK),
     ("failed to remove an unfinished SSTable", DISK),
     ("failed to remove the files of a dropped table", DISK),

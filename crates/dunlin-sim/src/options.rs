@@ -89,6 +89,8 @@ pub struct SimOptions {
     /// Delay added to `gc_grace_s` before tombstones are purged, to allow for clock skew and in-flight
     /// requests, in seconds.
     pub purge_margin_s: u64,
+    /// The nodes' `repair.clock_step_hold_s`.
+    pub clock_step_hold_s: u64,
     /// Maximum number of internode requests that a node handles concurrently.
     pub internode_requests: usize,
     /// Fraction of reads that scan the whole table.
@@ -208,6 +210,7 @@ impl SimOptions {
             batches: rng.pick(&[0.0, 0.05]),
             gc_grace_s,
             purge_margin_s: rng.pick(&[1, 5]),
+            clock_step_hold_s: 86_400,
             internode_requests: if hints_only { 16_384 } else { rng.pick(&[40, 16_384, 16_384]) },
             scans: rng.pick(&[0.0, 0.05]),
             double_reads: rng.pick(&[0.0, 0.3]),
@@ -289,6 +292,7 @@ impl SimOptions {
         let drawn = SimOptions { extreme_changes: false, workers: 1..=1, ..drawn };
         SimOptions {
             table: SimTableOptions::default(),
+            clock_step_hold_s: 0,
             clients: 0,
             faults: 0,
             wants_rows: false,

@@ -56,6 +56,12 @@ pub trait Clock: Send + Sync {
     fn steady(&self) -> Option<Micros> {
         self.confirmed(CLOCK_ERROR_MAX)
     }
+
+    /// Returns a time after every start of this node at which its own clock may have been behind; zero if there was
+    /// none. It is known once [`Self::steady`] is.
+    fn late_start(&self) -> Micros {
+        Micros(0)
+    }
 }
 
 /// Source of random numbers.
@@ -231,6 +237,18 @@ pub fn reschedule() -> impl Future<Output = ()> + Send {
         context.waker().wake_by_ref();
         Poll::Pending
     })
+}
+
+/// Waits at most `duration` for a time that is [confirmed](Clock::confirmed) to within [`CLOCK_ERROR_MAX`].
+pub async fn wait_confirmed(runtime: &dyn Runtime, duration: Duration) -> Option<Micros> {
+    let started = runtime.mono();
+    loop {
+        let now = runtime.confirmed(CLOCK_ERROR_MAX);
+        if now.is_some() || runtime.mono().since(started) >= duration {
+            return now;
+        }
+        runtime.sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Reference-counted handle to a [`Runtime`].

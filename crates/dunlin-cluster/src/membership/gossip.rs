@@ -8,6 +8,7 @@ use crate::schema::distributor::SchemaDistributor;
 use dunlin_gossip::key;
 use dunlin_transport::routing::PeerPorts;
 use dunlin_types::HostId;
+use dunlin_types::runtime::LEASE_ERROR_MAX;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -76,6 +77,7 @@ impl Gossiper {
     pub(crate) async fn gossip_loop(self: Arc<Self>) {
         let interval = self.core.settings.gossip_interval;
         let mut next_tick = self.core.runtime.mono();
+        let mut has_stepped = false;
         loop {
             let now = self.core.runtime.mono();
             let due = now >= next_tick;
@@ -88,6 +90,8 @@ impl Gossiper {
                 );
             }
             let seeds = self.core.seeds.addresses();
+            let reads_clocks =
+                std::mem::take(&mut has_stepped) || self.core.runtime.confirmed(LEASE_ERROR_MAX).is_none();
             let targets = self.core.update_state(|state| {
                 let unseen = state.members().filter(|member| state.gossip.state(member.host).is_none());
                 let seeds: BTreeSet<SocketAddr> =
@@ -98,6 +102,9 @@ impl Gossiper {
                     false => state.gossip.choose_peers(&*self.core.runtime),
                 };
                 chosen.extend(state.startup_sync_targets());
+                if reads_clocks {
+                    chosen.extend(state.live_members().into_iter().map(|(_, address)| address));
+                }
                 // A node without a cluster does not gossip; the `bootstrap` module handles discovery.
                 if state.chain.is_some() { chosen } else { Vec::new() }
             });
@@ -114,6 +121,10 @@ impl Gossiper {
                 () = self.core.runtime.sleep(wait) => {}
                 () = self.core.gossip_now.notified() => self.core.runtime.sleep(ROUND_PAUSE.min(wait)).await,
                 () = self.core.readiness.changed() => {}
+                () = self.core.clocks.stepped() => {
+                    has_stepped = true;
+                    self.core.runtime.sleep(ROUND_PAUSE.min(wait)).await;
+                }
             }
         }
     }

@@ -10,6 +10,7 @@ pub(crate) mod shared;
 mod shared_tests;
 pub(crate) mod state;
 pub(crate) mod status;
+mod time_keeper;
 
 use crate::data_directory::StoredState;
 use crate::discovery::bootstrap::Bootstrap;
@@ -115,6 +116,7 @@ impl Membership {
         spawn("seeds", Box::pin(self.gossiper.clone().resolve_seeds_loop()));
         spawn("votes", Box::pin(self.proposer.clone().resolve_undecided_votes()));
         spawn("replicas", Box::pin(self.schema.clone().update_definitions_loop()));
+        spawn("time", Box::pin(time_keeper::keep_time(self.core.clone())));
         spawn("isolation", Box::pin(self.status.clone().log_isolation_loop()));
         if !self.core.has_cluster() {
             let bootstrap = Bootstrap { core: self.core.clone(), distributor: self.distributor.clone() };

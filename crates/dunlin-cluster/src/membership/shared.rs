@@ -142,6 +142,7 @@ impl MembershipCore {
             discovery_status: "it is searching for its cluster".to_owned(),
         };
         state.update_readiness(&*runtime);
+        parts.clocks.set_voters(state.clock_voters());
         let first = state.view(None);
         Arc::new(MembershipCore {
             runtime,
@@ -186,6 +187,7 @@ impl MembershipCore {
             let mut effects = state.reconcile(&previous, &*self.runtime);
             // Invariant S2: publish under the lock, so that views appear in order.
             if let Some(view) = effects.view.take() {
+                self.clocks.set_voters(state.clock_voters());
                 let view = Arc::new(view);
                 self.view_observer.get().inspect(|observer| observer(&view));
                 self.verified.clear();

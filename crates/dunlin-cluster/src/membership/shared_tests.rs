@@ -102,6 +102,7 @@ fn new_node() -> Arc<MembershipCore> {
         default_replication_factor: 1,
         gossip_interval: Duration::from_secs(1),
         phi_threshold: 8.0,
+        clock_step_hold: Duration::ZERO,
         version: "0",
     };
     let parts = MembershipParts {

@@ -269,13 +269,21 @@ pub struct RepairSection {
     /// Seconds that a tombstone is kept in addition to the table's `gc_grace_seconds`. Must exceed the
     /// maximum message delay plus the maximum clock error.
     pub purge_margin_s: u64,
+    /// Seconds of uptime for which nothing is deleted by age on account of a forward step of the cluster's time; 0
+    /// accepts a step at once.
+    pub clock_step_hold_s: u64,
     /// Seconds within which all data is read again and compared with its Merkle trees; 0 disables this.
     pub verify_interval_s: u64,
 }
 
 impl Default for RepairSection {
     fn default() -> Self {
-        RepairSection { interval_s: 600, purge_margin_s: 240, verify_interval_s: 7 * 24 * 3600 }
+        RepairSection {
+            interval_s: 600,
+            purge_margin_s: 240,
+            clock_step_hold_s: 24 * 3600,
+            verify_interval_s: 7 * 24 * 3600,
+        }
     }
 }
 

@@ -75,7 +75,7 @@ fn snapshot_table(
 
 /// Deletes automatic snapshots older than `retention`, and the oldest ones beyond the maximum count, and
 /// removes them from `all`. If `is_full` (the disk is full), deletes at least one to free space for client
-/// writes.
+/// writes. `now` is the steady time, or zero while there is none.
 pub fn expire(
     engine: &Engine,
     all: &mut Vec<EngineSnapshot>,

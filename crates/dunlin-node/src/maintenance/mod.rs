@@ -12,7 +12,7 @@ use dunlin_replication::view::View;
 use dunlin_replication::view::current::Views;
 use dunlin_storage::{Engine, EngineError};
 use dunlin_store::{StoreHandle, run_job};
-use dunlin_types::runtime::{SharedRuntime, blocking};
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, SharedRuntime, blocking, wait_confirmed};
 use dunlin_types::{LogLimiter, Micros, TableId};
 use snapshot_metadata::metadata_by_member;
 use std::collections::BTreeMap;
@@ -93,6 +93,9 @@ pub(crate) async fn save_trees(store: &StoreHandle, mut should_log: impl FnMut()
 /// Interval between writes to the commit log archive, chosen so that every second has at least one archive
 /// chunk.
 const ARCHIVE_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum time for which the commit log is retained while no confirmed time can date a chunk. The archive then has
+/// a gap, instead of the log filling the disk.
+const UNDATED_LOG_MAX: Duration = Duration::from_secs(600);
 
 /// Background task that has the engine archive its commit log twice a second, along with the schema and
 /// membership whenever they change.
@@ -110,6 +113,10 @@ impl Archiver {
         let mut gaps = 0;
         let mut log_limiter = LogLimiter::every(LOG_INTERVAL);
         loop {
+            if wait_confirmed(&*self.runtime, UNDATED_LOG_MAX).await.is_none() {
+                self.engine.stop_retaining_log();
+                continue;
+            }
             // A node that is not ready may have a stale schema, so its view is not archived.
             let is_new = |view: &Arc<View>| {
                 self.readiness.not_ready_reason().is_none()
@@ -117,7 +124,10 @@ impl Archiver {
             };
             let new_view = Some(self.views.load()).filter(is_new);
             let archiver = self.clone();
-            let cut = move || archiver.write_chunk(new_view.as_deref()).map(|()| new_view);
+            let cut = move || {
+                let is_written = archiver.write_chunk(new_view.as_deref());
+                is_written.map(|is_written| new_view.filter(|_| is_written))
+            };
             let Some(done) = blocking(&*self.runtime, cut).await else { return };
             let now = self.runtime.mono();
             let stats = self.engine.archive_stats().unwrap_or_default();
@@ -137,13 +147,16 @@ impl Archiver {
     }
 
     /// Archives the newest part of the commit log as one chunk. If `new_view` is given, the chunk also
-    /// records its schema and members. Blocks on disk I/O.
-    pub(crate) fn write_chunk(&self, new_view: Option<&View>) -> Result<(), dunlin_storage::OpenError> {
+    /// records its schema and members. Returns `false` if there is no confirmed time to date it with. Blocks on disk I/O.
+    pub(crate) fn write_chunk(&self, new_view: Option<&View>) -> Result<bool, dunlin_storage::OpenError> {
+        let Some(before) = self.runtime.confirmed(CLOCK_ERROR_MAX) else { return Ok(false) };
         let own = new_view.and_then(|view| {
             metadata_by_member(view, &self.config).into_iter().find(|(host, _)| *host == view.me)
         });
         let about = own.and_then(|(_, origin)| serde_json::to_vec(&origin).ok()).unwrap_or_default();
-        self.engine.archive(&|| self.runtime.wall(), &about)
+        self.engine
+            .archive(&|| self.runtime.confirmed(CLOCK_ERROR_MAX).unwrap_or(before), &about)
+            .map(|()| true)
     }
 }
 

@@ -132,10 +132,10 @@ impl Repairer {
             let range = ranges[roots.len()];
             // Invariant R8: record the start time before reading the tree, so that the tree includes every tombstone
             // that the repair time will cover.
-            if params.purpose == RepairPurpose::Repair {
-                self.core
-                    .ranges
-                    .apply(params.table, RangeEvent::ExchangeStarted(range, exchange, self.core.local.now()));
+            if params.purpose == RepairPurpose::Repair
+                && let Some(now) = self.core.local.now()
+            {
+                self.core.ranges.apply(params.table, RangeEvent::ExchangeStarted(range, exchange, now));
             }
             let horizon = self.core.ranges.horizon(params.table, range);
             let (tree, read) = self.reader.tree(hasher, params.table, range, horizon).await?;

@@ -197,8 +197,9 @@ impl Responder {
             if purpose == RepairPurpose::Repair
                 && self.cluster.is_vnode(range)
                 && self.cluster.owns(table, range.first)
+                && let Some(now) = self.local.now()
             {
-                self.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, self.local.now()));
+                self.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, now));
             }
             let purged = self.ranges.horizon(table, range);
             let horizon = theirs.horizon.max(purged);

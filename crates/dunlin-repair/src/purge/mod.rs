@@ -83,9 +83,10 @@ impl PurgeMargin {
             self.checks.pop_front();
         }
         self.checks.push_back(now);
-        // After a process pause the oldest check is the earlier bound, so the pause does not use up the
+        // After a process pause or a step of the clocks an earlier check is the lower bound, so neither uses up the
         // margin.
-        self.checks[0].min(Micros(now.0.saturating_sub(self.length.as_micros() as u64)))
+        let earliest = Micros(now.0.saturating_sub(self.length.as_micros() as u64));
+        self.checks.iter().copied().fold(earliest, Micros::min)
     }
 }
 
@@ -113,14 +114,25 @@ impl TombstonePurger {
     pub async fn run(self: Arc<Self>, cluster: Arc<dyn ClusterState>, other_workers: Vec<SharedRuntime>) {
         let core = self.node.core();
         self.pass_limits_to_engine();
-        let mut margin = PurgeMargin::new(core.config.repair.purge_margin, core.runtime.wall());
+        let started = loop {
+            match core.runtime.steady() {
+                Some(now) => break now,
+                None => core.runtime.sleep(CHECK_INTERVAL_MIN).await,
+            }
+        };
+        let mut margin = PurgeMargin::new(core.config.repair.purge_margin, started);
         let mut paxos = PaxosPurgeLimits::new(margin.length);
         let mut pruned = Weak::new();
         for round in (0..STEPS).cycle() {
             core.runtime.sleep(margin.pause).await;
             // A suspended worker has messages waiting too, so the margin must not run meanwhile.
             wait_for_workers(&other_workers).await;
-            let settled = margin.settled_before(core.runtime.wall());
+            // Invariants T1 and T2: no limit rises without a steady time.
+            let Some(now) = core.runtime.steady() else {
+                core.ranges.request_save();
+                continue;
+            };
+            let settled = margin.settled_before(now);
             let view = core.views.load();
             // Until the layout and schema are known, ownership is unknown, so no repair state may be dropped.
             if view.newest_layout().is_some() && view.tables().next().is_some() {
@@ -130,7 +142,7 @@ impl TombstonePurger {
                     self.node.repairer.drop_unowned().await;
                     pruned = Arc::downgrade(&view);
                 }
-                paxos.update(&view, &core.ranges, &core.unfinished, core.runtime.wall(), settled);
+                paxos.update(&view, &core.ranges, &core.unfinished, now, settled);
                 self.raise_limits(&*cluster, &view, settled, &paxos).await;
             }
             // This also saves the horizons that were inherited since the last round.
@@ -196,7 +208,7 @@ impl TombstonePurger {
         let runtime = core.runtime.clone();
         let views = Arc::clone(&core.views);
         core.ranges.on_purge_limits(Box::new(move |table, limits| {
-            let Some(rule) = PurgeRule::new(runtime.wall(), limits) else {
+            let Some(rule) = PurgeRule::new(runtime.steady().unwrap_or_default(), limits) else {
                 let table = views.load().name_of_table(table);
                 return tracing::error!(
                     table,

@@ -10,7 +10,7 @@ use dunlin_types::partition::Slice;
 use dunlin_types::record::RawBundle;
 use dunlin_types::record::raw::{RecordView, latest_value};
 use dunlin_types::record::row::RawRow;
-use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
+use dunlin_types::runtime::{BoxFuture, CLOCK_ERROR_MAX, MaybeReady, SharedRuntime};
 use dunlin_types::{
     Durability, Hlc, HlcClock, KeyRef, RecordBytes, RecordPage, TableDef, TableId, TokenRange,
 };
@@ -33,9 +33,10 @@ impl LocalReplica {
         LocalReplica { store, runtime, clock }
     }
 
-    /// Returns a hybrid clock timestamp that is later than every write observed so far.
-    pub fn now(&self) -> Hlc {
-        self.clock.tick(self.runtime.wall())
+    /// Returns a hybrid clock timestamp that is later than every write observed so far, or `None` if the time
+    /// is not confirmed.
+    pub fn now(&self) -> Option<Hlc> {
+        self.runtime.confirmed(CLOCK_ERROR_MAX).map(|wall| self.clock.tick(wall))
     }
 
     /// Reads a record for a client, or a slice of the partition with the prefix `at`.

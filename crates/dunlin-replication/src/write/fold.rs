@@ -28,7 +28,7 @@ impl Coordinator {
     ) -> Option<Micros> {
         let core = &self.core;
         let config = &self.core.config.repair;
-        let now = self.core.runtime.wall();
+        let now = self.core.runtime.steady()?;
         let retention = Duration::from_secs(table.gc_grace_s.into()) + config.purge_margin;
         let retention_us = u64::try_from(retention.as_micros()).ok()?;
         // The grace period may have been raised since the horizon was set.

@@ -314,11 +314,12 @@ impl LocalRangeState for LocalRange<'_> {
     fn earlier_incarnations_ended(&self, incarnation: Generation) -> bool {
         let view = self.core.views.peek();
         let Some(table) = view.table(self.table) else { return false };
-        // A generation is at least the incarnation's start time in Unix seconds.
-        let began_us = incarnation.0.saturating_mul(1_000_000);
+        let Some(now) = self.core.runtime.steady() else { return false };
+        // A generation is at least the incarnation's start time in Unix seconds, unless the clock was behind then.
+        let began_us = incarnation.0.saturating_mul(1_000_000).max(self.core.runtime.late_start().0);
         let margin_us = self.core.config.repair.purge_margin.as_micros() as u64;
         let retention_us = u64::from(table.def.gc_grace_s) * 1_000_000 + margin_us;
-        self.core.runtime.wall().0 > began_us.saturating_add(retention_us)
+        now.0 > began_us.saturating_add(retention_us)
             && self.repaired_at(&view, table).is_some_and(|at| at.0 >= began_us)
     }
 }

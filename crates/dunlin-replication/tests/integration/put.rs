@@ -480,7 +480,7 @@ fn earlier_incarnations_are_closed_after_repair_with_all_owners() {
                 ExchangeId { peer: dunlin_testcluster::host(peer), side: ExchangeRole::Initiator, number: 1 };
             node.core
                 .ranges
-                .apply(table, RangeEvent::ExchangeStarted(range, exchange, node.core.local.now()));
+                .apply(table, RangeEvent::ExchangeStarted(range, exchange, node.core.local.now().unwrap()));
             node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
         };
         cluster.put(0, cluster.write(&key, "a", Consistency::All)).await.unwrap();

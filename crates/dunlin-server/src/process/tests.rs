@@ -98,6 +98,7 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("replication.hints_rate", "'7 MiB'", Settings),
     ("repair.interval_s", "7", Settings),
     ("repair.purge_margin_s", "700", Settings),
+    ("repair.clock_step_hold_s", "7", Settings),
     ("repair.verify_interval_s", "7", Settings),
     ("gossip.interval_ms", "300", Settings),
     ("gossip.phi_threshold", "7.0", Settings),

@@ -101,6 +101,10 @@ impl ArchiveSpool {
         LogPosition(self.retain_from.load(Ordering::Acquire))
     }
 
+    pub(crate) fn stop_retaining(&self) {
+        self.retain_from.store(u64::MAX, Ordering::Release);
+    }
+
     pub(crate) fn stats(&self) -> ArchiveStats {
         *self.stats.lock()
     }

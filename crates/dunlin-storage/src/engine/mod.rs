@@ -227,6 +227,13 @@ impl Engine {
         self.archive.as_ref().map_or(Ok(()), |archive| archive.archive(&self.log, &includes, now, metadata))
     }
 
+    /// Stops retaining the commit log for the archive until the next [`Engine::archive`], which may then find a gap.
+    pub fn stop_retaining_log(&self) {
+        if let Some(archive) = &self.archive {
+            archive.stop_retaining();
+        }
+    }
+
     /// Returns the archive statistics as of the last [`Engine::archive`] call, or `None` if archiving is
     /// disabled.
     pub fn archive_stats(&self) -> Option<ArchiveStats> {

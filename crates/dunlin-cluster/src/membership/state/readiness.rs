@@ -17,6 +17,7 @@
 
 use super::MembershipState;
 use super::join_request::LEFT;
+use crate::clocks::votes::ClockVoter;
 use dunlin_gossip::key;
 use dunlin_gossip::state::NodeState;
 use dunlin_replication::view::{LayoutPlacement, View};
@@ -149,6 +150,19 @@ impl MembershipState {
         }
         has_lasted(&mut self.startup_sync.local_majority_since, is_local_majority, LOCAL_MAJORITY_AFTER)
             .then(|| format!("a majority of data center {center}"))
+    }
+
+    /// Returns the members whose clocks confirm this node's time: those of its read layout that are not being removed.
+    pub(crate) fn clock_voters(&self) -> Vec<ClockVoter> {
+        let Some(chain) = &self.chain else { return Vec::new() };
+        let has_fallen_back = self.startup_sync.is_complete && self.startup_sync.majority_since.is_none();
+        let voter = |host| match host == self.me() {
+            true => ClockVoter::Own,
+            false if has_fallen_back && !self.gossip.is_up(host) => ClockVoter::Absent(host),
+            false => ClockVoter::Peer(host),
+        };
+        let members = chain.read_layout(self.me()).members.iter().map(|member| member.host);
+        members.filter(|host| !chain.newest().removed.contains(host)).map(voter).collect()
     }
 
     fn why_not_joined(&self) -> String {

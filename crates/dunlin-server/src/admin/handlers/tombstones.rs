@@ -71,6 +71,7 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
             kept_by
                 .push(format!("gc_grace_seconds plus a safety margin ({kept_s} s in total) has not elapsed"));
         }
+        kept_by.extend(oldest.and_then(|_| super::warnings::held_clock_step(node, 10)));
         for (peer, vnodes) in &state.missing {
             let up = if view.is_alive(*peer) { "up" } else { "down" };
             kept_by.push(format!(

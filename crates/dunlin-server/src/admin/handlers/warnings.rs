@@ -209,7 +209,7 @@ fn clocks(node: &Node) -> Vec<String> {
     let (skews, decided) = node.membership.status().skews();
     let view = node.view();
     let off = skews.into_iter().filter(|skew| skew.is_excessive());
-    off.map(|skew| {
+    let lines = off.map(|skew| {
         let own = skew.host == node.host();
         let whose = if own {
             "this node's clock".to_owned()
@@ -227,11 +227,28 @@ fn clocks(node: &Node) -> Vec<String> {
             }
             (false, false) => format!(
                 "{whose} is {by} this node's, and there is no majority to decide which is right: check NTP \
-                 on both nodes; until then values with a TTL expire early or late"
+                 on both nodes"
             ),
         }
+    });
+    let unconfirmed = (!decided && node.readiness.not_ready_reason().is_none()).then(|| {
+        "no majority of the members confirms this node's time, so it runs no conditional statements; beyond a \
+         difference of 60 s it also rejects writes that need a time, and deletes nothing by age: start the \
+         members that are down, and check NTP on all nodes"
+            .to_owned()
+    });
+    lines.chain(unconfirmed).chain(held_clock_step(node, 3600)).collect()
+}
+
+/// Describes by how much deletions lag behind the cluster's time, if that is at least `lag_s_min` seconds.
+pub(super) fn held_clock_step(node: &Node, lag_s_min: u64) -> Option<String> {
+    let lag_s = age_s(node, node.runtime.steady()?);
+    (lag_s >= lag_s_min).then(|| {
+        format!(
+            "the clocks stepped forward, or this node was down: for one or two times repair.clock_step_hold_s, \
+             it deletes old data {lag_s} s later than usual; if the clocks are right, no action is needed"
+        )
     })
-    .collect()
 }
 
 /// Warns about keys with large sibling sets, largest first.

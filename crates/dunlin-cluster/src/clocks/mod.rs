@@ -5,14 +5,24 @@
 //! detected immediately. Cluster time is the median of all clocks, including the local one; without a
 //! majority (two nodes that differ), each node uses its own clock. A node runs on [`ClusterClock`] instead of
 //! the bare runtime, so write timestamps, expiry and ages all use cluster time.
+//!
+//! Cluster time is a best guess. Whatever cannot be undone uses it only when a majority of the members confirms it
+//! (`votes`), and whatever deletes by age also disregards its recent forward steps (`steady`).
 
-use dunlin_types::runtime::{BoxFuture, Clock, Rng, Runtime, SharedRuntime, TaskHandle};
+pub(crate) mod steady;
+pub(crate) mod votes;
+
+use dunlin_types::runtime::{
+    BoxFuture, CLOCK_ERROR_MAX, Clock, LEASE_ERROR_MAX, Rng, Runtime, SharedRuntime, TaskHandle,
+};
 use dunlin_types::{HostId, Micros, MonoTime};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
+use votes::{ClockReading, ClockVoter, ClockVotes, distance};
 
 /// Maximum distance from cluster time (the median of the nodes' clocks), in microseconds, before a clock
 /// counts as skewed. Exceeds the measurement error.
@@ -20,6 +30,12 @@ const SKEW_MAX_US: u64 = 1_000_000;
 /// Maximum round-trip time of a gossip exchange whose reading of the peer's clock is used. A reading may be
 /// wrong by half of this time, so the errors of two readings together stay within the tolerated skew.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// Maximum round-trip time of an exchange whose reading may confirm the time. Its error counts against it.
+const VOTE_ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
+/// Change of this node's clock, in microseconds, from which the votes are counted again.
+const STEP_MIN_US: u64 = 250_000;
+/// Span of clocks that confirms no time.
+const UNCONFIRMED: (i64, i64) = (i64::MIN, i64::MAX);
 
 /// Runtime wrapper whose wall clock returns cluster time, the median of the nodes' clocks.
 #[repr(align(128))]
@@ -35,6 +51,15 @@ struct Readings {
     /// nodes' clocks, as an offset from the monotonic clock in microseconds.
     earliest: AtomicI64,
     latest: AtomicI64,
+    /// Span within which the clocks of a majority of the members lie, as offsets.
+    majority: (AtomicI64, AtomicI64),
+    /// Offset of this node's clock when `majority` was computed.
+    own: AtomicI64,
+    /// Highest offset of the steady time; `i64::MIN` until it is known.
+    steady_max: AtomicI64,
+    late_start_us: AtomicU64,
+    /// Signalled when a clock has stepped, so that the other readings may be outdated too.
+    stepped: Notify,
 }
 
 #[derive(Default)]
@@ -43,6 +68,7 @@ struct PeerClocks {
     offsets: BTreeMap<HostId, i64>,
     /// Nodes whose clocks were skewed at the last check.
     skewed: BTreeSet<HostId>,
+    votes: ClockVotes,
 }
 
 /// Deviation of one node's clock from cluster time, the median of all nodes' clocks.
@@ -71,9 +97,19 @@ impl ClusterClock {
     /// Wraps a runtime so that its wall clock is corrected by the peers' clocks.
     pub fn new(inner: SharedRuntime) -> Arc<ClusterClock> {
         let (earliest, latest) = median_bounds(&[]);
-        let peers = Mutex::default();
-        let shared = Arc::new(Readings { peers, earliest: earliest.into(), latest: latest.into() });
-        Arc::new(ClusterClock { inner, shared })
+        let shared = Arc::new(Readings {
+            peers: Mutex::default(),
+            earliest: earliest.into(),
+            latest: latest.into(),
+            majority: (UNCONFIRMED.0.into(), UNCONFIRMED.1.into()),
+            own: AtomicI64::new(0),
+            steady_max: i64::MIN.into(),
+            late_start_us: AtomicU64::new(0),
+            stepped: Notify::new(),
+        });
+        let clock = ClusterClock { inner, shared };
+        clock.shared.own.store(clock.offsets().0, Ordering::Relaxed);
+        Arc::new(clock)
     }
 
     /// Wraps the runtime of another worker of the same node, so that it has the same cluster time. Both
@@ -92,12 +128,39 @@ impl ClusterClock {
     pub fn record_sample(&self, host: HostId, wall: Micros, sent: MonoTime, received: MonoTime) {
         let took = received.since(sent);
         let Ok(wall) = i64::try_from(wall.0) else { return };
-        if took <= ROUND_TRIP_MAX {
-            let mut peers = self.shared.peers.lock();
-            // Assume that the peer read its clock halfway through the round trip.
-            peers.offsets.insert(host, wall.saturating_sub(micros(sent.after(took / 2))));
-            self.update_bounds(&peers);
+        if took > VOTE_ROUND_TRIP_MAX {
+            return;
         }
+        // Assume that the peer read its clock halfway through the round trip.
+        let offset = wall.saturating_sub(micros(sent.after(took / 2)));
+        let reading = ClockReading { offset, error: (took / 2).as_micros() as i64, own: self.offsets().0 };
+        let mut peers = self.shared.peers.lock();
+        peers.votes.readings.insert(host, reading);
+        if took <= ROUND_TRIP_MAX
+            && let Some(before) = peers.offsets.insert(host, offset)
+            && before.abs_diff(offset) > SKEW_MAX_US
+        {
+            self.shared.stepped.notify_one();
+        }
+        self.update_bounds(&peers);
+    }
+
+    /// Sets the members whose clocks confirm the time. Until then no time is confirmed.
+    pub(crate) fn set_voters(&self, voters: Vec<ClockVoter>) {
+        let mut peers = self.shared.peers.lock();
+        peers.votes.voters = voters;
+        self.update_bounds(&peers);
+    }
+
+    /// Sets the highest offset of [`Clock::steady`] from the monotonic clock, and [`Clock::late_start`].
+    pub(crate) fn set_steady(&self, offset_max: i64, late_start: Micros) {
+        self.shared.late_start_us.store(late_start.0, Ordering::Relaxed);
+        self.shared.steady_max.store(offset_max, Ordering::Release);
+    }
+
+    /// Waits until this node's clock or a peer's has stepped.
+    pub(crate) async fn stepped(&self) {
+        self.shared.stepped.notified().await;
     }
 
     /// Discards the clock readings of all hosts for which `known` returns false. Readings of nodes that are
@@ -105,6 +168,7 @@ impl ClusterClock {
     pub fn retain(&self, known: impl Fn(HostId) -> bool) {
         let mut peers = self.shared.peers.lock();
         peers.offsets.retain(|host, _| known(*host));
+        peers.votes.readings.retain(|host, _| known(*host));
         self.update_bounds(&peers);
     }
 
@@ -114,6 +178,13 @@ impl ClusterClock {
         let (earliest, latest) = median_bounds(&distances);
         self.shared.earliest.store(earliest, Ordering::Relaxed);
         self.shared.latest.store(latest, Ordering::Relaxed);
+        let (own, agreed, _) = self.offsets();
+        let (low, high) = peers.votes.majority_span(own, corrected(own, agreed)).unwrap_or(UNCONFIRMED);
+        self.shared.majority.0.store(low, Ordering::Relaxed);
+        self.shared.majority.1.store(high, Ordering::Relaxed);
+        if self.shared.own.swap(own, Ordering::Release).abs_diff(own) > STEP_MIN_US {
+            self.shared.stepped.notify_one();
+        }
     }
 
     /// Returns, in microseconds: the local wall clock minus the monotonic clock, cluster time (the median
@@ -128,16 +199,15 @@ impl ClusterClock {
         (own, agreed, mono)
     }
 
-    /// Returns the skew of every known clock, including this node's (`me`), and whether more than half of
-    /// them agree. Without a majority, skews are relative to the local clock.
+    /// Returns the skew of every known clock, including this node's (`me`), and whether a majority of the
+    /// members confirms the time. Without a majority, skews are relative to the local clock.
     pub fn skews(&self, me: HostId) -> (Vec<Skew>, bool) {
+        let decided = self.confirmed(LEASE_ERROR_MAX).is_some();
         let (own, agreed, _) = self.offsets();
         let peers = self.shared.peers.lock();
         let all = peers.offsets.iter().map(|(host, distance)| (*host, *distance)).chain([(me, own)]);
         let skews: Vec<Skew> =
             all.map(|(host, distance)| Skew { host, ahead_us: distance.saturating_sub(agreed) }).collect();
-        let right = skews.iter().filter(|skew| !skew.is_excessive()).count();
-        let decided = right * 2 > skews.len();
         (skews, decided)
     }
 
@@ -159,7 +229,18 @@ fn median_bounds(others: &[i64]) -> (i64, i64) {
     (below, above)
 }
 
-fn micros(at: MonoTime) -> i64 {
+/// Returns the offset of cluster time. Within the tolerance the local clock is used as is, so measurement noise does
+/// not move the time.
+fn corrected(own: i64, agreed: i64) -> i64 {
+    if own.abs_diff(agreed) > SKEW_MAX_US { agreed } else { own }
+}
+
+fn time_at(mono: i64, offset: i64) -> Micros {
+    Micros(u64::try_from(mono.saturating_add(offset)).unwrap_or(0))
+}
+
+/// Returns a monotonic time in microseconds.
+pub(crate) fn micros(at: MonoTime) -> i64 {
     i64::try_from(at.0 / 1000).unwrap_or(i64::MAX)
 }
 
@@ -172,9 +253,29 @@ impl Clock for ClusterClock {
     /// skewed.
     fn wall(&self) -> Micros {
         let (own, agreed, mono) = self.offsets();
-        // Within the tolerance the local clock is used as is, so measurement noise does not move the time.
-        let distance = if own.abs_diff(agreed) > SKEW_MAX_US { agreed } else { own };
-        Micros(u64::try_from(mono.saturating_add(distance)).unwrap_or(0))
+        time_at(mono, corrected(own, agreed))
+    }
+
+    /// Implements invariant T1: a majority includes a right clock, as long as the wrong ones are a minority.
+    fn confirmed(&self, tolerance: Duration) -> Option<Micros> {
+        let (own, agreed, mono) = self.offsets();
+        if self.shared.own.load(Ordering::Acquire).abs_diff(own) > STEP_MIN_US {
+            self.update_bounds(&self.shared.peers.lock());
+        }
+        let (offset, (low, high)) = (corrected(own, agreed), &self.shared.majority);
+        let span = (low.load(Ordering::Relaxed), high.load(Ordering::Relaxed));
+        (u128::from(distance(span, offset)) <= tolerance.as_micros()).then(|| time_at(mono, offset))
+    }
+
+    /// Implements invariant T2: a forward step of the confirmed time deletes nothing until it has lasted.
+    fn steady(&self) -> Option<Micros> {
+        let offset_max =
+            Some(self.shared.steady_max.load(Ordering::Acquire)).filter(|max| *max > i64::MIN)?;
+        Some(self.confirmed(CLOCK_ERROR_MAX)?.min(time_at(micros(self.mono()), offset_max)))
+    }
+
+    fn late_start(&self) -> Micros {
+        Micros(self.shared.late_start_us.load(Ordering::Relaxed))
     }
 }
 
@@ -225,7 +326,6 @@ impl Runtime for ClusterClock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::atomic::AtomicU64;
 
     const HOUR: i64 = 3_600_000_000;
     const NOON: u64 = 1_800_000_000_000_000;
@@ -294,7 +394,48 @@ mod tests {
             runtime.mono.fetch_add(20_000, Ordering::Relaxed);
             clocks.record_sample(host(n), wall, asked, clocks.mono());
         }
+        clocks.set_voters(voters(others.len() as u64, ClockVoter::Peer));
         (runtime, clocks)
+    }
+
+    fn voters(peers: u64, kind: fn(HostId) -> ClockVoter) -> Vec<ClockVoter> {
+        (1..=peers).map(host).map(kind).chain([ClockVoter::Own]).collect()
+    }
+
+    #[test]
+    fn time_is_confirmed_by_a_majority_of_the_members() {
+        for (own, heard, peers, expected) in [
+            (HOUR, &[][..], 0, true),
+            (HOUR, &[], 2, false),
+            (HOUR, &[0], 2, false),
+            (0, &[0], 2, true),
+            (HOUR, &[0, 0], 2, true),
+            (0, &[HOUR, -HOUR], 2, false),
+            (HOUR, &[HOUR], 4, false),
+            (0, &[0], 3, false),
+        ] {
+            let (_, clocks) = node(own, heard);
+            clocks.set_voters(voters(peers, ClockVoter::Peer));
+            assert_eq!(clocks.confirmed(LEASE_ERROR_MAX).is_some(), expected, "{own}, {heard:?} of {peers}");
+        }
+    }
+
+    #[test]
+    fn absent_members_count_only_once_they_are_heard() {
+        for (heard, expected) in [(0, true), (HOUR, false)] {
+            let (_, clocks) = node(0, &[heard]);
+            clocks.set_voters(voters(3, ClockVoter::Absent));
+            assert_eq!(clocks.confirmed(LEASE_ERROR_MAX).is_some(), expected);
+        }
+    }
+
+    #[test]
+    fn readings_from_before_a_suspension_confirm_nothing() {
+        let (runtime, clocks) = node(0, &[0, 0]);
+        runtime.ahead.store(5_000_000, Ordering::Relaxed);
+        assert!(clocks.confirmed(LEASE_ERROR_MAX).is_none() && clocks.confirmed(CLOCK_ERROR_MAX).is_some());
+        runtime.ahead.store(HOUR, Ordering::Relaxed);
+        assert_eq!(clocks.confirmed(CLOCK_ERROR_MAX), None);
     }
 
     /// Returns the microseconds by which the node's cluster time is ahead of true time.

@@ -1,0 +1,69 @@
+//! The vote on a node's time: the span within which the clocks of a majority of the members lie.
+//!
+//! All times are offsets from this node's monotonic clock, in microseconds.
+
+use dunlin_types::HostId;
+use dunlin_types::consistency::majority;
+use std::collections::BTreeMap;
+
+/// A member whose clock counts towards the majority that confirms the time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ClockVoter {
+    /// This node.
+    Own,
+    /// Another member.
+    Peer(HostId),
+    /// A member that is down, while this node serves without a majority. It does not count
+    /// until it, or more than half of the members, have been heard.
+    Absent(HostId),
+}
+
+/// The latest reading of a peer's clock.
+#[derive(Clone, Copy)]
+pub(super) struct ClockReading {
+    pub(super) offset: i64,
+    /// Half of the round-trip time.
+    pub(super) error: i64,
+    /// This node's own clock at that moment.
+    pub(super) own: i64,
+}
+
+impl ClockReading {
+    /// Returns the span in which the peer's clock lies now. If this node's clock has moved since the reading, either it
+    /// was set, or the monotonic clock stood still in a suspended machine. The span covers both.
+    fn span(&self, own: i64) -> (i64, i64) {
+        let moved = self.offset.saturating_add(own.saturating_sub(self.own));
+        (self.offset.min(moved).saturating_sub(self.error), self.offset.max(moved).saturating_add(self.error))
+    }
+}
+
+/// The voters and the readings of their clocks.
+#[derive(Default)]
+pub(super) struct ClockVotes {
+    pub(super) voters: Vec<ClockVoter>,
+    pub(super) readings: BTreeMap<HostId, ClockReading>,
+}
+
+impl ClockVotes {
+    /// Returns the span of the majority of clocks that is nearest to `time`; `None` if too few have been heard.
+    pub(super) fn majority_span(&self, own: i64, time: i64) -> Option<(i64, i64)> {
+        let span = |voter: &ClockVoter| match voter {
+            ClockVoter::Own => Some((own, own)),
+            ClockVoter::Peer(host) | ClockVoter::Absent(host) => Some(self.readings.get(host)?.span(own)),
+        };
+        let mut spans: Vec<(i64, i64)> = self.voters.iter().filter_map(span).collect();
+        let is_excused =
+            |voter: &&ClockVoter| matches!(voter, ClockVoter::Absent(_)) && span(voter).is_none();
+        let mut needed = majority(self.voters.len());
+        if spans.len() < needed {
+            needed = majority(self.voters.len() - self.voters.iter().filter(is_excused).count());
+        }
+        spans.sort_by_key(|span| distance(*span, time));
+        spans.get(..needed)?.iter().copied().reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+    }
+}
+
+/// Returns the distance from `time` to the farther end of a span.
+pub(super) fn distance((low, high): (i64, i64), time: i64) -> u64 {
+    low.abs_diff(time).max(high.abs_diff(time))
+}
