@@ -61,7 +61,7 @@ pub fn is_applied(schema: &Schema, change: &SchemaChange) -> bool {
 /// # Errors
 ///
 /// Fails with `AlreadyExists` if the object to create exists, and with `Invalid` if an object that the change
-/// refers to no longer exists, or is a table that has since been truncated or recreated. A role change also
+/// refers to no longer exists, or is a table that has since been recreated. A role change also
 /// fails if it exceeds the grant limit or its author's login has ended.
 pub fn apply(
     schema: &Schema,
@@ -95,7 +95,7 @@ pub fn apply(
             create_table(context, TableDef { id: TableId(id), lineage: TableId(id), ..def })
         }
         SchemaChange::AlterTable { from, to } => {
-            // Several nodes may ask for the same Paxos table at once, and a dropped or truncated table needs none.
+            // Several nodes may ask for the same Paxos table at once, and a dropped table needs none.
             let adds_paxos_table = to.has_paxos_table && !from.has_paxos_table;
             if adds_paxos_table && current(schema, &to).is_none_or(|present| present.has_paxos_table) {
                 return Ok(SchemaOutcome::Unchanged(None));
@@ -180,19 +180,19 @@ fn change_table(
     Ok(context.changed(|next| next.set_table(&planned.keyspace, &planned.name, context.stamp, changed)))
 }
 
-/// Returns the current definition of a table, which may have been altered since a change was planned.
+/// Returns the current definition of a table, which may have been altered or truncated since a change was planned.
 fn current<'a>(schema: &'a Schema, planned: &TableDef) -> Option<&'a TableDef> {
-    schema.table(&planned.keyspace, &planned.name).filter(|table| table.id == planned.id)
+    schema.table(&planned.keyspace, &planned.name).filter(|table| table.lineage == planned.lineage)
 }
 
 /// Returns the result of a change to a table for which [`current`] finds no definition.
 ///
-/// If the name has a new id, the change fails even with `IF EXISTS`. It cannot be skipped, because a truncated
-/// table still exists, nor applied, because a recreated one has other columns and grants.
+/// If the table was recreated, the change fails even with `IF EXISTS`. It cannot be skipped, because the name
+/// exists, nor applied, because the new table has other columns and grants.
 fn not_current(context: ChangeContext<'_>, planned: &TableDef) -> PlanResult<SchemaOutcome> {
     let what = table_label(planned);
     match context.schema.table(&planned.keyspace, &planned.name) {
-        Some(_) => Err(invalid(format!("{what} was truncated or recreated by a concurrent statement"))),
+        Some(_) => Err(invalid(format!("{what} was recreated by a concurrent statement"))),
         None => context.no_longer_exists(what),
     }
 }
@@ -209,17 +209,17 @@ mod tests {
     use dunlin_types::{HostId, Micros};
 
     #[test]
-    fn if_exists_does_not_skip_a_truncated_table() {
+    fn if_exists_does_not_skip_a_recreated_table() {
         let stamp = (Micros(1), HostId::from_words(1, 1));
         let planned = default_schema(stamp, 7, 3).shared_table("dunlin", "kv").unwrap().clone();
-        let truncated = default_schema(stamp, 8, 3);
+        let recreated = default_schema(stamp, 8, 3);
         let change = SchemaChange::DropTable(planned.clone());
-        let message = apply(&truncated, change.clone(), true, stamp, 0).unwrap_err().message;
-        assert!(message.contains("truncated or recreated"), "{message}");
+        let message = apply(&recreated, change.clone(), true, stamp, 0).unwrap_err().message;
+        assert!(message.contains("was recreated"), "{message}");
         assert_eq!(apply(&Schema::default(), change, true, stamp, 0), Ok(SchemaOutcome::Unchanged(None)));
         let to = TableDef { has_paxos_table: true, ..(*planned).clone() };
         let add_paxos_table = SchemaChange::AlterTable { from: planned, to };
-        assert_eq!(apply(&truncated, add_paxos_table, true, stamp, 0), Ok(SchemaOutcome::Unchanged(None)));
+        assert_eq!(apply(&recreated, add_paxos_table, true, stamp, 0), Ok(SchemaOutcome::Unchanged(None)));
     }
 
     #[test]
@@ -248,10 +248,9 @@ mod tests {
         assert_eq!((altered.comment.as_str(), altered.gc_grace_s), ("orders", 60));
         let schema = apply(&schema, SchemaChange::Truncate(kv.clone()), stamp(5), 10).unwrap();
         assert_eq!(schema.table("dunlin", "kv").unwrap().id, TableId(10));
-        assert_eq!(
-            apply(&schema, SchemaChange::Truncate(kv), stamp(6), 11).unwrap_err().code,
-            ErrorCode::Invalid
-        );
+        let schema = apply(&schema, SchemaChange::Truncate(kv), stamp(6), 11).unwrap();
+        let truncated = schema.table("dunlin", "kv").unwrap();
+        assert_eq!((truncated.id, truncated.lineage), (TableId(11), TableId(7)));
         let schema = apply(&schema, SchemaChange::DropKeyspace("dunlin".into()), stamp(7), 0).unwrap();
         assert_eq!(schema.tables().count(), 0);
         // A grant on a dropped table would otherwise apply to a later table with the same name.

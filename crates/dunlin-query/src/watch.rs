@@ -7,6 +7,7 @@ use crate::budget::BudgetReservation;
 use crate::connected::ConnectedClient;
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
+use crate::replan::follow_truncation;
 use crate::result::QueryRows;
 use crate::select::row::{DecodedRow, LiveCells, RowDecoder, corrupt_record};
 use crate::select::source::{PartitionSource, VersionSource};
@@ -44,6 +45,20 @@ pub(crate) fn release_memory(reservation: Option<BudgetReservation>) -> Result<(
 
 /// Returns the next page of changes, as soon as there is one or when the statement's `WAIT` has passed.
 pub(crate) async fn poll(
+    services: &ClientServices,
+    request: &mut WatchOperation,
+    client: &ConnectedClient,
+    login: Option<&AuthenticatedUser>,
+) -> Result<QueryRows, QueryError> {
+    loop {
+        let outcome = poll_once(services, request, client, login).await;
+        if outcome.is_ok() || !follow_truncation(services, &mut request.select.table) {
+            return outcome;
+        }
+    }
+}
+
+async fn poll_once(
     services: &ClientServices,
     request: &WatchOperation,
     client: &ConnectedClient,

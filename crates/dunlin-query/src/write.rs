@@ -179,14 +179,31 @@ async fn logged_batch(
     services: &ClientServices,
     mut batch: BatchOperation,
 ) -> Result<QueryResult, QueryError> {
-    let requests = to_requests(services, &mut batch).await?;
-    let Err(BatchError { index, is_logged, error }) = services.coordinator.put_logged(&requests).await else {
-        return Ok(QueryResult::Batch {
-            applied: batch.origins.iter().map(|origin| origin.statements).sum(),
-        });
-    };
-    let error = write_error(services, &requests[index.unwrap_or(0)], *error);
+    let started = services.runtime().mono();
+    let mut requests = to_requests(services, &mut batch).await?;
     let has_siblings = requests.iter().any(|request| request.table.conflicts == ConflictMode::Siblings);
+    let mut is_partly_applied = false;
+    let (index, is_logged, mut error) = loop {
+        let outcome = services.coordinator.put_logged(&requests).await;
+        let Err(BatchError { index, is_logged, is_rest_applied, error }) = outcome else {
+            let applied = batch.origins.iter().map(|origin| origin.statements).sum();
+            return Ok(QueryResult::Batch { applied });
+        };
+        let error = write_error(services, &requests[index.unwrap_or(0)], *error);
+        // In any other case the batch may be in a log, and be replayed.
+        if !is_rest_applied && (is_logged || index.is_none()) {
+            break (index, is_logged, error);
+        }
+        is_partly_applied |= is_rest_applied;
+        match replan_batch(services, &mut requests, &batch.writes, started, is_rest_applied).await {
+            Ok(true) => {}
+            Ok(false) => break (index, is_logged, error),
+            Err(error) => break (None, false, error),
+        }
+    };
+    if is_partly_applied {
+        error.applied = Some(WriteApplied::Maybe);
+    }
     let log = match is_logged {
         true => BatchLogState::Logged,
         // A replay and a retry would have different versions.
@@ -196,6 +213,36 @@ async fn logged_batch(
     let failed = batch.origins[index.unwrap_or(0)].position;
     let error = if index.is_some() { error.in_batch(failed) } else { error };
     Err(QueryError { batch: Some(BatchProgress { applied: 0, failed, log }), ..error })
+}
+
+/// Prepares a logged batch for another attempt. Returns `false` unless a table was truncated and none dropped.
+///
+/// All writes to a truncated table are repeated, even those that succeeded, or the batch would be torn. With
+/// `is_rest_applied`, the other writes are emptied.
+async fn replan_batch(
+    services: &ClientServices,
+    requests: &mut [PutRequest],
+    writes: &[WriteOperation],
+    started: MonoTime,
+    is_rest_applied: bool,
+) -> Result<bool, QueryError> {
+    let (mut is_truncated, searched) = (false, AtomicUsize::new(0));
+    let yield_budget = KeyYieldBudget::default();
+    for (request, write) in
+        requests.iter_mut().zip(writes).filter(|(request, _)| !request.mutation.changes.is_empty())
+    {
+        yield_budget.consume(&**services.runtime()).await;
+        let is_gone = services.view().table(request.table.id).is_none();
+        if is_gone && replan(services, request, write, started) {
+            resolve_lists(services, request, write, &searched).await?;
+            is_truncated = true;
+        } else if is_gone {
+            return Ok(false);
+        } else if is_rest_applied {
+            request.mutation.changes.clear();
+        }
+    }
+    Ok(is_truncated)
 }
 
 /// Decides the write to each partition on its own. Receipts belong to a partition, so the writes can share a request id.

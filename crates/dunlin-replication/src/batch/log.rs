@@ -239,10 +239,6 @@ impl BatchLog {
         match request {
             BatchLogRequest::Remove(id) => self.remove(id),
             BatchLogRequest::Store(batch) => {
-                // A replay takes a table that it does not know for dropped.
-                if batch.writes.iter().any(|write| core.views.peek().table(write.at.table).is_none()) {
-                    return Err(ReplicaRejection::UnknownTable);
-                }
                 let id = batch.id;
                 let is_early = core.runtime.buggify("batch_replayed_early");
                 let due = self.runtime.mono().after(if is_early { Duration::ZERO } else { REPLAY_DELAY });

@@ -31,13 +31,15 @@ pub struct BatchError {
     pub index: Option<usize>,
     /// Whether the batch is logged, so that it will be applied in spite of the error.
     pub is_logged: bool,
+    /// Whether the batch was applied in full, except to tables that were dropped or truncated meanwhile.
+    pub is_rest_applied: bool,
     /// Cause of the failure. Its `applied` field refers to the whole batch.
     pub error: Box<ClusterError>,
 }
 
 impl BatchError {
     fn at(index: Option<usize>) -> impl Fn(Box<ClusterError>) -> BatchError {
-        move |error| BatchError { index, is_logged: false, error }
+        move |error| BatchError { index, is_logged: false, is_rest_applied: false, error }
     }
 
     fn logged(self) -> BatchError {
@@ -76,14 +78,15 @@ impl Coordinator {
             batch.time.written = core.clock.tick_after(latest, batch.time.wall);
         }
         let mut time = batch.time;
-        let Some(later) = self.log_and_send(batch, &parts, end).await?.filter(|later| *later >= time.written)
-        else {
-            return Ok(());
-        };
-        // As for a single write, one repetition with a later timestamp supersedes every acknowledged write.
-        time.written = core.clock.tick_after(later, core.runtime.wall());
-        parts.retain(BatchPart::adjusts_timestamp);
-        self.log_and_send(begin(time), &parts, end).await.map(drop).map_err(BatchError::logged)
+        let mut dropped = None;
+        let later = self.log_and_send(batch, &parts, end, &mut dropped).await?;
+        if let Some(later) = later.filter(|later| *later >= time.written) {
+            // As for a single write, one repetition with a later timestamp supersedes every acknowledged write.
+            time.written = core.clock.tick_after(later, core.runtime.wall());
+            parts.retain(BatchPart::adjusts_timestamp);
+            self.log_and_send(begin(time), &parts, end, &mut dropped).await.map_err(BatchError::logged)?;
+        }
+        dropped.map_or(Ok(()), |error| Err(BatchError { is_rest_applied: true, ..error.logged() }))
     }
 
     fn step_deadline(&self, request: &PutRequest, end: MonoTime) -> MonoTime {
@@ -116,12 +119,13 @@ impl Coordinator {
     }
 
     /// Logs the records of `parts` and replicates them. Returns the latest timestamp that a replica reported as
-    /// superseding one.
+    /// superseding one. A part whose table no longer exists counts as done, and leaves its error in `dropped`.
     async fn log_and_send(
         &self,
         batch: BatchPreparation,
         parts: &[BatchPart<'_>],
         end: MonoTime,
+        dropped: &mut Option<BatchError>,
     ) -> Result<Option<Hlc>, BatchError> {
         let Some(first) = parts.first() else { return Ok(None) };
         let (mut writes, mut logged) = (Vec::new(), LoggedBatch { id: batch.open.id, writes: Vec::new() });
@@ -142,10 +146,18 @@ impl Coordinator {
         let mut superseded_by = None;
         let mut copied = Vec::with_capacity(parts.len());
         for writes in writes.chunks(PARTS_IN_PARALLEL) {
-            for sent in join_all(writes.iter().map(|(part, write)| self.send_part(part, write, end))).await {
-                let (later, signal) = sent.map_err(BatchError::logged)?;
-                superseded_by = superseded_by.max(later);
-                copied.push(signal);
+            let sent = join_all(writes.iter().map(|(part, write)| self.send_part(part, write, end))).await;
+            for ((part, _), sent) in writes.iter().zip(sent) {
+                match sent {
+                    Ok((later, signal)) => {
+                        superseded_by = superseded_by.max(later);
+                        copied.push(signal);
+                    }
+                    Err(error) if self.core.views.peek().table(part.request.table.id).is_none() => {
+                        *dropped = Some(error);
+                    }
+                    Err(error) => return Err(error.logged()),
+                }
             }
         }
         self.remove_when_copied(batch.open, peers, copied);

@@ -211,6 +211,10 @@ impl Replica {
                 let received = boxed(self.coordinator.hints.receive(&self.core, sender, request));
                 received.await.map(ReplicaResponse::Hints)
             }
+            // A replay takes a table that it does not know for dropped.
+            ReplicaRequest::BatchLog(_) if !self.knows_tables(&request) => {
+                Err(ReplicaRejection::UnknownTable)
+            }
             ReplicaRequest::BatchLog(request) => {
                 self.coordinator.hints.batches.receive(&self.core, request).await
             }

@@ -175,6 +175,29 @@ fn leaving_node_passes_on_a_batch_that_it_cannot_replay() {
 }
 
 #[test]
+fn rest_of_a_batch_is_applied_if_one_table_is_dropped_meanwhile() {
+    let cluster = RequestTestCluster::wide(Siblings);
+    let key = dunlin_types::Key::new(b"k".to_vec()).unwrap();
+    let requests = [cluster.write(&key, "gone", Consistency::All), cluster.mutate("p", [set(1, 1, "kept")])];
+    for node in &cluster.nodes {
+        *node.peer_sync.publish_schema.lock().unwrap() = Some(Box::new(|| {}));
+    }
+    cluster.sim.run(async {
+        let mut batch = put_logged(&cluster, requests);
+        while logged(&cluster)[0] == 0 {
+            let runtime = &*cluster.nodes[0].core.runtime;
+            assert!(timeout(runtime, Duration::from_micros(100), &mut batch).await.is_none());
+        }
+        (0..3).for_each(|node| cluster.drop_table(node, &cluster.siblings));
+        let failure = batch.await.unwrap_err();
+        assert!(failure.is_rest_applied && failure.index == Some(0), "{failure:?}");
+        cluster.pause(100).await;
+        assert_eq!(cluster.stored_texts(0), ["kept"]);
+        assert_eq!(logged(&cluster), [0; 3]);
+    });
+}
+
+#[test]
 fn nothing_is_logged_or_applied_if_one_write_is_unavailable() {
     for cluster in MODES.map(RequestTestCluster::wide) {
         cluster.mark_down(0, &[2]);

@@ -43,6 +43,7 @@ fn write_goes_to_the_emptied_table() {
                 "INSERT INTO t (p, c, v) VALUES (1, 1, 7) IF NOT EXISTS",
                 "UPDATE t SET v = 7, l = l - [1] WHERE p = 1 AND c = 1",
                 "BEGIN UNLOGGED BATCH UPDATE t SET v = 7 WHERE p = 1 AND c = 1; DELETE FROM t WHERE p = 2; APPLY BATCH",
+                "BEGIN BATCH UPDATE t SET v = 7 WHERE p = 1 AND c = 1; DELETE FROM t WHERE p = 2; APPLY BATCH",
             ] {
                 run_after(&node, write, &["TRUNCATE t"]).await.expect(write);
                 shell.check("SELECT v FROM t", "COLUMNS·v\nROW·7\nEND·rows=1\n").await;
@@ -109,6 +110,22 @@ fn statements_on_one_row_keep_their_order() {
         let before = touched(shell.session.prepare(write).await);
         succeed(&mut shell, "TRUNCATE t").await;
         assert!(before.overlaps(touched(shell.session.prepare(write).await)));
+    });
+}
+
+#[test]
+fn schema_changes_and_first_polls_succeed() {
+    run(async {
+        let (node, _) = filled("siblings").await;
+        for statement in [
+            "WATCH * FROM t",
+            "TRUNCATE t",
+            "ALTER TABLE t ADD w int",
+            "CREATE INDEX ON t (v)",
+            "DROP TABLE t",
+        ] {
+            run_after(&node, statement, &["TRUNCATE t"]).await.expect(statement);
+        }
     });
 }
 
