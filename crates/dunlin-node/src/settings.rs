@@ -34,7 +34,7 @@ pub fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
             let small = EngineOptions::small();
             let block_cache_bytes =
                 small.block_cache_bytes.min(config.storage.block_cache_size.0 / INLINE_CACHE_DIVISOR);
-            EngineOptions { block_cache_bytes, ..small }
+            EngineOptions { block_cache_bytes, slice_tombstone_bytes: 64, ..small }
         }
         StoreMode::Threads => EngineOptions {
             log_segment_bytes: config.storage.log_segment_size.0,

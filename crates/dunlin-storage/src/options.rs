@@ -35,6 +35,8 @@ pub struct EngineOptions {
     /// block cache. Useful if the block cache has most of the memory, because data that only the page cache
     /// would hold is then read from disk every time. Uses one extra file descriptor per SSTable.
     pub direct_reads: bool,
+    /// Size of the range tombstones within its ranges after which a slice is cut, in bytes.
+    pub slice_tombstone_bytes: usize,
     /// Compaction settings.
     pub compaction: CompactionOptions,
     /// Approximate maximum number of bytes written by one [`crate::Engine::maintenance`] step.
@@ -60,6 +62,7 @@ impl Default for EngineOptions {
             block_bytes: 4096,
             block_cache_bytes: 256 << 20,
             direct_reads: false,
+            slice_tombstone_bytes: 16 << 10,
             compaction: CompactionOptions::default(),
             step_bytes: 4 << 20,
             parallel: Arc::new(Sequential),

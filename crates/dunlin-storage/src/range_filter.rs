@@ -20,8 +20,8 @@ pub(crate) const HIDDEN_ENTRIES_MAX: usize = 4096;
 pub(crate) struct RangeFilter {
     prefix: KeyBuffer,
     deleted: RangeTombstones,
-    /// Further periods of the partition, which are merged into `deleted` together at its first row.
-    periods: Vec<RangeTombstones>,
+    /// Further records of the partition, which are merged into `deleted` together at its first row.
+    unmerged: Vec<RangeTombstones>,
     /// The last record of which only some cells were deleted.
     remainder: Vec<u8>,
 }
@@ -48,8 +48,8 @@ impl RangeFilter {
         if Record::is_range_tombstones(record) {
             return self.add(key, record).map(|()| Some(record));
         }
-        if !self.periods.is_empty() {
-            self.deleted.merge(&RangeTombstones::union(&std::mem::take(&mut self.periods)));
+        if !self.unmerged.is_empty() {
+            self.deleted.merge(&RangeTombstones::union(&std::mem::take(&mut self.unmerged)));
         }
         if self.deleted.is_empty() {
             return Ok(Some(record));
@@ -74,7 +74,7 @@ impl RangeFilter {
     fn add(&mut self, key: &[u8], record: &[u8]) -> Result<(), EngineError> {
         let deleted = RangeTombstones::decode(record).map_err(corrupt_record)?;
         match key::split(key) {
-            Some((prefix, _)) if prefix == self.prefix() => self.periods.push(deleted),
+            Some((prefix, _)) if prefix == self.prefix() => self.unmerged.push(deleted),
             Some((prefix, _)) => *self = RangeFilter::new(prefix, deleted),
             None => {}
         }

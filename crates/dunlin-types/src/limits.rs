@@ -40,10 +40,6 @@ pub const MUTATION_CHANGES_MAX: usize = 10_000;
 pub const MUTATION_SIBLING_ROWS_MAX: usize = 1024;
 /// Maximum size of the keys and values of one write to a partition, and of a logged batch, in bytes.
 pub const MUTATION_BYTES_MAX: usize = 32 << 20;
-/// Number of deleted ranges in a partition beyond which a client cannot add another.
-pub const RANGE_TOMBSTONES_MAX: usize = 16_384;
-/// Total size in bytes of a partition's deleted ranges beyond which a client cannot add another.
-pub const RANGE_TOMBSTONES_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of collections, tuples, vectors and user types that are nested in each other.
 pub const TYPE_DEPTH_MAX: usize = 16;
 /// Maximum expanded size of a type, and of all columns of a table together; see

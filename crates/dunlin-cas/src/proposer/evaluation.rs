@@ -95,11 +95,11 @@ impl<'a> BatchEvaluation<'a> {
                 self.bytes += record.as_ref().map_or(0, RecordBytes::length);
                 Ok(ProposeOutcome::Read { record, now: self.now })
             }
-            ProposedOperation::Write(write) => self.add_write(submission, write).await,
+            ProposedOperation::Write(write) => self.add_write(submission, write),
         }
     }
 
-    async fn add_write(
+    fn add_write(
         &mut self,
         submission: &Submission,
         write: &ProposedWrite,
@@ -126,7 +126,7 @@ impl<'a> BatchEvaluation<'a> {
             submission.mark_proposed();
             let mut outcome = self.repeat(receipt, write, evaluator, input);
             if let (ProposeOutcome::Applied { written, rows }, true) = (&mut outcome, write.returns_rows) {
-                self.repeat_deletions(write, *written, scope).await.add_to(rows).map_err(corrupt)?;
+                self.repeat_deletions(write, *written, scope).add_to(rows).map_err(corrupt)?;
             }
             return Ok(outcome);
         }
@@ -138,7 +138,7 @@ impl<'a> BatchEvaluation<'a> {
         );
         let decision =
             if self.state.covers(write) { evaluator.evaluate(input) } else { Err(too_many_rows()) };
-        let (mut outcome, record) = self.execute(decision, input.current, written, scope).await;
+        let (mut outcome, record) = self.execute(decision, input.current, written, scope);
         record.iter().try_for_each(|record| self.check_space(record))?;
         if core.remaining(submission.deadline).is_zero() || !submission.mark_proposed() {
             return Err(
@@ -158,7 +158,7 @@ impl<'a> BatchEvaluation<'a> {
     }
 
     /// Returns the outcome of a decision, and the record that it writes.
-    async fn execute(
+    fn execute(
         &self,
         decision: Result<CasDecision, Box<ClusterError>>,
         current: Option<&Record>,
@@ -179,7 +179,7 @@ impl<'a> BatchEvaluation<'a> {
             durability: Durability::Synced,
         };
         let time = WriteTime { wall: self.now, written };
-        match self.proposer.coordinator.conditional_record(request, current, time, scope).await {
+        match self.proposer.coordinator.conditional_record(request, current, time, scope) {
             Ok(record) => (ProposeOutcome::Applied { written, rows: None }, record),
             Err(error) => (failed(error), None),
         }
@@ -244,17 +244,11 @@ impl<'a> BatchEvaluation<'a> {
 
     /// Returns range tombstones for an earlier attempt, because the rows that were read do not include them. They
     /// are dated just before `written`, so that they delete all that the statement superseded, and none of its rows.
-    async fn repeat_deletions(
-        &self,
-        write: &ProposedWrite,
-        written: Micros,
-        scope: &PaxosScope,
-    ) -> MergedRows {
+    fn repeat_deletions(&self, write: &ProposedWrite, written: Micros, scope: &PaxosScope) -> MergedRows {
         let mut all = MergedRows::default();
         for range in &write.deleted {
             let deletion = CasDecision::Apply([Change::from(ChangeKind::DeleteRange(range.clone()))].into());
-            let (_, record) =
-                self.execute(Ok(deletion), None, Micros(written.0.saturating_sub(1)), scope).await;
+            let (_, record) = self.execute(Ok(deletion), None, Micros(written.0.saturating_sub(1)), scope);
             record.into_iter().for_each(|record| all.merge(record));
         }
         all

@@ -90,11 +90,8 @@ impl Coordinator {
             }
             (latest, members) = (rows.iter().map(PriorRow::written_max).max(), write.members());
             siblings = Some((write, rows));
-        } else {
-            self.check_range_tombstones(request, &key, batch.time.written).await?;
-            if request.needs_timestamp() {
-                latest = self.written_locally_since(&target, &key, batch.time.written, deadline).await?;
-            }
+        } else if request.needs_timestamp() {
+            latest = self.written_locally_since(&target, &key, batch.time.written, deadline).await?;
         }
         let known = match request.request_id {
             Some(id) => self.find_duplicate(&target, &key, &members, id, deadline).await?,

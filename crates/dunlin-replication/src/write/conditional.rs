@@ -11,7 +11,6 @@ use crate::replica::local::size_limit;
 use dunlin_types::limits::ROW_BYTES_MAX;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::Bundle;
-use dunlin_types::runtime::boxed;
 use dunlin_types::{ClusterError, ConflictMode, Durability, Key, Micros, MonoTime, Record, RecordBytes};
 use std::sync::Arc;
 
@@ -22,7 +21,7 @@ impl Coordinator {
     /// # Errors
     ///
     /// Fails if a plain write would be invalid or exceed a limit.
-    pub async fn conditional_record(
+    pub fn conditional_record(
         &self,
         mut request: PutRequest,
         current: Option<&Record>,
@@ -36,9 +35,6 @@ impl Coordinator {
         let record = if request.table.conflicts == ConflictMode::Siblings {
             in_bundle(&request, self.superseding_siblings(&request, current, time, scope)?)
         } else {
-            if request.ranges().next().is_some() {
-                boxed(self.check_range_tombstones(&request, &request.key()?, time.written)).await?;
-            }
             if !request.table.has_counters() {
                 backdate_deletions(&mut request, time.written);
             }

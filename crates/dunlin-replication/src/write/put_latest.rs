@@ -2,17 +2,14 @@
 
 use super::replicate::WriteFanout;
 use super::version::{VersionedWrite, Versioner};
-use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
+use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::core::count;
 use crate::message::IdempotentWrite;
-use crate::quorum::errors::{not_applied, not_started_error, store_error};
+use crate::quorum::errors::{not_started_error, store_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
-use dunlin_types::limits::{RANGE_TOMBSTONES_BYTES_MAX, RANGE_TOMBSTONES_MAX};
-use dunlin_types::partition::{KeyRange, Slice};
-use dunlin_types::record::{BundleMember, RangeTombstones};
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, Key, Micros, MonoTime, Record, RecordBytes};
+use dunlin_types::{ClusterError, Consistency, Key, Micros, MonoTime, RecordBytes};
 use std::sync::Arc;
 
 impl Coordinator {
@@ -33,9 +30,6 @@ impl Coordinator {
         let key = &request.key()?;
         if core.remaining(deadline).is_zero() {
             return Err(not_started_error(level));
-        }
-        if request.ranges().next().is_some() {
-            boxed(self.check_range_tombstones(request, key, time.written)).await?;
         }
         let target = self.target(core.views.load(), &request.table, key, level)?;
         count(&core.stats.writes);
@@ -139,53 +133,4 @@ impl Coordinator {
         };
         later_write(found).map_err(|error| store_error(error, level, self.retry_after_ms()))
     }
-
-    /// Fails with TOO_LARGE if a request would raise the number or size of a partition's range tombstones beyond
-    /// the limit. Only the nearest replica is asked, and if it does not respond soon, the request is accepted.
-    pub(crate) async fn check_range_tombstones(
-        &self,
-        request: &PutRequest,
-        prefix: &Key,
-        written: Hlc,
-    ) -> Result<(), Box<ClusterError>> {
-        if request.ranges().all(|range| *range == KeyRange::partition()) {
-            return Ok(());
-        }
-        let slice = Slice { rows: 1, ..Slice::new([KeyRange::rows()].into()) };
-        let consistency =
-            if request.consistency.is_local() { Consistency::LocalOne } else { Consistency::One };
-        let read =
-            GetRequest { consistency, timeout: request.timeout / 4, ..request.read_of(prefix, Some(slice)) };
-        let Ok(stored) = self.read_for(request, &read).await else { return Ok(()) };
-        let mut merged = Versioner::new(&self.core, &request.table)
-            .timestamp(request, WriteTime { written, wall: written })
-            .record;
-        stored.iter().for_each(|stored| merged.merge(stored));
-        let before = stored.as_ref().map(periods).unwrap_or_default();
-        let after = periods(&merged);
-        let fits = |size: fn(&RangeTombstones) -> usize, max: usize| {
-            let total =
-                |periods: &[&RangeTombstones]| periods.iter().map(|period| size(period)).sum::<usize>();
-            let visible = |periods: &[&RangeTombstones]| size(&RangeTombstones::union(periods));
-            // A range that covers those of an earlier period is stored in addition to them.
-            total(&after) <= total(&before).max(max) || visible(&after) < visible(&before)
-        };
-        if fits(|period| period.intervals().len(), RANGE_TOMBSTONES_MAX)
-            && fits(RangeTombstones::approximate_size, RANGE_TOMBSTONES_BYTES_MAX)
-        {
-            return Ok(());
-        }
-        let message = format!(
-            "the partition would have more than {RANGE_TOMBSTONES_MAX} deleted ranges, or more than \
-             {RANGE_TOMBSTONES_BYTES_MAX} bytes of them: delete single rows, or one range that covers several \
-             earlier ones"
-        );
-        Err(not_applied(ErrorCode::TooLarge, message, request.consistency))
-    }
-}
-
-/// Returns the records of range tombstones in a bundle.
-fn periods(record: &Record) -> Vec<&RangeTombstones> {
-    let Record::Bundle(bundle) = record else { return Vec::new() };
-    bundle.records().map_while(Record::range_tombstones).collect()
 }

@@ -6,9 +6,10 @@ use dunlin_testcluster::wide_table::{MODES, delete, set, set_in, suffix};
 use dunlin_testcluster::{EditWrite, RequestTestCluster};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::limits::{MUTATION_SIBLING_ROWS_MAX, RANGE_TOMBSTONES_MAX, SIBLINGS_MAX, VALUE_BYTES_MAX};
+use dunlin_types::limits::{MUTATION_SIBLING_ROWS_MAX, SIBLINGS_MAX, VALUE_BYTES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::{KeyRange, key};
+use dunlin_types::partition::KeyRange;
+use dunlin_types::record::BundleMember;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::schema::ConflictMode::{LastWriteWins, Siblings};
 use dunlin_types::{Consistency, Context, ErrorCode, Micros};
@@ -164,39 +165,17 @@ fn bundle_is_rejected_as_a_whole() {
 }
 
 #[test]
-fn partition_at_the_limit_of_range_tombstones_accepts_those_that_add_none() {
+fn range_deletions_have_no_limit_and_are_spread_over_records() {
     let cluster = RequestTestCluster::new(1, 1).with_wide_table(LastWriteWins);
-    let put = |ranges: std::ops::Range<u16>| {
-        cluster.put(0, cluster.mutate("p", ranges.map(|n| delete(2 * n..2 * n + 1))))
-    };
     cluster.sim.run(async {
-        let max = RANGE_TOMBSTONES_MAX as u16;
-        put(0..max / 2).await.unwrap();
-        put(max / 2..max).await.unwrap();
-        let error = put(max..max + 1).await.unwrap_err();
-        assert_eq!((error.code, error.applied), (ErrorCode::TooLarge, Some(WriteApplied::No)));
-        put(0..1).await.unwrap();
+        for first in [0, 10_000] {
+            let ranges = (first..first + 10_000).map(|n| delete(2 * n..2 * n + 1));
+            cluster.put(0, cluster.mutate("p", ranges)).await.unwrap();
+        }
     });
-}
-
-#[test]
-fn size_of_range_tombstones_is_limited_even_under_a_later_deletion() {
-    let cluster = RequestTestCluster::new(1, 1).with_wide_table(LastWriteWins);
-    let old_and_long = |byte: u8| {
-        let range = KeyRange::single(&[&KeyRange::rows().start[..], &[byte; 60_000]].concat());
-        Change { timestamp: Some(Micros(1)), ..ChangeKind::DeleteRange(range).into() }
-    };
-    cluster.sim.run(async {
-        cluster
-            .put(0, cluster.mutate("p", [Change::from(ChangeKind::DeleteRange(KeyRange::partition()))]))
-            .await
-            .unwrap();
-        // Within one period, the later deletion would replace the others.
-        cluster.pause((1 << key::PERIOD_BITS) / 1000 + 1).await;
-        cluster.put(0, cluster.mutate("p", (0..30).map(old_and_long))).await.unwrap();
-        let error = cluster.put(0, cluster.mutate("p", (30..40).map(old_and_long))).await.unwrap_err();
-        assert_eq!((error.code, error.applied), (ErrorCode::TooLarge, Some(WriteApplied::No)));
-    });
+    let stored = cluster.nodes[0].store.contents(cluster.rows.id);
+    let counts = stored.values().filter_map(BundleMember::range_tombstones).map(|all| all.intervals().len());
+    assert_eq!((counts.clone().sum::<usize>(), counts.max()), (20_000, Some(128)));
 }
 
 #[test]

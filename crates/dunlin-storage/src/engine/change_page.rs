@@ -5,7 +5,7 @@
 
 use super::read::lookup;
 use super::recent_changes::{RecentChange, RecentChanges};
-use super::scan::{cursors, filter_after, stored_key};
+use super::scan::{ResumedPartition, cursors, stored_key};
 use super::state::{LsmState, SstLevels};
 use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction, KeyBuffer, SeekPosition};
@@ -13,6 +13,7 @@ use crate::entry::MergingCursor;
 use crate::error::EngineError;
 use crate::members::member_key;
 use crate::options::ReadMode;
+use crate::range_filter::RangeFilter;
 use crate::sstable::FilterHash;
 use bytes::Bytes;
 use dunlin_types::watch::{
@@ -135,13 +136,15 @@ impl<'a> ChangePageBuilder<'a> {
         let from = after.map_or(start, |(token, key)| SeekPosition::after(token, key));
         let sources = self.sources(is_new);
         let has_all_versions = sources.sstables.len() == self.state.sstables.len();
-        let (mut filter, _) = filter_after(self.state, after, self.mode)?;
+        let mut resumed = ResumedPartition::new(self.state, after, self.mode);
+        let mut filter = RangeFilter::default();
         let mut cursor = MergingCursor::new(cursors(&sources, &from, scope.tokens().last, 256, self.mode))?;
         let mut examined = 0;
         while cursor.advance()? {
             let (token, key, changed) = (cursor.token(), cursor.key(), cursor.changed());
             examined += (key.len() + cursor.record().len()).max(SCAN_ENTRY_BYTES_MIN);
             let is_watched = scope.contains(token, key);
+            resumed.prepare(&mut filter, key)?;
             let record = filter.apply(key, cursor.record())?;
             let is_covered = record.is_none();
             self.has_covered_rows |= is_covered;

@@ -13,7 +13,7 @@
 
 use super::job::BackgroundJob;
 use super::merged_record::MergedRecord;
-use super::partition_head::PartitionHead;
+use super::partition_head::{PartitionHead, WantedRows};
 use super::state::LsmState;
 use crate::LogPosition;
 use crate::compaction::CompactionReason;
@@ -77,8 +77,8 @@ impl BackgroundJob {
 pub(super) fn load_range_tombstones(state: &LsmState, filter: &mut RangeFilter, token: Token, key: &[u8]) {
     if let Some((prefix, _)) = split_member(key).filter(|(prefix, _)| *prefix != filter.prefix()) {
         // If they cannot be read, the rows are kept.
-        let head = PartitionHead::in_sstables(state, token, prefix, ReadMode::Background);
-        *filter = head.unwrap_or_else(|_| PartitionHead::new(token, prefix)).filter();
+        let empty = || PartitionHead::new(token, prefix, WantedRows::All);
+        *filter = empty().with_sstables(state, ReadMode::Background).unwrap_or_else(|_| empty()).filter();
     }
 }
 

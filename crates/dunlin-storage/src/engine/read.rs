@@ -2,7 +2,7 @@
 
 use super::Engine;
 use super::merged_record::MergedRecord;
-use super::partition_head::PartitionHead;
+use super::partition_head::{PartitionHead, WantedRows};
 use super::state::LsmState;
 use crate::error::EngineError;
 use crate::members::split_member;
@@ -84,7 +84,9 @@ pub(crate) fn lookup(
     mode: ReadMode,
 ) -> Result<(Option<Bytes>, LogPosition), EngineError> {
     let mut head = match split_member(key) {
-        Some((prefix, _)) => Some(PartitionHead::in_sstables(state, token, prefix, mode)?),
+        Some((prefix, row)) => {
+            Some(PartitionHead::new(token, prefix, WantedRows::One(row)).with_sstables(state, mode)?)
+        }
         None => None,
     };
     let mut found = MergedRecord::default();

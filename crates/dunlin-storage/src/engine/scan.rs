@@ -2,7 +2,7 @@
 
 use super::Engine;
 use super::merged_record::MEMTABLE;
-use super::partition_head::PartitionHead;
+use super::partition_head::{PartitionHead, WantedRows};
 use super::state::{LsmState, sstable_cursors};
 use crate::LogPosition;
 use crate::cursor::{Cursor, Direction, SeekPosition};
@@ -14,6 +14,7 @@ use crate::options::ReadMode;
 use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
 use bytes::Bytes;
+use dunlin_types::partition::{Cut, KeyRange, Slice, key};
 use dunlin_types::{Key, RecordBytes, RecordPage, ScannedRecord, TableId, Token, TokenRange};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ use std::sync::Arc;
 const SCAN_PREALLOCATED_ENTRIES: usize = 512;
 /// Assumed size of an entry when preallocating a scan page, in bytes.
 const ENTRY_BYTES: usize = 192;
+/// Size of the range tombstones that a scan which starts inside a partition loads at a time, in bytes.
+const TOMBSTONE_BYTES: usize = 4 << 10;
 
 impl Engine {
     /// Returns one page of records from a token range in (token, key) order, starting strictly after `after`.
@@ -137,7 +140,9 @@ impl Engine {
         let after = after.filter(|(token, _)| *token >= range.first);
         let from =
             after.map_or(SeekPosition::start_of(range.first), |(token, key)| SeekPosition::after(token, key));
-        let (mut filter, mut position) = filter_after(&state, after, mode)?;
+        let mut resumed = ResumedPartition::new(&state, after, mode);
+        let mut filter = RangeFilter::default();
+        let mut position = LogPosition::default();
         let mut cursor = MergingCursor::new(cursors(&state, &from, range.last, expected, mode))?;
         while cursor.advance()? {
             let key = cursor.key();
@@ -145,6 +150,7 @@ impl Engine {
                 range.contains(cursor.token()) && after < Some((cursor.token(), key)),
                 "a scan stays within its bounds"
             );
+            resumed.prepare(&mut filter, key)?;
             let record = filter.apply(key, cursor.record())?;
             if visitor(cursor.token(), key, record).is_break() {
                 break;
@@ -154,7 +160,7 @@ impl Engine {
                 None => filter.skip_covered(&mut cursor, Direction::Ascending),
             }
         }
-        Ok(self.visible_at(position))
+        Ok(self.visible_at(position.max(resumed.position)))
     }
 
     /// Returns a table's current memtables and SSTables, without waiting for the disk.
@@ -171,19 +177,49 @@ pub(super) fn stored_key(key: Bytes) -> Result<Key, EngineError> {
     Key::new(key).map_err(|_| EngineError::corrupt(MEMTABLE, 0, "key length must be 1 to 65535 bytes"))
 }
 
-/// Returns the filter for a scan that starts after the given key, and so may miss its partition's range
-/// tombstones, and the log position of their last synced write.
-pub(super) fn filter_after(
-    state: &LsmState,
-    after: Option<(Token, &[u8])>,
+/// The partition inside which a scan starts. The scan may miss its range tombstones, so they are loaded as the rows
+/// need them.
+pub(super) struct ResumedPartition<'a> {
+    state: &'a LsmState,
     mode: ReadMode,
-) -> Result<(RangeFilter, LogPosition), EngineError> {
-    let partition = after.and_then(|(token, key)| Some((token, split_member(key)?.0)));
-    let Some((token, prefix)) = partition else { return Ok(Default::default()) };
-    let mut head = PartitionHead::in_sstables(state, token, prefix, mode)?;
-    state
-        .with_memtable_entries(token, |all| all.iter().try_for_each(|entries| head.add_memtable(entries)))?;
-    Ok((head.filter(), head.position))
+    /// Token and prefix of the partition; `None` once nothing remains to be loaded.
+    partition: Option<(Token, &'a [u8])>,
+    /// End of the rows whose range tombstones were loaded last.
+    loaded: Option<Cut>,
+    /// Log position of the last synced write of the loaded range tombstones.
+    position: LogPosition,
+}
+
+impl<'a> ResumedPartition<'a> {
+    pub(super) fn new(state: &'a LsmState, after: Option<(Token, &'a [u8])>, mode: ReadMode) -> Self {
+        let partition = after.and_then(|(token, key)| Some((token, split_member(key)?.0)));
+        ResumedPartition { state, mode, partition, loaded: None, position: LogPosition::default() }
+    }
+
+    /// Prepares `filter` for the scan's next key.
+    #[inline]
+    pub(super) fn prepare(&mut self, filter: &mut RangeFilter, next: &[u8]) -> Result<(), EngineError> {
+        let Some((token, prefix)) = self.partition else { return Ok(()) };
+        let Some(suffix @ [key::STATICS | key::ROW, ..]) = next.strip_prefix(prefix) else { return Ok(()) };
+        if self.loaded.as_ref().is_some_and(|cut| cut.includes(suffix)) {
+            return Ok(());
+        }
+        let mut rows = KeyRange::rows();
+        if key::is_row(suffix) {
+            rows.start = Bytes::copy_from_slice(suffix);
+        }
+        let slice = Slice::new([rows].into());
+        let wanted = WantedRows::Slice(&slice, TOMBSTONE_BYTES);
+        let mut head = PartitionHead::new(token, prefix, wanted).with_sstables(self.state, self.mode)?;
+        self.state.with_memtable_entries(token, |all| {
+            all.iter().try_for_each(|entries| head.add_memtable(entries))
+        })?;
+        self.loaded = head.finish();
+        self.partition = self.partition.filter(|_| self.loaded.is_some());
+        self.position = self.position.max(head.position);
+        *filter = head.filter();
+        Ok(())
+    }
 }
 
 pub(super) fn cursors<'a>(

@@ -6,7 +6,7 @@
 
 use super::Engine;
 use super::merged_record::MergedRecord;
-use super::partition_head::PartitionHead;
+use super::partition_head::{PartitionHead, WantedRows};
 use super::state::LsmState;
 use crate::cursor::{ANY_TIME, Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
@@ -29,7 +29,8 @@ impl Engine {
     /// empty and complete.
     ///
     /// The bundle has a cut if a further row exceeds the slice's limits. It also has one, and possibly no row,
-    /// after some thousand rows that range tombstones cover and that could not be skipped.
+    /// after some thousand rows that range tombstones cover and that could not be skipped, and after
+    /// [`slice_tombstone_bytes`](crate::EngineOptions::slice_tombstone_bytes) of range tombstones.
     ///
     /// # Errors
     ///
@@ -39,7 +40,7 @@ impl Engine {
             return Err(EngineError::Malformed { what: "partition prefix or slice", offset: 0 });
         }
         let state = self.peek_state(at.table)?;
-        let (record, position) = read(&state, at, slice, mode)?;
+        let (record, position) = read(&state, at, slice, self.options.slice_tombstone_bytes, mode)?;
         Ok(EngineRead { record, visible_at: self.visible_at(position) })
     }
 }
@@ -48,18 +49,21 @@ fn read(
     state: &LsmState,
     KeyRef { token, key: prefix, .. }: KeyRef<'_>,
     slice: &Slice,
+    tombstone_bytes: usize,
     mode: ReadMode,
 ) -> Result<(Option<Bytes>, LogPosition), EngineError> {
     let sstables: SmallVec<[&Arc<SsTable>; 16]> = state.sstables.to_search(token, mode).collect();
-    let mut head = PartitionHead::for_slice(token, prefix, &slice.ranges);
+    let mut head =
+        PartitionHead::new(token, prefix, WantedRows::Slice(slice, tombstone_bytes)).with_statics();
     sstables.iter().try_for_each(|sstable| head.add_sstable(sstable, mode))?;
     let mut out = BundleWriter::new(slice.reversed);
     let (mut rows, copied) = state.with_memtable_entries(token, |memtables| {
         memtables.iter().try_for_each(|entries| head.add_memtable(entries))?;
         let direction = if slice.reversed { Direction::Descending } else { Direction::Ascending };
+        let cut = head.finish();
         let filter = head.filter();
         let position = head.position;
-        let mut rows = RowReader { token, prefix, slice, direction, filter, position, cut: None };
+        let mut rows = RowReader { token, prefix, slice, direction, filter, position, cut };
         head.write(&mut rows.filter, &mut out)?;
         let copied = rows.read_memtables(memtables, sstables.is_empty().then_some(&mut out))?;
         Ok::<_, EngineError>((rows, copied))

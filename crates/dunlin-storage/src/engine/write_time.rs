@@ -1,7 +1,7 @@
 //! Lookup of a key's latest write timestamp, by which a `last_write_wins` write learns that it is superseded.
 
 use super::Engine;
-use super::partition_head::PartitionHead;
+use super::partition_head::{PartitionHead, WantedRows};
 use crate::entry::corrupt_record;
 use crate::error::EngineError;
 use crate::members::{is_prefix, split_member};
@@ -98,7 +98,7 @@ fn deleted_at(
     add: impl FnOnce(&mut PartitionHead<'_>) -> Result<(), EngineError>,
 ) -> Result<Option<Hlc>, EngineError> {
     let Some((prefix, suffix)) = split_member(key) else { return Ok(None) };
-    let mut head = PartitionHead::new(token, prefix);
+    let mut head = PartitionHead::new(token, prefix, WantedRows::One(suffix));
     add(&mut head).map(|()| head.deleted_at(suffix))
 }
 

@@ -130,7 +130,8 @@ impl Cut {
 /// Request to read rows of one partition from a replica.
 ///
 /// The result is a [`Bundle`](crate::record::Bundle) of the range tombstones that overlap the ranges or the static row,
-/// the static row, and the rows up to a [`Cut`], including deleted and expired ones.
+/// the static row, and the rows up to a [`Cut`], including deleted and expired ones. Range tombstones beyond the cut
+/// may be missing. After many of them there is a cut too, which need not be at a row.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Slice {
     /// Rows to read; empty to read only the static row.

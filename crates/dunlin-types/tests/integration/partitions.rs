@@ -91,7 +91,7 @@ fn bundle(reversed: bool) -> impl Strategy<Value = Record> {
         |(start, length, at, local)| {
             let ranges =
                 RangeTombstones::new(range(start, start + length), at).with_local_deletion_time(local);
-            (key::tombstones_suffix(at, 1), Record::RangeTombstones(ranges))
+            (key::tombstones_suffix(1, &range(start, start + length), at, 1), Record::RangeTombstones(ranges))
         },
     );
     let member = prop_oneof![1 => deletion, 3 => ((0..ROWS).prop_map(suffix), row())];
@@ -100,7 +100,33 @@ fn bundle(reversed: bool) -> impl Strategy<Value = Record> {
     })
 }
 
+fn bound() -> impl Strategy<Value = Bytes> {
+    collection::vec(prop::sample::select(vec![0, 1, u8::MAX]), 0..4).prop_map(Bytes::from)
+}
+
+#[test]
+fn long_common_prefix_is_shortened_to_fit_in_a_key() {
+    let range = KeyRange::single(&[0; 60_000]);
+    for partition in [vec![1; 1], vec![1; 40_000]] {
+        let suffix = key::tombstones_suffix(partition.len(), &range, Micros(1), 0);
+        assert!(key::storage_key(&partition, &suffix).is_ok());
+        assert!(range.start.starts_with(&key::common_prefix_in(&suffix)));
+    }
+}
+
 proptest! {
+    #[test]
+    fn range_tombstones_sort_by_the_common_prefix_of_their_bounds(
+        start in bound(), end in bound(), other in bound(), written: u64,
+    ) {
+        let common = start.slice(..key::common_length(&start, &end));
+        let range = KeyRange { start, end };
+        let suffix = key::tombstones_suffix(1, &range, Micros(written), 0);
+        prop_assert_eq!(key::common_prefix_in(&suffix), common.to_vec());
+        prop_assert!(!range.contains(&other) || other.starts_with(&common));
+        prop_assert_eq!(suffix.to_vec() < key::tombstones_start(&other), common < other);
+    }
+
     #[test]
     fn range_tombstones_keep_the_latest_time_of_each_row(
         deletions in collection::vec((0..ROWS, 0..ROWS, 0u64..4), 0..8),

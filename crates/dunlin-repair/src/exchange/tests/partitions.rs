@@ -35,9 +35,9 @@ fn cell(row: u32, column: u16, written: u64) -> (Bytes, Record) {
 }
 
 fn deletion(rows: Range<u32>, written: u64) -> (Bytes, Record) {
-    let deleted =
-        RangeTombstones::new(KeyRange { start: suffix(rows.start), end: suffix(rows.end) }, Micros(written));
-    (key::tombstones_suffix(Micros(written), 2), Record::RangeTombstones(deleted))
+    let range = KeyRange { start: suffix(rows.start), end: suffix(rows.end) };
+    let at = key::tombstones_suffix(1, &range, Micros(written), 2);
+    (at, Record::RangeTombstones(RangeTombstones::new(range, Micros(written))))
 }
 
 fn write(store: &dyn ReplicaStore, partition: u8, (suffix, record): (Bytes, Record)) {

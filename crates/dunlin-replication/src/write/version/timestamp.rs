@@ -55,7 +55,8 @@ impl Versioner<'_> {
             debug_assert!(members.is_empty(), "invariant V2: the rows of one write are one record");
             return record;
         }
-        let mut by_period = BTreeMap::<_, Vec<_>>::new();
+        let partition_bytes = request.mutation.partition.as_bytes().len();
+        let mut by_suffix = BTreeMap::<_, Vec<_>>::new();
         for change in changes {
             if let ChangeKind::DeleteRange(range) = &change.kind
                 && !range.is_empty()
@@ -63,11 +64,16 @@ impl Versioner<'_> {
                 let written = change.timestamp.unwrap_or(time.written);
                 let local = self.local_deletion_time(change, time.wall).unwrap_or_default();
                 let deleted = RangeTombstones::new(range.clone(), written).with_local_deletion_time(local);
-                let suffix = key::tombstones_suffix(written.max(local), self.tombstone_period_bits);
-                by_period.entry(suffix).or_default().push(deleted);
+                let suffix = key::tombstones_suffix(
+                    partition_bytes,
+                    range,
+                    written.max(local),
+                    self.tombstone_period_bits,
+                );
+                by_suffix.entry(suffix).or_default().push(deleted);
             }
         }
-        for (suffix, ranges) in by_period {
+        for (suffix, ranges) in by_suffix {
             members.push((suffix, Record::RangeTombstones(RangeTombstones::union(&ranges))));
         }
         Record::Bundle(Bundle::new(members, None))

@@ -128,8 +128,9 @@ fn idle_table_frees_the_space_of_a_deleted_range() {
 }
 
 fn backdated_deletion(range: KeyRange, local: u64) -> Member {
+    let suffix = key::tombstones_suffix(1, &range, Micros(local), 4);
     let deleted = RangeTombstones::new(range, Micros(5)).with_local_deletion_time(Micros(local));
-    (key::tombstones_suffix(Micros(local), 4), Record::RangeTombstones(deleted))
+    (suffix, Record::RangeTombstones(deleted))
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod bundles;
 mod changes;
 mod deletion;
 mod indexes;
+mod many_ranges;
 mod mirror;
 mod model;
 mod paxos;
@@ -54,7 +55,10 @@ fn row(number: u64, written: u64) -> Member {
 
 fn deletion(range: KeyRange, written: u64) -> Member {
     let written = Micros(written);
-    (key::tombstones_suffix(written, 4), Record::RangeTombstones(RangeTombstones::new(range, written)))
+    (
+        key::tombstones_suffix(1, &range, written, 4),
+        Record::RangeTombstones(RangeTombstones::new(range, written)),
+    )
 }
 
 fn bundle(members: impl IntoIterator<Item = Member>) -> Record {
