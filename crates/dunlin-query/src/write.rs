@@ -257,7 +257,8 @@ async fn unlogged_batch(
     mut batch: BatchOperation,
 ) -> Result<QueryResult, QueryError> {
     let requests = to_requests(services, &mut batch).await?;
-    let time = services.coordinator.write_time();
+    let time = services.coordinator.write_time(&requests).await;
+    let time = time.map_err(|error| write_error(services, &requests[0], *error))?;
     let writes = &batch.writes;
     let put = |(index, mut request): (usize, PutRequest)| async move {
         let times = (services.runtime().mono(), Some(time));

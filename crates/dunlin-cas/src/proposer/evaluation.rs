@@ -56,13 +56,14 @@ impl<'a> BatchEvaluation<'a> {
         voters: &'a PartitionVoters,
         proposal: &'a mut NextProposal<PartitionChanges>,
         mut state: QuorumReads,
+        now: Micros,
     ) -> Result<BatchEvaluation<'a>, DecodeError> {
         let (committed, pending) = (proposal.committed(), proposal.pending());
         state.rows.merge_encoded(committed.rows.as_ref())?;
         state.rows.merge_encoded(pending.rows.as_ref())?;
         let receipts: usize = pending.receipts.iter().map(|receipt| receipt_size(&receipt.outcome)).sum();
         let bytes = receipts + pending.rows.as_ref().map_or(0, RecordBytes::length);
-        let now = proposal.advance_now(proposer.core.runtime.wall().max(state.floor));
+        let now = proposal.advance_now(now.max(state.floor));
         debug_assert!(now >= state.floor, "invariant P6: the time for TTLs does not go back after a purge");
         let added = MergedRows::default();
         Ok(BatchEvaluation { proposer, voters, proposal, state, added, now, bytes, bytes_since_yield: 0 })

@@ -15,11 +15,12 @@ use dunlin_replication::core::count;
 use dunlin_replication::message::paxos::{
     PaxosAction, PaxosReads, PaxosRequest, PaxosVote, ProposeOutcome, ProposedOperation,
 };
+use dunlin_replication::quorum::errors::not_applied;
 use dunlin_replication::trace;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::{PartitionChanges, PaxosRecord};
-use dunlin_types::runtime::boxed;
-use dunlin_types::{Backoff, Durability, MonoTime, RecordBytes};
+use dunlin_types::runtime::{LEASE_ERROR_MAX, boxed};
+use dunlin_types::{Backoff, ClusterError, Durability, ErrorCode, Micros, MonoTime, RecordBytes};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,7 +154,7 @@ impl PartitionProposer {
         &mut self,
     ) -> Result<(PaxosRequest, Vec<PaxosVote>, NextProposal<PartitionChanges>), BallotError> {
         let me = self.proposer.core.me();
-        let wall = self.proposer.core.runtime.wall();
+        let wall = self.confirmed_time()?;
         let reads = self.next_batch();
         self.highest = next_ballot(me, self.highest, wall.0);
         let mut request = self.voters.request(PaxosAction::Prepare(self.highest), reads);
@@ -169,6 +170,19 @@ impl PartitionProposer {
         // Invariant P1: a decided change that has not reached the rows is in the highest of these proposals.
         let accepted: Result<Vec<_>, _> = votes.iter().map(|vote| vote.state.proposal()).collect();
         Ok((request, votes, NextProposal::recover(self.highest, accepted.map_err(corrupt)?)))
+    }
+
+    /// Returns the time for ballots and TTLs. Invariant T1: without a confirmed time, another owner must propose.
+    fn confirmed_time(&self) -> Result<Micros, Box<ClusterError>> {
+        let core = &self.proposer.core;
+        core.runtime.confirmed(LEASE_ERROR_MAX).ok_or_else(|| {
+            let message = format!(
+                "no majority of the nodes confirms the clock of {}, the partition's proposer: check NTP on all \
+                 nodes, and start those that are down",
+                core.views.load().name_of(core.me())
+            );
+            not_applied(ErrorCode::NotReady, message, self.voters.target.level)
+        })
     }
 
     /// Sends the ballot's last proposal to the replicas that need it, without waiting for them.
@@ -228,7 +242,9 @@ impl PartitionProposer {
             let request = self.voters.request(PaxosAction::Read, page);
             state.add_page(&boxed(self.round(&request, None)).await?).map_err(corrupt)?;
         }
-        let mut batch = BatchEvaluation::new(&self.proposer, &self.voters, next, state).map_err(corrupt)?;
+        let mut batch =
+            BatchEvaluation::new(&self.proposer, &self.voters, next, state, self.confirmed_time()?)
+                .map_err(corrupt)?;
         let mut evaluated = 0;
         for submission in &self.reading {
             self.reads_alone = self.reading.len() > 1 && !batch.covers(&submission.request.operation);

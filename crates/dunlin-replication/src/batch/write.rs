@@ -6,7 +6,7 @@
 use super::part::{BatchPart, BatchPreparation};
 use crate::batch::log::OpenBatch;
 use crate::batch::peers::BatchPeers;
-use crate::coordinator::{Coordinator, PutRequest};
+use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::core::count;
 use crate::load::hot_keys::KeyAccess;
 use crate::message::hints::{Hint, LoggedBatch};
@@ -72,7 +72,9 @@ impl Coordinator {
         );
         let begin =
             |time| BatchPreparation { open: self.hints.batches.begin(core.actor), time, bytes: 0.into() };
-        let mut batch = begin(self.write_time());
+        let wall =
+            core.confirmed_time(first.consistency, first.timeout).await.map_err(BatchError::at(None))?;
+        let mut batch = begin(WriteTime { wall, written: core.clock.tick(wall) });
         let mut parts = self.prepare_parts(&batch, requests, end).await?;
         if let Some(latest) = parts.iter().filter_map(|part| part.latest).max() {
             batch.time.written = core.clock.tick_after(latest, batch.time.wall);

@@ -20,7 +20,7 @@ use crate::trace;
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::record::SiblingSet;
-use dunlin_types::runtime::boxed;
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, boxed};
 use dunlin_types::{
     ClusterError, Consistency, Context, Dot, ErrorCode, HostId, MonoTime, NotReadyReason, Record, RecordBytes,
 };
@@ -36,6 +36,10 @@ impl Coordinator {
         deadline: MonoTime,
     ) -> Result<Context, CoordinateError> {
         let core = &self.core;
+        if core.runtime.confirmed(CLOCK_ERROR_MAX).is_none() {
+            // The shorter wait leaves the sender time for another replica.
+            boxed(core.confirmed_time(request.consistency, core.remaining(deadline) / 2)).await?;
+        }
         let view = core.views.load();
         core.views.check(&view, sender, Fence::check_forwarded_write)?;
         let table = view.table(request.table).ok_or(ReplicaRejection::UnknownTable)?.clone();

@@ -14,6 +14,7 @@
 //! it in `read_before_write`. In a `siblings` table, `range_delete` turns a range into deletions of its rows.
 
 mod conditional;
+mod confirmed_time;
 pub(crate) mod coordinate;
 pub(crate) mod dedup;
 pub(crate) mod fold;

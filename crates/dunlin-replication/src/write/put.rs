@@ -7,7 +7,7 @@ use crate::message::MergeReason;
 use crate::quorum::failure::FailureCause;
 use crate::quorum::responses::Responses;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::runtime::boxed;
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, boxed};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{ClusterError, Consistency, Durability, Key, Record, RecordBytes, TableDef};
 use std::time::Duration;
@@ -23,10 +23,30 @@ impl Coordinator {
         self.put_at(request, None)
     }
 
-    /// Returns the time for the writes of a batch that begins now.
-    pub fn write_time(&self) -> WriteTime {
-        let wall = self.core.runtime.wall();
-        WriteTime { wall, written: self.core.clock.tick(wall) }
+    /// Returns the time for writes that begin now, such as those of a batch.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `applied=no` if one of them depends on the time, and no majority of the members confirms it.
+    pub async fn write_time(&self, requests: &[PutRequest]) -> Result<WriteTime, Box<ClusterError>> {
+        let wall = match self.core.runtime.confirmed(CLOCK_ERROR_MAX) {
+            Some(wall) => wall,
+            None => match requests.iter().find(|request| self.depends_on_time(request)) {
+                Some(request) => self.core.confirmed_time(request.consistency, request.timeout).await?,
+                None => self.core.runtime.wall(),
+            },
+        };
+        Ok(WriteTime { wall, written: self.core.clock.tick(wall) })
+    }
+
+    /// Returns whether a wrong time could lose the write or hide later ones: it gets a timestamp or an expiry from this
+    /// node, or may be stored only as hints.
+    fn depends_on_time(&self, request: &PutRequest) -> bool {
+        let view = self.core.views.load();
+        request.needs_timestamp()
+            || request.mutation.changes.iter().any(|change| change.ttl_s > 0)
+            || request.consistency == Consistency::Any
+            || view.table(request.table.id).is_some_and(|table| table.keyspace.def.sloppy_quorum)
     }
 
     /// Like [`Coordinator::put`], with the time of the batch that the write is part of, if any. The write still
@@ -45,7 +65,10 @@ impl Coordinator {
         let access = (KeyAccess::Write, request.table.id, &request.mutation.partition);
         let _in_flight = core.foreground.enter(&*core.runtime, started, access);
         let deadline = started.after(request.timeout);
-        let wall = time.map_or_else(|| core.runtime.wall(), |time| time.wall);
+        let wall = match time.map(|time| time.wall).or_else(|| core.runtime.confirmed(CLOCK_ERROR_MAX)) {
+            Some(wall) => wall,
+            None => boxed(self.write_time(std::slice::from_ref(request))).await?.wall,
+        };
         request.validate(wall)?;
         if request.mutation.changes.is_empty() {
             return Ok(PutOutcome::default());

@@ -271,10 +271,11 @@ impl Coordinator {
             Slice::new(KeyRange::single(suffix).intersection(&KeyRange::rows()).into_iter().collect())
         });
         let found = self.read_for(write, &write.read_of(&write.key_of(&[])?, slice)).await?;
+        let now = self.core.confirmed_time(write.consistency, write.timeout).await?;
         let record =
             if let Some(Record::Bundle(bundle)) = &found { bundle.get(suffix) } else { found.as_ref() };
         record
-            .map_or(Ok(Row::default()), |record| record.combined_row(self.core.runtime.wall()))
+            .map_or(Ok(Row::default()), |record| record.combined_row(now))
             .map_err(|error| corrupt(write, &error))
     }
 
