@@ -27,6 +27,8 @@ pub struct VnodeRepairRecord {
     pub with: Vec<(HostId, Micros)>,
     /// Purge horizon: tombstones written before it may have been purged.
     pub horizon: Micros,
+    /// Highest horizon that was lowered because it lay in the future; normally zero.
+    pub ahead: Micros,
 }
 
 /// One of the files. They may be written in any order, but only one at a time.

@@ -9,9 +9,11 @@
 //! | [`purge`] | Which tombstones may be purged, and which ballots must be rejected? |
 //! | `ownership` | Has the node owned a range without interruption, and is there anything to clean up? |
 //!
-//! [`Ranges`] shares the machine among the workers and saves it.
+//! [`horizon`] has the values with which purge horizons are compared. [`Ranges`] shares the machine among the
+//! workers and saves it.
 
 mod files;
+pub mod horizon;
 mod ownership;
 pub mod purge;
 mod shared;

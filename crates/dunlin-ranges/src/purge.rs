@@ -20,9 +20,13 @@
 //!
 //! The *purge horizon* of a vnode is the highest purge limit that it, or a replica from which its data came, has
 //! ever had. Exchanges ignore records deleted before it, and a replica that lost data uses the horizons of the
-//! others to work out what has been deleted. The horizon of a Paxos table is also its ballot floor.
+//! others to work out what has been deleted.
+//!
+//! A horizon that was set while the clocks were ahead would cover later writes, so it is lowered once they are right
+//! again. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
 
 use super::files::{RepairRecords, SaveStatus, VnodeRepairRecord};
+use super::horizon::{PurgeTime, Purged, earlier};
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,6 +100,9 @@ struct VnodeState {
     saving: Micros,
     /// Horizon in the last write of the file that has succeeded.
     saved: Micros,
+    /// Highest horizon that was lowered, here or on a replica from which the data came.
+    ahead: Micros,
+    ahead_status: SaveStatus,
 }
 
 impl VnodeState {
@@ -108,6 +115,8 @@ impl VnodeState {
             horizon: Micros(0),
             saving: Micros(0),
             saved: Micros(0),
+            ahead: Micros(0),
+            ahead_status: SaveStatus::Saved,
         }
     }
 
@@ -127,6 +136,44 @@ impl VnodeState {
     fn horizon_to_save(&self) -> Micros {
         self.allowed.max(self.horizon).max(self.saving)
     }
+
+    fn floor(&self) -> Micros {
+        self.horizon.max(self.ahead)
+    }
+
+    fn raise_floor(&mut self, floor: Micros) {
+        self.ahead = self.ahead.max(floor);
+        self.ahead_status = SaveStatus::Unsaved;
+    }
+
+    fn invalidate(&mut self) {
+        self.repair_times.clear();
+        // A running exchange may have compared the data that was lost, so it must not set a time.
+        self.running.clear();
+        self.allowed = Micros(0);
+    }
+
+    /// Corrects the times that a wrong clock has set, and returns whether the horizon has changed.
+    fn see_time(&mut self, time: PurgeTime) -> bool {
+        self.repair_times.retain(|_, at| !time.is_future(*at));
+        self.running.retain(|(_, at)| !time.is_future(*at));
+        let settled = time.settled();
+        if time.is_too_late(self.horizon_to_save()) {
+            self.raise_floor(self.horizon_to_save());
+            // No lower, because what was written before the clocks went ahead may have been deleted and purged.
+            self.horizon = settled;
+            self.saving = self.saving.min(settled);
+            self.saved = self.saved.min(settled);
+            self.invalidate();
+            return true;
+        }
+        // If a forward step has passed the floor, the horizon may have been lowered by clocks that were behind.
+        let is_restored = self.horizon.max(time.steady) < self.ahead && self.ahead <= settled;
+        if is_restored {
+            self.horizon = self.ahead;
+        }
+        is_restored
+    }
 }
 
 /// Repair times, purge limits and purge horizons of this node's vnodes. A method that returns `bool` returns whether
@@ -145,11 +192,12 @@ impl PurgeState {
     pub(super) fn new(records: RepairRecords) -> PurgeState {
         let mut state = PurgeState::default();
         for (table, records) in records {
-            for VnodeRepairRecord { range, with, horizon } in records {
+            for VnodeRepairRecord { range, with, horizon, ahead } in records {
                 state.latest = with.iter().map(|(_, time)| *time).fold(state.latest, Micros::max);
                 let Some(vnode) = state.entry(table, range) else { continue };
                 vnode.repair_times = with.into_iter().collect();
                 [vnode.horizon, vnode.saving, vnode.saved] = [vnode.horizon.max(horizon); 3];
+                vnode.ahead = vnode.ahead.max(ahead);
             }
         }
         state
@@ -222,10 +270,7 @@ impl PurgeState {
         for range in ranges {
             for vnode in self.overlapping(table, *range) {
                 had_limit |= vnode.limit() > Micros(0);
-                vnode.repair_times.clear();
-                // A running exchange may have compared the data that was lost, so it must not set a time.
-                vnode.running.clear();
-                vnode.allowed = Micros(0);
+                vnode.invalidate();
             }
         }
         had_limit
@@ -238,6 +283,25 @@ impl PurgeState {
             vnode.horizon = horizon;
             self.status = SaveStatus::Unsaved;
         }
+    }
+
+    pub(super) fn inherit_floor(&mut self, table: TableId, range: TokenRange, floor: Micros) {
+        if floor > self.floor(table, range)
+            && let Some(vnode) = self.entry(table, range)
+        {
+            vnode.raise_floor(floor);
+            self.status = SaveStatus::Unsaved;
+        }
+    }
+
+    /// Corrects the horizons and repair times of the vnodes that overlap `range`, if a wrong clock has set them.
+    pub(super) fn see_time(&mut self, table: TableId, range: TokenRange, time: PurgeTime) -> bool {
+        let has_changed =
+            self.overlapping(table, range).map(|vnode| vnode.see_time(time)).max() == Some(true);
+        if has_changed {
+            self.status = SaveStatus::Unsaved;
+        }
+        has_changed
     }
 
     /// Discards the vnodes that are not owned, and the repair times and exchanges with nodes that are not members.
@@ -269,7 +333,8 @@ impl PurgeState {
         self.status.begin();
         for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
             vnode.saving = vnode.horizon_to_save();
-            debug_assert!(vnode.saving >= vnode.saved, "invariant R13: a horizon on disk never moves back");
+            vnode.ahead_status.begin();
+            debug_assert!(vnode.saving >= vnode.saved, "invariant R13: the horizon on disk covers the limit");
         }
         // Repair times are left out while the node runs, because a crash would invalidate them.
         self.records(false)
@@ -281,9 +346,10 @@ impl PurgeState {
         let mut risen = Vec::new();
         for (table, vnodes) in &mut self.tables {
             let mut has_risen = false;
-            vnodes
-                .values_mut()
-                .for_each(|vnode| has_risen |= vnode.raise(|vnode| vnode.saved = vnode.saving));
+            for vnode in vnodes.values_mut() {
+                vnode.ahead_status.end();
+                has_risen |= vnode.raise(|vnode| vnode.saved = vnode.saving);
+            }
             risen.extend(has_risen.then_some(*table));
         }
         risen
@@ -294,12 +360,14 @@ impl PurgeState {
             range: vnode.range,
             with: vnode.repair_times.iter().filter(|_| with_times).map(|(peer, at)| (*peer, *at)).collect(),
             horizon: vnode.horizon_to_save(),
+            ahead: vnode.ahead,
         };
         self.tables().map(|table| (table, self.vnodes(table).map(record).collect())).collect()
     }
 
     pub(super) fn are_horizons_saved(&self, table: TableId) -> bool {
-        self.vnodes(table).all(|vnode| vnode.horizon <= vnode.saved)
+        self.vnodes(table)
+            .all(|vnode| vnode.horizon <= vnode.saved && vnode.ahead_status == SaveStatus::Saved)
     }
 
     pub(super) fn limits(&self, table: TableId) -> PurgeLimits {
@@ -341,6 +409,23 @@ impl PurgeState {
 
     pub(super) fn horizon(&self, table: TableId, range: TokenRange) -> Micros {
         self.get(table, range).map_or(Micros(0), |vnode| vnode.horizon)
+    }
+
+    pub(super) fn floor(&self, table: TableId, range: TokenRange) -> Micros {
+        self.get(table, range).map_or(Micros(0), VnodeState::floor)
+    }
+
+    pub(super) fn highest_floor(&self) -> Micros {
+        self.tables.values().flat_map(BTreeMap::values).map(VnodeState::floor).max().unwrap_or_default()
+    }
+
+    pub(super) fn purged(&self, table: TableId, range: TokenRange, peer: HostId, time: PurgeTime) -> Purged {
+        let Some(vnode) = self.get(table, range) else { return Purged::default() };
+        let (horizon, floor) = (vnode.horizon, vnode.floor());
+        // Below a floor in the future there are new writes too. Only those that a repair has covered must be here.
+        let repaired = vnode.repair_times.get(&peer).map_or(Micros(0), |at| earlier(*at, time.margin));
+        let deleted_before = if floor <= time.settled() { floor } else { horizon.max(repaired).min(floor) };
+        Purged { horizon, deleted_before, floor }
     }
 
     pub(super) fn tables(&self) -> impl Iterator<Item = TableId> {

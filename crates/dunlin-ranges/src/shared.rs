@@ -2,6 +2,7 @@
 
 use super::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use super::files::{FileContent, RangeFile, RangesByTable};
+use super::horizon::{PurgeTime, Purged};
 use super::purge::PurgeLimits;
 use super::states::{RangeEffects, RangeEvent, RangeStates};
 use super::trust::{IncompleteRanges, UntrustedRanges};
@@ -125,6 +126,36 @@ impl Ranges {
     /// Returns [`RangeStates::horizon`].
     pub fn horizon(&self, table: TableId, range: TokenRange) -> Micros {
         self.states.lock().horizon(table, range)
+    }
+
+    /// Returns [`RangeStates::floor`].
+    pub fn floor(&self, table: TableId, range: TokenRange) -> Micros {
+        self.states.lock().floor(table, range)
+    }
+
+    /// Returns [`RangeStates::purged`], after lowering a horizon that lies in the future. Without a confirmed time that
+    /// cannot be told, so it returns `None` unless nothing was ever purged.
+    pub fn purged(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        peer: HostId,
+        time: Option<PurgeTime>,
+    ) -> Option<Purged> {
+        let Some(time) = time else { return (self.floor(table, range) == Micros(0)).then(Purged::default) };
+        let mut purged = None;
+        self.update(|states| {
+            let effects = states.apply(table, RangeEvent::TimeSeen(range, time));
+            purged = Some(states.purged(table, range, peer, time));
+            effects
+        });
+        purged
+    }
+
+    /// Records that a vnode's data came from a replica that has purged this much.
+    pub fn inherit(&self, table: TableId, range: TokenRange, purged: Purged) {
+        self.apply(table, RangeEvent::HorizonInherited(range, purged.horizon));
+        self.apply(table, RangeEvent::FloorInherited(range, purged.floor));
     }
 
     /// Returns [`RangeStates::repaired_at`].

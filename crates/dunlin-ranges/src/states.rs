@@ -4,6 +4,7 @@
 //! of the events and of the writes. `tests/range_model` checks that.
 
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
+use super::horizon::{PurgeTime, Purged};
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
 use super::trust::{IncompleteRanges, LostMark, Rollback, Trust, UntrustedRanges};
@@ -55,6 +56,10 @@ pub enum RangeEvent<'a> {
     PurgeAllowed(&'a [(&'a OwnedVnode, Micros)]),
     /// A vnode's data came from a replica with this purge horizon, and so lacks the tombstones before it.
     HorizonInherited(TokenRange, Micros),
+    /// A vnode's data came from a replica with this floor.
+    FloorInherited(TokenRange, Micros),
+    /// A majority confirms this time. Horizons in the range that are too late for it are lowered.
+    TimeSeen(TokenRange, PurgeTime),
     /// Repair times and horizons are needed only for the vnodes and the peers that these functions accept.
     Pruned(&'a dyn Fn(TokenRange) -> bool, &'a dyn Fn(&HostId) -> bool),
 }
@@ -166,6 +171,10 @@ impl RangeStates {
                 }
             }
             RangeEvent::HorizonInherited(range, horizon) => self.purge.inherit(table, range, horizon),
+            RangeEvent::FloorInherited(range, floor) => self.purge.inherit_floor(table, range, floor),
+            RangeEvent::TimeSeen(range, time) => {
+                have_limits_changed = self.purge.see_time(table, range, time)
+            }
             RangeEvent::Pruned(vnodes, peers) => have_limits_changed = self.purge.prune(table, vnodes, peers),
         }
         effects.limits.extend(have_limits_changed.then(|| self.limits(table)));
@@ -280,6 +289,21 @@ impl RangeStates {
     /// Returns a vnode's purge horizon: tombstones written before it may have been purged. Zero if none have been.
     pub fn horizon(&self, table: TableId, range: TokenRange) -> Micros {
         self.purge.horizon(table, range)
+    }
+
+    /// Returns the highest purge horizon that a vnode has ever had. It never decreases.
+    pub fn floor(&self, table: TableId, range: TokenRange) -> Micros {
+        self.purge.floor(table, range)
+    }
+
+    /// Returns the highest floor of any vnode. It lies in the future if the clocks were once ahead.
+    pub fn highest_floor(&self) -> Micros {
+        self.purge.highest_floor()
+    }
+
+    /// Returns what a vnode reports to `peer` as purged. [`RangeEvent::TimeSeen`] must have been applied for `time`.
+    pub fn purged(&self, table: TableId, range: TokenRange, peer: HostId, time: PurgeTime) -> Purged {
+        self.purge.purged(table, range, peer, time)
     }
 
     /// Returns a time such that a [`RangeEvent::Tombstone`] that is not older changes nothing. It never decreases.

@@ -1,5 +1,6 @@
 //! Tests of the state of ranges with its files. `tests/range_model` checks every order of events.
 
+use super::horizon::{PurgeTime, Purged};
 use super::purge::{ExchangeId, ExchangeRole, OwnedVnode, PurgeLimits, VnodeRepairStatus};
 use super::trust::{LostMark, RANGES_MAX};
 use super::*;
@@ -10,6 +11,7 @@ use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 const TABLE: TableId = TableId(1);
 const RANGE: TokenRange = range(10, 19);
@@ -165,6 +167,39 @@ fn purge_limit_rises_and_falls_with_the_repair_time() {
     assert_eq!(told(), [[]], "the vnode is no longer tracked");
 }
 
+const SECOND: u64 = 1_000_000;
+
+/// Returns a time in seconds, with a margin of 10 s.
+fn time(now: u64) -> PurgeTime {
+    let now = Micros(now * SECOND);
+    PurgeTime { now, steady: now, margin: Duration::from_secs(10) }
+}
+
+/// Returns the three times of [`Purged`] in seconds.
+fn purged(node: &TestNode, time: PurgeTime) -> [u64; 3] {
+    let purged = node.ranges.purged(TABLE, RANGE, host(1), Some(time)).unwrap();
+    [purged.horizon, purged.deleted_before, purged.floor].map(|at| at.0 / SECOND)
+}
+
+#[test]
+fn horizon_in_the_future_is_lowered_and_the_floor_stays() {
+    let node = TestNode::new();
+    assert_eq!(node.ranges.purged(TABLE, RANGE, host(1), None), Some(Purged::default()));
+    node.repair(1, 9000 * SECOND);
+    node.allow(&[1], 8000 * SECOND);
+    assert_eq!(node.ranges.purged(TABLE, RANGE, host(1), None), None);
+    assert_eq!(purged(&node, time(9000)), [8000; 3]);
+    assert_eq!(purged(&node, time(1000)), [990, 990, 8000]);
+    assert!(node.repaired_at(&[1]).is_err() && node.told.lock().pop() == Some(Vec::new()));
+    assert_eq!(purged(&node.reopen(LastRun::Unclean), time(1001)), [991, 991, 8000], "before the write");
+    node.repair(1, 2000 * SECOND);
+    assert_eq!(purged(&node, time(2000)), [990, 1990, 8000]);
+    let next = node.reopen(LastRun::Unclean);
+    assert_eq!(purged(&next, time(9000)), [990, 8000, 8000], "the floor was passed in the course of time");
+    let stepped = PurgeTime { steady: Micros(2000 * SECOND), ..time(9000) };
+    assert_eq!(purged(&next, stepped), [8000; 3], "the clocks were behind");
+}
+
 #[test]
 fn purge_limit_and_waiters_wait_for_the_disk() {
     let node = TestNode::new();
@@ -188,7 +223,12 @@ fn former_members_are_discarded_and_the_purge_limit_stays() {
     node.apply(RangeEvent::ExchangeStarted(RANGE, exchange(2, 7), Micros(200)));
     node.apply(RangeEvent::Pruned(&|_| true, &|peer| *peer == host(1)));
     node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(2, 7)));
-    let record = VnodeRepairRecord { range: RANGE, with: vec![(host(1), Micros(100))], horizon: Micros(40) };
+    let record = VnodeRepairRecord {
+        range: RANGE,
+        with: vec![(host(1), Micros(100))],
+        horizon: Micros(40),
+        ahead: Micros(0),
+    };
     assert_eq!(node.ranges.read(RangeStates::records)[&TABLE], [record]);
     assert_eq!(node.limit(), 40);
 }
@@ -225,8 +265,12 @@ fn repair_times_survive_one_clean_restart_only() {
 
 #[test]
 fn a_record_that_cannot_be_restored_does_not_hide_later_ones() {
-    let record =
-        |first, last| VnodeRepairRecord { range: range(first, last), with: Vec::new(), horizon: Micros(7) };
+    let record = |first, last| VnodeRepairRecord {
+        range: range(first, last),
+        with: Vec::new(),
+        horizon: Micros(7),
+        ahead: Micros(0),
+    };
     let horizons = Some([(TABLE, vec![record(0, 4), record(0, 9), record(10, 19)])].into());
     let states = RangeStates::new(StoredRanges { horizons, ..StoredRanges::default() });
     assert_eq!(states.records()[&TABLE], [record(0, 4), record(10, 19)]);

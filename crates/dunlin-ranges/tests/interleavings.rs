@@ -13,6 +13,7 @@ mod states {
     pub use dunlin_ranges::{RangeEffects, RangeEvent, RangeStates};
 }
 
+use dunlin_ranges::horizon;
 use dunlin_ranges::purge::{self, ExchangeId, ExchangeRole, OwnedVnode};
 use dunlin_ranges::{LastRun, RangeEvent, RangeStates, StoredRanges, trust};
 use dunlin_storage::fs::create_dirs;

@@ -46,7 +46,7 @@ pub fn check_may_vote(core: &ReplicationCore, base: TableId, token: Token) -> Re
 pub fn ballot_floor(core: &ReplicationCore, base: TableId, token: Token) -> Micros {
     let view = core.views.peek();
     let vnode = view.newest_layout().map(|layout| layout.range_of(layout.vnode_of(token)));
-    vnode.map_or(Micros(0), |vnode| core.ranges.horizon(base.paxos(), vnode))
+    vnode.map_or(Micros(0), |vnode| core.ranges.floor(base.paxos(), vnode))
 }
 
 /// Rejects the request that completes a repair of a Paxos table, unless both nodes have the same newest layout.

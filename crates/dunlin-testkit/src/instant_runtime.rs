@@ -37,7 +37,7 @@ impl Clock for InstantRuntime {
     }
 
     fn wall(&self) -> Micros {
-        Micros(1)
+        Micros(1000)
     }
 }
 

@@ -121,7 +121,10 @@ impl WatchProgress {
             Err(WatchResetReason::Schema)
         } else if self.data_center != new.data_center {
             Err(WatchResetReason::DataCenter)
-        } else if self.issued_at < table.grace_start(TOKEN_MARGIN, new.issued_at) {
+        } else if self.issued_at < table.grace_start(TOKEN_MARGIN, new.issued_at)
+            // A token from a time when the clocks were ahead has an unknown age.
+            || Duration::from_micros(self.issued_at.0.saturating_sub(new.issued_at.0)) > TOKEN_MARGIN
+        {
             Err(WatchResetReason::Outdated)
         } else {
             Ok(())

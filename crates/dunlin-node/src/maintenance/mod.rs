@@ -33,10 +33,12 @@ pub(crate) async fn fold_loop(coordinator: Coordinator) {
         // Rebuilt in every round, so that it forgets dropped tables and lost vnodes.
         let view = core.views.load();
         let previous = std::mem::take(&mut folded_until);
+        // Progress that lies in the future was made while the clocks were ahead.
+        let now = core.runtime.wall();
         for table in view.tables().filter(|table| table.def.has_multi_cell_columns()) {
             for vnode in view.owned(table) {
                 let id = (table.def.id, vnode.range.first);
-                let after = previous.get(&id).copied().unwrap_or_default();
+                let after = previous.get(&id).copied().filter(|after| *after <= now).unwrap_or_default();
                 let until = coordinator.fold_vnode(&table.def, vnode.range, after, FOLD_PAUSE_FACTOR).await;
                 folded_until.insert(id, until.unwrap_or(after));
             }

@@ -176,7 +176,7 @@ impl World {
             ),
             (*limit <= saved.max().unwrap_or_default(), "R13: nothing is purged beyond the horizon on disk"),
             (
-                !self.serves() || states.horizon(TABLE, RANGE) >= self.purged,
+                !self.serves() || states.floor(TABLE, RANGE) >= self.purged,
                 "P7: the floor covers what is purged",
             ),
             (*limit == states.statuses(TABLE, &[vnode()])[0].limit, "S5: compaction knows the purge limit"),

@@ -6,6 +6,7 @@ use super::initiator::{
     RepairOutcome,
 };
 use super::repairer::{ExchangeParams, PairOutcome, Repairer};
+use crate::merkle::read::unconfirmed_time;
 use crate::merkle::tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
@@ -130,6 +131,8 @@ impl Repairer {
         let mut records = 0;
         while roots.len() < ROOTS_MAX && roots.len() < ranges.len() && records < ROOTS_RECORDS_MAX {
             let range = ranges[roots.len()];
+            let purged = self.core.ranges.purged(params.table, range, params.host, self.reader.time());
+            let horizon = purged.ok_or_else(|| RepairError::Rejected(unconfirmed_time()))?.horizon;
             // Invariant R8: record the start time before reading the tree, so that the tree includes every tombstone
             // that the repair time will cover.
             if params.purpose == RepairPurpose::Repair
@@ -137,7 +140,6 @@ impl Repairer {
             {
                 self.core.ranges.apply(params.table, RangeEvent::ExchangeStarted(range, exchange, now));
             }
-            let horizon = self.core.ranges.horizon(params.table, range);
             let (tree, read) = self.reader.tree(hasher, params.table, range, horizon).await?;
             records += read;
             roots.push(RangeRoot { range, horizon, root: tree.root() });
@@ -194,6 +196,8 @@ impl Repairer {
                 Ok(RepairResponse::Differ { compared, differing, needs_resync })
                     if (1..=roots.len()).contains(&(compared as usize)) =>
                 {
+                    let horizon = differing.iter().map(|theirs| theirs.horizon).max().unwrap_or_default();
+                    self.reader.check_horizon(horizon).map_err(RepairError::Rejected)?;
                     return Ok(RootsComparison { compared: compared as usize, differing, needs_resync });
                 }
                 Ok(_) => return Err(RepairError::Protocol("invalid response to Roots")),

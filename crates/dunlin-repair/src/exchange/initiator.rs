@@ -4,6 +4,7 @@ use super::diff::{RecordListDiff, RecordName, RecordNaming, fetch_request};
 use super::respond::{covering, entry_bytes, merge_all};
 use crate::merkle::read::RepairReader;
 use crate::merkle::tree::RecordHasher;
+use dunlin_ranges::horizon::Purged;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     DifferingRange, RECORDS_MAX, RepairDigest, RepairPurpose, RepairRequest, RepairResponse,
@@ -11,7 +12,7 @@ use dunlin_replication::message::repair::{
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, Micros, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
+use dunlin_types::{Key, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
 use futures::future::join;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -137,9 +138,8 @@ pub(crate) struct RangeRepairResult {
     /// Whether the peer's copy of the range may be incomplete: the peer lost data in it, for example to a
     /// corrupt SSTable, and has not yet refetched that data from other replicas.
     pub(crate) needs_resync: bool,
-    /// The peer's purge horizon: it may have purged tombstones written before this time. Zero if the replicas
-    /// were equal and this node need not adopt the peer's horizon.
-    pub(crate) purged: Micros,
+    /// What the peer may have purged. Zero if the replicas were equal and this node need not adopt the peer's horizon.
+    pub(crate) purged: Purged,
     /// Number of local records that the peer lacks or has in a different version.
     pub(crate) lacking: u64,
 }
@@ -150,7 +150,7 @@ impl RangeRepairResult {
             range,
             outcome: RepairOutcome::default(),
             needs_resync,
-            purged: Micros(0),
+            purged: Purged::default(),
             lacking: 0,
         }
     }

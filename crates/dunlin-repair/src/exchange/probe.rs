@@ -3,7 +3,6 @@
 use super::compare::RootsComparison;
 use super::initiator::RepairError;
 use super::repairer::{ExchangeParams, Repairer};
-use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{ROOTS_MAX, RangeRoot, RepairDigest, RepairPurpose};
 use dunlin_replication::view::View;
@@ -92,7 +91,7 @@ impl Repairer {
                 let range = ranges
                     .get(theirs.index as usize)
                     .ok_or(RepairError::Protocol("invalid response to Roots"))?;
-                self.core.ranges.apply(params.table, RangeEvent::HorizonInherited(*range, theirs.purged));
+                self.core.ranges.inherit(params.table, *range, theirs.purged);
             }
             ranges = &ranges[found.compared..];
         }

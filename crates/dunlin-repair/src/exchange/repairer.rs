@@ -113,6 +113,8 @@ impl Repairer {
             page_pause: config.page_pause,
             chunk_bits: config.chunk_bits,
             unfinished: core.unfinished.clone(),
+            ranges: core.ranges.clone(),
+            purge_margin: config.purge_margin,
             records_read: Arc::default(),
         };
         let stats = RepairStats { records_read: reader.records_read.clone(), ..RepairStats::default() };
@@ -200,7 +202,7 @@ impl Repairer {
 impl Responder {
     /// Creates the responder of the node that has `repairer`.
     pub fn of(Repairer { core, reader, .. }: &Repairer) -> Responder {
-        Responder::new(reader.clone(), core.local.clone(), core.ranges.clone(), core.views.clone())
+        Responder::new(reader.clone(), core.local.clone(), core.views.clone())
     }
 
     /// Serves the request of another node, on the worker that has `core`.

@@ -1,10 +1,10 @@
 //! Responder side of a repair exchange.
 
 use crate::merkle::chunk_scan::ChunkScan;
-use crate::merkle::read::{ListBudget, RepairReader};
+use crate::merkle::read::{ListBudget, RepairReader, unconfirmed_time};
 use crate::merkle::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
+use dunlin_ranges::RangeEvent;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
-use dunlin_ranges::{RangeEvent, Ranges};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     ChunkSummary, DifferingRange, KeySlice, KeySummary, LEVELS_MAX, OldRow, PARENTS_MAX, RECORDS_MAX,
@@ -48,20 +48,14 @@ pub trait RepairClusterInfo: Send + Sync {
 pub struct Responder {
     reader: RepairReader,
     local: LocalReplica,
-    ranges: Arc<Ranges>,
     cluster: Arc<dyn RepairClusterInfo>,
     reads: Semaphore,
 }
 
 impl Responder {
     /// Creates a responder over the local replica.
-    pub fn new(
-        reader: RepairReader,
-        local: LocalReplica,
-        ranges: Arc<Ranges>,
-        cluster: Arc<dyn RepairClusterInfo>,
-    ) -> Responder {
-        Responder { reader, local, ranges, cluster, reads: Semaphore::new(READS_MAX) }
+    pub fn new(reader: RepairReader, local: LocalReplica, cluster: Arc<dyn RepairClusterInfo>) -> Responder {
+        Responder { reader, local, cluster, reads: Semaphore::new(READS_MAX) }
     }
 
     /// Handles one repair request from `from`. A request that exceeds a size limit is rejected.
@@ -130,9 +124,9 @@ impl Responder {
                 // Invariant S5: the repair time may advance only once everything received in the exchange is durable.
                 self.local.store.sync().await.map_err(store_rejection)?;
                 let exchange = ExchangeId { peer: from, side: ExchangeRole::Responder, number: exchange };
-                ranges
-                    .iter()
-                    .for_each(|range| self.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange)));
+                ranges.iter().for_each(|range| {
+                    self.reader.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange))
+                });
                 Ok(RepairResponse::Acknowledged)
             }
         }
@@ -194,20 +188,22 @@ impl Responder {
                     continue;
                 }
             }
+            self.reader.check_horizon(theirs.horizon)?;
+            let purged = self.reader.ranges.purged(table, range, exchange.peer, self.reader.time());
+            let purged = purged.ok_or_else(unconfirmed_time)?;
             if purpose == RepairPurpose::Repair
                 && self.cluster.is_vnode(range)
                 && self.cluster.owns(table, range.first)
                 && let Some(now) = self.local.now()
             {
-                self.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, now));
+                self.reader.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, now));
             }
-            let purged = self.ranges.horizon(table, range);
-            let horizon = theirs.horizon.max(purged);
+            let horizon = theirs.horizon.max(purged.horizon);
             let (tree, read) = self.tree(table, range, horizon).await?;
             // Equal sums imply equal records, even at different horizons. A new or resynchronising owner is
             // sent the horizon even if the roots match, because it must know what was purged.
             let inherits = matches!(purpose, RepairPurpose::Transfer | RepairPurpose::Resync);
-            if tree.root() != theirs.root || (inherits && purged > theirs.horizon) {
+            if tree.root() != theirs.root || (inherits && purged.floor > theirs.horizon) {
                 let (root, leaves_log2) = (tree.root(), tree.leaves_log2());
                 differing.push(DifferingRange { index: compared, horizon, root, leaves_log2, purged });
             }

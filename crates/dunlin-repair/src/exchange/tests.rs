@@ -91,6 +91,8 @@ impl RepairTestNode {
         store.observe(Arc::new(RangeObserver::new(ranges.clone(), None)));
         let reader = RepairReader {
             unfinished: Arc::default(),
+            ranges: ranges.clone(),
+            purge_margin: Duration::ZERO,
             runtime,
             store: store.clone(),
             trees,
@@ -101,12 +103,8 @@ impl RepairTestNode {
             chunk_bits: 4,
             records_read: Arc::default(),
         };
-        let responder = Responder::new(
-            reader.clone(),
-            local.clone(),
-            ranges.clone(),
-            Arc::new(FixedClusterInfo { version: 5 }),
-        );
+        let responder =
+            Responder::new(reader.clone(), local.clone(), Arc::new(FixedClusterInfo { version: 5 }));
         RepairTestNode {
             runtime: instant,
             store,

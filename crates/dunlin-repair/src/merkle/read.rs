@@ -3,14 +3,17 @@
 use super::chunk_cache;
 use super::leaf::trimmed_digest;
 use super::tree_cache::TreeCache;
+use dunlin_ranges::Ranges;
+use dunlin_ranges::horizon::PurgeTime;
 use dunlin_replication::load::foreground::ForegroundLoad;
+use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, RECORD_BYTES_MAX, RECORDS_MAX,
 };
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
-use dunlin_types::{Key, Position, Record, RecordPage, ScannedRecord, TableId, Token, TokenRange};
+use dunlin_types::{Key, Micros, Position, Record, RecordPage, ScannedRecord, TableId, Token, TokenRange};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -64,9 +67,28 @@ pub struct RepairReader {
     pub records_read: Arc<AtomicU64>,
     /// Index to which the Paxos state received from peers is reported.
     pub unfinished: Arc<UnfinishedRegisters>,
+    /// State of the local replica's ranges.
+    pub ranges: Arc<Ranges>,
+    /// See [`RepairConfig::purge_margin`](dunlin_replication::config::RepairConfig::purge_margin).
+    pub purge_margin: Duration,
+}
+
+/// Returns the rejection of an exchange in which a purge horizon may lie in the future.
+pub(crate) fn unconfirmed_time() -> ReplicaRejection {
+    ReplicaRejection::Failed("the clocks of the nodes disagree: check NTP on all nodes".to_owned())
 }
 
 impl RepairReader {
+    /// Returns the confirmed time, if there is one.
+    pub(crate) fn time(&self) -> Option<PurgeTime> {
+        PurgeTime::read(&*self.runtime, self.purge_margin)
+    }
+
+    /// Fails if a peer's horizon lies in the future. An exchange at that horizon would leave out live data.
+    pub(crate) fn check_horizon(&self, horizon: Micros) -> Result<(), ReplicaRejection> {
+        if self.time().is_some_and(|time| time.is_future(horizon)) { Err(unconfirmed_time()) } else { Ok(()) }
+    }
+
     /// Returns the pages of a slice.
     pub(crate) fn pages(&self, table: TableId, slice: KeySlice) -> SlicePages<'_> {
         SlicePages { reader: self, table, rest: Some(slice), first: None, records: 0, since_pause: None }

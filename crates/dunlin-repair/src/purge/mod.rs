@@ -6,13 +6,13 @@
 mod paxos;
 
 use crate::maintenance::{ClusterState, Maintenance};
-use dunlin_ranges::RangeEvent;
 use dunlin_ranges::purge::{OwnedVnode, VnodeRepairStatus};
+use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::View;
 use dunlin_storage::PurgeRule;
 use dunlin_types::runtime::SharedRuntime;
-use dunlin_types::{Micros, TableId};
+use dunlin_types::{Micros, TableId, TokenRange};
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 use paxos::PaxosPurgeLimits;
@@ -127,6 +127,7 @@ impl TombstonePurger {
             core.runtime.sleep(margin.pause).await;
             // A suspended worker has messages waiting too, so the margin must not run meanwhile.
             wait_for_workers(&other_workers).await;
+            self.correct_horizons().await;
             // Invariants T1 and T2: no limit rises without a steady time.
             let Some(now) = core.runtime.steady() else {
                 core.ranges.request_save();
@@ -147,6 +148,16 @@ impl TombstonePurger {
             }
             // This also saves the horizons that were inherited since the last round.
             core.ranges.request_save();
+        }
+    }
+
+    /// Lowers the horizons and discards the repair times that lie in the future.
+    async fn correct_horizons(&self) {
+        let ReplicationCore { runtime, ranges, .. } = self.node.core();
+        for table in ranges.read(RangeStates::repaired_tables) {
+            let Some(time) = self.node.repairer.reader.time() else { return };
+            ranges.apply(table, RangeEvent::TimeSeen(TokenRange::ALL, time));
+            runtime.yield_now().await;
         }
     }
 

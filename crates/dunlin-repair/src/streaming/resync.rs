@@ -22,7 +22,8 @@ use crate::exchange::initiator::{
 };
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
-use dunlin_ranges::RangeEvent;
+use crate::merkle::read::unconfirmed_time;
+use dunlin_ranges::horizon::Purged;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
 use dunlin_replication::replica::store::StoreError;
@@ -57,8 +58,8 @@ struct DeletionEvidence {
     /// Owners that have not lost data, each with the number of local records that it lacks or has in a different
     /// version.
     intact_owners: BTreeMap<HostId, u64>,
-    /// Latest purge horizon of any owner that has not lost data.
-    purged: Micros,
+    /// What any owner that has not lost data may have purged.
+    purged: Purged,
 }
 
 /// Refetches the vnodes of a table that overlap `lost` from all their other owners, and deletes the local
@@ -97,7 +98,7 @@ pub async fn resync(
                         .entry(done.range.first)
                         .or_insert_with(|| (done.range, DeletionEvidence::default()));
                     found.intact_owners.insert(host, done.lacking);
-                    found.purged = found.purged.max(done.purged);
+                    found.purged = found.purged.union(done.purged);
                 }
             };
             repairer.compare(params, ranges, None, &mut finished).await?;
@@ -111,12 +112,12 @@ pub async fn resync(
     if view.is_paxos_table(table) {
         return Ok(result);
     }
-    for (range, evidence) in evidence.into_values().filter(|(_, v)| v.purged > Micros(0)) {
+    for (range, evidence) in evidence.into_values().filter(|(_, v)| v.purged.floor > Micros(0)) {
         let purged = evidence.purged;
         result.deleted += DeletionCheck { repairer, table, evidence, deleted: 0.into() }.run(range).await?;
         // This replica now lacks what the owners purged, and must report that horizon when another
         // replica resynchronises from it.
-        repairer.core().ranges.apply(table, RangeEvent::HorizonInherited(range, purged));
+        repairer.core().ranges.inherit(table, range, purged);
     }
     if result.deleted > 0 {
         repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
@@ -204,11 +205,14 @@ impl DeletionCheck<'_> {
 
     /// Deletes the parts of a local record that are missing from the other owners' record `theirs` and were
     /// written before their purge horizon.
-    async fn delete_again(&self, mine: ScannedRecord, theirs: Option<&Record>) -> Result<(), StoreError> {
+    async fn delete_again(&self, mine: ScannedRecord, theirs: Option<&Record>) -> Result<(), RepairError> {
         let core = &self.repairer.core;
         let at = KeyRef::new(self.table, mine.token, &mine.key);
         let new_dot = || Dot { actor: core.actor, counter: core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
-        if let Some(deletion) = redelete(mine.record.decode()?, theirs, self.evidence.purged, new_dot) {
+        let time = self.repairer.reader.time().ok_or_else(|| RepairError::Rejected(unconfirmed_time()))?;
+        let is_old = |written| self.evidence.purged.was_deleted(written, time);
+        let record = mine.record.decode().map_err(StoreError::from)?;
+        if let Some(deletion) = redelete(record, theirs, &is_old, new_dot) {
             core.local.merge(at, &RecordBytes::from_record(&deletion), Durability::Synced).await?;
             self.deleted.fetch_add(1, Ordering::Relaxed);
         }
@@ -216,8 +220,8 @@ impl DeletionCheck<'_> {
     }
 }
 
-/// Returns a record that deletes the parts of `mine` that are missing from `theirs` and were written before
-/// `horizon`, or `None` if there are none.
+/// Returns a record that deletes the parts of `mine` that are missing from `theirs` and whose write time
+/// `is_old`, or `None` if there are none.
 ///
 /// `theirs` is the merged record of all replicas that have not lost data. The tombstones carry the timestamps of
 /// the data they delete, so a newer write is unaffected.
@@ -227,7 +231,7 @@ impl DeletionCheck<'_> {
 fn redelete(
     mut mine: Record,
     theirs: Option<&Record>,
-    horizon: Micros,
+    is_old: &dyn Fn(Micros) -> bool,
     new_dot: impl FnOnce() -> Dot,
 ) -> Option<Record> {
     theirs.inspect(|theirs| mine.merge(theirs));
@@ -236,31 +240,49 @@ fn redelete(
         return None;
     }
     let tombstone = RecordValue::tombstone(written);
-    let is_all_deleted = theirs.is_none() && written < horizon;
+    let is_all_deleted = theirs.is_none() && is_old(written) && write_times(&mine).into_iter().all(is_old);
     match mine {
         // This replica may lack writes that its own incarnation coordinated, so the tombstone covers only the
         // versions that are present.
         Record::Siblings(set) if is_all_deleted => {
             Some(Record::Siblings(SiblingSet::detached(set.seen(), new_dot(), tombstone)))
         }
-        Record::Siblings(set) => without_siblings(set, theirs, horizon),
+        Record::Siblings(set) => without_siblings(set, theirs, is_old),
         Record::Latest(latest) if is_all_deleted => {
             Some(Record::Latest(LwwRecord { value: tombstone, ..latest }))
         }
-        Record::Latest(latest) => cell_tombstones(&latest, theirs, horizon),
+        Record::Latest(latest) => cell_tombstones(&latest, theirs, is_old),
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => None,
     }
 }
 
-fn without_siblings(mut set: SiblingSet, theirs: Option<&Record>, horizon: Micros) -> Option<Record> {
+fn write_times(record: &Record) -> Vec<Micros> {
+    match record {
+        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).collect(),
+        Record::Latest(latest) => {
+            latest.to_row().unwrap_or_default().cells().iter().map(|cell| cell.value.written).collect()
+        }
+        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Vec::new(),
+    }
+}
+
+fn without_siblings(
+    mut set: SiblingSet,
+    theirs: Option<&Record>,
+    is_old: &dyn Fn(Micros) -> bool,
+) -> Option<Record> {
     let is_known = |dot: Dot| matches!(theirs, Some(Record::Siblings(theirs)) if theirs.seen().covers(dot));
-    let deleted = set.values().iter().filter(|(dot, value)| value.written < horizon && !is_known(*dot));
+    let deleted = set.values().iter().filter(|(dot, value)| is_old(value.written) && !is_known(*dot));
     let deleted: Vec<Dot> = deleted.map(|(dot, _)| *dot).collect();
     set.supersede(|dot| deleted.contains(&dot));
     (!deleted.is_empty()).then_some(Record::Siblings(set))
 }
 
-fn cell_tombstones(mine: &LwwRecord, theirs: Option<&Record>, horizon: Micros) -> Option<Record> {
+fn cell_tombstones(
+    mine: &LwwRecord,
+    theirs: Option<&Record>,
+    is_old: &dyn Fn(Micros) -> bool,
+) -> Option<Record> {
     let row = mine.to_row().ok()?;
     let known = match theirs {
         Some(Record::Latest(theirs)) => theirs.to_row().ok()?,
@@ -268,7 +290,7 @@ fn cell_tombstones(mine: &LwwRecord, theirs: Option<&Record>, horizon: Micros) -
     };
     let is_purged = |RowCell { column, path, value, .. }: &&RowCell| {
         let is_known = known.find(*column, path).is_some_and(|value| value.data.is_some());
-        value.data.is_some() && value.written < horizon && !is_known
+        value.data.is_some() && is_old(value.written) && !is_known
     };
     let delete = |mut cell: RowCell| {
         (cell.value.expires, cell.value.data) = (None, None);
@@ -312,7 +334,7 @@ mod tests {
     /// Returns the replica's record after it has resynchronised.
     fn resynced(mine: &[Record], theirs: &[Record]) -> Record {
         let known = (!theirs.is_empty()).then(|| merged(theirs));
-        let deletion = redelete(merged(mine), known.as_ref(), HORIZON, || dot(9));
+        let deletion = redelete(merged(mine), known.as_ref(), &|written| written < HORIZON, || dot(9));
         merged(&[mine, theirs, deletion.as_slice()].concat())
     }
 

@@ -579,3 +579,39 @@ fn write_is_not_acknowledged_if_the_layout_changes_during_the_merge() {
     let response = cluster.sim.run(replica.dispatch(envelope, Duration::from_secs(1)));
     assert!(matches!(response, ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(_))), "{response:?}");
 }
+
+const HOUR_US: u64 = 3_600_000_000;
+
+#[test]
+fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    let now = cluster.nodes[0].core.runtime.wall();
+    let value = RecordValue { written: now, expires: Some(Micros(now.0 + HOUR_US)), data: Some("v".into()) };
+    let record = Record::Latest(LwwRecord::new(host(0), value));
+    for node in 0..3 {
+        purged(&cluster, node, now.0 + 8 * HOUR_US);
+        for key in (0..50u32).map(|k| Key::new(k.to_be_bytes().to_vec()).unwrap()) {
+            let token = cluster.layouts[0].token(&text_table(), &key);
+            cluster.nodes[node].store.load(dunlin_types::KeyRef::new(TABLE, token, &key), &record);
+        }
+    }
+    cluster.grow(&[0, 1, 2, 3]);
+    cluster.sync(3).unwrap();
+    cluster.assert_complete(3, 50);
+    let records = &cluster.nodes[3].core.ranges.read(|states| states.records())[&TABLE];
+    assert!(records.iter().all(|record| record.horizon < now && record.ahead.0 == now.0 + 8 * HOUR_US));
+}
+
+#[test]
+fn resync_under_a_floor_in_the_future_deletes_only_what_can_have_been_purged() {
+    let cluster = RepairTestCluster::new(2, 2);
+    let now = cluster.nodes[0].core.runtime.wall().0;
+    purged(&cluster, 1, now + 8 * HOUR_US);
+    for (key, written) in [(1, now - HOUR_US), (2, now), (3, now + 7 * HOUR_US), (4, now + 9 * HOUR_US)] {
+        cluster.put(0, key, written);
+    }
+    cluster.nodes[0].store.needs_resync.store(true, Ordering::Relaxed);
+    assert_eq!(resync(&cluster, 0).deleted, 2);
+    let live = cluster.contents(0).into_iter().filter(|(_, record)| !record.is_tombstone());
+    assert_eq!(live.map(|((_, key), _)| key.as_bytes()[3]).collect::<BTreeSet<u8>>(), [2, 4].into());
+}

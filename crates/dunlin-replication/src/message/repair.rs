@@ -1,6 +1,7 @@
 //! Anti-entropy messages with which two replicas find and repair their differences. Sent on the `Bulk` lane.
 
 use super::rejection::ReplicaRejection;
+use dunlin_ranges::horizon::Purged;
 use dunlin_types::{Hlc, Key, Micros, Position, ScannedRecord, TableId, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 
@@ -50,8 +51,8 @@ pub struct DifferingRange {
     pub root: RepairDigest,
     /// Base-2 logarithm of the number of leaves in the responder's tree.
     pub leaves_log2: u8,
-    /// The responder's own purge horizon: it may have purged tombstones written before this time.
-    pub purged: Micros,
+    /// What the responder itself may have purged.
+    pub purged: Purged,
 }
 
 /// Purpose of an exchange. Determines the direction in which records move, and whether a replica that lost

@@ -222,7 +222,7 @@ impl Script {
     }
 
     pub fn floor(&self, machine: u32) -> Micros {
-        self.node(machine).ranges.horizon(self.at().table.paxos(), self.vnode())
+        self.node(machine).ranges.floor(self.at().table.paxos(), self.vnode())
     }
 
     pub fn records(&self, machine: u32, table: TableId) -> u64 {

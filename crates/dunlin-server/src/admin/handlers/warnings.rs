@@ -33,6 +33,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         hints,
         schema,
         clocks,
+        clocks_were_ahead,
         siblings,
         large_partitions,
     ];
@@ -203,6 +204,16 @@ fn schema(node: &Node) -> Vec<String> {
         node.membership.status().schema_digests().into_iter().filter_map(|(_, d)| d).collect();
     let differ = digests.len() > 1;
     differ.then(|| "schema disagreement among the nodes that are up".to_owned()).into_iter().collect()
+}
+
+fn clocks_were_ahead(node: &Node) -> Vec<String> {
+    let floor = node.ranges.read(|states| states.highest_floor());
+    let ahead_s = floor.0.saturating_sub(node.runtime.wall().0) / 1_000_000;
+    let line = format!(
+        "the clocks were once ahead, and showed a time that is still {ahead_s} s in the future: tombstones and \
+         values with a TTL may have been purged early; later writes are not affected, and no action is needed"
+    );
+    Vec::from_iter((ahead_s > 0).then_some(line))
 }
 
 fn clocks(node: &Node) -> Vec<String> {

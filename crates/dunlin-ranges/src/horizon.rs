@@ -1,0 +1,74 @@
+//! The values with which a purge horizon is compared and reported (`docs/decisions/purge.md`).
+
+use dunlin_types::Micros;
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, Clock};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The confirmed time, with the purge margin.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PurgeTime {
+    /// [`Clock::confirmed`].
+    pub now: Micros,
+    /// [`Clock::steady`].
+    pub steady: Micros,
+    /// The `repair.purge_margin_s` setting.
+    pub margin: Duration,
+}
+
+impl PurgeTime {
+    /// Reads the clock. Returns `None` if no majority confirms it.
+    pub fn read(clock: &(impl Clock + ?Sized), margin: Duration) -> Option<PurgeTime> {
+        let now = clock.confirmed(CLOCK_ERROR_MAX)?;
+        Some(PurgeTime { now, steady: clock.steady().unwrap_or(now), margin })
+    }
+
+    /// Returns the latest horizon that a correct clock can have set.
+    pub fn settled(self) -> Micros {
+        earlier(self.now, self.margin)
+    }
+
+    /// Returns whether a horizon is so late that the clocks must have gone back since it was set. Half of the margin
+    /// allows for clock errors.
+    pub fn is_too_late(self, horizon: Micros) -> bool {
+        horizon > earlier(self.now, self.margin / 2)
+    }
+
+    /// Returns whether `time` can only have been read from a clock that was ahead.
+    pub fn is_future(self, time: Micros) -> bool {
+        earlier(time, CLOCK_ERROR_MAX) > self.now
+    }
+}
+
+pub(super) fn earlier(time: Micros, by: Duration) -> Micros {
+    Micros(time.0.saturating_sub(u64::try_from(by.as_micros()).unwrap_or(u64::MAX)))
+}
+
+/// What a replica may have purged in a vnode, as it reports that to a peer. The three times are equal unless the clocks
+/// were once ahead.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Purged {
+    /// The purge horizon.
+    pub horizon: Micros,
+    /// Time before which a value that the peer has, and the replica lacks, was deleted.
+    pub deleted_before: Micros,
+    /// The highest purge horizon that the vnode has ever had.
+    pub floor: Micros,
+}
+
+impl Purged {
+    /// Returns what either of two replicas may have purged.
+    #[must_use]
+    pub fn union(self, other: Purged) -> Purged {
+        Purged {
+            horizon: self.horizon.max(other.horizon),
+            deleted_before: self.deleted_before.max(other.deleted_before),
+            floor: self.floor.max(other.floor),
+        }
+    }
+
+    /// Returns whether a value with this write time, which the replica lacks, was deleted.
+    pub fn was_deleted(self, written: Micros, time: PurgeTime) -> bool {
+        written < self.deleted_before || (time.is_future(written) && written < self.floor)
+    }
+}
