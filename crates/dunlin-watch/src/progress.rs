@@ -2,11 +2,12 @@
 
 use crate::request::WatchResetReason;
 use dunlin_replication::view::View;
+use dunlin_ring::LayoutStamp;
 use dunlin_types::partition::KeyRange;
 use dunlin_types::watch::ChangeCursor;
 use dunlin_types::{HostId, Key, Micros, TableDef, TableId, Token};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Time for which a token stays valid beyond the table's `gc_grace`.
@@ -34,6 +35,14 @@ pub(crate) struct WatchProgress {
     pub round: u16,
     /// Versions of the oldest and the newest active layout in the last round.
     layouts: (u64, u64),
+    /// The base layout: the latest that was the oldest active one in a round. `None` before the first round.
+    base: Option<LayoutStamp>,
+    /// Start of the first round with that base layout.
+    base_changed_at: Micros,
+    /// A successor of the base layout in which each delivered row keeps an owner that has it.
+    safe_successor: Option<LayoutStamp>,
+    /// Whether the last round followed the owners in all data centres.
+    follows_all_owners: bool,
     started_at: Micros,
     pub issued_at: Micros,
     /// Start of the last round that read all changes of a quorum.
@@ -107,6 +116,10 @@ impl WatchProgress {
             pending: None,
             round: 0,
             layouts: (0, 0),
+            base: None,
+            base_changed_at: now,
+            safe_successor: None,
+            follows_all_owners: false,
             started_at: now,
             issued_at: now,
             complete_at: now,
@@ -131,36 +144,85 @@ impl WatchProgress {
         }
     }
 
-    /// Adopts the layouts of `view` at time `now`. Fails if as many replicas as a `quorum` may have been removed
-    /// without handing over their data.
-    pub fn adopt_layouts(&mut self, view: &View, quorum: usize, now: Micros) -> Result<(), WatchResetReason> {
+    /// Adopts the layouts of `view` at time `now`. Fails if rows may have gone unnoticed (invariant W5): with a `quorum`
+    /// of replicas that was removed as dead, or by a deletion that only former owners had. An owner stores a deletion
+    /// at least the purge `margin` before it can be purged, or left out of a transfer.
+    pub fn adopt_layouts(
+        &mut self,
+        view: &View,
+        quorum: usize,
+        margin: Duration,
+        now: Micros,
+    ) -> Result<(), WatchResetReason> {
         let Some(base) = view.layouts.first() else { return Ok(()) };
-        let has_missed_layout = base.version > self.layouts.0.saturating_add(1);
-        let is_removed = |host: &&HostId| {
-            !view.peers.contains_key(host) && (has_missed_layout || base.removed.contains(host))
-        };
-        // Invariant W5: their rows may be gone without a write.
+        let is_removed = |host: &&HostId| !view.peers.contains_key(host) && base.removed.contains(host);
         if self.replicas.keys().filter(is_removed).count() >= quorum {
             return Err(WatchResetReason::DataLoss);
         }
+        let is_recent = |at: Micros| Duration::from_micros(now.0.abs_diff(at.0)) <= margin / 2;
+        let were_all_read =
+            self.follows_all_owners && self.replicas.values().all(|replica| is_recent(replica.complete_at));
+        let followed = self.replicas.len();
         let layouts = (base.version, view.fence.newest.version);
         if std::mem::replace(&mut self.layouts, layouts) != layouts && !self.replicas.is_empty() {
             self.owners_changed_at = now;
             // Such a replica may own the token again, in place of those that have yet to report the change.
             self.replicas.retain(|_, replica| !replica.has_passed_unowned);
         }
+        // A cursor that was dropped cannot report a gap.
+        self.safe_successor = self.safe_successor.filter(|_| self.replicas.len() == followed);
+        let stamp = LayoutStamp::of(base);
+        match self.base {
+            // This coordinator may be behind the previous one.
+            Some(old) if stamp.version <= old.version => return Ok(()),
+            // Nothing is known about the losses that were accepted in the layouts in between.
+            Some(old) if !base.parent.starts_with(&old.digest.to_be_bytes()) => {
+                return Err(WatchResetReason::DataLoss);
+            }
+            Some(_) if self.safe_successor != Some(stamp) && !were_all_read => {
+                return Err(WatchResetReason::Outdated);
+            }
+            _ => {}
+        }
+        (self.base, self.base_changed_at) = (Some(stamp), now);
         Ok(())
+    }
+
+    /// Follows exactly these owners, whether they respond or not. `are_all` tells whether there are no others.
+    pub fn follow_owners(&mut self, hosts: &BTreeSet<HostId>, are_all: bool) {
+        self.replicas.retain(|host, _| hosts.contains(host));
+        for host in hosts {
+            self.replica(*host);
+        }
+        self.follows_all_owners = are_all;
+    }
+
+    fn replica(&mut self, host: HostId) -> &mut ReplicaProgress {
+        let new = ReplicaProgress { complete_at: self.started_at, ..ReplicaProgress::default() };
+        self.replicas.entry(host).or_insert(new)
+    }
+
+    /// Notes a transition to the second layout of `view`, in which the `kept` owners include one of every quorum of the
+    /// first. A delivered row is on a quorum, so one of them must store its deletion before any replica purges that.
+    ///
+    /// That holds for rows from earlier layouts only if the deletions that came with them were read.
+    pub fn note_transition(&mut self, view: &View, kept: &BTreeSet<HostId>) {
+        let was_read = |host| self.replicas.get(host).is_some_and(|r| r.complete_at >= self.base_changed_at);
+        if let [base, next, ..] = &view.layouts[..]
+            && self.base == Some(LayoutStamp::of(base))
+            && kept.iter().all(was_read)
+        {
+            self.safe_successor = Some(LayoutStamp::of(next));
+        }
     }
 
     /// Returns the progress of a replica that has responded, which begins at its first record. Deletions before
     /// `purgeable` may have been purged.
     pub fn follow(&mut self, host: HostId, purgeable: Micros, now: Micros) -> &mut ReplicaProgress {
-        let new = ReplicaProgress { complete_at: self.started_at, ..ReplicaProgress::default() };
-        let replica = self.replicas.entry(host).or_insert(new);
-        if replica.cursor == ChangeCursor::default() && self.started_at < purgeable {
+        if self.started_at < purgeable && self.replica(host).cursor == ChangeCursor::default() {
             self.owners_changed_at = now;
         }
-        replica
+        self.replica(host)
     }
 
     /// Checks that no deletion can have been purged unnoticed. Cursors cannot tell what a former owner has purged,

@@ -80,9 +80,9 @@ pub struct WatchPage {
 pub enum WatchResetReason {
     /// A replica has purged a deletion that may not have been delivered.
     Purged,
-    /// A replica has lost data, or a quorum of replicas was removed.
+    /// A replica has lost data, a quorum of replicas was removed, or a whole ring layout was missed.
     DataLoss,
-    /// The token is older than the table's `gc_grace_seconds` allow.
+    /// The token is older than the table's `gc_grace_seconds` allow, or than a change of owners allows.
     Outdated,
     /// The table was truncated or created again, or a column was dropped.
     Schema,

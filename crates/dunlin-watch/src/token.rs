@@ -12,7 +12,7 @@ use dunlin_types::watch::WatchScope;
 use dunlin_types::{ClusterError, ErrorCode, TableDef};
 
 /// Format of the contents, stored in the first byte. An authentic token of another format leads to a reset.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// Encodes and verifies the tokens of one scope.
 pub(crate) struct WatchTokens {

@@ -122,6 +122,25 @@ impl ScopeOwners {
         self.targets.iter().all(|target| target.is_met_by(&is_selected))
     }
 
+    /// Returns whether no token has an owner in a data centre that is not followed.
+    pub fn are_all(&self) -> bool {
+        self.targets.iter().all(|target| target.counted_hosts().count() == target.replicas.hosts.len())
+    }
+
+    /// Returns the replicas that own a token in both the oldest layout and the next. Returns `None` if there is no next
+    /// layout, or some quorum of the oldest has no such replica.
+    pub fn kept(&self) -> Option<BTreeSet<HostId>> {
+        let mut hosts = BTreeSet::new();
+        for target in &self.targets {
+            let [old, new, ..] = &target.needs[..] else { return None };
+            if (old.members & !new.members).count_ones() >= old.required {
+                return None;
+            }
+            hosts.extend(target.hosts(old.members & new.members));
+        }
+        Some(hosts)
+    }
+
     /// Returns the size of the smallest quorum.
     pub fn quorum_min(&self) -> usize {
         self.targets.iter().flat_map(|target| &target.needs).map(|need| need.required).min().unwrap_or(1)

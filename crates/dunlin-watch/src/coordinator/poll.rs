@@ -16,7 +16,7 @@ use dunlin_replication::quorum::failure::Failure;
 use dunlin_replication::quorum::stale_layout::LayoutRetry;
 use dunlin_replication::view::View;
 use dunlin_types::runtime::{self, boxed};
-use dunlin_types::watch::{ChangeGap, ChangesPage, ChangesRequest};
+use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest};
 use dunlin_types::{ClusterError, Consistency, Micros, MonoTime};
 use futures::FutureExt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -181,8 +181,12 @@ impl<'a> WatchPoll<'a> {
         }
         let owners = round.owners(self.request.scope.tokens())?;
         let started = self.watch.core.runtime.wall();
-        self.progress.adopt_layouts(&round.view, owners.quorum_min(), started)?;
-        self.progress.replicas.retain(|host, _| owners.hosts.contains(host));
+        let margin = self.watch.core.config.repair.purge_margin;
+        self.progress.adopt_layouts(&round.view, owners.quorum_min(), margin, started)?;
+        self.progress.follow_owners(&owners.hosts, owners.are_all());
+        if let Some(kept) = owners.kept() {
+            self.progress.note_transition(&round.view, &kept);
+        }
         let mut calls = self.request_changes(round, &owners);
         let wanted: Vec<_> = owners
             .hosts
@@ -264,10 +268,10 @@ impl<'a> WatchPoll<'a> {
                 Some(ChangeGap::Lost) => return Err(WatchResetReason::DataLoss.into()),
                 None => {}
             }
-            if !self.is_first && !progress.replicas.contains_key(host) {
+            let replica = progress.follow(*host, purgeable, started);
+            if !self.is_first && replica.cursor == ChangeCursor::default() {
                 self.watch.core.runtime.event("watch_new_owner", round.view.fence.newest.version, 0);
             }
-            let replica = progress.follow(*host, purgeable, started);
             if self.is_first {
                 replica.start = Some(page.scan_until.unwrap_or(page.next.position));
                 replica.ignored = replica.start.filter(|_| self.progress.is_since_now);

@@ -76,6 +76,39 @@ fn removal_of_a_quorum_resets() {
 }
 
 #[test]
+fn missed_layout_resets() {
+    let (cluster, mut watcher) = watched(RequestTestCluster::with_joiners(1, 2, 1));
+    let joined = cluster.layout.next(3, [0, 1].map(member).into(), Vec::new());
+    let removed = Arc::new(joined.next(4, vec![member(0)], vec![host(1)]));
+    cluster.set_layouts(0, &[&removed], 4);
+    assert_reset(&cluster, &mut watcher, WatchResetReason::DataLoss);
+}
+
+#[test]
+fn new_owners_reset_a_watcher_that_has_not_read_the_old_ones_recently() {
+    let (cluster, mut watcher) = watched(RequestTestCluster::with_joiners(1, 2, 1));
+    let next = Arc::new(cluster.layout.next(3, vec![member(1)], Vec::new()));
+    // Meanwhile, late deletions of both rows may have arrived, and been left out of the transfer.
+    cluster.sim.run(async { cluster.pause(130_000).await });
+    (0..2).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+    watcher.node = 1;
+    assert!(assert_reset(&cluster, &mut watcher, WatchResetReason::Outdated).is_empty());
+}
+
+#[test]
+fn watcher_continues_if_an_owner_of_every_quorum_stays() {
+    let (cluster, mut watcher) = watched(RequestTestCluster::with_joiners(3, 4, 3));
+    let next = Arc::new(cluster.layout.next(3, [0, 1, 3].map(member).into(), Vec::new()));
+    cluster.sim.run(async {
+        (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        watcher.catch_up(&cluster).await;
+        cluster.pause(130_000).await;
+        (0..4).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+        assert_eq!((watcher.catch_up(&cluster).await.len(), watcher.resets), (2, 1));
+    });
+}
+
+#[test]
 fn truncate_resets() {
     let (mut cluster, mut watcher) = watched(RequestTestCluster::new(3, 3));
     let table = TableDef { id: TableId(10), ..TableDef::clone(&cluster.rows) };

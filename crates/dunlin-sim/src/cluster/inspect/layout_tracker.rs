@@ -20,6 +20,8 @@ pub(in crate::cluster) struct LayoutTracker {
     pub(super) first: Option<Arc<Layout>>,
     /// Whether a ring layout with other members, data centers, racks or weights was seen since.
     pub has_changed: bool,
+    /// Whether any other ring layout was seen since.
+    pub has_several: bool,
 }
 
 /// For each key, the record that each node stored durably.

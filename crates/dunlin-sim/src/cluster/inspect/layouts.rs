@@ -48,6 +48,7 @@ impl SimCluster {
         for view in views.filter(|view| view.schema.table(keyspace, table).is_some()) {
             for layout in view.layouts.iter() {
                 let first = tracker.first.get_or_insert_with(|| layout.clone());
+                tracker.has_several |= layout.version != first.version;
                 tracker.has_changed |= !layout.members.iter().map(place).eq(first.members.iter().map(place));
             }
         }

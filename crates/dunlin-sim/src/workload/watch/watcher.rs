@@ -170,8 +170,8 @@ impl SimWatcher {
     /// Returns whether anything has happened that justifies a reset. Crashes and network faults do not.
     fn may_be_reset(&self) -> bool {
         let cluster = &self.client.cluster;
-        // A watcher that has missed a layout cannot tell whether its only replica left or was lost.
-        (cluster.options.replication_factor() < 3 && cluster.replicas_may_have_moved())
+        // With the simulator's short purge margin, missing the transition to a layout may be enough.
+        cluster.has_had_several_layouts()
             || cluster.options.purges_tombstones()
             || cluster.options.table.alters
             || cluster.disks_lost() > 0
