@@ -1,7 +1,7 @@
 //! The values with which a purge horizon is compared and reported (`docs/decisions/purge.md`).
 
-use dunlin_types::Micros;
 use dunlin_types::runtime::{CLOCK_ERROR_MAX, Clock};
+use dunlin_types::{Micros, Token};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub(super) fn earlier(time: Micros, by: Duration) -> Micros {
     Micros(time.0.saturating_sub(u64::try_from(by.as_micros()).unwrap_or(u64::MAX)))
 }
 
-/// What a replica may have purged in a vnode, as it reports that to a peer. The three times are equal unless the clocks
+/// Bounds of what a replica has purged in a vnode, as reported to a peer. The three times are equal unless the clocks
 /// were once ahead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Purged {
@@ -71,4 +71,34 @@ impl Purged {
     pub fn was_deleted(self, written: Micros, time: PurgeTime) -> bool {
         written < self.deleted_before || (time.is_future(written) && written < self.floor)
     }
+}
+
+/// A write that has waited for an unbounded time: a hint, or a part of a logged batch.
+#[derive(Clone, Copy, Debug)]
+pub struct DeferredWrite {
+    /// Token of its key.
+    pub token: Token,
+    /// Time at which its oldest part was written.
+    pub since: Micros,
+    /// Whether this replica has the horizons of the other owners: it is not streaming or resynchronising the token.
+    pub knows_horizon: bool,
+}
+
+impl DeferredWrite {
+    /// Returns the earliest time that a later deletion of the write can count from. A deletion may be dated back by a
+    /// quarter of the margin without a local deletion time, and another quarter allows for clock errors.
+    pub fn deleted_from(self, time: PurgeTime) -> Micros {
+        earlier(self.since, time.margin / 2)
+    }
+}
+
+/// Decision of a replica about a [`DeferredWrite`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WriteAdmission {
+    /// It merges the write.
+    Apply,
+    /// It discards the write, which may have been deleted and purged.
+    Obsolete,
+    /// It cannot tell yet, so the sender keeps the write.
+    Later,
 }

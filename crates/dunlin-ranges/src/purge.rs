@@ -415,6 +415,19 @@ impl PurgeState {
         self.get(table, range).map_or(Micros(0), VnodeState::floor)
     }
 
+    /// Returns whether a tombstone of the token that counts from `deleted` may have been purged, or may be soon.
+    pub(super) fn may_have_purged(
+        &self,
+        table: TableId,
+        token: Token,
+        deleted: Micros,
+        time: PurgeTime,
+    ) -> bool {
+        self.containing(table, token).is_some_and(|vnode| {
+            deleted < vnode.horizon_to_save() || (time.is_future(deleted) && deleted < vnode.ahead)
+        })
+    }
+
     pub(super) fn highest_floor(&self) -> Micros {
         self.tables.values().flat_map(BTreeMap::values).map(VnodeState::floor).max().unwrap_or_default()
     }
@@ -438,6 +451,11 @@ impl PurgeState {
 
     fn get(&self, table: TableId, range: TokenRange) -> Option<&VnodeState> {
         self.tables.get(&table)?.get(&range.first).filter(|vnode| vnode.range == range)
+    }
+
+    fn containing(&self, table: TableId, token: Token) -> Option<&VnodeState> {
+        let (_, vnode) = self.tables.get(&table)?.range(..=token).next_back()?;
+        Some(vnode).filter(|vnode| vnode.range.contains(token))
     }
 
     fn overlapping(&mut self, table: TableId, range: TokenRange) -> impl Iterator<Item = &mut VnodeState> {

@@ -2,7 +2,7 @@
 
 use super::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use super::files::{FileContent, RangeFile, RangesByTable};
-use super::horizon::{PurgeTime, Purged};
+use super::horizon::{DeferredWrite, PurgeTime, Purged, WriteAdmission};
 use super::purge::PurgeLimits;
 use super::states::{RangeEffects, RangeEvent, RangeStates};
 use super::trust::{IncompleteRanges, UntrustedRanges};
@@ -150,6 +150,17 @@ impl Ranges {
             effects
         });
         purged
+    }
+
+    /// Takes the step [`RangeStates::admit`].
+    pub fn admit(&self, table: TableId, write: DeferredWrite, time: PurgeTime) -> WriteAdmission {
+        let mut admission = WriteAdmission::Later;
+        self.update(|states| {
+            let effects;
+            (admission, effects) = states.admit(table, write, time);
+            effects
+        });
+        admission
     }
 
     /// Records that a vnode's data came from a replica that has purged this much.

@@ -4,7 +4,7 @@
 //! of the events and of the writes. `tests/range_model` checks that.
 
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
-use super::horizon::{PurgeTime, Purged};
+use super::horizon::{DeferredWrite, PurgeTime, Purged, WriteAdmission};
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
 use super::trust::{IncompleteRanges, LostMark, Rollback, Trust, UntrustedRanges};
@@ -179,6 +179,29 @@ impl RangeStates {
         }
         effects.limits.extend(have_limits_changed.then(|| self.limits(table)));
         effects
+    }
+
+    /// Invariant R14: decides whether a deferred write may be merged. If so, its deletion is not purged before the next
+    /// repair; apply [`RangeEvent::Tombstone`] with [`DeferredWrite::deleted_from`] again after the merge.
+    pub fn admit(
+        &mut self,
+        table: TableId,
+        write: DeferredWrite,
+        time: PurgeTime,
+    ) -> (WriteAdmission, RangeEffects) {
+        let (token, deleted) = (write.token, write.deleted_from(time));
+        let range = TokenRange { first: token, last: token };
+        let mut have_limits_changed = self.purge.see_time(table, range, time);
+        let admission = if self.purge.may_have_purged(table, token, deleted, time) {
+            WriteAdmission::Obsolete
+        } else if !write.knows_horizon && deleted < time.settled() {
+            WriteAdmission::Later
+        } else {
+            have_limits_changed |= self.purge.lower_to(table, token, deleted);
+            WriteAdmission::Apply
+        };
+        let limits = Vec::from_iter(have_limits_changed.then(|| self.limits(table)));
+        (admission, RangeEffects { limits, ..RangeEffects::default() })
     }
 
     /// Returns the new content of `file`, or `None` if it needs no write. Once that content is durable, call

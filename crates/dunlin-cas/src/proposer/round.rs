@@ -289,8 +289,13 @@ impl CommittedRows {
     }
 
     fn store_hint(&self, hints: &HintStore, index: usize) {
-        if let Ok(record) = self.rows.decode() {
-            hints.add(self.hosts[index], Hint { created: self.started, at: self.at.clone(), record });
+        // Recovery commits changes of any age, so the hint is as old as they are. Siblings tell their own age.
+        let view = self.rows.view().ok().filter(|_| self.rows.is_last_write_wins());
+        let created = view.map_or(self.started, |view| view.written_min.min(self.started));
+        // A hint that is older than the window would keep all later ones from being stored.
+        let is_recent = u128::from(self.started.0 - created.0) <= hints.config.window.get().as_micros() / 2;
+        if is_recent && let Ok(record) = self.rows.decode() {
+            hints.add(self.hosts[index], Hint { created, at: self.at.clone(), record });
         }
     }
 }

@@ -129,10 +129,8 @@ impl RangeStreamer {
                 Ok(done) => {
                     let took = self.core.runtime.mono().since(started);
                     self.announce_progress(StreamProgress::new(&done, took));
-                    // Invariant P7: the ballot floors that came with the Paxos state must be durable.
-                    if self.core.committed().schema.has_paxos_tables() {
-                        repairer.core().ranges.saved().await;
-                    }
+                    // Invariants P7 and R14: the floors and horizons that came with the data must be durable.
+                    repairer.core().ranges.saved().await;
                     tracing::info!(
                         version,
                         ranges = done.ranges,

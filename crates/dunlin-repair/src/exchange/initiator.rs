@@ -138,7 +138,7 @@ pub(crate) struct RangeRepairResult {
     /// Whether the peer's copy of the range may be incomplete: the peer lost data in it, for example to a
     /// corrupt SSTable, and has not yet refetched that data from other replicas.
     pub(crate) needs_resync: bool,
-    /// What the peer may have purged. Zero if the replicas were equal and this node need not adopt the peer's horizon.
+    /// Bounds of what the peer has purged. Zero if the replicas were equal and this node need not adopt them.
     pub(crate) purged: Purged,
     /// Number of local records that the peer lacks or has in a different version.
     pub(crate) lacking: u64,

@@ -58,7 +58,7 @@ struct DeletionEvidence {
     /// Owners that have not lost data, each with the number of local records that it lacks or has in a different
     /// version.
     intact_owners: BTreeMap<HostId, u64>,
-    /// What any owner that has not lost data may have purged.
+    /// Bounds of what the owners that have not lost data have purged.
     purged: Purged,
 }
 

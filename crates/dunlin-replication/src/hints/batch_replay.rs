@@ -6,7 +6,7 @@ use super::delivery::{HintSender, is_leaving};
 use super::intake::is_too_old;
 use crate::batch::peers::{BatchPeers, has_enough_copies};
 use crate::core::{ReplicationCore, count};
-use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, LoggedBatch};
+use crate::message::hints::{HINTS_MAX, Hint, HintsPurpose, LoggedBatch};
 use dunlin_types::HostId;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,7 +83,7 @@ impl HintSender<'_> {
                     break;
                 };
                 for (index, outcome) in indexes.iter().zip(response.outcomes) {
-                    if outcome == HintOutcome::Accepted {
+                    if outcome.is_done() {
                         missed.remove(&(host, *index));
                     }
                 }

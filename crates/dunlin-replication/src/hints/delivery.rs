@@ -69,7 +69,7 @@ async fn deliver_hints(core: &ReplicationCore, hints: &Arc<HintStore>) {
     }
 }
 
-/// All hints for one key in one segment, merged into one.
+/// The hints of similar age for one key in one segment, merged into one.
 #[derive(Default)]
 struct MergedHints {
     hint: Option<Hint>,
@@ -88,7 +88,7 @@ fn merge_by_key(
     let view = core.views.load();
     let mut all: BTreeMap<HintKey, MergedHints> = BTreeMap::new();
     for (number, hint) in hints.into_iter().enumerate() {
-        let address = hint_key(&hint, number);
+        let address = hint_key(&hint, number, core.config.repair.purge_margin / 4);
         if after.as_ref().is_some_and(|after| address <= *after) {
             continue;
         }
@@ -159,6 +159,8 @@ fn redirect(view: &View, table: &TableView, hint: &Hint, target: HostId) -> Opti
 struct SentHintBatch {
     /// For each hint, whether it was moved to another node instead of being delivered.
     moved: Vec<bool>,
+    /// Indexes of the hints that their target discarded as obsolete.
+    obsolete: Vec<usize>,
     bytes: u64,
     rate_bytes: Option<u64>,
 }
@@ -198,6 +200,10 @@ impl HintStore {
                 let view = core.views.load();
                 let sender = HintSender { core, view: &view, config: &self.config };
                 let Some(sent) = sender.send(host, &batch).await else { return (host, false) };
+                for index in sent.obsolete {
+                    let merged = &mut batch[index].1;
+                    merged.gc_grace = merged.count - merged.table;
+                }
                 for ((_, merged), moved) in batch.iter().zip(sent.moved) {
                     progress.gc_grace += merged.gc_grace;
                     progress.table += merged.table;
@@ -265,14 +271,19 @@ impl HintSender<'_> {
     /// Sends each hint of a batch to its destination. Returns `None` if any part must be retried.
     async fn send(self, host: HostId, batch: &[(HintKey, MergedHints)]) -> Option<SentHintBatch> {
         let view = self.view;
-        let mut sent = SentHintBatch { moved: vec![false; batch.len()], bytes: 0, rate_bytes: None };
+        let mut sent = SentHintBatch {
+            moved: vec![false; batch.len()],
+            obsolete: Vec::new(),
+            bytes: 0,
+            rate_bytes: None,
+        };
         let is_up = view.is_alive(host) || !view.peers.contains_key(&host);
         let (mut direct, mut to_move) = (Vec::new(), Vec::new());
         for (index, (_, merged)) in batch.iter().enumerate() {
             let Some(hint) = &merged.hint else { continue };
             let Some(table) = view.table(hint.at.table) else { continue };
             match redirect(view, table, hint, host) {
-                None => direct.push(hint.clone()),
+                None => direct.push((index, hint.clone())),
                 Some(_) if !is_up => to_move.push((index, hint)),
                 Some(owners) => {
                     sent.bytes += weight(hint);
@@ -281,12 +292,17 @@ impl HintSender<'_> {
             }
         }
         if !direct.is_empty() {
-            sent.bytes += direct.iter().map(weight).sum::<u64>();
-            let response = self.call(host, HintsPurpose::Deliver, direct).await?;
+            let (indexes, hints): (Vec<usize>, Vec<Hint>) = direct.into_iter().unzip();
+            sent.bytes += hints.iter().map(weight).sum::<u64>();
+            let response = self.call(host, HintsPurpose::Deliver, hints).await?;
             // Progress is a single position, so the whole batch is retried. Merging a hint twice is harmless.
-            if response.outcomes.iter().any(|fate| *fate != HintOutcome::Accepted) {
+            if response.outcomes.iter().any(|outcome| !outcome.is_done()) {
                 return None;
             }
+            let outcomes = indexes.into_iter().zip(response.outcomes);
+            sent.obsolete.extend(
+                outcomes.filter_map(|(at, outcome)| (outcome == HintOutcome::Obsolete).then_some(at)),
+            );
             sent.rate_bytes = Some(response.rate_bytes);
         }
         if !to_move.is_empty() {
@@ -309,7 +325,7 @@ impl HintSender<'_> {
         let mut accepted: BTreeSet<HostId> = BTreeSet::new();
         for host in hosts {
             let result = self.call(host, HintsPurpose::Deliver, vec![hint.clone()]).await;
-            if result.is_some_and(|response| response.outcomes == [HintOutcome::Accepted]) {
+            if result.is_some_and(|response| response.outcomes.iter().all(|outcome| outcome.is_done())) {
                 accepted.insert(host);
             }
         }

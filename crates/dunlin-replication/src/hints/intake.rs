@@ -6,8 +6,9 @@ use crate::message::ReplicaRejection;
 use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
 use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
+use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
 use dunlin_ring::Fence;
-use dunlin_types::{Durability, HostId, Record, RecordBytes};
+use dunlin_types::{Durability, HostId, RecordBytes, TokenRange};
 use futures::future::join_all;
 use std::sync::Arc;
 
@@ -44,13 +45,11 @@ impl HintStore {
     }
 }
 
-/// Returns whether a hint is older than the table's `gc_grace`. Its values may then have been deleted and the
-/// tombstone purged, so delivering it could resurrect them.
+/// Returns whether a hint is older than the table's `gc_grace`. That bounds the life of a hint. It proves nothing
+/// about a younger one, because the grace period may have been raised.
 pub(super) fn is_too_old(core: &ReplicationCore, view: &View, hint: &Hint) -> bool {
     let grace_s = view.table(hint.at.table).map_or(0, |table| table.def.gc_grace_s);
-    // A sibling may be much older than the hint that carries it, so the earlier of the two times counts.
-    let since = oldest_sibling(&hint.record).unwrap_or(hint.created).min(hint.created);
-    core.runtime.wall().0.saturating_sub(since.0) > u64::from(grace_s).saturating_mul(1_000_000)
+    core.runtime.wall().0.saturating_sub(hint.since().0) > u64::from(grace_s).saturating_mul(1_000_000)
 }
 
 /// Merges hints into the local replica. As with writes, hints sent under an outdated ring layout are not
@@ -65,25 +64,7 @@ pub(super) async fn apply_locally(
     // Hints go to the owners in every layout that the sender knows, so a sender that lacks a layout must
     // catch up first.
     core.views.check(&view, sender, Fence::check_write)?;
-    let view_here = &view;
-    let joins = hints.into_iter().map(|hint| async move {
-        // The sender checks this too, but a sender that was rolled back may use an outdated grace period.
-        let is_expired = is_too_old(core, view_here, &hint);
-        let Hint { at, record, .. } = hint;
-        match view_here.table(at.table) {
-            None => return HintOutcome::UnknownTable,
-            Some(table) if !view_here.owns(table, at.token, core.me()) => return HintOutcome::NotOwner,
-            // Reported as accepted, so that the sender discards it instead of retrying.
-            Some(_) if is_expired => return HintOutcome::Accepted,
-            Some(_) => {}
-        }
-        match core.local.merge(at.borrowed(), &RecordBytes::from_record(&record), Durability::Synced).await {
-            Ok(()) => HintOutcome::Accepted,
-            Err(StoreError::UnknownTable(_)) => HintOutcome::UnknownTable,
-            Err(_) => HintOutcome::Failed,
-        }
-    });
-    let outcomes = join_all(joins).await;
+    let outcomes = join_all(hints.into_iter().map(|hint| apply(core, &view, hint))).await;
     // Invariant S3: the layouts are checked again after the store was written.
     let now = core.views.load();
     if now.fence.newest != view.fence.newest {
@@ -92,10 +73,34 @@ pub(super) async fn apply_locally(
     Ok(outcomes)
 }
 
-fn oldest_sibling(record: &Record) -> Option<dunlin_types::Hlc> {
-    match record {
-        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).min(),
-        Record::Bundle(bundle) => bundle.records().filter_map(oldest_sibling).min(),
-        Record::Latest(_) | Record::RangeTombstones(_) | Record::Paxos(_) => None,
+/// Merges one hint, unless it could resurrect what this replica has purged (invariant R14).
+async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
+    let (table, token) = (hint.at.table, hint.at.token);
+    match view.table(table) {
+        None => return HintOutcome::UnknownTable,
+        Some(placed) if !view.owns(placed, token, core.me()) => return HintOutcome::NotOwner,
+        // The sender checks this too, but a sender that was rolled back may use an outdated grace period.
+        Some(_) if is_too_old(core, view, &hint) => return HintOutcome::Obsolete,
+        Some(_) => {}
+    }
+    let Some(time) = PurgeTime::read(&*core.runtime, core.config.repair.purge_margin) else {
+        return HintOutcome::Failed;
+    };
+    let knows_horizon = view.is_read_from(table, token, core.me())
+        && core.ranges.may_serve(table, TokenRange { first: token, last: token });
+    let write = DeferredWrite { token, since: hint.since(), knows_horizon };
+    match core.ranges.admit(table, write, time) {
+        WriteAdmission::Apply => {}
+        WriteAdmission::Obsolete => return HintOutcome::Obsolete,
+        WriteAdmission::Later => return HintOutcome::Failed,
+    }
+    let record = RecordBytes::from_record(&hint.record);
+    let merged = core.local.merge(hint.at.borrowed(), &record, Durability::Synced).await;
+    // An exchange may have started and read the replica since the admission.
+    core.ranges.note_tombstone(table, token, write.deleted_from(time));
+    match merged {
+        Ok(()) => HintOutcome::Accepted,
+        Err(StoreError::UnknownTable(_)) => HintOutcome::UnknownTable,
+        Err(_) => HintOutcome::Failed,
     }
 }

@@ -5,14 +5,22 @@ use crate::message::hints::Hint;
 use dunlin_types::{KeyAddress, Micros, Record};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::time::Duration;
 
-/// Key by which hints are merged: the address and, for a bundle, a number of its own. Bundles are not merged,
-/// because the result would grow with the partition and expire with its oldest part.
-pub(super) type HintKey = (KeyAddress, usize);
+/// Key by which hints are merged: the address and the period in which they were written, or for a bundle a number of
+/// its own. A merged hint becomes obsolete with its oldest part, and a merged bundle would grow with the partition.
+pub(super) type HintKey = (KeyAddress, u128);
+
+/// Period of the hints that are merged before they are written. They were all added within one tick.
+const PENDING_PERIOD: Duration = Duration::from_secs(60);
 
 /// Returns the key of a hint, given a number that no other hint has.
-pub(super) fn hint_key(hint: &Hint, number: usize) -> HintKey {
-    (hint.at.clone(), if matches!(hint.record, Record::Bundle(_)) { number } else { 0 })
+pub(super) fn hint_key(hint: &Hint, number: usize, period: Duration) -> HintKey {
+    let part = match hint.record {
+        Record::Bundle(_) => number as u128,
+        _ => u128::from(hint.since().0) / period.as_micros().max(1),
+    };
+    (hint.at.clone(), part)
 }
 
 /// Hints not yet written to a segment, one per key. Sizes are estimates until the hints are encoded.
@@ -37,7 +45,7 @@ impl PendingHints {
     /// Adds a hint. Returns `false` if it was merged into an existing hint for the same key.
     pub(super) fn add(&mut self, hint: Hint) -> bool {
         self.oldest = Some(self.oldest.map_or(hint.created, |oldest| oldest.min(hint.created)));
-        match self.hints.entry(hint_key(&hint, self.hints.len())) {
+        match self.hints.entry(hint_key(&hint, self.hints.len(), PENDING_PERIOD)) {
             Entry::Vacant(entry) => {
                 self.bytes += weight(entry.insert(hint));
                 true

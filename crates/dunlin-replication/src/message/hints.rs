@@ -20,6 +20,21 @@ pub struct Hint {
     pub record: Record,
 }
 
+impl Hint {
+    /// Returns the time at which the oldest part was written. A sibling may be much older than the hint that carries it.
+    pub(crate) fn since(&self) -> Micros {
+        oldest_sibling(&self.record).unwrap_or(self.created).min(self.created)
+    }
+}
+
+fn oldest_sibling(record: &Record) -> Option<Micros> {
+    match record {
+        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).min(),
+        Record::Bundle(bundle) => bundle.records().filter_map(oldest_sibling).min(),
+        Record::Latest(_) | Record::RangeTombstones(_) | Record::Paxos(_) => None,
+    }
+}
+
 /// Action that the receiver takes with a batch of hints. It responds once the result is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum HintsPurpose {
@@ -51,8 +66,17 @@ pub enum HintOutcome {
     UnknownTable,
     /// The hint was not stored because of the receiver's hint window, size limits or disk space.
     Rejected,
-    /// A disk write failed; the hint may or may not be stored.
+    /// A disk write failed, or the receiver cannot tell yet whether the hint is obsolete. It may or may not be stored.
     Failed,
+    /// The hint was discarded, because its values may have been deleted and the tombstones purged.
+    Obsolete,
+}
+
+impl HintOutcome {
+    /// Returns whether the receiver needs the hint no more.
+    pub(crate) fn is_done(self) -> bool {
+        matches!(self, HintOutcome::Accepted | HintOutcome::Obsolete)
+    }
 }
 
 /// Response to a batch of hints: the outcome of each, and the rate at which the sender may send more.

@@ -51,7 +51,7 @@ pub struct DifferingRange {
     pub root: RepairDigest,
     /// Base-2 logarithm of the number of leaves in the responder's tree.
     pub leaves_log2: u8,
-    /// What the responder itself may have purged.
+    /// Bounds of what the responder itself has purged.
     pub purged: Purged,
 }
 

@@ -118,6 +118,7 @@ impl Coordinator {
         let deadline = core.runtime.mono().after(timeout);
         let record = RecordBytes::from_record(&record);
         let mut fanout = WriteFanout::new(self, target, (&key, record), Durability::Synced, deadline);
+        fanout.stores_hints = false;
         // The elements are not new, so the limit on the size of a row does not apply.
         if fanout.write.record.view().is_ok_and(|view| view.has_elements) {
             fanout.write.reason = MergeReason::Repair;

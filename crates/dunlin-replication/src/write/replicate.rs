@@ -46,6 +46,8 @@ pub(crate) struct WriteFanout<'a> {
     pub durable: Option<DurabilityFuture>,
     /// Whether an earlier attempt or round may have applied the write somewhere.
     pub maybe_applied: bool,
+    /// Whether replicas that miss the record get a hint. Hints are dated now, so an old record must have none.
+    pub stores_hints: bool,
     /// Signalled once the record no longer needs the batch log, which may be after the level was met. Dropped if
     /// too few replicas store it.
     pub copied: Option<oneshot::Sender<()>>,
@@ -86,6 +88,7 @@ impl<'a> WriteFanout<'a> {
             detached_write: None,
             durable: None,
             maybe_applied: false,
+            stores_hints: true,
             copied: None,
         }
     }
@@ -230,6 +233,9 @@ impl<'a> WriteFanout<'a> {
     /// The transport's timeouts bound that wait.
     fn finish(&self, fanout: &mut Fanout<'_, MergeRequest>, signal: Option<oneshot::Sender<()>>) {
         let Coordinator { hints, background_calls, .. } = self.coordinator;
+        if !self.stores_hints {
+            return background_calls.finish(fanout, |_, _, _| {});
+        }
         for index in indexes(fanout.responses.tally().failed()) {
             self.hint_source().store(hints, index);
         }

@@ -289,7 +289,7 @@ fn hints_from_a_sender_with_a_stale_layout_are_rejected() {
         else {
             panic!("the hints were not accepted")
         };
-        assert_eq!(response.outcomes, [HintOutcome::Accepted]);
+        assert_eq!(response.outcomes, [HintOutcome::Obsolete]);
     });
 }
 

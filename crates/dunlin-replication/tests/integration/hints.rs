@@ -1,14 +1,16 @@
 //! Hint storage tests: hints are stored for replicas that missed a write, survive a restart, and are
 //! delivered once the replica is up.
 
+use dunlin_ranges::RangeEvent;
 use dunlin_replication::hints::{HintConfig, HintStats, HintStore, delivery};
 use dunlin_replication::message::hints::Hint;
 use dunlin_storage::fs::{Fs as _, OpenMode};
 use dunlin_testcluster::{RequestTestCluster, TestClusterNode, host, key, text_table};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::network::LinkState;
+use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{Consistency, Durability, HostId, KeyAddress};
+use dunlin_types::{Consistency, Durability, HostId, KeyAddress, Micros, Record, RecordValue, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -188,8 +190,8 @@ fn hints_are_dropped_while_the_write_buffer_is_full() {
     let (fs, runtime) = (Arc::new(MemFs::new()), Arc::clone(&cluster.nodes[0].core.runtime));
     let hints = HintStore::open(fs.clone(), runtime, HintConfig::default()).unwrap();
     let data = Some(vec![0; 1 << 20].into());
-    let value = dunlin_types::RecordValue { written: dunlin_types::Micros(1), expires: None, data };
-    let record = dunlin_types::Record::Latest(dunlin_types::record::LwwRecord::new(host(0), value));
+    let value = RecordValue { written: Micros(1), expires: None, data };
+    let record = Record::Latest(LwwRecord::new(host(0), value));
     let add = |k: usize| {
         let (table, key) = (cluster.siblings.id, key(&format!("k{k}")));
         let at = KeyAddress { table, token: dunlin_types::Token(1), key };
@@ -268,4 +270,42 @@ fn hints_are_stored_again_once_disk_space_is_freed() {
         cluster.put(0, cluster.write(&key("k"), "v", Consistency::Quorum)).await.unwrap();
         assert_eq!(cluster.nodes[0].hints.count(), 1);
     });
+}
+
+/// Returns a hint for the key `k` of the `last_write_wins` table that was written `age_s` ago.
+fn old_hint(cluster: &RequestTestCluster, value: &'static str, age_s: u64) -> Hint {
+    let written = Micros(cluster.wall().0 - age_s * 1_000_000);
+    let value = RecordValue { written, expires: None, data: Some(value.into()) };
+    let token = cluster.layout.token(&text_table(), &key("k"));
+    let at = KeyAddress { table: cluster.latest.id, token, key: key("k") };
+    Hint { created: written, at, record: Record::Latest(LwwRecord::new(host(0), value)) }
+}
+
+#[test]
+fn hint_from_before_the_horizon_is_dropped_without_a_later_one_for_its_key() {
+    // A horizon in the future is lowered first.
+    for horizon_s in [-1000, 30_000] {
+        let cluster = RequestTestCluster::new(3, 3);
+        let horizon = Micros(cluster.wall().0.saturating_add_signed(horizon_s * 1_000_000));
+        let purged = RangeEvent::HorizonInherited(TokenRange::ALL, horizon);
+        cluster.nodes[1].core.ranges.apply(cluster.latest.id, purged);
+        let hints = &cluster.nodes[0].hints;
+        assert!(hints.add(host(1), old_hint(&cluster, "deleted", 2000)));
+        assert!(hints.add(host(1), old_hint(&cluster, "new", 0)));
+        start_delivery(&cluster, 0);
+        assert!(cluster.sim.run(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10))));
+        let stats = &hints.stats()[0];
+        assert_eq!((stats.dropped.gc_grace, stats.delivered), (1, 1));
+        assert_eq!(cluster.stored_values(1, &key("k")), ["new"]);
+    }
+}
+
+#[test]
+fn old_hint_waits_until_a_replica_that_lost_data_knows_the_horizon() {
+    let cluster = RequestTestCluster::new(3, 3);
+    cluster.nodes[1].core.ranges.apply(cluster.latest.id, RangeEvent::Corrupted(&[TokenRange::ALL]));
+    assert!(cluster.nodes[0].hints.add(host(1), old_hint(&cluster, "old", 2000)));
+    start_delivery(&cluster, 0);
+    assert!(!cluster.sim.run(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10))));
+    assert!(cluster.stored_values(1, &key("k")).is_empty());
 }
