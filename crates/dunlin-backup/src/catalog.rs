@@ -30,6 +30,8 @@ pub struct BackupPart {
     pub unfinished: bool,
     /// Time at which the snapshot was taken, in microseconds since the Unix epoch.
     pub created_us: u64,
+    /// One more than the highest such number in the store when the upload began. It orders backups without a clock.
+    pub upload_number: u64,
     /// Metadata of the snapshot: the node, its cluster and the schema.
     pub of: SnapshotMetadata,
     /// Ids of tables that are defined in the metadata but absent from the snapshot, because the schema
@@ -69,7 +71,14 @@ impl BackupPart {
         let present: Vec<String> = snapshot.tables.iter().map(|table| table.table.to_string()).collect();
         let defined = of.tables.values().map(|table| table.id.clone());
         let absent_tables = defined.filter(|id| !present.contains(id)).collect();
-        BackupPart { unfinished: false, created_us: snapshot.created.0, of, absent_tables, files }
+        BackupPart {
+            unfinished: false,
+            created_us: snapshot.created.0,
+            upload_number: 0,
+            of,
+            absent_tables,
+            files,
+        }
     }
 
     /// Returns an upper bound on the time of any write in the snapshot, in microseconds since the Unix epoch.

@@ -61,6 +61,11 @@ pub struct LogCoverage {
     pub after_us: u64,
     /// Time up to which the log has no missing chunks, apart from `gaps`.
     covered_us: u64,
+    /// Amount by which `covered_us` is ahead of the clock. End times never fall, so it is zero unless the clocks were
+    /// set back.
+    ahead_us: u64,
+    /// End time of the last chunk to read, if an earlier read has selected the chunks.
+    last_us: Option<u64>,
     /// End time of the last chunk that will be replayed.
     pub reached_us: u64,
     /// Wrapping sum of the end times of the selected chunks, used to detect changes between two reads of the
@@ -78,7 +83,8 @@ pub struct LogCoverage {
 /// backup, this is the earliest such time of any node's snapshot.
 pub fn needed_after(parts: &[BackupPart], host: &str) -> u64 {
     let own = parts.iter().filter(|part| part.of.host_id == host).map(BackupPart::needs_log_after).min();
-    own.or(parts.iter().map(BackupPart::needs_log_after).min()).unwrap_or_default()
+    let earliest = |part: &BackupPart| part.needs_log_after().min(part.completed_us());
+    own.or(parts.iter().map(earliest).min()).unwrap_or_default()
 }
 
 impl RollForward {
@@ -110,7 +116,9 @@ impl RollForward {
             ..LogCoverage::default()
         };
         let of_part = |part: &BackupPart| {
-            (part.of.host_id.clone(), log(&part.of.node, part.needs_log_after(), part.needs_log_after()))
+            let after_us = part.needs_log_after();
+            let ahead_us = after_us.saturating_sub(part.completed_us());
+            (part.of.host_id.clone(), LogCoverage { ahead_us, ..log(&part.of.node, after_us, after_us) })
         };
         let mut unread: BTreeMap<String, LogCoverage> = parts.iter().map(of_part).collect();
         let mut forward = RollForward { until_us, ..RollForward::default() };
@@ -130,7 +138,7 @@ impl RollForward {
                     .filter(|m| m.host_id != host && !forward.logs.contains_key(&m.host_id))
                 {
                     unread.entry(member.host_id.clone()).or_insert_with(|| {
-                        log(&member.name, needed_after(parts, &member.host_id), chunk.until.0)
+                        log(&member.name, needed_after(parts, &member.host_id), chunk.wall.0)
                     });
                 }
                 if reported.cluster_id == schema.cluster_id {
@@ -153,15 +161,16 @@ impl RollForward {
     /// Returns one message for each node with chunks to replay, which says when they end.
     pub fn log_ends(&self) -> impl Iterator<Item = String> {
         let logs = self.logs.values().filter(|log| !log.is_empty());
-        logs.map(|log| format!("{}: commit log up to {}", log.node, format_time(log.reached_us)))
+        logs.map(|log| format!("{}: commit log up to {}", log.node, format_time(log.reached_wall_us())))
     }
 
     /// Returns one message for each gap, unreadable chunk or missing stretch in the commit logs.
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        let last_us = self.logs.values().map(|log| log.reached_us).max().unwrap_or_default();
+        let last_us = self.logs.values().map(LogCoverage::reached_wall_us).max().unwrap_or_default();
         for (host, log) in &self.logs {
-            let LogCoverage { node, covered_us, reached_us, gaps, pause, read_errors, .. } = log;
+            let LogCoverage { node, gaps, pause, read_errors, .. } = log;
+            let (covered_us, reached_us) = (log.covered_wall_us(), log.reached_wall_us());
             let gap = |(from, to): &(u64, u64)| {
                 format!(
                     "the commit log of {node} has a gap from {} to {}",
@@ -177,7 +186,7 @@ impl RollForward {
                      made at its end"
                 )
             }));
-            if *covered_us >= self.until_us {
+            if covered_us >= self.until_us {
                 continue;
             }
             if log.is_empty() {
@@ -187,7 +196,7 @@ impl RollForward {
             } else if (self.until_us != LATEST || last_us - reached_us > LAG_US_MAX)
                 && self.members.origin.members.iter().any(|member| member.host_id == *host)
             {
-                problems.push(format!("the commit log of {node} ends at {}", format_time(*covered_us)));
+                problems.push(format!("the commit log of {node} ends at {}", format_time(covered_us)));
             }
         }
         problems
@@ -206,8 +215,10 @@ impl RollForward {
         visit: &mut dyn FnMut(&ArchiveChunk) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         for (host, found) in &self.logs {
-            let mut again = LogCoverage { reached_us: found.after_us, fingerprint: 0, ..found.clone() };
-            again.read(store, host, found.reached_us, visit)?;
+            let last_us = Some(found.reached_us);
+            let mut again =
+                LogCoverage { reached_us: found.after_us, last_us, fingerprint: 0, ..found.clone() };
+            again.read(store, host, LATEST, visit)?;
             if again.fingerprint != found.fingerprint {
                 bail!(
                     "the archived commit log of {} changed while it was being read: run this command again",
@@ -222,6 +233,15 @@ impl RollForward {
 impl LogCoverage {
     fn is_empty(&self) -> bool {
         self.reached_us == self.after_us
+    }
+
+    /// Returns the time by the clock up to which the log has no missing chunks, apart from `gaps`.
+    fn covered_wall_us(&self) -> u64 {
+        self.covered_us.saturating_sub(self.ahead_us)
+    }
+
+    fn reached_wall_us(&self) -> u64 {
+        self.reached_us.min(self.covered_wall_us())
     }
 
     /// Passes each archived commit log chunk of `host` between `reached_us` and `until_us` to `visit` once,
@@ -256,16 +276,20 @@ impl LogCoverage {
                         continue;
                     }
                 };
-                if chunk.since.0 > self.covered_us && self.covered_us < until_us {
+                if self.last_us.is_some_and(|last_us| chunk.until.0 > last_us) {
+                    return Ok(());
+                }
+                if chunk.since.0 > self.covered_us && self.covered_wall_us() < until_us {
                     self.gaps.push((self.covered_us, chunk.since.0));
                 }
-                let from_us = self.covered_us.max(chunk.since.0);
+                let from_us = self.covered_us.max(chunk.since.0).saturating_sub(self.ahead_us);
                 self.covered_us = self.covered_us.max(chunk.until.0);
-                if chunk.until.0 > until_us {
+                self.ahead_us = chunk.until.0.saturating_sub(chunk.wall.0);
+                if chunk.wall.0 > until_us {
                     // Record the pause even if this chunk is empty: after the clock ran ahead, the writes are
                     // in later chunks.
                     if until_us.saturating_sub(from_us) > PAUSE_US_MAX {
-                        self.pause = Some((from_us, chunk.until.0));
+                        self.pause = Some((from_us, chunk.wall.0));
                     }
                     return Ok(());
                 }

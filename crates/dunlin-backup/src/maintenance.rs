@@ -100,10 +100,15 @@ struct PruneCandidate {
     is_complete: bool,
     /// Time of the backup's last snapshot, in microseconds since the Unix epoch.
     last_us: u64,
+    /// Number of the backup's last upload.
+    upload_number: u64,
 }
 
 /// Keeps the latest `keep` complete backups of each cluster and everything newer, and removes the rest;
 /// `keep` must be at least 1.
+///
+/// Backups are ordered both by their snapshot times and by their uploads, and kept if either order keeps them: the
+/// clocks may have been wrong, and an old snapshot may be uploaded late.
 ///
 /// An incomplete backup never displaces the last complete one, and a new cluster's backups never displace the
 /// old cluster's, from which it may still be restoring.
@@ -122,13 +127,25 @@ pub fn prune(store: &BackupStore, keep: usize, out: &dyn BackupOutput) -> anyhow
         let last = parts.iter().max_by_key(|part| part.created_us);
         let cluster = last.and_then(|part| part.of.cluster_id.clone());
         let last_us = last.map_or(0, |part| part.created_us);
-        let candidate = PruneCandidate { name, is_complete: found.is_complete(), last_us, backup };
+        let upload_number = parts.iter().map(|part| part.upload_number).max().unwrap_or(0);
+        let candidate =
+            PruneCandidate { name, is_complete: found.is_complete(), last_us, upload_number, backup };
         clusters.entry(cluster).or_default().push(candidate);
     }
     for mut all in clusters.into_values() {
+        all.sort_by_key(|candidate| (candidate.upload_number, candidate.last_us));
+        let old_by_upload = count_superseded(&all, keep);
+        let uploaded_last: BTreeSet<String> = all[old_by_upload..].iter().map(|c| c.name.clone()).collect();
         all.sort_by_key(|candidate| candidate.last_us);
-        // With fewer than `keep` complete backups, nothing is removed.
-        let oldest_kept = (0..all.len()).rev().filter(|at| all[*at].is_complete).nth(keep - 1).unwrap_or(0);
+        let old_by_time = count_superseded(&all, keep);
+        all[..old_by_time].sort_by_key(|candidate| uploaded_last.contains(&candidate.name));
+        let oldest_kept =
+            all[..old_by_time].partition_point(|candidate| !uploaded_last.contains(&candidate.name));
+        for PruneCandidate { name, .. } in &all[oldest_kept..old_by_time] {
+            out.warn(&format!(
+                "keeping {name}: it was uploaded after a backup with a later time, so the clocks may have been wrong"
+            ));
+        }
         for PruneCandidate { name, backup, .. } in &all[..oldest_kept] {
             catalog::remove(store, name, backup)?;
             out.line(&format!("removed {name}"))?;
@@ -141,6 +158,11 @@ pub fn prune(store: &BackupStore, keep: usize, out: &dyn BackupOutput) -> anyhow
         if store.objects.is_some() { " (a bucket with versioning keeps them as old versions)" } else { "" };
     out.line(&format!("deleted {files} unreferenced SSTables: {}{note}", format_size(bytes)))?;
     probe::prune(store)
+}
+
+/// Returns the number of backups before the last `keep` complete ones; zero if there are fewer.
+fn count_superseded(all: &[PruneCandidate], keep: usize) -> usize {
+    (0..all.len()).rev().filter(|at| all[*at].is_complete).nth(keep - 1).unwrap_or(0)
 }
 
 /// Deletes the archived commit logs of a cluster's members that predate the retained backups.
@@ -184,6 +206,16 @@ mod tests {
         }
         prune(&store, 1, &Silent).unwrap();
         assert_eq!(names(&store), ["first", "last"]);
+    }
+
+    #[test]
+    fn backups_from_the_future_do_not_displace_a_new_one() {
+        let store = store_on(MemFs::new());
+        for (name, second) in [("a", 1), ("b", 9000), ("c", 9001), ("d", 2)] {
+            add(&store, name, &part("n1", &["n1"], second, &[second])).unwrap();
+        }
+        prune(&store, 2, &Silent).unwrap();
+        assert_eq!(names(&store), ["b", "c", "d"]);
     }
 
     #[test]

@@ -118,7 +118,9 @@ pub fn upload(
     local: &BackupPart,
     out: &dyn BackupOutput,
 ) -> anyhow::Result<u64> {
-    let mut part = local.clone();
+    let stored = catalog::created(store)?.into_values().flat_map(|backup| backup.parts);
+    let upload_number = stored.map(|part| part.upload_number).max().unwrap_or(0).saturating_add(1);
+    let mut part = BackupPart { upload_number, ..local.clone() };
     for file in &mut part.files {
         let mark = file.file()?.fingerprint(from).with_context(|| format!("cannot read {}", file.path))?;
         let host = &local.of.host_id;

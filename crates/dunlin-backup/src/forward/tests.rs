@@ -91,6 +91,20 @@ fn target_time_within_archiving_pause_is_reported() {
 }
 
 #[test]
+fn backup_from_after_a_step_back_of_the_clocks_is_rolled_forward() {
+    const AHEAD: u64 = 9000 * SECOND;
+    let (node, store, _) = archived(&[1, 9000, 3, 4, 5, 6]);
+    upload_pending(&store, &node, &mut BTreeSet::new(), &Silent).expect("a round");
+    let mut parts = [part("h", &["h"], 3, &[])];
+    parts[0].of.archived_us = Some(AHEAD + 1);
+    let found = RollForward::find(&store, &parts, &parts[0].of, 5 * SECOND).expect("logs");
+    assert_eq!((found.problems(), found.logs["h"].reached_us), (Vec::new(), AHEAD + 3));
+    assert_eq!(replayed(&store, &found).expect("replay").len(), 2);
+    let found = RollForward::find(&store, &parts, &parts[0].of, 60 * SECOND).expect("logs");
+    assert_eq!(found.problems(), ["the commit log of h ends at 1970-01-01T00:00:06Z"]);
+}
+
+#[test]
 fn unreadable_bundle_is_reported_and_the_rest_is_replayed() {
     let (node, store, disk) = archived(&[1, 2, 3, 4]);
     node.remove(&chunk_path(Micros(3 * SECOND))).expect("removed");

@@ -25,6 +25,8 @@ pub struct ArchiveChunk {
     /// End of the interval: no record in the chunk was written later. Strictly increasing from chunk to
     /// chunk.
     pub until: Micros,
+    /// Time by the clock when the chunk was written. It is before `until` if the clock has been set back.
+    pub wall: Micros,
     /// Opaque metadata that the caller passed to [`crate::Engine::archive`]. Empty unless it has changed or
     /// an earlier chunk was deleted before upload.
     pub metadata: Vec<u8>,
@@ -73,6 +75,7 @@ impl ArchiveChunk {
 
     fn decode(mut reader: ByteReader<'_>) -> Result<ArchiveChunk, DecodeError> {
         let (since, until) = (Micros(reader.varint("time")?), Micros(reader.varint("time")?));
+        let wall = Micros(reader.varint("time")?);
         let position = LogPosition(reader.varint("position")?);
         let metadata = reader.slice("description")?.to_vec();
         let length = reader.varint("length")?;
@@ -80,12 +83,12 @@ impl ArchiveChunk {
         let length = length.min(packed.len() as u64 * RATIO_MAX) as usize;
         let records = lz4_flex::block::decompress(packed, length).map_err(|_| reader.error("records"))?;
         reader.finish("end of chunk")?;
-        Ok(ArchiveChunk { since, until, metadata, position, records })
+        Ok(ArchiveChunk { since, until, wall, metadata, position, records })
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let (mut body, mut file) = (Vec::new(), Vec::new());
-        for number in [self.since.0, self.until.0, self.position.0] {
+        for number in [self.since.0, self.until.0, self.wall.0, self.position.0] {
             put_varint(&mut body, number);
         }
         put_bytes(&mut body, &self.metadata);

@@ -111,7 +111,9 @@ mod tests {
         let (since, until, position) = (Micros(0), Micros(1), LogPosition(0));
         let mut sorter = ArchiveSorter::new(&fs, "sorted", usize::MAX);
         sorter
-            .add(&ArchiveChunk { since, until, metadata: Vec::new(), position, records }, |_| true)
+            .add(&ArchiveChunk { since, until, wall: until, metadata: Vec::new(), position, records }, |_| {
+                true
+            })
             .unwrap();
         assert_eq!(sorter.finish().unwrap().len(), 1);
         fs.statistics().operations[&FsOperationKind::Sync]

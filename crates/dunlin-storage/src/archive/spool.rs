@@ -53,6 +53,8 @@ struct ArchiveSpoolState {
     bytes: u64,
     /// Log position at which the newest chunk ends; `None` if the archive cannot continue from it.
     position: Option<LogPosition>,
+    /// Time by the clock of the newest chunk.
+    wall: Micros,
     metadata: Vec<u8>,
     /// Whether the next chunk must repeat `metadata`, because a chunk deleted before upload may have been the
     /// only one that contained it.
@@ -88,6 +90,7 @@ impl ArchiveSpool {
             // An unreadable or corrupt chunk counts as a gap.
             let file = read_file(&*fs, path).unwrap_or_default();
             let newest = ArchiveChunk::decode_all(path, &file).next().and_then(Result::ok);
+            state.wall = newest.as_ref().map(|chunk| chunk.wall).unwrap_or_default();
             state.position = newest.filter(|_| is_missing(&*fs, RESTORED)).map(|chunk| chunk.position);
             state.gaps = u64::from(state.position.is_none());
         }
@@ -147,7 +150,7 @@ impl ArchiveSpool {
     ) -> Result<(), OpenError> {
         let last = state.stats().newest.unwrap_or(Micros(0));
         let metadata_changed = !metadata.is_empty() && metadata != state.metadata;
-        if state.position == Some(end) && !metadata_changed && now.0 < last.0 + IDLE_US {
+        if state.position == Some(end) && !metadata_changed && now.0.abs_diff(state.wall.0) < IDLE_US {
             return Ok(());
         }
         // `until` names the file, so it must increase even if the clock goes backwards.
@@ -159,7 +162,8 @@ impl ArchiveSpool {
         } else {
             Vec::new()
         };
-        let mut chunk = ArchiveChunk { since: until, until, metadata, position: end, records: Vec::new() };
+        let mut chunk =
+            ArchiveChunk { since: until, until, wall: now, metadata, position: end, records: Vec::new() };
         if let Some(from) = state.position {
             match log.follow(from..end, CHUNK_BYTES_MAX, &mut |record| {
                 if includes(record.table) {
@@ -184,6 +188,7 @@ impl ArchiveSpool {
         write().map_err(|error: io::Error| EngineError::io(format!("write {path}"), &error))?;
         state.add(until, bytes.len() as u64);
         state.position = Some(chunk.position);
+        state.wall = now;
         state.repeat_metadata = false;
         if metadata_changed {
             state.metadata = chunk.metadata;
