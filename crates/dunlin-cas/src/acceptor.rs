@@ -123,7 +123,7 @@ fn admit(
     Ok(view.fence)
 }
 
-/// Checks a proposal's changes, advances the hybrid clock past them, and returns the durability of the vote.
+/// Checks and observes a proposal's changes, and returns the durability of the vote.
 fn admit_proposal(
     core: &ReplicationCore,
     record: &PaxosRecord,
@@ -143,7 +143,7 @@ fn admit_proposal(
         if !is_recovery && !changes.receipts.is_empty() {
             core.local.check_space_for(&rows).map_err(|error| store_rejection(core, error))?;
         }
-        core.local.observe(rows.written_max);
+        core.local.observe(&rows);
     }
     // A quorum has synced the previous step, so losing this one only makes the next proposer repeat that.
     let only_closes = proposal.closed && proposal.step > 0 && !proposal.has_changes();

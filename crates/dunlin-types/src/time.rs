@@ -2,7 +2,9 @@
 
 use crate::limits::TIMESTAMP_AHEAD_MAX_US;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// A time since the start of a recorded or simulated run, or a duration, in nanoseconds.
@@ -40,45 +42,60 @@ impl MonoTime {
 /// into the low microseconds): never lower than any reading seen before.
 pub type Hlc = Micros;
 
+/// Maximum number of timestamps ahead of the hybrid clock that it remembers.
+const ISSUED_AHEAD_MAX: usize = 1024;
+
 /// The node's hybrid logical clock. It never runs more than [`TIMESTAMP_AHEAD_MAX_US`] ahead of the wall
 /// clock: it resets when a wrong wall clock is set back by more than that, and it ignores remote timestamps
 /// beyond that limit.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub struct HlcClock(AtomicU64);
+pub struct HlcClock {
+    latest: AtomicU64,
+    /// Recent results of [`HlcClock::tick_after`] that were ahead of the clock.
+    issued_ahead: Mutex<BTreeSet<u64>>,
+}
 
 impl HlcClock {
     /// Returns a timestamp for a new event. It is greater than every timestamp issued or observed before,
     /// unless the wall clock was set back by more than [`TIMESTAMP_AHEAD_MAX_US`].
     pub fn tick(&self, wall: Micros) -> Hlc {
         let bound = wall.0.saturating_add(TIMESTAMP_AHEAD_MAX_US);
-        let mut seen = self.0.load(Ordering::Relaxed);
+        let mut seen = self.latest.load(Ordering::Relaxed);
         loop {
             let next = if seen > bound { wall.0 } else { wall.0.max(seen + 1) };
-            match self.0.compare_exchange_weak(seen, next, Ordering::Relaxed, Ordering::Relaxed) {
+            match self.latest.compare_exchange_weak(seen, next, Ordering::Relaxed, Ordering::Relaxed) {
                 Ok(_) => return Micros(next),
                 Err(now) => seen = now,
             }
         }
     }
 
-    /// Returns a new timestamp that is also greater than `other`, however far ahead that is. The clock itself
-    /// advances to `other` only if it is within [`TIMESTAMP_AHEAD_MAX_US`] of the wall clock.
+    /// Returns a new timestamp that is also greater than `other`, however far ahead that is. The clock does not
+    /// advance to `other`, which may come from a client's clock and concerns only its own key.
     pub fn tick_after(&self, other: Hlc, wall: Micros) -> Hlc {
-        self.observe(other, wall);
-        self.tick(wall).max(Micros(other.0.saturating_add(1)))
+        let now = self.tick(wall);
+        if now > other {
+            return now;
+        }
+        // Concurrent writes of one row need distinct timestamps, or a merge would mix their cells.
+        let mut issued = self.issued_ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        if issued.len() >= ISSUED_AHEAD_MAX {
+            issued.clear();
+        }
+        Micros((other.0.saturating_add(1)..u64::MAX).find(|next| issued.insert(*next)).unwrap_or(u64::MAX))
     }
 
     /// Returns whether `other` is later than every timestamp issued or observed so far.
     pub fn is_behind(&self, other: Hlc) -> bool {
-        self.0.load(Ordering::Relaxed) < other.0
+        self.latest.load(Ordering::Relaxed) < other.0
     }
 
     /// Advances the clock to another node's timestamp, unless that is more than [`TIMESTAMP_AHEAD_MAX_US`]
     /// ahead of the wall clock.
     pub fn observe(&self, remote: Hlc, wall: Micros) {
         if remote.0 <= wall.0.saturating_add(TIMESTAMP_AHEAD_MAX_US) {
-            self.0.fetch_max(remote.0, Ordering::Relaxed);
+            self.latest.fetch_max(remote.0, Ordering::Relaxed);
         }
     }
 }
@@ -121,6 +138,14 @@ mod tests {
             "tick_after must exceed a timestamp beyond the limit"
         );
         assert!(clock.tick(NOON) < later(60), "tick_after must not move the clock beyond the limit");
+    }
+
+    #[test]
+    fn timestamps_after_a_later_one_are_distinct_and_leave_the_clock_alone() {
+        let clock = HlcClock::default();
+        let after = [(); 2].map(|()| clock.tick_after(later(30), NOON).0 - later(30).0);
+        assert_eq!(after, [1, 2]);
+        assert_eq!(clock.tick(later(1)), later(1));
     }
 
     #[test]

@@ -161,8 +161,8 @@ impl Proposer {
             return None;
         }
         if let Some(record) = record {
-            let record = record.decode().ok().filter(|record| !has_ttl(record))?;
-            core.local.observe(record.written_max());
+            record.decode().ok().filter(|record| !has_ttl(record))?;
+            core.local.observe(&record.view().ok()?);
         }
         count(&self.stats.quick_reads);
         core.runtime.event("paxos_quick_read", voters.target.token.0, 0);

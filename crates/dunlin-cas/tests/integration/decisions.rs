@@ -103,6 +103,24 @@ fn plain_and_conditional_writes_supersede_each_other_whatever_the_clocks() {
 }
 
 #[test]
+fn fast_client_clock_does_not_move_the_timestamps_of_other_partitions() {
+    let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::LastWriteWins);
+    cluster.sim.run(async {
+        let ahead = Change { timestamp: Some(Micros(cluster.wall().0 + 30_000_000)), ..set(0, 1, "5") };
+        cluster.put(0, cluster.mutate("p", [ahead])).await.unwrap();
+        assert_eq!(cluster.partition_texts("p").await, ["5"]);
+        cluster.put(1, cluster.mutate("p", [set(0, 1, "6")])).await.unwrap();
+        cluster.decide(2, Increment(0)).await;
+        cluster.pause(10).await;
+        assert_eq!(cluster.serial_texts(0).await, ["7"]);
+        cluster.pause(10).await;
+        for node in &cluster.nodes {
+            assert_eq!(node.core.clock.tick(cluster.wall()), cluster.wall());
+        }
+    });
+}
+
+#[test]
 fn range_deletion_supersedes_rows_that_it_does_not_read() {
     let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::LastWriteWins);
     cluster.sim.run(async {

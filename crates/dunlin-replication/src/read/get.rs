@@ -205,9 +205,8 @@ impl<'a> ReadExecutor<'a> {
             record = boxed(self.await_context(record, after)).await?;
         }
         if let Some(Ok(view)) = record.as_ref().map(RecordBytes::view) {
-            // Advance the hybrid clock, so that this node's next `last_write_wins` write is newer than the
-            // record it returned.
-            self.core.local.observe(view.written_max);
+            // This node's next version is then later than the siblings that it returned.
+            self.core.local.observe(&view);
         }
         Ok(record)
     }

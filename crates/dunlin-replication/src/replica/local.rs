@@ -123,7 +123,7 @@ impl LocalReplica {
     }
 
     /// Merges a record created by another coordinator (or by this one, in `last_write_wins` tables), and
-    /// advances the hybrid clock to its timestamp.
+    /// [observes](LocalReplica::observe) it.
     ///
     /// # Errors
     ///
@@ -131,7 +131,7 @@ impl LocalReplica {
     pub fn merge(&self, at: KeyRef<'_>, record: &RecordBytes, durability: Durability) -> DurabilityFuture {
         // Undecodable bytes are rejected by the store.
         if let Ok(view) = record.view() {
-            self.observe(view.written_max);
+            self.observe(&view);
         }
         self.apply(at, record, durability)
     }
@@ -143,7 +143,7 @@ impl LocalReplica {
         if view.has_elements && *reason != MergeReason::Repair {
             return self.merge_elements(at.borrowed(), record, *durability);
         }
-        self.observe(view.written_max);
+        self.observe(view);
         self.apply(at.borrowed(), record, *durability)
     }
 
@@ -203,11 +203,12 @@ impl LocalReplica {
         })
     }
 
-    /// Advances the hybrid clock to a write's timestamp.
+    /// Advances the hybrid clock to the latest write time of a `siblings` record. In any other record, that time may
+    /// come from a client's clock, and must not spread to other keys (invariant V12).
     #[inline]
-    pub fn observe(&self, written: Hlc) {
-        if self.clock.is_behind(written) {
-            self.clock.observe(written, self.runtime.wall());
+    pub fn observe(&self, record: &RecordView) {
+        if record.has_siblings && self.clock.is_behind(record.written_max) {
+            self.clock.observe(record.written_max, self.runtime.wall());
         }
     }
 }

@@ -39,6 +39,8 @@ pub struct RecordView {
     /// Whether the record is a last_write_wins row with [a single cell](is_single_cell). Of two such rows, the later
     /// one replaces the other completely.
     pub is_single_cell: bool,
+    /// Whether the record is of a `siblings` table.
+    pub has_siblings: bool,
 }
 
 impl Record {
@@ -76,9 +78,11 @@ impl RecordView {
             oldest_deletion: None,
             has_elements: false,
             is_single_cell: false,
+            has_siblings: false,
         };
         match reader.u8("record kind")? {
             Record::SIBLINGS => {
+                view.has_siblings = true;
                 for _ in 0..skip_context(&mut reader)? {
                     view.add(read_sibling(&mut reader)?);
                 }
@@ -142,6 +146,7 @@ impl RecordView {
         self.written_max = self.written_max.max(member.written_max);
         self.tombstone &= member.tombstone;
         self.has_elements |= member.has_elements;
+        self.has_siblings |= member.has_siblings;
         self.expires_min = [self.expires_min, member.expires_min].into_iter().flatten().min();
         self.dead_at = self.dead_at.zip(member.dead_at).map(|(a, b)| a.max(b));
         self.oldest_deletion = [self.oldest_deletion, member.oldest_deletion].into_iter().flatten().min();
