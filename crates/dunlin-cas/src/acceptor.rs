@@ -168,7 +168,7 @@ impl AcceptorStep<'_> {
                 promised.is_err() || ballot.round > floor.0,
                 "invariant P7: no ballot up to the floor is promised"
             );
-            self.vote = promised.map(|()| PaxosVote { state: stored, floor, ..PaxosVote::default() });
+            self.vote = promised.map(|()| PaxosVote { state: stored, ..PaxosVote::default() });
             return if promised.is_ok() { records.merge(at.table, at.key, record.bytes()) } else { Ok(()) };
         }
         let proposal = record.summary().accepted;
@@ -176,7 +176,7 @@ impl AcceptorStep<'_> {
         self.apply(records, proposal.committed)?;
         let rank = proposal.rank();
         let is_highest = rank >= state.accepted.rank();
-        self.vote = accept(&mut state, proposal, floor).map(|()| PaxosVote { floor, ..PaxosVote::default() });
+        self.vote = accept(&mut state, proposal, floor).map(|()| PaxosVote::default());
         if self.vote.is_ok() {
             debug_assert!(
                 state.promised.round > floor.0,
@@ -287,7 +287,6 @@ impl AcceptorReader<'_> {
         self.fill(&mut vote).await?;
         self.core.runtime.preemption_point("paxos_read");
         let after = self.state().await?;
-        vote.floor = ballot_floor(self.core, self.request.at.table, self.request.at.token);
         Ok(if after == vote.state { Ok(vote) } else { Err(Preempted(after.summary().promised)) })
     }
 

@@ -6,6 +6,9 @@ use dunlin_types::Micros;
 use dunlin_types::ids::HostId;
 use dunlin_types::paxos::{AcceptorState, Ballot, ChangeSet, Proposal};
 
+/// Host of the ballot that stands for a floor in a rejection.
+pub(crate) const FLOOR_HOST: HostId = HostId([u8::MAX; 16]);
+
 /// Rejection of a request. A new attempt needs a higher ballot than the contained one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Preempted(pub Ballot);
@@ -73,6 +76,6 @@ pub fn accept<C: ChangeSet>(
 
 /// Invariant P7: a purged promise was not above the floor, so it cannot be broken.
 fn check_floor(ballot: Ballot, floor: Micros) -> Result<(), Preempted> {
-    let highest_purged = Ballot { round: floor.0, host: HostId([u8::MAX; 16]) };
+    let highest_purged = Ballot { round: floor.0, host: FLOOR_HOST };
     Promise(highest_purged).check_prepare(ballot)
 }

@@ -1,15 +1,21 @@
 //! The proposer's rules: which ballot it uses, when a phase has succeeded, and what it proposes then.
 
-use crate::acceptor::Preempted;
-use dunlin_types::paxos::{AcceptorState, Ballot, ChangeSet, Proposal};
+use crate::acceptor::{FLOOR_HOST, Preempted};
+use dunlin_types::paxos::{AcceptorState, Ballot, ChangeSet, ChangeVersion, Proposal};
 use dunlin_types::{HostId, Micros};
+
+/// Distance in microseconds by which a ballot exceeds a floor in the future. The floors of the other acceptors
+/// differ a little, and would otherwise preempt the first ballot of every partition.
+const FLOOR_SPREAD_US: u64 = 3_600_000_000;
 
 /// Returns a ballot of `proposer` that is higher than `seen`, with a round of at least `round_min`.
 ///
 /// A partition's proposer passes its clock, which usually exceeds the ballots that it has not seen. Safety
 /// does not depend on it.
 pub fn next_ballot(proposer: HostId, seen: Ballot, round_min: u64) -> Ballot {
-    seen.next(proposer).max(Ballot { round: round_min, host: proposer })
+    let is_future_floor = seen.host == FLOOR_HOST && seen.is_ahead_of(Micros(round_min));
+    let round = if is_future_floor { seen.round.saturating_add(FLOOR_SPREAD_US) } else { round_min };
+    seen.next(proposer).max(Ballot { round, host: proposer })
 }
 
 /// A quorum system over acceptors that are named by `A`. Any two quorums must intersect.
@@ -125,20 +131,22 @@ impl<C: ChangeSet> NextProposal<C> {
         &mut self.0.pending
     }
 
-    /// Assigns the write time of a new change: at least `earliest`, and later than that of every earlier
-    /// change. This holds across purges, because the time exceeds the ballot, which exceeds the floor.
-    pub fn next_write_time(&mut self, earliest: Micros) -> Micros {
+    /// Returns the version of a new change, which counts only once it is [used](Self::use_version).
+    ///
+    /// Its write time is at least `earliest`, and later than that of every earlier change in the register. It also
+    /// exceeds the ballot, and so the floor and all purged changes, unless the ballot is far ahead of `earliest`.
+    /// A floor in the future says only that the clocks were once ahead, not that this partition was used then.
+    pub fn next_version(&self, earliest: Micros) -> ChangeVersion {
         // Invariant P6.
-        let latest = self.0.written.0.max(self.0.ballot.round);
-        self.0.written = earliest.max(Micros(latest.saturating_add(1)));
-        self.0.written
+        let Proposal { ballot, written, counter, .. } = self.0;
+        let latest = if ballot.is_ahead_of(earliest) { written.0 } else { written.0.max(ballot.round) };
+        let written = earliest.max(Micros(latest.saturating_add(1)));
+        ChangeVersion { written, counter: counter.max(ballot.round).saturating_add(1).max(written.0) }
     }
 
-    /// Returns the time by which to evaluate TTLs: `now`, unless an earlier statement used a later one. For
-    /// that to hold across purges, `now` must be at least the floors of the quorum.
-    pub fn advance_now(&mut self, now: Micros) -> Micros {
-        self.0.now = self.0.now.max(now);
-        self.0.now
+    /// Records that a change has the version that [`Self::next_version`] has just returned.
+    pub fn use_version(&mut self, version: ChangeVersion) {
+        (self.0.written, self.0.counter) = (version.written, version.counter);
     }
 
     /// Returns the proposal to send. It closes the ballot if it has no changes and no statement is waiting to

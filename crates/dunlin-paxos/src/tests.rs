@@ -71,11 +71,15 @@ fn unanimous_proposal_stays_pending() {
 }
 
 #[test]
-fn time_of_ttls_does_not_go_back() {
-    let mut first = NextProposal::<Letters>::recover(ballot(1), []);
-    assert_eq!(first.advance_now(Micros(70)), Micros(70));
-    let mut second = NextProposal::recover(ballot(2), [first.finish(false)]);
-    assert_eq!(second.advance_now(Micros(60)), Micros(70));
+fn ballot_in_the_future_raises_counters_but_not_write_times() {
+    const FUTURE: u64 = 9_000_000;
+    let mut first = NextProposal::<Letters>::recover(ballot(FUTURE), []);
+    let version = first.next_version(Micros(70));
+    assert_eq!((version.written, version.counter), (Micros(70), FUTURE + 1));
+    assert_eq!(first.next_version(Micros(FUTURE - 5)).written, Micros(FUTURE + 1));
+    first.use_version(version);
+    let version = NextProposal::recover(ballot(FUTURE), [first.finish(false)]).next_version(Micros(60));
+    assert_eq!((version.written, version.counter), (Micros(71), FUTURE + 2));
 }
 
 #[test]

@@ -3,9 +3,11 @@
 
 use crate::ids::HostId;
 use crate::partition::key::{ROW, STATICS};
+use crate::runtime::LEASE_ERROR_MAX;
 use crate::time::Micros;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Duration;
 
 const HASH_BYTES: u8 = 16;
 const PREFIX_BYTES: usize = 2 + HASH_BYTES as usize;
@@ -31,6 +33,11 @@ impl Ballot {
     pub fn next(self, host: HostId) -> Ballot {
         Ballot { round: self.round.saturating_add(1), host }
     }
+
+    /// Returns whether a partition's ballot is further ahead of `time` than the clocks of proposers can differ.
+    pub fn is_ahead_of(self, time: Micros) -> bool {
+        Duration::from_micros(self.round.saturating_sub(time.0)) > LEASE_ERROR_MAX
+    }
 }
 
 /// Changes to replicated data. Applying them must be idempotent and commutative. The default is the empty
@@ -38,6 +45,15 @@ impl Ballot {
 pub trait ChangeSet: Clone + Default {
     /// Returns whether the set has no changes.
     fn is_empty(&self) -> bool;
+}
+
+/// Position of a change among those of its register.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChangeVersion {
+    /// Write time, and fencing token.
+    pub written: Micros,
+    /// Counter of its dot in a `siblings` table. It rises whatever the clocks do, also across purges.
+    pub counter: u64,
 }
 
 /// Value of a register: the changes that a quorum may not have applied yet. The default stands for "no
@@ -54,8 +70,8 @@ pub struct Proposal<C> {
     pub pending: C,
     /// Write time of the register's latest change.
     pub written: Micros,
-    /// Latest time by which TTLs were evaluated.
-    pub now: Micros,
+    /// Counter of that change's dot in a `siblings` table. Unlike the write time, it always exceeds the ballot.
+    pub counter: u64,
     /// Whether this is the last proposal of its ballot. Such a proposal has no changes.
     pub closed: bool,
 }
@@ -89,7 +105,7 @@ impl<C: ChangeSet> AcceptorState<C> {
 
     /// Returns the latest time in the state. The ballot floor must reach it before the state is purged.
     pub fn latest_time(&self) -> Micros {
-        Micros(self.promised.round).max(self.accepted.written).max(self.accepted.now)
+        Micros(self.promised.round.max(self.accepted.counter)).max(self.accepted.written)
     }
 }
 

@@ -16,7 +16,7 @@ use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind, Mutation};
-use dunlin_types::paxos::PaxosScope;
+use dunlin_types::paxos::{ChangeVersion, PaxosScope};
 use dunlin_types::record::{PartitionChanges, Receipt, ReceiptOutcome};
 use dunlin_types::{ClusterError, Durability, ErrorCode, Micros, Record, RecordBytes};
 use std::time::Duration;
@@ -63,8 +63,6 @@ impl<'a> BatchEvaluation<'a> {
         state.rows.merge_encoded(pending.rows.as_ref())?;
         let receipts: usize = pending.receipts.iter().map(|receipt| receipt_size(&receipt.outcome)).sum();
         let bytes = receipts + pending.rows.as_ref().map_or(0, RecordBytes::length);
-        let now = proposal.advance_now(now.max(state.floor));
-        debug_assert!(now >= state.floor, "invariant P6: the time for TTLs does not go back after a purge");
         let added = MergedRows::default();
         Ok(BatchEvaluation { proposer, voters, proposal, state, added, now, bytes, bytes_since_yield: 0 })
     }
@@ -132,19 +130,22 @@ impl<'a> BatchEvaluation<'a> {
             return Ok(outcome);
         }
         let seen = input.current.map(Record::written_max).unwrap_or_default().max(self.state.written);
-        let written = self.proposal.next_write_time(core.clock.tick_after(seen, core.runtime.wall()));
+        let version = self.proposal.next_version(core.clock.tick_after(seen, self.now));
         debug_assert!(
-            written > seen || seen.0 == u64::MAX,
+            version.written > seen || seen.0 == u64::MAX,
             "invariant P6: a write is later than all that it has read"
         );
         let decision =
             if self.state.covers(write) { evaluator.evaluate(input) } else { Err(too_many_rows()) };
-        let (mut outcome, record) = self.execute(decision, input.current, written, scope);
+        let (mut outcome, record) = self.execute(decision, input.current, version, scope);
         record.iter().try_for_each(|record| self.check_space(record))?;
         if core.remaining(submission.deadline).is_zero() || !submission.mark_proposed() {
             return Err(
                 voters.timed_out("the statement timed out while it waited for the partition's proposer")
             );
+        }
+        if matches!(outcome, ProposeOutcome::Applied { .. }) {
+            self.proposal.use_version(version);
         }
         if let Some(record) = record {
             if let (ProposeOutcome::Applied { rows, .. }, true) = (&mut outcome, write.returns_rows) {
@@ -154,7 +155,7 @@ impl<'a> BatchEvaluation<'a> {
             self.state.rows.merge(record.clone());
             self.added.merge(record);
         }
-        self.add_receipt(write, written, &outcome);
+        self.add_receipt(write, version.written, &outcome);
         Ok(outcome)
     }
 
@@ -163,7 +164,7 @@ impl<'a> BatchEvaluation<'a> {
         &self,
         decision: Result<CasDecision, Box<ClusterError>>,
         current: Option<&Record>,
-        written: Micros,
+        version: ChangeVersion,
         scope: &PaxosScope,
     ) -> (ProposeOutcome, Option<Record>) {
         let changes = match decision {
@@ -179,9 +180,9 @@ impl<'a> BatchEvaluation<'a> {
             timeout: CHECK_TIMEOUT,
             durability: Durability::Synced,
         };
-        let time = WriteTime { wall: self.now, written };
-        match self.proposer.coordinator.conditional_record(request, current, time, scope) {
-            Ok(record) => (ProposeOutcome::Applied { written, rows: None }, record),
+        let time = WriteTime { wall: self.now, written: version.written };
+        match self.proposer.coordinator.conditional_record(request, current, time, (scope, version.counter)) {
+            Ok(record) => (ProposeOutcome::Applied { written: version.written, rows: None }, record),
             Err(error) => (failed(error), None),
         }
     }
@@ -208,7 +209,7 @@ impl<'a> BatchEvaluation<'a> {
         if let ReceiptOutcome::NotApplied(result) = &mut outcome {
             result.take_if(|result| result.len() > RECEIPT_RESULT_BYTES_MAX);
         }
-        let expires = Micros(self.now.0.saturating_add(RECEIPT_LIFETIME_US));
+        let expires = Micros(self.now.max(written).0.saturating_add(RECEIPT_LIFETIME_US));
         let receipt = Receipt { id: write.id, written, expires, fingerprint: write.fingerprint, outcome };
         self.proposal.pending_mut().receipts.push(receipt);
     }
@@ -246,10 +247,11 @@ impl<'a> BatchEvaluation<'a> {
     /// Returns range tombstones for an earlier attempt, because the rows that were read do not include them. They
     /// are dated just before `written`, so that they delete all that the statement superseded, and none of its rows.
     fn repeat_deletions(&self, write: &ProposedWrite, written: Micros, scope: &PaxosScope) -> MergedRows {
+        let version = ChangeVersion { written: Micros(written.0.saturating_sub(1)), counter: 0 };
         let mut all = MergedRows::default();
         for range in &write.deleted {
             let deletion = CasDecision::Apply([Change::from(ChangeKind::DeleteRange(range.clone()))].into());
-            let (_, record) = self.execute(Ok(deletion), None, Micros(written.0.saturating_sub(1)), scope);
+            let (_, record) = self.execute(Ok(deletion), None, version, scope);
             record.into_iter().for_each(|record| all.merge(record));
         }
         all
@@ -262,6 +264,10 @@ impl<'a> BatchEvaluation<'a> {
             "invariant P5: every change is proposed with its receipt"
         );
         self.state.repairs.add_to(&mut self.proposal.committed_mut().rows)?;
+        // Invariant P6: a cell that was seen expired stays so for a proposer with an earlier time. These tombstones
+        // are not committed yet, because the rows include undecided changes.
+        let expired = self.state.rows.expired(self.now, self.voters.table().gc_grace_s);
+        expired.add_to(&mut self.proposal.pending_mut().rows)?;
         self.added.add_to(&mut self.proposal.pending_mut().rows)
     }
 }

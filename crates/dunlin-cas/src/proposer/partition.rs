@@ -137,7 +137,7 @@ impl PartitionProposer {
                 is_recovery: is_recovery && proposal.step < 2,
                 durability: if only_closes { Durability::Buffered } else { Durability::Synced },
             };
-            request = self.voters.request(action, reads);
+            request = self.request(action, reads);
             if only_closes {
                 return self.close(&request, false).await;
             }
@@ -157,12 +157,12 @@ impl PartitionProposer {
         let wall = self.confirmed_time()?;
         let reads = self.next_batch();
         self.highest = next_ballot(me, self.highest, wall.0);
-        let mut request = self.voters.request(PaxosAction::Prepare(self.highest), reads);
+        let mut request = self.request(PaxosAction::Prepare(self.highest), reads);
         let votes = match self.round(&request, None).await {
             // The register is ahead of this node's clock, which says nothing about contention.
             Err(BallotError::Outdated(promised)) => {
                 self.highest = next_ballot(me, promised, wall.0);
-                request.action = PaxosAction::Prepare(self.highest);
+                request = self.request(PaxosAction::Prepare(self.highest), request.reads);
                 self.round(&request, None).await?
             }
             votes => votes?,
@@ -183,6 +183,16 @@ impl PartitionProposer {
             );
             not_applied(ErrorCode::NotReady, message, self.voters.target.level)
         })
+    }
+
+    /// Returns a request of the current ballot.
+    fn request(&self, action: PaxosAction, mut reads: PaxosReads) -> PaxosRequest {
+        // Invariant P6: write times do not follow a ballot in the future. If the register was purged, any row of
+        // the partition may have the latest one.
+        reads.written |= !reads.receipts.is_empty()
+            && self.voters.table().is_clustered()
+            && self.highest.is_ahead_of(self.proposer.core.runtime.wall());
+        self.voters.request(action, reads)
     }
 
     /// Sends the ballot's last proposal to the replicas that need it, without waiting for them.

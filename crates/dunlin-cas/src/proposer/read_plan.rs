@@ -7,6 +7,7 @@ use dunlin_types::codec::DecodeError;
 use dunlin_types::limits::{MUTATION_BYTES_MAX, MUTATION_CHANGES_MAX};
 use dunlin_types::partition::key::ROW;
 use dunlin_types::partition::{Cut, KeyRange, KeyRanges, Slice};
+use dunlin_types::record::trim::expiry_as_deletion;
 use dunlin_types::record::{Bundle, Receipt};
 use dunlin_types::{Micros, Record, RecordBytes};
 use std::collections::BTreeMap;
@@ -85,8 +86,6 @@ pub(super) struct QuorumReads {
     pub receipts: Vec<Receipt>,
     /// Latest write time in the partition, if it was requested.
     pub written: Micros,
-    /// Highest ballot floor.
-    pub floor: Micros,
     /// The purge horizon.
     purgeable_before: Micros,
     /// The slices that were not read to their end.
@@ -120,7 +119,6 @@ impl QuorumReads {
             }
         }
         for vote in votes {
-            all.floor = all.floor.max(vote.floor);
             all.written = all.written.max(vote.written);
             all.receipts.extend(vote.receipts);
         }
@@ -228,6 +226,13 @@ impl MergedRows {
             row => Some((suffix.clone(), row.clone())),
         });
         self.only.clone().or_else(|| bundle_of(members.collect(), cut))
+    }
+
+    /// Returns the tombstones of the cells that have expired at `now`.
+    pub fn expired(&self, now: Micros, gc_grace_s: u32) -> MergedRows {
+        let of = |record| expiry_as_deletion(record, now, gc_grace_s);
+        let members = self.members.iter().filter_map(|(suffix, record)| Some((suffix.clone(), of(record)?)));
+        MergedRows { only: self.only.as_ref().and_then(of), members: members.collect() }
     }
 
     /// Merges all records into `changes`.

@@ -121,6 +121,21 @@ fn fast_client_clock_does_not_move_the_timestamps_of_other_partitions() {
 }
 
 #[test]
+fn ballot_in_the_future_expires_nothing_and_dates_only_partitions_with_rows_from_then() {
+    in_both_modes(async |cluster| {
+        let future = Micros(cluster.wall().0 + 8 * 3_600_000_000);
+        cluster.promise_everywhere(future).await;
+        cluster.put(0, cluster.mutate("p", [Change { ttl_s: 60, ..set(0, 1, "5") }])).await.unwrap();
+        assert_eq!(cluster.decide(0, Insert(0)).await, rejected("5"));
+        let outcome = cluster.decide(0, Insert(1)).await;
+        assert!(matches!(outcome, CasOutcome::Applied { written } if written <= cluster.wall()));
+        cluster.put_ahead_of_first(cluster.mutate("p", [set(9, 1, "x")])).await;
+        let outcome = cluster.decide(0, Insert(2)).await;
+        assert!(matches!(outcome, CasOutcome::Applied { written } if written > cluster.wall()));
+    });
+}
+
+#[test]
 fn range_deletion_supersedes_rows_that_it_does_not_read() {
     let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::LastWriteWins);
     cluster.sim.run(async {

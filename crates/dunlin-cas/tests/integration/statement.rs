@@ -10,8 +10,11 @@ use dunlin_transport::codec;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::partition::key::prefix;
 use dunlin_types::partition::{KeyRange, Slice};
+use dunlin_types::paxos::{Ballot, PaxosScope, register_key};
+use dunlin_types::record::PaxosRecord;
 use dunlin_types::{
-    ClusterError, ConflictMode, Consistency, ErrorCode, Record, SerialConsistency, TableDef, TableId,
+    ClusterError, ConflictMode, Consistency, Durability, ErrorCode, HostId, KeyRef, Micros, Record,
+    RecordBytes, SerialConsistency, TableDef, TableId,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -157,6 +160,20 @@ impl CasCluster {
     /// Executes a statement that must not fail.
     pub async fn decide(&self, node: usize, statement: NumberStatement) -> CasOutcome {
         self.cas(node, self.conditional(statement)).await.unwrap()
+    }
+
+    /// Makes every replica reject the partition's ballots up to `round`, as a floor does.
+    pub async fn promise_everywhere(&self, round: Micros) {
+        let promise = PaxosRecord::promise(Ballot { round: round.0, host: HostId([u8::MAX; 16]) });
+        let record = RecordBytes::from_record(&Record::Paxos(promise));
+        let (key, token) = (
+            register_key(b"p", &PaxosScope::Global).state(),
+            self.layout.token(&self.rows, &prefix(b"p").unwrap()),
+        );
+        for node in &self.nodes {
+            let at = KeyRef::new(self.rows.id.paxos(), token, &key);
+            node.core.local.merge(at, &record, Durability::Synced).await.unwrap();
+        }
     }
 
     /// Reads a slice of the partition at SERIAL.

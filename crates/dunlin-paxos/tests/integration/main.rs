@@ -227,7 +227,9 @@ impl Model {
         data |= next.committed().0 | next.pending().0;
         while self.changes.len() < 128 && self.below(3) == 0 {
             let (bit, clock) = (1 << self.changes.len(), Micros(self.below(self.step) as u64));
-            self.changes.push((data, next.next_write_time(clock)));
+            let version = next.next_version(clock);
+            next.use_version(version);
+            self.changes.push((data, version.written));
             next.pending_mut().0 |= bit;
             data |= bit;
         }

@@ -161,7 +161,7 @@ impl Coordinator {
                 let priors =
                     rows.iter().map(|row| PriorRow { set: Cow::Borrowed(&*row.set), ..*row }).collect();
                 let author = Author::Batch { id: batch.open.id, finished: batch.open.finished };
-                let (record, dot) = versioner.add_sibling(write, priors, author, batch.time.written)?;
+                let (record, dot) = versioner.add_sibling(write, priors, author, batch.time)?;
                 Ok(VersionedWrite { record, mark: WriteMark::Dot(dot), reason: MergeReason::Write })
             }
         }

@@ -81,8 +81,6 @@ pub enum PaxosResponse {
 pub struct PaxosVote {
     /// The acceptor's state before the step; the default for an `Accept`.
     pub state: PaxosRecord,
-    /// The acceptor's ballot floor: the time up to which it may have purged states.
-    pub floor: Micros,
     /// Result of each of [`PaxosReads::rows`]. A bundle with a cut says nothing about the rows beyond it.
     pub rows: SmallVec<[Option<RecordBytes>; 1]>,
     /// Those of [`PaxosReads::receipts`] that exist.

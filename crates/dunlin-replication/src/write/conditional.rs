@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 impl Coordinator {
     /// Returns the record of `request`, as a bundle if the table has clustering columns; `None` if it changes
-    /// nothing. `current` must have the rows that it changes, and `time` must be later than they are.
+    /// nothing. `current` must have the rows that it changes, and `time` must be later than they are. `dot` is the
+    /// scope and the counter of its version in a `siblings` table.
     ///
     /// # Errors
     ///
@@ -26,14 +27,14 @@ impl Coordinator {
         mut request: PutRequest,
         current: Option<&Record>,
         time: WriteTime,
-        scope: &PaxosScope,
+        dot: (&PaxosScope, u64),
     ) -> Result<Option<Record>, Box<ClusterError>> {
         request.validate(time.wall)?;
         if request.mutation.changes.is_empty() {
             return Ok(None);
         }
         let record = if request.table.conflicts == ConflictMode::Siblings {
-            in_bundle(&request, self.superseding_siblings(&request, current, time, scope)?)
+            in_bundle(&request, self.superseding_siblings(&request, current, time, dot)?)
         } else {
             if !request.table.has_counters() {
                 backdate_deletions(&mut request, time.written);
@@ -74,7 +75,7 @@ impl Coordinator {
         request: &PutRequest,
         current: Option<&Record>,
         time: WriteTime,
-        scope: &PaxosScope,
+        (scope, counter): (&PaxosScope, u64),
     ) -> Result<Record, Box<ClusterError>> {
         let mut write = request.sibling_write(time.wall)?;
         if let (Some(Record::Bundle(rows)), Some(_)) = (current, request.ranges().next()) {
@@ -84,7 +85,9 @@ impl Coordinator {
         }
         let priors = write.split(current.cloned()).into_iter().map(PriorRow::from).collect();
         let versioner = Versioner::new(&self.core, &request.table);
-        versioner.add_sibling(&write, priors, Author::Paxos(scope), time.written).map(|(record, _)| record)
+        versioner
+            .add_sibling(&write, priors, Author::Paxos { scope, counter }, time)
+            .map(|(record, _)| record)
     }
 }
 

@@ -8,7 +8,7 @@ use super::local_update::{CoordinateError, CoordinatedWrite, LocalUpdate, Observ
 use super::read_before_write::{PriorReader, PriorState};
 use super::replicate::WriteFanout;
 use super::version::{Author, PriorRow, Versioner};
-use crate::coordinator::Coordinator;
+use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::count;
 use crate::message::hints::{Hint, HintOutcome};
 use crate::message::rows::RowWrite;
@@ -75,7 +75,8 @@ impl Coordinator {
         if let Some(write) = known {
             return Ok(context_with(request.last_context(), write.mark));
         }
-        let now = core.clock.tick(core.runtime.wall());
+        let wall = core.runtime.wall();
+        let now = WriteTime { wall, written: core.clock.tick(wall) };
         let nothing = request.rows.iter().map(|_| PriorRow::default()).collect();
         let (record, dot) =
             Versioner::new(core, &target.table.def).add_sibling(request, nothing, Author::NonReplica, now)?;

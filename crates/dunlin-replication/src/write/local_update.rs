@@ -6,7 +6,7 @@
 use super::read_before_write::PriorState;
 use super::sibling_write::PerRow;
 use super::version::{Author, LocalRangeState, Versioner};
-use crate::coordinator::Coordinator;
+use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::{ReplicationCore, count};
 use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WriteMark};
 use crate::quorum::errors::{not_applied, not_started_error, rejection_of, write_error};
@@ -96,7 +96,8 @@ impl AssignmentAttempt<'_> {
     fn assign(&self, old: Option<Record>) -> Result<(Record, Version), StoreError> {
         let CoordinatedWrite { coordinator, request, ref target, .. } = *self.write;
         let core = &*coordinator.core;
-        let now = core.clock.tick(core.runtime.wall());
+        let wall = core.runtime.wall();
+        let now = WriteTime { wall, written: core.clock.tick(wall) };
         let detach_threshold_bytes =
             if core.runtime.buggify("write_alone") { 0 } else { DETACH_THRESHOLD_BYTES };
         let priors = match self.observed {

@@ -37,8 +37,8 @@ impl PartitionChanges {
 }
 
 fn with_changes<A, B>(proposal: &Proposal<A>, committed: B, pending: B) -> Proposal<B> {
-    let Proposal { ballot, step, written, now, closed, .. } = *proposal;
-    Proposal { ballot, step, committed, pending, written, now, closed }
+    let Proposal { ballot, step, written, counter, closed, .. } = *proposal;
+    Proposal { ballot, step, committed, pending, written, counter, closed }
 }
 
 impl PaxosRecord {

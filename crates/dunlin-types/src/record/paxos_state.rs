@@ -90,7 +90,7 @@ fn read_proposal<'a>(reader: &mut ByteReader<'a>) -> Result<Proposal<RawChanges<
         ballot: read_ballot(reader)?,
         step: u64::from_be_bytes(reader.array("step")?),
         written: Micros(reader.varint("write time")?),
-        now: Micros(reader.varint("evaluation time")?),
+        counter: reader.varint("dot counter")?,
         closed: match reader.u8("proposal flags")? {
             flags @ (0 | 1) => flags == 1,
             _ => return Err(reader.error("proposal flags")),
@@ -129,7 +129,7 @@ impl PaxosRecord {
     }
 
     pub(super) fn encode(partition: &Key, scope: &PaxosScope, proposal: &Proposal<RawChanges<'_>>) -> Self {
-        let Proposal { ballot, step, committed, pending, written, now, closed } = *proposal;
+        let Proposal { ballot, step, committed, pending, written, counter, closed } = *proposal;
         let partition = partition.as_bytes();
         let scope = scope.name().as_bytes();
         let strings = [committed.rows, committed.receipts, pending.rows, pending.receipts, partition, scope];
@@ -141,7 +141,7 @@ impl PaxosRecord {
         put_ballot(&mut out, ballot);
         out.extend_from_slice(&step.to_be_bytes());
         put_varint(&mut out, written.0);
-        put_varint(&mut out, now.0);
+        put_varint(&mut out, counter);
         out.push(closed.into());
         strings.iter().for_each(|string| put_bytes(&mut out, string));
         PaxosRecord(out.into())

@@ -12,7 +12,7 @@
 
 use super::decoded::{LwwRecord, Record};
 use super::raw::{for_each_value, latest_value};
-use super::row::{RawRow, Row, is_single_cell};
+use super::row::{RawCell, RawRow, Row, RowCell, is_single_cell};
 use super::value::{Origin, RecordValue};
 use crate::codec::DecodeError;
 use crate::time::Micros;
@@ -65,6 +65,28 @@ pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Trimmed, DecodeError
     }
     trimmed.record = trimmed.last_expiry.map(|_| record.to_bytes());
     Ok(trimmed)
+}
+
+/// Returns a record that makes the expiry of the cells that have expired at `now` independent of clocks: merged into
+/// `record`, it replaces them with tombstones. Returns `None` if there are none.
+pub fn expiry_as_deletion(record: &Record, now: Micros, gc_grace_s: u32) -> Option<Record> {
+    let Record::Latest(latest) = record else {
+        let trimmed = record.with_bytes(|bytes| trim_expired(bytes, Micros(now.0.saturating_add(1))));
+        return Record::decode(&trimmed.ok()?.record?).ok();
+    };
+    let mut stored = RawRow::open(latest.as_raw()).ok()?;
+    let cells = std::iter::from_fn(|| stored.next_cell().ok()?);
+    let tombstones = cells.filter_map(|RawCell { column, path, value }| {
+        // The grace period still counts from the expiry. For an element, only as far as it can then be folded.
+        let mut deleted = value.data.and(value.expires).filter(|at| *at <= now)?;
+        if !path.is_empty() {
+            deleted = deleted.min(Micros(value.written.0.saturating_add(u64::from(gc_grace_s) * 1_000_000)));
+        }
+        let (path, value) = (Bytes::copy_from_slice(path), RecordValue::tombstone(value.written));
+        Some(RowCell { column, path, origin: Origin::Backdated(deleted), value })
+    });
+    let row: Row = tombstones.collect();
+    (!row.cells().is_empty()).then(|| Record::Latest(LwwRecord::from_row(&row)))
 }
 
 /// Returns the earliest expiry of a cell with data in an encoded record, as far as its rows are well-formed.
@@ -176,6 +198,16 @@ mod tests {
                     joined.join(&RecordBytes::from_record(other)).unwrap();
                     prop_assert_eq!((&merged, joined), (&most, RecordBytes::from_record(&most)));
                 }
+            }
+        }
+
+        #[test]
+        fn expiry_as_deletion_hides_the_same_cells_at_any_earlier_time(a in writes(), b in writes(), now in 5u64..13) {
+            for record in records(&a, &b) {
+                let (now, mut merged) = (Micros(now), record.clone());
+                expiry_as_deletion(&record, now, 0).iter().for_each(|deletion| merged.merge(deletion));
+                prop_assert_eq!(read(&merged, Micros(1)), read(&record, now));
+                prop_assert_eq!(expiry_as_deletion(&merged, now, 0), None);
             }
         }
 

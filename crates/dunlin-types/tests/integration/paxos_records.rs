@@ -47,8 +47,8 @@ fn changes() -> BoxedStrategy<PartitionChanges> {
 
 prop_compose! {
     fn proposal()(ballot in ballot(), step in number(), committed in changes(), pending in changes(),
-                  written in number(), now in number(), closed in any::<bool>()) -> Proposal<PartitionChanges> {
-        Proposal { ballot, step, committed, pending, written: Micros(written), now: Micros(now), closed }
+                  written in number(), counter in number(), closed in any::<bool>()) -> Proposal<PartitionChanges> {
+        Proposal { ballot, step, committed, pending, written: Micros(written), counter, closed }
     }
 }
 
@@ -146,7 +146,7 @@ fn encoding_is_as_documented() {
     let receipts = vec![Receipt { id, written, expires: Micros(99), fingerprint: [7; 16], outcome }];
     let pending = PartitionChanges { rows: Some(RecordBytes::new(Bytes::from_static(b"row"))), receipts };
     let ballot = Ballot { round: 258, host: HostId([1; 16]) };
-    let proposal = Proposal { ballot, step: 3, pending, written, now: Micros(5), ..Proposal::default() };
+    let proposal = Proposal { ballot, step: 3, pending, written, counter: 5, ..Proposal::default() };
 
     let ballot = [&258u64.to_be_bytes()[..], &[1; 16]].concat();
     let suffix = [&[2, 1][..], &9u64.to_be_bytes(), &2u64.to_be_bytes()].concat();

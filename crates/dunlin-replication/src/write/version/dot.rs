@@ -2,6 +2,7 @@
 //! the versions in its context ([`Versioner::add_sibling`]). Which dot that is depends on the [`Author`].
 
 use super::Versioner;
+use crate::coordinator::WriteTime;
 use crate::message::SiblingWrite;
 use crate::message::rows::RowWrite;
 use crate::quorum::errors::row_too_large;
@@ -48,7 +49,7 @@ pub(crate) enum Author<'a> {
         finished: u64,
     },
     /// The proposer of a conditional write, which has read all earlier ones of this scope.
-    Paxos(&'a PaxosScope),
+    Paxos { scope: &'a PaxosScope, counter: u64 },
 }
 
 /// Local replica state for a token. Queried under the token's mutex, because the ring layouts may have changed
@@ -99,7 +100,7 @@ impl Versioner<'_> {
     /// Gives a write to a `siblings` table its dot, and returns that with the record to merge into every replica.
     /// The record may omit siblings of `priors`, which has an entry for each row of `write`.
     ///
-    /// `now` is a reading of the hybrid clock. For a batch or a proposer, it must be later than every sibling.
+    /// For a batch or a proposer, `time.written` must be later than every sibling.
     ///
     /// # Errors
     ///
@@ -110,14 +111,14 @@ impl Versioner<'_> {
         write: &SiblingWrite,
         priors: PerRow<PriorRow<'_>>,
         author: Author<'_>,
-        now: Hlc,
+        time: WriteTime,
     ) -> Result<(Record, Dot), Box<ClusterError>> {
         debug_assert_eq!(
             priors.len(),
             write.rows.len(),
             "invariant V2: all rows of a write get their version together"
         );
-        let (dot, written) = self.next_version(&priors, author, now);
+        let (dot, written) = self.next_version(&priors, author, time.written);
         let mut sets = PerRow::with_capacity(priors.len());
         for (row, prior) in write.rows.iter().zip(priors) {
             let folded = match author {
@@ -127,7 +128,8 @@ impl Versioner<'_> {
             };
             let mut supersedes =
                 row.context.as_ref().map_or_else(|| Cow::Owned(prior.set.seen().clone()), Cow::Borrowed);
-            let value = self.complete_row(row, &prior.set, &supersedes, (dot, written), folded);
+            let value =
+                self.complete_row(row, &prior.set, &supersedes, (dot, WriteTime { written, ..time }), folded);
             if let Some(versions) = prior.versions {
                 supersedes.to_mut().join(versions.seen());
             }
@@ -173,12 +175,12 @@ impl Versioner<'_> {
                 );
                 (id, now)
             }
-            Author::Paxos(scope) => {
+            Author::Paxos { scope, counter } => {
                 let actor = paxos_actor(scope);
-                // The write time is the higher one, unless the rows were restored from a cluster with later clocks.
+                // The counter is the higher one, unless the rows were restored from a cluster with later clocks.
                 let seen =
                     priors.iter().map(|prior| prior.set.seen().counter(actor)).max().unwrap_or_default();
-                (Dot { actor, counter: now.0.max(seen.saturating_add(1)) }, now)
+                (Dot { actor, counter: counter.max(seen.saturating_add(1)) }, now)
             }
         }
     }
@@ -190,7 +192,7 @@ impl Versioner<'_> {
         write: &RowWrite,
         set: &SiblingSet,
         supersedes: &Context,
-        (dot, written): (Dot, Hlc),
+        (dot, WriteTime { wall, written }): (Dot, WriteTime),
         folded: Option<Micros>,
     ) -> RecordValue {
         let table = self.table;
@@ -201,9 +203,9 @@ impl Versioner<'_> {
         let Ok(mut row) = Row::decode(dot.actor.host, &own) else { return own };
         // If the siblings that the writer has read were replaced since, it inherits from all current ones.
         let is_read = set.values().iter().any(|(dot, _)| supersedes.covers(*dot));
-        let siblings = set.values().iter().zip(sibling_rows(set, written));
+        let siblings = set.values().iter().zip(sibling_rows(set, wall));
         let sources = siblings.filter(|((dot, _), _)| !is_read || supersedes.covers(*dot));
-        let mut earlier = Row::combine(sources.map(|(_, row)| row), written);
+        let mut earlier = Row::combine(sources.map(|(_, row)| row), wall);
         // A column that this node does not know is kept: it was added more recently.
         earlier.retain(|cell| !table.columns.is_dropped(cell.column));
         let is_multi_cell = |id| table.column_by_id(id).is_some_and(|column| column.is_multi_cell);
@@ -308,7 +310,7 @@ impl Versioner<'_> {
                 SiblingSet::detached(&supersedes, dot, value)
             }
             Author::NonReplica | Author::Batch { .. } => SiblingSet::detached(&supersedes, dot, value),
-            Author::Paxos(_) => {
+            Author::Paxos { .. } => {
                 let mut set = prior.set.into_owned();
                 set.write(&supersedes, dot.actor, dot.counter, value);
                 set
@@ -365,6 +367,10 @@ mod tests {
     use dunlin_types::{Consistency, Durability, Key, TableDef, TableId};
     use std::sync::atomic::AtomicU64;
     use std::time::Duration;
+
+    fn at(time: u64) -> WriteTime {
+        WriteTime { wall: Micros(time), written: Micros(time) }
+    }
 
     /// Stub replica state with a fixed completeness flag.
     struct StubRange(bool);
@@ -437,7 +443,7 @@ mod tests {
             let before = SiblingSet::detached(&Context::new(), Dot { actor, counter: 3 }, value);
             let mut elsewhere = Record::Siblings(before);
             let (record, made) = versioner
-                .add_sibling(&write, [PriorRow::default()].into(), author, Hlc::default())
+                .add_sibling(&write, [PriorRow::default()].into(), author, at(0))
                 .expect("the key is below the sibling limit");
             elsewhere.merge(&record);
             let Record::Siblings(set) = &elsewhere else {
@@ -485,7 +491,7 @@ mod tests {
             expires: None,
             context: Some(context.clone()),
         };
-        let value = versioner.complete_row(&put, &set, &context, (dot(3), Micros(6)), None);
+        let value = versioner.complete_row(&put, &set, &context, (dot(3), at(6)), None);
         set.write(&context, actor, 3, value);
 
         let rows = sibling_rows(&set, Micros(9));

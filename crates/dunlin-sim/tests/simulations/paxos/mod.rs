@@ -234,3 +234,42 @@ fn serial_read_of_differing_rows_goes_through_the_proposer() {
         assert_eq!([at.table, at.table.paxos()].map(|table| script.records(owners[1], table)), [1, 1]);
     });
 }
+
+#[test]
+fn leases_end_and_tokens_rise_on_a_partition_that_was_used_while_the_clocks_were_ahead() {
+    run(without_repair(3), "'dc1': 3", |script| async move {
+        for (table, mode) in [("latest", "last_write_wins"), ("both", "siblings")] {
+            let options = format!("WITH conflicts = '{mode}'");
+            script
+                .execute(0, &format!("CREATE TABLE ks.{table} (k text PRIMARY KEY, v text) {options}"))
+                .await;
+            // Returns the fencing token, if the lease was free.
+            let acquire = |key: &str, ttl: u32| {
+                let text = format!(
+                    "INSERT INTO ks.{table} (k, v) VALUES ('{key}', 'x') IF NOT EXISTS USING TTL {ttl}"
+                );
+                let script = &script;
+                async move {
+                    let reply = script.execute(0, &text).await;
+                    let digits =
+                        reply.split_once("writetime=")?.1.split(|c: char| !c.is_ascii_digit()).next();
+                    digits?.parse::<u64>().ok()
+                }
+            };
+            let select = format!("SELECT v FROM ks.{table} WHERE k = 'seen' USING CONSISTENCY SERIAL");
+            assert!(acquire("seen", 3600).await.is_some());
+            script.set_clocks(&script.machines(), 8 * 3_600_000_000);
+            script.sleep(20).await;
+            assert!(!script.execute(0, &select).await.contains("'x'"));
+            let ahead = acquire("used", 3600).await.expect("the lease is free");
+            script.set_clocks(&script.machines(), 0);
+            script.sleep(20).await;
+            assert!(!script.execute(0, &select).await.contains("'x'"), "{mode}: the lease was revived");
+            script.execute(0, &format!("DELETE FROM ks.{table} WHERE k = 'used' IF EXISTS")).await;
+            assert!(acquire("used", 2).await > Some(ahead));
+            assert_eq!(acquire("used", 2).await, None);
+            script.sleep(5).await;
+            assert!(acquire("used", 2).await > Some(ahead), "{mode}: the lease has not ended");
+        }
+    });
+}
