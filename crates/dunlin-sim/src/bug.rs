@@ -34,6 +34,8 @@ bugs! {
     DataLossUnchecked => 1,
     /// A write to one cell of a row clears another cell.
     CellCleared => 1,
+    /// Nodes purge by the new time as soon as all clocks have stepped forward.
+    StepBelievedAtOnce => 1,
     /// A write with an unknown outcome is reported as definitely not applied.
     UnknownReportedRejected => 2,
     /// Recovery does not verify the commit log's checksums.

@@ -13,6 +13,10 @@ use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 /// Fault kinds that release a node's name for reuse.
 const FREES_NAMES: [&str; 4] = ["leave", "remove", "wipe", "replace"];
 
+const HOUR_MS: u64 = 3_600_000;
+/// Limits of the offsets of wrong clocks. Two of them add up to less than the longest grace period.
+const FAR_OFFSETS_MS: [u64; 3] = [30_000, HOUR_MS, 48 * HOUR_MS];
+
 #[allow(missing_docs, reason = "the fields are self-explanatory; their types give the units")]
 /// Fault that can be injected into a run. Machines are numbered from 0, and `lasts` is the time until the
 /// fault is reverted.
@@ -55,6 +59,10 @@ pub enum SimFault {
     Pause { machine: u32, lasts: Nanos },
     /// A machine's wall clock jumps.
     ClockJump { machine: u32, micros: i64 },
+    /// All wall clocks jump by the same amount, and are corrected later.
+    ClockAll { micros: i64, lasts: Nanos },
+    /// The node's process is killed, and its wall clock is wrong when it restarts.
+    ClockAtStart { machine: u32, micros: i64, lasts: Nanos },
     /// A machine's clocks run fast or slow.
     ClockDrift { machine: u32, ppm: i64 },
     /// A new node joins.
@@ -103,7 +111,13 @@ pub enum SimFault {
 impl SimFault {
     /// Returns whether this fault makes a wall clock inaccurate.
     pub fn skews_clocks(&self) -> bool {
-        matches!(self, SimFault::ClockJump { .. } | SimFault::ClockDrift { .. })
+        matches!(
+            self,
+            SimFault::ClockJump { .. }
+                | SimFault::ClockAll { .. }
+                | SimFault::ClockAtStart { .. }
+                | SimFault::ClockDrift { .. }
+        )
     }
 }
 
@@ -214,6 +228,23 @@ fn draw_duration(rng: &mut SeededRng) -> Nanos {
     }
 }
 
+/// Draws a clock's offset in microseconds, in either direction, up to one of the given limits.
+fn draw_offset(rng: &mut SeededRng, limits_ms: &[u64]) -> i64 {
+    let far = rng.pick(limits_ms) * 1000;
+    rng.below(2 * far) as i64 - far as i64
+}
+
+fn draw_clock_fault(kind: &str, machine: u32, lasts: Nanos, rng: &mut SeededRng) -> SimFault {
+    match kind {
+        "clock-jump" => SimFault::ClockJump { machine, micros: draw_offset(rng, &[100, 5000, HOUR_MS]) },
+        "clock-all" => SimFault::ClockAll { micros: draw_offset(rng, &FAR_OFFSETS_MS), lasts },
+        "clock-at-start" => {
+            SimFault::ClockAtStart { machine, micros: draw_offset(rng, &FAR_OFFSETS_MS), lasts }
+        }
+        _ => SimFault::ClockDrift { machine, ppm: rng.below(100_000) as i64 - 50_000 },
+    }
+}
+
 fn draw(options: &SimOptions, kind: &str, data_loss_targets: &[u32], rng: &mut SeededRng) -> SimFault {
     let machines = u64::from(options.nodes);
     let machine = match rng.below(machines) as u32 {
@@ -252,11 +283,7 @@ fn draw(options: &SimOptions, kind: &str, data_loss_targets: &[u32], rng: &mut S
             SimFault::SlowNode { machine, cost, lasts }
         }
         "pause" => SimFault::Pause { machine, lasts },
-        "clock-jump" => {
-            let far = rng.pick(&[100_000, 5_000_000, 3_600_000_000u64]);
-            SimFault::ClockJump { machine, micros: rng.below(2 * far) as i64 - far as i64 }
-        }
-        "clock-drift" => SimFault::ClockDrift { machine, ppm: rng.below(100_000) as i64 - 50_000 },
+        _ if kind.starts_with("clock-") => draw_clock_fault(kind, machine, lasts, rng),
         "join" => SimFault::Join { machine },
         "leave" => SimFault::Leave { machine },
         "remove" => SimFault::Remove { machine },

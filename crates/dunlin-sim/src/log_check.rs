@@ -27,7 +27,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("worker ports are blocked", &[]),
     ("streaming failed; retrying", &[]),
     ("key has many or large siblings", &[]),
-    ("clock is skewed", &["clock-jump", "clock-drift"]),
+    ("clock is skewed", &["clock-jump", "clock-drift", "clock-all", "clock-at-start", "clock-born-ahead"]),
     ("this node is no longer a member", &["leave", "remove", "wipe", "topology"]),
     ("this node cannot join", &["wipe", "abort", "topology"]),
     ("blocked because it would lose data", &["topology"]),

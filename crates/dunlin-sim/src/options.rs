@@ -17,6 +17,9 @@ use std::ops::RangeInclusive;
 /// losing a write made at level ANY.
 pub(crate) const LONG_GC_GRACE_S: u64 = 864_000;
 
+/// A `repair.clock_step_hold_s` that outlasts the faults of a run, and ends twice while it heals.
+pub(crate) const CLOCK_STEP_HOLD_S: u64 = 45;
+
 /// Fault kinds under which every replica keeps responding, only more slowly.
 const GENTLE: [&str; 4] = ["delay", "slow-node", "clock-jump", "schema"];
 
@@ -91,6 +94,8 @@ pub struct SimOptions {
     pub purge_margin_s: u64,
     /// The nodes' `repair.clock_step_hold_s`.
     pub clock_step_hold_s: u64,
+    /// Whether the cluster is formed, and purges, with all clocks ahead. They are corrected before the workload starts.
+    pub is_born_ahead: bool,
     /// Maximum number of internode requests that a node handles concurrently.
     pub internode_requests: usize,
     /// Fraction of reads that scan the whole table.
@@ -210,7 +215,8 @@ impl SimOptions {
             batches: rng.pick(&[0.0, 0.05]),
             gc_grace_s,
             purge_margin_s: rng.pick(&[1, 5]),
-            clock_step_hold_s: 86_400,
+            clock_step_hold_s: if seed.is_multiple_of(4) { 0 } else { CLOCK_STEP_HOLD_S },
+            is_born_ahead: false,
             internode_requests: if hints_only { 16_384 } else { rng.pick(&[40, 16_384, 16_384]) },
             scans: rng.pick(&[0.0, 0.05]),
             double_reads: rng.pick(&[0.0, 0.3]),

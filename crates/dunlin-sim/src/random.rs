@@ -22,6 +22,8 @@ pub enum RandomPurpose {
     WorkerOptions,
     /// Times and targets of the faults that block worker ports.
     WorkerPorts,
+    /// Decision whether the cluster is formed with all clocks ahead.
+    BornAhead,
     /// Decision whether the run has cold data.
     ColdData,
     /// Page cache misses of the machine with this number.
@@ -67,6 +69,7 @@ impl From<RandomPurpose> for u64 {
             RandomPurpose::Connections => (35, 0),
             RandomPurpose::WorkerOptions => (36, 0),
             RandomPurpose::WorkerPorts => (37, 0),
+            RandomPurpose::BornAhead => (71, 0),
             RandomPurpose::ColdData => (38, 0),
             RandomPurpose::PageCache(n) => (39, n),
             RandomPurpose::TableOptions => (40, 0),

@@ -57,6 +57,9 @@ impl SimPlan {
         if SeededRng::new(seed, RandomPurpose::HasIndexes).chance(0.2) {
             plan.options = plan.options.with_indexes();
         }
+        // Paxos state is not purged until the clocks have passed the ballot floors.
+        plan.options.is_born_ahead = SeededRng::new(seed, RandomPurpose::BornAhead).chance(0.08)
+            && !plan.options.conditions.is_some_and(|table| table.waits_for_purge);
         plan
     }
 
@@ -296,6 +299,9 @@ impl Scenario {
         let only_table = cluster.options.conditions.filter(|table| !table.has_main_table);
         let inspected = only_table.and_then(|table| table.names().next()).unwrap_or(TABLE);
         world.spawn_on_driver("inspector", cluster.clone().inspect((KEYSPACE, inspected), keys));
+        if cluster.options.is_born_ahead {
+            cluster.set_clocks_ahead();
+        }
         self.form().await?;
         let workload = Workload::new(cluster.options.clone(), world.now());
         *self.workload.lock() = Some(workload.clone());
@@ -303,6 +309,9 @@ impl Scenario {
             .create_schema(FORM_WITHIN)
             .await
             .map_err(|message| Violation { rule: Rule::NotFormed, message })?;
+        if cluster.options.is_born_ahead {
+            cluster.correct_clocks_after_purging(KEYSPACE).await;
+        }
         world.set_buggify(cluster.options.buggify);
         self.start_clients(&workload);
         cluster.set_statement_fault_handler(self.statement_fault_handler(&workload));

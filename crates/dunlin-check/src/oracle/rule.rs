@@ -33,6 +33,8 @@ pub enum Rule {
     PipelineOrder,
     /// Two updates of a key that one worker began in order were applied in the opposite order.
     UpdatesReordered,
+    /// A wrong clock has allowed a node to purge values that have not expired yet.
+    DeletedByWrongClock,
     /// A read returned a value after its TTL had expired.
     ExpiredValueRead,
     /// A value of a dropped table or column was read from a new one with the same name.
@@ -139,7 +141,7 @@ impl Rule {
     /// Returns the number under which `docs/simulation.md` lists the check (oracle) for this rule.
     pub fn oracle(self) -> u8 {
         match self {
-            Rule::AcknowledgedWriteLost | Rule::CellLost => 1,
+            Rule::AcknowledgedWriteLost | Rule::CellLost | Rule::DeletedByWrongClock => 1,
             Rule::UnwrittenValue => 2,
             Rule::FalseSupersession => 3,
             Rule::FalseSiblings => 4,

@@ -45,7 +45,7 @@ impl SimCluster {
             let host = self.host(number);
             self.world.set_poll_cost(host, 0);
             self.world.set_drift(host, 0);
-            self.world.set_wall_offset(host, 0);
+            self.set_clock(number, 0);
             self.disk(number).heal();
         }
         for number in self.active_machines() {

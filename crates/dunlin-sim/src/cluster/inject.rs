@@ -115,8 +115,7 @@ impl SimCluster {
                 });
             }
             SimFault::Pause { machine, lasts } => self.world.pause(self.host(machine), lasts),
-            SimFault::ClockJump { machine, micros } => self.world.set_wall_offset(self.host(machine), micros),
-            SimFault::ClockDrift { machine, ppm } => self.world.set_drift(self.host(machine), ppm),
+            ref clock if clock.skews_clocks() => self.inject_clock_fault(clock),
             SimFault::Join { machine } => self.start(machine),
             SimFault::Leave { machine } => self.decommission(machine),
             SimFault::Remove { machine } => self.lose_machine(machine),
@@ -250,6 +249,8 @@ fn coverage_name(fault: &SimFault) -> &'static str {
         SimFault::SlowNode { .. } => "fault slow-node",
         SimFault::Pause { .. } => "fault pause",
         SimFault::ClockJump { .. } => "fault clock-jump",
+        SimFault::ClockAll { .. } => "fault clock-all",
+        SimFault::ClockAtStart { .. } => "fault clock-at-start",
         SimFault::ClockDrift { .. } => "fault clock-drift",
         SimFault::Join { .. } => "fault join",
         SimFault::Leave { .. } => "fault leave",

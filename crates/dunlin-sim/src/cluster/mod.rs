@@ -2,6 +2,7 @@
 
 mod abort;
 mod addresses;
+mod clocks;
 mod convergence;
 mod corruption;
 mod duplicate_node;

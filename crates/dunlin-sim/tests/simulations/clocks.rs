@@ -1,5 +1,6 @@
 //! Tests of the guarantees that hold when wall clocks are off by hours.
 
+use crate::script::{self, Script};
 use dunlin_check::oracle::TableMode;
 use dunlin_sim::bug::Bug;
 use dunlin_sim::cli::run_all;
@@ -7,6 +8,8 @@ use dunlin_sim::fault::{KINDS, PlannedFault, SimFault};
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::run::{SimPlan, run};
 use dunlin_types::time::SECOND;
+
+const MONTH: i64 = 30 * 86_400_000_000;
 
 /// Returns the violations from a few seeds whose only faults are clock jumps: on one machine if `gentle`,
 /// otherwise on any.
@@ -66,4 +69,75 @@ fn restart_with_a_wrong_clock_causes_no_violation() {
 #[ignore = "slow: run by `cargo xtask check`"]
 fn one_wrong_clock_does_not_shift_expiry() {
     assert_eq!(violations(TableMode::Siblings, true, None), [""; 0]);
+}
+
+fn has_snapshot(script: &Script, machine: u32) -> bool {
+    !script.node(machine).store.engine().snapshots().expect("the disk works").is_empty()
+}
+
+/// Drops a table that has a row, so that every node takes an automatic snapshot.
+async fn drop_a_table(script: &Script) {
+    script.execute(0, "CREATE TABLE ks.old (k text PRIMARY KEY, v text)").await;
+    script.execute(0, "INSERT INTO ks.old (k, v) VALUES ('a', 'b') USING CONSISTENCY ALL").await;
+    script.execute(0, "DROP TABLE ks.old").await;
+    script.until("all have a snapshot", || (0..3).all(|machine| has_snapshot(script, machine))).await;
+}
+
+#[test]
+fn start_with_a_wrong_clock_deletes_nothing_and_ends_no_lease() {
+    for micros in [MONTH, -MONTH] {
+        script::run(script::options(3), "'dc1': 3", move |script| async move {
+            let take = |key: u32| {
+                format!("INSERT INTO ks.t (k, v) VALUES ('{key}', 'v') IF NOT EXISTS USING TTL 600")
+            };
+            drop_a_table(&script).await;
+            for key in 0..10 {
+                script.execute(0, &take(key)).await;
+            }
+            script.cluster.crash(1, false);
+            script.cluster.crash(2, false);
+            script.set_clocks(&[2], micros);
+            script.start(2).await;
+            script.sleep(15).await;
+            for key in 0..10 {
+                assert!(script.execute(0, &take(key)).await.contains("ROW\tfalse"));
+            }
+            let expiring = "INSERT INTO ks.t (k, v) VALUES ('a', 'v') USING TTL 600";
+            let error = script.try_execute(2, expiring).await.expect_err("the time is not confirmed");
+            assert!(error.contains("confirms the clock"), "{error}");
+            assert!(has_snapshot(&script, 2));
+        });
+    }
+}
+
+#[test]
+fn forward_step_of_all_clocks_deletes_nothing() {
+    const INCREMENT: &str =
+        "UPDATE ks.c USING REQUEST '6f1c0c1e-8a55-4c0b-9d53-0a1b2c3d4e5f' SET n = n + 1 WHERE k = 'a'";
+    for cuts_power in [false, true] {
+        let options = SimOptions { clock_step_hold_s: 86_400, ..script::options(3) };
+        script::run(options, "'dc1': 3", move |script| async move {
+            drop_a_table(&script).await;
+            script
+                .execute(0, "CREATE TABLE ks.c (k text PRIMARY KEY, n counter) WITH gc_grace_seconds = 0")
+                .await;
+            script.execute(0, INCREMENT).await;
+            script.execute(0, "INSERT INTO ks.t (k, v) VALUES ('a', 'kept') USING TTL 86400").await;
+            script.set_clocks(&script.machines(), MONTH);
+            if cuts_power {
+                script.restart_all().await;
+            }
+            for _ in 0..4 {
+                script.sleep(5).await;
+                script.machines().into_iter().for_each(|machine| script.cluster.compact(machine, None));
+            }
+            script.execute(0, INCREMENT).await;
+            script.set_clocks(&script.machines(), 0);
+            script.sleep(5).await;
+            let total = script.execute(0, "SELECT n FROM ks.c WHERE k = 'a' USING CONSISTENCY QUORUM").await;
+            assert!(total.lines().any(|line| line.split('\t').take(2).eq(["ROW", "1"])), "{total}");
+            assert_eq!(script.read(0, "ALL").await.as_deref(), Some("kept"));
+            assert!((0..3).all(|machine| has_snapshot(&script, machine)));
+        });
+    }
 }

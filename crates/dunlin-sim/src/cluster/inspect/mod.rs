@@ -33,6 +33,7 @@ impl SimCluster {
             self.inspect_restored_trees();
             if round % INSPECTIONS_PER_SAMPLE == 0 {
                 self.sample_stored_records(&nodes, table, &keys);
+                self.inspect_horizons();
             }
             nodes.into_iter().for_each(|running| self.inspect_queues(&running.node));
             self.world.sleep(INSPECTION_INTERVAL).await;

@@ -1,0 +1,98 @@
+//! Faults of the wall clocks, and the check that no wrong clock lets a node purge early.
+
+use super::SimCluster;
+use crate::fault::SimFault;
+use dunlin_check::oracle::Rule;
+use dunlin_testkit::executor::WALL_START_MICROS;
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
+use std::sync::Arc;
+
+/// Offset of all clocks in a cluster that is formed ahead: more than the longest grace period.
+const FORMED_AHEAD_US: i64 = 30 * 86_400_000_000;
+/// Time after the correction of all clocks from which every guarantee applies again.
+const RECOVERY: Nanos = 5 * SECOND;
+/// The forward step that the steady time follows at once, plus what a clock can drift in a run.
+const HORIZON_AHEAD_MAX_US: u64 = 130_000_000;
+
+impl SimCluster {
+    fn true_micros(&self) -> u64 {
+        WALL_START_MICROS + self.world.now() / 1000
+    }
+
+    /// Sets a machine's wall clock to `micros` ahead of true time, whatever it has drifted.
+    pub(super) fn set_clock(&self, machine: u32, micros: i64) {
+        let host = self.host(machine);
+        self.world.set_wall_offset(host, 0);
+        let behind = self.true_micros() as i64 - self.world.wall_micros(host) as i64;
+        self.world.set_wall_offset(host, behind + micros);
+    }
+
+    pub(super) fn inject_clock_fault(self: &Arc<Self>, fault: &SimFault) {
+        match *fault {
+            SimFault::ClockJump { machine, micros } => self.world.set_wall_offset(self.host(machine), micros),
+            SimFault::ClockAll { micros, lasts } => self.step_all_clocks(micros, lasts),
+            SimFault::ClockAtStart { machine, micros, lasts } => {
+                self.crash_for(machine, false, lasts);
+                self.set_clock(machine, micros);
+            }
+            SimFault::ClockDrift { machine, ppm } => self.world.set_drift(self.host(machine), ppm),
+            _ => {}
+        }
+    }
+
+    /// Steps the clocks one after another, and corrects them after `lasts`.
+    fn step_all_clocks(self: &Arc<Self>, micros: i64, lasts: Nanos) {
+        for machine in 0..self.len() {
+            let delay = u64::from(machine) * 100 * MILLISECOND;
+            self.schedule_unless_healed(delay, move |cluster| cluster.set_clock(machine, micros));
+            self.schedule_unless_healed(delay + lasts, move |cluster| cluster.set_clock(machine, 0));
+        }
+    }
+
+    /// Sets all clocks ahead, before the first node starts.
+    pub(crate) fn set_clocks_ahead(&self) {
+        self.world.trace_event("fault clock-born-ahead", &[]);
+        (0..self.len()).for_each(|machine| self.set_clock(machine, FORMED_AHEAD_US));
+    }
+
+    /// Lets repair raise the purge horizons and ballot floors while the clocks are ahead, and then corrects them.
+    pub(crate) async fn correct_clocks_after_purging(&self, keyspace: &str) {
+        let tables = self.options.conditions.into_iter().flat_map(|table| table.names());
+        for table in tables.collect::<Vec<_>>() {
+            let Some(running) = self.running(0) else { break };
+            // A serial read creates the Paxos table.
+            let read = format!("SELECT * FROM {keyspace}.{table} WHERE k = 'none' USING CONSISTENCY SERIAL");
+            let task = async move { drop(running.node.session().execute(&read).await) };
+            self.world.spawn(self.host(0), "statement", Box::pin(task));
+        }
+        self.world
+            .sleep((self.options.repair_interval_s + 2 * self.options.purge_margin_s + 1) * SECOND)
+            .await;
+        (0..self.len()).for_each(|machine| self.set_clock(machine, 0));
+        self.world.sleep(RECOVERY).await;
+    }
+
+    /// Checks that no purge horizon is ahead of true time. A node that starts without data has no earlier time to
+    /// compare with, so the check ends when there may be one.
+    pub(super) fn inspect_horizons(&self) {
+        let is_protected = self.options.clock_step_hold_s > 0 && !self.options.is_born_ahead;
+        if !is_protected || self.disks_lost() > 0 || self.replicas_may_have_moved() {
+            return;
+        }
+        for running in self.running_all() {
+            let (node, view) = (&running.node, running.node.view());
+            for table in view.tables() {
+                let horizons =
+                    view.owned(table).iter().map(|vnode| node.ranges.horizon(table.def.id, vnode.range));
+                let ahead_us = horizons.max().unwrap_or_default().0.saturating_sub(self.true_micros());
+                if ahead_us > HORIZON_AHEAD_MAX_US {
+                    let (name, table, ahead_s) =
+                        (&node.config.node.name, &table.def.name, ahead_us / 1_000_000);
+                    let message =
+                        format!("{name} may purge what expires in {table} within the next {ahead_s} s");
+                    self.report_violation(Rule::DeletedByWrongClock, message);
+                }
+            }
+        }
+    }
+}
