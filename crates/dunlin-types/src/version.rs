@@ -29,6 +29,9 @@ pub struct Dot {
 /// writes and all writes from earlier starts of the same host.
 const CLOSED: u64 = u64::MAX;
 
+/// Actor whose version vector entry is [`Context::last_column`]. No dot has it. It is stored, and must not change.
+const COLUMNS: Actor = Actor { host: HostId(*b"columns.\0\0\0\0\0\0\0\0"), generation: Generation(1) };
+
 /// Causal context: a set of writes to one key, stored as a version vector (all writes of an actor up to a
 /// counter) plus individual dots above it.
 ///
@@ -60,6 +63,7 @@ impl Context {
 
     /// Returns a copy of the context with every actor replaced by the result of `actor`.
     pub(crate) fn map_actors(&self, actor: impl Fn(Actor) -> Actor) -> Context {
+        let actor = |old: Actor| if old == COLUMNS { old } else { actor(old) };
         let mut vector: Vec<_> = self.vector.iter().map(|(a, counter)| (actor(*a), *counter)).collect();
         let mut dots: Vec<_> = self.dots.iter().map(|dot| Dot { actor: actor(dot.actor), ..*dot }).collect();
         vector.sort_unstable();
@@ -88,6 +92,16 @@ impl Context {
                 _ => 0,
             },
         }
+    }
+
+    /// Returns the highest id of an added column that a covered version may have a cell of; 0 if there is none.
+    pub fn last_column(&self) -> u16 {
+        u16::try_from(self.counter(COLUMNS)).unwrap_or(u16::MAX)
+    }
+
+    /// Raises [`Context::last_column`] to `column`.
+    pub fn note_column(&mut self, column: u16) {
+        self.advance(COLUMNS, column.into());
     }
 
     /// Returns whether the context covers the write `dot`.

@@ -15,7 +15,8 @@ pub struct RowWrite {
     pub key: Key,
     /// Encoded row, whose cells get the time of the version; `None` deletes the row.
     pub value: Option<Bytes>,
-    /// Whether the sender's schema has a column that the write does not set. The receiver's may lack it.
+    /// Whether the sender's schema or the context has a column that the write does not set. The receiver's schema
+    /// may lack it.
     pub is_partial: bool,
     /// Expiry time of the value, if it has a TTL.
     pub expires: Option<Micros>,
@@ -62,12 +63,6 @@ impl RowWrite {
         self.value.is_some() && added_cells(set, table).any(|(_, id)| !self.columns().any(|own| own == id))
     }
 
-    /// Returns whether the write has a value and supersedes a version that `set` has not seen. That version may
-    /// have a cell to inherit, in a column that this node does not know yet.
-    pub(crate) fn supersedes_unseen(&self, set: &SiblingSet) -> bool {
-        self.value.is_some() && self.context.as_ref().is_some_and(|context| !set.seen().covers_all(context))
-    }
-
     /// Returns the key suffix of the row, which must be of a table with clustering columns.
     pub(crate) fn suffix(&self) -> Bytes {
         self.key.bytes().slice_ref(key::split(self.key.as_bytes()).unwrap_or_default().1)
@@ -84,6 +79,12 @@ pub(crate) fn added_cells(set: &SiblingSet, table: &TableDef) -> impl Iterator<I
     let rows = set.values().iter().filter(|(_, value)| !value.data.as_deref().is_some_and(is_single_cell));
     let cells = rows.flat_map(|(dot, value)| columns_of(value.data.as_deref()).map(|id| (*dot, id)));
     cells.filter(|(_, id)| is_added(table, *id))
+}
+
+/// Returns the highest column of an encoded row if that was added after the table's creation, and otherwise 0.
+pub(crate) fn last_added_column(data: Option<&[u8]>, table: &TableDef) -> ColumnId {
+    let last = data.filter(|data| !is_single_cell(data)).and_then(|data| columns_of(Some(data)).last());
+    last.filter(|id| is_added(table, *id)).unwrap_or(0)
 }
 
 /// Key columns get the highest ids at creation and are never dropped, so every version of the schema agrees.

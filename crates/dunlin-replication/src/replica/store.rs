@@ -65,9 +65,6 @@ pub enum StoreError {
     /// The update function rejected the write; nothing was written.
     #[error("the update was rejected: {0:?}")]
     Rejected(Box<ClusterError>),
-    /// The update function stopped, because its caller must first read other replicas; nothing was written.
-    #[error("the update was aborted")]
-    Aborted,
 }
 
 /// Treats undecodable stored bytes as corruption.
@@ -118,8 +115,7 @@ pub trait RecordUpdate {
     ///
     /// # Errors
     ///
-    /// Fails with [`StoreError::Rejected`] or [`StoreError::Aborted`]. The store then writes nothing, and returns
-    /// that error.
+    /// Fails with [`StoreError::Rejected`]. The store then writes nothing, and returns that error.
     fn change(&mut self, present: Option<Record>) -> Result<Record, StoreError>;
 
     /// Called once that record has been merged, though it may not be durable yet. Not called if that fails.

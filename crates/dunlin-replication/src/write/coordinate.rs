@@ -4,14 +4,14 @@
 //! writes its local record atomically, which assigns the write's dot, and sends the merged record to the
 //! other replicas.
 
-use super::local_update::{CoordinateError, CoordinatedWrite, LocalUpdate, Observed, Version};
-use super::read_before_write::{PriorReader, PriorState};
+use super::local_update::{CoordinateError, CoordinatedWrite, Observed, Version};
+use super::read_before_write::PriorReader;
 use super::replicate::WriteFanout;
 use super::version::{Author, PriorRow, Versioner};
 use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::count;
 use crate::message::hints::{Hint, HintOutcome};
-use crate::message::rows::RowWrite;
+use crate::message::rows::{RowWrite, last_added_column};
 use crate::message::{IdempotentWrite, ReplicaRejection, SiblingWrite, WriteMark};
 use crate::quorum::errors::{not_applied, write_error};
 use crate::quorum::target::RequestTarget;
@@ -22,7 +22,8 @@ use dunlin_types::error::WriteApplied;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::runtime::{CLOCK_ERROR_MAX, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Context, Dot, ErrorCode, HostId, MonoTime, NotReadyReason, Record, RecordBytes,
+    ClusterError, Consistency, Context, Dot, ErrorCode, HostId, MonoTime, NotReadyReason, Record,
+    RecordBytes, TableDef,
 };
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -73,7 +74,8 @@ impl Coordinator {
         // No replica is reachable, so only this node's idempotency cache can detect a duplicate.
         let known = request.request_id.and_then(|id| self.requests.get(id, request.table, request.key()));
         if let Some(write) = known {
-            return Ok(context_with(request.last_context(), write.mark));
+            let value = request.rows.last().and_then(|row| row.value.as_deref());
+            return Ok(context_with(request.last_context(), write.mark, value, &target.table.def));
         }
         let wall = core.runtime.wall();
         let now = WriteTime { wall, written: core.clock.tick(wall) };
@@ -120,23 +122,11 @@ impl<'a> CoordinatedWrite<'a> {
             None => None,
         };
         // A retry of a known write creates no new version, so it needs no read before the write.
-        let mut observed = match known {
+        let observed = match known {
             Some(known) => Observed::Duplicate(Box::new(known)),
             None => Observed::Rows(self.prior_reader().read_rows(request).await?),
         };
-        let (updated, version) = loop {
-            if let LocalUpdate::Applied(updated, version) = self.update_locally(&observed).await? {
-                break (updated, version);
-            }
-            if let Observed::Rows(priors) = &mut observed {
-                boxed(self.prior_reader().read_deferred(request, priors)).await?;
-                debug_assert!(
-                    !priors.iter().any(|prior| matches!(prior, PriorState::Deferred)),
-                    "invariant V8: all reads precede the dot, so the update is repeated only once"
-                );
-            }
-            self.admit()?;
-        };
+        let (updated, version) = self.update_locally(&observed).await?;
         let (mut fanout, client_context) = self.into_fanout(updated, version);
         fanout.run().await?;
         Ok(client_context)
@@ -157,20 +147,25 @@ impl<'a> CoordinatedWrite<'a> {
         let SiblingWrite { request_id, durability, .. } = *request;
         let idempotent = request_id.map(|id| IdempotentWrite { id, mark: version.mark() });
 
-        let gc_grace_s = target.table.def.gc_grace_s;
-        let write = (request.key(), RecordBytes::from_record(&record));
-        let mut fanout = WriteFanout::new(coordinator, target, write, durability, deadline);
+        let table = &*target.table.def;
         let client_context = match (version, request.rows.last()) {
-            (Version::New(dot), Some(row)) => new_write_context(dot, &record, row),
-            _ => context_with(request.last_context(), version.mark()),
+            (Version::New(dot), Some(row)) => new_write_context(dot, &record, row, table),
+            (_, row) => {
+                let value = row.and_then(|row| value_of(version.mark(), &record, row));
+                context_with(request.last_context(), version.mark(), value, table)
+            }
         };
+        let mut detached_write = None;
         if let Version::New(dot) = version {
             debug_assert!(
                 version.mark().is_in(&record),
                 "invariant V9: the record that is sent has the write"
             );
-            fanout.detached_write = detached_for_hints(request, dot, &record, gc_grace_s);
+            detached_write = detached_for_hints(request, dot, &record, table);
         }
+        let write = (request.key(), RecordBytes::from_record(&record));
+        let mut fanout = WriteFanout::new(coordinator, target, write, durability, deadline);
+        fanout.detached_write = detached_write;
         fanout.write.idempotent = idempotent;
         // The fanout awaits the local commit log write together with the remote calls, so that they overlap.
         fanout.durable = Some(trace::local_span("commit log write", || durable));
@@ -189,12 +184,19 @@ fn require_durable_hint(stored: HintOutcome, level: Consistency) -> Result<(), B
     Err(write_error(code, "no replica is up and no hint could be stored", level, applied))
 }
 
-/// Returns the client's context plus the dot of its write.
+/// Returns the encoded row of the version with this mark, unless it is superseded or a tombstone.
+fn value_of<'a>(mark: WriteMark, record: &'a Record, row: &RowWrite) -> Option<&'a [u8]> {
+    let mut values = SiblingWrite::siblings_in(record, row)?.values().iter();
+    values.find(|(dot, _)| mark == WriteMark::Dot(*dot))?.1.data.as_deref()
+}
+
+/// Returns the client's context plus the dot of its write, whose encoded row is `value`.
 ///
 /// For a retry, the versions that an upsert superseded are no longer known. Returning a smaller context than
 /// the first response is safe.
-fn context_with(given: Option<&Context>, mark: WriteMark) -> Context {
+fn context_with(given: Option<&Context>, mark: WriteMark, value: Option<&[u8]>, table: &TableDef) -> Context {
     let mut context = given.cloned().unwrap_or_default();
+    context.note_column(last_added_column(value, table));
     if let WriteMark::Dot(dot) = mark {
         context.add_dot(dot);
     }
@@ -203,12 +205,13 @@ fn context_with(given: Option<&Context>, mark: WriteMark) -> Context {
 
 /// Returns the causal context for the response to a new write: the client's context plus the new dot, or the
 /// row's whole context if the client sent none.
-fn new_write_context(dot: Dot, record: &Record, row: &RowWrite) -> Context {
+fn new_write_context(dot: Dot, record: &Record, row: &RowWrite, table: &TableDef) -> Context {
+    let mark = WriteMark::Dot(dot);
     match (&row.context, SiblingWrite::siblings_in(record, row)) {
         (None, Some(set)) => set.seen().clone(),
         // Not the record's context: that covers siblings which the client has not read, and its next write would
         // supersede them.
-        (given, _) => context_with(given.as_ref(), WriteMark::Dot(dot)),
+        (given, _) => context_with(given.as_ref(), mark, value_of(mark, record, row), table),
     }
 }
 
@@ -218,15 +221,15 @@ fn detached_for_hints(
     write: &SiblingWrite,
     dot: Dot,
     record: &Record,
-    gc_grace_s: u32,
+    table: &TableDef,
 ) -> Option<RecordBytes> {
-    let old = record.written_max().0.saturating_sub(u64::from(gc_grace_s) * 1_000_000 / 2);
+    let old = record.written_max().0.saturating_sub(u64::from(table.gc_grace_s) * 1_000_000 / 2);
     let sets = write.rows.iter().filter_map(|row| SiblingWrite::siblings_in(record, row));
     sets.flat_map(SiblingSet::values).find(|(other, value)| *other != dot && value.written.0 <= old)?;
     let detached = |row| {
         let set = SiblingWrite::siblings_in(record, row)?;
         let (_, value) = set.values().iter().find(|(other, _)| *other == dot)?;
-        Some(SiblingSet::detached(&new_write_context(dot, record, row), dot, value.clone()))
+        Some(SiblingSet::detached(&new_write_context(dot, record, row, table), dot, value.clone()))
     };
     Some(RecordBytes::from_record(&write.join(write.rows.iter().map(detached).collect::<Option<_>>()?)))
 }

@@ -74,14 +74,6 @@ impl Version {
     }
 }
 
-/// Result of an update of the local record that did not fail.
-pub(crate) enum LocalUpdate {
-    Applied(Updated, Version),
-    /// Nothing was applied: the replica has not seen a context, so a [deferred](PriorState::Deferred) read is needed
-    /// after all.
-    NeedsRead,
-}
-
 /// One attempt to assign a version to a write, as the store calls it under the token's mutex (invariant V9).
 struct AssignmentAttempt<'a> {
     write: &'a CoordinatedWrite<'a>,
@@ -92,7 +84,7 @@ struct AssignmentAttempt<'a> {
 
 impl AssignmentAttempt<'_> {
     /// Returns the version of the write, and the record to merge into the stored record `old`. A duplicate gets no
-    /// new dot. Fails with [`StoreError::Aborted`] if a deferred read is needed.
+    /// new dot.
     fn assign(&self, old: Option<Record>) -> Result<(Record, Version), StoreError> {
         let CoordinatedWrite { coordinator, request, ref target, .. } = *self.write;
         let core = &*coordinator.core;
@@ -116,11 +108,6 @@ impl AssignmentAttempt<'_> {
             return Ok((old.clone(), Version::Duplicate(known.mark)));
         }
         let sets = request.split(old);
-        let mut rows = request.rows.iter().zip(&sets).zip(priors);
-        if rows.any(|((row, set), prior)| matches!(prior, PriorState::Deferred) && row.supersedes_unseen(set))
-        {
-            return Err(StoreError::Aborted);
-        }
         let priors = priors.iter().zip(sets).map(|(prior, set)| prior.with(set)).collect();
         let range = &LocalRange { core, table: target.table_id(), token: target.token };
         let author = Author::Replica { range, detach_threshold_bytes };
@@ -186,7 +173,10 @@ impl CoordinatedWrite<'_> {
     /// Assigns the write its version and applies it to the local replica, after every update of the token that
     /// this worker began earlier. Completes at once if the record is in memory and no such update is waiting.
     /// If the future is dropped while it waits, nothing is applied.
-    pub async fn update_locally(&mut self, observed: &Observed) -> Result<LocalUpdate, CoordinateError> {
+    pub async fn update_locally(
+        &mut self,
+        observed: &Observed,
+    ) -> Result<(Updated, Version), CoordinateError> {
         let number = self.coordinator.updates.begin();
         // Invariant V11: an update queues behind any that waits.
         let is_first = !self.coordinator.updates.is_waiting(self.target.token);
@@ -203,7 +193,7 @@ impl CoordinatedWrite<'_> {
         observed: &Observed,
         number: u64,
         mut has_missed: bool,
-    ) -> Result<LocalUpdate, CoordinateError> {
+    ) -> Result<(Updated, Version), CoordinateError> {
         let CoordinatedWrite { coordinator, request, deadline, .. } = *self;
         let core = &*coordinator.core;
         let Some(place) = coordinator.updates.join(self.target.token, number) else {
@@ -242,7 +232,11 @@ impl CoordinatedWrite<'_> {
 
     /// Applies the update with this number. Returns `None`, and applies nothing, if the record is not in
     /// memory.
-    fn try_update(&self, observed: &Observed, number: u64) -> Result<Option<LocalUpdate>, CoordinateError> {
+    fn try_update(
+        &self,
+        observed: &Observed,
+        number: u64,
+    ) -> Result<Option<(Updated, Version)>, CoordinateError> {
         let core = &self.coordinator.core;
         let request = self.request;
         let mut attempt =
@@ -253,11 +247,10 @@ impl CoordinatedWrite<'_> {
         let error = match (core.local.store.update(at, &mut attempt, request.durability), attempt.version) {
             (Ok(updated), Some(version)) => {
                 core.runtime.event("update_applied", self.target.token.0, number);
-                return Ok(Some(LocalUpdate::Applied(updated, version)));
+                return Ok(Some((updated, version)));
             }
             (Ok(_), None) => StoreError::Unconfirmed("the store did not call the update function".into()),
             (Err(StoreError::NotInMemory), _) => return Ok(None),
-            (Err(StoreError::Aborted), _) => return Ok(Some(LocalUpdate::NeedsRead)),
             (Err(error), _) => error,
         };
         Err(self.update_error(error))

@@ -31,16 +31,10 @@ use std::sync::Arc;
 /// Maximum number of rows of one write that are read at a time.
 pub(crate) const ROWS_IN_PARALLEL: usize = 32;
 
-/// Inverse of the share of its remaining time for which a write that sets all columns looks for the versions of
-/// its context.
-const SEARCH_DIVISOR: u32 = 8;
-
 /// State of a row on other replicas, as read before a write.
 pub(crate) enum PriorState {
     /// The other replicas were not queried, or do not have the row.
     Nothing,
-    /// The other replicas were not queried, on the assumption that this one has seen the write's context.
-    Deferred,
     /// Versions and write times of the siblings on the other replicas, without their values. A write without
     /// a causal context supersedes these versions.
     Versions(SiblingSet),
@@ -57,7 +51,7 @@ impl PriorState {
     /// Combines what was read with the siblings that the writer already has.
     pub fn with(&self, mut set: SiblingSet) -> PriorRow<'_> {
         match self {
-            PriorState::Nothing | PriorState::Deferred => {}
+            PriorState::Nothing => {}
             PriorState::Versions(versions) => return PriorRow { versions: Some(versions), ..set.into() },
             PriorState::Rows(rows) => set.merge(rows),
         }
@@ -135,8 +129,7 @@ impl PriorReader<'_> {
     pub async fn read_rows(self, write: &SiblingWrite) -> Result<PerRow<PriorState>, Box<ClusterError>> {
         let read_row = |row| async move {
             let Some(read) = PriorRead::of(row, self.target, self.coordinator.core.me()) else {
-                let may_inherit = row.value.is_some() && row.context.is_some();
-                return Ok(if may_inherit { PriorState::Deferred } else { PriorState::Nothing });
+                return Ok(PriorState::Nothing);
             };
             boxed(self.read_prior_state(row, read)).await
         };
@@ -151,46 +144,6 @@ impl PriorReader<'_> {
         Ok(priors)
     }
 
-    /// Replaces each [`PriorState::Deferred`] of `write`, after the local replica turned out to lack a version of
-    /// a context. If no replica returns the version soon, a read at the write's level must do.
-    pub async fn read_deferred(
-        self,
-        write: &SiblingWrite,
-        priors: &mut [PriorState],
-    ) -> Result<(), Box<ClusterError>> {
-        let target = self.target;
-        let fallback = PriorRead::at_write_level(true, target, self.coordinator.core.me());
-        let mut bytes = 0;
-        for (rows, priors) in write.rows.chunks(ROWS_IN_PARALLEL).zip(priors.chunks_mut(ROWS_IN_PARALLEL)) {
-            let reads = rows.iter().zip(priors).map(|(row, prior)| async move {
-                if matches!(prior, PriorState::Deferred) {
-                    *prior = match (self.search_context(row).await, fallback) {
-                        (None, Some(read)) => self.read_prior_state(row, read).await?,
-                        (found, _) => found.unwrap_or(PriorState::Nothing),
-                    };
-                    if !matches!(prior, PriorState::Rows(set) if row.omits_added_cells(set, &target.table.def)) {
-                        *prior = PriorState::Nothing;
-                    }
-                }
-                Ok::<_, Box<ClusterError>>(prior.size())
-            });
-            bytes += try_join_all(reads).await?.into_iter().sum::<usize>();
-            check_rows_read(bytes)?;
-        }
-        Ok(())
-    }
-
-    /// Looks for the row from which the context of `row` was read. Returns `None` if only unreachable or slow
-    /// replicas can have it, which must not fail a write that sets all known columns.
-    async fn search_context(self, row: &RowWrite) -> Option<PriorState> {
-        let core = &self.coordinator.core;
-        let deadline = core.runtime.mono().after(core.remaining(self.deadline) / SEARCH_DIVISOR);
-        PriorReader { deadline, ..self }
-            .read_prior_state(row, PriorRead::of_context(row, self.target))
-            .await
-            .ok()
-    }
-
     /// Returns the siblings of a row for a write that gets its version outside the replicas. The local replica is
     /// read like any other.
     pub async fn read_siblings(self, row: &RowWrite) -> Result<SiblingSet, Box<ClusterError>> {
@@ -202,17 +155,10 @@ impl PriorReader<'_> {
         let level = if target.level == Consistency::Any { Consistency::One } else { target.level };
         let covering = row.context.clone().filter(|_| row.inherits(&target.table.def)).unwrap_or_default();
         let read = PriorRead { level, needs_rows: true, covering: Some(&covering) };
-        let mut set = SiblingSet::default();
-        if let PriorState::Rows(rows) = self.read_prior_state(row, read).await? {
-            set = rows;
+        match self.read_prior_state(row, read).await? {
+            PriorState::Rows(rows) => Ok(rows),
+            _ => Ok(SiblingSet::default()),
         }
-        if covering.is_empty()
-            && row.supersedes_unseen(&set)
-            && let Some(PriorState::Rows(rows)) = self.search_context(row).await
-        {
-            set.merge(&rows);
-        }
-        Ok(set)
     }
 
     async fn read_prior_state(

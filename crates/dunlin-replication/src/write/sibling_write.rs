@@ -80,7 +80,10 @@ impl PutRequest {
             }
             _ => RecordValue::tombstone(Micros(0)),
         };
-        let write = RowWrite { key, value, is_partial: false, expires, context };
+        // Invariant V15: the client may have read a column that this node has not heard of.
+        let is_partial =
+            context.as_ref().is_some_and(|read| read.last_column() > self.table.columns.last_id());
+        let write = RowWrite { key, value, is_partial, expires, context };
         RowWrite { is_partial: write.omits_columns(&self.table), ..write }
     }
 }

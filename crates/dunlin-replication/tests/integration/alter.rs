@@ -6,7 +6,7 @@ use dunlin_testcluster::{EditWrite, RequestTestCluster, insert, key};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::record::row::is_single_cell;
 use dunlin_types::schema::{ColumnKind, ColumnType};
-use dunlin_types::{Consistency, TableDef};
+use dunlin_types::{Consistency, Context, TableDef};
 
 fn altered_except_on_first_node() -> RequestTestCluster {
     let mut cluster = RequestTestCluster::new(3, 3);
@@ -23,8 +23,9 @@ fn write_with_a_context_keeps_an_added_cell_that_its_coordinator_has_missed() {
         (Consistency::One, LinkState::Up, true, "bx"),
         (Consistency::Quorum, LinkState::Up, false, "bx"),
         (Consistency::Quorum, LinkState::Slow(50), false, "bx"),
-        // The write stays available without the replicas that have the cell.
-        (Consistency::One, LinkState::RequestLost, false, "b"),
+        // The write fails without the replicas that have the cell.
+        (Consistency::One, LinkState::RequestLost, false, ""),
+        (Consistency::One, LinkState::RequestLost, true, ""),
     ] {
         let cluster = altered_except_on_first_node();
         cluster.sim.run(async {
@@ -32,13 +33,29 @@ fn write_with_a_context_keeps_an_added_cell_that_its_coordinator_has_missed() {
             let added = cluster.put(1, cluster.mutate("k", [set_in(Bytes::new(), 3, "x")])).await.unwrap();
             (1..3).for_each(|node| cluster.link(node, link));
             let write = cluster.write(&key("k"), "b", level).with_context(added.context);
-            match is_logged {
-                true => cluster.nodes[0].coordinator.put_logged(&[write]).await.unwrap(),
-                false => drop(cluster.put(0, write).await.unwrap()),
-            }
-            assert_eq!(cluster.stored_texts(0), [expected], "{level:?}, {link:?}, {is_logged}");
+            let is_applied = match is_logged {
+                true => cluster.nodes[0].coordinator.put_logged(&[write]).await.is_ok(),
+                false => cluster.put(0, write).await.is_ok(),
+            };
+            let stored = cluster.stored_texts(0).join(",");
+            assert_eq!(
+                (is_applied, &*stored),
+                (!expected.is_empty(), expected),
+                "{level:?}, {link:?}, {is_logged}"
+            );
         });
     }
+}
+
+#[test]
+fn context_of_a_write_names_the_added_column_that_it_has_inherited() {
+    let cluster = altered_except_on_first_node();
+    cluster.sim.run(async {
+        cluster.put(1, cluster.mutate("k", [set_in(Bytes::new(), 3, "x")])).await.unwrap();
+        cluster.pause(10).await;
+        let write = cluster.write(&key("k"), "b", Consistency::All).with_context(Some(Context::new()));
+        assert_eq!(cluster.put(0, write).await.unwrap().context.unwrap().last_column(), 3);
+    });
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use super::Versioner;
 use crate::coordinator::WriteTime;
 use crate::message::SiblingWrite;
-use crate::message::rows::RowWrite;
+use crate::message::rows::{RowWrite, last_added_column};
 use crate::quorum::errors::row_too_large;
 use crate::write::large_siblings::SiblingSetSize;
 use crate::write::sibling_write::PerRow;
@@ -132,6 +132,11 @@ impl Versioner<'_> {
                 self.complete_row(row, &prior.set, &supersedes, (dot, WriteTime { written, ..time }), folded);
             if let Some(versions) = prior.versions {
                 supersedes.to_mut().join(versions.seen());
+            }
+            // Invariant V15: the version and its column enter the row's context together.
+            let added = last_added_column(value.data.as_deref(), self.table);
+            if added > supersedes.last_column() {
+                supersedes.to_mut().note_column(added);
             }
             let new = NewSibling { dot, value, supersedes };
             let surviving = match author {
@@ -288,7 +293,9 @@ impl Versioner<'_> {
             }
             // A partial write inherits the cells that it does not set, which are unavailable here.
             Author::NonReplica if row.omits_columns(self.table) => {
-                SiblingSet::detached(&Context::new(), dot, value)
+                let mut context = Context::new();
+                context.note_column(last_added_column(value.data.as_deref(), self.table));
+                SiblingSet::detached(&context, dot, value)
             }
             Author::Batch { finished, .. } if prior.is_from_all => {
                 // Invariant V5: every finished batch that wrote this row was read. So a vector entry that ends
