@@ -2,7 +2,7 @@
 
 use super::horizon::{PurgeTime, Purged};
 use super::purge::{ExchangeId, ExchangeRole, OwnedVnode, PurgeLimits, VnodeRepairStatus};
-use super::trust::{LostMark, RANGES_MAX};
+use super::trust::{LOST_RANGES_MAX, LostMark};
 use super::*;
 use dunlin_storage::fs::create_dirs;
 use dunlin_testkit::fs::MemFs;
@@ -351,7 +351,9 @@ fn resync_that_overlaps_a_scrub_clears_nothing() {
 #[test]
 fn too_many_ranges_mark_the_whole_table_lost() {
     let node = TestNode::new();
-    let many: Vec<TokenRange> = (0..=RANGES_MAX as u64).map(|i| range(i * 10, i * 10 + 1)).collect();
+    let many: Vec<TokenRange> = (0..=LOST_RANGES_MAX as u64).map(|i| range(i * 10, i * 10 + 1)).collect();
+    node.apply(RangeEvent::Corrupted(&many[..4096]));
+    assert!(node.ranges.may_serve(TABLE, range(5, 5)));
     node.apply(RangeEvent::Corrupted(&many));
     assert_eq!(node.ranges.untrusted()[&TABLE], TokenRange::ALL.into());
 }

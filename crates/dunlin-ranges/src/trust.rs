@@ -2,8 +2,8 @@
 //!
 //! - A range is *lost* if the replica lacks fsynced data there, because a corrupt SSTable was scrubbed or the data
 //!   directory was rolled back, or if it has old data from an earlier ownership. It may then lack tombstones whose
-//!   values it still has. It serves no reads, counts toward no quorum and is sent to no peer until it has been
-//!   resynchronised (`docs/semantics.md`, "Durability"). It still accepts writes.
+//!   values it still has. It serves no reads, counts only as a witness (invariant L9) and is sent to no peer until it has
+//!   been resynchronised (`docs/semantics.md`, "Durability"). It still accepts writes.
 //! - A range is *unverified* while the node finds out whether it has old data there. It is not served meanwhile, but
 //!   is neither saved nor resynchronised.
 //! - A range is *incomplete* if this incarnation has deleted or lost data there. Its counter in a version vector
@@ -15,8 +15,11 @@ use dunlin_types::{TableId, TokenRange, TokenRanges};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum number of separate lost or incomplete ranges per table. Beyond it, the whole table counts as such.
-pub(super) const RANGES_MAX: usize = 1024;
+/// Maximum number of separate incomplete ranges per table. Beyond it, the whole table counts as incomplete.
+const INCOMPLETE_RANGES_MAX: usize = 1024;
+/// Maximum number of separate lost ranges per table. Beyond it, the whole table counts as lost. Regained vnodes never
+/// reach it, so they do not affect the ranges that the node has always owned.
+pub(super) const LOST_RANGES_MAX: usize = 1 << 16;
 
 /// The incomplete ranges of each table.
 pub type IncompleteRanges = BTreeMap<TableId, Arc<TokenRanges>>;
@@ -110,7 +113,7 @@ impl Trust {
 
     /// Adds lost ranges, and returns all lost ranges of the table.
     pub(super) fn add_lost(&mut self, table: TableId, ranges: &[TokenRange]) -> TokenRanges {
-        let ranges = union(self.lost(table), ranges);
+        let ranges = union(self.lost(table), ranges, LOST_RANGES_MAX);
         self.marks += 1;
         let mark = LostMark { ranges: ranges.clone(), number: self.marks };
         self.lost.insert(table, Loss { mark, is_resynced: false, status: SaveStatus::Unsaved });
@@ -119,7 +122,7 @@ impl Trust {
 
     pub(super) fn add_incomplete(&mut self, table: TableId, ranges: &[TokenRange]) {
         let incomplete = self.incomplete.entry(table).or_default();
-        *incomplete = Arc::new(union(incomplete, ranges));
+        *incomplete = Arc::new(union(incomplete, ranges, INCOMPLETE_RANGES_MAX));
     }
 
     pub(super) fn add_unverified(&mut self, table: TableId, ranges: TokenRanges) {
@@ -217,7 +220,7 @@ impl Trust {
     }
 }
 
-fn union(ranges: &[TokenRange], added: &[TokenRange]) -> TokenRanges {
+fn union(ranges: &[TokenRange], added: &[TokenRange], max: usize) -> TokenRanges {
     let all: TokenRanges = ranges.iter().chain(added).copied().collect();
-    if all.len() > RANGES_MAX { TokenRange::ALL.into() } else { all }
+    if all.len() > max { TokenRange::ALL.into() } else { all }
 }

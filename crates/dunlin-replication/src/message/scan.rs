@@ -79,7 +79,7 @@ pub struct ScanFilter {
 /// A replica's response to a step.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ScanStepReply {
-    /// Hash of all examined records, and of where the step ended.
+    /// Hash of all examined records, and of where the step ended. Zero if the source has no records.
     pub digest: [u8; 16],
     /// The result, unless only the digest was requested.
     pub batch: Option<ScanBatch>,

@@ -37,6 +37,12 @@ pub trait Call {
         None
     }
 
+    /// Returns the reply of a replica without data, if the request is a read that may count it for a witness: a replica
+    /// outside the ring layout that serves reads.
+    fn empty_reply() -> Option<Self::Reply> {
+        None
+    }
+
     /// Returns the outcome that errors report for a replica with this reply.
     fn outcome(_reply: &Self::Reply) -> ReplicaOutcome {
         ReplicaOutcome::Ok
@@ -171,6 +177,21 @@ impl<C: Call> EndedCall<C> {
     /// Returns the outcome that errors report for the replica.
     pub fn outcome(&self) -> ReplicaOutcome {
         self.result.as_ref().map_or_else(ReplicaError::outcome, C::outcome)
+    }
+
+    /// Invariant L9: counts a witness that may not serve its data as empty. Returns whether it did.
+    #[inline]
+    pub fn empty_if_witness(&mut self, core: &ReplicationCore, is_witness: impl FnOnce() -> bool) -> bool {
+        if self.result.is_err()
+            && self.outcome() == ReplicaOutcome::Corrupt
+            && is_witness()
+            && let Some(empty) = C::empty_reply()
+        {
+            core.runtime.event("witness_read", 0, 0);
+            self.result = Ok(empty);
+            return true;
+        }
+        false
     }
 
     /// Updates the health of the called node. Returns the call's duration, if it was measured.

@@ -108,11 +108,15 @@ impl<'a, C: Call> Fanout<'a, C> {
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Response<C::Reply>>> {
         self.calls.poll_next(context).map(|ended| {
-            let ended = ended?;
+            let mut ended = ended?;
             let RequestTarget { view, replicas, .. } = self.responses.target;
-            let took = observe(self.core, view, replicas.hosts[ended.tag], &ended, &mut self.retry);
-            self.responses.record(ended.tag, ended.outcome());
-            Some(Response { index: ended.tag, result: ended.result, took })
+            let mut took = observe(self.core, view, replicas.hosts[ended.tag], &ended, &mut self.retry);
+            let index = ended.tag;
+            if ended.empty_if_witness(self.core, || replicas.read_mask() & 1 << index == 0) {
+                took = None;
+            }
+            self.responses.record(index, ended.outcome());
+            Some(Response { index, result: ended.result, took })
         })
     }
 
@@ -233,9 +237,11 @@ impl<'a, C: Call> RangeFanout<'a, C> {
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<RangeResponse<C::Reply>>> {
         self.calls.poll_next(context).map(|ended| {
-            let ended = ended?;
+            let mut ended = ended?;
             let (host, targets) = self.sent[ended.tag].take().expect("a call ends once");
             observe(self.core, self.view, host, &ended, &mut self.retry);
+            let is_witness = |at: &usize| !self.responses[*at].target.is_read_from(host);
+            ended.empty_if_witness(self.core, || targets.iter().all(is_witness));
             self.record(host, &targets, ended.outcome());
             Some(RangeResponse { host, targets, reply: ended.result.ok() })
         })

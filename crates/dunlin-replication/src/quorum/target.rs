@@ -125,6 +125,11 @@ impl RequestTarget {
         self.tally().possible_with(indexes.fold(0, |mask, index| mask | 1 << index))
     }
 
+    /// Returns whether `host` is an owner in the ring layout that serves reads.
+    pub(crate) fn is_read_from(&self, host: HostId) -> bool {
+        self.replicas.index_of(host).is_some_and(|index| self.replicas.read_mask() & 1 << index != 0)
+    }
+
     /// Returns the replicas that count towards the consistency level.
     pub fn counted_hosts(&self) -> impl Iterator<Item = HostId> {
         let counted = self.needs.iter().fold(0, |all: Mask, need| all | need.members);

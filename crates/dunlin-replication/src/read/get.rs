@@ -132,6 +132,10 @@ impl Call for ReadCall<'_> {
         }
     }
 
+    fn empty_reply() -> Option<ReadReply> {
+        Some(ReadReply::Record(None))
+    }
+
     fn local(&self, core: &Arc<ReplicationCore>) -> Option<LocalRead> {
         let KeyAddress { table, token, key } = self.at;
         Some(LocalRead(core.local.read(KeyAddress { table, token, key: key.as_bytes() }, self.slice)))

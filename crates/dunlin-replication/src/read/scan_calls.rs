@@ -1,5 +1,6 @@
 //! The calls of one step of a scan or an index query, which must meet its consistency level in each of several sets
-//! of tokens. A node gets one call for all the sets for which it is chosen at the same time.
+//! of tokens. A node gets one call for all the sets for which it is chosen at the same time, and another for those
+//! of which it is only a witness.
 
 use crate::core::ReplicationCore;
 use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanBatch, ScanStepReply, ScanStepRequest};
@@ -26,9 +27,10 @@ pub(super) struct ScanAssignment {
     pub with_data: TargetPositions,
 }
 
-/// Calls that are about to be sent.
+/// Calls that are about to be sent, by node and by whether it is read from. Tokens that a node may not serve yet thus
+/// do not fail its others.
 #[derive(Default)]
-struct UnsentCalls(BTreeMap<HostId, ScanAssignment>);
+struct UnsentCalls(BTreeMap<(HostId, bool), ScanAssignment>);
 
 impl UnsentCalls {
     /// Chooses as many replicas of each target, in its order, as the level requires.
@@ -37,16 +39,17 @@ impl UnsentCalls {
         for (at, (target, order)) in targets.iter().zip(orders).enumerate() {
             let chosen = target.tally().choose(order.iter().copied());
             for (rank, index) in order.iter().filter(|index| chosen & 1 << **index != 0).enumerate() {
-                all.add(target.replicas.hosts[*index], at, rank == 0);
+                all.add((at, target), *index, rank == 0);
             }
         }
         all
     }
 
-    fn add(&mut self, host: HostId, target: usize, needs_data: bool) {
-        let assignment = self.0.entry(host).or_default();
-        assignment.targets.push(target);
-        assignment.with_data.extend(needs_data.then_some(target));
+    fn add(&mut self, (at, target): (usize, &RequestTarget), replica: usize, needs_data: bool) {
+        let host = target.replicas.hosts[replica];
+        let assignment = self.0.entry((host, target.is_read_from(host))).or_default();
+        assignment.targets.push(at);
+        assignment.with_data.extend(needs_data.then_some(at));
     }
 }
 
@@ -62,7 +65,7 @@ pub(super) async fn gather<C: Call>(
     targets.iter().try_for_each(|target| target.check_reachable(core))?;
     let orders: Vec<_> = targets.iter().map(|target| target.read_order(core, core.runtime.mono())).collect();
     let mut unsent = UnsentCalls::first(targets, &orders);
-    let first: SmallVec<[HostId; 6]> = unsent.0.keys().copied().collect();
+    let first: SmallVec<[HostId; 6]> = unsent.0.keys().map(|(host, _)| *host).collect();
     let mut fanout = RangeFanout::new(core, view, targets, deadline);
     let mut replies = Vec::new();
     let delay = table.speculative_retry.scan_delay(core.config.speculative_after);
@@ -79,7 +82,7 @@ pub(super) async fn gather<C: Call>(
         if failed.is_some() || is_exhausted || core.remaining(deadline).is_zero() {
             return Err(fanout.failure(&all[unmet]));
         }
-        while let Some((host, assignment)) = unsent.0.pop_first() {
+        while let Some(((host, _), assignment)) = unsent.0.pop_first() {
             let call = request(&assignment);
             fanout.send(host, assignment.targets, &call);
         }
@@ -108,7 +111,7 @@ pub(super) async fn gather<C: Call>(
             if responses.progress() == QuorumProgress::Pending
                 && let Some(spare) = responses.next_spare(&orders[at])
             {
-                unsent.add(targets[at].replicas.hosts[spare], at, true);
+                unsent.add((at, &targets[at]), spare, true);
             }
         }
     }
@@ -142,6 +145,10 @@ impl Call for StepCall<IndexStepRequest> {
         reply.is_well_formed().then_some(*reply)
     }
 
+    fn empty_reply() -> Option<IndexStepReply> {
+        Some(IndexStepReply { is_built: true, ..IndexStepReply::default() })
+    }
+
     fn local(&self, core: &Arc<ReplicationCore>) -> Option<Self::Local> {
         let core = Arc::clone(core);
         let table = Arc::clone(&self.table);
@@ -165,6 +172,10 @@ impl Call for StepCall<ScanStepRequest> {
         reply.batch.as_ref().is_none_or(is_well_formed).then_some(*reply)
     }
 
+    fn empty_reply() -> Option<ScanStepReply> {
+        Some(ScanStepReply { digest: [0; 16], batch: Some(ScanBatch::default()) })
+    }
+
     fn local(&self, core: &Arc<ReplicationCore>) -> Option<Self::Local> {
         let core = Arc::clone(core);
         let table = Arc::clone(&self.table);
@@ -186,6 +197,10 @@ impl Call for ScanReplicaRequest {
     fn decode(response: ReplicaResponse) -> Option<RecordPage> {
         let ReplicaResponse::Page(page) = response else { return None };
         all_decodable(&page.entries).then_some(page)
+    }
+
+    fn empty_reply() -> Option<RecordPage> {
+        Some(RecordPage::default())
     }
 
     fn local(&self, core: &Arc<ReplicationCore>) -> Option<Self::Local> {

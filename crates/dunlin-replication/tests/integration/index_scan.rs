@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Returns the keys of all steps that node 0 coordinates.
-async fn lookup(
+pub async fn lookup(
     cluster: &RequestTestCluster,
     consistency: Consistency,
     limit: u32,

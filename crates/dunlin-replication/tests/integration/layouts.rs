@@ -5,7 +5,7 @@ use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_testcluster::{RequestTestCluster, host, member, text_table};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::schema::Replication;
-use dunlin_types::{Consistency, ErrorCode, Key};
+use dunlin_types::{Consistency, ErrorCode, Key, KeyRef};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -238,5 +238,35 @@ fn a_scan_ahead_of_its_replicas_waits_for_them() {
         let scan = crate::scan::scan_all(&cluster, 0, Consistency::Two, 10);
         let (found, ()) = futures::join!(scan, learn);
         assert_eq!(found, std::slice::from_ref(&key));
+    });
+}
+
+#[test]
+fn new_owner_with_old_data_counts_as_empty_while_another_owner_is_down() {
+    let (cluster, next, key) = joining();
+    let token = next.token(&text_table(), &key);
+    let owners = next.replicas(token, &Replication::Simple(3));
+    let down = (1..3).find(|node| owners.contains(&host(*node))).unwrap();
+    let past = RequestTestCluster::new(3, 3);
+    past.sim.run(async { past.put(1, past.write(&key, "deleted", Consistency::All)).await.unwrap() });
+    let old = past.nodes[1].store.peek(&key).unwrap();
+    cluster.nodes[3].store.load(KeyRef::new(cluster.siblings.id, token, &key), &old);
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
+        cluster.link(down, LinkState::Unreachable);
+        activate_both(&cluster, &next, &[0, 1, 2, 3]);
+        cluster.nodes[3].store.needs_resync.store(true, Ordering::SeqCst);
+        for reader in [0, 3] {
+            assert_eq!(cluster.values(reader, &key, Consistency::Quorum).await, ["v"]);
+        }
+        assert_eq!(cluster.stored_values(3, &key), ["deleted", "v"]);
+        let keys = std::slice::from_ref(&key);
+        assert_eq!(crate::scan::scan_all(&cluster, 0, Consistency::Quorum, 10).await, keys);
+        assert_eq!(crate::index_scan::lookup(&cluster, Consistency::Quorum, 10).await.unwrap(), keys);
+        cluster.put(0, cluster.write(&key, "w", Consistency::Quorum)).await.unwrap();
+        assert_eq!(cluster.values(0, &key, Consistency::Quorum).await, ["w"]);
+        // An owner in the layout that serves reads is never taken for empty.
+        cluster.nodes[3 - down].store.needs_resync.store(true, Ordering::SeqCst);
+        cluster.get(0, cluster.read(&key, Consistency::Quorum)).await.unwrap_err();
     });
 }
