@@ -6,13 +6,16 @@
 //! 3. It reads rows and receipts. They include what every proposal that it accepted earlier has committed. They
 //!    may include changes of a higher ballot, but then no quorum accepts what is proposed from them.
 //! 4. It checks the layout and lost ranges again: a new owner may have streamed the register before the vote.
+//!
+//! A witness that may not serve its data (invariant L9) votes as if it had none. A majority of the layout that serves
+//! reads decides, and the witness only stores a copy, as it would in a repair.
 
 use dunlin_paxos::acceptor::{Preempted, accept, prepare};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
 use dunlin_replication::paxos_table::{ballot_floor, check_may_vote};
-use dunlin_replication::replica::checks::{check_read, check_write, store_rejection};
+use dunlin_replication::replica::checks::{check_read, check_write, is_witness, store_rejection};
 use dunlin_replication::replica::store::{DurabilityFuture, StoreError, TokenRecords};
 use dunlin_replication::trace::local_span;
 use dunlin_ring::Fence;
@@ -34,6 +37,8 @@ pub(crate) struct AcceptorStep<'a> {
     deadline: MonoTime,
     /// This node's layouts when the request was admitted.
     admitted: Fence,
+    /// Whether this node is a witness whose state, rows and receipts must not be used.
+    is_withheld: bool,
     vote: Result<PaxosVote, Preempted>,
     /// `None` for a read.
     durable: Option<DurabilityFuture>,
@@ -70,8 +75,10 @@ pub(crate) async fn begin_step<'a>(
     deadline: MonoTime,
 ) -> Result<AcceptorStep<'a>, ReplicaRejection> {
     let admitted = admit(core, sender, request)?;
+    let is_withheld = must_withhold(core, sender.1, request)?;
     let vote = Ok(PaxosVote::default());
-    let mut step = AcceptorStep { core, request, sender, deadline, admitted, vote, durable: None };
+    let mut step =
+        AcceptorStep { core, request, sender, deadline, admitted, is_withheld, vote, durable: None };
     let promise;
     let (record, durability) = match &request.action {
         PaxosAction::Read => return Ok(step),
@@ -119,8 +126,22 @@ fn admit(
     let view = core.views.peek();
     check_write(core, &view, sender, at.table.paxos(), at.token)?;
     check_read(core, &view, sender, at.table, &[at.token])?;
-    check_may_vote(core, at.table, at.token).map_err(|error| store_rejection(core, error))?;
     Ok(view.fence)
+}
+
+/// Returns whether this node votes without its data. Fails if it may not serve that, unless it is a witness in a newer
+/// layout. An older one may still serve reads elsewhere.
+fn must_withhold(
+    core: &ReplicationCore,
+    sender: Fence,
+    PaxosRequest { at, .. }: &PaxosRequest,
+) -> Result<bool, ReplicaRejection> {
+    let Err(error) = check_may_vote(core, at.table, at.token) else { return Ok(false) };
+    let view = core.views.peek();
+    match sender.read < view.fence.newest.version && is_witness(&view, sender, at.table, at.token) {
+        true => Ok(true),
+        false => Err(store_rejection(core, error)),
+    }
 }
 
 /// Checks and observes a proposal's changes, and returns the durability of the vote.
@@ -158,7 +179,7 @@ impl AcceptorStep<'_> {
         at: KeyRef<'_>,
         record: &PaxosRecord,
     ) -> Result<(), StoreError> {
-        let stored = state_of(records.get(at.table, at.key)?)?;
+        let stored = state_of(if self.is_withheld { None } else { records.get(at.table, at.key)? })?;
         // Invariant P7: read after the state, because the floor is raised before a state is purged.
         let floor = ballot_floor(self.core, self.request.at.table, at.token);
         let mut state = stored.summary();
@@ -208,12 +229,13 @@ impl AcceptorStep<'_> {
         Ok(())
     }
 
-    fn admit_again(&self) -> Result<(), ReplicaRejection> {
+    fn admit_again(&mut self) -> Result<(), ReplicaRejection> {
         let AcceptorStep { core, request, sender, admitted, .. } = *self;
         if core.views.peek().fence != admitted {
-            return admit(core, sender, request).map(drop);
+            admit(core, sender, request)?;
         }
-        check_may_vote(core, request.at.table, request.at.token).map_err(|error| store_rejection(core, error))
+        self.is_withheld |= must_withhold(core, sender.1, request)?;
+        Ok(())
     }
 
     /// Returns the ballot that the proposer must exceed, if the vote was not granted.
@@ -231,6 +253,12 @@ impl AcceptorStep<'_> {
         self.complete_vote().await.map_err(|error| store_rejection(self.core, error))?;
         // Invariant P2: the layouts and lost ranges must still allow the vote.
         self.admit_again()?;
+        if self.is_withheld
+            && let Ok(vote) = &mut self.vote
+        {
+            let rows = self.request.reads.rows.iter().map(|_| None).collect();
+            *vote = PaxosVote { rows, ..PaxosVote::default() };
+        }
         Ok(self.vote.map_or_else(|Preempted(by)| PaxosResponse::Preempted(by), PaxosResponse::Granted))
     }
 
@@ -241,13 +269,15 @@ impl AcceptorStep<'_> {
             "invariant P2: every vote waits for the commit log"
         );
         let Some(durable) = self.durable.take() else {
-            self.vote = reader.snapshot().await?;
+            if !self.is_withheld {
+                self.vote = reader.snapshot().await?;
+            }
             return Ok(());
         };
         durable.await?;
         match &mut self.vote {
-            Ok(vote) => reader.fill(vote).await,
-            Err(_) => Ok(()),
+            Ok(vote) if !self.is_withheld => reader.fill(vote).await,
+            _ => Ok(()),
         }
     }
 }

@@ -246,7 +246,7 @@ impl Dispatcher {
         let sender = (envelope.from, envelope.fence);
         StartedRequest::Other(match envelope.request {
             ReplicaRequest::Paxos(request) => boxed(async move {
-                replica.check_serving()?;
+                replica.check_voting(sender.1, request.at.table, request.at.token)?;
                 let vote =
                     acceptor::serve(core, sender, &request, core.runtime.mono().after(timeout)).await?;
                 Ok(ReplicaResponse::Paxos(Box::new(vote)))

@@ -13,7 +13,9 @@ use dunlin_testkit::network::LinkState;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::schema::Replication;
-use dunlin_types::{ClusterError, ConflictMode, Consistency, ErrorCode, SerialConsistency, TokenRange};
+use dunlin_types::{
+    ClusterError, ConflictMode, Consistency, ErrorCode, NotReadyReason, SerialConsistency, TokenRange,
+};
 use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -273,6 +275,31 @@ fn majority_of_one_layout_decides_nothing() {
         assert_eq!((error.code, error.applied), (ErrorCode::WriteTimeout, Some(WriteApplied::No)));
         assert!(cluster.stored_texts(0).is_empty());
     });
+}
+
+#[test]
+fn joining_owner_votes_without_its_old_data_while_another_owner_is_down() {
+    for has_old_data in [false, true] {
+        let cluster = CasCluster::new(RequestTestCluster::with_joiners(3, 4, 3), ConflictMode::LastWriteWins);
+        let next = Arc::new(cluster.layout.next(3, (1..4).map(member).collect(), Vec::new()));
+        cluster.sim.run(async {
+            if has_old_data {
+                let alone = Arc::new(cluster.layout.next(3, vec![member(3)], Vec::new()));
+                cluster.set_layouts(3, &[&alone], 3);
+                let old = cluster.mutate("p", [set(1, 1, "deleted")]);
+                cluster.put(3, PutRequest { consistency: Consistency::One, ..old }).await.unwrap();
+            }
+            (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+            cluster.nodes[3].readiness.set_not_ready(NotReadyReason::Joining, "");
+            cluster.nodes[3].store.needs_resync.store(has_old_data, Ordering::SeqCst);
+            cluster.link(2, LinkState::Unreachable);
+            cluster.decide(0, Increment(0)).await;
+            cluster.decide(1, Increment(0)).await;
+            assert_eq!(cluster.serial_texts(0).await, ["2"]);
+            assert!(cluster.stored_texts(3).contains(&"2".to_owned()));
+            assert!(!cluster.nodes[3].store.contents(cluster.rows.id.paxos()).is_empty());
+        });
+    }
 }
 
 #[test]

@@ -87,15 +87,16 @@ pub fn add_proposer(node: &TestClusterNode) -> Arc<Proposer> {
     node.serve(move |replica, Envelope { from, fence, request }, timeout| {
         let proposer = served.clone();
         async move {
-            replica.check_serving()?;
             let core = replica.coordinator().core();
             Ok(match request {
                 ReplicaRequest::Paxos(request) => {
+                    replica.check_voting(fence, request.at.table, request.at.token)?;
                     let vote =
                         acceptor::serve(core, (from, fence), &request, core.runtime.mono().after(timeout));
                     ReplicaResponse::Paxos(Box::new(vote.await?))
                 }
                 ReplicaRequest::Propose(request) => {
+                    replica.check_serving()?;
                     let deadline = replica.forwarded_deadline(timeout);
                     ReplicaResponse::Proposed(proposer.serve(request, (from, fence), deadline).await?)
                 }

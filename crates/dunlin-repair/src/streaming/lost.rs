@@ -76,7 +76,7 @@ impl ResyncTask<'_> {
         }
         debug_assert!(
             !mark.ranges.iter().any(|range| self.node.core().ranges.may_serve(table, *range)),
-            "invariant P7: Paxos state is emptied only where the node does not vote"
+            "invariant P7: Paxos state is emptied only where votes do not use it"
         );
         let kept = mark.ranges.complement();
         let job = move |engine: &Engine| {

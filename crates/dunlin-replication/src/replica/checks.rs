@@ -49,6 +49,12 @@ pub fn check_read(
     }
 }
 
+/// Returns whether this node is a witness for a token (invariant L9): the sender reads from the same ring layout, in
+/// which this node is no owner.
+pub fn is_witness(view: &View, sender: Fence, table: TableId, token: Token) -> bool {
+    sender.read == view.fence.read && !view.is_read_from(table, token, view.me)
+}
+
 /// Converts an error of the local store into the response to a request.
 pub fn store_rejection(core: &ReplicationCore, error: StoreError) -> ReplicaRejection {
     rejection_of(error, core.config.retry_after_ms())

@@ -16,15 +16,15 @@ use crate::message::{
 use crate::quorum::errors::outcome_of;
 use crate::quorum::stale_layout::UnknownTables;
 use crate::readiness::Readiness;
-use crate::replica::checks::{check_read, check_write, store_rejection};
+use crate::replica::checks::{check_read, check_write, is_witness, store_rejection};
 use crate::replica::local::later_write;
 use crate::replica::store::{DurabilityFuture, StoreError};
 use crate::write::local_update::CoordinateError;
 use dunlin_ring::{Fence, LayoutStamp};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
 use dunlin_types::{
-    Hlc, HostId, Key, MonoTime, Record, RecordBytes, ReplicaOutcome, TableDef, TableId, Token, TokenRange,
-    runtime,
+    Hlc, HostId, Key, MonoTime, NotReadyReason, Record, RecordBytes, ReplicaOutcome, TableDef, TableId,
+    Token, TokenRange, runtime,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -241,6 +241,22 @@ impl Replica {
     #[inline]
     pub fn check_serving(&self) -> Result<(), ReplicaRejection> {
         self.readiness.not_ready_reason().map_or(Ok(()), |reason| Err(ReplicaRejection::NotServing(reason)))
+    }
+
+    /// Checks that this node is ready to vote on a token. A witness may do so while it joins or leaves.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the reason why it is not.
+    pub fn check_voting(&self, sender: Fence, table: TableId, token: Token) -> Result<(), ReplicaRejection> {
+        match self.check_serving() {
+            Err(ReplicaRejection::NotServing(NotReadyReason::Joining))
+                if is_witness(&self.core.views.peek(), sender, table, token) =>
+            {
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     /// Returns a time shortly before the sender times out, so that it receives the detailed error.
