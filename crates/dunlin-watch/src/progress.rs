@@ -63,6 +63,8 @@ pub(crate) struct ReplicaProgress {
     pub ignored: Option<u64>,
     /// Whether the cursor has passed a change of an unowned token since a quorum was last read to its end.
     pub has_passed_unowned: bool,
+    /// Whether the cursor may have passed a change that the replica withheld as a witness.
+    pub has_passed_withheld: bool,
     /// Start of the last round that read all changes of the replica.
     pub complete_at: Micros,
 }
@@ -167,7 +169,7 @@ impl WatchProgress {
         if std::mem::replace(&mut self.layouts, layouts) != layouts && !self.replicas.is_empty() {
             self.owners_changed_at = now;
             // Such a replica may own the token again, in place of those that have yet to report the change.
-            self.replicas.retain(|_, replica| !replica.has_passed_unowned);
+            self.replicas.retain(|_, replica| !replica.has_passed_unowned && !replica.has_passed_withheld);
         }
         // A cursor that was dropped cannot report a gap.
         self.safe_successor = self.safe_successor.filter(|_| self.replicas.len() == followed);

@@ -5,13 +5,13 @@ use crate::subscriptions::{Subscriber, WatchSubscriptions};
 use dunlin_replication::core::{ReplicationCore, decode_response};
 use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
 use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::replica::checks::store_rejection;
+use dunlin_replication::replica::checks::{is_witness, store_rejection};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::Fence;
 use dunlin_transport::Lane;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::runtime::{self, BoxFuture};
-use dunlin_types::{HostId, Key};
+use dunlin_types::{HostId, Key, TableId, Token, TokenRange, TokenRanges};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ impl WatchReplica {
     ///
     /// # Errors
     ///
-    /// Fails if the call is for another node or an outdated layout, this replica has lost data, or the store fails.
+    /// Fails if the call is for another node or an outdated layout, this replica has lost data that it is read from
+    /// for, or the store fails.
     pub async fn serve(
         self: &Arc<Self>,
         sender: (HostId, Fence),
@@ -46,18 +47,26 @@ impl WatchReplica {
         }
         let range = action.range();
         let check = || {
-            let Some((table, tokens)) = range else { return Ok(()) };
+            let Some((table, tokens)) = range else { return Ok(Vec::new()) };
             let view = core.views.peek();
             core.views.check(&view, sender, Fence::check_read)?;
             // The sender ignores the changes of tokens that this node owns in none of the sender's layouts.
             core.views.check(&view, sender, Fence::check_write)?;
-            core.local.store.check_readable(table, tokens).map_err(|error| store_rejection(core, error))
+            self.withheld_ranges(sender.1, table, tokens)
         };
-        check()?;
+        let before = check()?;
+        let tokens: Vec<Token> = match &action {
+            WatchAction::Lookup { keys, .. } => keys.iter().map(|(token, _)| *token).collect(),
+            _ => Vec::new(),
+        };
         core.runtime.preemption_point("watch_read");
         let reply = runtime::timeout(&*core.runtime, timeout, self.execute(sender.0, action)).await;
-        let reply =
+        let mut reply =
             reply.unwrap_or(Err(StoreError::Overloaded)).map_err(|error| store_rejection(core, error))?;
+        let withheld: TokenRanges = before.into_iter().chain(check()?).collect();
+        if !withheld.is_empty() {
+            withhold(&mut reply, &tokens, &withheld);
+        }
         if let (WatchReply::Changes { page, .. }, Some((table, _))) = (&reply, range)
             && (!is_ready || core.views.is_behind())
         {
@@ -68,7 +77,32 @@ impl WatchReplica {
                 return Err(ReplicaRejection::Behind(view.fence.newest));
             }
         }
-        check().map(|()| reply)
+        Ok(reply)
+    }
+
+    /// Returns the parts of `tokens` that this replica may not serve. Fails unless it is a witness for all of them.
+    fn withheld_ranges(
+        &self,
+        sender: Fence,
+        table: TableId,
+        tokens: TokenRange,
+    ) -> Result<Vec<TokenRange>, ReplicaRejection> {
+        let core = &*self.core;
+        let mut withheld = Vec::new();
+        if core.local.store.check_readable(table, tokens).is_ok() {
+            return Ok(withheld);
+        }
+        let view = core.views.load();
+        for group in view.table(table).ok_or(ReplicaRejection::UnknownTable)?.keyspace.replica_groups() {
+            for range in group.within(tokens).iter() {
+                match core.local.store.check_readable(table, *range) {
+                    Ok(()) => {}
+                    Err(_) if is_witness(&view, sender, table, range.first) => withheld.push(*range),
+                    Err(error) => return Err(store_rejection(core, error)),
+                }
+            }
+        }
+        Ok(withheld)
     }
 
     async fn execute(self: &Arc<Self>, from: HostId, action: WatchAction) -> Result<WatchReply, StoreError> {
@@ -89,7 +123,7 @@ impl WatchReplica {
                     let changed = store.wait_for_changes(request.table, &request.scope, page.next.position);
                     self.subscribe((from, poll), changed, Duration::from_millis(wait_ms.into()).min(WAIT_MAX))
                 };
-                Ok(WatchReply::Changes { page, is_subscribed })
+                Ok(WatchReply::Changes { page, is_subscribed, withheld: None })
             }
             WatchAction::Lookup { table, mut keys, bytes, .. } => {
                 keys.truncate(PAGE_ROWS_MAX as usize);
@@ -138,6 +172,25 @@ impl WatchReplica {
         };
         drop(self.core.runtime.spawn("watch_subscription", Box::pin(task)));
         true
+    }
+}
+
+/// Invariant L9: removes the records in `ranges` from a reply. `tokens` are those of the keys that were looked up.
+fn withhold(reply: &mut WatchReply, tokens: &[Token], ranges: &TokenRanges) {
+    let is_withheld = |token: Token| ranges.overlaps(TokenRange { first: token, last: token });
+    match reply {
+        WatchReply::Changes { page, withheld, .. } => {
+            let entries = page.entries.iter().filter(|entry| is_withheld(entry.token));
+            *withheld = entries.map(|entry| entry.changed).max();
+            page.entries.retain(|entry| !is_withheld(entry.token));
+        }
+        WatchReply::Lookup(found) => {
+            for (record, token) in found.records.iter_mut().zip(tokens) {
+                record.take_if(|_| is_withheld(*token));
+            }
+        }
+        WatchReply::Rows(rows) => *rows = None,
+        WatchReply::Notify => {}
     }
 }
 

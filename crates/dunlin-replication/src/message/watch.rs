@@ -66,6 +66,8 @@ pub enum WatchReply {
         page: ChangesPage,
         /// Whether the replica will report the next change.
         is_subscribed: bool,
+        /// Highest position of a change that was left out, because the replica is a witness that may not serve it.
+        withheld: Option<u64>,
     },
     /// The records of the first keys.
     Lookup(RecordPositions),

@@ -17,8 +17,9 @@ use dunlin_replication::quorum::stale_layout::LayoutRetry;
 use dunlin_replication::view::View;
 use dunlin_types::runtime::{self, boxed};
 use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest};
-use dunlin_types::{ClusterError, Consistency, Micros, MonoTime};
+use dunlin_types::{ClusterError, Consistency, HostId, Micros, MonoTime};
 use futures::FutureExt;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::SemaphorePermit;
@@ -30,8 +31,16 @@ const UNSUBSCRIBED_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest wait that is [coalesced](coalesce).
 const COALESCED_WAIT_MIN: Duration = Duration::from_secs(10);
 
-/// Calls for each replica's page, and whether it has subscribed the poll.
-type ChangesCalls<'a> = OwnerCalls<'a, (ChangesPage, bool)>;
+/// The contents of a [`WatchReply::Changes`].
+#[derive(Clone)]
+struct ReplicaChanges {
+    page: ChangesPage,
+    is_subscribed: bool,
+    withheld: Option<u64>,
+}
+
+/// Calls for each replica's page.
+type ChangesCalls<'a> = OwnerCalls<'a, ReplicaChanges>;
 
 /// Reason why a poll has no page.
 enum PollFailure {
@@ -198,17 +207,15 @@ impl<'a> WatchPoll<'a> {
         if calls.awaits_any(&wanted) {
             self.progress.long_wait_failed_at = started;
         }
-        while calls.replies.values().all(|(page, _)| is_idle(page)) {
-            let pages = calls.replies.iter().map(|(host, (page, _))| (*host, page.clone())).collect();
-            let result = boxed(self.build(round, &owners, pages, started)).await?;
+        while calls.replies.values().all(|reply| is_idle(&reply.page)) {
+            let result = boxed(self.build(round, &owners, calls.replies.clone(), started)).await?;
             drop(permit);
             if !self.wait(round, &mut calls).await {
                 return Ok(result);
             }
             permit = self.admit(round).await?;
         }
-        let pages = calls.replies.into_iter().map(|(host, (page, _))| (host, page)).collect();
-        boxed(self.build(round, &owners, pages, started)).await
+        boxed(self.build(round, &owners, calls.replies, started)).await
     }
 
     /// Waits until this worker may hold the records of another round.
@@ -225,7 +232,9 @@ impl<'a> WatchPoll<'a> {
     ) -> ChangesCalls<'r> {
         let core = &self.watch.core;
         let mut calls = OwnerCalls::new(round, owners, |reply| match reply {
-            WatchReply::Changes { page, is_subscribed } => Some((page, is_subscribed)),
+            WatchReply::Changes { page, is_subscribed, withheld } => {
+                Some(ReplicaChanges { page, is_subscribed, withheld })
+            }
             _ => None,
         });
         // This round finds the changes that have been reported so far.
@@ -257,12 +266,12 @@ impl<'a> WatchPoll<'a> {
         &self,
         round: &WatchRound<'_>,
         owners: &ScopeOwners,
-        pages: ReplicaPages,
+        replies: BTreeMap<HostId, ReplicaChanges>,
         started: Micros,
     ) -> Result<RoundResult, PollFailure> {
         let mut progress = self.progress.clone();
         let purgeable = round.purgeable_before();
-        for (host, page) in &pages {
+        for (host, ReplicaChanges { page, withheld, .. }) in &replies {
             match page.gap {
                 Some(ChangeGap::Purged) => return Err(WatchResetReason::Purged.into()),
                 Some(ChangeGap::Lost) => return Err(WatchResetReason::DataLoss.into()),
@@ -276,10 +285,14 @@ impl<'a> WatchPoll<'a> {
                 replica.start = Some(page.scan_until.unwrap_or(page.next.position));
                 replica.ignored = replica.start.filter(|_| self.progress.is_since_now);
             }
+            // Invariant W1: these changes are not delivered, so the replica is read again after the layout change.
+            replica.ignored = replica.ignored.max(*withheld);
+            replica.has_passed_withheld |= withheld.is_some();
         }
         if !self.is_first {
             progress.check_continuity(purgeable)?;
         }
+        let pages: ReplicaPages = replies.into_iter().map(|(host, reply)| (host, reply.page)).collect();
         let page = WatchPageBuilder::new(round, self.request, progress);
         in_current_layouts(round, page.build(owners, &pages, started).await?)
     }
@@ -292,7 +305,7 @@ impl<'a> WatchPoll<'a> {
         if wait.is_zero() {
             return false;
         }
-        if !calls.replies.values().all(|(_, is_subscribed)| *is_subscribed) {
+        if !calls.replies.values().all(|reply| reply.is_subscribed) {
             wait = wait.min(UNSUBSCRIBED_INTERVAL);
         }
         let _waiting = WaitingPollGuard::new(&self.watch.stats.polls_waiting);

@@ -194,6 +194,28 @@ fn new_owner_is_read_from_its_first_record() {
 }
 
 #[test]
+fn new_owner_with_old_data_reports_nothing_until_it_is_read_from() {
+    let cluster = WatchCluster::new(RequestTestCluster::with_joiners(3, 4, 3).with_wide_table(LastWriteWins));
+    let next = Arc::new(cluster.layout.next(3, (1..4).map(member).collect(), Vec::new()));
+    let alone = Arc::new(cluster.layout.next(3, vec![member(3)], Vec::new()));
+    let mut watcher = TestWatcher::new(&cluster, 10);
+    cluster.sim.run(async {
+        cluster.set_layouts(3, &[&alone], 3);
+        let old = cluster.mutate("p", [set(0, 1, "withheld")]);
+        cluster.put(3, PutRequest { consistency: Consistency::One, ..old }).await.unwrap();
+        (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        cluster.nodes[3].store.needs_resync.store(true, Ordering::Relaxed);
+        cluster.link(2, LinkState::Unreachable);
+        watcher.catch_up(&cluster).await;
+        cluster.fill(0..2).await;
+        assert_eq!(watcher.catch_up(&cluster).await, ["0", "1"]);
+        cluster.nodes[3].store.needs_resync.store(false, Ordering::Relaxed);
+        (0..4).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+        assert_eq!(watcher.catch_up(&cluster).await, ["0", "1", "withheld"]);
+    });
+}
+
+#[test]
 fn poll_needs_a_quorum_of_intact_replicas_and_keeps_its_token() {
     let cluster = WatchCluster::new(RequestTestCluster::wide(LastWriteWins));
     let mut watcher = TestWatcher::new(&cluster, 10);
