@@ -219,12 +219,12 @@ impl AcceptorStep<'_> {
 
     /// Applies committed changes. The rows come first, because a receipt says that they were written.
     fn apply(&self, records: &mut dyn TokenRecords, changes: RawChanges<'_>) -> Result<(), StoreError> {
-        let PaxosRequest { at, register, .. } = self.request;
+        let PaxosRequest { at, receipts, .. } = self.request;
         if !changes.rows.is_empty() {
             records.merge(at.table, at.key.as_bytes(), changes.rows)?;
         }
         if !changes.receipts.is_empty() {
-            records.merge(at.table.paxos(), &register.prefix(), changes.receipts)?;
+            records.merge(at.table.paxos(), &receipts.prefix(), changes.receipts)?;
         }
         Ok(())
     }
@@ -332,7 +332,7 @@ impl AcceptorReader<'_> {
 
     async fn receipt(&self, id: ReceiptId) -> Result<Option<Receipt>, StoreError> {
         let store = &self.core.local.store;
-        let key = self.request.register.receipt(&id);
+        let key = self.request.receipts.receipt(&id);
         let at = self.in_paxos_table(&key);
         // Bloom filters are by token, so they exclude no SSTable of a hot partition. The id's time does.
         if let Some(issued) = id.issued()

@@ -69,6 +69,11 @@ impl CounterCheck {
             && self.assumptions.read_overlaps_write(quorum, quorum)
     }
 
+    /// Returns the data centre of a write's shard; `None` for the global shard.
+    fn shard(&self, write: &CounterOperation) -> Option<usize> {
+        (write.level.is_local() && !self.assumptions.copies.contains(&0)).then_some(write.center)
+    }
+
     fn must_read(&self, read: &CounterOperation, write: &CounterOperation) -> bool {
         precedes(write, read)
             && (matches!(read.action, CounterAction::FinalRead(_))
@@ -79,22 +84,23 @@ impl CounterCheck {
 
     /// Returns whether the proposer of the write `later` must have read the write `earlier`.
     fn has_seen(&self, later: &CounterOperation, earlier: &CounterOperation) -> bool {
-        let level = if shard(later).is_some() { Consistency::LocalQuorum } else { Consistency::Quorum };
-        (shard(later) == shard(earlier) && precedes(earlier, later))
+        let level = if self.shard(later).is_some() { Consistency::LocalQuorum } else { Consistency::Quorum };
+        (self.shard(later) == self.shard(earlier) && precedes(earlier, later))
             || self.must_read(&CounterOperation { level, ..*later }, earlier)
     }
 
     /// Returns whether a deletion removes an increment for good. An increment of another shard that is
     /// concurrent with the deletion restores that shard's total.
     fn removes(&self, deletion: &CounterOperation, increment: &CounterOperation) -> bool {
-        let mut same_shard = self.increments.iter().filter(|other| shard(other) == shard(increment));
+        let mut same_shard =
+            self.increments.iter().filter(|other| self.shard(other) == self.shard(increment));
         self.has_seen(deletion, increment)
-            && (shard(deletion) == shard(increment)
+            && (self.shard(deletion) == self.shard(increment)
                 || same_shard.all(|other| self.has_seen(deletion, other) || self.has_seen(other, deletion)))
     }
 
     fn check_linearizable(&self) -> Result<(), Violation> {
-        if self.increments.iter().chain(&self.deletions).any(|write| shard(write).is_some()) {
+        if self.increments.iter().chain(&self.deletions).any(|write| self.shard(write).is_some()) {
             return Ok(());
         }
         let mut operations: Vec<_> = self.reads.iter().copied().filter(|read| self.is_quorum(read)).collect();
@@ -141,11 +147,6 @@ fn amount(operation: &CounterOperation) -> i64 {
 /// Returns the increments that any of the operations added or read, as a bit mask.
 fn union<'a>(operations: impl Iterator<Item = &'a CounterOperation>) -> i64 {
     operations.fold(0, |all, operation| all | amount(operation))
-}
-
-/// Returns the data centre of a write's shard; `None` for the global shard.
-fn shard(write: &CounterOperation) -> Option<usize> {
-    write.level.is_local().then_some(write.center)
 }
 
 fn precedes(first: &CounterOperation, second: &CounterOperation) -> bool {

@@ -6,9 +6,9 @@ use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest};
 use dunlin_replication::quorum::errors::{key_too_large, not_applied, ring_unknown};
 use dunlin_replication::quorum::levels::{Mask, QuorumRequirement};
 use dunlin_replication::quorum::target::RequestTarget;
-use dunlin_replication::view::{CountedLayouts, View};
+use dunlin_replication::view::{CountedLayouts, TableView, View};
 use dunlin_types::codec::DecodeError;
-use dunlin_types::paxos::{PaxosScope, register_key};
+use dunlin_types::paxos::{PaxosScope, RegisterKey, register_key};
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, SerialConsistency, TableDef, TableId};
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -24,6 +24,7 @@ pub(super) struct PartitionVoters {
     pub key: Key,
     pub scope: PaxosScope,
     pub register: RegisterId,
+    receipts: RegisterKey,
 }
 
 impl PartitionVoters {
@@ -50,10 +51,21 @@ impl PartitionVoters {
         partition: Key,
         serial: SerialConsistency,
     ) -> Result<PartitionVoters, Box<ClusterError>> {
-        let scope = match serial {
-            SerialConsistency::Serial => PaxosScope::Global,
-            SerialConsistency::LocalSerial => PaxosScope::Local(view.data_center.as_str().into()),
-        };
+        if serial == SerialConsistency::Serial {
+            return PartitionVoters::of_scope(view, table, partition, PaxosScope::Global);
+        }
+        let has_own_shard =
+            |table: &TableView| table.keyspace.local_shards().any(|name| name == view.data_center);
+        // With one data centre, all levels share the global shard of a counter, unless there are too few nodes for
+        // its majority. Other tables have one register for all scopes, so their voters must not change.
+        if view.table(table).is_some_and(|table| table.def.has_counters() && !has_own_shard(table)) {
+            let global =
+                PartitionVoters::of_scope(Arc::clone(&view), table, partition.clone(), PaxosScope::Global)?;
+            if global.target.tally().possible_with(global.members) {
+                return Ok(global);
+            }
+        }
+        let scope = PaxosScope::Local(view.data_center.as_str().into());
         PartitionVoters::of_scope(view, table, partition, scope)
     }
 
@@ -72,15 +84,25 @@ impl PartitionVoters {
         let key = table.def.storage_key(&partition, &[]).map_err(|_| key_too_large(level))?;
         // Each shard of a counter has its own register. Elsewhere the scopes share one, so that SERIAL and
         // LOCAL_SERIAL can be mixed within one data centre.
-        let shard = if table.def.has_counters() { &scope } else { &PaxosScope::Global };
+        let receipts = register_key(partition.as_bytes(), &PaxosScope::Global);
+        let is_local_shard = table.def.has_counters() && scope != PaxosScope::Global;
+        let shard = if is_local_shard { register_key(partition.as_bytes(), &scope) } else { receipts };
         let token = layout.token(&table.def, &key);
-        let register = RegisterId { token, table: id, key: register_key(partition.as_bytes(), shard) };
+        let register = RegisterId { token, table: id, key: shard };
         let target = RequestTarget::of_read(view, table, token, level);
         debug_assert!(
             level.is_local() || target.needs.iter().all(|need| 2 * need.required > need.members.count_ones()),
             "invariant P3: any two quorums of a layout intersect"
         );
-        Ok(PartitionVoters { members: members_of(&target, &scope), target, partition, key, scope, register })
+        Ok(PartitionVoters {
+            members: members_of(&target, &scope),
+            target,
+            partition,
+            key,
+            scope,
+            register,
+            receipts,
+        })
     }
 
     /// Returns the voters of the same register in another view or scope.
@@ -129,7 +151,8 @@ impl PartitionVoters {
     }
 
     pub fn request(&self, action: PaxosAction, reads: PaxosReads) -> PaxosRequest {
-        PaxosRequest { at: self.target.address(self.key.clone()), register: self.register.key, action, reads }
+        let at = self.target.address(self.key.clone());
+        PaxosRequest { at, register: self.register.key, receipts: self.receipts, action, reads }
     }
 
     /// Returns the error for an operation whose deadline has passed.

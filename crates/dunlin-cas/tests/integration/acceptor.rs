@@ -71,6 +71,7 @@ async fn send(cluster: &RequestTestCluster, action: PaxosAction) -> StepResult {
     let request = ReplicaRequest::Paxos(Box::new(PaxosRequest {
         at: KeyAddress { table: cluster.latest.id, token: Token(1), key: key("k") },
         register: register_key(b"k", &PaxosScope::Global),
+        receipts: register_key(b"k", &PaxosScope::Global),
         action,
         reads: PaxosReads { rows: [None].into(), receipts: IDS.into(), written: false },
     }));

@@ -16,6 +16,8 @@ pub struct PaxosRequest {
     pub at: KeyAddress,
     /// Key of the register in the Paxos table.
     pub register: RegisterKey,
+    /// Key of the register under which receipts are stored. All shards of a counter share it.
+    pub receipts: RegisterKey,
     /// The vote that is requested.
     pub action: PaxosAction,
     /// Rows and receipts to read after the vote.

@@ -389,6 +389,23 @@ impl KeyspaceView {
         KeyspaceView { def: def.clone(), placements: placed, read, owned, groups }
     }
 
+    /// Returns the data centres that have a counter shard of their own: none unless the keyspace has replicas in
+    /// several, and then those that have replicas in every active ring layout.
+    pub fn local_shards(&self) -> impl Iterator<Item = &str> {
+        let centers = move |at: usize| {
+            let factors = match replication_under(self.placements.get(at), &self.def) {
+                Replication::NetworkTopology(factors) => Some(factors),
+                Replication::Simple(_) => None,
+            };
+            factors.into_iter().flatten().filter(|(_, factor)| **factor > 0).map(|(name, _)| name.as_str())
+        };
+        let layouts = 0..self.placements.len();
+        let has_several = layouts.clone().any(|at| centers(at).count() > 1);
+        centers(0).filter(move |name| {
+            has_several && layouts.clone().all(|at| centers(at).any(|other| other == *name))
+        })
+    }
+
     /// Divides the ring into non-empty sets of tokens that have the same replicas in each active ring layout.
     pub fn replica_groups(&self) -> &[TokenRanges] {
         self.groups.get_or_init(|| {

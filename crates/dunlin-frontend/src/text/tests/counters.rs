@@ -103,6 +103,7 @@ fn retry_with_the_request_id_counts_once_and_completes_a_batch() {
         "n",
         &[
             (&format!("UPDATE t {REQUEST} SET n += 1 $"), "1"),
+            (&format!("UPDATE t {REQUEST} AND CONSISTENCY LOCAL_ONE SET n += 1 $"), "1"),
             (&batch, "1; 1"),
             (&batch, "1; 1"),
             (&format!("UPDATE t {REQUEST} SET n += 2 $"), "INVALID"),
