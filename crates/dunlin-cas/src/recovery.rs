@@ -6,9 +6,9 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::unfinished_registers::{RegisterAddress, StalledRegister, paxos_state};
-use dunlin_replication::view::{TableView, View};
+use dunlin_replication::view::{CountedLayouts, TableView, View};
 use dunlin_types::paxos::PaxosScope;
-use dunlin_types::{KeyRef, TableId, Token, TokenRange};
+use dunlin_types::{Consistency, KeyRef, TableId, Token, TokenRange};
 use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,15 +108,9 @@ async fn recover(proposer: &Arc<Proposer>, at: RegisterAddress) {
 /// Returns whether this node recovers a register. That of another data centre is a copy made by repair, which also
 /// brings its final state, unless that data centre has no replica any more.
 fn is_responsible(view: &View, table: &TableView, token: Token, scope: &PaxosScope) -> bool {
-    let is_foreign = match scope {
-        PaxosScope::Local(data_center) if **data_center != *view.data_center => {
-            let owners = view.other_owners(table, token);
-            owners
-                .iter()
-                .filter_map(|host| view.peers.get(host))
-                .any(|peer| *peer.data_center == **data_center)
-        }
-        _ => false,
-    };
-    !is_foreign && view.owns(table, token, view.me)
+    let replicas = view.replicas(table, token);
+    let Some(own) = replicas.index_of(view.me) else { return false };
+    let PaxosScope::Local(name) = scope else { return true };
+    let needs = view.needs_in(Some(&**name), table, &replicas, CountedLayouts::All, Consistency::LocalSerial);
+    needs.iter().all(|need| need.members == 0) || needs.iter().any(|need| need.members & 1 << own != 0)
 }

@@ -4,7 +4,7 @@ use super::queue::RegisterId;
 use dunlin_paxos::Quorum;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosReads, PaxosRequest};
 use dunlin_replication::quorum::errors::{key_too_large, not_applied, ring_unknown};
-use dunlin_replication::quorum::levels::{Mask, QuorumRequirement};
+use dunlin_replication::quorum::levels::{Mask, QuorumRequirement, QuorumRequirements};
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::view::{CountedLayouts, TableView, View};
 use dunlin_types::codec::DecodeError;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// A register with its acceptors. A quorum is a majority of those in its scope, in every active ring layout.
 pub(super) struct PartitionVoters {
-    /// All replicas, and the requirements of a quorum. Those are valid only on a node within the scope.
+    /// All replicas, and the requirements of a quorum.
     pub target: RequestTarget,
     /// The replicas that vote.
     pub members: Mask,
@@ -89,20 +89,16 @@ impl PartitionVoters {
         let shard = if is_local_shard { register_key(partition.as_bytes(), &scope) } else { receipts };
         let token = layout.token(&table.def, &key);
         let register = RegisterId { token, table: id, key: shard };
-        let target = RequestTarget::of_read(view, table, token, level);
+        let mut target = RequestTarget::of_read(view, table, token, level);
+        if level.is_local() {
+            target.needs = needs_of(&target, &scope);
+        }
         debug_assert!(
             level.is_local() || target.needs.iter().all(|need| 2 * need.required > need.members.count_ones()),
             "invariant P3: any two quorums of a layout intersect"
         );
-        Ok(PartitionVoters {
-            members: members_of(&target, &scope),
-            target,
-            partition,
-            key,
-            scope,
-            register,
-            receipts,
-        })
+        let members = target.needs.iter().fold(0, |all: Mask, need| all | need.members);
+        Ok(PartitionVoters { members, target, partition, key, scope, register, receipts })
     }
 
     /// Returns the voters of the same register in another view or scope.
@@ -134,9 +130,9 @@ impl PartitionVoters {
         self.target.replicas.index_of(self.target.view.me).filter(|index| among & 1 << index != 0)
     }
 
-    /// Returns whether `scope` has the same voters, so that its operations can share a ballot.
+    /// Returns whether `scope` has the same quorums, so that its operations can share a ballot.
     pub fn serves(&self, scope: &PaxosScope) -> bool {
-        *scope == self.scope || members_of(&self.target, scope) == self.members
+        *scope == self.scope || needs_of(&self.target, scope) == self.target.needs
     }
 
     /// Returns whether every quorum of the voters also meets the consistency level of a write.
@@ -178,11 +174,12 @@ impl Quorum<usize> for PartitionVoters {
     }
 }
 
-fn members_of(RequestTarget { view, replicas, .. }: &RequestTarget, scope: &PaxosScope) -> Mask {
-    let PaxosScope::Local(name) = scope else { return replicas.all() };
-    let is_within = |host| view.peers.get(host).is_some_and(|peer| *peer.data_center == **name);
-    let within = replicas.hosts.iter().enumerate().filter(|(_, host)| is_within(*host));
-    within.fold(0, |mask, (index, _)| mask | 1 << index)
+fn needs_of(
+    RequestTarget { view, table, replicas, .. }: &RequestTarget,
+    scope: &PaxosScope,
+) -> QuorumRequirements {
+    let level = if *scope == PaxosScope::Global { Consistency::Serial } else { Consistency::LocalSerial };
+    view.needs_in(Some(scope.name()), table, replicas, CountedLayouts::All, level)
 }
 
 /// Returns the error for a malformed record in a response.

@@ -5,16 +5,18 @@ use crate::statement::NumberStatement::{Increment, Insert};
 use dunlin_cas::CasRequest;
 use dunlin_ranges::RangeEvent;
 use dunlin_repair::streaming::handover::losses;
+use dunlin_repair::streaming::transfer::gains;
 use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_testcluster::wide_table::set;
-use dunlin_testcluster::{RequestTestCluster, key, member, member_in};
+use dunlin_testcluster::{RequestTestCluster, host, key, member, member_in};
 use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::network::LinkState;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::schema::Replication;
 use dunlin_types::{
-    ClusterError, ConflictMode, Consistency, ErrorCode, NotReadyReason, SerialConsistency, TokenRange,
+    ClusterError, ConflictMode, Consistency, ErrorCode, NotReadyReason, SerialConsistency, Token, TokenRange,
 };
 use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
@@ -324,4 +326,23 @@ fn shrinking_data_centre_hands_plain_tables_over_to_every_owner() {
     cluster.set_layouts(0, &[&cluster.layout, &next], 2);
     let view = cluster.nodes[0].views.load();
     assert_eq!(losses(&view, view.fence.newest)[0].copies, 3);
+}
+
+#[test]
+fn owner_that_moves_to_another_data_centre_counts_in_each_layout_by_its_name_there() {
+    let members = |centers: [&str; 4]| Vec::from_iter((0..4).map(|node| member_in(centers[node], node)));
+    let cluster = RequestTestCluster::build(members(["a", "b", "b", "b"]), 4, Replication::Simple(4), false);
+    let cluster = CasCluster::new(cluster, ConflictMode::LastWriteWins);
+    let next = Arc::new(cluster.layout.next(3, members(["b"; 4]), Vec::new()));
+    (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+    let view = cluster.nodes[0].views.load();
+    assert_eq!(losses(&view, view.fence.newest)[0].copies, 3);
+    assert_eq!(gains(&view, view.fence.newest)[0].local_owners.len(), 3);
+    let view = cluster.nodes[1].views.load();
+    assert!(gains(&view, view.fence.newest).is_empty());
+    let table = view.table(cluster.rows.id).unwrap();
+    let target = RequestTarget::of_read(Arc::clone(&view), table.clone(), Token(0), Consistency::LocalQuorum);
+    let needs = Vec::from_iter(target.needs.iter().map(|need| (need.members.count_ones(), need.required)));
+    assert_eq!(needs, [(3, 2), (4, 3)]);
+    assert!(target.hosts(target.needs[0].members).all(|owner| owner != host(0)));
 }

@@ -14,12 +14,12 @@
 //! The losing replica cannot gain unique data afterwards: once it knows the new layout it rejects writes and
 //! hints sent without it, and all others go to the owners in both layouts.
 
-use super::{OwnershipChange, ownership_changes};
+use super::{OwnershipChange, center_of, ownership_changes};
 use crate::exchange::initiator::RangeRepairResult;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_replication::message::repair::RepairPurpose;
 use dunlin_replication::view::View;
-use dunlin_ring::LayoutStamp;
+use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_types::schema::Replication;
 use dunlin_types::{HostId, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,29 +31,33 @@ pub struct LostOwnership {
     pub table: TableId,
     /// Token range of the vnode.
     pub range: TokenRange,
-    /// Owners of the range in the new ring layout, continuing owners first.
+    /// Other owners of the range in the new ring layout, continuing owners first.
     pub new_owners: Vec<HostId>,
     /// Number of new owners that must receive this node's data.
     pub copies: usize,
 }
 
-/// Returns the ranges that this node owns in the ring layout that serves reads but not in `layout`.
+/// Returns the ranges that this node owns in the ring layout that serves reads but not, or in another data centre, in
+/// `layout`.
 pub fn losses(view: &View, layout: LayoutStamp) -> Vec<LostOwnership> {
-    let is_local =
-        |host: &&HostId| view.peers.get(host).is_some_and(|peer| peer.data_center == view.data_center);
-    let local = |owners: &[HostId]| owners.iter().filter(is_local).count();
-    let has_local_quorums = |id| {
+    let has_local_quorums = |id: TableId, layout: &Layout| {
         view.table(id).is_some_and(|table| {
             let uses_paxos = table.base.is_some() || table.def.has_paxos_table;
-            uses_paxos || matches!(table.keyspace.def.replication, Replication::NetworkTopology(_))
+            uses_paxos
+                || matches!(layout.replication_of(&table.keyspace.def), Replication::NetworkTopology(_))
         })
     };
     ownership_changes(view, layout)
-        .filter(|shift| shift.before.contains(&view.me) && !shift.after.contains(&view.me))
-        .map(|OwnershipChange { table, range, before, after: mut new_owners }| {
+        .filter(|shift| shift.before.contains(&view.me) && !shift.stays(view.me))
+        .map(|OwnershipChange { table, range, before, after: mut new_owners, old, new }| {
+            new_owners.retain(|owner| *owner != view.me);
             new_owners.sort_by_key(|owner| !before.contains(owner));
+            let local = |owners: &[HostId], layout: &Layout| {
+                owners.iter().filter(|owner| center_of(layout, **owner) == center_of(&old, view.me)).count()
+            };
             let shrinks = new_owners.len() < before.len()
-                || (has_local_quorums(table) && local(&new_owners) < local(&before));
+                || ((has_local_quorums(table, &old) || has_local_quorums(table, &new))
+                    && local(&new_owners, &new) < local(&before, &old));
             let copies = if shrinks { new_owners.len() } else { 1 };
             LostOwnership { table, range, new_owners, copies }
         })

@@ -7,8 +7,9 @@ pub mod resync;
 pub mod transfer;
 
 use dunlin_replication::view::{LayoutPlacement, TableView, View};
-use dunlin_ring::LayoutStamp;
+use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_types::{HostId, TableId, TokenRange};
+use std::sync::Arc;
 
 /// A range of a table with its owners in two ring layouts.
 struct OwnershipChange {
@@ -18,6 +19,22 @@ struct OwnershipChange {
     before: Vec<HostId>,
     /// Owners in the new ring layout.
     after: Vec<HostId>,
+    old: Arc<Layout>,
+    new: Arc<Layout>,
+}
+
+impl OwnershipChange {
+    /// Returns whether `host` owns the range in both layouts, and in the same data centre. An owner that moves leaves
+    /// one local quorum and enters another, so it both loses and gains the range.
+    fn stays(&self, host: HostId) -> bool {
+        self.before.contains(&host)
+            && self.after.contains(&host)
+            && center_of(&self.old, host) == center_of(&self.new, host)
+    }
+}
+
+fn center_of(layout: &Layout, host: HostId) -> Option<&str> {
+    layout.member(host).map(|member| member.data_center.as_str())
 }
 
 /// Returns every vnode of every table, with its owners in the ring layout that serves reads and in `layout`.
@@ -31,7 +48,14 @@ fn ownership_changes(view: &View, layout: LayoutStamp) -> impl Iterator<Item = O
         let ranges: Vec<TokenRange> = new.layout.vnodes.iter().map(|v| new.layout.range_of(v)).collect();
         ranges.into_iter().map(move |range| {
             let owners = |placed: &LayoutPlacement| placed.replicas(range.first).to_vec();
-            OwnershipChange { table, range, before: owners(&old), after: owners(&new) }
+            OwnershipChange {
+                table,
+                range,
+                before: owners(&old),
+                after: owners(&new),
+                old: Arc::clone(&old.layout),
+                new: Arc::clone(&new.layout),
+            }
         })
     })
 }

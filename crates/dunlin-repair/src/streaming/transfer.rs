@@ -26,7 +26,7 @@
 //! pulled from the next owner, which usually has nothing to add.
 
 use super::handover::{Handover, losses};
-use super::{OwnershipChange, ownership_changes};
+use super::{OwnershipChange, center_of, ownership_changes};
 use crate::exchange::initiator::{ExchangePeer, RangeRepairResult, RepairError, RepairOutcome};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
@@ -84,19 +84,21 @@ pub struct GainedRange {
     pub table: TableId,
     /// Token range of the vnode.
     pub range: TokenRange,
-    /// Owners of the range in the ring layout that serves reads.
+    /// Other owners of the range in the ring layout that serves reads.
     pub owners: Vec<HostId>,
-    /// The subset of `owners` in this node's data centre.
+    /// The subset of `owners` that this layout has in this node's new data centre.
     pub local_owners: Vec<HostId>,
 }
 
-/// Returns the ranges that this node owns in `layout` but not in the ring layout that serves reads.
+/// Returns the ranges that this node owns in `layout` but not, or in another data centre, in the ring layout that
+/// serves reads.
 pub fn gains(view: &View, layout: LayoutStamp) -> Vec<GainedRange> {
-    let near = |h: &HostId| view.peers.get(h).is_some_and(|p| p.data_center == view.data_center);
     ownership_changes(view, layout)
-        .filter(|shift| shift.after.contains(&view.me) && !shift.before.contains(&view.me))
-        .map(|OwnershipChange { table, range, before: owners, .. }| {
-            let local_owners = owners.iter().copied().filter(near).collect();
+        .filter(|shift| shift.after.contains(&view.me) && !shift.stays(view.me))
+        .map(|OwnershipChange { table, range, before: mut owners, old, new, .. }| {
+            owners.retain(|owner| *owner != view.me);
+            let is_local = |owner: &HostId| center_of(&old, *owner) == center_of(&new, view.me);
+            let local_owners = owners.iter().copied().filter(is_local).collect();
             GainedRange { table, range, owners, local_owners }
         })
         .collect()

@@ -84,7 +84,7 @@ pub struct TableView {
 pub struct View {
     /// Host id of this node.
     pub me: HostId,
-    /// This node's data centre.
+    /// This node's data centre in the newest ring layout that has it, or else the configured one.
     pub data_center: String,
     /// Ring layouts (versions of the token ring) in effect, oldest first: several during a topology change,
     /// none until the node has joined a cluster.
@@ -160,6 +160,8 @@ impl View {
             };
             peers.insert(member.host, Arc::new(peer));
         }
+        // A changed setting takes effect with the layout that has it.
+        let data_center = peers.get(&me).map_or(data_center, |peer| peer.data_center.clone());
         let mut keyspaces = BTreeMap::new();
         for def in schema.keyspaces() {
             let old = previous
@@ -339,24 +341,42 @@ impl View {
         counted: CountedLayouts,
         level: Consistency,
     ) -> QuorumRequirements {
+        self.needs_in(None, table, replicas, counted, level)
+    }
+
+    /// Like [`View::needs`], with local levels counted in `data_center` if one is given. Invariant L1: each ring layout
+    /// has its own names, so a node that moves counts for its old data centre in one and for its new one in the next.
+    pub fn needs_in(
+        &self,
+        data_center: Option<&str>,
+        table: &TableView,
+        replicas: &ReplicaSet,
+        counted: CountedLayouts,
+        level: Consistency,
+    ) -> QuorumRequirements {
         let KeyspaceView { def, placements: placed, read, .. } = &*table.keyspace;
-        let layouts: SmallVec<[_; 2]> = match counted {
-            CountedLayouts::All => {
-                let masks = replicas.layouts.iter().enumerate();
-                masks.map(|(at, owners)| (*owners, replication_under(placed.get(at), def))).collect()
-            }
-            CountedLayouts::Read => {
-                SmallVec::from_iter([(replicas.read_mask(), replication_under(placed.get(*read), def))])
-            }
+        let counted = match counted {
+            CountedLayouts::All => 0..replicas.layouts.len(),
+            CountedLayouts::Read => *read..*read + 1,
         };
-        let ignores_data_centers = !level.is_local() && level != Consistency::EachQuorum;
-        let data_centers: SmallVec<[&str; 8]> = if ignores_data_centers {
-            SmallVec::new()
-        } else {
-            replicas.hosts.iter().map(|h| self.peers.get(h).map_or("", |p| p.data_center.as_str())).collect()
+        let layout = |at: usize| {
+            (replicas.layouts.get(at).copied().unwrap_or(0), replication_under(placed.get(at), def))
         };
-        CandidateReplicas { layouts: &layouts, data_centers: &data_centers, local: &self.data_center }
-            .needs(level)
+        if !level.is_local() && level != Consistency::EachQuorum {
+            let layouts: SmallVec<[_; 2]> = counted.map(layout).collect();
+            return CandidateReplicas { layouts: &layouts, data_centers: &[], local: "" }.needs(level);
+        }
+        let mut needs = QuorumRequirements::new();
+        for at in counted {
+            let center_of = |host: HostId| Some(placed.get(at)?.layout.member(host)?.data_center.as_str());
+            let data_centers: SmallVec<[&str; 8]> =
+                replicas.hosts.iter().map(|host| center_of(*host).unwrap_or("")).collect();
+            let local = data_center.or_else(|| center_of(self.me)).unwrap_or(&self.data_center);
+            needs.extend(
+                CandidateReplicas { layouts: &[layout(at)], data_centers: &data_centers, local }.needs(level),
+            );
+        }
+        needs
     }
 }
 

@@ -195,7 +195,14 @@ impl Coordinator {
             (!in_read_layout, not_serving, (host != me) != prefer_remote, is_far, latency)
         });
         if level.is_local() {
-            order.retain(|index| !view.distance(replicas.hosts[*index]).0);
+            // A replica that is moving here would count another data centre in the old layout.
+            let center_of = |host: HostId| Some(view.layouts.first()?.member(host)?.data_center.as_str());
+            let is_moving = |host: HostId| {
+                center_of(host).is_some_and(|old| old != view.data_center && Some(old) != center_of(me))
+            };
+            order.retain(|index| {
+                !view.distance(replicas.hosts[*index]).0 && !is_moving(replicas.hosts[*index])
+            });
         }
         order_by_liveness(&self.core, view, replicas, order).await
     }
