@@ -417,6 +417,7 @@ mod tests {
                     key: key.clone(),
                     value: Some(Bytes::from_static(b"v")),
                     is_partial: false,
+                    is_rewrite: false,
                     expires: Some(Micros(4)),
                     context: Some(context.clone()),
                 }],

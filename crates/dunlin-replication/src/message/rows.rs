@@ -18,6 +18,8 @@ pub struct RowWrite {
     /// Whether the sender's schema or the context has a column that the write does not set. The receiver's schema
     /// may lack it.
     pub is_partial: bool,
+    /// Whether the row is deleted before it is written. The value deletes only the columns that the sender knows.
+    pub is_rewrite: bool,
     /// Expiry time of the value, if it has a TTL.
     pub expires: Option<Micros>,
     /// Causal context that the client has read; `None` makes the write an upsert.

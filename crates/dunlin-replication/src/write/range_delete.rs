@@ -76,7 +76,14 @@ impl<'a> RangeReader<'a> {
             // Every page has the static row, whether it was asked for or not.
             if !is_named && KeyRange::any_contains(&ranges, suffix) {
                 let context = Some(record.context());
-                deletions.push(RowWrite { key, value: None, is_partial: false, expires: None, context });
+                deletions.push(RowWrite {
+                    key,
+                    value: None,
+                    is_partial: false,
+                    is_rewrite: false,
+                    expires: None,
+                    context,
+                });
             }
         }
         Ok(deletions)

@@ -83,7 +83,8 @@ impl PutRequest {
         // Invariant V15: the client may have read a column that this node has not heard of.
         let is_partial =
             context.as_ref().is_some_and(|read| read.last_column() > self.table.columns.last_id());
-        let write = RowWrite { key, value, is_partial, expires, context };
+        let is_rewrite = changes.iter().any(|change| !matches!(change.kind, ChangeKind::Write { .. }));
+        let write = RowWrite { key, value, is_partial, is_rewrite, expires, context };
         RowWrite { is_partial: write.omits_columns(&self.table), ..write }
     }
 }

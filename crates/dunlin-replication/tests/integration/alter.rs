@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dunlin_testcluster::wide_table::set_in;
 use dunlin_testcluster::{EditWrite, RequestTestCluster, insert, key};
 use dunlin_testkit::network::LinkState;
+use dunlin_types::mutation::ChangeKind;
 use dunlin_types::record::row::is_single_cell;
 use dunlin_types::schema::{ColumnKind, ColumnType};
 use dunlin_types::{Consistency, Context, TableDef};
@@ -55,6 +56,18 @@ fn context_of_a_write_names_the_added_column_that_it_has_inherited() {
         cluster.pause(10).await;
         let write = cluster.write(&key("k"), "b", Consistency::All).with_context(Some(Context::new()));
         assert_eq!(cluster.put(0, write).await.unwrap().context.unwrap().last_column(), 3);
+    });
+}
+
+#[test]
+fn row_that_is_deleted_and_written_again_loses_a_column_that_the_node_does_not_know() {
+    let cluster = altered_except_on_first_node();
+    cluster.sim.run(async {
+        cluster.put(1, cluster.mutate("k", [set_in(Bytes::new(), 3, "x")])).await.unwrap();
+        let mut write = cluster.write(&key("k"), "b", Consistency::All);
+        write.mutation.changes.insert(0, ChangeKind::DeleteRow { row: Bytes::new() }.into());
+        cluster.put(0, write).await.unwrap();
+        assert_eq!(cluster.stored_texts(2), ["b"]);
     });
 }
 

@@ -213,6 +213,11 @@ impl Versioner<'_> {
         let mut earlier = Row::combine(sources.map(|(_, row)| row), wall);
         // A column that this node does not know is kept: it was added more recently.
         earlier.retain(|cell| !table.columns.is_dropped(cell.column));
+        if write.is_rewrite {
+            let columns = earlier.cells().chunk_by(|a, b| a.column == b.column);
+            let deleted: Vec<_> = columns.map(|cells| (cells[0].column, None)).collect();
+            row.fill_from(Row::from_cells(dot.actor.host.into(), written, None, &deleted));
+        }
         let is_multi_cell = |id| table.column_by_id(id).is_some_and(|column| column.is_multi_cell);
         row.inherit(earlier, dot.actor.host, is_read, is_multi_cell);
         if let Some(before) = folded {
@@ -425,6 +430,7 @@ mod tests {
                 key: Key::new("k").expect("a key"),
                 value: Some("new".into()),
                 is_partial: false,
+                is_rewrite: false,
                 expires: None,
                 context: Some(Context::new()),
             };
@@ -495,6 +501,7 @@ mod tests {
             key: Key::new("k").expect("a key"),
             value: encode_cells(Micros(0), None, &insert("new")).data,
             is_partial: false,
+            is_rewrite: false,
             expires: None,
             context: Some(context.clone()),
         };
