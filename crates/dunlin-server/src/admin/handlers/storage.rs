@@ -16,10 +16,11 @@ use dunlin_replication::coordinator::snapshot_cluster;
 use dunlin_replication::replica::store::SnapshotRequest;
 use dunlin_storage::{Engine, EngineSnapshot, FileCorruption, snapshot};
 use dunlin_store::table_of_directory;
-use dunlin_types::runtime::blocking;
-use dunlin_types::{Durability, HostId, TableId, TokenRange};
+use dunlin_types::runtime::{blocking, wait_confirmed};
+use dunlin_types::{Durability, HostId, Micros, TableId, TokenRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Maximum number of corrupt regions listed in a response.
 const CORRUPTION_MAX: usize = 1000;
@@ -202,13 +203,27 @@ pub(super) async fn snapshot_node(
     found.ok_or_else(|| AdminError::Failed(format!("snapshot {name} was deleted right after it was taken")))
 }
 
+/// Returns the time of a new snapshot, by which backups are checked. A node that is not ready uses its own clock, so
+/// that an operator can save its data before a recovery.
+async fn snapshot_time(node: &Node) -> Result<Micros, AdminError> {
+    if node.readiness.not_ready_reason().is_some() {
+        return Ok(node.runtime.wall());
+    }
+    wait_confirmed(&*node.runtime, Duration::from_secs(2)).await.ok_or_else(|| {
+        AdminError::conflict(
+            "no majority of the members confirms this node's time, so it cannot date a snapshot: use another \
+             node, and check NTP",
+        )
+    })
+}
+
 /// Snapshots all tables on the selected members.
 pub(super) async fn take_snapshot(
     node: &Node,
     params: SnapshotParams,
     is_selected: impl Fn(HostId) -> bool,
 ) -> Result<ClusterSnapshot, AdminError> {
-    let now = node.runtime.wall();
+    let now = snapshot_time(node).await?;
     let name = params.name.unwrap_or_else(|| (now.0 / 1_000_000).to_string());
     if name.starts_with(auto_snapshot::PREFIX) {
         let message = format!(
