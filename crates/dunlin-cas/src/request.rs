@@ -23,6 +23,8 @@ pub struct CasRequest {
     pub reads: CasReads,
     /// The statement, in the encoding of the [`CasEvaluator`].
     pub statement: Bytes,
+    /// The statement's deletions of counters alone, if every local shard must decide them first.
+    pub shard_deletions: Option<Bytes>,
     /// Hash of the statement that is equal for all its retries.
     pub fingerprint: [u8; 16],
     /// Id under which the statement is decided once. A random one is used if there is none.

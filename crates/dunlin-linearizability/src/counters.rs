@@ -74,6 +74,12 @@ impl CounterCheck {
         (write.level.is_local() && !self.assumptions.copies.contains(&0)).then_some(write.center)
     }
 
+    /// Returns whether a deletion takes effect several times: in each local shard, and then in the global one.
+    fn is_in_every_shard(&self, deletion: &CounterOperation) -> bool {
+        matches!(deletion.level, Consistency::All | Consistency::EachQuorum)
+            && !self.assumptions.copies.contains(&0)
+    }
+
     fn must_read(&self, read: &CounterOperation, write: &CounterOperation) -> bool {
         precedes(write, read)
             && (matches!(read.action, CounterAction::FinalRead(_))
@@ -90,17 +96,20 @@ impl CounterCheck {
     }
 
     /// Returns whether a deletion removes an increment for good. An increment of another shard that is
-    /// concurrent with the deletion restores that shard's total.
+    /// concurrent with the deletion restores that shard's total, unless every shard decides the deletion.
     fn removes(&self, deletion: &CounterOperation, increment: &CounterOperation) -> bool {
         let mut same_shard =
             self.increments.iter().filter(|other| self.shard(other) == self.shard(increment));
         self.has_seen(deletion, increment)
-            && (self.shard(deletion) == self.shard(increment)
+            && (self.is_in_every_shard(deletion)
+                || self.shard(deletion) == self.shard(increment)
                 || same_shard.all(|other| self.has_seen(deletion, other) || self.has_seen(other, deletion)))
     }
 
     fn check_linearizable(&self) -> Result<(), Violation> {
-        if self.increments.iter().chain(&self.deletions).any(|write| self.shard(write).is_some()) {
+        if self.increments.iter().chain(&self.deletions).any(|write| self.shard(write).is_some())
+            || self.deletions.iter().any(|deletion| self.is_in_every_shard(deletion))
+        {
             return Ok(());
         }
         let mut operations: Vec<_> = self.reads.iter().copied().filter(|read| self.is_quorum(read)).collect();

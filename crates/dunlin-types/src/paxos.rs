@@ -119,6 +119,11 @@ pub enum PaxosScope {
 }
 
 impl PaxosScope {
+    /// Returns the id for the part of a request that this scope decides.
+    pub fn part_id(&self, request: [u8; 16]) -> [u8; 16] {
+        register_key(&request, self).0
+    }
+
     /// Returns the name of the data centre; empty for the global scope.
     pub fn name(&self) -> &str {
         match self {

@@ -47,7 +47,10 @@ impl Proposer {
         let access = (KeyAccess::Write, request.table.id, &request.partition);
         let _in_flight = core.foreground.enter(&*core.runtime, started, access);
         let deadline = started.after(request.timeout);
-        let mut result = self.decide(request, deadline).await;
+        let mut result = match request.shard_deletions {
+            Some(_) => boxed(self.decide_in_every_shard(request, deadline)).await,
+            None => self.decide(request, None, deadline).await,
+        };
         match result.as_mut().map_err(|error| *error.applied.get_or_insert(WriteApplied::No)) {
             Ok(CasOutcome::Applied { .. }) => count(&self.stats.applied),
             Ok(CasOutcome::NotApplied { .. }) => count(&self.stats.not_applied),
@@ -57,14 +60,40 @@ impl Proposer {
         result
     }
 
+    /// Has each local shard of a counter decide the statement's deletions, and then decides the statement. A shard that
+    /// has ordered a deletion never writes its earlier total again.
+    async fn decide_in_every_shard(
+        self: &Arc<Self>,
+        mut request: CasRequest,
+        deadline: MonoTime,
+    ) -> Result<CasOutcome, Box<ClusterError>> {
+        let deletions = request.shard_deletions.take().unwrap_or_default();
+        let mut scopes = Vec::new();
+        if let Some(table) = self.core.views.peek().table(request.table.id) {
+            scopes.extend(table.keyspace.local_shards().map(|name| PaxosScope::Local(name.into())));
+        }
+        let failed_after =
+            |steps: usize, error: Box<ClusterError>| if steps > 0 { outcome_unknown(*error) } else { error };
+        let steps = scopes.len();
+        for (step, scope) in scopes.into_iter().enumerate() {
+            // The shards share their receipts, so each needs an id of its own.
+            let request_id = request.request_id.map(|id| scope.part_id(id));
+            let part = CasRequest { statement: deletions.clone(), request_id, ..request.clone() };
+            self.decide(part, Some(scope), deadline).await.map_err(|error| failed_after(step, error))?;
+        }
+        self.decide(request, None, deadline).await.map_err(|error| failed_after(steps, error))
+    }
+
+    /// Decides a statement in `scope`, or else in that of its level.
     async fn decide(
         self: &Arc<Self>,
         request: CasRequest,
+        scope: Option<PaxosScope>,
         deadline: MonoTime,
     ) -> Result<CasOutcome, Box<ClusterError>> {
         let CasRequest { table, partition, reads, statement, fingerprint, consistency, .. } = request;
         let (core, CasReads { rows, any_row, deleted }) = (&self.core, reads);
-        let voters = self.live_voters(table.id, partition, request.serial, deadline).await?;
+        let voters = self.live_voters(table.id, partition, request.serial, scope, deadline).await?;
         let returns_rows = !voters.majority_meets(consistency);
         if returns_rows {
             self.coordinator.target(core.views.load(), &table, &voters.key, consistency)?;
@@ -128,7 +157,7 @@ impl Proposer {
     ) -> Result<SerialRead, Box<ClusterError>> {
         let partition = Key::new(key.bytes().slice_ref(table.partition_of(key.as_bytes())))
             .map_err(|error| ClusterError::new(ErrorCode::Invalid, error.to_string()))?;
-        let voters = self.live_voters(table.id, partition, serial, deadline).await?;
+        let voters = self.live_voters(table.id, partition, serial, None, deadline).await?;
         if let Some(read) = self.quick_read(&voters, slice.clone(), deadline).await {
             return Ok(read);
         }
@@ -232,10 +261,14 @@ impl Proposer {
         table: TableId,
         partition: Key,
         serial: SerialConsistency,
+        scope: Option<PaxosScope>,
         deadline: MonoTime,
     ) -> Result<PartitionVoters, Box<ClusterError>> {
         ensure_paxos_table(&self.core, table, deadline).await?;
-        let voters = PartitionVoters::at_level(self.core.views.load(), table, partition, serial)?;
+        let voters = match scope {
+            Some(scope) => PartitionVoters::of_scope(self.core.views.load(), table, partition, scope)?,
+            None => PartitionVoters::at_level(self.core.views.load(), table, partition, serial)?,
+        };
         voters.target.check_reachable(&self.core).map_err(|failure| {
             let mut error = failure.into_write_error(WriteApplied::No);
             if voters.table().has_counters() {

@@ -69,7 +69,8 @@ impl PartitionVoters {
         PartitionVoters::of_scope(view, table, partition, scope)
     }
 
-    fn of_scope(
+    /// Returns the voters of `scope`, which may be none.
+    pub fn of_scope(
         view: Arc<View>,
         id: TableId,
         partition: Key,

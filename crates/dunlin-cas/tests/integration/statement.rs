@@ -147,6 +147,7 @@ impl CasCluster {
             reads: CasReads { rows: [rows].into(), any_row: false, deleted },
             fingerprint: xxhash_rust::xxh3::xxh3_128(&statement).to_le_bytes(),
             statement,
+            shard_deletions: None,
             request_id: None,
             serial: SerialConsistency::Serial,
             consistency: Consistency::Quorum,

@@ -20,6 +20,7 @@ use crate::result::QueryResult;
 use crate::services::ClientServices;
 use dunlin_cas::{CasOutcome, CasRequest};
 use dunlin_cql::operation::WriteOperation;
+use dunlin_types::Consistency;
 use std::sync::Arc;
 
 /// Executes a write that has a [`WriteOperation::cas`], and consumes its changes.
@@ -33,12 +34,17 @@ pub(crate) async fn execute(
     let table = &write.table;
     let partition = &write.mutation.partition;
     let reads = statement.reads(table);
+    // These levels need every data centre anyway.
+    let reaches_all = matches!(write.consistency, Consistency::All | Consistency::EachQuorum);
+    let shard_deletions =
+        if reaches_all && table.has_counters() { statement.encode_deletions() } else { None };
     let (statement, fingerprint) = statement.encode(&cas.generated);
     let mut request = CasRequest {
         table: Arc::clone(table),
         partition: partition.clone(),
         reads,
         statement,
+        shard_deletions,
         fingerprint,
         request_id: write.request.map(|id| id.into_bytes()),
         serial: cas.serial,

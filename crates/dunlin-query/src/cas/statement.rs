@@ -72,6 +72,15 @@ impl CasStatement {
         CasReads { rows, any_row: self.tests_only_statics(), deleted: deleted.collect() }
     }
 
+    /// Returns the encoding of a statement on counters without its increments, unless it deletes nothing.
+    pub(super) fn encode_deletions(&self) -> Option<Bytes> {
+        let changes: Vec<_> = self.changes.iter().filter(|(kind, _)| !kind.is_empty()).cloned().collect();
+        let (conditions, lists, additions) = Default::default();
+        let deletions =
+            CasStatement { conditions, changes, lists, additions, writes_statics: self.writes_statics };
+        (!deletions.changes.is_empty()).then(|| codec::encode(&deletions))
+    }
+
     /// Returns the encoding, and a fingerprint that ignores the `generated` columns.
     pub(super) fn encode(mut self, generated: &BTreeSet<ColumnId>) -> (Bytes, [u8; 16]) {
         let encoded = codec::encode(&self);

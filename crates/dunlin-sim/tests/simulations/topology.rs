@@ -1,6 +1,8 @@
 //! Tests that extreme topology changes lose no data, and that one data center keeps serving without the
 //! other.
 
+use crate::script;
+use dunlin_replication::message::ReplicaRequest;
 use dunlin_sim::cli::run_all;
 use dunlin_sim::cluster::SimCluster;
 use dunlin_sim::fault::SimFault;
@@ -8,6 +10,7 @@ use dunlin_sim::options::SimOptions;
 use dunlin_sim::run::SimPlan;
 use dunlin_testkit::executor::{SimStopReason, SimWorld};
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -72,4 +75,29 @@ fn restarted_nodes_serve_while_the_other_data_center_is_down() {
     });
     assert_eq!(world.run(200 * SECOND, || done.load(Ordering::Relaxed)), SimStopReason::Done);
     cluster.close();
+}
+
+#[test]
+fn counter_deletion_at_all_is_decided_in_every_data_center() {
+    let options = SimOptions { replicas: [2, 2], ..script::options(4) };
+    script::run(options, "'dc1': 2, 'dc2': 2", |script| async move {
+        script.execute(0, "CREATE TABLE ks.c (k int PRIMARY KEY, n counter)").await;
+        let add = "UPDATE ks.c USING CONSISTENCY LOCAL_QUORUM SET n += 1 WHERE k = 1";
+        script.execute(1, add).await;
+        let scopes = Arc::new(parking_lot::Mutex::new(BTreeSet::new()));
+        let seen = scopes.clone();
+        script.set_filter(move |envelope| {
+            if let ReplicaRequest::Paxos(step) = &envelope.request {
+                seen.lock().insert(step.register);
+            }
+            true
+        });
+        let delete = "DELETE FROM ks.c USING CONSISTENCY ALL AND REQUEST '00000000-0000-4000-8000-000000000001' WHERE k = 1";
+        script.execute(0, delete).await;
+        assert_eq!(scopes.lock().len(), 3);
+        script.execute(1, add).await;
+        script.execute(0, delete).await;
+        let reply = script.execute(0, "SELECT n FROM ks.c WHERE k = 1 USING CONSISTENCY ALL").await;
+        assert!(reply.contains("ROW\t1\n"), "{reply}");
+    });
 }
