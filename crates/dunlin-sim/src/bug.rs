@@ -154,6 +154,8 @@ bugs! {
     FenceIgnored => 12,
     /// Workers other than the main one have their own copy of the token ring, which is updated late.
     ViewPerWorker => 12,
+    /// A new owner fails a read of a range that it may not serve, and does not vote while it is joining.
+    WitnessRejects => 12,
     /// `USING TIMESTAMP` is ignored.
     TimestampIgnored => 13,
     /// A `last_write_wins` write keeps its server-assigned timestamp, instead of getting a newer one,

@@ -82,6 +82,7 @@ impl SimOptions {
         self.mode = rng.pick(&[self.mode, self.mode, self.mode, TableMode::LastWriteWins]);
         self.clients_use = rng.pick(&[Protocols::Text, Protocols::Both]);
         (self.gentle, self.hints_only, self.extreme_changes) = (false, false, false);
+        self.checks_availability = false;
         (self.vnodes, self.joiners, self.workers) = (16, self.joiners.max(1), 1..=rng.pick(&[1, 1, 2, 3]));
         (self.clients, self.think_time) = (rng.pick(&[2, 3]), rng.between(30, 120) * MILLISECOND);
         (self.duration, self.faults) = (rng.between(6, 12) * SECOND, rng.between(2, 8));

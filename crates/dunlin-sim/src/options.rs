@@ -119,6 +119,8 @@ pub struct SimOptions {
     pub hints_only: bool,
     /// Whether the run ends with invalid and extreme topology and replication changes.
     pub extreme_changes: bool,
+    /// Whether a run without those ends with topology changes during which no QUORUM request may fail.
+    pub checks_availability: bool,
     /// Whether most reads need the disk: memtables are flushed often, and the block cache holds nearly nothing.
     pub cold_data: bool,
     /// Whether buggify points, the hooks in production code that force rare paths, are enabled.
@@ -229,16 +231,13 @@ impl SimOptions {
             hints_only,
             sloppy: gc_grace_s == LONG_GC_GRACE_S && rng.chance(0.25),
             extreme_changes: planted.is_none() && SeededRng::new(seed, RandomPurpose::Topology).chance(0.15),
+            checks_availability: planted.is_none() && seed % 6 == 5,
             cold_data: planted.is_none() && SeededRng::new(seed, RandomPurpose::ColdData).chance(0.25),
             buggify: rng.chance(0.7),
             seed_lists: rng.pick(&SEED_LISTS),
             wants_rows: rng.chance(0.4),
             clients_use: if planted.is_none() { draw_protocols(&mut rng) } else { Protocols::Text },
-            partitioner: if planted.is_none() && rng.chance(0.25) {
-                Partitioner::Murmur3
-            } else {
-                Partitioner::SipHash
-            },
+            partitioner: draw_partitioner(&mut rng, planted),
             statements: if gentle { 8192 } else { rng.pick(&[32, 8192, 8192]) },
             data_loss_machines: 1 + u32::from(may_lose_two && rng.chance(0.3)),
         }
@@ -295,7 +294,8 @@ impl SimOptions {
             duration,
             ..SimOptions::draw(1, None)
         };
-        let drawn = SimOptions { extreme_changes: false, workers: 1..=1, ..drawn };
+        let drawn =
+            SimOptions { extreme_changes: false, checks_availability: false, workers: 1..=1, ..drawn };
         SimOptions {
             table: SimTableOptions::default(),
             clock_step_hold_s: 0,
@@ -437,6 +437,10 @@ fn draw_fault_kinds(rng: &mut SeededRng, worker_ports: bool, gentle: bool, hints
     };
     let drawn = (0..WORKER_PORTS).filter(|_| rng.chance(0.5));
     drawn.chain(worker_ports.then_some(WORKER_PORTS)).filter(wanted).collect()
+}
+
+fn draw_partitioner(rng: &mut SeededRng, planted: Option<Bug>) -> Partitioner {
+    if planted.is_none() && rng.chance(0.25) { Partitioner::Murmur3 } else { Partitioner::SipHash }
 }
 
 /// Draws the client protocols. Logins are rare, because each process hashes the password at its real CPU

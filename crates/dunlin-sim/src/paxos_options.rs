@@ -67,6 +67,7 @@ impl SimOptions {
             wants_rows: false,
             gentle: false,
             extreme_changes: false,
+            checks_availability: false,
             ..self
         }
     }

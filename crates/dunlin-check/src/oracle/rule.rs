@@ -79,6 +79,8 @@ pub enum Rule {
     NotFormed,
     /// A node failed to start, or returned an invalid response.
     NodeHealth,
+    /// A QUORUM request failed during a topology change, although a quorum was up.
+    FailedWithQuorumUp,
     /// A slice or scan returned rows out of order, twice, outside its ranges or beyond its limit.
     SliceOrder,
     /// Only part of a batch on one partition was read or stored.
@@ -152,7 +154,11 @@ impl Rule {
             Rule::Divergence | Rule::TreeStale => 9,
             Rule::HintUnaccounted => 10,
             Rule::RepairWaste => 11,
-            Rule::DroppedValueRead | Rule::LayoutsForked | Rule::OwnerMissingData | Rule::ServedRetired => 12,
+            Rule::DroppedValueRead
+            | Rule::LayoutsForked
+            | Rule::OwnerMissingData
+            | Rule::ServedRetired
+            | Rule::FailedWithQuorumUp => 12,
             Rule::SeveralWinners | Rule::WrongWinner => 13,
             Rule::SeveralTables
             | Rule::Panic

@@ -85,7 +85,17 @@ impl SimCluster {
         }
     }
 
-    async fn kill_and_wait(&self, machines: &[u32]) -> Vec<(u32, dunlin_types::HostId)> {
+    /// Starts a new node on the spare machine, unless that is in use.
+    pub fn join_spare(self: &Arc<Self>) {
+        let spare = self.len() - 1;
+        if std::mem::replace(&mut *self.machine(spare).retired.lock(), false) {
+            self.disk(spare).fs().wipe();
+            self.start(spare);
+        }
+    }
+
+    /// Kills nodes, and waits until the others have marked them down. Returns those that were running.
+    pub async fn kill_and_wait(&self, machines: &[u32]) -> Vec<(u32, dunlin_types::HostId)> {
         let hosts =
             machines.iter().filter_map(|machine| Some((*machine, self.running(*machine)?.node.host())));
         let dead: Vec<_> = hosts.collect();

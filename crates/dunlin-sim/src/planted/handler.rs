@@ -4,13 +4,14 @@ use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_node::Node;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::readiness::Readiness;
 use dunlin_ring::Fence;
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_testkit::executor::SimWorld;
 use dunlin_transport::{Handler, Incoming, Lane};
-use dunlin_types::RecordBytes;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::time::{Nanos, SECOND};
+use dunlin_types::{NotReadyReason, RecordBytes};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -34,6 +35,7 @@ pub fn wrap(
         Some(Bug::ViewPerWorker) if worker > 0 => {
             Arc::new(Unfenced { inner, world, lag: VIEW_LAG, first_rejected: Mutex::default() })
         }
+        Some(Bug::WitnessRejects) => Arc::new(Rejecting { inner, readiness: node.readiness.clone() }),
         Some(Bug::VisibleBeforeSync) => Arc::new(Unsynced { inner, world, engine }),
         Some(Bug::ReplicaReadsOnWorker) => Arc::new(ReadsOnWorker { inner, engine }),
         _ => inner,
@@ -67,6 +69,33 @@ impl Handler for Unsynced {
             }
             _ => self.inner.clone().handle(incoming),
         }
+    }
+}
+
+/// Handler whose node fails where it should count as a witness.
+struct Rejecting {
+    inner: Arc<dyn Handler>,
+    readiness: Arc<Readiness>,
+}
+
+impl Handler for Rejecting {
+    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
+        Box::pin(async move {
+            let is_request = incoming.lane == Lane::Request;
+            let reply = self.inner.clone().handle(incoming).await;
+            let rejects = match ReplicaResponse::decode(&reply).ok().filter(|_| is_request) {
+                Some(ReplicaResponse::Rejected(ReplicaRejection::Corrupt(_))) => true,
+                Some(ReplicaResponse::Paxos(_)) => {
+                    self.readiness.not_ready_reason() == Some(NotReadyReason::Joining)
+                }
+                _ => false,
+            };
+            if rejects {
+                ReplicaResponse::Rejected(ReplicaRejection::Failed("planted".into())).encode()
+            } else {
+                reply
+            }
+        })
     }
 }
 

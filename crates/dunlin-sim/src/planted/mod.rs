@@ -39,6 +39,13 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         Bug::DataLossUnchecked => {
             SimOptions { extreme_changes: true, duration: 1000 * MILLISECOND, ..under(&[]) }
         }
+        Bug::WitnessRejects => SimOptions {
+            checks_availability: true,
+            nodes: 4,
+            replicas: [3, 0],
+            duration: SECOND,
+            ..under(&[])
+        },
         Bug::JoinEarly => SimOptions { joiners: 2, ..under(&["join", "leave"]) },
         Bug::StreamingTruncated => {
             SimOptions { joiners: 2, gc_grace_s: LONG_GC_GRACE_S, buffered: 0.0, ..under(&["join"]) }

@@ -2,6 +2,7 @@
 //! in the history.
 
 mod alter;
+mod availability;
 mod batches;
 mod cells;
 mod client;

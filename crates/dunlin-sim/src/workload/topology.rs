@@ -160,7 +160,7 @@ impl SimClient {
     }
 }
 
-fn simple(factor: u64) -> String {
+pub(super) fn simple(factor: u64) -> String {
     format!("{{'class': 'SimpleStrategy', 'replication_factor': {factor}}}")
 }
 

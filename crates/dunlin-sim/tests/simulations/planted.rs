@@ -83,6 +83,7 @@ caught! {
     detects_internode_requests_over_the_limit: Bug::CallsUnbounded,
     detects_disk_read_on_a_worker: Bug::ReplicaReadsOnWorker,
     detects_worker_with_an_outdated_ring: Bug::ViewPerWorker,
+    detects_new_owner_that_fails_a_quorum: Bug::WitnessRejects,
     detects_short_read_of_a_slice: Bug::CutIgnored,
     detects_slice_without_range_tombstones: Bug::SliceOmitsRangeTombstones,
     detects_old_cells_after_a_restore: Bug::OldCellsKept,

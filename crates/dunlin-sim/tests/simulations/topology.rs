@@ -36,6 +36,23 @@ fn extreme_changes_lose_no_data_unless_the_loss_was_accepted() {
     assert!(staged >= 3 && rejected >= 3, "{staged} staged, {rejected} rejected");
 }
 
+#[test]
+#[ignore = "slow: run by `cargo xtask check`"]
+fn quorum_requests_succeed_during_changes() {
+    let plan = |seed| {
+        let options =
+            SimOptions { checks_availability: true, nodes: 4, vnodes: 16, ..SimOptions::idle(SECOND) };
+        SimPlan::from_options(SimOptions { seed, fault_kinds: Vec::new(), ..options })
+    };
+    let mut found = Vec::new();
+    run_all(1..=8, 2, plan, |seed, report| {
+        assert!(report.coverage.contains_key("availability checked"));
+        found.extend(report.violations.iter().map(|violation| format!("seed {seed}: {violation}")));
+        true
+    });
+    assert_eq!(found, [""; 0]);
+}
+
 /// Fault duration longer than the test.
 const FOREVER: Nanos = 10_000 * SECOND;
 
