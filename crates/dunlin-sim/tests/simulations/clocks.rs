@@ -111,6 +111,27 @@ fn start_with_a_wrong_clock_deletes_nothing_and_ends_no_lease() {
 }
 
 #[test]
+fn start_with_a_clock_that_is_ahead_drops_no_hint() {
+    let options = SimOptions { repair_interval_s: 0, ..script::options(3) };
+    script::run(options, "'dc1': 3", |script| async move {
+        script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 86400").await;
+        script.cluster.crash(1, false);
+        script.sleep(15).await;
+        script.execute(0, "INSERT INTO ks.t (k, v) VALUES ('a', 'hinted')").await;
+        script.sleep(15).await;
+        script.cluster.crash(0, false);
+        script.cluster.crash(2, false);
+        script.set_clocks(&[0], MONTH);
+        script.start(0).await;
+        script.start(1).await;
+        script.sleep(10).await;
+        script.start(2).await;
+        let table = script.at().table;
+        script.until("the hint is delivered", || script.records(1, table) == 1).await;
+    });
+}
+
+#[test]
 fn forward_step_of_all_clocks_deletes_nothing() {
     const INCREMENT: &str =
         "UPDATE ks.c USING REQUEST '6f1c0c1e-8a55-4c0b-9d53-0a1b2c3d4e5f' SET n = n + 1 WHERE k = 'a'";
