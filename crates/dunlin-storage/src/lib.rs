@@ -59,6 +59,7 @@ mod document;
 pub mod engine;
 mod entry;
 pub mod error;
+pub mod file_digests;
 pub mod format;
 pub mod fs;
 #[cfg(feature = "testing")]
@@ -72,6 +73,7 @@ mod memtable_tests;
 mod observer;
 pub mod options;
 pub mod parallel;
+mod quarantine;
 mod range_filter;
 mod salvage;
 pub mod snapshot;

@@ -7,6 +7,7 @@ use crate::LogPosition;
 use crate::compaction::LEVEL_MAX;
 use crate::document::{self, DocumentFormat, read_text};
 use crate::error::{EngineError, OpenError};
+use crate::file_digests;
 use crate::fs::{DirEntry, Fs, LockGuard, if_found, install_temporary, write_temporary};
 use crate::options::TableOptions;
 use dunlin_types::TableId;
@@ -46,6 +47,9 @@ pub(crate) struct Manifest {
     pub(crate) flushed: LogPosition,
     /// Sequence number and level of each SSTable, sorted by sequence number.
     pub(crate) sstables: Vec<(u64, u8)>,
+    /// Footer checksum of each SSTable whose footer was readable, by sequence number. These numbers repeat after a
+    /// restore, so the name of a file does not identify it.
+    pub(crate) fingerprints: BTreeMap<u64, u64>,
     pub(crate) removals: Removals,
 }
 
@@ -54,7 +58,7 @@ pub(crate) struct Manifest {
 pub(crate) struct Removals {
     /// Highest log position at which a purged record had changed.
     pub(crate) purged: LogPosition,
-    /// Number of scrubs that lost records.
+    /// Number that changes whenever records are lost.
     pub(crate) losses: u64,
 }
 
@@ -97,10 +101,23 @@ fn encode_catalog(catalog: &Catalog) -> Vec<u8> {
     CATALOG_FORMAT.encode(&body)
 }
 
-/// Replaces the catalog in the directory `root` (empty for the data directory). After an error, either the
-/// old or the new catalog is in effect.
+/// Writes the catalog of the snapshot in the directory `root`.
 pub(crate) fn write_catalog(fs: &dyn Fs, root: &str, catalog: &Catalog) -> Result<(), EngineError> {
     document::write(fs, &join_path(root, CATALOG), &encode_catalog(catalog))
+}
+
+/// Replaces the catalog of the data directory. After an error, either the old or the new catalog is in effect.
+pub(crate) fn write_live_catalog(fs: &dyn Fs, catalog: &Catalog) -> Result<(), EngineError> {
+    write_live(fs, CATALOG, &encode_catalog(catalog))
+}
+
+fn write_live(fs: &dyn Fs, path: &str, bytes: &[u8]) -> Result<(), EngineError> {
+    file_digests::replace(fs, path, bytes).map_err(|e| EngineError::io(format!("write {path}"), &e))
+}
+
+/// Returns whether the live catalog or manifest at `path` is the one that was last written.
+pub(crate) fn is_current(fs: &dyn Fs, path: &str) -> Result<bool, EngineError> {
+    file_digests::check(fs, path).map_err(|e| EngineError::io(format!("check {path}"), &e))
 }
 
 /// Replaces the catalog `old` with `new`. On failure `old` stays in effect, unless the rollback also failed
@@ -111,10 +128,16 @@ pub(crate) fn change_catalog(
     new: &Catalog,
 ) -> Result<(), (EngineError, Option<EngineError>)> {
     let failed = |e: io::Error| EngineError::io(format!("write {CATALOG}"), &e);
-    // A failure here leaves the old catalog untouched, so it needs no rollback.
-    write_temporary(fs, CATALOG, &encode_catalog(new)).map_err(|e| (failed(e), None))?;
+    let bytes = encode_catalog(new);
+    // A failure before the rename leaves the old catalog untouched, so it needs no rollback.
+    write_temporary(fs, CATALOG, &bytes).map_err(|e| (failed(e), None))?;
+    let mut may_be_renamed = false;
+    let changed = file_digests::change(fs, CATALOG, Some(&bytes), || {
+        may_be_renamed = true;
+        install_temporary(fs, CATALOG)
+    });
     // The rename may have taken effect despite an error, so roll back by rewriting the old catalog.
-    install_temporary(fs, CATALOG).map_err(|e| (failed(e), write_catalog(fs, "", old).err()))
+    changed.map_err(|e| (failed(e), if may_be_renamed { write_live_catalog(fs, old).err() } else { None }))
 }
 
 /// Joins `path` to the directory `root`, which may be empty.
@@ -198,13 +221,27 @@ pub(crate) fn table_files(fs: &dyn Fs) -> Result<Vec<(String, DirEntry)>, Engine
     Ok(files)
 }
 
-/// Replaces a table's manifest. After an error, either the old or the new manifest is in effect.
+/// Replaces a live table's manifest. After an error, either the old or the new manifest is in effect.
+pub(crate) fn write_live_manifest(
+    fs: &dyn Fs,
+    dir: &str,
+    table: TableId,
+    manifest: &Manifest,
+) -> Result<(), EngineError> {
+    write_live(fs, &manifest_path(dir, table), &encode_manifest(table, manifest))
+}
+
+/// Writes the manifest of a table in a snapshot.
 pub(crate) fn write_manifest(
     fs: &dyn Fs,
     dir: &str,
     table: TableId,
     manifest: &Manifest,
 ) -> Result<(), EngineError> {
+    document::write(fs, &manifest_path(dir, table), &encode_manifest(table, manifest))
+}
+
+fn encode_manifest(table: TableId, manifest: &Manifest) -> Vec<u8> {
     let mut body = table.0.to_le_bytes().to_vec();
     put_varint(&mut body, manifest.next_sequence);
     put_varint(&mut body, manifest.flushed.0);
@@ -212,10 +249,11 @@ pub(crate) fn write_manifest(
     for &(sequence, level) in &manifest.sstables {
         put_varint(&mut body, sequence);
         body.push(level);
+        body.extend_from_slice(&manifest.fingerprints.get(&sequence).unwrap_or(&0).to_le_bytes());
     }
     put_varint(&mut body, manifest.removals.purged.0);
     put_varint(&mut body, manifest.removals.losses);
-    document::write(fs, &manifest_path(dir, table), &MANIFEST_FORMAT.encode(&body))
+    MANIFEST_FORMAT.encode(&body)
 }
 
 /// Reads the manifest of a table that the catalog lists as having files. A missing manifest is corruption.
@@ -229,7 +267,8 @@ pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Ma
         let next_sequence = reader.varint("next sequence")?;
         let flushed = LogPosition(reader.varint("flushed position")?);
         let mut sstables: Vec<(u64, u8)> = Vec::new();
-        for _ in 0..reader.count(2, "SSTables")? {
+        let mut fingerprints = BTreeMap::new();
+        for _ in 0..reader.count(10, "SSTables")? {
             let bad = reader.error("SSTable sequence");
             let sequence = reader.varint("SSTable sequence")?;
             // A listed SSTable at or above `next_sequence` would share its file name with a future one.
@@ -242,6 +281,8 @@ pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Ma
                 return Err(bad);
             }
             sstables.push((sequence, level));
+            let fingerprint = u64::from_le_bytes(reader.array("SSTable fingerprint")?);
+            fingerprints.extend((fingerprint != 0).then_some((sequence, fingerprint)));
         }
         let bad = reader.error("purged position");
         let purged = LogPosition(reader.varint("purged position")?);
@@ -250,7 +291,7 @@ pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Ma
         }
         let removals = Removals { purged, losses: reader.varint("losses")? };
         reader.finish("end of manifest")?;
-        Ok(Manifest { next_sequence, flushed, sstables, removals })
+        Ok(Manifest { next_sequence, flushed, sstables, fingerprints, removals })
     })?;
     manifest.ok_or_else(|| EngineError::corrupt(&path, 0, "manifest is missing").into())
 }

@@ -5,15 +5,17 @@
 //! consistent again using the remaining files. It deletes no SSTable, and quarantines unusable files in
 //! `quarantine/`.
 
+use crate::commit_log::recovery::LogFiles;
 use crate::commit_log::scrub::{LogScrub, scrub_log};
 use crate::commit_log::segment;
 use crate::compaction::LEVEL_MAX;
 use crate::document;
-use crate::engine::quarantine;
 use crate::error::{EngineError, OpenError};
+use crate::file_digests;
 use crate::fs::{Fs, create_dirs, if_found, replace_file};
 use crate::manifest::{self, CATALOG, Catalog, Manifest, TABLES, TableCatalogEntry, list};
 use crate::options::{EngineOptions, TableOptions};
+use crate::quarantine::quarantine;
 use crate::snapshot::{self, RESTORED};
 use crate::sstable::{SsTable, SstShared};
 use dunlin_types::schema::{Compaction, Compression};
@@ -72,10 +74,9 @@ pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<Directory
     snapshot::resume(fs)?;
     let mut files = Vec::new();
     let catalog = match manifest::read_catalog(fs, "") {
-        Ok(Some(catalog)) => catalog,
-        Ok(None) | Err(OpenError::Engine(EngineError::Corrupt { .. })) => {
-            let what =
-                "the catalog is missing or corrupt; the node rebuilds it from its schema at the next start";
+        Ok(Some(catalog)) if is_usable(fs, CATALOG)? => catalog,
+        Ok(_) | Err(OpenError::Engine(EngineError::Corrupt { .. })) => {
+            let what = "the catalog is missing or corrupt, or is an older copy; the node rebuilds it from its schema";
             files.push(discard(fs, CATALOG, what)?);
             discover(fs)?
         }
@@ -117,9 +118,18 @@ pub fn rebuild_catalog(
     }
     // A directory that never had a catalog has no commit log either, and must stay without one.
     if !catalog.is_empty() {
-        manifest::write_catalog(fs, "", &catalog)?;
+        manifest::write_live_catalog(fs, &catalog)?;
     }
     Ok(())
+}
+
+/// Returns whether a readable catalog or manifest is the one that was last written. If the commit log was lost, and
+/// its digests with it, the file is accepted.
+fn is_usable(fs: &dyn Fs, path: &str) -> Result<bool, EngineError> {
+    if LogFiles::list(fs)?.segments.is_empty() {
+        file_digests::accept(fs, path).map_err(failed("record the digest of", path))?;
+    }
+    manifest::is_current(fs, path)
 }
 
 /// Builds a catalog of the tables that have files in the data directory. Their options are placeholders until
@@ -148,7 +158,7 @@ fn repair_table(
     present.sort_unstable();
     let known = losses.len();
     let manifest = match manifest::read_manifest(fs, dir, table) {
-        Ok(mut manifest) => {
+        Ok(mut manifest) if is_usable(fs, &manifest::manifest_path(dir, table))? => {
             let (kept, missing) =
                 manifest.sstables.iter().partition(|(sequence, _)| present.binary_search(sequence).is_ok());
             manifest.sstables = kept;
@@ -160,8 +170,9 @@ fn repair_table(
             losses.extend(missing.into_iter().map(loss));
             manifest
         }
-        Err(OpenError::Engine(EngineError::Corrupt { .. })) => {
-            let what = "the manifest is missing or corrupt; it was rebuilt from the SSTables that are left";
+        Ok(_) | Err(OpenError::Engine(EngineError::Corrupt { .. })) => {
+            let what =
+                "the manifest is missing or corrupt, or is an older copy; it was rebuilt from the SSTables";
             losses.push(discard(fs, &manifest::manifest_path(dir, table), what)?);
             create_dirs(fs, dir).map_err(failed("create", dir))?;
             rebuild_manifest(fs, table, dir, &present, losses)?
@@ -169,7 +180,7 @@ fn repair_table(
         Err(error) => return Err(error),
     };
     if losses.len() > known {
-        manifest::write_manifest(fs, dir, table, &manifest)?;
+        manifest::write_live_manifest(fs, dir, table, &manifest)?;
     }
     Ok(manifest)
 }

@@ -7,17 +7,18 @@ use crate::tables::{self, EngineTables};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
 use dunlin_cluster::{Membership, MembershipParts, RunLog};
-use dunlin_ranges::{LastRun, RangeStates, Ranges, StoredRanges};
+use dunlin_ranges::{LastRun, RangeEvent, RangeFile, RangeStates, Ranges, StoredRanges};
 use dunlin_repair::Repairer;
 use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::readiness::Readiness;
+use dunlin_storage::Engine;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
 use dunlin_store::{Disk, StoreHandle, StoreMode};
-use dunlin_types::{HlcClock, MonoTime};
+use dunlin_types::{HlcClock, MonoTime, TokenRange};
 use std::io;
 use std::sync::Arc;
 
@@ -66,6 +67,7 @@ impl LocalData {
         };
         let ranges =
             Arc::new(Ranges::new(RangeStates::new(StoredRanges::load(&**fs, last_run).map_err(failed)?)));
+        lose_replaced_tables(parts, &engine, &ranges)?;
         let store = match parts.store_mode {
             StoreMode::Threads => {
                 StoreHandle::start_threaded(engine, ranges.clone(), disk, runtime, settings::threads(config))
@@ -169,6 +171,24 @@ impl LocalData {
         }
         (coordinator, repairer)
     }
+}
+
+/// Invariant R15: records the tables whose files were replaced by another copy as lost, and then accepts those files.
+fn lose_replaced_tables(parts: &NodeParts, engine: &Engine, ranges: &Ranges) -> Result<(), StartError> {
+    let NodeParts { config, fs, .. } = parts;
+    for table in engine.replaced_tables() {
+        tracing::warn!(
+            directory = engine.table_directory(table),
+            "a table's files were replaced by an older copy: it is resynchronised from the other replicas before this \
+             node serves it, and SSTables that the copy does not list are kept in quarantine/"
+        );
+        ranges.apply(table, RangeEvent::Corrupted(&[TokenRange::ALL]));
+        ranges.save_file(&**fs, RangeFile::Lost).map_err(|error| lost_error(config, error))?;
+        engine.accept_replaced(table, parts.workers[0].runtime.random()).map_err(|error| {
+            StartError::Store { dir: config.node.data_dir.display().to_string(), source: error.into() }
+        })?;
+    }
+    Ok(())
 }
 
 fn lost_error(config: &Config, source: io::Error) -> StartError {

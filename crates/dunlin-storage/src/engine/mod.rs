@@ -18,12 +18,14 @@ mod merged_record;
 mod partition_head;
 mod read;
 mod recent_changes;
+mod replaced;
 mod sample_schedule;
 mod sampler;
 mod scan;
 mod scrub;
 mod slice;
 mod snapshots;
+mod stale_postings;
 mod state;
 mod stats;
 mod table;
@@ -41,7 +43,6 @@ pub use jobs::RunningJob;
 pub use recent_changes::ChangeWait;
 pub use scan::TableContents;
 pub use scrub::SstScrubReport;
-pub(crate) use scrub::quarantine;
 pub use stats::{Backlog, EngineStats, TableStats};
 pub use write::{LockedToken, RecordPin};
 pub use write_time::WriteTimeLookup;
@@ -49,12 +50,15 @@ pub use write_time::WriteTimeLookup;
 use crate::LogPosition;
 use crate::archive::{ArchiveSpool, ArchiveStats};
 use crate::commit_log::frame::LogRecordRef;
+use crate::commit_log::recovery::LogFiles;
 use crate::commit_log::{CommitLog, LogHistory, LogOptions, segment};
 use crate::error::{EngineError, OpenError};
-use crate::fs::{Fs, LockGuard, Space, create_dirs, if_found, remove_tree};
+use crate::file_digests;
+use crate::fs::{Fs, LockGuard, Space, create_dirs, if_found, is_missing, remove_tree};
 use crate::manifest::{self, Catalog, TABLES};
 use crate::memtable::ChunkPool;
 use crate::options::EngineOptions;
+use crate::quarantine::quarantine;
 use crate::snapshot::{self, EngineSnapshot};
 use crate::sstable::SstShared;
 use arc_swap::{ArcSwap, Guard};
@@ -166,7 +170,7 @@ impl Engine {
                 let what = format!("the catalog is missing, but {dir}/{} exists", file.name);
                 return Err(EngineError::corrupt(manifest::CATALOG, 0, what).into());
             }
-            manifest::write_catalog(&*fs, "", &Catalog::new())?;
+            manifest::write_live_catalog(&*fs, &Catalog::new())?;
         }
         // Only now that the new log exists: without the plan, a startup would report the missing log as
         // corruption. And only after all checks, because this deletes the files that the restore replaced.
@@ -320,6 +324,7 @@ impl Engine {
         // Prevents a table from being created in the same directory concurrently.
         let _catalog = self.catalog.lock();
         let _sstables_guard = table.lock_sstables();
+        file_digests::remove(&*self.fs, &manifest::manifest_path(&table.dir, table.id))?;
         // A table that was never flushed has no files.
         let Some(entries) = if_found(self.fs.list(&table.dir))? else { return Ok(()) };
         for entry in entries {
@@ -358,8 +363,20 @@ impl Engine {
                     || path == table.checkpoint_path()
                     || table.state().sstables.all().any(|s| s.path() == path)
             });
-            if !is_live {
-                self.fs.remove(&path)?;
+            if is_live {
+                continue;
+            }
+            // An older manifest does not list the newer SSTables, which may have the only copy of their data.
+            if path.ends_with(".sst")
+                && tables.get(&id).is_some_and(|t| t.is_replaced.load(Ordering::Relaxed))
+            {
+                quarantine(&*self.fs, &path)?;
+            }
+            self.fs.remove(&path)?;
+        }
+        for entry in if_found(self.fs.list(file_digests::DIR))?.unwrap_or_default() {
+            if manifest::table_of(&entry.name).is_some_and(|id| !tables.contains_key(&id)) {
+                file_digests::remove(&*self.fs, &entry.name)?;
             }
         }
         Ok(())
@@ -374,6 +391,9 @@ fn open_log(
     tables: &LsmTableMap,
     must_exist: bool,
 ) -> Result<(CommitLog, u64), OpenError> {
+    if must_exist {
+        check_catalog(&**fs)?;
+    }
     // Otherwise restored entries would count as changed after every cursor.
     let LogPosition(start_min) =
         tables.values().filter_map(|t| t.inherited_position()).max().unwrap_or_default();
@@ -411,8 +431,31 @@ fn open_log(
         let what = "the commit log ends before the position that this manifest records as flushed";
         return Err(EngineError::corrupt(path, 0, what).into());
     }
+    check_manifests(&**fs, tables)?;
     if let Some(checkpoints) = checkpoints {
         checkpoints.finish(&**fs, &log, tables)?;
     }
     Ok((log, replayed_bytes.into_inner()))
+}
+
+/// Fails if the catalog is not the one that was last written. Recovery would discard the tables that it lacks.
+fn check_catalog(fs: &dyn Fs) -> Result<(), EngineError> {
+    // The digests are with the commit log, whose absence has an error of its own.
+    if LogFiles::list(fs)?.segments.is_empty() || manifest::is_current(fs, manifest::CATALOG)? {
+        return Ok(());
+    }
+    let what = format!("the catalog does not match {}: one of them is an older copy", file_digests::DIR);
+    Err(EngineError::corrupt(manifest::CATALOG, 0, what))
+}
+
+/// Marks the tables whose manifest is not the one that was last written.
+fn check_manifests(fs: &dyn Fs, tables: &LsmTableMap) -> Result<(), EngineError> {
+    for table in tables.values() {
+        let path = manifest::manifest_path(&table.dir, table.id);
+        // A table that was never flushed has no manifest.
+        if !is_missing(fs, &path) && !manifest::is_current(fs, &path)? {
+            table.is_replaced.store(true, Ordering::Relaxed);
+        }
+    }
+    Ok(())
 }

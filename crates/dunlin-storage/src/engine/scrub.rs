@@ -6,15 +6,11 @@ use super::job::BackgroundJob;
 use super::job_runner::{EngineProgress, EngineProgressCallback};
 use crate::compaction::CompactionReason;
 use crate::error::EngineError;
-use crate::fs::{Fs, create_dirs};
+use crate::quarantine::quarantine;
 use crate::sstable::SsTable;
 use crate::sstable::verify::{FileCorruption, SstVerifier};
 use dunlin_types::{TableId, TokenRange, TokenRanges};
-use std::io;
 use std::sync::atomic::Ordering;
-
-/// Quarantine directory for corrupt files.
-const QUARANTINE_DIR: &str = "quarantine";
 
 /// Result of [`Engine::scrub`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -29,9 +25,6 @@ pub struct SstScrubReport {
     /// Paths of the quarantined corrupt files, relative to the data directory.
     pub quarantined: Vec<String>,
 }
-
-/// Maximum number of quarantined files with the same name before scrub fails.
-const COPIES_MAX: u32 = 1000;
 
 impl Engine {
     /// Reads and verifies every block of a table's SSTables from disk, and returns all corruption found.
@@ -127,23 +120,4 @@ impl Engine {
         }
         Ok(scrubbed)
     }
-}
-
-/// Hard-links a corrupt file into the quarantine directory and returns the new path.
-pub(crate) fn quarantine(fs: &dyn Fs, file: &str) -> io::Result<String> {
-    let name = file.rsplit('/').next().unwrap_or_default();
-    create_dirs(fs, QUARANTINE_DIR)?;
-    let mut path = format!("{QUARANTINE_DIR}/{name}");
-    let mut copies = 0;
-    // An existing file of that name may be from an earlier attempt, or a different SSTable: sequence numbers
-    // repeat after a restore.
-    while let Err(e) = fs.hard_link(file, &path) {
-        if e.kind() != io::ErrorKind::AlreadyExists || copies == COPIES_MAX {
-            return Err(e);
-        }
-        copies += 1;
-        path = format!("{QUARANTINE_DIR}/{name}.{copies}");
-    }
-    fs.sync_dir(QUARANTINE_DIR)?;
-    Ok(path)
 }

@@ -241,6 +241,7 @@ impl Engine {
                 let link = |e: io::Error| EngineError::io(format!("link {} to {path}", sstable.path()), &e);
                 self.fs.hard_link(sstable.path(), &path).map_err(link)?;
                 manifest.sstables.push((sstable.sequence(), level));
+                manifest.fingerprints.extend(sstable.fingerprint.map(|sum| (sstable.sequence(), sum)));
                 sstables.push((sstable.sequence(), sstable.file_bytes()));
             }
         }

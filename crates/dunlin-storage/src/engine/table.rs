@@ -1,6 +1,7 @@
 //! Per-table LSM state: memtables, SSTables, and atomic changes to that set.
 
 use super::recent_changes::RecentChanges;
+use super::stale_postings::StalePostings;
 use super::state::{FrozenMemtable, LsmState, SstLevels};
 use crate::LogPosition;
 use crate::checkpoint::{self, CheckpointFileEnd, CheckpointStamp};
@@ -25,8 +26,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Manifest of a table that has no SSTables yet.
-const FIRST_MANIFEST: Manifest =
-    Manifest { next_sequence: 1, flushed: LogPosition(0), sstables: Vec::new(), removals: Removals::NONE };
+const FIRST_MANIFEST: Manifest = Manifest {
+    next_sequence: 1,
+    flushed: LogPosition(0),
+    sstables: Vec::new(),
+    fingerprints: BTreeMap::new(),
+    removals: Removals::NONE,
+};
 /// Number of consecutive maintenance calls that find no compaction to run and no new data, after which a
 /// table counts as idle.
 const IDLE_ROUNDS: u32 = 50;
@@ -134,6 +140,8 @@ pub(crate) struct LsmTable {
     pub(crate) checkpoint_end: Mutex<Option<CheckpointFileEnd>>,
     /// Whether the next start may be unable to use the last checkpoint.
     pub(crate) checkpoint_due: AtomicBool,
+    /// Whether the files are not those that the engine last wrote, and have not been accepted yet.
+    pub(super) is_replaced: AtomicBool,
     pub(crate) bytes_flushed: AtomicU64,
     pub(crate) bytes_compacted: AtomicU64,
     /// Writes rejected since the start because flushes or compactions were behind.
@@ -175,7 +183,13 @@ impl LsmTable {
             let path = manifest::sstable_path(&options.dir, id, sequence);
             sstables.push((level, Arc::new(SsTable::open(fs, &path, id, sequence, shared)?)));
         }
-        Ok(LsmTable::new(id, options, &manifest, SstLevels::new(sstables), chunks))
+        let is_replaced = sstables.iter().any(|(_, sstable)| {
+            let both = sstable.fingerprint.zip(manifest.fingerprints.get(&sstable.sequence()));
+            both.is_some_and(|(found, listed)| found != *listed)
+        });
+        let table = LsmTable::new(id, options, &manifest, SstLevels::new(sstables), chunks);
+        table.is_replaced.store(is_replaced, Ordering::Relaxed);
+        Ok(table)
     }
 
     /// Creates an empty table that has no files yet.
@@ -187,7 +201,7 @@ impl LsmTable {
     pub(crate) fn create_files(&self, fs: &dyn Fs) -> Result<(), EngineError> {
         let dir = &self.dir;
         crate::fs::create_dirs(fs, dir).map_err(|e| EngineError::io(format!("create {dir}"), &e))?;
-        manifest::write_manifest(fs, dir, self.id, &FIRST_MANIFEST)
+        manifest::write_live_manifest(fs, dir, self.id, &FIRST_MANIFEST)
     }
 
     fn new(
@@ -213,6 +227,7 @@ impl LsmTable {
             purged: Mutex::default(),
             checkpoint_end: Mutex::default(),
             checkpoint_due: AtomicBool::new(false),
+            is_replaced: AtomicBool::new(false),
             bytes_flushed: AtomicU64::new(0),
             bytes_compacted: AtomicU64::new(0),
             writes_rejected: AtomicU64::new(0),
@@ -428,6 +443,7 @@ impl LsmTable {
             next_sequence: self.next_sequence.load(Ordering::Relaxed),
             flushed: edit.flushed.map_or(*flushed, |f| f.end.max(*flushed)),
             sstables: sstables.iter().map(|(level, s)| (s.sequence(), *level)).collect(),
+            fingerprints: sstables.iter().filter_map(|(_, s)| Some((s.sequence(), s.fingerprint?))).collect(),
             removals: present.removals.followed_by(edit.removals),
         };
         if self.gate.read().dropped {
@@ -441,7 +457,7 @@ impl LsmTable {
             // The checkpoint stays due, and the caller of `Engine::checkpoint` reports a failure that lasts.
             tracing::debug!(dir = self.dir, %error, "failed to save the Merkle trees; will retry");
         }
-        if let Err(error) = manifest::write_manifest(context.fs, &self.dir, self.id, &manifest) {
+        if let Err(error) = manifest::write_live_manifest(context.fs, &self.dir, self.id, &manifest) {
             self.checkpoint_due.store(true, Ordering::Relaxed);
             return Err(error);
         }
@@ -564,35 +580,3 @@ fn fingerprint<'a>(flushed: LogPosition, sstables: impl Iterator<Item = &'a Arc<
 }
 
 pub(super) type LsmTableMap = BTreeMap<TableId, Arc<LsmTable>>;
-
-/// Number of results per lookup for which one stale posting is not counted.
-const RESULTS_PER_TOLERATED: u64 = 8;
-/// Minimum number of stale postings that triggers a compaction, which has a fixed cost in fsyncs.
-const STALE_POSTINGS_MIN: u64 = 16 << 10;
-
-/// Number of stale postings that a table's index lookups have read since they last triggered a compaction, like
-/// LevelDB's seek compaction.
-///
-/// A posting is stale if another source has overwritten or deleted its value. Only a compaction of both removes it.
-/// Once lookups have read as many stale postings as the table has entries, they have cost more than that compaction.
-#[derive(Default)]
-pub(crate) struct StalePostings {
-    read: AtomicU64,
-    /// Whether a compaction is to follow the pending flushes.
-    pub(super) compaction_due: AtomicBool,
-}
-
-impl StalePostings {
-    /// Counts a lookup that read `stale` postings in vain and had `found` results.
-    pub(super) fn count(&self, stale: u64, found: u64) {
-        if stale > found / RESULTS_PER_TOLERATED {
-            self.read.fetch_add(stale, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns whether the count has reached the table's number of `entries`, and resets it if so.
-    pub(super) fn take_trigger(&self, entries: impl FnOnce() -> u64) -> bool {
-        let read = self.read.load(Ordering::Relaxed);
-        read >= STALE_POSTINGS_MIN && read >= entries() && self.read.swap(0, Ordering::Relaxed) >= read
-    }
-}

@@ -9,6 +9,7 @@ use crate::LogPosition;
 use crate::commit_log::segment;
 use crate::document::{self, DocumentFormat, read_text};
 use crate::error::{EngineError, OpenError};
+use crate::file_digests;
 use crate::fs::{Fs, create_dirs, if_found, parent, remove_tree, replace_file};
 use crate::manifest::{self, CATALOG, LOCK, Manifest, TABLES, join_path};
 use dunlin_types::codec::put_bytes;
@@ -181,6 +182,8 @@ fn live_files(fs: &dyn Fs) -> io::Result<Vec<String>> {
     let mut out = Vec::new();
     walk(fs, TABLES, &mut out)?;
     walk(fs, segment::DIR, &mut out)?;
+    // The digests also cover files that a restore keeps.
+    out.retain(|path| !path.starts_with(file_digests::DIR));
     out.extend(fs.list("")?.into_iter().filter(|e| e.name == CATALOG).map(|e| e.name));
     Ok(out)
 }
@@ -234,9 +237,9 @@ fn install(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), OpenError> {
         // The commit log starts over, so no position in it has been flushed.
         let manifest = manifest::read_manifest(fs, &from, table.table)?;
         let manifest = Manifest { flushed: LogPosition(0), ..manifest };
-        manifest::write_manifest(fs, &table.dir, table.table, &manifest)?;
+        manifest::write_live_manifest(fs, &table.dir, table.table, &manifest)?;
     }
     let catalog = manifest::read_catalog(fs, &root)?.unwrap_or_default();
-    manifest::write_catalog(fs, "", &catalog)?;
+    manifest::write_live_catalog(fs, &catalog)?;
     Ok(())
 }

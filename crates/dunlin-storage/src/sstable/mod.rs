@@ -110,6 +110,8 @@ pub(crate) struct SsTable {
     sequence: u64,
     /// Footer; `None` if it is corrupt, in which case nothing can be read.
     footer: Option<Footer>,
+    /// Checksum of the footer; `None` if that is corrupt.
+    pub(crate) fingerprint: Option<u64>,
     statistics: SstStatistics,
     id: u64,
     parts: OnceLock<IndexAndFilter>,
@@ -166,6 +168,7 @@ impl SsTable {
             sequence,
             statistics: footer.map_or_else(SstStatistics::unknown, |footer| footer.statistics),
             footer,
+            fingerprint: footer.and(crate::checksum::u64_at(&bytes, 0)),
             id: shared.opened.fetch_add(1, Ordering::Relaxed),
             parts: OnceLock::new(),
             secondary: Vec::new(),

@@ -34,7 +34,7 @@ fn open(fs: &MemFs) -> Result<Engine, OpenError> {
 }
 
 pub fn holds_no_data(path: &str) -> bool {
-    [".lock", ".spare", ".newest"].iter().any(|extension| path.ends_with(extension))
+    [".lock", ".spare", ".newest", ".digest"].iter().any(|extension| path.ends_with(extension))
 }
 
 /// Checks that reads are correct or fail with an error naming `path`. Returns whether the corruption was

@@ -92,7 +92,7 @@ fn golden_files_are_written_and_read() {
             file.write_at(0, &read_file(&written, path).expect("read")).expect("write");
         }
     }
-    assert_eq!(files.len(), 4, "catalog, log, manifest, SSTable: {files:?}");
+    assert_eq!(files.len(), 6, "catalog, log, manifest, SSTable, two digests: {files:?}");
     for path in &files {
         let expected = read_file(&golden, path).unwrap_or_else(|e| panic!("{path}: {e}"));
         let found = read_file(&written, path).expect("read");

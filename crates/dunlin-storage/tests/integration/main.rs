@@ -12,6 +12,7 @@ mod golden;
 mod model;
 mod partitions;
 mod read_modes;
+mod replaced;
 mod salvage;
 mod scrub;
 mod snapshot;

@@ -306,6 +306,7 @@ impl EngineDriver {
     /// Checks after a restart that the rows equal the durable rows plus a prefix of the pending writes, then
     /// makes them the model's state.
     pub fn check_recovered(&mut self, what: &str) {
+        assert!(self.engine().replaced_tables().is_empty(), "{what}: a false report of replaced files");
         let rows = all(self.engine());
         let lasting = self.without_purgeable(rows.clone());
         let mut expected = self.durable_rows.clone();

@@ -15,6 +15,7 @@ mod operations;
 pub(crate) use faults::CrashRng;
 pub use faults::{FsFault, FsFaultHook, FsOperation, FsOperationKind, MemFsStatistics};
 
+use dunlin_storage::fs::{Fs, create_dirs, parent, read_file, replace_file};
 use names::MemFsNamespace;
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -111,6 +112,31 @@ impl MemFs {
         let mut state = self.state.lock();
         state.end_process();
         state.names = names;
+    }
+
+    /// Durably replaces the file or the directory at `path` with a copy from another disk, which may have none. No
+    /// injected fault applies.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `from` cannot be read.
+    pub fn restore_path(&self, from: &MemFs, path: &str) -> io::Result<()> {
+        let files = |fs: &MemFs| {
+            let is_under = |file: &String| file == path || file.starts_with(&format!("{path}/"));
+            fs.files().into_iter().map(|(file, _)| file).filter(is_under).collect::<Vec<_>>()
+        };
+        let copy = self.fork();
+        copy.set_capacity(None);
+        for file in files(&copy) {
+            copy.remove(&file)?;
+            copy.sync_dir(parent(&file))?;
+        }
+        for file in files(from) {
+            create_dirs(&copy, parent(&file))?;
+            replace_file(&copy, &file, &read_file(from, &file)?)?;
+        }
+        self.restore(&copy);
+        Ok(())
     }
 
     /// Sets the fault hook that is called for every operation; `None` removes it.

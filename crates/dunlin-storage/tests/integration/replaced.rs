@@ -1,0 +1,73 @@
+//! Files that were replaced by older copies are reported. `check_recovered` shows that crashes and faults never are.
+
+use crate::support::{EngineDriver, TABLES, all, table_options, tiny};
+use dunlin_storage::fs::{Fs, read_file};
+use dunlin_storage::{rebuild_catalog, scrub_directory};
+use dunlin_testkit::fs::MemFs;
+
+fn write_and_flush(driver: &mut EngineDriver) {
+    (0..12).for_each(|_| driver.write().expect("write"));
+    driver.engine().flush(None).expect("flush");
+}
+
+/// Returns a stopped engine that has flushed twice, and a copy of its disk from between the flushes.
+fn flushed_twice() -> (EngineDriver, MemFs) {
+    let mut driver = EngineDriver::new(1, tiny());
+    driver.start().expect("open");
+    write_and_flush(&mut driver);
+    let older = driver.fs.fork();
+    write_and_flush(&mut driver);
+    driver.sync_model();
+    driver.stop(None);
+    (driver, older)
+}
+
+fn manifest() -> String {
+    format!("{}/{}.manifest", table_options(TABLES[0]).dir, TABLES[0])
+}
+
+#[test]
+fn older_table_is_reported_until_it_is_accepted() {
+    for path in [table_options(TABLES[0]).dir, manifest()] {
+        let (mut driver, older) = flushed_twice();
+        driver.fs.restore_path(&older, &path).expect("put back");
+        for _ in 0..2 {
+            driver.stop(None);
+            driver.start().expect("open");
+            assert_eq!(driver.engine().replaced_tables(), [TABLES[0]], "{path}");
+        }
+        assert_eq!(driver.fs.list("quarantine").is_ok(), path == manifest(), "no SSTable is deleted");
+        driver.engine().accept_replaced(TABLES[0], 7).expect("accept");
+        driver.stop(Some(1));
+        driver.start().expect("open");
+        assert!(driver.engine().replaced_tables().is_empty());
+    }
+}
+
+#[test]
+fn other_sstable_of_the_same_name_is_reported() {
+    let (mut driver, _) = flushed_twice();
+    let mut other = EngineDriver::new(2, tiny());
+    other.start().expect("open");
+    write_and_flush(&mut other);
+    let path = format!("{}/{}-{:016x}.sst", table_options(TABLES[0]).dir, TABLES[0], 1);
+    assert!(read_file(&other.fs, &path).is_ok());
+    driver.fs.restore_path(&other.fs, &path).expect("replace");
+    driver.start().expect("open");
+    assert_eq!(driver.engine().replaced_tables(), [TABLES[0]]);
+}
+
+#[test]
+fn scrub_rebuilds_an_older_catalog_and_manifest() {
+    let (mut driver, older) = flushed_twice();
+    let rows = driver.expected_rows();
+    driver.fs.restore_path(&older, &manifest()).expect("put back");
+    let mut unflushed = EngineDriver::new(1, tiny());
+    unflushed.start().expect("open");
+    driver.fs.restore_path(&unflushed.fs, "catalog").expect("put back");
+    assert!(driver.start().is_err_and(|error| error.to_string().contains("an older copy")));
+    assert_eq!(scrub_directory(&driver.fs, &tiny()).expect("scrub").files.len(), 2);
+    rebuild_catalog(&driver.fs, TABLES.map(|table| (table, table_options(table)))).expect("a catalog");
+    driver.start().expect("open");
+    assert!(driver.engine().replaced_tables().is_empty() && all(driver.engine()) == rows);
+}
