@@ -4,10 +4,14 @@
 use crate::error::MembershipError;
 use crate::identity::Identity;
 use crate::membership::parts::MembershipParts;
-use crate::schema::acceptor::SchemaAcceptor;
+use crate::rollback::runs::RunLog;
+use crate::schema::acceptor::{self, SchemaAcceptor};
+use dunlin_ranges::RANGE_FILES;
 use dunlin_ring::{LayoutChain, Partitioner};
-use dunlin_storage::fs::{Fs, create_dirs};
+use dunlin_storage::fs::{Fs, create_dirs, replace_file};
+use dunlin_storage::snapshot::RESTORED;
 use dunlin_storage::state_file::{self, StateFile};
+use dunlin_storage::{LogPosition, file_digests};
 use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, TableId};
 use std::io;
@@ -17,9 +21,10 @@ use std::sync::Arc;
 pub(crate) const LAYOUTS: StateFile<LayoutChain> = StateFile::new(
     "system/layouts",
     1,
-    |chain| chain.encode().to_vec(),
+    |chain: &LayoutChain| chain.encode().to_vec(),
     |bytes| Ok(LayoutChain::decode(&bytes.to_vec().into())?),
-);
+)
+.with_digest();
 
 /// Chain and schema as loaded from the data directory at startup.
 pub(crate) struct StoredState {
@@ -68,6 +73,46 @@ pub fn check_data_directory(
         Some(chain) => check_ring_settings(vnodes, partitioner, &chain),
         None => Ok(()),
     }
+}
+
+/// Invariant R15: checks the files in `system/` against the commit log, which ends at `recovered`. If one of them, or
+/// the log, was replaced by an older copy, lost or corrupted, marks the data directory as rolled back and accepts the
+/// files as they are. Returns whether that marker is new, in which case the node must open the directory again.
+///
+/// # Errors
+///
+/// Fails if a file cannot be read or written, or the saved ring is missing or belongs to another cluster.
+pub fn mark_partial_rollback(
+    fs: &Arc<dyn Fs>,
+    identity: &Identity,
+    recovered: LogPosition,
+) -> Result<bool, MembershipError> {
+    // The volume of `system/` may only be unmounted, so nothing is marked or written then.
+    match_cluster(identity, LAYOUTS.load(&**fs)?.as_ref().map(LayoutChain::cluster))?;
+    let schema = SchemaAcceptor::open(fs.clone())?;
+    let paths = || RANGE_FILES.into_iter().chain([LAYOUTS.path()]);
+    let mut replaced = Vec::from_iter((!schema.matches_digest()?).then_some(acceptor::FILE));
+    for path in paths() {
+        replaced.extend((!file_digests::check(&**fs, path)?).then_some(path));
+    }
+    // A restore or a scrub shortens the log.
+    let is_unmarked = !identity.was_rolled_back();
+    replaced.extend((is_unmarked && RunLog::is_ahead_of(&**fs, recovered)).then_some("commitlog/"));
+    if replaced.is_empty() {
+        return Ok(false);
+    }
+    tracing::warn!(
+        files = replaced.join(", "),
+        "a part of the data directory was replaced by an older copy, or is missing or corrupt: all tables are \
+         resynchronised from the other replicas before this node serves them"
+    );
+    if is_unmarked {
+        replace_file(&**fs, RESTORED, b"")?;
+    }
+    create_dirs(&**fs, state_file::DIR)?;
+    paths().try_for_each(|path| file_digests::accept(&**fs, path))?;
+    schema.accept_digest()?;
+    Ok(is_unmarked)
 }
 
 /// Checks that `node.toml` names the cluster that the saved ring belongs to (`of_layouts`), and records that

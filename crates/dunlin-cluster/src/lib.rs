@@ -25,7 +25,7 @@ pub mod message;
 mod rollback;
 pub mod schema;
 
-pub use data_directory::{check_data_directory, load_schema};
+pub use data_directory::{check_data_directory, load_schema, mark_partial_rollback};
 pub use discovery::seeds::NameResolver;
 pub use error::{MembershipError, MetadataError};
 pub use layout::store::OperateError;

@@ -8,9 +8,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 
-const HORIZONS: StateFile<RepairRecords> = StateFile::json("system/repaired", 1);
-const LOST: StateFile<RangesByTable> = StateFile::json("system/lost", 1);
-const HELD: StateFile<RangesByTable> = StateFile::json("system/held", 1);
+const HORIZONS: StateFile<RepairRecords> = StateFile::json("system/repaired", 1).with_digest();
+const LOST: StateFile<RangesByTable> = StateFile::json("system/lost", 1).with_digest();
+const HELD: StateFile<RangesByTable> = StateFile::json("system/held", 1).with_digest();
+
+/// Paths of the files. A start must treat the node as rolled back if one of them does not match its digest.
+pub const RANGE_FILES: [&str; 3] = [HORIZONS.path(), LOST.path(), HELD.path()];
 
 /// Token ranges, by table.
 pub type RangesByTable = BTreeMap<TableId, TokenRanges>;
@@ -96,8 +99,8 @@ pub enum LastRun {
 /// Content of the files at a start.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct StoredRanges {
-    /// Purge horizons, and the repair times that are still valid; `None` if their file is unreadable.
-    pub horizons: Option<RepairRecords>,
+    /// Purge horizons, and the repair times that are still valid.
+    pub horizons: RepairRecords,
     /// Ranges that must be resynchronised.
     pub lost: RangesByTable,
     /// Ranges that the node has owned without interruption.
@@ -107,47 +110,37 @@ pub struct StoredRanges {
 }
 
 impl StoredRanges {
-    /// Reads the files. A missing one counts as empty.
+    /// Reads the files. A missing or corrupt one counts as empty: unless it was never written, it does not match its
+    /// digest, so the node is rolled back ([`RANGE_FILES`]).
     ///
     /// # Errors
     ///
-    /// Fails if `system/lost` is unreadable or corrupt. For the other files, that is only logged.
+    /// Fails if a file cannot be read.
     pub fn load(fs: &dyn Fs, last_run: LastRun) -> io::Result<StoredRanges> {
         Ok(StoredRanges {
-            lost: LOST.load(fs)?.unwrap_or_default(),
-            horizons: load_horizons(fs, last_run),
-            held: load_held(fs),
+            lost: load_or_default(fs, &LOST)?,
+            horizons: load_horizons(fs, last_run)?,
+            held: load_or_default(fs, &HELD)?,
             is_rolled_back: last_run == LastRun::RolledBack,
         })
     }
 }
 
-fn load_horizons(fs: &dyn Fs, last_run: LastRun) -> Option<RepairRecords> {
-    let loaded = HORIZONS.load(fs).inspect_err(|error| {
-        tracing::warn!(
-            %error,
-            "failed to read {HORIZONS} (the saved repair progress): tombstones are kept until all ranges have been \
-             repaired again"
-        );
-    });
-    let with_times = loaded.ok()?.unwrap_or_default();
+fn load_or_default<T: Default>(fs: &dyn Fs, file: &StateFile<T>) -> io::Result<T> {
+    match file.load(fs) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(T::default()),
+        loaded => loaded.map(Option::unwrap_or_default),
+    }
+}
+
+fn load_horizons(fs: &dyn Fs, last_run: LastRun) -> io::Result<RepairRecords> {
+    let with_times = load_or_default(fs, &HORIZONS)?;
     let mut without_times = with_times.clone();
     without_times.values_mut().flatten().for_each(|record| record.with.clear());
     // Invariant R8: a late tombstone lowers repair times in memory only. They are therefore used only after a clean
     // shutdown, and only if they can be erased from the file, so that no later start uses them again.
     let are_times_valid = last_run == LastRun::Clean && HORIZONS.save(fs, &without_times).is_ok();
-    Some(if are_times_valid { with_times } else { without_times })
-}
-
-fn load_held(fs: &dyn Fs) -> RangesByTable {
-    let loaded = HELD.load(fs).inspect_err(|error| {
-        tracing::warn!(
-            %error,
-            "failed to read {HELD} (the list of token ranges that this node owned): cannot tell which ranges contain \
-             stale data, so all currently owned ranges are assumed to be up to date"
-        );
-    });
-    loaded.ok().flatten().unwrap_or_default()
+    Ok(if are_times_valid { with_times } else { without_times })
 }
 
 /// Whether a change is on disk. A write that failed stays `Saving`, because it may or may not have taken effect.

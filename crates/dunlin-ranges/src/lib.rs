@@ -23,7 +23,8 @@ mod tests;
 pub mod trust;
 
 pub use files::{
-    FileContent, LastRun, RangeFile, RangesByTable, RepairRecords, StoredRanges, VnodeRepairRecord,
+    FileContent, LastRun, RANGE_FILES, RangeFile, RangesByTable, RepairRecords, StoredRanges,
+    VnodeRepairRecord,
 };
 pub use shared::{OnPurgeLimits, Ranges};
 pub use states::{RangeEffects, RangeEvent, RangeStates};

@@ -85,34 +85,21 @@ pub struct RangeStates {
     trust: Trust,
     purge: PurgeState,
     ownership: Ownership,
-    /// Whether the file of the horizons is unreadable, and the Paxos tables are not yet saved as lost because of it.
-    are_horizons_lost: bool,
 }
 
 impl RangeStates {
     /// Creates the state at a start. [`RangeStates::open_tables`] must follow before anything is served or saved.
     pub fn new(StoredRanges { horizons, lost, held, is_rolled_back }: StoredRanges) -> RangeStates {
-        let are_horizons_lost = horizons.is_none();
-        let mut purge = PurgeState::new(horizons.unwrap_or_default());
+        let mut purge = PurgeState::new(horizons);
         for (table, ranges) in &lost {
             purge.invalidate(*table, ranges);
         }
-        RangeStates {
-            trust: Trust::new(lost, is_rolled_back),
-            purge,
-            ownership: Ownership::new(held),
-            are_horizons_lost,
-        }
+        RangeStates { trust: Trust::new(lost, is_rolled_back), purge, ownership: Ownership::new(held) }
     }
 
-    /// Takes note of the tables that the node has at its start. All are lost after a rollback. The Paxos tables are
-    /// lost if the horizons were, because a node must not vote without its ballot floors (invariant P7).
-    pub fn open_tables(&mut self, all: &[TableId], paxos: &[TableId]) -> RangeEffects {
-        self.are_horizons_lost &= !paxos.is_empty();
-        let all = all.iter().filter(|_| self.trust.rollback.is_some());
-        let lost: Vec<TableId> =
-            all.chain(paxos.iter().filter(|_| self.are_horizons_lost)).copied().collect();
-        self.lose_tables(&lost)
+    /// Takes note of the tables that the node has at its start. All are lost after a rollback.
+    pub fn open_tables(&mut self, tables: &[TableId]) -> RangeEffects {
+        self.lose_tables(if self.trust.rollback.is_some() { tables } else { &[] })
     }
 
     /// Takes note of all tables in the cluster's current schema. After a rollback they are lost, even those that were
@@ -230,10 +217,7 @@ impl RangeStates {
             RangeFile::Horizons => {
                 effects.limits = self.purge.end_save().into_iter().map(|table| self.limits(table)).collect();
             }
-            RangeFile::Lost => {
-                self.trust.end_save();
-                self.are_horizons_lost = false;
-            }
+            RangeFile::Lost => self.trust.end_save(),
             RangeFile::Held => self.ownership.end_save(),
             RangeFile::Restored => {
                 let rollback = self.trust.rollback.take();
@@ -251,8 +235,7 @@ impl RangeStates {
     /// Returns whether `file` lacks a change that it may contain now.
     pub fn needs_save(&self, file: RangeFile) -> bool {
         match file {
-            // An unreadable file is not replaced while it is the only evidence that ballot floors were lost.
-            RangeFile::Horizons => self.purge.status != SaveStatus::Saved && !self.are_horizons_lost,
+            RangeFile::Horizons => self.purge.status != SaveStatus::Saved,
             RangeFile::Lost => !self.trust.is_saved(),
             RangeFile::Held => self.ownership.unsaved().any(|table| !self.trust.has_unrecorded(table)),
             RangeFile::Restored => self.trust.may_remove_marker(),

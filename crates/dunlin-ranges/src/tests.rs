@@ -271,7 +271,7 @@ fn a_record_that_cannot_be_restored_does_not_hide_later_ones() {
         horizon: Micros(7),
         ahead: Micros(0),
     };
-    let horizons = Some([(TABLE, vec![record(0, 4), record(0, 9), record(10, 19)])].into());
+    let horizons = [(TABLE, vec![record(0, 4), record(0, 9), record(10, 19)])].into();
     let states = RangeStates::new(StoredRanges { horizons, ..StoredRanges::default() });
     assert_eq!(states.records()[&TABLE], [record(0, 4), record(10, 19)]);
 }

@@ -46,8 +46,6 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("failed to read a hint segment", DISK),
     // A failed append can leave part of a batch, which was not acknowledged.
     ("the batch log has a torn or corrupt batch", DISK),
-    // A starting node runs on to the end of its step after the power has failed.
-    ("failed to read system/held", &["power-at-operation"]),
     ("cannot read system/time", &["power-at-operation"]),
     ("failed to remove an incomplete snapshot", DISK),
     ("failed to remove an unfinished SSTable", DISK),

@@ -2,6 +2,7 @@
 //!
 //! A file consists of the line `dunlin NAME VERSION`, a 16-byte BLAKE3 checksum of the content, and the content.
 
+use crate::file_digests;
 use crate::fs::{Fs, if_found, read_file, replace_file};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,6 +19,7 @@ pub struct StateFile<T> {
     version: u32,
     encode: fn(&T) -> Vec<u8>,
     decode: fn(&[u8]) -> Result<T, Box<dyn Error>>,
+    has_digest: bool,
 }
 
 impl<T: Serialize + DeserializeOwned> StateFile<T> {
@@ -40,7 +42,18 @@ impl<T> StateFile<T> {
         encode: fn(&T) -> Vec<u8>,
         decode: fn(&[u8]) -> Result<T, Box<dyn Error>>,
     ) -> StateFile<T> {
-        StateFile { path, version, encode, decode }
+        StateFile { path, version, encode, decode, has_digest: false }
+    }
+
+    /// Makes every write record the file's [digest](file_digests), by which a start detects an older copy.
+    #[must_use]
+    pub const fn with_digest(self) -> StateFile<T> {
+        StateFile { has_digest: true, ..self }
+    }
+
+    /// Returns the path, relative to the data directory.
+    pub const fn path(&self) -> &'static str {
+        self.path
     }
 
     /// Reads the value, or returns `None` if the file does not exist. Blocks on disk I/O.
@@ -66,7 +79,8 @@ impl<T> StateFile<T> {
     /// Fails if the file cannot be written. It then has either its old or its new content.
     pub fn save(&self, fs: &dyn Fs, value: &T) -> io::Result<()> {
         let content = (self.encode)(value);
-        replace_file(fs, self.path, &[self.head().as_bytes(), &checksum(&content), &content].concat())
+        let replace = if self.has_digest { file_digests::replace } else { replace_file };
+        replace(fs, self.path, &[self.head().as_bytes(), &checksum(&content), &content].concat())
     }
 
     fn head(&self) -> String {

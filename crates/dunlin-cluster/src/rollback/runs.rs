@@ -122,6 +122,13 @@ impl RunLog {
         Ok(log)
     }
 
+    /// Returns whether the file records a durable position past `recovered`, so that the commit log is older than it.
+    pub(crate) fn is_ahead_of(fs: &dyn Fs, recovered: LogPosition) -> bool {
+        // `RunLog::open` reports an unreadable file.
+        let last = FILE.load(fs).ok().flatten().and_then(|file| file.own.current());
+        last.is_some_and(|run| run.position > recovered.0)
+    }
+
     /// Returns this node's process runs, against which the storage engine checks the cursors of watchers.
     pub fn log_history(&self) -> LogHistory {
         let Some((current, earlier)) = self.own.runs.split_last() else { return LogHistory::default() };

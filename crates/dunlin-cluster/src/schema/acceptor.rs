@@ -13,6 +13,7 @@
 use dunlin_paxos::acceptor::Promise;
 use dunlin_paxos::{Ballot, Preempted};
 use dunlin_ring::LayoutStamp;
+use dunlin_storage::file_digests;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::state_file::{self, corrupt};
 use dunlin_types::schema::{Schema, SchemaStamp};
@@ -21,7 +22,8 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::sync::Arc;
 
-const FILE: &str = "system/schema";
+/// Path of the file.
+pub(crate) const FILE: &str = "system/schema";
 const HEAD: &str = "dunlin schema 1\n";
 /// Rewrite threshold: the file is rewritten once the appended entries exceed both this size and the size of
 /// its initial schema.
@@ -161,6 +163,14 @@ impl SchemaVotes {
         }
     }
 
+    /// Returns the content that the file's digest covers: the version of the committed schema, if there is one. The
+    /// bytes of the file would not do, because a crash can tear its last entry.
+    fn digested(&self) -> Option<Vec<u8>> {
+        let version =
+            Some(self.schema.version()).filter(|version| *version != Schema::default().version())?;
+        Some(serde_json::to_vec(&version).expect("plain values always serialise to JSON"))
+    }
+
     /// Returns the two entries that reproduce this state in a rewritten file.
     fn to_entries(&self) -> [AcceptorEntry; 2] {
         let news = self.proposal.since(self.schema.version());
@@ -220,13 +230,23 @@ impl SchemaAcceptor {
 
     /// Deletes the schema file, discarding all Paxos votes and the committed schema.
     pub(crate) fn reset(&mut self) -> io::Result<()> {
-        match self.fs.remove(FILE) {
+        let fs = &*self.fs;
+        file_digests::change(fs, FILE, None, || match fs.remove(FILE) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => {
-                *self = SchemaAcceptor::open(self.fs.clone())?;
-                Ok(())
-            }
-        }
+            _ => fs.sync_dir(state_file::DIR),
+        })?;
+        *self = SchemaAcceptor::open(self.fs.clone())?;
+        Ok(())
+    }
+
+    /// Returns whether the committed schema is the one that this node last wrote.
+    pub(crate) fn matches_digest(&self) -> io::Result<bool> {
+        file_digests::matches(&*self.fs, FILE, self.votes.digested().as_deref())
+    }
+
+    /// Makes the committed schema the only one that matches its digest.
+    pub(crate) fn accept_digest(&self) -> io::Result<()> {
+        file_digests::change(&*self.fs, FILE, self.votes.digested().as_deref(), || Ok(()))
     }
 
     /// Returns the committed schema.
@@ -290,27 +310,28 @@ impl SchemaAcceptor {
     }
 
     fn write(&mut self, step: AcceptorEntry) -> io::Result<()> {
-        let line = encode_entry(&step);
-        let length = line.len() as u64;
+        // Change a copy, so that a failed write leaves no vote in memory that is not on disk.
+        let mut votes = self.votes.clone();
+        votes.apply(&step);
         // Take `written` so that it stays `None` on failure: the end of the file is then unknown.
-        match self.written.take().filter(|(end, first)| *end < first + REWRITE_THRESHOLD_BYTES.max(*first)) {
+        let written =
+            self.written.take().filter(|(end, first)| *end < first + REWRITE_THRESHOLD_BYTES.max(*first));
+        let fs = &*self.fs;
+        let write = || match written {
             Some((end, first)) => {
-                self.fs.open(FILE, OpenMode::Write)?.write_synced_at(end, &line)?;
-                self.votes.apply(&step);
-                self.written = Some((end + length, first));
+                let line = encode_entry(&step);
+                fs.open(FILE, OpenMode::Write)?.write_synced_at(end, &line)?;
+                Ok((end + line.len() as u64, first))
             }
             None => {
-                // Change a copy, so that a failed write leaves no vote in memory that is not on disk.
-                let mut votes = self.votes.clone();
-                votes.apply(&step);
                 let steps = votes.to_entries().map(|step| encode_entry(&step));
-                replace_file(&*self.fs, FILE, &[HEAD.as_bytes(), &steps.concat()].concat())?;
-                let end = steps.concat().len() + HEAD.len();
-                let first = steps[0].len();
-                self.votes = votes;
-                self.written = Some((end as u64, first as u64));
+                let bytes = [HEAD.as_bytes(), &steps.concat()].concat();
+                replace_file(fs, FILE, &bytes)?;
+                Ok((bytes.len() as u64, steps[0].len() as u64))
             }
-        }
+        };
+        self.written = Some(file_digests::change(fs, FILE, votes.digested().as_deref(), write)?);
+        self.votes = votes;
         Ok(())
     }
 }

@@ -77,11 +77,10 @@ pub enum StartError {
         /// Underlying engine error.
         source: OpenError,
     },
-    /// The file `system/lost`, which lists the token ranges to refetch from other replicas, cannot be read or
-    /// written.
+    /// A file with the state of the token ranges cannot be read or written.
     #[error(
-        "cannot start the node: failed to read or write system/lost (the list of token ranges to refetch \
-         from other replicas) in data directory {dir}: {source}"
+        "cannot start the node: failed to read or write system/lost, system/held or system/repaired (the state of \
+         its token ranges) in data directory {dir}: {source}"
     )]
     Lost {
         /// The data directory.

@@ -54,6 +54,11 @@ impl LocalData {
         let started = runtime.mono();
         let mut engine = tables::open_engine(fs, options, identity.was_rolled_back())
             .map_err(|source| StartError::Store { dir: dir.display().to_string(), source })?;
+        if dunlin_cluster::mark_partial_rollback(fs, &identity, engine.recovered_end())? {
+            // The generation and the engine's recovery depend on the marker. The second attempt finds it.
+            drop((engine, identity, disk));
+            return LocalData::open(parts);
+        }
         let failed = |error| lost_error(config, error);
         create_dirs(&**fs, "system").map_err(failed)?;
         let run = (identity.generation(), runtime.random());
@@ -123,16 +128,13 @@ impl LocalData {
                 "this table directory matches no table in the schema; keeping its files"
             );
         }
-        let view = membership.views().load();
-        let paxos: Vec<_> =
-            view.tables().filter(|table| table.base.is_some()).map(|table| table.def.id).collect();
         let stored = store.engine().tables();
-        ranges.update(|states| states.open_tables(&stored, &paxos));
+        ranges.update(|states| states.open_tables(&stored));
         ranges.save(&**fs).map_err(|error| lost_error(config, error))?;
         if identity.was_rolled_back() {
             tracing::warn!(
-                "this node's data was restored from a snapshot: it serves no reads until it has been repaired \
-                 against the other replicas"
+                "this node's data was restored from a snapshot or a copy: it serves no reads until it has been \
+                 repaired against the other replicas"
             );
         }
         Ok(membership)

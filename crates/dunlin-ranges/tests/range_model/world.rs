@@ -24,7 +24,7 @@ const PEER_HORIZON: Micros = Micros(3);
 pub struct Budget {
     pub restarts: u8,
     pub failed_writes: u8,
-    /// Restarts with a data directory that was rolled back, or with a corrupt file of horizons.
+    /// Restarts with a data directory that was rolled back.
     pub replaced_files: u8,
     pub layouts: u8,
     pub unowned_writes: u8,
@@ -82,7 +82,6 @@ pub enum Step {
     Crash,
     CleanRestart,
     RollBack,
-    CorruptHorizons,
     ChangeLayout,
     UnownedWrite,
     FindCorruption,
@@ -95,9 +94,9 @@ use Step::*;
 
 /// All steps, in order.
 #[rustfmt::skip]
-pub const STEPS: [Step; 25] = [
+pub const STEPS: [Step; 24] = [
     BeginWrite(0), BeginWrite(1), BeginWrite(2), BeginWrite(3), Persist, EndWrite, CatchUp, Verify, Scrub, Resync,
-    Cleanup, Prune, EndRepair, AllowPurge, FailWrite, Crash, CleanRestart, RollBack, CorruptHorizons, ChangeLayout,
+    Cleanup, Prune, EndRepair, AllowPurge, FailWrite, Crash, CleanRestart, RollBack, ChangeLayout,
     UnownedWrite, FindCorruption, StartRepair, WriteTombstone, ComputePurge,
 ];
 
@@ -150,7 +149,7 @@ impl World {
         let held = [(TABLE, RANGE.into())].into();
         let mut world = World {
             process: Process::default(),
-            disk: StoredRanges { horizons: Some(Default::default()), held, ..StoredRanges::default() },
+            disk: StoredRanges { held, ..StoredRanges::default() },
             is_owned: true,
             has_data: true,
             is_stale: false,
@@ -166,8 +165,7 @@ impl World {
     /// Returns the guarantee that this state breaks, if any.
     pub fn check(&self) -> Result<(), &'static str> {
         let Process { states, limit, .. } = &self.process;
-        let saved =
-            self.disk.horizons.iter().flat_map(|all| all.values().flatten()).map(|record| record.horizon);
+        let saved = self.disk.horizons.values().flatten().map(|record| record.horizon);
         let guarantees = [
             (!(self.serves() && self.is_stale), "R2, R3: stale data is not served"),
             (
@@ -213,8 +211,8 @@ impl World {
             AllowPurge => process.purge.is_some(),
             FailWrite => budget.failed_writes > 0 && writing.is_some(),
             Crash => budget.restarts > 0,
-            CleanRestart => budget.restarts > 0 && writing.is_none() && self.may_record_clean_shutdown(),
-            RollBack | CorruptHorizons => budget.replaced_files > 0,
+            CleanRestart => budget.restarts > 0 && writing.is_none() && states.is_intact(),
+            RollBack => budget.replaced_files > 0,
             ChangeLayout => budget.layouts > 0 && (*is_owned || self.is_release_saved()),
             UnownedWrite => budget.unowned_writes > 0 && !is_owned,
             FindCorruption => budget.scrubs > 0 && process.scrub.is_none(),
@@ -234,7 +232,7 @@ impl World {
                 self.update(|states| states.end_save(file));
             }
             FailWrite => self.process.writing = None,
-            Crash | CleanRestart | RollBack | CorruptHorizons => self.restart(step),
+            Crash | CleanRestart | RollBack => self.restart(step),
             CatchUp => {
                 self.process.has_caught_up = true;
                 self.update(|states| states.catch_up(&[TABLE]));
@@ -290,7 +288,7 @@ impl World {
         *match step {
             FailWrite => &mut budget.failed_writes,
             Crash | CleanRestart => &mut budget.restarts,
-            RollBack | CorruptHorizons => &mut budget.replaced_files,
+            RollBack => &mut budget.replaced_files,
             ChangeLayout => &mut budget.layouts,
             UnownedWrite => &mut budget.unowned_writes,
             FindCorruption => &mut budget.scrubs,
@@ -314,7 +312,7 @@ impl World {
 
     fn persist(&mut self) {
         match self.process.writing.as_mut().and_then(|(_, content)| content.take()).unwrap() {
-            FileContent::Horizons(records) => self.disk.horizons = Some(records),
+            FileContent::Horizons(records) => self.disk.horizons = records,
             FileContent::Lost(ranges) => self.disk.lost = ranges,
             FileContent::Held(ranges) => self.disk.held = ranges,
             FileContent::Restored => self.disk.is_rolled_back = false,
@@ -329,15 +327,13 @@ impl World {
             self.purged = Micros(0);
             // The copy is from the current layout.
             self.disk.held.insert(TABLE, self.owned());
-        } else if step == CorruptHorizons {
-            self.disk.horizons = None;
         }
         let mut stored = self.disk.clone();
         if step == CleanRestart {
             let mut records = self.process.states.records();
-            stored.horizons = Some(records.clone());
+            stored.horizons = records.clone();
             records.values_mut().flatten().for_each(|record| record.with.clear());
-            self.disk.horizons = Some(records);
+            self.disk.horizons = records;
         }
         self.start(stored);
     }
@@ -347,7 +343,7 @@ impl World {
         self.process = Process { states: RangeStates::new(stored), has_caught_up, ..Process::default() };
         // After a rollback, the table may have been created since the copy, so only the cluster's schema has it.
         let known = Vec::from_iter(has_caught_up.then_some(TABLE));
-        self.update(|states| states.open_tables(&known, &known));
+        self.update(|states| states.open_tables(&known));
         self.follow_view();
     }
 
@@ -471,12 +467,6 @@ impl World {
 
     fn is_release_saved(&self) -> bool {
         self.disk.held[&TABLE].is_empty() && !matches!(self.process.writing, Some((RangeFile::Held, _)))
-    }
-
-    /// A node that starts without its horizons has saved its Paxos tables as lost before it can be stopped.
-    fn may_record_clean_shutdown(&self) -> bool {
-        let states = &self.process.states;
-        states.is_intact() && (self.disk.horizons.is_some() || !states.needs_save(RangeFile::Lost))
     }
 }
 

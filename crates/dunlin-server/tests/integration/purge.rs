@@ -224,6 +224,47 @@ fn restored_replica_does_not_resurrect_deleted_data() {
 }
 
 #[test]
+fn older_or_missing_part_of_a_directory_resurrects_nothing() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks, fast_purge_config).await;
+        let first = disks[2].fork();
+        let table = table(&nodes, "").await;
+        write(&nodes[0], |i| {
+            format!("INSERT INTO dunlin.t (k, v) VALUES ('{i}', 'v') USING CONSISTENCY ALL")
+        })
+        .await;
+        nodes[2].flush().await.expect("an SSTable");
+        let older = disks[2].fork();
+        write(&nodes[1], |i| format!("DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE k = '{i}'")).await;
+        wait_until_purged(&nodes, table).await;
+        let none = MemFs::new();
+        let parts = [
+            (&older, "tables/dunlin/t"),
+            (&older, "system/repaired"),
+            (&first, "system/schema"),
+            (&none, "system/repaired"),
+            (&none, "system/held"),
+            (&none, "system/lost"),
+        ];
+        for (copy, path) in parts {
+            stop(nodes.pop().expect("the third")).await;
+            let unchanged = start(&hub, &disks[2], fast_purge_config(3), 3);
+            assert!(unchanged.ranges.is_all_trusted(), "a restart before {path} is no rollback");
+            stop(unchanged).await;
+            disks[2].restore_path(copy, path).expect("the copy is put back");
+            nodes.push(start(&hub, &disks[2], fast_purge_config(3), 3));
+            assert!(!nodes[2].ranges.may_serve(table, TokenRange::ALL), "{path}");
+            until("the resync completes", || nodes[2].ranges.is_all_trusted() && is_converged(&nodes, 3))
+                .await;
+            let reply = ok(&nodes[2], "SELECT COUNT(*) FROM dunlin.t USING CONSISTENCY ALL").await;
+            assert!(reply.contains("ROW\t0\n"), "{path}: {reply}");
+        }
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
 fn restored_replica_resynchronises_before_others_drop_their_ranges() {
     run(async {
         let hub = Arc::new(Hub::default());

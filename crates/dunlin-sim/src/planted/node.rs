@@ -44,7 +44,8 @@ pub fn configure(planted: Option<Bug>, config: &mut Config) {
 /// Fails if the restore marker exists but cannot be removed.
 pub fn before_start(planted: Option<Bug>, fs: &MemFs) -> io::Result<()> {
     match planted {
-        Some(Bug::RestoreUndetected) => match fs.remove(RESTORED) {
+        // The recorded commit log position would reveal the restore too.
+        Some(Bug::RestoreUndetected) => match fs.remove(RESTORED).and_then(|()| fs.remove("system/runs")) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         },
