@@ -10,13 +10,22 @@ use std::io;
 
 const HORIZONS: StateFile<RepairRecords> = StateFile::json("system/repaired", 1).with_digest();
 const LOST: StateFile<RangesByTable> = StateFile::json("system/lost", 1).with_digest();
-const HELD: StateFile<RangesByTable> = StateFile::json("system/held", 1).with_digest();
+const HELD: StateFile<HeldRanges> = StateFile::json("system/held", 1).with_digest();
 
 /// Paths of the files. A start must treat the node as rolled back if one of them does not match its digest.
 pub const RANGE_FILES: [&str; 3] = [HORIZONS.path(), LOST.path(), HELD.path()];
 
 /// Token ranges, by table.
 pub type RangesByTable = BTreeMap<TableId, TokenRanges>;
+
+/// The ranges that the node has owned without interruption, as they are saved.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct HeldRanges {
+    /// The ranges of each table.
+    pub ranges: RangesByTable,
+    /// Digests of the active layouts at the time up to which the ranges were owned.
+    pub layouts: Vec<[u8; 32]>,
+}
 
 /// Repair records of all tracked vnodes, by table.
 pub type RepairRecords = BTreeMap<TableId, Vec<VnodeRepairRecord>>;
@@ -61,7 +70,7 @@ pub enum FileContent {
     /// The ranges that must be resynchronised.
     Lost(RangesByTable),
     /// The ranges that the node has owned without interruption.
-    Held(RangesByTable),
+    Held(HeldRanges),
     /// No marker.
     Restored,
 }
@@ -104,7 +113,7 @@ pub struct StoredRanges {
     /// Ranges that must be resynchronised.
     pub lost: RangesByTable,
     /// Ranges that the node has owned without interruption.
-    pub held: RangesByTable,
+    pub held: HeldRanges,
     /// Whether the data directory was rolled back.
     pub is_rolled_back: bool,
 }

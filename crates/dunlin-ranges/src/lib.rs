@@ -23,7 +23,7 @@ mod tests;
 pub mod trust;
 
 pub use files::{
-    FileContent, LastRun, RANGE_FILES, RangeFile, RangesByTable, RepairRecords, StoredRanges,
+    FileContent, HeldRanges, LastRun, RANGE_FILES, RangeFile, RangesByTable, RepairRecords, StoredRanges,
     VnodeRepairRecord,
 };
 pub use shared::{OnPurgeLimits, Ranges};

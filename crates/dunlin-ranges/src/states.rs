@@ -110,6 +110,16 @@ impl RangeStates {
         self.lose_tables(tables)
     }
 
+    /// Records the digests of the layouts of a view, after its [`RangeEvent::Released`] and [`RangeEvent::Owned`].
+    pub fn set_held_layouts(&mut self, layouts: Vec<[u8; 32]>) {
+        self.ownership.set_layouts(layouts);
+    }
+
+    /// Returns the digests of the layouts up to which the ranges are held. At a start they are those in the file.
+    pub fn held_layouts(&self) -> Vec<[u8; 32]> {
+        self.ownership.layouts.clone()
+    }
+
     /// Applies an event of one table.
     pub fn apply(&mut self, table: TableId, event: RangeEvent<'_>) -> RangeEffects {
         let mut effects = RangeEffects::default();
@@ -237,7 +247,10 @@ impl RangeStates {
         match file {
             RangeFile::Horizons => self.purge.status != SaveStatus::Saved,
             RangeFile::Lost => !self.trust.is_saved(),
-            RangeFile::Held => self.ownership.unsaved().any(|table| !self.trust.has_unrecorded(table)),
+            RangeFile::Held => {
+                self.ownership.status != SaveStatus::Saved
+                    || self.ownership.unsaved().any(|table| !self.trust.has_unrecorded(table))
+            }
             RangeFile::Restored => self.trust.may_remove_marker(),
         }
     }

@@ -335,6 +335,22 @@ fn unverified_ranges_are_rejected_but_neither_stored_nor_resynced() {
 }
 
 #[test]
+fn release_and_layouts_are_saved_while_other_ranges_are_unverified() {
+    let node = TestNode::new();
+    let own =
+        |ranges: &[TokenRange]| node.apply(RangeEvent::Owned(&Arc::new(ranges.to_vec().into()), &|_| true));
+    own(&[RANGE]);
+    own(&[range(30, 39)]);
+    node.ranges.update(|states| {
+        states.set_held_layouts(vec![[7; 32]]);
+        RangeEffects::default()
+    });
+    own(&[RANGE, range(30, 39)]);
+    let saved = StoredRanges::load(&node.fs, LastRun::Unclean).unwrap().held;
+    assert!(saved.ranges[&TABLE].is_empty() && saved.layouts == [[7; 32]], "{saved:?}");
+}
+
+#[test]
 fn resync_that_overlaps_a_scrub_clears_nothing() {
     let node = TestNode::new();
     node.apply(RangeEvent::ScrubStarted);

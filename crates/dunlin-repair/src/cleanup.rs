@@ -54,23 +54,24 @@ impl Cleanup {
         if followed.as_ref().is_some_and(is_same) {
             return;
         }
-        let old = followed.replace(Arc::clone(view));
+        *followed = Some(Arc::clone(view));
         // Ownership is unknown until the layout and schema are known. A node that is outside the cluster,
         // temporarily or permanently, owns nothing; it keeps its data, which counts as old if the node returns.
         if view.newest_layout().is_some() && view.tables().next().is_some() {
-            old.inspect(|old| self.release_in_skipped_layouts(old, view));
+            self.release_in_skipped_layouts(view);
             self.update_owned_ranges(view);
             self.ownership_changed.notify_one();
         }
     }
 
-    /// If layouts were both retired and added between `old` and `view`, one that this node never saw may have given a
-    /// range to other nodes. A range then stays held only if a layout of both views assigns it to this node.
-    fn release_in_skipped_layouts(&self, old: &View, view: &View) {
-        let lasted =
-            |layout: &Arc<Layout>| old.layouts.iter().any(|before| before.digest() == layout.digest());
+    /// If layouts were both retired and added since the previous view, one that this node never saw may have given a
+    /// range to other nodes. A range then stays held only if a layout of both views assigns it to this node. At a
+    /// start, the previous view is the one for which the held ranges were saved.
+    fn release_in_skipped_layouts(&self, view: &View) {
+        let old = self.node.core().ranges.read(RangeStates::held_layouts);
+        let lasted = |layout: &Arc<Layout>| old.contains(&layout.digest());
         let lasting = view.layouts.iter().filter(|layout| lasted(layout)).count();
-        if lasting == view.layouts.len() || lasting == old.layouts.len() {
+        if lasting == view.layouts.len() || lasting == old.len() {
             return;
         }
         for table in view.tables() {
@@ -115,6 +116,7 @@ impl Cleanup {
                     gained.push(GainedRanges::new(id, unverified, contents));
                 }
             }
+            states.set_held_layouts(view.layouts.iter().map(|layout| layout.digest()).collect());
             RangeEffects { has_trust_changed: !gained.is_empty(), ..RangeEffects::default() }
         });
         self.gained.lock().extend(gained);

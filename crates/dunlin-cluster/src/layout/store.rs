@@ -5,6 +5,7 @@ use crate::data_directory::LAYOUTS;
 use crate::membership::shared::MembershipCore;
 use crate::membership::state::join_request::LEFT;
 use crate::schema::keyspaces_with_tables;
+use dunlin_ranges::RangeFile;
 use dunlin_ring::{ChangeSubject, LayoutChain, StageError};
 use dunlin_types::HostId;
 use std::pin::pin;
@@ -60,7 +61,10 @@ pub(crate) async fn save_loop(core: Arc<MembershipCore>) {
         let Some(draft) = core.state.lock().draft.clone() else { continue };
         let fs = core.fs.clone();
         let chain = draft.clone();
-        match core.run_blocking(move || Ok(LAYOUTS.save(&*fs, &chain)?)).await {
+        let ranges = core.state.lock().ranges.clone();
+        // Invariant R3: the held ranges on disk are at most one chain behind, so a start knows what was given up.
+        let save = move || ranges.save_file(&*fs, RangeFile::Held).and_then(|()| LAYOUTS.save(&*fs, &chain));
+        match core.run_blocking(move || Ok(save()?)).await {
             // Changes made to the draft during the write are saved in the next iteration.
             Ok(()) => core.update_state(|state| {
                 debug_assert!(
@@ -75,8 +79,8 @@ pub(crate) async fn save_loop(core: Arc<MembershipCore>) {
             Err(error) => {
                 tracing::error!(
                     error = error.to_string(),
-                    "cannot write the ring to disk (system/layouts): this node ignores topology changes \
-                     until the write succeeds"
+                    "cannot write the ring to disk (system/layouts, system/held): this node ignores topology \
+                     changes until the write succeeds"
                 );
                 core.state.lock().discard_draft();
                 // Wake the waiters before the retry delay, so that their commands fail without waiting

@@ -1,12 +1,11 @@
 //! The state machine with its surroundings: the disk, the replica's data, and the tasks that send it events.
-//!
-//! The model assumes that a node gains a range again only after it has saved giving it up
-//! (`docs/decisions/range-states.md`, "Limits").
 
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_ranges::trust::LostMark;
-use dunlin_ranges::{FileContent, RangeEffects, RangeEvent, RangeFile, RangeStates, StoredRanges};
+use dunlin_ranges::{
+    FileContent, HeldRanges, RangeEffects, RangeEvent, RangeFile, RangeStates, StoredRanges,
+};
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::sync::Arc;
 
@@ -146,7 +145,7 @@ pub struct World {
 
 impl World {
     pub fn new(budget: Budget, without: Option<Rule>) -> World {
-        let held = [(TABLE, RANGE.into())].into();
+        let held = HeldRanges { ranges: [(TABLE, RANGE.into())].into(), layouts: Vec::new() };
         let mut world = World {
             process: Process::default(),
             disk: StoredRanges { held, ..StoredRanges::default() },
@@ -213,7 +212,8 @@ impl World {
             Crash => budget.restarts > 0,
             CleanRestart => budget.restarts > 0 && writing.is_none() && states.is_intact(),
             RollBack => budget.replaced_files > 0,
-            ChangeLayout => budget.layouts > 0 && (*is_owned || self.is_release_saved()),
+            // The node saves the held ranges before the chain. That matters only if the range is gained again.
+            ChangeLayout => budget.layouts > 0 && (*is_owned || !states.needs_save(RangeFile::Held)),
             UnownedWrite => budget.unowned_writes > 0 && !is_owned,
             FindCorruption => budget.scrubs > 0 && process.scrub.is_none(),
             StartRepair => budget.repairs > 0 && self.serves(),
@@ -326,7 +326,7 @@ impl World {
             self.is_stale = true;
             self.purged = Micros(0);
             // The copy is from the current layout.
-            self.disk.held.insert(TABLE, self.owned());
+            self.disk.held.ranges.insert(TABLE, self.owned());
         }
         let mut stored = self.disk.clone();
         if step == CleanRestart {
@@ -354,7 +354,7 @@ impl World {
         self.process.resync = None;
         self.follow_view();
         if self.is_owned && !self.has(Rule::LossIsSavedBeforeRangeIsHeld) {
-            self.disk.held.insert(TABLE, RANGE.into());
+            self.disk.held.ranges.insert(TABLE, RANGE.into());
         }
         // Streaming fills a range that is gained. One that is given up misses deletions from now on.
         self.is_stale |= self.has_data && !self.is_owned;
@@ -463,10 +463,6 @@ impl World {
 
     fn owned(&self) -> TokenRanges {
         self.is_owned.then_some(RANGE).into_iter().collect()
-    }
-
-    fn is_release_saved(&self) -> bool {
-        self.disk.held[&TABLE].is_empty() && !matches!(self.process.writing, Some((RangeFile::Held, _)))
     }
 }
 

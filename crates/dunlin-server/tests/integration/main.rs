@@ -19,6 +19,7 @@ mod purge;
 mod replace;
 mod replicas;
 mod roles;
+mod rollback;
 mod schema;
 mod slices;
 mod storage;
