@@ -315,6 +315,11 @@ impl RangeStates {
         self.purge.floor(table, range)
     }
 
+    /// Returns whether the horizons and floors of a table are on disk.
+    pub fn are_horizons_saved(&self, table: TableId) -> bool {
+        self.purge.are_horizons_saved(table)
+    }
+
     /// Returns the highest floor of any vnode. It lies in the future if the clocks were once ahead.
     pub fn highest_floor(&self) -> Micros {
         self.purge.highest_floor()

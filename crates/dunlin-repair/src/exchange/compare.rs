@@ -6,6 +6,7 @@ use super::initiator::{
     RepairOutcome,
 };
 use super::repairer::{ExchangeParams, PairOutcome, Repairer};
+use super::respond::RepairClusterInfo;
 use crate::merkle::read::unconfirmed_time;
 use crate::merkle::tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
 use dunlin_ranges::RangeEvent;
@@ -75,9 +76,7 @@ impl Repairer {
                 result = self.exchange(&hasher, params, lacking, &mut batch).await;
                 for RangeDiff { done, .. } in batch.0.into_values().filter(|_| result.is_ok()) {
                     total.ranges += 1;
-                    total.ranges_differing += 1;
-                    total.outcome.add(done.outcome);
-                    self.count(done.outcome);
+                    self.count(params.purpose, done.outcome, &mut total);
                     // If the peer rejected records, the replicas are not equal and the range does not count
                     // as repaired.
                     if done.outcome.records_rejected == 0 {
@@ -162,6 +161,7 @@ impl Repairer {
         // Invariant S5: this also waits for the writes that were in progress during the exchange.
         let table = params.table;
         self.core.local.store.sync().await?;
+        self.reader.save_horizons(table).await.map_err(RepairError::Rejected)?;
         // Invariant R1: tombstones are purged on the basis of this repair, so a later rollback of either side to before it
         // must be detectable.
         if !self.core.views.peer_sync().exchange_progress(params.host).await {
@@ -229,6 +229,9 @@ impl Repairer {
         let mut streamed = BTreeMap::new();
         for (first, mut differs) in std::mem::take(&mut batch.0) {
             differs.done.purged = differs.theirs.purged;
+            if purpose == RepairPurpose::Repair && self.core.views.adopts_horizons(table, first) {
+                self.reader.adopt_horizon(table, differs.done.range, differs.theirs.horizon);
+            }
             let is_done = self.stream(hasher, params, &mut differs).await?;
             if is_done { &mut streamed } else { &mut batch.0 }.insert(first, differs);
         }
@@ -262,7 +265,13 @@ impl Repairer {
         Ok(())
     }
 
-    fn count(&self, outcome: RepairOutcome) {
+    fn count(&self, purpose: RepairPurpose, outcome: RepairOutcome, total: &mut PairOutcome) {
+        // Only the horizons differed.
+        if purpose == RepairPurpose::Repair && outcome.leaves_differing == 0 {
+            return;
+        }
+        total.ranges_differing += 1;
+        total.outcome.add(outcome);
         self.stats.ranges_differing.fetch_add(1, Ordering::Relaxed);
         self.stats.records_sent.fetch_add(outcome.records_sent, Ordering::Relaxed);
         self.stats.records_received.fetch_add(outcome.records_received, Ordering::Relaxed);

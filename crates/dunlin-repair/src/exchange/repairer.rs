@@ -235,6 +235,11 @@ impl RepairClusterInfo for Views {
         view.table(table).is_some_and(|t| view.owns(t, token, view.me))
     }
 
+    fn adopts_horizons(&self, table: TableId, token: Token) -> bool {
+        let view = self.peek();
+        !view.is_paxos_table(table) && view.is_read_from(table, token, view.me)
+    }
+
     fn is_vnode(&self, range: TokenRange) -> bool {
         let view = self.peek();
         view.newest_layout().is_some_and(|l| l.range_of(l.vnode_of(range.first)) == range)

@@ -38,6 +38,9 @@ pub trait RepairClusterInfo: Send + Sync {
     fn tables(&self) -> Vec<TableId>;
     /// Returns whether this node owns the token in any active ring layout.
     fn owns(&self, table: TableId, token: Token) -> bool;
+    /// Returns whether a repair passes purge horizons on to this node for the token. It does not in a Paxos table, which
+    /// has no hints, or while the node is streaming, when it lacks data that was not deleted.
+    fn adopts_horizons(&self, table: TableId, token: Token) -> bool;
     /// Returns whether `range` is exactly one vnode.
     fn is_vnode(&self, range: TokenRange) -> bool;
     /// Returns the cluster's partitioner key, or `None` if no ring layout is known yet.
@@ -123,6 +126,7 @@ impl Responder {
                 ensure(ranges.len() <= ROOTS_MAX)?;
                 // Invariant S5: the repair time may advance only once everything received in the exchange is durable.
                 self.local.store.sync().await.map_err(store_rejection)?;
+                self.reader.save_horizons(table).await?;
                 let exchange = ExchangeId { peer: from, side: ExchangeRole::Responder, number: exchange };
                 ranges.iter().for_each(|range| {
                     self.reader.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange))
@@ -199,11 +203,19 @@ impl Responder {
                 self.reader.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, now));
             }
             let horizon = theirs.horizon.max(purged.horizon);
+            let shares_horizon = purpose == RepairPurpose::Repair
+                && self.cluster.is_vnode(range)
+                && self.cluster.adopts_horizons(table, range.first);
+            if shares_horizon {
+                self.reader.adopt_horizon(table, range, horizon);
+            }
             let (tree, read) = self.tree(table, range, horizon).await?;
-            // Equal sums imply equal records, even at different horizons. A new or resynchronising owner is
-            // sent the horizon even if the roots match, because it must know what was purged.
+            // Equal sums imply equal records, even at different horizons. An initiator that adopts the horizon
+            // is sent it even if the roots match.
             let inherits = matches!(purpose, RepairPurpose::Transfer | RepairPurpose::Resync);
-            if tree.root() != theirs.root || (inherits && purged.floor > theirs.horizon) {
+            let is_later =
+                (inherits && purged.floor > theirs.horizon) || (shares_horizon && horizon > theirs.horizon);
+            if tree.root() != theirs.root || is_later {
                 let (root, leaves_log2) = (tree.root(), tree.leaves_log2());
                 differing.push(DifferingRange { index: compared, horizon, root, leaves_log2, purged });
             }

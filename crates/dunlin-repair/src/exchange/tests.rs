@@ -53,6 +53,9 @@ impl RepairClusterInfo for FixedClusterInfo {
     fn owns(&self, _: TableId, token: Token) -> bool {
         token != NOT_OWNED
     }
+    fn adopts_horizons(&self, _: TableId, _: Token) -> bool {
+        true
+    }
     fn is_vnode(&self, _: TokenRange) -> bool {
         true
     }

@@ -3,8 +3,8 @@
 use super::chunk_cache;
 use super::leaf::trimmed_digest;
 use super::tree_cache::TreeCache;
-use dunlin_ranges::Ranges;
 use dunlin_ranges::horizon::PurgeTime;
+use dunlin_ranges::{RangeEvent, Ranges};
 use dunlin_replication::load::foreground::ForegroundLoad;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
@@ -12,7 +12,7 @@ use dunlin_replication::message::repair::{
 };
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
-use dunlin_types::runtime::{BoxFuture, SharedRuntime};
+use dunlin_types::runtime::{BoxFuture, SharedRuntime, timeout};
 use dunlin_types::{Key, Micros, Position, Record, RecordPage, ScannedRecord, TableId, Token, TokenRange};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -73,6 +73,9 @@ pub struct RepairReader {
     pub purge_margin: Duration,
 }
 
+/// Maximum time for which the end of an exchange waits for the purge horizons to be saved.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Returns the rejection of an exchange in which a purge horizon may lie in the future.
 pub(crate) fn unconfirmed_time() -> ReplicaRejection {
     ReplicaRejection::Failed("the clocks of the nodes disagree: check NTP on all nodes".to_owned())
@@ -82,6 +85,24 @@ impl RepairReader {
     /// Returns the confirmed time, if there is one.
     pub(crate) fn time(&self) -> Option<PurgeTime> {
         PurgeTime::read(&*self.runtime, self.purge_margin)
+    }
+
+    /// Invariant R14: adopts the horizon of a repair. The peer does not send the older tombstones for which this replica
+    /// has no data, so this replica must reject the hints that they delete. Its tree must be read afterwards.
+    pub(crate) fn adopt_horizon(&self, table: TableId, range: TokenRange, horizon: Micros) {
+        if self.time().is_some_and(|time| !time.is_too_late(horizon)) {
+            self.ranges.apply(table, RangeEvent::HorizonInherited(range, horizon));
+        }
+    }
+
+    /// Waits until the adopted horizons are durable.
+    pub(crate) async fn save_horizons(&self, table: TableId) -> Result<(), ReplicaRejection> {
+        if self.ranges.read(|states| states.are_horizons_saved(table)) {
+            return Ok(());
+        }
+        let failed =
+            || ReplicaRejection::Failed("system/repaired cannot be written: check the disk".to_owned());
+        timeout(&*self.runtime, SAVE_TIMEOUT, self.ranges.saved()).await.ok_or_else(failed)
     }
 
     /// Fails if a peer's horizon lies in the future. An exchange at that horizon would leave out live data.

@@ -10,6 +10,7 @@ use dunlin_replication::view::current::Views;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
 use dunlin_testcluster::{FaultyStore, RecordingNetwork, ReplicaHandler, TestClusterNode, VirtualTime};
+use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::network::LinkState;
 use dunlin_types::ids::{ClusterId, Generation};
 use dunlin_types::record::LwwRecord;
@@ -212,6 +213,15 @@ fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
     let node = TestClusterNode::start(net, address(i), view, Arc::default(), Generation(1));
     let repairer = Repairer::new(Arc::clone(&node.core), Arc::default());
     node.store.observe_tables(repairer.trees().clone());
+    let (ranges, fs) = (Arc::clone(&node.core.ranges), MemFs::new());
+    dunlin_storage::fs::create_dirs(&fs, "system").unwrap();
+    let save = async move {
+        loop {
+            ranges.save_requested().await;
+            ranges.save(&fs).unwrap();
+        }
+    };
+    drop(node.core.runtime.spawn("save-ranges", Box::pin(save)));
     let responder = Arc::new(Responder::of(&repairer));
     node.serve(move |replica, Envelope { from, fence, request }, _| {
         let ReplicaRequest::Repair(request) = request else { panic!("{request:?}") };

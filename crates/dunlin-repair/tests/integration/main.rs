@@ -615,3 +615,18 @@ fn resync_under_a_floor_in_the_future_deletes_only_what_can_have_been_purged() {
     let live = cluster.contents(0).into_iter().filter(|(_, record)| !record.is_tombstone());
     assert_eq!(live.map(|((_, key), _)| key.as_bytes()[3]).collect::<BTreeSet<u8>>(), [2, 4].into());
 }
+
+#[test]
+fn repair_passes_the_horizon_on_in_both_directions() {
+    let cluster = RepairTestCluster::new(3, 3);
+    purged(&cluster, 1, 10);
+    for _ in 0..2 {
+        let report = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
+        assert!(report.is_complete() && report.total().ranges_differing == 0);
+    }
+    let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
+    for node in &cluster.nodes {
+        assert_eq!(node.core.ranges.horizon(TABLE, range), Micros(10));
+        assert!(node.core.ranges.read(|states| states.are_horizons_saved(TABLE)));
+    }
+}
