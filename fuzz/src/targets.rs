@@ -274,6 +274,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
         requests.push(ReplicaRequest::Merge(MergeRequest {
             at: KeyAddress { table, token, key: key() },
             record: RecordBytes::from_record(&record),
+            made: Micros(4),
             durability,
             reason,
             idempotent,

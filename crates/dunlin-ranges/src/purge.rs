@@ -185,6 +185,8 @@ pub(super) struct PurgeState {
     vnode_count: usize,
     /// Upper bound of all repair times and purge limits: a tombstone that is not older than this is not late.
     pub(super) latest: Micros,
+    /// Upper bound of all horizons.
+    pub(super) highest: Micros,
     pub(super) status: SaveStatus,
 }
 
@@ -194,6 +196,7 @@ impl PurgeState {
         for (table, records) in records {
             for VnodeRepairRecord { range, with, horizon, ahead } in records {
                 state.latest = with.iter().map(|(_, time)| *time).fold(state.latest, Micros::max);
+                state.highest = state.highest.max(horizon);
                 let Some(vnode) = state.entry(table, range) else { continue };
                 vnode.repair_times = with.into_iter().collect();
                 [vnode.horizon, vnode.saving, vnode.saved] = [vnode.horizon.max(horizon); 3];
@@ -215,6 +218,7 @@ impl PurgeState {
         let repaired_at = self.repaired_at(table, owned.range, &owned.peers).ok().filter(|_| is_trusted);
         let Some(allowed) = repaired_at.map(|repaired_at| repaired_at.min(before)) else { return false };
         self.latest = self.latest.max(allowed);
+        self.highest = self.highest.max(allowed);
         let Some(vnode) = self.entry(table, owned.range) else { return false };
         let has_risen = vnode.raise(|vnode| vnode.allowed = vnode.allowed.max(allowed));
         if vnode.allowed > vnode.saving {
@@ -281,6 +285,7 @@ impl PurgeState {
             && let Some(vnode) = self.entry(table, range)
         {
             vnode.horizon = horizon;
+            self.highest = self.highest.max(horizon);
             self.status = SaveStatus::Unsaved;
         }
     }
@@ -299,6 +304,8 @@ impl PurgeState {
         let has_changed =
             self.overlapping(table, range).map(|vnode| vnode.see_time(time)).max() == Some(true);
         if has_changed {
+            let horizons = self.tables.values().flat_map(BTreeMap::values).map(VnodeState::horizon_to_save);
+            self.highest = horizons.max().unwrap_or_default();
             self.status = SaveStatus::Unsaved;
         }
         has_changed
@@ -426,6 +433,11 @@ impl PurgeState {
         self.containing(table, token).is_some_and(|vnode| {
             deleted < vnode.horizon_to_save() || (time.is_future(deleted) && deleted < vnode.ahead)
         })
+    }
+
+    pub(super) fn is_outdated(&self, table: TableId, token: Token, made: Micros, now: Micros) -> bool {
+        let horizon = self.containing(table, token).map_or(Micros(0), VnodeState::horizon_to_save);
+        made < horizon && horizon <= now
     }
 
     pub(super) fn highest_floor(&self) -> Micros {

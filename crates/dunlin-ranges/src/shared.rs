@@ -26,6 +26,7 @@ struct PublishedRanges {
     untrusted: RwLock<UntrustedRanges>,
     incomplete: ArcSwap<IncompleteRanges>,
     late_before: AtomicU64,
+    highest_horizon: AtomicU64,
     resyncs: AtomicU64,
 }
 
@@ -60,6 +61,7 @@ impl Ranges {
                 untrusted: RwLock::new(untrusted),
                 incomplete: ArcSwap::from_pointee(states.incomplete().clone()),
                 late_before: AtomicU64::new(states.late_before().0),
+                highest_horizon: AtomicU64::new(states.highest_horizon().0),
                 resyncs: AtomicU64::new(0),
             },
             states: Mutex::new(states),
@@ -85,11 +87,14 @@ impl Ranges {
     /// Takes a step of the machine and carries out its effects.
     pub fn update(&self, step: impl FnOnce(&mut RangeStates) -> RangeEffects) {
         let mut states = self.states.lock();
-        let late_before = states.late_before();
+        let (late_before, highest_horizon) = (states.late_before(), states.highest_horizon());
         let RangeEffects { limits, has_trust_changed, has_resynced, .. } = step(&mut states);
         let published = &self.published;
         if states.late_before() > late_before {
             published.late_before.store(states.late_before().0, Ordering::Relaxed);
+        }
+        if states.highest_horizon() != highest_horizon {
+            published.highest_horizon.store(states.highest_horizon().0, Ordering::Relaxed);
         }
         // Pairs with the fence in `note_tombstone`: either a write sees the new bound, or whatever reads the replica
         // after this call sees the write.
@@ -115,6 +120,21 @@ impl Ranges {
         fence(Ordering::SeqCst);
         if written.0 < self.published.late_before.load(Ordering::Relaxed) {
             self.apply(table, RangeEvent::Tombstone(token, written));
+        }
+    }
+
+    /// Returns [`RangeStates::is_outdated`]. Costs one atomic load unless `made` is before some horizon.
+    #[inline]
+    pub fn is_outdated(
+        &self,
+        table: TableId,
+        token: Token,
+        made: Micros,
+        now: impl FnOnce() -> Micros,
+    ) -> bool {
+        made.0 < self.published.highest_horizon.load(Ordering::Relaxed) && {
+            let now = now();
+            self.states.lock().is_outdated(table, token, made, now)
         }
     }
 

@@ -320,6 +320,17 @@ impl RangeStates {
         self.purge.are_horizons_saved(table)
     }
 
+    /// Invariant R14: returns whether a record that was read or built at the time `made` may since have been deleted and
+    /// purged. A horizon in the future does not count.
+    pub fn is_outdated(&self, table: TableId, token: Token, made: Micros, now: Micros) -> bool {
+        self.purge.is_outdated(table, token, made, now)
+    }
+
+    /// Returns a time that no purge horizon exceeds.
+    pub fn highest_horizon(&self) -> Micros {
+        self.purge.highest
+    }
+
     /// Returns the highest floor of any vnode. It lies in the future if the clocks were once ahead.
     pub fn highest_floor(&self) -> Micros {
         self.purge.highest_floor()

@@ -259,7 +259,7 @@ impl<'a> PaxosRound<'a> {
         let non_voters = target.replicas.alive & !self.voters.members;
         if non_voters != 0 {
             let mut writes = Fanout::new(&self.proposer.core, target, self.fanout.deadline);
-            let write = MergeRequest::repair(commit.at.clone(), rows.clone());
+            let write = MergeRequest::repair(commit.at.clone(), rows.clone(), self.started);
             writes.send(non_voters, &write, self.proposer.core.runtime.mono());
             worker.finish(&mut writes, commit.clone().into_hint_on_failure());
         }

@@ -12,7 +12,7 @@ use dunlin_replication::message::repair::{
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
+use dunlin_types::{Key, Micros, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
 use futures::future::join;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -271,7 +271,7 @@ impl Exchange<'_> {
     async fn fetch_some(&self, wanted: &[RecordName]) -> Result<(usize, Vec<ScannedRecord>), RepairError> {
         debug_assert!(self.purpose.pulls(), "a handover or preview must not change the local replica");
         let request = fetch_request(self.table, self.purpose, wanted);
-        let requested_at = self.reader.runtime.mono();
+        let (requested_at, read_at) = (self.reader.runtime.mono(), self.reader.runtime.wall());
         let response = self.peer.request(request).await?;
         let age = self.reader.runtime.mono().since(requested_at);
         check_age(age, RESPONSE_AGE_MAX, "the fetched records arrived too late")?;
@@ -285,6 +285,7 @@ impl Exchange<'_> {
                 if (1..=wanted.len()).contains(&(processed as usize))
                     && entries.len() <= processed as usize =>
             {
+                self.reader.check_records(self.table, &entries, read_at).map_err(RepairError::Rejected)?;
                 Ok((processed as usize, entries))
             }
             RepairResponse::Records { .. } => {
@@ -349,8 +350,9 @@ impl Exchange<'_> {
         // This process may have been paused since the read.
         let age = self.reader.runtime.mono().since(read_at);
         check_age(age, READ_AGE_MAX, "the records to send were read too long ago")?;
+        let read_at = Micros(self.reader.runtime.wall().0.saturating_sub(age.as_micros() as u64));
         let tokens: Vec<Token> = entries.iter().map(|entry| entry.token).collect();
-        match self.peer.request(RepairRequest::Store { table: self.table, entries }).await? {
+        match self.peer.request(RepairRequest::Store { table: self.table, read_at, entries }).await? {
             RepairResponse::Stored { rejected, .. } => {
                 for token in rejected.into_iter().filter_map(|index| tokens.get(index as usize)) {
                     ranges.update(*token, |done| done.outcome.records_rejected += 1);

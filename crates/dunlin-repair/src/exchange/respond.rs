@@ -121,7 +121,7 @@ impl Responder {
                     self.read_as_source(table, purpose, tokens, covering(&self.reader, table, &rows)).await?;
                 Ok(RepairResponse::Covering(found.into_iter().collect()))
             }
-            RepairRequest::Store { table, entries } => self.store(table, entries).await,
+            RepairRequest::Store { table, read_at, entries } => self.store(table, read_at, entries).await,
             RepairRequest::Ended { table, exchange, ranges } => {
                 ensure(ranges.len() <= ROOTS_MAX)?;
                 // Invariant S5: the repair time may advance only once everything received in the exchange is durable.
@@ -337,9 +337,11 @@ impl Responder {
     async fn store(
         &self,
         table: TableId,
+        read_at: Micros,
         entries: Vec<ScannedRecord>,
     ) -> Result<RepairResponse, ReplicaRejection> {
         ensure(entries.len() <= RECORDS_MAX && all_decodable(&entries))?;
+        self.reader.check_records(table, &entries, read_at)?;
         let (owned, others): (Vec<_>, Vec<_>) =
             (0u32..).zip(entries).partition(|(_, entry)| self.cluster.owns(table, entry.token));
         let stored = owned.len() as u32;

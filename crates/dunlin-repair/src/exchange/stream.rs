@@ -70,7 +70,7 @@ impl Repairer {
         let records = if runtime.buggify("stream_by_record") { 1 } else { records };
         let [limit, bytes] = [records, bytes].map(|max| u32::try_from(max).unwrap_or(u32::MAX));
         let request = ScanReplicaRequest { table: params.table, range, after: after.clone(), limit, bytes };
-        let requested_at = runtime.mono();
+        let (requested_at, read_at) = (runtime.mono(), runtime.wall());
         let response = self.peer(params.host).call(ReplicaRequest::Scan(request)).await?;
         let ReplicaResponse::Page(page) = response else {
             return Err(RepairError::Protocol("wrong response type for Scan"));
@@ -82,6 +82,7 @@ impl Repairer {
                 "a scan page has an undecodable record or does not advance the position",
             ));
         }
+        self.reader.check_records(params.table, &page.entries, read_at).map_err(RepairError::Rejected)?;
         Ok(page)
     }
 }

@@ -95,6 +95,19 @@ impl RepairReader {
         }
     }
 
+    /// Invariant R14: fails if records that a peer read at `read_at` may since have been deleted and purged.
+    pub(crate) fn check_records(
+        &self,
+        table: TableId,
+        entries: &[ScannedRecord],
+        read_at: Micros,
+    ) -> Result<(), ReplicaRejection> {
+        let is_outdated = |entry: &ScannedRecord| {
+            self.ranges.is_outdated(table, entry.token, read_at, || self.runtime.wall())
+        };
+        if entries.iter().any(is_outdated) { Err(ReplicaRejection::outdated_record()) } else { Ok(()) }
+    }
+
     /// Waits until the adopted horizons are durable.
     pub(crate) async fn save_horizons(&self, table: TableId) -> Result<(), ReplicaRejection> {
         if self.ranges.read(|states| states.are_horizons_saved(table)) {

@@ -560,6 +560,7 @@ fn write_is_not_acknowledged_if_the_layout_changes_during_the_merge() {
     let merge = MergeRequest {
         at: KeyAddress { table: TABLE, token, key },
         record: RecordBytes::from_record(&Record::Latest(LwwRecord::new(host(0), value))),
+        made: Micros(5),
         durability: Durability::Synced,
         reason: MergeReason::Write,
         idempotent: None,

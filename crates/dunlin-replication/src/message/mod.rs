@@ -20,8 +20,8 @@ use dunlin_ring::Fence;
 use dunlin_transport::codec::{self, CodecError};
 use dunlin_types::partition::Slice;
 use dunlin_types::{
-    ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Position, Record,
-    RecordBytes, RecordPage, TableId, TokenRange,
+    ClusterError, Consistency, Context, Dot, Durability, Hlc, HostId, Key, KeyAddress, Micros, Position,
+    Record, RecordBytes, RecordPage, TableId, TokenRange,
 };
 use hints::{BatchLogRequest, HintsRequest, HintsResponse};
 use repair::{RepairRequest, RepairResponse};
@@ -123,6 +123,8 @@ pub struct MergeRequest {
     pub at: KeyAddress,
     /// Encoded record to merge.
     pub record: RecordBytes,
+    /// Time at which the record was read or built, by the sender's clock.
+    pub made: Micros,
     /// Durability that the replica must reach before it acknowledges.
     pub durability: Durability,
     /// Whether this is a client write or a repair.
@@ -134,11 +136,12 @@ pub struct MergeRequest {
 
 impl MergeRequest {
     /// Returns the request that merges a record which other replicas already store.
-    pub fn repair(at: KeyAddress, record: RecordBytes) -> MergeRequest {
+    pub fn repair(at: KeyAddress, record: RecordBytes, made: Micros) -> MergeRequest {
         // Invariant D1: a crash must not undo a value that a read has already returned.
         MergeRequest {
             at,
             record,
+            made,
             durability: Durability::Synced,
             reason: MergeReason::Repair,
             idempotent: None,
@@ -369,7 +372,7 @@ mod tests {
     use super::*;
     use dunlin_ring::LayoutStamp;
     use dunlin_types::record::SiblingSet;
-    use dunlin_types::{Actor, Generation, Micros, RecordValue, ScannedRecord, Token};
+    use dunlin_types::{Actor, Generation, RecordValue, ScannedRecord, Token};
     use proptest::prelude::*;
 
     fn record(data: Vec<u8>) -> Record {
@@ -392,6 +395,7 @@ mod tests {
                 key: Key::new(key.to_owned()).unwrap(),
             },
             record: RecordBytes::from_record(&record(data)),
+            made: Micros(1_700_000_000_000_000),
             durability: Durability::Synced,
             reason: MergeReason::Write,
             idempotent: None,
@@ -510,7 +514,7 @@ mod tests {
             let length = data.len();
             let envelope = merge("key", data);
             let bytes = envelope.encode();
-            prop_assert!(bytes.len() <= length + 160, "{} for {length}", bytes.len());
+            prop_assert!(bytes.len() <= length + 170, "{} for {length}", bytes.len());
             prop_assert_eq!(Envelope::decode(&bytes).unwrap(), envelope);
         }
 

@@ -48,3 +48,13 @@ pub enum ReplicaRejection {
     #[error("the row is too large")]
     RowTooLarge,
 }
+
+impl ReplicaRejection {
+    /// Returns the rejection of a record that is older than the purge horizon (invariant R14).
+    #[cold]
+    pub fn outdated_record() -> ReplicaRejection {
+        let why = "the record was delayed for so long that it may have been deleted and purged: check the clocks, or \
+                   raise repair.purge_margin_s";
+        ReplicaRejection::Failed(why.to_owned())
+    }
+}

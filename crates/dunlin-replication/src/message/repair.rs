@@ -249,6 +249,8 @@ pub enum RepairRequest {
     Store {
         /// Table to write to.
         table: TableId,
+        /// Time at which the records were read, by the sender's clock.
+        read_at: Micros,
         /// Records to merge.
         entries: Vec<ScannedRecord>,
     },

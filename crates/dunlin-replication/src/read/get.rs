@@ -408,7 +408,8 @@ impl<'a> ReadExecutor<'a> {
 
     async fn repair(&mut self, merged: Option<RecordBytes>) -> Result<Option<RecordBytes>, Box<Failure>> {
         let Fanout { responses, retry, deadline, .. } = &mut self.fanout;
-        let repair = ReadRepair::new(self.coordinator, self.target, self.key, *deadline);
+        let mut repair = ReadRepair::new(self.coordinator, self.target, self.key, *deadline);
+        repair.read_at = self.started;
         repair.run(&self.tracker, merged, responses, retry).await
     }
 

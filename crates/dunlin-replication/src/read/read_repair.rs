@@ -22,6 +22,8 @@ pub struct ReadRepair<'a> {
     deadline: MonoTime,
     /// Whether to copy old tombstones that delete nothing on the replicas that were read. Initially `false`.
     pub includes_obsolete_tombstones: bool,
+    /// Time at which the replicas were asked. Initially the present.
+    pub read_at: MonoTime,
 }
 
 impl<'a> ReadRepair<'a> {
@@ -32,7 +34,14 @@ impl<'a> ReadRepair<'a> {
         key: &'a Key,
         deadline: MonoTime,
     ) -> Self {
-        ReadRepair { coordinator, target, key, deadline, includes_obsolete_tombstones: false }
+        ReadRepair {
+            coordinator,
+            target,
+            key,
+            deadline,
+            includes_obsolete_tombstones: false,
+            read_at: coordinator.core.runtime.mono(),
+        }
     }
 
     /// Merges the `copies` that replicas have returned, and repairs those that are stale. At monotonic levels such as
@@ -146,8 +155,11 @@ impl<'a> ReadRepair<'a> {
     }
 
     fn send(&self, fanout: &mut Fanout<'_, MergeRequest>, replicas: Mask, record: RecordBytes) {
-        let request = MergeRequest::repair(self.target.address(self.key.clone()), record);
-        fanout.send(replicas, &request, self.coordinator.core.runtime.mono());
+        let runtime = &self.coordinator.core.runtime;
+        let now = runtime.mono();
+        let made = Micros(runtime.wall().0.saturating_sub(now.since(self.read_at).as_micros() as u64));
+        let request = MergeRequest::repair(self.target.address(self.key.clone()), record, made);
+        fanout.send(replicas, &request, now);
     }
 }
 

@@ -278,6 +278,9 @@ impl Replica {
             check_write(&self.core, &view, sender, table, token)?;
             view.fence.newest
         };
+        if self.core.ranges.is_outdated(table, token, request.made, || self.core.runtime.wall()) {
+            return Err(ReplicaRejection::outdated_record());
+        }
         let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
         // Begun before the merge: afterwards the write would find its own timestamp. The earliest time counts,
         // because a batch may mix the coordinator's timestamp with later ones of the client.

@@ -35,8 +35,6 @@ pub(crate) struct WriteFanout<'a> {
     /// Replicas and quorum requirements of the write; recomputed if the ring layout changes.
     target: Arc<RequestTarget>,
     deadline: MonoTime,
-    /// Time from which the age of hints counts.
-    started: Micros,
     /// Request sent to the replicas.
     pub write: MergeRequest,
     /// The new write without its siblings, set if the record also contains old values. Hints then store only
@@ -75,6 +73,7 @@ impl<'a> WriteFanout<'a> {
         let write = MergeRequest {
             at: target.address(key.clone()),
             record,
+            made: coordinator.core.runtime.wall(),
             durability,
             reason: MergeReason::Write,
             idempotent: None,
@@ -83,7 +82,6 @@ impl<'a> WriteFanout<'a> {
             coordinator,
             target,
             deadline,
-            started: coordinator.core.runtime.wall(),
             write,
             detached_write: None,
             durable: None,
@@ -225,7 +223,7 @@ impl<'a> WriteFanout<'a> {
             target: Arc::clone(&self.target),
             key: self.write.at.key.clone(),
             record,
-            created: self.started,
+            created: self.write.made,
         }
     }
 

@@ -79,6 +79,7 @@ fn a_replica_does_not_acknowledge_a_write_applied_after_the_layout_changed() {
     let request = ReplicaRequest::Merge(MergeRequest {
         at: join.address(),
         record: RecordBytes::from_record(&join.record()),
+        made: join.cluster.wall(),
         durability: Durability::Synced,
         reason: MergeReason::Write,
         idempotent: None,
@@ -169,4 +170,23 @@ fn a_replica_that_loses_data_during_a_read_does_not_count() {
         cluster.sim.preempt_at("local_read", move || store.needs_resync.store(true, Ordering::SeqCst));
         assert_eq!(cluster.values(0, &key("k"), Consistency::One).await, ["v"]);
     });
+}
+
+#[test]
+fn a_merge_that_was_delayed_past_a_purge_is_rejected() {
+    let join = Join::new();
+    let (cluster, node) = (&join.cluster, &join.cluster.nodes[join.loser]);
+    let record = RecordBytes::from_record(&join.record());
+    let delayed = MergeRequest::repair(join.address(), record, cluster.wall());
+    cluster.sim.run(cluster.pause(1000));
+    let purged = dunlin_ranges::RangeEvent::HorizonInherited(dunlin_types::TokenRange::ALL, cluster.wall());
+    node.core.ranges.apply(cluster.latest.id, purged);
+    let send = |merge| {
+        let envelope =
+            Envelope { from: host(0), fence: node.views.load().fence, request: ReplicaRequest::Merge(merge) };
+        cluster.sim.run(node.handler.dispatch(envelope, Duration::from_secs(1)))
+    };
+    assert_eq!(send(delayed.clone()), ReplicaResponse::Rejected(ReplicaRejection::outdated_record()));
+    let fresh = MergeRequest { made: cluster.wall(), ..delayed };
+    assert_eq!(send(fresh), ReplicaResponse::Merged { superseded_by: None });
 }
