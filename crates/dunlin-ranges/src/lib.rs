@@ -12,6 +12,7 @@
 //! [`horizon`] has the values with which purge horizons are compared. [`Ranges`] shares the machine among the
 //! workers and saves it.
 
+mod backdated;
 mod files;
 pub mod horizon;
 mod ownership;
@@ -22,6 +23,7 @@ mod states;
 mod tests;
 pub mod trust;
 
+pub use backdated::BackdatedWrite;
 pub use files::{
     FileContent, HeldRanges, LastRun, RANGE_FILES, RangeFile, RangesByTable, RepairRecords, StoredRanges,
     VnodeRepairRecord,

@@ -3,6 +3,7 @@
 //! The machine decides what each file may contain, so that a crash between any two steps is safe, whatever the order
 //! of the events and of the writes. `tests/range_model` checks that.
 
+use super::backdated::{BackdatedWrite, BackdatedWrites};
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
 use super::horizon::{DeferredWrite, PurgeTime, Purged, WriteAdmission};
 use super::ownership::{Ownership, UnownedData};
@@ -36,6 +37,8 @@ pub enum RangeEvent<'a> {
 
     /// These ranges are corrupt, and so lost. Their data may be dropped once [`RangeFile::Lost`] is saved.
     Corrupted(&'a [TokenRange]),
+    /// A client's write with an old timestamp is about to be applied to a range that is not trusted.
+    Backdated(BackdatedWrite),
     /// A scrub has started to drop data from lost ranges. Scrubs of one table must not overlap.
     ScrubStarted,
     /// The scrub has ended, whether or not it succeeded.
@@ -85,6 +88,7 @@ pub struct RangeStates {
     trust: Trust,
     purge: PurgeState,
     ownership: Ownership,
+    backdated: BackdatedWrites,
 }
 
 impl RangeStates {
@@ -94,7 +98,12 @@ impl RangeStates {
         for (table, ranges) in &lost {
             purge.invalidate(*table, ranges);
         }
-        RangeStates { trust: Trust::new(lost, is_rolled_back), purge, ownership: Ownership::new(held) }
+        RangeStates {
+            trust: Trust::new(lost, is_rolled_back),
+            purge,
+            ownership: Ownership::new(held),
+            backdated: BackdatedWrites::default(),
+        }
     }
 
     /// Takes note of the tables that the node has at its start. All are lost after a rollback.
@@ -153,6 +162,7 @@ impl RangeStates {
                 have_limits_changed = self.lose(table, ranges);
                 effects.has_trust_changed = true;
             }
+            RangeEvent::Backdated(write) => self.backdated.add(table, write),
             RangeEvent::ScrubStarted => self.trust.start_scrub(table),
             RangeEvent::ScrubEnded => self.trust.end_scrub(table),
             RangeEvent::Resynced(mark) => effects.has_resynced = self.trust.resync(table, mark),
@@ -227,7 +237,10 @@ impl RangeStates {
             RangeFile::Horizons => {
                 effects.limits = self.purge.end_save().into_iter().map(|table| self.limits(table)).collect();
             }
-            RangeFile::Lost => self.trust.end_save(),
+            RangeFile::Lost => {
+                self.trust.end_save();
+                self.backdated.keep_only(&self.trust.untrusted());
+            }
             RangeFile::Held => self.ownership.end_save(),
             RangeFile::Restored => {
                 let rollback = self.trust.rollback.take();
@@ -329,6 +342,11 @@ impl RangeStates {
     /// Returns a time that no purge horizon exceeds.
     pub fn highest_horizon(&self) -> Micros {
         self.purge.highest
+    }
+
+    /// Returns whether a write was reported as [`RangeEvent::Backdated`] since its range was last trusted.
+    pub fn was_backdated(&self, table: TableId, write: BackdatedWrite) -> bool {
+        self.backdated.contains(table, write)
     }
 
     /// Returns the highest floor of any vnode. It lies in the future if the clocks were once ahead.

@@ -7,7 +7,7 @@ use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::View;
 use dunlin_storage::Engine;
-use dunlin_types::TableId;
+use dunlin_types::{MonoTime, TableId};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -52,6 +52,7 @@ impl ResyncTask<'_> {
     async fn resync_tables(&mut self, view: &View) {
         let ReplicationCore { views, ranges, .. } = self.node.core();
         let marks = ranges.read(RangeStates::marks);
+        let lost_since = self.node.core().runtime.mono();
         self.emptied.retain(|table, mark| marks.get(table) == Some(mark));
         for (table, mark) in marks {
             if views.load().is_paxos_table(table) && !self.emptied.contains_key(&table) {
@@ -61,7 +62,7 @@ impl ResyncTask<'_> {
                 self.emptied.insert(table, mark.clone());
             }
             // Invariant R2: if the layouts have changed, the new owners must be consulted too.
-            if self.resync_table(table, &mark).await && !views.load().supersedes(view) {
+            if self.resync_table(table, &mark, lost_since).await && !views.load().supersedes(view) {
                 ranges.apply(table, RangeEvent::Resynced(&mark));
                 ranges.request_save();
             }
@@ -91,7 +92,7 @@ impl ResyncTask<'_> {
         true
     }
 
-    async fn resync_table(&self, table: TableId, mark: &LostMark) -> bool {
+    async fn resync_table(&self, table: TableId, mark: &LostMark, lost_since: MonoTime) -> bool {
         let ReplicationCore { runtime, views, .. } = self.node.core();
         let view = views.load();
         // The schema is persisted before the engine creates a table, so a table missing from it was dropped.
@@ -99,7 +100,7 @@ impl ResyncTask<'_> {
         if self.cluster.lacks_resync_source(table, &mark.ranges) {
             return false;
         }
-        let done = resync(&self.node.repairer, table, &mark.ranges).await;
+        let done = resync(&self.node.repairer, table, &mark.ranges, lost_since).await;
         let is_complete = done.is_ok() && !views.load().supersedes(&view);
         runtime.event("resync", table.0, u64::from(is_complete));
         match done {

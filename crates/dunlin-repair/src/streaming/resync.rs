@@ -9,6 +9,9 @@
 //!    owner was repaired against this replica after the write, so it had the value or its tombstone, and what
 //!    it lacks now was deleted.
 //!
+//! A write with an old client timestamp that is still on its way to the other owners is not deleted. One that arrived
+//! since the loss is remembered, and an earlier one is waited for.
+//!
 //! Owners that lost data themselves send their records to such a replica, but are not evidence of what was
 //! deleted.
 //!
@@ -23,16 +26,18 @@ use crate::exchange::initiator::{
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
 use crate::merkle::read::unconfirmed_time;
+use dunlin_ranges::BackdatedWrite;
 use dunlin_ranges::horizon::Purged;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
+use dunlin_replication::replica::backdated::write_times;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{
-    Dot, Durability, HostId, KeyRef, Micros, Position, Record, RecordBytes, RecordValue, ScannedRecord,
-    TableId, Token, TokenRange, TokenRanges,
+    Dot, Durability, HostId, KeyRef, Micros, MonoTime, Position, Record, RecordBytes, RecordValue,
+    ScannedRecord, TableId, Token, TokenRange, TokenRanges,
 };
 use futures::future::try_join_all;
 use std::collections::BTreeMap;
@@ -64,7 +69,8 @@ struct DeletionEvidence {
 
 /// Refetches the vnodes of a table that overlap `lost` from all their other owners, and deletes the local
 /// values whose tombstones those owners have already purged. Afterwards the replica is fully usable.
-/// The lost ranges of a Paxos table must have been emptied.
+/// The lost ranges of a Paxos table must have been emptied. Nothing is deleted until half the purge margin after
+/// `lost_since`, a time at which the ranges were already marked as lost.
 ///
 /// # Errors
 ///
@@ -74,6 +80,7 @@ pub async fn resync(
     repairer: &Repairer,
     table: TableId,
     lost: &TokenRanges,
+    lost_since: MonoTime,
 ) -> Result<ResyncOutcome, RepairError> {
     let _permit = repairer.exchanges.acquire().await.expect("the semaphore is never closed");
     let view = repairer.core.views.load();
@@ -112,9 +119,11 @@ pub async fn resync(
     if view.is_paxos_table(table) {
         return Ok(result);
     }
+    let settled = lost_since.after(repairer.reader.purge_margin / 2);
     for (range, evidence) in evidence.into_values().filter(|(_, v)| v.purged.floor > Micros(0)) {
         let purged = evidence.purged;
-        result.deleted += DeletionCheck { repairer, table, evidence, deleted: 0.into() }.run(range).await?;
+        result.deleted +=
+            DeletionCheck { repairer, table, evidence, settled, deleted: 0.into() }.run(range).await?;
         // This replica now lacks what the owners purged, and must report that horizon when another
         // replica resynchronises from it.
         repairer.core().ranges.inherit(table, range, purged);
@@ -130,6 +139,8 @@ struct DeletionCheck<'a> {
     repairer: &'a Repairer,
     table: TableId,
     evidence: DeletionEvidence,
+    /// Time from which no write that reached this replica before its loss is still on its way to the other owners.
+    settled: MonoTime,
     /// Number of records of which all or part was deleted.
     deleted: AtomicU64,
 }
@@ -138,12 +149,31 @@ impl LackingHandler for DeletionCheck<'_> {
     fn handle(&self, positions: Vec<Position>) -> BoxFuture<'_, Result<(), RepairError>> {
         Box::pin(async move {
             let mut rest = &positions[..];
+            let core = &self.repairer.core;
             while !rest.is_empty() {
+                let wait = core.remaining(self.settled);
                 let mine = self.repairer.reader.find_keys(self.table, rest.iter().cloned()).await?;
                 let (count, theirs) = self.fetch_merged(&rest[..mine.len()]).await?;
-                let pairs = mine.into_iter().zip(&rest[..count]);
-                try_join_all(pairs.filter_map(|(mine, at)| Some(self.delete_again(mine?, theirs.get(at)))))
-                    .await?;
+                let mut deletions = Vec::new();
+                for (mine, at) in mine.iter().zip(&rest[..count]) {
+                    let Some(mine) = mine else { continue };
+                    let deletion = self.deletion(mine, theirs.get(at))?;
+                    deletions.extend(deletion.map(|record| (at, RecordBytes::from_record(&record))));
+                }
+                if !deletions.is_empty() && !wait.is_zero() {
+                    core.runtime.sleep(core.remaining(self.settled)).await;
+                    continue;
+                }
+                let mut merges = Vec::new();
+                for ((token, key), record) in &deletions {
+                    merges.push(core.local.merge(
+                        KeyRef::new(self.table, *token, key),
+                        record,
+                        Durability::Synced,
+                    ));
+                }
+                try_join_all(merges).await?;
+                self.deleted.fetch_add(deletions.len() as u64, Ordering::Relaxed);
                 rest = &rest[count..];
             }
             Ok(())
@@ -203,20 +233,18 @@ impl DeletionCheck<'_> {
         Ok((names.len(), merged))
     }
 
-    /// Deletes the parts of a local record that are missing from the other owners' record `theirs` and were
-    /// written before their purge horizon.
-    async fn delete_again(&self, mine: ScannedRecord, theirs: Option<&Record>) -> Result<(), RepairError> {
+    /// Returns a record that deletes the parts of a local record that are missing from the other owners' record `theirs`
+    /// and were written before their purge horizon.
+    fn deletion(&self, mine: &ScannedRecord, theirs: Option<&Record>) -> Result<Option<Record>, RepairError> {
         let core = &self.repairer.core;
-        let at = KeyRef::new(self.table, mine.token, &mine.key);
         let new_dot = || Dot { actor: core.actor, counter: core.dots.fetch_add(1, Ordering::Relaxed) + 1 };
         let time = self.repairer.reader.time().ok_or_else(|| RepairError::Rejected(unconfirmed_time()))?;
-        let is_old = |written| self.evidence.purged.was_deleted(written, time);
-        let record = mine.record.decode().map_err(StoreError::from)?;
-        if let Some(deletion) = redelete(record, theirs, &is_old, new_dot) {
-            core.local.merge(at, &RecordBytes::from_record(&deletion), Durability::Synced).await?;
-            self.deleted.fetch_add(1, Ordering::Relaxed);
-        }
-        Ok(())
+        let is_new = |written| {
+            let write = BackdatedWrite::new(mine.token, mine.key.as_bytes(), written);
+            core.ranges.read(|states| states.was_backdated(self.table, write))
+        };
+        let is_old = |written| self.evidence.purged.was_deleted(written, time) && !is_new(written);
+        Ok(redelete(mine.record.decode().map_err(StoreError::from)?, theirs, &is_old, new_dot))
     }
 }
 
@@ -253,16 +281,6 @@ fn redelete(
         }
         Record::Latest(latest) => cell_tombstones(&latest, theirs, is_old),
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => None,
-    }
-}
-
-fn write_times(record: &Record) -> Vec<Micros> {
-    match record {
-        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).collect(),
-        Record::Latest(latest) => {
-            latest.to_row().unwrap_or_default().cells().iter().map(|cell| cell.value.written).collect()
-        }
-        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Vec::new(),
     }
 }
 

@@ -121,6 +121,7 @@ fn resync(cluster: &RepairTestCluster, node: usize) -> ResyncOutcome {
             &cluster.nodes[node].repairer,
             TABLE,
             &TokenRange::ALL.into(),
+            cluster.nodes[node].core.runtime.mono(),
         ))
         .unwrap()
 }
@@ -243,7 +244,8 @@ fn resync_deletes_nothing_if_the_other_owner_loses_data_during_its_last_read() {
             .run(dunlin_repair::streaming::resync::resync(
                 &cluster.nodes[0].repairer,
                 TABLE,
-                &TokenRange::ALL.into()
+                &TokenRange::ALL.into(),
+                cluster.nodes[0].core.runtime.mono()
             ))
             .is_err()
     );
@@ -260,7 +262,8 @@ fn resync_fails_if_an_owner_is_unreachable() {
             .run(dunlin_repair::streaming::resync::resync(
                 &cluster.nodes[0].repairer,
                 TABLE,
-                &TokenRange::ALL.into()
+                &TokenRange::ALL.into(),
+                cluster.nodes[0].core.runtime.mono()
             ))
             .is_err()
     );
@@ -630,4 +633,32 @@ fn repair_passes_the_horizon_on_in_both_directions() {
         assert_eq!(node.core.ranges.horizon(TABLE, range), Micros(10));
         assert!(node.core.ranges.read(|states| states.are_horizons_saved(TABLE)));
     }
+}
+
+#[test]
+fn resync_keeps_backdated_writes_that_are_on_their_way_to_the_other_owner() {
+    let cluster = RepairTestCluster::new(2, 2);
+    purged(&cluster, 1, 10);
+    // The first value was deleted. The second arrived just before the loss, and the third after it.
+    (1..=2).for_each(|key| cluster.put(0, key, 5));
+    let node = &cluster.nodes[0];
+    node.core.ranges.apply(TABLE, RangeEvent::Corrupted(&[TokenRange::ALL]));
+    let key = |number: u32| Key::new(number.to_be_bytes().to_vec()).unwrap();
+    let at =
+        |key: Key| KeyAddress { table: TABLE, token: cluster.layouts[0].token(&text_table(), &key), key };
+    let record = cluster.contents(0).into_values().next().unwrap();
+    let merge = MergeRequest::repair(at(key(3)), RecordBytes::from_record(&record), node.core.runtime.wall());
+    let request = ReplicaRequest::Merge(MergeRequest { reason: MergeReason::TimestampedWrite, ..merge });
+    let envelope = Envelope { from: host(1), fence: node.views.peek().fence, request };
+    cluster.sim.run(node.handler.dispatch(envelope, Duration::from_secs(1)));
+    let (store, second) = (cluster.nodes[1].store.clone(), at(key(2)));
+    let sleep = node.core.runtime.sleep(Duration::from_secs(20));
+    let arrive = async move {
+        sleep.await;
+        store.load(second.borrowed(), &record);
+    };
+    drop(node.core.runtime.spawn("delayed write", Box::pin(arrive)));
+    assert_eq!(resync(&cluster, 0).deleted, 1);
+    let live = cluster.contents(0).into_iter().filter(|(_, record)| !record.is_tombstone());
+    assert_eq!(live.map(|((_, key), _)| key.as_bytes()[3]).collect::<BTreeSet<u8>>(), [2, 3].into());
 }

@@ -4,6 +4,7 @@ use super::{HintOrigin, HintStore};
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
 use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
+use crate::replica::backdated::note_write;
 use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
 use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
@@ -104,6 +105,7 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
         WriteAdmission::Later => return HintOutcome::Failed,
     }
     let record = RecordBytes::from_record(&hint.record);
+    note_write(core, hint.at.borrowed(), &record, hint.created);
     let merged = core.local.merge(hint.at.borrowed(), &record, Durability::Synced).await;
     // An exchange may have started and read the replica since the admission.
     core.ranges.note_tombstone(table, token, write.deleted_from(time));

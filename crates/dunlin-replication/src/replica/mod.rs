@@ -1,5 +1,6 @@
 //! Replica side of internode requests: checks ring layout and ownership, then operates on the local store.
 
+pub mod backdated;
 pub mod checks;
 pub mod local;
 pub mod observer;
@@ -290,6 +291,7 @@ impl Replica {
         };
         if *reason != MergeReason::Repair {
             local.check_space_for(&times).map_err(|error| store_rejection(&self.core, error))?;
+            backdated::note_write(&self.core, at.borrowed(), record, request.made);
         }
         let merged = local.merge_request(&request, &times);
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));

@@ -18,6 +18,7 @@ use crate::quorum::responses::is_success;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
+use crate::replica::backdated::note_write;
 use crate::replica::store::{DurabilityFuture, StoreError};
 use crate::view::View;
 use dunlin_types::error::WriteApplied;
@@ -212,6 +213,7 @@ impl<'a> WriteFanout<'a> {
         let merge = || {
             let view = self.write.record.view()?;
             local.check_space_for(&view)?;
+            note_write(&self.coordinator.core, self.write.at.borrowed(), &self.write.record, self.write.made);
             Ok(local.merge_request(&self.write, &view))
         };
         merge().unwrap_or_else(|error: StoreError| boxed(std::future::ready(Err(error))))

@@ -1,0 +1,49 @@
+//! Reports the backdated writes to ranges that are not trusted, so that their resynchronisation does not delete them.
+
+use crate::core::ReplicationCore;
+use dunlin_ranges::{BackdatedWrite, RangeEvent};
+use dunlin_types::{KeyRef, Micros, Record, RecordBytes, TokenRange};
+
+/// Takes note of a client's write that was made at the time `made`, before it is merged. Costs one atomic load while
+/// the node trusts all its data.
+#[inline]
+pub(crate) fn note_write(core: &ReplicationCore, at: KeyRef<'_>, record: &RecordBytes, made: Micros) {
+    if !core.ranges.may_serve(at.table, TokenRange { first: at.token, last: at.token }) {
+        note_untrusted(core, at, record, made);
+    }
+}
+
+#[cold]
+fn note_untrusted(core: &ReplicationCore, at: KeyRef<'_>, record: &RecordBytes, made: Micros) {
+    let before = Micros(made.0.saturating_sub(core.config.repair.purge_margin.as_micros() as u64 / 4));
+    let note = |key: &[u8], row: &Record| {
+        let mut times = write_times(row);
+        times.dedup();
+        for written in times.into_iter().filter(|written| *written < before) {
+            core.ranges.apply(at.table, RangeEvent::Backdated(BackdatedWrite::new(at.token, key, written)));
+        }
+    };
+    // Siblings have no client timestamps. Their old values are copies.
+    if !record.is_last_write_wins() {
+        return;
+    }
+    match record.decode() {
+        Ok(Record::Bundle(bundle)) => {
+            bundle.members().iter().for_each(|(suffix, row)| note(&[at.key, &suffix[..]].concat(), row));
+        }
+        Ok(row) => note(at.key, &row),
+        // The store rejects it.
+        Err(_) => {}
+    }
+}
+
+/// Returns the write time of each sibling or cell of one row.
+pub fn write_times(record: &Record) -> Vec<Micros> {
+    match record {
+        Record::Siblings(set) => set.values().iter().map(|(_, value)| value.written).collect(),
+        Record::Latest(latest) => {
+            latest.to_row().unwrap_or_default().cells().iter().map(|cell| cell.value.written).collect()
+        }
+        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => Vec::new(),
+    }
+}
