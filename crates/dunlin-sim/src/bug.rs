@@ -112,6 +112,8 @@ bugs! {
     UpdateSkipsQueue => 7,
     /// Tombstones are purged by age alone, even if some replicas have not received them.
     PurgedEarly => 8,
+    /// The receiver of a hint does not learn its age, so only the sender's present grace period limits that.
+    HintAgeFromSchema => 8,
     /// The startup handshake checks nothing, so a node does not detect that its disk was rolled back.
     RollbackUndetected => 8,
     /// A tombstone is not replicated beyond its coordinator.

@@ -94,6 +94,8 @@ pub enum SimFault {
     /// A table is dropped and recreated while a machine is down. With `isolate`, the machine is isolated for
     /// a while after it restarts.
     Recreate { machine: u32, isolate: bool, lasts: Nanos },
+    /// Hints are held back while tombstones are purged, and are delivered after `gc_grace_seconds` has been raised.
+    Grace { lasts: Nanos },
     /// An operator flushes and compacts all tables on the machines in the bit mask.
     Compact { machines: u32 },
     /// A node restarts at a different address.
@@ -303,6 +305,7 @@ fn draw(options: &SimOptions, kind: &str, data_loss_targets: &[u32], rng: &mut S
         "flip-log" => SimFault::FlipLog { machine, power: rng.chance(0.5), lasts },
         "flip-table" => SimFault::FlipTable { machine, lasts },
         "schema" => SimFault::Schema { number: if options.has_main_table() { rng.below(5) } else { 4 } },
+        "grace" => SimFault::Grace { lasts: lasts + 6 * SECOND },
         "move" => SimFault::Move { machine, lasts },
         "abort" => SimFault::Abort { number: rng.random(), lasts },
         "duplicate-node" => SimFault::DuplicateNode { machine, lasts },

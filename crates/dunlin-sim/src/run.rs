@@ -437,6 +437,9 @@ impl Scenario {
                 SimFault::Schema { number } => {
                     cluster.world.spawn_on_driver("schema change", client().change_schema(number));
                 }
+                SimFault::Grace { lasts } => {
+                    cluster.world.spawn_on_driver("grace period raised", client().raise_grace(lasts));
+                }
                 SimFault::Burst { machine, statements } => {
                     let Some(running) = cluster.running(machine) else { return };
                     for _ in 0..statements {

@@ -294,7 +294,10 @@ async fn equal_records(
     let keys = keys.or_else(|error| not_converged(Rule::NotHealed, format!("a scan failed: {error}")))?;
     for key in &keys {
         let token = layout.token(def, key);
-        let purge_before = purge_horizon(&nodes[0], u64::from(def.gc_grace_s), clocks_skewed);
+        // Tombstones were purged by the shorter period, even if the statement that restores it has failed.
+        let grace_s =
+            Some(u64::from(def.gc_grace_s)).filter(|grace_s| *grace_s != crate::options::RAISED_GC_GRACE_S);
+        let purge_before = purge_horizon(&nodes[0], grace_s.unwrap_or(0), clocks_skewed);
         let replicas = view.replicas(table_view, token);
         let mut first: Option<(String, Option<Record>, Bytes)> = None;
         for host in &replicas.hosts {

@@ -133,9 +133,10 @@ impl SimCluster {
                 chosen.for_each(|machine| self.compact(machine, None));
             }
             // These faults are statements from extra clients and operators; see `crate::workload`.
-            SimFault::Schema { .. } | SimFault::Burst { .. } | SimFault::Recreate { .. } => {
-                self.run_statement_fault(&fault)
-            }
+            SimFault::Schema { .. }
+            | SimFault::Grace { .. }
+            | SimFault::Burst { .. }
+            | SimFault::Recreate { .. } => self.run_statement_fault(&fault),
             network => self.inject_network_fault(network),
         }
     }
@@ -263,6 +264,7 @@ fn coverage_name(fault: &SimFault) -> &'static str {
         SimFault::FlipLog { .. } => "fault flip-log",
         SimFault::FlipTable { .. } => "fault flip-table",
         SimFault::Schema { .. } => "fault schema",
+        SimFault::Grace { .. } => "fault grace",
         SimFault::Burst { .. } => "fault burst",
         SimFault::Compact { .. } => "fault compact",
         SimFault::Move { .. } => "fault move",

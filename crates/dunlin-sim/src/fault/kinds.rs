@@ -1,7 +1,7 @@
 //! Names of the kinds of fault, by which a run's options enable them.
 
 /// Names of all fault kinds, as used in reports. [`SimOptions::fault_kinds`](crate::options::SimOptions::fault_kinds) indexes into this list.
-pub const KINDS: [&str; 38] = [
+pub const KINDS: [&str; 39] = [
     "power",
     "kill",
     "power-all",
@@ -39,6 +39,7 @@ pub const KINDS: [&str; 38] = [
     "restart-all",
     "clock-all",
     "clock-at-start",
+    "grace",
     "worker-ports",
 ];
 

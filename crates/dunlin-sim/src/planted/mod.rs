@@ -115,6 +115,11 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             write_levels: vec![(Consistency::One, 1)],
             ..under(&["isolate", "split", "compact"])
         },
+        Bug::HintAgeFromSchema => SimOptions {
+            mode: TableMode::LastWriteWins,
+            faults: 12,
+            ..with_fast_purge(under(&["grace", "cut"]))
+        },
         Bug::RollbackUndetected => with_fast_purge(under(&["rollback", "compact"])),
         Bug::CheckpointBeforeSync => SimOptions {
             replicas: [3, 0],

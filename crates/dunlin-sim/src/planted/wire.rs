@@ -197,6 +197,9 @@ fn alter_request(bug: Bug, request: &mut ReplicaRequest) {
         (Bug::ForwardedAsUpsert, ReplicaRequest::Coordinate(write)) => {
             write.rows.iter_mut().for_each(|row| row.context = None);
         }
+        (Bug::HintAgeFromSchema, ReplicaRequest::Hints(request)) => {
+            request.hints.iter_mut().for_each(|hint| hint.created = dunlin_types::Micros(u64::MAX / 2));
+        }
         (Bug::ForwardedAtOne, ReplicaRequest::Coordinate(write)) => write.consistency = Consistency::One,
         (_, ReplicaRequest::Merge(merge)) => match (bug, merge.reason) {
             (Bug::ReplicaBuffers, _) => merge.durability = Durability::Buffered,

@@ -9,6 +9,7 @@ mod client;
 mod element_text;
 mod elements;
 mod filters;
+mod grace;
 mod index_text;
 mod indexes;
 mod pipeline;

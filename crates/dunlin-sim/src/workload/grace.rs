@@ -1,0 +1,39 @@
+//! An operator who raises `gc_grace_seconds` after tombstones were purged, while old hints wait.
+
+use super::client::SimClient;
+use super::{KEYSPACE, TABLE};
+use crate::options::RAISED_GC_GRACE_S;
+use dunlin_types::time::{Nanos, SECOND};
+
+impl SimClient {
+    /// Holds all hints back for `lasts`, compacts, and lets them be delivered under a long grace period. The run's own
+    /// grace period stays the shortest, so the oracles need no exception.
+    pub async fn raise_grace(mut self, lasts: Nanos) {
+        let options = &self.workload.options;
+        if !options.has_main_table() || !options.purges_tombstones() {
+            return;
+        }
+        let (short, until) = (options.gc_grace_s, self.cluster.world.now() + lasts);
+        self.workload.enter();
+        self.pause_hints(true);
+        while self.cluster.world.now() < until && !self.workload.is_over() {
+            self.cluster.world.sleep(SECOND / 5).await;
+        }
+        (0..self.cluster.len()).for_each(|machine| self.cluster.compact(machine, None));
+        self.set_grace(RAISED_GC_GRACE_S).await;
+        self.pause_hints(false);
+        self.cluster.world.sleep(2 * SECOND).await;
+        self.set_grace(short).await;
+        self.workload.leave();
+    }
+
+    fn pause_hints(&self, paused: bool) {
+        self.cluster.running_all().iter().for_each(|running| running.node.hints.set_paused(None, paused));
+    }
+
+    async fn set_grace(&mut self, seconds: u64) {
+        let Some(running) = self.node() else { return };
+        let alter = format!("ALTER TABLE {KEYSPACE}.{TABLE} WITH gc_grace_seconds = {seconds};");
+        self.execute(running, &alter).await;
+    }
+}
