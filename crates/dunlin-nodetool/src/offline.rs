@@ -5,9 +5,11 @@ use dunlin_admin::SnapshotMetadata;
 use dunlin_ring::LayoutChain;
 use dunlin_storage::fs::{Fs, LockGuard, OsFs, read_file};
 use dunlin_storage::{DirectoryScrub, EngineOptions, format, scrub_directory, snapshot};
+use dunlin_types::Micros;
 use serde::Serialize;
 use std::io::ErrorKind;
 use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Lock file that a node holds while it runs.
 const LOCK: &str = "LOCK";
@@ -68,7 +70,8 @@ pub fn restore(dir: &Path, name: &str) -> anyhow::Result<OfflineRestore> {
         );
     }
     check_snapshot_owner(&fs, dir, name)?;
-    let restored = snapshot::restore(&fs, name).with_context(|| format!("in {}", dir.display()))?;
+    let restored =
+        snapshot::restore(&fs, name, wall_time()).with_context(|| format!("in {}", dir.display()))?;
     let tables = restored.tables.iter();
     Ok(OfflineRestore {
         restored: restored.name.clone(),
@@ -85,6 +88,12 @@ pub fn restore(dir: &Path, name: &str) -> anyhow::Result<OfflineRestore> {
              `nodetool restore {name} --table KEYSPACE.TABLE` on each node to restore their rows"
         ),
     })
+}
+
+#[allow(clippy::disallowed_methods, reason = "command-line tools read the real clock")]
+fn wall_time() -> Micros {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Micros(u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX))
 }
 
 /// Rejects a snapshot from another cluster or node, whose tables this node would not know and whose rows it

@@ -1,7 +1,7 @@
 //! The files in which the state of the ranges is saved (`docs/formats.md`). Every function blocks on disk I/O.
 
 use dunlin_storage::fs::Fs;
-use dunlin_storage::snapshot::RESTORED;
+use dunlin_storage::snapshot::{RESTORED, restore_times};
 use dunlin_storage::state_file::StateFile;
 use dunlin_types::{HostId, Micros, TableId, TokenRange, TokenRanges};
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 const HORIZONS: StateFile<RepairRecords> = StateFile::json("system/repaired", 1).with_digest();
-const LOST: StateFile<RangesByTable> = StateFile::json("system/lost", 1).with_digest();
+const LOST: StateFile<LostRanges> = StateFile::json("system/lost", 1).with_digest();
 const HELD: StateFile<HeldRanges> = StateFile::json("system/held", 1).with_digest();
 
 /// Paths of the files. A start must treat the node as rolled back if one of them does not match its digest.
@@ -17,6 +17,26 @@ pub const RANGE_FILES: [&str; 3] = [HORIZONS.path(), LOST.path(), HELD.path()];
 
 /// Token ranges, by table.
 pub type RangesByTable = BTreeMap<TableId, TokenRanges>;
+
+/// The ranges that must be resynchronised, and the times of the restores, as they are saved.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct LostRanges {
+    /// The lost ranges of each table.
+    pub ranges: RangesByTable,
+    /// The times of the restores.
+    pub restores: RestoreTimes,
+}
+
+/// Times at which this node's data was put back to an older state.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct RestoreTimes {
+    /// Time of the last restore of a snapshot; zero if there was none.
+    pub node: Micros,
+    /// For each table whose files were replaced, the time of the start that found them.
+    pub tables: BTreeMap<TableId, Micros>,
+    /// Time at which the restored snapshot was taken, until its data has been resynchronised.
+    pub snapshot: Option<Micros>,
+}
 
 /// The ranges that the node has owned without interruption, as they are saved.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
@@ -68,7 +88,7 @@ pub enum FileContent {
     /// The purge horizons.
     Horizons(RepairRecords),
     /// The ranges that must be resynchronised.
-    Lost(RangesByTable),
+    Lost(LostRanges),
     /// The ranges that the node has owned without interruption.
     Held(HeldRanges),
     /// No marker.
@@ -111,7 +131,7 @@ pub struct StoredRanges {
     /// Purge horizons, and the repair times that are still valid.
     pub horizons: RepairRecords,
     /// Ranges that must be resynchronised.
-    pub lost: RangesByTable,
+    pub lost: LostRanges,
     /// Ranges that the node has owned without interruption.
     pub held: HeldRanges,
     /// Whether the data directory was rolled back.
@@ -126,8 +146,14 @@ impl StoredRanges {
     ///
     /// Fails if a file cannot be read.
     pub fn load(fs: &dyn Fs, last_run: LastRun) -> io::Result<StoredRanges> {
+        let mut lost = load_or_default(fs, &LOST)?;
+        if last_run == LastRun::RolledBack {
+            let times = restore_times(fs)?;
+            lost.restores.snapshot = times.map(|(taken, _)| taken);
+            lost.restores.node = times.map_or(lost.restores.node, |(_, restored)| restored);
+        }
         Ok(StoredRanges {
-            lost: load_or_default(fs, &LOST)?,
+            lost,
             horizons: load_horizons(fs, last_run)?,
             held: load_or_default(fs, &HELD)?,
             is_rolled_back: last_run == LastRun::RolledBack,

@@ -78,6 +78,8 @@ impl Purged {
 pub struct DeferredWrite {
     /// Token of its key.
     pub token: Token,
+    /// Time at which it began.
+    pub created: Micros,
     /// Time at which its oldest part was written.
     pub since: Micros,
     /// Whether this replica has the horizons of the other owners: it is not streaming or resynchronising the token.
@@ -97,7 +99,7 @@ impl DeferredWrite {
 pub enum WriteAdmission {
     /// It merges the write.
     Apply,
-    /// It discards the write, which may have been deleted and purged.
+    /// It discards the write, which may have been deleted and purged, or precedes a restore.
     Obsolete,
     /// It cannot tell yet, so the sender keeps the write.
     Later,

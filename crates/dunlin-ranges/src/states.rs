@@ -39,6 +39,8 @@ pub enum RangeEvent<'a> {
     Corrupted(&'a [TokenRange]),
     /// A client's write with an old timestamp is about to be applied to a range that is not trusted.
     Backdated(BackdatedWrite),
+    /// A start at this time has found that the table's files were replaced by another copy. All of it is lost.
+    Replaced(Micros),
     /// A scrub has started to drop data from lost ranges. Scrubs of one table must not overlap.
     ScrubStarted,
     /// The scrub has ended, whether or not it succeeded.
@@ -95,7 +97,7 @@ impl RangeStates {
     /// Creates the state at a start. [`RangeStates::open_tables`] must follow before anything is served or saved.
     pub fn new(StoredRanges { horizons, lost, held, is_rolled_back }: StoredRanges) -> RangeStates {
         let mut purge = PurgeState::new(horizons);
-        for (table, ranges) in &lost {
+        for (table, ranges) in &lost.ranges {
             purge.invalidate(*table, ranges);
         }
         RangeStates {
@@ -163,6 +165,10 @@ impl RangeStates {
                 effects.has_trust_changed = true;
             }
             RangeEvent::Backdated(write) => self.backdated.add(table, write),
+            RangeEvent::Replaced(now) => {
+                self.trust.restores.tables.insert(table, now);
+                return self.apply(table, RangeEvent::Corrupted(&[TokenRange::ALL]));
+            }
             RangeEvent::ScrubStarted => self.trust.start_scrub(table),
             RangeEvent::ScrubEnded => self.trust.end_scrub(table),
             RangeEvent::Resynced(mark) => effects.has_resynced = self.trust.resync(table, mark),
@@ -199,7 +205,11 @@ impl RangeStates {
         let (token, deleted) = (write.token, write.deleted_from(time));
         let range = TokenRange { first: token, last: token };
         let mut have_limits_changed = self.purge.see_time(table, range, time);
-        let admission = if self.purge.may_have_purged(table, token, deleted, time) {
+        // A write from before a restore would undo it. A time from a clock that was ahead must not discard later ones.
+        let restores = &self.trust.restores;
+        let mut restored = restores.tables.get(&table).into_iter().chain([&restores.node]);
+        let is_undone = restored.any(|at| write.created < *at && !time.is_future(*at));
+        let admission = if is_undone || self.purge.may_have_purged(table, token, deleted, time) {
             WriteAdmission::Obsolete
         } else if !write.knows_horizon && deleted < time.settled() {
             WriteAdmission::Later
@@ -266,6 +276,11 @@ impl RangeStates {
             }
             RangeFile::Restored => self.trust.may_remove_marker(),
         }
+    }
+
+    /// Returns the time of the snapshot from which the node was restored, until it has resynchronised all tables.
+    pub fn restored_snapshot(&self) -> Option<Micros> {
+        self.trust.restores.snapshot
     }
 
     /// Returns the ranges that must not be served.

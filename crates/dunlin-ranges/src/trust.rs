@@ -10,7 +10,7 @@
 //!   covers all its earlier writes, which assumes that the local replica has them. That holds again only once the
 //!   range has been repaired with every other owner; until then, a write gets a standalone dot.
 
-use super::files::{RangesByTable, SaveStatus};
+use super::files::{LostRanges, RangesByTable, RestoreTimes, SaveStatus};
 use dunlin_types::{TableId, TokenRange, TokenRanges};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -95,10 +95,12 @@ pub(super) struct Trust {
     unverified: Vec<(TableId, TokenRanges)>,
     pub(super) incomplete: IncompleteRanges,
     pub(super) rollback: Option<Rollback>,
+    /// Saved with the loss that each restore causes.
+    pub(super) restores: RestoreTimes,
 }
 
 impl Trust {
-    pub(super) fn new(lost: RangesByTable, is_rolled_back: bool) -> Trust {
+    pub(super) fn new(LostRanges { ranges: lost, restores }: LostRanges, is_rolled_back: bool) -> Trust {
         let loss = |ranges| Loss {
             mark: LostMark { ranges, number: 0 },
             is_resynced: false,
@@ -107,6 +109,7 @@ impl Trust {
         Trust {
             lost: lost.into_iter().map(|(table, ranges)| (table, loss(ranges))).collect(),
             rollback: is_rolled_back.then_some(Rollback::SchemaOutdated),
+            restores,
             ..Trust::default()
         }
     }
@@ -163,7 +166,7 @@ impl Trust {
     }
 
     /// Returns the lost ranges to write. Those of a resynchronised table stay in the file until `may_clear` it.
-    pub(super) fn begin_save(&mut self, may_clear: impl Fn(TableId) -> bool) -> RangesByTable {
+    pub(super) fn begin_save(&mut self, may_clear: impl Fn(TableId) -> bool) -> LostRanges {
         let mut listed = RangesByTable::new();
         for (table, loss) in &mut self.lost {
             if loss.is_resynced && may_clear(*table) {
@@ -177,12 +180,16 @@ impl Trust {
             }
             listed.insert(*table, loss.mark.ranges.clone());
         }
-        listed
+        let snapshot = self.restores.snapshot.filter(|_| !listed.is_empty());
+        LostRanges { ranges: listed, restores: RestoreTimes { snapshot, ..self.restores.clone() } }
     }
 
     pub(super) fn end_save(&mut self) {
         self.lost.values_mut().for_each(|loss| loss.status.end());
         self.lost.retain(|_, loss| !(loss.is_resynced && loss.status == SaveStatus::Saved));
+        if self.lost.is_empty() && self.rollback.is_none() {
+            self.restores.snapshot = None;
+        }
     }
 
     pub(super) fn is_saved(&self) -> bool {

@@ -8,7 +8,7 @@ mod files;
 mod restore;
 
 pub use files::{SstFile, UnreadableSstRanges, visit};
-pub use restore::{HINTS, restore};
+pub use restore::{HINTS, restore, restore_times};
 pub(crate) use restore::{REPLACED, finish, resume};
 
 use crate::document::{self, DocumentFormat, read_text};

@@ -18,7 +18,7 @@ use dunlin_storage::Engine;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
 use dunlin_store::{Disk, StoreHandle, StoreMode};
-use dunlin_types::{HlcClock, MonoTime, TokenRange};
+use dunlin_types::{HlcClock, MonoTime};
 use std::io;
 use std::sync::Arc;
 
@@ -178,16 +178,18 @@ impl LocalData {
 /// Invariant R15: records the tables whose files were replaced by another copy as lost, and then accepts those files.
 fn lose_replaced_tables(parts: &NodeParts, engine: &Engine, ranges: &Ranges) -> Result<(), StartError> {
     let NodeParts { config, fs, .. } = parts;
+    let runtime = &parts.workers[0].runtime;
     for table in engine.replaced_tables() {
         tracing::warn!(
             directory = engine.table_directory(table),
             "a table's files were replaced by an older copy: it is resynchronised from the other replicas before this \
              node serves it, and SSTables that the copy does not list are kept in quarantine/"
         );
-        ranges.apply(table, RangeEvent::Corrupted(&[TokenRange::ALL]));
+        ranges.apply(table, RangeEvent::Replaced(runtime.wall()));
         ranges.save_file(&**fs, RangeFile::Lost).map_err(|error| lost_error(config, error))?;
-        engine.accept_replaced(table, parts.workers[0].runtime.random()).map_err(|error| {
-            StartError::Store { dir: config.node.data_dir.display().to_string(), source: error.into() }
+        engine.accept_replaced(table, runtime.random()).map_err(|error| StartError::Store {
+            dir: config.node.data_dir.display().to_string(),
+            source: error.into(),
         })?;
     }
     Ok(())

@@ -186,7 +186,9 @@ impl World {
         for _ in 0..100 {
             match STEPS.into_iter().take_while(|step| *step <= Resync).find(|step| self.is_enabled(*step)) {
                 Some(step) => self.take(step),
-                None => return self.process.states.untrusted().is_empty() && self.disk.lost.is_empty(),
+                None => {
+                    return self.process.states.untrusted().is_empty() && self.disk.lost.ranges.is_empty();
+                }
             }
         }
         false
@@ -426,7 +428,7 @@ impl World {
             Some((Phase::DataChanged, mark)) => {
                 let effects = self.process.states.apply(TABLE, RangeEvent::Resynced(&mark));
                 if effects.has_resynced && !self.has(Rule::HorizonIsSavedBeforeLossIsCleared) {
-                    self.disk.lost.clear();
+                    self.disk.lost.ranges.clear();
                 }
                 None
             }

@@ -15,7 +15,7 @@ use dunlin_replication::message::repair::{
     DifferingRange, LISTED_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RepairPurpose, RepairRequest,
     RepairResponse,
 };
-use dunlin_types::TokenRange;
+use dunlin_types::{Micros, TokenRange};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -27,6 +27,7 @@ pub(super) struct RootsComparison {
     pub(super) compared: usize,
     pub(super) differing: Vec<DifferingRange>,
     pub(super) needs_resync: Vec<u32>,
+    pub(super) snapshot: Option<Micros>,
 }
 
 impl Repairer {
@@ -51,7 +52,7 @@ impl Repairer {
         let mut rest = &usable[..];
         while !rest.is_empty() {
             let (roots, sizes) = self.read_roots(&hasher, params, exchange, rest).await?;
-            let RootsComparison { compared, differing, needs_resync } =
+            let RootsComparison { compared, differing, needs_resync, .. } =
                 self.compare_roots(params, exchange.number, roots).await?;
             let (compared, later) = rest.split_at(compared);
             let (mut ended, mut differ) = (Vec::new(), Vec::new());
@@ -193,12 +194,17 @@ impl Repairer {
         for attempt in 1.. {
             let request = RepairRequest::Roots { layout, table, purpose, exchange, ranges: roots.clone() };
             match peer.request(request).await {
-                Ok(RepairResponse::Differ { compared, differing, needs_resync })
+                Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot })
                     if (1..=roots.len()).contains(&(compared as usize)) =>
                 {
                     let horizon = differing.iter().map(|theirs| theirs.horizon).max().unwrap_or_default();
                     self.reader.check_horizon(horizon).map_err(RepairError::Rejected)?;
-                    return Ok(RootsComparison { compared: compared as usize, differing, needs_resync });
+                    return Ok(RootsComparison {
+                        compared: compared as usize,
+                        differing,
+                        needs_resync,
+                        snapshot,
+                    });
                 }
                 Ok(_) => return Err(RepairError::Protocol("invalid response to Roots")),
                 Err(error) => self.back_off(attempt, error).await?,

@@ -3,11 +3,13 @@
 use super::compare::RootsComparison;
 use super::initiator::RepairError;
 use super::repairer::{ExchangeParams, Repairer};
+use dunlin_ranges::RangeStates;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{ROOTS_MAX, RangeRoot, RepairDigest, RepairPurpose};
 use dunlin_replication::view::View;
 use dunlin_types::{HostId, Micros, TableId, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 impl Repairer {
     /// Asks the current owners of `vnodes` whether they have the data, and returns the ranges that not every
@@ -45,7 +47,8 @@ impl Repairer {
                 layout: view.fence.newest.version,
                 purpose: RepairPurpose::Preview,
             };
-            let lacking = self.lost_ranges_of_peer(params, &ranges).await.unwrap_or_else(|error| {
+            let lacking = self.lost_ranges_of_peer(params, &ranges).await.map(|(lost, _)| lost);
+            let lacking = lacking.unwrap_or_else(|error| {
                 tracing::debug!(peer = %host, %table, %error, "a current owner did not confirm that it has the ranges that this node gave up");
                 ranges
             });
@@ -54,19 +57,52 @@ impl Repairer {
         vnodes.iter().copied().filter(|range| unconfirmed.contains(&range.first)).collect()
     }
 
-    /// Returns the ranges in which the peer reports that it has lost data.
+    /// Invariant R2: returns the owner with the oldest snapshot, if a range has no intact owner, and the owners were
+    /// restored from snapshots further apart than a tombstone is kept. The newer ones may then lack the tombstones
+    /// of values in that snapshot. `shared` has this node's lost ranges by peer.
+    pub(crate) async fn find_outdated_snapshot(
+        &self,
+        view: &View,
+        table: TableId,
+        shared: &BTreeMap<HostId, Vec<TokenRange>>,
+    ) -> Result<Option<HostId>, RepairError> {
+        let placed = view.table(table).filter(|_| !view.is_paxos_table(table));
+        let own = self.core.ranges.read(RangeStates::restored_snapshot);
+        let Some((placed, own)) = placed.zip(own) else { return Ok(None) };
+        let kept = Duration::from_secs(placed.def.gc_grace_s.into()) + self.core.config.repair.purge_margin;
+        let (mut snapshots, mut intact) = (BTreeMap::new(), BTreeSet::new());
+        for (&host, ranges) in shared {
+            let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
+            let (lost, snapshot) = self.lost_ranges_of_peer(params, ranges).await?;
+            let lost: BTreeSet<_> = lost.iter().map(|range| range.first).collect();
+            for first in ranges.iter().map(|range| range.first) {
+                snapshots
+                    .entry(first)
+                    .or_insert_with(|| vec![(own, view.me)])
+                    .extend(snapshot.map(|at| (at, host)));
+                intact.extend((!lost.contains(&first)).then_some(first));
+            }
+        }
+        Ok(snapshots.iter().filter(|(first, _)| !intact.contains(*first)).find_map(|(_, taken)| {
+            let (&(oldest, host), &(newest, _)) = taken.iter().min().zip(taken.iter().max())?;
+            (Duration::from_micros(newest.0 - oldest.0) > kept).then_some(host)
+        }))
+    }
+
+    /// Returns the ranges in which the peer reports that it has lost data, and the time of its restored snapshot.
     async fn lost_ranges_of_peer(
         &self,
         params: ExchangeParams,
         mut ranges: &[TokenRange],
-    ) -> Result<Vec<TokenRange>, RepairError> {
-        let mut lacking = Vec::new();
+    ) -> Result<(Vec<TokenRange>, Option<Micros>), RepairError> {
+        let (mut lacking, mut restored) = (Vec::new(), None);
         while !ranges.is_empty() {
-            let RootsComparison { compared, needs_resync, .. } = self.probe(params, ranges).await?;
+            let RootsComparison { compared, needs_resync, snapshot, .. } = self.probe(params, ranges).await?;
+            restored = restored.or(snapshot);
             lacking.extend(needs_resync.iter().filter_map(|index| ranges.get(*index as usize)));
             ranges = &ranges[compared..];
         }
-        Ok(lacking)
+        Ok((lacking, restored))
     }
 
     /// Invariant P7: raises the ballot floors of `ranges`, which were just pulled from a peer, to those of that peer.

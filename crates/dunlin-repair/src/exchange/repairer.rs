@@ -94,6 +94,8 @@ pub struct Repairer {
     /// Notified when the repair interval changes.
     pub(super) rescheduled: tokio::sync::Notify,
     pub(super) divergence: Mutex<BTreeMap<(TableId, HostId), Divergence>>,
+    /// For each table whose last resynchronisation found snapshots too far apart, the owner with the oldest one.
+    pub outdated_snapshots: Mutex<BTreeMap<TableId, HostId>>,
     /// Repair counters.
     pub stats: RepairStats,
 }
@@ -124,6 +126,7 @@ impl Repairer {
             exchanges: Semaphore::new(1),
             rescheduled: tokio::sync::Notify::new(),
             divergence: Mutex::default(),
+            outdated_snapshots: Mutex::default(),
             stats,
         })
     }

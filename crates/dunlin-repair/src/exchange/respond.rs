@@ -3,8 +3,8 @@
 use crate::merkle::chunk_scan::ChunkScan;
 use crate::merkle::read::{ListBudget, RepairReader, unconfirmed_time};
 use crate::merkle::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
-use dunlin_ranges::RangeEvent;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
+use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     ChunkSummary, DifferingRange, KeySlice, KeySummary, LEVELS_MAX, OldRow, PARENTS_MAX, RECORDS_MAX,
@@ -225,7 +225,8 @@ impl Responder {
                 break;
             }
         }
-        Ok(RepairResponse::Differ { compared, differing, needs_resync })
+        let snapshot = self.reader.ranges.read(RangeStates::restored_snapshot);
+        Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot })
     }
 
     /// Admits a request that may have to hash a whole range.

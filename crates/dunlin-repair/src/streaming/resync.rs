@@ -32,6 +32,7 @@ use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
 use dunlin_replication::replica::backdated::write_times;
 use dunlin_replication::replica::store::StoreError;
+use dunlin_replication::view::View;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::runtime::BoxFuture;
@@ -90,6 +91,7 @@ pub async fn resync(
     // may be waiting for this replica.
     let removed = |host: &HostId| view.layouts.iter().any(|layout| layout.removed.contains(host));
     shared.retain(|host, ranges| !ranges.is_empty() && !removed(host) && !view.excused.contains(host));
+    check_snapshots(repairer, &view, table, &shared).await?;
     let mut result = ResyncOutcome { peers: shared.len() as u64, ..ResyncOutcome::default() };
     let mut evidence: BTreeMap<Token, (TokenRange, DeletionEvidence)> = BTreeMap::new();
     // Repeat, because records fetched from the last owner have not been compared with the first.
@@ -132,6 +134,23 @@ pub async fn resync(
         repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
     }
     Ok(result)
+}
+
+/// Fails if merging the owners' restored snapshots could bring deleted data back. This precedes any transfer.
+async fn check_snapshots(
+    repairer: &Repairer,
+    view: &View,
+    table: TableId,
+    shared: &BTreeMap<HostId, Vec<TokenRange>>,
+) -> Result<(), RepairError> {
+    let outdated = repairer.find_outdated_snapshot(view, table, shared).await;
+    let mut reported = repairer.outdated_snapshots.lock();
+    reported.remove(&table);
+    let Some(host) = outdated? else { return Ok(()) };
+    reported.insert(table, host);
+    Err(RepairError::Rejected(ReplicaRejection::Failed(
+        "the restored snapshots are too far apart".to_owned(),
+    )))
 }
 
 /// Deletion of the local data of one range whose tombstones the other owners have purged.

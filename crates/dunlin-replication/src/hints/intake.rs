@@ -98,7 +98,7 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
     }
     let knows_horizon = view.is_read_from(table, token, core.me())
         && core.ranges.may_serve(table, TokenRange { first: token, last: token });
-    let write = DeferredWrite { token, since: hint.since(), knows_horizon };
+    let write = DeferredWrite { token, created: hint.created, since: hint.since(), knows_horizon };
     match core.ranges.admit(table, write, time) {
         WriteAdmission::Apply => {}
         WriteAdmission::Obsolete => return HintOutcome::Obsolete,

@@ -317,6 +317,8 @@ pub enum RepairResponse {
         /// refetched it from other replicas. The responder compares such a range only in a handover or a
         /// resync; for any other purpose it skips the range, which must not be taken as equal.
         needs_resync: Vec<u32>,
+        /// Time of the snapshot from which the responder was restored, if it has not been resynchronised since.
+        snapshot: Option<Micros>,
     },
     /// Digests of the requested tree nodes, in request order.
     Nodes(Vec<RepairDigest>),

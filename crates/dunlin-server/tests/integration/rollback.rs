@@ -1,9 +1,16 @@
 //! Integration tests that data which is older than the cluster's does not undo later deletions or a rollback.
 
 use crate::hub::{Hub, run};
-use crate::support::{config, is_converged, ok, sleep, start_cluster, stop_all, three_disks, until};
+use crate::support::{
+    config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until,
+};
+use dunlin_admin::params::Params;
 use dunlin_node::Node;
-use dunlin_testkit::fs::FsFault;
+use dunlin_server::AdminApi;
+use dunlin_storage::fs::replace_file;
+use dunlin_storage::snapshot;
+use dunlin_testkit::fs::{FsFault, MemFs};
+use dunlin_types::Micros;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +31,84 @@ fn layout_change_waits_until_the_held_ranges_are_saved() {
         assert!(!is_altered(&nodes[2]), "a crash would make the node forget that it gave up ranges");
         disks[2].set_hook(None);
         until("one replica", || is_converged(&nodes, 3) && nodes.iter().all(is_altered)).await;
+        stop_all(&nodes).await;
+    });
+}
+
+fn take_snapshot(node: &Node, created: Micros) {
+    node.store.engine().snapshot("s", created, &Vec::new).expect("a snapshot");
+}
+
+/// Stops the nodes and restores the snapshot on all disks.
+async fn restore_all(nodes: Vec<Arc<Node>>, disks: &[MemFs]) {
+    let now = nodes[0].runtime.wall();
+    for node in nodes {
+        stop(node).await;
+    }
+    disks.iter().for_each(|disk| drop(snapshot::restore(disk, "s", now).expect("the restore succeeds")));
+}
+
+fn start_all(hub: &Arc<Hub>, disks: &[MemFs]) -> Vec<Arc<Node>> {
+    (1..).zip(disks).map(|(i, disk)| start(hub, disk, config(i, 3), i)).collect()
+}
+
+async fn wait_until_resynced(nodes: &[Arc<Node>]) {
+    until("the resync completes", || {
+        is_converged(nodes, 3) && nodes.iter().all(|n| n.ranges.is_all_trusted())
+    })
+    .await;
+}
+
+#[test]
+fn hints_do_not_undo_a_rollback_of_all_nodes() {
+    // Hints that are put back stand for those of a node that was not restored.
+    for keeps_hints in [false, true] {
+        run(async {
+            let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+            let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+            ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'good') USING CONSISTENCY ALL")
+                .await;
+            nodes.iter().for_each(|node| take_snapshot(node, node.runtime.wall()));
+            stop(nodes.pop().expect("the third")).await;
+            until("the third is down", || nodes.iter().all(|node| node.view().alive.len() == 2)).await;
+            ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'bad')").await;
+            sleep(Duration::from_secs(2)).await;
+            assert!(nodes.iter().any(|node| node.hints.count() > 0));
+            let before: Vec<MemFs> = disks.iter().map(MemFs::fork).collect();
+            restore_all(nodes, &disks).await;
+            for (disk, before) in disks.iter().zip(&before).filter(|_| keeps_hints) {
+                disk.restore_path(before, "hints").expect("the hints are put back");
+            }
+            let nodes = start_all(&hub, &disks);
+            assert_eq!(nodes.iter().any(|node| node.hints.count() > 0), keeps_hints);
+            wait_until_resynced(&nodes).await;
+            until("no hints are left", || nodes.iter().all(|node| node.hints.count() == 0)).await;
+            let reply =
+                ok(&nodes[0], "SELECT value FROM dunlin.kv WHERE key = 'k' USING CONSISTENCY ALL").await;
+            assert!(reply.contains("good") && !reply.contains("bad"), "{reply}");
+            stop_all(&nodes).await;
+        });
+    }
+}
+
+#[test]
+fn snapshots_far_apart_are_merged_only_on_request() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        take_snapshot(&nodes[2], Micros(1));
+        nodes[..2].iter().for_each(|node| take_snapshot(node, node.runtime.wall()));
+        restore_all(nodes, &disks).await;
+        let mut nodes = start_all(&hub, &disks);
+        let waits = |node: &Arc<Node>| {
+            let status = AdminApi::new(node.clone(), None, None).show("status", &Params::new());
+            status.is_ok_and(|status| status["attention"].to_string().contains("n3 has the oldest"))
+        };
+        until("all nodes wait", || nodes.iter().all(waits)).await;
+        stop(nodes.pop().expect("the third")).await;
+        replace_file(&disks[2], snapshot::RESTORED, b"").expect("the marker is written");
+        nodes.push(start(&hub, &disks[2], config(3, 3), 3));
+        wait_until_resynced(&nodes).await;
         stop_all(&nodes).await;
     });
 }

@@ -122,7 +122,8 @@ impl SimCluster {
             }
             // A restore that fails halfway is completed by the next start.
             cluster.mark_data_lost(machine);
-            match snapshot::restore(cluster.disk(machine).fs(), SNAPSHOT) {
+            let now = Micros(cluster.world.wall_micros(cluster.host(machine)));
+            match snapshot::restore(cluster.disk(machine).fs(), SNAPSHOT, now) {
                 Ok(_) => cluster.world.trace_event("snapshot restored", &[u64::from(machine)]),
                 Err(error) => {
                     tracing::info!(machine, %error, "failed to restore the snapshot");

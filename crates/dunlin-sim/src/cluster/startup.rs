@@ -7,6 +7,8 @@ use crate::planted;
 use dunlin_node::config::{Config, Size};
 use dunlin_node::{Node, NodeParts, WorkerParts};
 use dunlin_query::FileSecret;
+use dunlin_storage::fs::replace_file;
+use dunlin_storage::snapshot::{RESTORED, restore_times};
 use dunlin_storage::{EngineOptions, scrub_directory};
 use dunlin_store::StoreMode;
 use dunlin_testkit::executor::SimRuntime;
@@ -31,6 +33,7 @@ impl SimCluster {
             return;
         }
         self.scrub_offline(number);
+        self.accept_snapshots_far_apart(number);
         if let Err(error) = planted::node::before_start(self.options.planted, machine.disk.fs()) {
             tracing::info!(machine = number, %error, "failed to alter the disk for the planted bug");
         }
@@ -84,6 +87,18 @@ impl SimCluster {
                     ));
                 }
             }
+        }
+    }
+
+    /// Empties the marker of a restore once two machines have lost data. If they are all the owners of a range, an
+    /// operator would have to do that to merge snapshots from different times.
+    fn accept_snapshots_far_apart(&self, machine: u32) {
+        let fs = self.disk(machine).fs();
+        if self.disks_lost() > 1
+            && matches!(restore_times(fs), Ok(Some(_)))
+            && let Err(error) = replace_file(fs, RESTORED, b"")
+        {
+            tracing::info!(machine, %error, "failed to empty the marker of the restore");
         }
     }
 

@@ -180,6 +180,7 @@ fn fake_response(bug: Bug, request: &ReplicaRequest) -> Option<ReplicaResponse> 
                     compared: u32::try_from(ranges.len()).ok()?,
                     differing: Vec::new(),
                     needs_resync: Vec::new(),
+                    snapshot: None,
                 }))
             }
             _ => None,

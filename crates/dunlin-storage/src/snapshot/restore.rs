@@ -10,8 +10,9 @@ use crate::commit_log::segment;
 use crate::document::{self, DocumentFormat, read_text};
 use crate::error::{EngineError, OpenError};
 use crate::file_digests;
-use crate::fs::{Fs, create_dirs, if_found, parent, remove_tree, replace_file};
+use crate::fs::{Fs, create_dirs, if_found, parent, read_file, remove_tree, replace_file};
 use crate::manifest::{self, CATALOG, LOCK, Manifest, TABLES, join_path};
+use dunlin_types::Micros;
 use dunlin_types::codec::put_bytes;
 use std::collections::BTreeSet;
 use std::io;
@@ -45,7 +46,7 @@ struct SnapshotRestorePlan {
 
 /// Restores a snapshot into a data directory that no engine has open, and empties the commit log and
 /// [`HINTS`]. Tables created after the snapshot are removed, and tables dropped after it reappear. The
-/// [`RESTORED`] marker informs the node.
+/// [`RESTORED`] marker informs the node, also of the snapshot's time and of `now` ([`restore_times`]).
 ///
 /// All snapshot files are verified first. A crash at any point leaves the old or the new content: an
 /// interrupted restore is finished by the next [`crate::Engine::open`] or by calling this again.
@@ -54,7 +55,7 @@ struct SnapshotRestorePlan {
 ///
 /// Fails if the directory is in use, the snapshot is missing or corrupt, the restore of another snapshot is
 /// unfinished, or I/O fails.
-pub fn restore(fs: &dyn Fs, name: &str) -> Result<EngineSnapshot, OpenError> {
+pub fn restore(fs: &dyn Fs, name: &str, now: Micros) -> Result<EngineSnapshot, OpenError> {
     check_name(name)?;
     let _lock = fs.lock(LOCK).map_err(|e| match e.kind() {
         io::ErrorKind::WouldBlock => OpenError::Locked(format!("{LOCK} is locked: stop the node first")),
@@ -74,11 +75,23 @@ pub fn restore(fs: &dyn Fs, name: &str) -> Result<EngineSnapshot, OpenError> {
         .ok_or_else(|| EngineError::Rejected(format!("there is no snapshot {name} in {DIR}/")))?;
     check(fs, &snapshot)?;
     // The marker precedes the plan, so that a node never starts on restored data without noticing.
-    let mark = replace_file(fs, RESTORED, name.as_bytes());
+    let mark = replace_file(fs, RESTORED, format!("{} {}", snapshot.created.0, now.0).as_bytes());
     mark.map_err(|e| EngineError::io(format!("write {RESTORED}"), &e))?;
     SnapshotRestorePlan { phase: SnapshotRestorePhase::SaveCurrent, name: name.to_owned() }.write(fs)?;
     resume(fs)?;
     Ok(snapshot)
+}
+
+/// Returns the times at which the snapshot was taken and restored, if [`restore`] wrote the [`RESTORED`] marker.
+///
+/// # Errors
+///
+/// Fails if the marker exists but cannot be read.
+pub fn restore_times(fs: &dyn Fs) -> io::Result<Option<(Micros, Micros)>> {
+    let bytes = if_found(read_file(fs, RESTORED))?.unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    let time = |digits: &str| digits.parse().ok().map(Micros);
+    Ok(text.split_once(' ').and_then(|(taken, restored)| time(taken).zip(time(restored))))
 }
 
 /// Continues the snapshot restore recorded in the `restoring` file, if there is one. If this returns `true`,

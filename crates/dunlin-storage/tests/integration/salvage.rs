@@ -90,7 +90,7 @@ fn catalog_lost_between_a_restore_and_the_first_startup_is_rebuilt() {
     driver.start().expect("open");
     driver.engine().snapshot("before-loss", Micros(1), &Vec::new).expect("snapshot");
     driver.stop(None);
-    restore(&fs, "before-loss").expect("restore");
+    restore(&fs, "before-loss", Micros(9)).expect("restore");
     let expected = recover(&fs.fork());
     fs.remove("catalog").expect("remove");
     assert!(!expected.is_empty() && recover(&fs) == expected);

@@ -3,7 +3,7 @@
 use crate::crash::workload;
 use crate::support::{EngineDriver, ModelRows, all, tiny};
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
-use dunlin_storage::snapshot::{NAME_BYTES_MAX, RESTORED, restore};
+use dunlin_storage::snapshot::{NAME_BYTES_MAX, RESTORED, restore, restore_times};
 use dunlin_storage::{Engine, EngineError, OpenError, ReadMode};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
@@ -35,8 +35,8 @@ fn with_snapshot(seed: u64) -> (EngineDriver, ModelRows, ModelRows) {
 fn restore_yields_snapshot_content() {
     for seed in 0..4 {
         let (mut driver, then, _) = with_snapshot(seed);
-        restore(&driver.fs, "s").expect("restore");
-        assert_eq!(read_file(&driver.fs, RESTORED).expect("the restore marker"), b"s");
+        restore(&driver.fs, "s", Micros(9)).expect("restore");
+        assert!(matches!(restore_times(&driver.fs), Ok(Some((_, Micros(9))))));
         driver.fs.crash(seed);
         driver.durable_rows = then;
         driver.start().expect("open");
@@ -83,13 +83,13 @@ fn snapshots_are_validated_listed_and_cleared_by_name() {
     assert!(matches!(engine.snapshot("b", Micros(3), &Vec::new), Err(EngineError::Rejected(_))));
     let names = || engine.snapshots().expect("list").into_iter().map(|s| s.name).collect::<Vec<_>>();
     assert_eq!(names(), ["a-1_x.y", "b"]);
-    assert!(matches!(restore(&driver.fs, "b"), Err(OpenError::Locked(_))), "the engine is open");
+    assert!(matches!(restore(&driver.fs, "b", Micros(9)), Err(OpenError::Locked(_))), "the engine is open");
     engine.clear_snapshot("b").expect("clear");
     assert!(matches!(engine.clear_snapshot("b"), Err(EngineError::Rejected(_))));
     assert_eq!(names(), ["a-1_x.y"]);
     assert!(!driver.fs.files().iter().any(|(path, _)| path.starts_with("snapshots/b")));
     driver.stop(None);
-    assert!(matches!(restore(&driver.fs, "b"), Err(OpenError::Engine(EngineError::Rejected(_)))));
+    assert!(matches!(restore(&driver.fs, "b", Micros(9)), Err(OpenError::Engine(EngineError::Rejected(_)))));
 }
 
 /// Returns the rows of one table in a snapshot, checking that keys are unique and in order.
@@ -171,7 +171,7 @@ fn snapshot_is_atomic() {
             if complete {
                 taken += 1;
                 driver.stop(None);
-                restore(&driver.fs, "s").expect("restore");
+                restore(&driver.fs, "s", Micros(9)).expect("restore");
                 driver.start().expect("open");
                 driver.durable_rows = rows;
                 driver.check_recovered("restored");
@@ -195,7 +195,7 @@ fn restore_is_atomic() {
         for at in 1.. {
             let mut copy = EngineDriver::on(driver.fs.fork(), 5, tiny());
             copy.fs.fail_at(copy.fs.operations() + at, FsFault::Stop);
-            let restored = restore(&copy.fs, "s").is_ok() && copy.start().is_ok();
+            let restored = restore(&copy.fs, "s", Micros(9)).is_ok() && copy.start().is_ok();
             if restored && !copy.fs.is_stopped() {
                 assert!(at > 60, "only {at} operations");
                 break;
@@ -209,7 +209,7 @@ fn restore_is_atomic() {
             // The next attempt, by the engine or the operator, can be interrupted too.
             copy.fs.fail_at(copy.fs.operations() + 1 + at % 23, FsFault::Stop);
             if again && at % 2 == 0 {
-                let _ = restore(&copy.fs, "s");
+                let _ = restore(&copy.fs, "s", Micros(9));
             } else {
                 let _ = copy.start();
             }
@@ -237,14 +237,14 @@ fn snapshot_corruption_is_detected_before_restore_changes_anything() {
         let copy: MemFs = driver.fs.fork();
         assert!(copy.flip_bit(&path, bytes / 3, 2));
         // The live SSTable is the same hard-linked file until the table compacts it.
-        let found = restore(&copy, "s");
+        let found = restore(&copy, "s", Micros(9));
         assert!(
             matches!(&found, Err(OpenError::Engine(EngineError::Corrupt { file, .. })) if *file == path),
             "{path}: {found:?}"
         );
         let missing = driver.fs.fork();
         missing.remove(&path).expect("remove");
-        let found = restore(&missing, "s");
+        let found = restore(&missing, "s", Micros(9));
         assert!(found.is_err(), "{path} is missing");
         let mut copy = EngineDriver::on(missing, 6, tiny());
         copy.start().expect("nothing was changed");
@@ -255,7 +255,7 @@ fn snapshot_corruption_is_detected_before_restore_changes_anything() {
 #[test]
 fn replaced_files_are_kept_if_the_restored_catalog_is_missing() {
     let (driver, ..) = with_snapshot(1);
-    restore(&driver.fs, "s").expect("restore");
+    restore(&driver.fs, "s", Micros(9)).expect("restore");
     driver.fs.remove("catalog").expect("remove");
     let opened = Engine::open(std::sync::Arc::new(driver.fs.clone()), tiny());
     assert!(opened.is_err_and(|error| error.to_string().contains("the catalog is missing")));

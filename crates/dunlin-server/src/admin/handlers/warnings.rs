@@ -127,6 +127,14 @@ fn corrupt_or_lost_data(node: &Node) -> Vec<String> {
     lost.clone().keys().for_each(|table| drop(lost.remove(&table.paxos())));
     let lost = lost.into_iter().map(|(id, ranges)| {
         let (keyspace, table) = name_of(&view, id);
+        if let Some(oldest) = node.repairer.outdated_snapshots.lock().get(&id).map(|host| view.name_of(*host)) {
+            return format!(
+                "the replicas of {keyspace}.{table} were restored from snapshots so far apart that merging them could \
+                 bring deleted rows back, so it is not served; {oldest} has the oldest: restore all nodes from one \
+                 `nodetool snapshot --cluster`, or truncate the table and use `dunlin backup restore`; or, to merge \
+                 them anyway, restart {oldest} with an empty file named `restored` in its data directory"
+            );
+        }
         if node.membership.status().lacks_resync_source(id, &ranges) {
             return format!(
                 "data of {keyspace}.{table} was lost on this node, and its other replicas are being removed \

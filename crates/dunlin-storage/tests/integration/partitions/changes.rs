@@ -158,7 +158,7 @@ fn log_continues_after_the_positions_of_restored_sstables() {
     engine.snapshot("s", Micros(1), &Vec::new).expect("snapshot");
     let before = now(&engine);
     drop(engine);
-    snapshot::restore(&fs, "s").expect("restore");
+    snapshot::restore(&fs, "s", Micros(9)).expect("restore");
     let after = now(&open_run(&fs, 2, None));
     let engine = open_run(&fs, 3, Some(2));
     write(&engine, [row(7, 2)]);

@@ -265,7 +265,7 @@ fn a_log_that_lost_its_tail_invalidates_the_checkpoint_for_good() {
 fn lost_files_restores_and_rollbacks_invalidate_the_checkpoint() {
     let changes: [fn(&MemFs); 4] = [
         |fs| replace_file(fs, RESTORED, b"").unwrap(),
-        |fs| snapshot::restore(fs, "before").map(|_| forget_marker(fs)).unwrap(),
+        |fs| snapshot::restore(fs, "before", Micros(9)).map(|_| forget_marker(fs)).unwrap(),
         |fs| salvage_without(fs, ".sst"),
         |fs| salvage_without(fs, ".log"),
     ];
