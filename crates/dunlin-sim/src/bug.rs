@@ -116,6 +116,8 @@ bugs! {
     HintAgeFromSchema => 8,
     /// The startup handshake checks nothing, so a node does not detect that its disk was rolled back.
     RollbackUndetected => 8,
+    /// A starting node accepts any manifest, so it does not detect that a table was replaced by an older copy.
+    OlderTableTrusted => 8,
     /// A tombstone is not replicated beyond its coordinator.
     TombstonesNotReplicated => 8,
     /// A replica responds to a read of a deleted key as if the key had never existed.

@@ -81,6 +81,9 @@ pub enum SimFault {
     /// without the marker file that tells a node that it was restored. With `everyone`, the whole cluster is
     /// stopped for the rollback.
     Rollback { machines: u32, stopped: bool, everyone: bool, after: Nanos, lasts: Nanos },
+    /// A machine's disk is copied, and later one part of it is put back, selected by the random `number`: a table's
+    /// directory or manifest, the catalog, or a file in `system/`.
+    RollbackPart { machine: u32, number: u64, after: Nanos, lasts: Nanos },
     /// Every node is stopped cleanly and restarted in an order derived from `order`.
     RestartAll { order: u64, lasts: Nanos },
     /// The process is killed, and a commit log bit flips or a table loses a file; an operator runs an offline
@@ -291,16 +294,9 @@ fn draw(options: &SimOptions, kind: &str, data_loss_targets: &[u32], rng: &mut S
         "remove" => SimFault::Remove { machine },
         "wipe" => SimFault::Wipe { machine },
         "replace" => SimFault::Replace { machine, by: machine },
-        "restore" => {
-            SimFault::Restore { machine, after: rng.between(SECOND / 2, 15 * SECOND) / speedup, lasts }
+        "restore" | "rollback" | "rollback-part" => {
+            draw_rollback(kind, machine, data_loss_targets, (speedup, lasts), rng)
         }
-        "rollback" => SimFault::Rollback {
-            machines: 1 << machine | 1 << rng.pick(data_loss_targets),
-            stopped: rng.chance(0.3),
-            everyone: rng.chance(0.3),
-            after: rng.between(10 * MILLISECOND, 20 * SECOND) / speedup,
-            lasts: lasts.min(3 * SECOND),
-        },
         "restart-all" => SimFault::RestartAll { order: rng.random(), lasts: lasts.min(3 * SECOND) },
         "flip-log" => SimFault::FlipLog { machine, power: rng.chance(0.5), lasts },
         "flip-table" => SimFault::FlipTable { machine, lasts },
@@ -312,5 +308,33 @@ fn draw(options: &SimOptions, kind: &str, data_loss_targets: &[u32], rng: &mut S
         "compact" => SimFault::Compact { machines: rng.random() as u32 | rng.random() as u32 },
         "recreate" => SimFault::Recreate { machine, isolate: rng.chance(0.4), lasts: lasts + 4 * SECOND },
         _ => SimFault::Burst { machine, statements: rng.between(50, 400) },
+    }
+}
+
+/// Draws a fault that puts older data back on a machine.
+fn draw_rollback(
+    kind: &str,
+    machine: u32,
+    data_loss_targets: &[u32],
+    (speedup, lasts): (u64, Nanos),
+    rng: &mut SeededRng,
+) -> SimFault {
+    match kind {
+        "restore" => {
+            SimFault::Restore { machine, after: rng.between(SECOND / 2, 15 * SECOND) / speedup, lasts }
+        }
+        "rollback" => SimFault::Rollback {
+            machines: 1 << machine | 1 << rng.pick(data_loss_targets),
+            stopped: rng.chance(0.3),
+            everyone: rng.chance(0.3),
+            after: rng.between(10 * MILLISECOND, 20 * SECOND) / speedup,
+            lasts: lasts.min(3 * SECOND),
+        },
+        _ => SimFault::RollbackPart {
+            machine,
+            number: rng.random(),
+            after: rng.between(SECOND, 20 * SECOND) / speedup,
+            lasts: lasts.min(3 * SECOND),
+        },
     }
 }

@@ -60,9 +60,9 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("failed to save repair times", DISK),
     ("failed to save request ids", DISK),
     ("failed to save the Merkle trees", DISK),
-    ("this node's data was restored", &["restore", "rollback", "flip-log"]),
+    ("this node's data was restored", &["restore", "rollback", "rollback-part", "flip-log"]),
     // Crashes, power losses and restarts must not cause this message.
-    ("replaced by an older copy", &["rollback", "flip-log"]),
+    ("replaced by an older copy", &["rollback", "rollback-part", "flip-log"]),
     ("corruption found in the commit log", &["flip-log"]),
     ("SSTable is corrupt", &["flip-table"]),
     ("secondary index is corrupt", &["flip-table"]),

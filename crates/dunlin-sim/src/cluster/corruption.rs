@@ -172,7 +172,7 @@ impl SimCluster {
     }
 
     /// Starts a simulated operator who waits for `after`, then scrubs the node until a scrub succeeds.
-    fn scrub_tables_later(self: &Arc<Self>, machine: u32, after: Nanos) {
+    pub(super) fn scrub_tables_later(self: &Arc<Self>, machine: u32, after: Nanos) {
         *self.machine(machine).needs_scrub.lock() = true;
         let cluster = self.clone();
         self.world.spawn_on_driver("operator", async move {

@@ -125,6 +125,9 @@ impl SimCluster {
             SimFault::Rollback { machines, stopped, everyone, after, lasts } => {
                 self.roll_back(machines, stopped, everyone, [after, lasts]);
             }
+            SimFault::RollbackPart { machine, number, after, lasts } => {
+                self.roll_back_part(machine, number, [after, lasts])
+            }
             SimFault::RestartAll { order, lasts } => self.restart_all(order, lasts),
             SimFault::FlipLog { machine, power, lasts } => self.flip_log(machine, power, lasts),
             SimFault::FlipTable { machine, lasts } => self.flip_table(machine, lasts),
@@ -260,6 +263,7 @@ fn coverage_name(fault: &SimFault) -> &'static str {
         SimFault::Replace { .. } => "fault replace",
         SimFault::Restore { .. } => "fault restore",
         SimFault::Rollback { .. } => "fault rollback",
+        SimFault::RollbackPart { .. } => "fault rollback-part",
         SimFault::RestartAll { .. } => "fault restart-all",
         SimFault::FlipLog { .. } => "fault flip-log",
         SimFault::FlipTable { .. } => "fault flip-table",

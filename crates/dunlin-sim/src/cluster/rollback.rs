@@ -1,7 +1,9 @@
-//! Rollback and full restart faults: a disk is silently replaced with an older copy, or the whole cluster
-//! restarts.
+//! Rollback and full restart faults: a disk or a part of it is silently replaced with an older copy, or the whole
+//! cluster restarts.
 
 use super::SimCluster;
+use dunlin_storage::fs::parent;
+use dunlin_storage::{Engine, EngineOptions};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::time::{MILLISECOND, Nanos};
 use std::ops::Range;
@@ -78,6 +80,38 @@ impl SimCluster {
         });
     }
 
+    /// Copies a machine's disk, and puts the part that `number` selects back `times[0]` later. The node then stays down
+    /// for `times[1]`. It must notice that before it serves, so no read is exempt from the checks.
+    pub(super) fn roll_back_part(self: &Arc<Self>, machine: u32, number: u64, [after, lasts]: [Nanos; 2]) {
+        if self.running(machine).is_none() || !self.can_roll_back(machine) {
+            return;
+        }
+        // A table has files only after a flush.
+        self.compact(machine, None);
+        let (copy, wipes) = (self.disk(machine).fs().fork(), *self.machine(machine).wipes.lock());
+        let Some(path) = choose_part(&copy, number) else { return };
+        self.schedule_unless_healed(after, move |cluster| {
+            let is_same_node = *cluster.machine(machine).wipes.lock() == wipes;
+            if !is_same_node || !cluster.can_roll_back(machine) || !cluster.crash(machine, true) {
+                return;
+            }
+            cluster.mark_data_lost(machine);
+            let fs = cluster.disk(machine).fs();
+            fs.restore_path(&copy, &path).expect("a copy of a disk has no faults");
+            cluster.world.trace_event("part of a disk rolled back", &[u64::from(machine)]);
+            // The operator scrubs the directory if the node's error asks for that.
+            let trial = fs.fork();
+            trial.set_capacity(None);
+            if Engine::open(Arc::new(trial), EngineOptions::small()).is_err() {
+                *cluster.machine(machine).needs_offline_scrub.lock() = true;
+                if *cluster.machine(machine).had_corrupt_sstable.lock() {
+                    cluster.scrub_tables_later(machine, lasts);
+                }
+            }
+            cluster.start_later(machine, lasts);
+        });
+    }
+
     /// Returns whether a machine can be rolled back without undoing an operator action in progress.
     fn can_roll_back(&self, number: u32) -> bool {
         let machine = self.machine(number);
@@ -120,4 +154,20 @@ impl SimCluster {
     pub fn undetected_rollbacks(&self) -> Vec<Range<Nanos>> {
         self.undetected_rollbacks.lock().clone()
     }
+}
+
+/// Returns the path of a part of a data directory; in half of the cases, the directory of a table or of all tables.
+fn choose_part(fs: &MemFs, number: u64) -> Option<String> {
+    let is_manifest = |path: &str| path.starts_with("tables/") && path.ends_with(".manifest");
+    let is_state = |path: &str| {
+        ["catalog", "system/repaired", "system/lost", "system/held", "system/layouts"].contains(&path)
+    };
+    let part = |(path, _): (String, u64)| match number % 4 {
+        0 => is_manifest(&path).then(|| "tables".to_owned()),
+        1 => is_manifest(&path).then(|| parent(&path).to_owned()),
+        2 => is_state(&path).then_some(path),
+        _ => is_manifest(&path).then_some(path),
+    };
+    let parts: Vec<String> = fs.files().into_iter().filter_map(part).collect();
+    parts.get((number / 4).checked_rem(parts.len() as u64)? as usize).cloned()
 }

@@ -1,7 +1,7 @@
 //! Names of the kinds of fault, by which a run's options enable them.
 
 /// Names of all fault kinds, as used in reports. [`SimOptions::fault_kinds`](crate::options::SimOptions::fault_kinds) indexes into this list.
-pub const KINDS: [&str; 39] = [
+pub const KINDS: [&str; 40] = [
     "power",
     "kill",
     "power-all",
@@ -40,6 +40,7 @@ pub const KINDS: [&str; 39] = [
     "clock-all",
     "clock-at-start",
     "grace",
+    "rollback-part",
     "worker-ports",
 ];
 
@@ -49,5 +50,5 @@ pub(crate) const WORKER_PORTS: usize = KINDS.len() - 1;
 
 /// Fault kinds that destroy fsynced data. Within a run they all target the same one or two machines
 /// ([`SimOptions::data_loss_machines`](crate::options::SimOptions::data_loss_machines)), because data lost on every replica cannot be recovered.
-pub(crate) const DATA_LOSS_KINDS: [&str; 7] =
-    ["remove", "wipe", "replace", "restore", "rollback", "flip-log", "flip-table"];
+pub(crate) const DATA_LOSS_KINDS: [&str; 8] =
+    ["remove", "wipe", "replace", "restore", "rollback", "rollback-part", "flip-log", "flip-table"];

@@ -121,6 +121,10 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             ..with_fast_purge(under(&["grace", "cut"]))
         },
         Bug::RollbackUndetected => with_fast_purge(under(&["rollback", "compact"])),
+        // Large values make the commit log release the segments from which a start would replay the deletions.
+        Bug::OlderTableTrusted => {
+            SimOptions { padding_max: 3000, ..with_fast_purge(under(&["rollback-part", "compact"])) }
+        }
         Bug::CheckpointBeforeSync => SimOptions {
             replicas: [3, 0],
             buffered: 1.0,

@@ -9,7 +9,7 @@ use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::fuzzing::reseal_log;
 use dunlin_storage::snapshot::RESTORED;
-use dunlin_storage::{Engine, EngineOptions, PurgeRule};
+use dunlin_storage::{Engine, EngineOptions, PurgeRule, file_digests};
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::time::MILLISECOND;
 use dunlin_types::{Micros, NotReadyReason, TokenRange};
@@ -41,7 +41,7 @@ pub fn configure(planted: Option<Bug>, config: &mut Config) {
 ///
 /// # Errors
 ///
-/// Fails if the restore marker exists but cannot be removed.
+/// Fails if the disk cannot be changed.
 pub fn before_start(planted: Option<Bug>, fs: &MemFs) -> io::Result<()> {
     match planted {
         // The recorded commit log position would reveal the restore too.
@@ -49,6 +49,12 @@ pub fn before_start(planted: Option<Bug>, fs: &MemFs) -> io::Result<()> {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         },
+        Some(Bug::OlderTableTrusted) => {
+            let paths = fs.files().into_iter().map(|(path, _)| path);
+            paths
+                .filter(|path| path.starts_with("tables/") && path.ends_with(".manifest"))
+                .try_for_each(|path| file_digests::accept(fs, &path))
+        }
         _ => Ok(()),
     }
 }

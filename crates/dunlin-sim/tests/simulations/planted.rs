@@ -63,6 +63,7 @@ caught! {
     detects_context_that_covers_too_much: Bug::ContextTooWide,
     detects_reused_dots: Bug::DotsReused,
     detects_unnoticed_rollback: Bug::RollbackUndetected,
+    detects_unnoticed_older_table: Bug::OlderTableTrusted,
     detects_upsert_that_skips_its_read: Bug::UpsertSkipsRead,
     detects_reordered_pipelined_statements: Bug::PipelineUnordered,
     detects_update_that_keeps_a_stale_read: Bug::UpdateKeepsStaleRead,
