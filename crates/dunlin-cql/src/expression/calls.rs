@@ -5,9 +5,7 @@ use super::function::collection::CollectionFunction::{self, Aggregate, Count, Ke
 use super::function::{MathFunction, NativeFunction as Function};
 use super::tree::ExpressionNode;
 use super::typer::{Typed, Typer, apply, argument_name, assign, unknown_type};
-use super::types::{
-    MappedAddress, NUMBERS, accepts_literal, default_type, has_own_type, is_assignable, is_number,
-};
+use super::types::{NUMBERS, accepts_literal, default_type, has_own_type, is_assignable, is_number};
 use crate::error::{PlanError, PlanResult, invalid, nearest};
 use crate::syntax::lexer::shorten;
 use crate::syntax::term::Term;
@@ -55,9 +53,9 @@ static TIMEUUID: [Parameter; 1] = [Exactly(Type::Timeuuid)];
 static PARTIAL_MASK: [Parameter; 4] =
     [OneOf(&[Type::Text, Type::Ascii]), Exactly(Type::Int), Exactly(Type::Int), Exactly(Type::Text)];
 
-/// The functions that a [`Signature`] describes, except the blob conversions. Each name may also be written
-/// without its underscores.
-static FUNCTIONS: [(&str, Signature<'_>); 27] = [
+/// The functions that a [`Signature`] describes, except `from_json` and the blob conversions. Each name may
+/// also be written without its underscores.
+static FUNCTIONS: [(&str, Signature<'_>); 26] = [
     ("uuid", generator(Function::RandomUuid, Type::Uuid)),
     ("now", generator(Function::Now, Type::Timeuuid)),
     ("current_timeuuid", generator(Function::Now, Type::Timeuuid)),
@@ -101,10 +99,6 @@ static FUNCTIONS: [(&str, Signature<'_>); 27] = [
     ("log10", math(MathFunction::Log10)),
     ("round", math(MathFunction::Round)),
     ("to_json", Signature(Function::ToJson, &[Any], 0, Fixed(Type::Text))),
-    (
-        "from_json",
-        Signature(Function::FromJson(MappedAddress::Ipv6), &[Exactly(Type::Text)], 0, LikeReceiver),
-    ),
     ("mask_null", Signature(Function::MaskNull, &[Any], 0, LikeFirstArgument)),
     ("mask_default", Signature(Function::MaskDefault, &[Any], 0, LikeFirstArgument)),
     ("mask_replace", Signature(Function::MaskReplace, &[Any, LikeResult], 0, LikeFirstArgument)),
@@ -141,6 +135,11 @@ impl Typer<'_> {
             ("ttl" | "writetime" | "maxwritetime", _) => return self.cell_times(name, arguments),
             ("context", _) => return self.context(arguments),
             ("count_rows", []) => return self.count_rows(),
+            ("from_json" | "fromjson", _) => {
+                let parameters = [Exactly(Type::Text)];
+                let signature = Signature(Function::FromJson(self.mapped), &parameters, 0, LikeReceiver);
+                return self.native_call(name, &signature, arguments, expected);
+            }
             _ => {}
         }
         if let Some(function) = AggregateFunction::from_name(name) {
@@ -210,11 +209,7 @@ impl Typer<'_> {
             return Err(invalid("calls of to_json() must not be nested more than two levels deep"));
         }
         let result = result_type(&arguments)?;
-        let function = match function {
-            Function::FromJson(_) => Function::FromJson(self.mapped),
-            other => *other,
-        };
-        Ok(apply(function, arguments, result))
+        Ok(apply(*function, arguments, result))
     }
 
     /// Checks an argument that may have any of `types`.
@@ -320,7 +315,7 @@ fn unknown_function(name: &str) -> PlanError {
         .map(|(known, _)| *known)
         .chain(COLLECTION_FUNCTIONS.map(|(known, _)| known))
         .chain(SIMILARITIES.map(|(known, _)| known))
-        .chain(["writetime", "context", "token"]);
+        .chain(["from_json", "writetime", "context", "token"]);
     invalid(match nearest(&name, names) {
         Some(known) => format!("unknown function {name}; did you mean {known}?"),
         None => format!("unknown function {name}; user-defined functions are not supported"),
