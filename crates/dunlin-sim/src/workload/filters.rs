@@ -156,6 +156,12 @@ impl SimClient {
             });
         }
         filter.dedup_by_key(|predicate| predicate.column);
+        // Replicas leave so many conditions on one column to the coordinator.
+        if let [ElementCondition { column: 's', values }] = &filter[..]
+            && self.rng.chance(0.2)
+        {
+            return (0..17).map(|_| ElementCondition { column: 's', values: values.clone() }).collect();
+        }
         filter
     }
 

@@ -16,6 +16,10 @@ use dunlin_types::record::raw::{latest_value, only_sibling};
 use dunlin_types::record::row::{RawColumn, RawRow};
 use dunlin_types::schema::ColumnDef;
 
+/// Maximum number of conditions that a replica tests on one value or key. Each may read all of it, and only the
+/// coordinator limits the work of a statement.
+const CONDITIONS_MAX: usize = 16;
+
 /// A condition on a column, which has the given position among the columns of its kind.
 struct ResolvedCondition<'a> {
     position: usize,
@@ -143,6 +147,9 @@ impl<'a> ReplicaRowFilter<'a> {
             };
             let (own, later) =
                 conditions.split_at(conditions.partition_point(|other| other.column.id == column.id));
+            if own.len() > CONDITIONS_MAX {
+                return None;
+            }
             if !own.iter().all(|condition| condition.holds(value)) {
                 return Some(false);
             }
@@ -177,6 +184,9 @@ fn key_matches(
     if conditions.is_empty() {
         return Some(true);
     }
+    if conditions.len() > CONDITIONS_MAX {
+        return None;
+    }
     scratch.extend_from_slice(key);
     let values = decode(&scratch.split().freeze()).ok()?;
     Some(
@@ -189,6 +199,7 @@ fn key_matches(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_types::filter::ColumnFilter;
     use dunlin_types::record::{LwwRecord, Origin};
     use dunlin_types::schema::{ColumnKind, ColumnType, ConflictMode};
     use dunlin_types::{Micros, Record, RecordValue, TableId};
@@ -209,6 +220,22 @@ mod tests {
         assert_eq!(verdict(9, &record), RowVerdict::Count);
         assert_eq!(verdict(10, &record), RowVerdict::Skip);
         assert_eq!(verdict(10, &record[..5]), RowVerdict::Return);
+    }
+
+    #[test]
+    fn many_conditions_on_one_value_are_left_to_the_coordinator() {
+        let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
+        let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
+        let record = Record::Latest(LwwRecord::new(Origin::Client, value)).to_bytes();
+        for column in table.columns() {
+            let verdict = |count| {
+                let condition = ColumnFilter { column: column.id, test: ValueTest::In(Vec::new()) };
+                let filter = ScanFilter { conditions: vec![condition; count], ..count_at(&table, 1) };
+                ReplicaRowFilter::new(&table, &filter).unwrap().verdict(b"k", &record)
+            };
+            assert_eq!(verdict(CONDITIONS_MAX), RowVerdict::Skip);
+            assert_eq!(verdict(CONDITIONS_MAX + 1), RowVerdict::Return);
+        }
     }
 
     #[test]
