@@ -2,12 +2,12 @@
 //! the type.
 
 use bytes::Bytes;
-use dunlin_cql::Literal;
 use dunlin_cql::expression::{Environment, Typer};
 use dunlin_cql::syntax::term::Term;
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_cql::value::key::{clustering_intervals, decode_ordered, encode_ordered, is_lossy};
 use dunlin_cql::value::{validate, value_text};
+use dunlin_cql::{Literal, Meter};
 use dunlin_types::partition::{KeyRange, key::ROW};
 use dunlin_types::schema::{ColumnKind, ColumnType as Type, Columns, FieldDef, SortOrder, UserType};
 use dunlin_types::{BoundValue, ConflictMode, TableDef, TableId};
@@ -50,7 +50,11 @@ fn seeds(encode: fn(&Type, &str) -> Option<Vec<u8>>) -> Vec<Vec<u8>> {
 
 fn from_json(ty: &Type, json: &str) -> Option<Bytes> {
     let call = Term::Call { name: "from_json".into(), arguments: vec![Literal::Text(json.into()).into()] };
-    match Typer::for_columns(&[]).value(&call, "v", ty).ok()?.evaluate(&Environment::new(&[], None)) {
+    match Typer::for_columns(&[]).value(&call, "v", ty).ok()?.evaluate(&Environment::new(
+        &[],
+        None,
+        &Meter::unlimited(),
+    )) {
         Ok(BoundValue::Value(value)) => Some(value),
         _ => None,
     }

@@ -6,6 +6,7 @@
 
 mod calls;
 pub mod condition;
+pub(crate) mod cost;
 mod elements;
 pub(crate) mod function;
 pub(crate) mod inputs;
@@ -19,7 +20,7 @@ mod typer;
 mod types;
 
 pub use inputs::{Environment, FunctionSources};
-pub(crate) use json::json_row;
+pub(crate) use json::{json_row, parsing_bytes};
 pub use tree::Expression;
 pub use typer::Typer;
 pub use types::MappedAddress;

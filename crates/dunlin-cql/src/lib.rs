@@ -17,6 +17,8 @@ mod error;
 pub mod expression;
 pub mod limits;
 #[cfg(feature = "planner")]
+mod meter;
+#[cfg(feature = "planner")]
 pub mod operation;
 #[cfg(feature = "planner")]
 mod plan;
@@ -28,11 +30,13 @@ pub mod text;
 pub mod value;
 
 #[cfg(feature = "planner")]
+pub use meter::{MemoryAccount, Meter};
+#[cfg(feature = "planner")]
 pub use operation::Operation;
 #[cfg(feature = "planner")]
 pub use plan::{
     BatchBuilder, ClientProtocol, FunctionSources, InMemoryQuery, InMemorySelect, PlanError,
-    PreparedStatement, SessionState, plan,
+    PreparedStatement, SessionState, plan, plan_metered,
 };
 pub use syntax::error::SyntaxError;
 pub use syntax::literal::Literal;

@@ -8,17 +8,14 @@ pub const OPTIONS_MAX: usize = 64;
 pub const COLUMNS_MAX: usize = dunlin_types::schema::COLUMNS_MAX;
 /// Maximum number of items in one `SELECT`.
 pub const SELECT_ITEMS_MAX: usize = COLUMNS_MAX;
-/// Maximum number of references to columns with elements in one `SELECT` clause. Each decodes the whole value.
-pub const NESTED_REFERENCES_MAX: usize = SELECT_ITEMS_MAX;
 /// Maximum nesting depth of `<...>` in a type, with room for `frozen` at each level.
 pub const TYPE_NESTING_MAX: usize = 2 * dunlin_types::limits::TYPE_DEPTH_MAX;
 /// Maximum height of an expression's syntax tree.
 pub const TERM_NESTING_MAX: usize = 32;
-/// Maximum number of function calls and binary operators in a statement. A worker evaluates them without
-/// yielding.
-pub const CALCULATIONS_MAX: usize = 50_000;
-/// Number of calculations that a call of `exp`, `log` or `log10` counts as. For a `decimal`, it sums a series.
-pub const SERIES_CALCULATIONS: usize = 500;
+/// Work that any step of a request may do, in units of about a nanosecond. Its input raises the allowance.
+pub const STEP_UNITS_BASE: u64 = 128_000_000;
+/// Maximum work of a step, whatever the size of its input.
+pub const STEP_UNITS_MAX: u64 = 2_000_000_000;
 /// Maximum number of arguments of a function, or of fields of a tuple.
 pub const ARGUMENTS_MAX: usize = 256;
 /// Maximum number of bind markers in a statement: the native protocol counts values in 16 bits.

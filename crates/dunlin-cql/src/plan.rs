@@ -24,6 +24,7 @@ mod tests;
 
 use crate::error::{PlanResult, invalid};
 use crate::expression::Environment;
+use crate::meter::Meter;
 use crate::operation::{Describe, Operation};
 use crate::syntax::statement::{DescribeStatement, SelectStatement, Statement};
 use crate::system;
@@ -45,15 +46,29 @@ pub use prepared::PreparedStatement;
 /// Fails if the statement refers to an unknown object, creates one that already exists, has an invalid value
 /// or option, or exceeds a size limit.
 pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Result<Operation, PlanError> {
+    plan_metered(statement, schema, session, &Meter::unlimited())
+}
+
+/// Like [`plan()`], for a statement from a client.
+///
+/// # Errors
+///
+/// Also fails if the meter is exhausted.
+pub fn plan_metered(
+    statement: Statement,
+    schema: &Schema,
+    session: &SessionState,
+    meter: &Meter<'_>,
+) -> Result<Operation, PlanError> {
     let planner = Planner { schema, session };
     match statement {
         Statement::Select(select) if planner.keyspace_of(&select.table) == system::KEYSPACE => {
             in_memory::system_select(select)
         }
         Statement::Select(_) | Statement::Watch(_) | Statement::Write(_) | Statement::Batch { .. } => {
-            PreparedStatement::new(statement, schema, session)?.bind(&[], schema, session)
+            PreparedStatement::new(statement, schema, session)?.bind(&[], schema, session, meter)
         }
-        Statement::Explain(statement) => planner.explain(statement),
+        Statement::Explain(statement) => planner.explain(statement, meter),
         Statement::Schema(statement) => planner.schema_statement(statement),
         Statement::Use { keyspace } => {
             if keyspace != system::KEYSPACE {
@@ -77,13 +92,14 @@ pub fn plan(statement: Statement, schema: &Schema, session: &SessionState) -> Re
 }
 
 impl Planner<'_> {
-    fn explain(&self, statement: SelectStatement) -> PlanResult<Operation> {
+    fn explain(&self, statement: SelectStatement, meter: &Meter<'_>) -> PlanResult<Operation> {
         let mut markers = Vec::new();
         let select = self.select(statement, &mut markers)?;
         if !markers.is_empty() {
             return Err(invalid("bind markers are not supported in EXPLAIN"));
         }
-        let select = select.bind(&Environment::new(&[], self.session.sources.as_ref()), self.session)?;
+        let select =
+            select.bind(&Environment::new(&[], self.session.sources.as_ref(), meter), self.session)?;
         let key = select.single_partition().cloned();
         let key = key.ok_or_else(|| invalid("EXPLAIN requires a single-key read: WHERE k = key"))?;
         Ok(Operation::Explain { table: select.table, key, consistency: select.consistency })

@@ -61,6 +61,9 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
             self.acknowledge();
             let woken = poll_fn(|context| {
                 let polled = self.poll(context)?;
+                if polled.is_pending() {
+                    self.codec.client().pacer.reset();
+                }
                 // Check for draining before each suspension, which a busy connection reaches when it yields.
                 if polled.is_pending() || self.state.must_yield {
                     self.starts_left = C::STARTS_PER_YIELD;
@@ -77,7 +80,13 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
                 poll_fn(|context| self.codec.poll_discard(context)).await;
                 return Err(error);
             }
-            if std::mem::take(&mut self.state.must_yield) {
+            let must_yield = std::mem::take(&mut self.state.must_yield);
+            if self.codec.client().pacer.is_due() {
+                // After so much work, the runtime must also poll its sockets and timers.
+                let yielded = self.state.services.runtime().yield_now();
+                yielded.await;
+                self.codec.client().pacer.reset();
+            } else if must_yield {
                 self.codec.yield_now(&self.state).await;
             }
         }
@@ -102,7 +111,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         while self.codec.may_start(&self.state) {
             // Invariant E1: connections share one thread, so a client that pipelines without pause must not
             // monopolise it.
-            if self.starts_left == 0 {
+            if self.starts_left == 0 || self.codec.client().pacer.is_due() {
                 self.state.must_yield = true;
                 return;
             }
@@ -133,6 +142,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         let mut progress = self.send(context)?;
         // Invariant E4: all responses that are ready share one write.
         progress |= self.codec.poll_requests(&mut self.state, context).is_ready();
+        self.state.must_yield |= self.codec.client().pacer.is_due();
         progress |= self.send(context)?;
         if self.awaits_input()
             && (self.codec.poll_eviction(context).is_ready() || self.poll_read(context)?.is_ready())

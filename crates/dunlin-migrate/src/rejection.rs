@@ -9,7 +9,7 @@ use crate::writer::{BoundWrite, PartStatements};
 use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use dunlin_cql::operation::{ListChange, WriteOperation};
-use dunlin_cql::{ClientProtocol, Operation, PreparedStatement, SessionState, parse_with_markers};
+use dunlin_cql::{ClientProtocol, Meter, Operation, PreparedStatement, SessionState, parse_with_markers};
 use dunlin_types::limits::{MUTATION_BYTES_MAX, ROW_BYTES_MAX, TIMESTAMP_AHEAD_MAX_US, VALUE_BYTES_MAX};
 use dunlin_types::mutation::{ChangeKind, ElementChange};
 use dunlin_types::schema::Schema;
@@ -78,7 +78,10 @@ impl<'a> RowChecker<'a> {
 
     fn operation(&self, (statement, values): BoundWrite<'_, PreparedStatement>) -> Result<WriteOperation> {
         let values: Vec<_> = values.into_iter().map(bound_value).collect();
-        match statement.bind(&values, self.schema, &self.session).map_err(|error| anyhow!(error.message))? {
+        match statement
+            .bind(&values, self.schema, &self.session, &Meter::unlimited())
+            .map_err(|error| anyhow!(error.message))?
+        {
             Operation::Write(write) => Ok(write),
             _ => bail!("its statement is not a single write"),
         }

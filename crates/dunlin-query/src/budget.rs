@@ -20,6 +20,11 @@ impl Budget {
         Budget(AtomicUsize::new(bytes))
     }
 
+    /// Returns the number of bytes that are not reserved.
+    pub fn available(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// Deducts `bytes` if that many are available.
     fn take(&self, bytes: usize) -> bool {
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes)).is_ok()

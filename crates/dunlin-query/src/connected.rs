@@ -1,5 +1,6 @@
 //! Registry of open client connections, as shown to operators.
 
+use crate::pacer::Pacer;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{Runtime, timeout};
 use parking_lot::Mutex;
@@ -15,6 +16,8 @@ const LABEL_CHARS_MAX: usize = 64;
 /// Identity and statement count of a session's client.
 #[derive(Debug, Default)]
 pub struct ConnectedClient {
+    /// Work of the connection since it last yielded.
+    pub pacer: Pacer,
     statements: AtomicU64,
     identity: Mutex<ReportedIdentity>,
     gone_at: Mutex<Option<MonoTime>>,

@@ -118,6 +118,13 @@ impl QueryError {
         QueryError::not_applied(ErrorCode::NotReady, "this node is stopping")
     }
 
+    /// Creates the error for a long read whose client has disconnected.
+    pub(crate) fn client_gone() -> QueryError {
+        let message = "the read was cancelled, because the client closed its side of the connection: keep it open \
+                       until the reply arrives";
+        QueryError::not_applied(ErrorCode::ReadTimeout, message)
+    }
+
     /// Creates the error for a statement received before this node joined a cluster.
     pub(crate) fn no_cluster() -> QueryError {
         QueryError::not_applied(ErrorCode::NotReady, "this node is not part of a cluster yet")
@@ -208,6 +215,7 @@ impl From<PlanError> for QueryError {
         match code {
             // A `TOO_LARGE` error states that nothing was applied, wherever it originates.
             ErrorCode::TooLarge => QueryError::not_applied(code, message),
+            ErrorCode::Overloaded => QueryError::overloaded(message, Duration::from_millis(200)),
             _ => QueryError::new(code, message),
         }
     }
@@ -218,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_too_large_plan_errors_state_that_nothing_was_applied() {
+    fn only_plan_errors_of_limits_state_that_nothing_was_applied() {
         let applied = |code| QueryError::from(PlanError { code, message: String::new() }).applied;
         assert_eq!(applied(ErrorCode::TooLarge), Some(WriteApplied::No));
         assert_eq!(applied(ErrorCode::Invalid), None);

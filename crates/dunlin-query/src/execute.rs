@@ -5,6 +5,7 @@ use crate::connected::ConnectedClient;
 use crate::diagnostics::{self, StatementDiagnostics};
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
+use crate::request_budget::Metering;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
@@ -99,18 +100,19 @@ async fn dispatch(
     }
     // Taken after admission: if queueing counted as latency, a lower limit would lower itself further.
     let started = services.runtime().mono();
+    let metering = Metering::new(services, &prepared.client, &prepared.budget);
     let outcome = match operation {
         // The latency of Paxos is not recorded: it includes the wait for other statements on the partition, which a
         // lower limit would not shorten. Rounds would only decide fewer statements each.
         Operation::Write(write) if write.cas.is_some() => return boxed(cas::execute(services, write)).await,
         Operation::Write(write) => write::put(services, write, started, diagnostics).await,
         Operation::Select(request) if request.is_unbounded() => {
-            let read = boxed(select::select(services, request, started, diagnostics));
+            let read = boxed(select::select(&metering, request, started, diagnostics));
             return boxed(supervise(services, &prepared.client, permit, read)).await.map(QueryResult::Rows);
         }
         Operation::Select(request) => {
             let outcome =
-                select::select(services, request, started, diagnostics).await.map(QueryResult::Rows);
+                select::select(&metering, request, started, diagnostics).await.map(QueryResult::Rows);
             if !request.is_single_row || request.serial().is_some() {
                 return outcome;
             }
@@ -119,8 +121,9 @@ async fn dispatch(
         Operation::Watch(request) => {
             // A poll is shed under overload, but must not keep other statements from running while it waits.
             drop(permit);
-            watch::release_memory(prepared.reservation.take())?;
-            return boxed(watch::poll(services, request, &prepared.client, login))
+            watch::release_memory(services, &mut prepared.budget)?;
+            let metering = Metering::new(services, &prepared.client, &prepared.budget);
+            return boxed(watch::poll(&metering, request, &prepared.client, login))
                 .await
                 .map(QueryResult::Rows);
         }
@@ -196,12 +199,16 @@ async fn execute_other(
             return schema::change_schema(services, login, change, if_needed, diagnostics).await;
         }
         Operation::Nothing => return Ok(QueryResult::Done),
-        Operation::System(statement) => system::select(services, &statement)?,
+        Operation::System(statement) => {
+            system::read_catalog(services, move |services| system::select(services, &statement)).await?
+        }
         Operation::ListRoles { of } => schema::list_roles(services, login, of),
         Operation::ListPermissions { permissions, on, of } => {
             schema::list_permissions(services, login, &permissions, on, of)
         }
-        Operation::Describe(what) => schema::describe(services, what),
+        Operation::Describe(what) => {
+            system::read_catalog(services, move |services| Ok(schema::describe(services, what))).await?
+        }
         Operation::Explain { table, key, consistency } => {
             routing::explain(services, &table, &key, consistency)?
         }
@@ -252,7 +259,5 @@ async fn hold_permit(
         runtime.sleep(CHECK_INTERVAL).await;
         services.check_serving()?;
     }
-    let message = "the read was cancelled, because the client closed its side of the connection: keep it open until the \
-                   reply arrives";
-    Err(QueryError::not_applied(ErrorCode::ReadTimeout, message))
+    Err(QueryError::client_gone())
 }

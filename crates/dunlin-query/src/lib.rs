@@ -15,11 +15,13 @@ pub mod error;
 pub mod execute;
 mod list_editor;
 pub mod logins;
+pub mod pacer;
 mod passwords;
 pub mod quota;
 #[cfg(test)]
 mod quota_tests;
 mod replan;
+mod request_budget;
 mod result;
 pub mod routing;
 pub mod schema;
@@ -41,6 +43,7 @@ pub use cas::CasStatement;
 #[cfg(feature = "testing")]
 pub use cas::{condition_seeds, fuzz_condition};
 pub use error::QueryError;
+pub use request_budget::{Metering, RequestBudget};
 pub use result::{ConditionResult, QueryResponse, QueryResult, QueryRows};
 pub use secret::FileSecret;
 #[cfg(feature = "testing")]

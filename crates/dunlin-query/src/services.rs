@@ -109,7 +109,7 @@ pub struct ClientSettings {
     pub pipeline_in_parallel: usize,
     /// Memory budget in bytes for partly received large statements, for each client port.
     pub input_bytes: usize,
-    /// Memory budget in bytes for large statements that are executing or queued.
+    /// Memory budget in bytes for large statements that are executing or queued, and for results in progress.
     pub work_bytes: usize,
     /// Memory budget in bytes for unsent responses across all connections of both protocols, beyond a small
     /// allowance per connection.
@@ -184,6 +184,8 @@ pub struct FrontEndStats {
 
 /// Maximum number of long-running filters and aggregates that a node coordinates.
 const LONG_READS_MAX: usize = 256;
+/// Maximum number of threads of a node that read system tables or describe the schema.
+const CATALOG_READS_MAX: usize = 4;
 
 /// State shared by the client sessions of one worker. The coordinator, the counters and admission control are
 /// the worker's own; the rest is common to all workers of the node.
@@ -211,7 +213,7 @@ pub struct ClientServices {
     pub admission: Arc<Admission>,
     /// Notified when a connection of this worker closes.
     pub connection_closed: Notify,
-    /// Memory budget for large statements that are executing or queued.
+    /// Memory budget for large statements that are executing or queued, and for results in progress.
     pub work_budget: Arc<Budget>,
     /// Memory budget for responses that clients have not read yet.
     pub unsent_budget: Arc<Budget>,
@@ -221,6 +223,7 @@ pub struct ClientServices {
     pub watch_polls: Arc<Semaphore>,
     /// The superuser's password. If it is set, clients must log in.
     pub superuser: Arc<OnceLock<FileSecret>>,
+    pub(crate) catalog_reads: Arc<Semaphore>,
     pub(crate) passwords: Arc<Passwords>,
     tokens: OnceLock<ContextTokens>,
 }
@@ -250,6 +253,7 @@ impl ClientServices {
             traces: Arc::default(),
             connection_closed: Notify::new(),
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            catalog_reads: Arc::new(Semaphore::new(CATALOG_READS_MAX)),
             superuser: Arc::default(),
             passwords,
             tokens: OnceLock::new(),
@@ -278,6 +282,7 @@ impl ClientServices {
             work_budget: self.work_budget.clone(),
             watch_polls: self.watch_polls.clone(),
             long_reads: self.long_reads.clone(),
+            catalog_reads: self.catalog_reads.clone(),
             unsent_budget: self.unsent_budget.clone(),
             superuser: self.superuser.clone(),
             passwords: self.passwords.clone(),

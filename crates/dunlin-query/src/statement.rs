@@ -1,8 +1,8 @@
 //! A planned statement, as the front ends pass it to the executor.
 
-use crate::budget::BudgetReservation;
 use crate::connected::ConnectedClient;
 use crate::logins::AuthenticatedUser;
+use crate::request_budget::RequestBudget;
 use dunlin_cql::Operation;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::runtime::Runtime;
@@ -22,8 +22,8 @@ pub struct PlannedStatement {
     pub session: u64,
     /// Maximum time that the statement may wait in the admission control queue.
     pub wait: Duration,
-    /// Reservation from the memory budget for large statements.
-    pub reservation: Option<BudgetReservation>,
+    /// Memory and work of the statement.
+    pub budget: RequestBudget,
     /// The connection that sent the statement.
     pub client: Arc<ConnectedClient>,
     /// The user who sent the statement.

@@ -3,18 +3,19 @@
 //! The coordinator finds the changes, and [`result_of_page`] turns them into rows. A poll outlasts the checks that
 //! precede every statement, so they are repeated whenever the cluster view changes, and before rows are returned.
 
-use crate::budget::BudgetReservation;
 use crate::connected::ConnectedClient;
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
 use crate::replan::follow_truncation;
+use crate::request_budget::{Metering, ROW_UNITS_PER_BYTE, RequestBudget};
 use crate::result::QueryRows;
 use crate::select::row::{DecodedRow, LiveCells, RowDecoder, corrupt_record};
 use crate::select::source::{PartitionSource, VersionSource};
-use crate::select::{RECORDS_PER_YIELD, key_too_long, selector_failed, size_of_row, split, token_of};
+use crate::select::{key_too_long, selector_failed, split, token_of};
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
+use dunlin_cql::expression::projection::size_of_row;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_cql::operation::authorization::select_permission;
 use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows, WatchOperation};
@@ -35,8 +36,11 @@ const WATCH_BYTES_MAX: usize = 2 * TOKEN_TEXT_BYTES_MAX;
 
 /// Returns a poll's reservation to the budget for large statements, which waiting polls would otherwise exhaust.
 /// Their memory is bounded by their number and by [`WATCH_BYTES_MAX`] instead.
-pub(crate) fn release_memory(reservation: Option<BudgetReservation>) -> Result<(), QueryError> {
-    if reservation.is_some_and(|reserved| reserved.bytes() > WATCH_BYTES_MAX) {
+pub(crate) fn release_memory(
+    services: &ClientServices,
+    budget: &mut RequestBudget,
+) -> Result<(), QueryError> {
+    if budget.release_text(services) > WATCH_BYTES_MAX {
         let message = format!("statement too large: the maximum for WATCH is {WATCH_BYTES_MAX} bytes");
         return Err(QueryError::not_applied(ErrorCode::TooLarge, message));
     }
@@ -45,25 +49,26 @@ pub(crate) fn release_memory(reservation: Option<BudgetReservation>) -> Result<(
 
 /// Returns the next page of changes, as soon as there is one or when the statement's `WAIT` has passed.
 pub(crate) async fn poll(
-    services: &ClientServices,
+    metering: &Metering<'_>,
     request: &mut WatchOperation,
     client: &ConnectedClient,
     login: Option<&AuthenticatedUser>,
 ) -> Result<QueryRows, QueryError> {
     loop {
-        let outcome = poll_once(services, request, client, login).await;
-        if outcome.is_ok() || !follow_truncation(services, &mut request.select.table) {
+        let outcome = poll_once(metering, request, client, login).await;
+        if outcome.is_ok() || !follow_truncation(metering.services, &mut request.select.table) {
             return outcome;
         }
     }
 }
 
 async fn poll_once(
-    services: &ClientServices,
+    metering: &Metering<'_>,
     request: &WatchOperation,
     client: &ConnectedClient,
     login: Option<&AuthenticatedUser>,
 ) -> Result<QueryRows, QueryError> {
+    let services = metering.services;
     let _permit = services.watch_polls.try_acquire().map_err(|_| {
         let message =
             "too many WATCH statements on this node (limits.watch_polls); use another node, or retry later";
@@ -92,7 +97,7 @@ async fn poll_once(
         (_, _, Some(token)) => WatchPage { events: Vec::new(), token: token.clone(), is_caught_up: false },
         (_, _, None) => return Err(outdated_schema()),
     };
-    result_of_page(services, request, page).await
+    result_of_page(metering, request, page).await
 }
 
 /// Returns whether a table has been neither truncated nor given other columns. Fails if it was dropped.
@@ -145,26 +150,24 @@ fn scope(services: &ClientServices, select: &SelectOperation) -> Result<WatchSco
 
 /// Returns the result for a page of changes. Its last row has the resume token.
 async fn result_of_page(
-    services: &ClientServices,
+    metering: &Metering<'_>,
     request: &WatchOperation,
     WatchPage { events, token, is_caught_up }: WatchPage,
 ) -> Result<QueryRows, QueryError> {
     let select = &request.select;
     let decoder = RowDecoder {
         table: &select.table,
-        now: services.runtime().wall(),
+        now: metering.services.runtime().wall(),
         needs_context: select.projection.shows_context(),
         reduces: select.siblings == SiblingRows::Latest,
     };
-    let mut result = ChangeRows { services, select, decoder, rows: Vec::new(), bytes: 0 };
-    for (count, event) in (1..).zip(&events) {
+    let mut result = ChangeRows { metering, select, decoder, rows: Vec::new(), bytes: 0 };
+    for event in &events {
+        metering.pace().await?;
         match event {
             WatchEvent::Reset => result.add_without_key(WatchChange::Reset, ReplyCell::Null),
             WatchEvent::Row { key, record } => result.add_record(key, record.bytes())?,
             WatchEvent::Clear { partition, bounds } => result.add_range_deletion(partition, bounds)?,
-        }
-        if count % RECORDS_PER_YIELD == 0 {
-            services.runtime().yield_now().await;
         }
     }
     let page = request.is_paged.then(|| token.clone());
@@ -190,7 +193,7 @@ fn outdated_schema() -> QueryError {
 
 /// The result rows so far, and their size in memory.
 struct ChangeRows<'a> {
-    services: &'a ClientServices,
+    metering: &'a Metering<'a>,
     select: &'a SelectOperation,
     decoder: RowDecoder<'a>,
     rows: Vec<Vec<ReplyCell>>,
@@ -207,6 +210,7 @@ impl ChangeRows<'_> {
     }
 
     fn add_record(&mut self, key: &Key, record: &Bytes) -> Result<(), QueryError> {
+        self.metering.spend_on_record(record);
         let mut row = self.decoder.decode(record, record, |_| true).map_err(corrupt_record)?;
         // Other nodes may have learned of a new column first. Its value would never be delivered again.
         if row.last_column > self.select.table.columns.last_id() {
@@ -228,6 +232,7 @@ impl ChangeRows<'_> {
     }
 
     fn add_range_deletion(&mut self, partition: &Key, range: &KeyRange) -> Result<(), QueryError> {
+        self.metering.spend_on_record(&[]);
         let absent = &DecodedRow::default();
         if range.contains(&[STATICS]) && selects_statics(self.select) {
             self.add(WatchChange::Delete, partition, &[STATICS], &[], absent)?;
@@ -255,7 +260,7 @@ impl ChangeRows<'_> {
         let no_cells = [LiveCells::default()];
         let values = partition_values(table, &key.bytes().slice_ref(table.partition_of(key.as_bytes())))?;
         let partition = &PartitionSource {
-            services: self.services,
+            services: self.metering.services,
             table,
             now: self.decoder.now,
             key,
@@ -264,18 +269,22 @@ impl ChangeRows<'_> {
             has_absent_contexts: false,
         };
         // As in `SELECT`, a single row is returned whatever its size.
-        let max = self.services.settings.unpaged_bytes;
+        let max = self.metering.services.settings.unpaged_bytes;
         if self.bytes > max {
             let message = format!("result too large: the values exceed {max} bytes; use a lower LIMIT");
             return Err(QueryError::not_applied(ErrorCode::TooLarge, message));
         }
-        for cells in if row.versions.is_empty() { &no_cells[..] } else { &row.versions[..] } {
-            let source = VersionSource { partition, suffix, clustering, row, cells };
-            let selected = self.select.projection.row(&source).map_err(selector_failed)?;
-            self.bytes += size_of_row(&selected);
-            self.rows.push(result_row(change, selected, ReplyCell::Null));
-        }
-        Ok(())
+        let metering = self.metering;
+        metering.step(|meter| {
+            for cells in if row.versions.is_empty() { &no_cells[..] } else { &row.versions[..] } {
+                let source = VersionSource { partition, suffix, clustering, row, cells };
+                meter.allow(source.bytes(), ROW_UNITS_PER_BYTE);
+                let selected = self.select.projection.row(&source, meter).map_err(selector_failed)?;
+                self.bytes += size_of_row(&selected);
+                self.rows.push(result_row(change, selected, ReplyCell::Null));
+            }
+            Ok(())
+        })
     }
 }
 

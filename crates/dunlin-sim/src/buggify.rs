@@ -3,7 +3,7 @@
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 28] = [
+pub const BUGGIFY_POINTS: [&str; 29] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -34,6 +34,8 @@ pub const BUGGIFY_POINTS: [&str; 28] = [
     "scan_short_step",
     // Merges a step of a scan on the coordinator without comparing digests first.
     "scan_unfiltered",
+    // Yields after every row that a read adds to its page.
+    "select_pauses",
     // Limits a gossip digest to four nodes.
     "small_digests",
     // Delays broadcasting a ring change.

@@ -2,7 +2,10 @@
 //!
 //! [`RowCondition`] and its parts are sent between nodes: append new variants, and change no existing one.
 
-use crate::expression::inputs::{RowSource, column_value};
+use crate::error::PlanError;
+use crate::expression::cost;
+use crate::expression::inputs::{RowSource, assembly_cost, column_value};
+use crate::meter::Meter;
 use crate::value::key::compare;
 use crate::value::nested::{element_type, join_elements, split};
 use crate::value::similarity::score;
@@ -97,11 +100,28 @@ impl<'a> ResolvedFilters<'a> {
     }
 
     /// Returns whether `row` passes all filters on columns of the given kinds.
-    pub fn accepts(&self, is_kind: impl Fn(ColumnKind) -> bool, row: &impl RowSource) -> bool {
-        self.0.iter().all(|(column, position, test)| {
-            !is_kind(column.kind)
-                || matches(&column.ty, test, column_value(row, column, *position).as_deref())
-        })
+    ///
+    /// # Errors
+    ///
+    /// Fails if the meter is exhausted.
+    pub fn accepts(
+        &self,
+        is_kind: impl Fn(ColumnKind) -> bool,
+        row: &impl RowSource,
+        meter: &Meter<'_>,
+    ) -> Result<bool, PlanError> {
+        for filters in self.0.chunk_by(|a, b| a.0.id == b.0.id).filter(|filters| is_kind(filters[0].0.kind)) {
+            let (column, position, _) = filters[0];
+            meter.charge(assembly_cost(row, column))?;
+            let value = column_value(row, column, position);
+            for (_, _, test) in filters {
+                meter.charge(cost::of_test(&column.ty, test, value.as_ref().map_or(0, Bytes::len)))?;
+                if !matches(&column.ty, test, value.as_deref()) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 }
 

@@ -43,9 +43,13 @@ impl Typer<'_> {
                 )?,
             ),
             // The parser cannot tell fields from keys that are columns.
-            (Term::Fields(fields), Type::Map(_)) if self.selection.is_some() => {
-                let entries = fields.iter().map(|(name, value)| (Term::Column(name.clone()), value.clone()));
-                return self.nested_literal(&Term::Map(entries.collect()), receiver, ty);
+            (Term::Fields(fields), Type::Map(entry)) if self.selection.is_some() => {
+                let keys: Vec<_> = fields.iter().map(|(name, _)| Term::Column(name.clone())).collect();
+                let values = fields.iter().map(|(_, value)| value);
+                interleave(
+                    self.check_each(&keys, &format!("key({receiver})"), &entry.0)?,
+                    self.check_each(values, &format!("value({receiver})"), &entry.1)?,
+                )
             }
             (Term::Tuple(terms), Type::Tuple(types)) => {
                 check_count(ty, terms.len()).map_err(wrong)?;

@@ -7,10 +7,12 @@ mod mask;
 mod numeric;
 mod time;
 
+use super::cost::{self, is_exact};
 use super::inputs::Environment;
 use super::json::{self, cassandra_text};
 use super::types::{MappedAddress, is_meaningless, is_number, is_text};
 use crate::error::{PlanResult, function_failure, invalid, too_large};
+use crate::meter::Meter;
 use crate::syntax::term::Operator;
 use crate::value::nested::with_all_fields;
 use crate::value::similarity;
@@ -72,12 +74,66 @@ pub(crate) struct Overload {
 }
 
 impl Overload {
-    /// Calls the function with one argument for each parameter.
+    /// Calls the function with one argument for each parameter, and charges the meter for it.
     pub fn apply(
         &self,
         arguments: &[Option<Bytes>],
         environment: &Environment<'_>,
     ) -> PlanResult<Option<Bytes>> {
+        environment.meter.charge(self.cost(arguments))?;
+        let value = self.call(arguments, environment)?;
+        environment.meter.charge(value.as_ref().map_or(0, Bytes::len) as u64)?;
+        Ok(value)
+    }
+
+    /// Returns the cost of a call, without that of its result. The match has no wildcard, so that every new function
+    /// gets a cost.
+    pub fn cost(&self, arguments: &[Option<Bytes>]) -> u64 {
+        use NativeFunction as Function;
+        let bytes: usize = arguments.iter().flatten().map(Bytes::len).sum();
+        let per_byte = match self.function {
+            Function::Math(MathFunction::Exp | MathFunction::Log | MathFunction::Log10)
+                if is_exact(&self.result) =>
+            {
+                // A series of 32 digits takes 0.4 ms.
+                return 400 * cost::digits(bytes).clamp(32, 100).pow(2) + self.exact_cost(arguments);
+            }
+            Function::Cast | Function::Arithmetic(_) | Function::Negate | Function::Math(_)
+                if is_exact(&self.result) || self.parameters.iter().any(is_exact) =>
+            {
+                return self.exact_cost(arguments);
+            }
+            Function::RandomUuid
+            | Function::Now
+            | Function::MinTimeuuid
+            | Function::MaxTimeuuid
+            | Function::Floor => 0,
+            Function::TimeOfPart { .. }
+            | Function::MaskNull
+            | Function::MaskDefault
+            | Function::MaskReplace => 0,
+            Function::Cast | Function::Arithmetic(_) | Function::Negate | Function::Math(_) => 1,
+            Function::Join | Function::Access(_) | Function::Similarity(_) => 1,
+            Function::Collection(_) => 2,
+            Function::MaskInner | Function::MaskOuter | Function::MaskHash => 4,
+            Function::Build | Function::BuildFields | Function::Reinterpret => cost::ELEMENTS_PER_BYTE,
+            Function::ToJson | Function::FromJson(_) => cost::JSON_PER_BYTE,
+        };
+        cost::CALL + per_byte * bytes as u64
+    }
+
+    /// Returns the cost of a calculation with a `decimal` or `varint`.
+    fn exact_cost(&self, arguments: &[Option<Bytes>]) -> u64 {
+        let digits = |(value, ty): (&Option<Bytes>, &ColumnType)| {
+            let value = value.as_deref().unwrap_or_default();
+            let scale = value.first_chunk().filter(|_| *ty == ColumnType::Decimal);
+            cost::digits(value.len())
+                + scale.map_or(0, |scale| u64::from(i32::from_be_bytes(*scale).unsigned_abs()))
+        };
+        2000 + cost::of_digits(arguments.iter().zip(&self.parameters).map(digits).sum())
+    }
+
+    fn call(&self, arguments: &[Option<Bytes>], environment: &Environment<'_>) -> PlanResult<Option<Bytes>> {
         use NativeFunction as Function;
         let Overload { function, parameters, result } = self;
         Ok(Some(match (*function, arguments) {
@@ -117,6 +173,7 @@ impl Overload {
                 mask::hash(value, algorithm.iter().flatten().next())?
             }
             (Function::FromJson(mapped), [Some(text)]) => {
+                environment.meter.hold(json::parsing_bytes(text))?;
                 return json::from_json(result, text, mapped, &environment.omitted)
                     .map_err(|error| function_failure(format!("from_json() failed: {error}")));
             }
@@ -124,12 +181,12 @@ impl Overload {
                 .map_err(|_| {
                     invalid(format!("the {}-byte {} is not a valid {result}", value.len(), parameters[0]))
                 })?,
-            _ => return self.apply_strict(arguments),
+            _ => return self.apply_strict(arguments, environment.meter),
         }))
     }
 
     /// Calls a function that returns null if an argument is null, or is empty and not text.
-    fn apply_strict(&self, arguments: &[Option<Bytes>]) -> PlanResult<Option<Bytes>> {
+    fn apply_strict(&self, arguments: &[Option<Bytes>], meter: &Meter<'_>) -> PlanResult<Option<Bytes>> {
         use NativeFunction as Function;
         let Overload { function, parameters, result } = self;
         Ok(Some(match (*function, arguments) {
@@ -141,7 +198,7 @@ impl Overload {
                 return Ok(None);
             }
             (Function::Collection(function), [Some(value)]) => {
-                return function.apply(&parameters[0], value, result);
+                return function.apply(&parameters[0], value, result, meter);
             }
             (Function::Similarity(function), [Some(a), Some(b)]) => similarity::call(function, a, b)?,
             (Function::MinTimeuuid, [Some(at)]) => time::min_timeuuid(at)?,

@@ -1,16 +1,19 @@
 //! Inputs of an expression: the bound values, time and randomness of one execution, and the row from which it is
 //! selected.
 
+use super::cost;
 use crate::error::{PlanResult, invalid};
+use crate::meter::Meter;
 use crate::value::key::needs_cell;
 use crate::value::nested::entry_width;
 use crate::value::validate::OmittedFields;
 use crate::value::{elements, join_elements};
 use bytes::Bytes;
 use dunlin_types::runtime::{Clock, Rng, SharedRuntime};
-use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
+use dunlin_types::schema::{ColumnDef, ColumnId, ColumnKind, ColumnType};
 use dunlin_types::{BoundValue, Key, Micros, Token};
-use std::cell::{Cell, OnceCell};
+use smallvec::SmallVec;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::fmt;
 use std::sync::Arc;
 
@@ -50,12 +53,18 @@ impl fmt::Debug for FunctionSources {
     }
 }
 
-/// Bound values, time and randomness for one execution of a statement.
+/// Maximum number of multi-cell columns of a row whose values are kept for further references.
+const ASSEMBLED_MAX: usize = 16;
+
+/// Bound values, time, randomness and meter for binding a statement, or for one row.
 #[derive(Debug)]
 pub struct Environment<'a> {
     pub(crate) values: &'a [BoundValue],
     pub(crate) sources: Option<&'a FunctionSources>,
+    pub(crate) meter: &'a Meter<'a>,
     pub(super) omitted: OmittedFields,
+    /// Values of the multi-cell columns that were read from the row.
+    assembled: RefCell<SmallVec<[(ColumnId, Option<Bytes>); 4]>>,
     now: OnceCell<Micros>,
     /// Number of `timeuuid` values generated so far.
     timeuuids: Cell<u64>,
@@ -64,14 +73,34 @@ pub struct Environment<'a> {
 impl<'a> Environment<'a> {
     /// Creates an environment with one value for each bind marker, in the order of the text. Without
     /// `sources`, functions such as `now()` fail.
-    pub fn new(values: &'a [BoundValue], sources: Option<&'a FunctionSources>) -> Environment<'a> {
+    pub fn new(
+        values: &'a [BoundValue],
+        sources: Option<&'a FunctionSources>,
+        meter: &'a Meter<'a>,
+    ) -> Environment<'a> {
         Environment {
             values,
             sources,
+            meter,
             omitted: OmittedFields::default(),
+            assembled: RefCell::default(),
             now: OnceCell::new(),
             timeuuids: Cell::new(0),
         }
+    }
+
+    /// Returns the value of a multi-cell column. A clause that selects many of its elements assembles it once.
+    fn assemble(&self, row: &(impl RowSource + ?Sized), column: &ColumnDef) -> PlanResult<Option<Bytes>> {
+        let mut assembled = self.assembled.borrow_mut();
+        if let Some((_, value)) = assembled.iter().find(|(id, _)| *id == column.id) {
+            return Ok(value.clone());
+        }
+        self.meter.charge(assembly_cost(row, column))?;
+        let value = row.value(column);
+        if assembled.len() < ASSEMBLED_MAX {
+            assembled.push((column.id, value.clone()));
+        }
+        Ok(value)
     }
 
     fn required_sources(&self) -> PlanResult<&FunctionSources> {
@@ -105,6 +134,10 @@ pub trait RowSource {
     fn clustering_value(&self, position: usize) -> Option<Bytes>;
     /// Returns the value of a live cell, or the value that the live cells of a multi-cell column form.
     fn value(&self, column: &ColumnDef) -> Option<Bytes>;
+    /// Returns the size of a column's cells, including tombstones, if its value has to be assembled from them.
+    fn stored_bytes(&self, _column: &ColumnDef) -> usize {
+        0
+    }
     /// Returns the write timestamp of a live cell.
     fn write_time(&self, column: &ColumnDef) -> Option<Micros>;
     /// Returns the remaining time to live of a live cell, in seconds.
@@ -149,15 +182,36 @@ impl CellTime {
 
 impl RowInput {
     #[inline]
-    pub fn read(&self, row: &(impl RowSource + ?Sized)) -> Option<Bytes> {
-        match self {
+    pub fn read(
+        &self,
+        row: &(impl RowSource + ?Sized),
+        environment: &Environment<'_>,
+    ) -> PlanResult<Option<Bytes>> {
+        let meter = environment.meter;
+        Ok(match self {
+            RowInput::Value(column, _) if column.is_multi_cell => environment.assemble(row, column)?,
             RowInput::Value(column, position) => column_value(row, column, *position),
-            RowInput::WriteTime(column) => row.write_time(column).map(write_time_bytes),
+            RowInput::WriteTime(column) => {
+                meter.charge(assembly_cost(row, column))?;
+                row.write_time(column).map(write_time_bytes)
+            }
             RowInput::Ttl(column) => row.ttl_s(column).map(ttl_bytes),
-            RowInput::ElementTimes(column, kind, ty) => element_times(row, column, *kind, ty),
-            RowInput::Context(column) => row.context(column).map(Bytes::from),
-        }
+            RowInput::ElementTimes(column, kind, ty) => {
+                meter.charge(2 * assembly_cost(row, column))?;
+                element_times(row, column, *kind, ty)
+            }
+            RowInput::Context(column) => {
+                meter.charge(8 * cost::CALL)?;
+                row.context(column).map(Bytes::from)
+            }
+        })
     }
+}
+
+/// Returns the cost of reading all cells of a column.
+#[inline]
+pub(super) fn assembly_cost(row: &(impl RowSource + ?Sized), column: &ColumnDef) -> u64 {
+    cost::ELEMENTS_PER_BYTE * row.stored_bytes(column) as u64
 }
 
 /// Returns the value of a column. `position` is that of a key column in the partition key or the clustering key.

@@ -54,6 +54,11 @@ pub(crate) fn json_row<'a>(
     Ok(row.into_values().collect())
 }
 
+/// Returns the approximate memory that splitting a document into its elements takes.
+pub(crate) fn parsing_bytes(json: &[u8]) -> usize {
+    32 * json.iter().filter(|byte| **byte == b',').count()
+}
+
 /// Parses a JSON document as a value of type `ty`.
 pub(super) fn from_json(
     ty: &ColumnType,

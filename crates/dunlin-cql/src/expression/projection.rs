@@ -1,11 +1,14 @@
 //! The `SELECT` clause: names the columns of a result, and turns the rows of a table into its rows.
 
 use crate::error::{PlanError, PlanResult};
+use crate::expression::cost;
 use crate::expression::function::aggregate::Accumulator;
-use crate::expression::inputs::RowInput;
+use crate::expression::inputs::{RowInput, assembly_cost};
 use crate::expression::json::{object_key, to_json};
 use crate::expression::tree::{AggregateCall, Evaluation, ExpressionNode, check_computed_size};
+use crate::expression::typer::address;
 use crate::expression::{Environment, FunctionSources, Typer};
+use crate::meter::Meter;
 use crate::syntax::literal::Literal;
 use crate::syntax::name::TableName;
 use crate::syntax::term::{Selector, Term};
@@ -57,7 +60,9 @@ impl Typer<'_> {
             shows_context: any(
                 |node| matches!(node, ExpressionNode::Row(input) if matches!(**input, RowInput::Context(_))),
             ),
-            needs_environment: any(|node| node.is_generator() || matches!(node, ExpressionNode::Marker(..))),
+            needs_environment: any(|node| {
+                node.is_generator() || node.is_unfolded_math() || matches!(node, ExpressionNode::Marker(..))
+            }),
             json: json.then(|| ColumnSpec { name: "[json]".to_owned(), ty: ColumnType::Text }),
             selected: if selectors.is_empty() { self.columns.to_vec() } else { inputs.columns },
             aggregates: inputs.aggregates,
@@ -99,7 +104,7 @@ impl Typer<'_> {
                 "ttl" | "writetime" | "maxwritetime" | "context" => format!("{name}({})", list(arguments)),
                 _ => format!("system.{name}({})", list(arguments)),
             },
-            Term::Cast(term, ty) if self.has_type(term, ty) => self.heading(term),
+            Term::Cast(term, _) if self.uncast.contains(&address(term)) => self.heading(term),
             Term::Cast(term, ty) => format!("cast({} as {ty})", self.heading(term)),
             Term::Hint(ty, term) => format!("({}){}", self.qualified(ty, false), self.heading(term)),
             Term::Negation(term) => format!("-{}", self.heading(term)),
@@ -157,13 +162,6 @@ impl Typer<'_> {
             }),
         };
         if is_frozen && name.is_multi_cell() { TypeName::Frozen(Box::new(name)) } else { name }
-    }
-
-    fn has_type(&self, term: &Term, ty: &ColumnType) -> bool {
-        let mut typer = Typer::for_columns(self.columns);
-        (typer.schema, typer.table) = (self.schema, self.table);
-        typer.selection = Some(Default::default());
-        typer.infer_selected(term).is_ok_and(|(_, found)| found == *ty)
     }
 }
 
@@ -226,6 +224,7 @@ impl Projection {
             accumulators: accumulators.collect(),
             cells: Vec::new(),
             items: Vec::new(),
+            first_bytes: 0,
         }
     }
 
@@ -233,10 +232,11 @@ impl Projection {
     ///
     /// # Errors
     ///
-    /// Fails if a function fails, or if the computed values are too large.
-    pub fn row(&self, row: &impl RowSource) -> Result<Vec<ReplyCell>, PlanError> {
+    /// Fails if a function fails, the computed values are too large, or the meter is exhausted.
+    pub fn row(&self, row: &impl RowSource, meter: &Meter<'_>) -> Result<Vec<ReplyCell>, PlanError> {
         let SelectClause { items, specs, json, .. } = &*self.clause;
-        let evaluation = Evaluation { environment: &self.environment(), row: Some(row), aggregates: &[] };
+        let evaluation =
+            Evaluation { environment: &self.environment(meter), row: Some(row), aggregates: &[] };
         if json.is_some() {
             return self.json_row(items, &evaluation);
         }
@@ -246,10 +246,13 @@ impl Projection {
             // The protocols show write times and tokens differently, so these keep cell kinds of their own.
             let cell = match item {
                 ExpressionNode::Row(input) => match &**input {
-                    RowInput::Value(column, _) if !column.is_multi_cell => {
-                        input.read(row).map(|value| ReplyCell::Value(spec.ty.clone(), value))
+                    RowInput::Value(column, _) if !column.is_multi_cell => input
+                        .read(row, evaluation.environment)?
+                        .map(|value| ReplyCell::Value(spec.ty.clone(), value)),
+                    RowInput::WriteTime(column) => {
+                        meter.charge(assembly_cost(row, column))?;
+                        row.write_time(column).map(ReplyCell::WriteTime)
                     }
-                    RowInput::WriteTime(column) => row.write_time(column).map(ReplyCell::WriteTime),
                     RowInput::Ttl(column) => row.ttl_s(column).map(ReplyCell::Seconds),
                     RowInput::Context(column) => row.context(column).map(ReplyCell::text),
                     RowInput::Value(..) | RowInput::ElementTimes(..) => {
@@ -261,25 +264,41 @@ impl Projection {
             };
             cells.push(cell.unwrap_or_default());
         }
-        Ok(cells)
+        hold_row(cells, meter)
     }
 
-    fn environment(&self) -> Environment<'_> {
+    fn environment<'a>(&'a self, meter: &'a Meter<'a>) -> Environment<'a> {
         match self.bound.as_deref() {
-            Some((values, sources)) => Environment::new(values, sources.as_ref()),
-            None => Environment::new(&[], None),
+            Some((values, sources)) => Environment::new(values, sources.as_ref(), meter),
+            None => Environment::new(&[], None, meter),
         }
     }
 
     fn json_row(&self, items: &[ExpressionNode], evaluation: &Evaluation<'_>) -> PlanResult<Vec<ReplyCell>> {
+        let meter = evaluation.environment.meter;
         let mut object = "{".to_owned();
         for (at, (item, spec)) in items.iter().zip(&self.clause.specs).enumerate() {
-            let value = to_json(&spec.ty, item.evaluate(evaluation)?.as_ref())?;
+            let value = item.evaluate(evaluation)?;
+            let bytes = spec.name.len() + value.as_ref().map_or(0, |value| value.len());
+            meter.charge(cost::CALL + cost::JSON_PER_BYTE * bytes as u64)?;
+            let value = to_json(&spec.ty, value.as_ref())?;
             object.extend([if at == 0 { "" } else { ", " }, &object_key(&spec.name), ": ", &value]);
             check_computed_size(object.len())?;
         }
-        Ok(vec![ReplyCell::Value(ColumnType::Text, (object + "}").into())])
+        hold_row(vec![ReplyCell::Value(ColumnType::Text, (object + "}").into())], meter)
     }
+}
+
+/// Returns the size of a result row in memory.
+#[inline]
+pub fn size_of_row(row: &[ReplyCell]) -> usize {
+    size_of_val(row) + row.iter().map(ReplyCell::approximate_size).sum::<usize>()
+}
+
+/// Reserves memory for a result row. Cells that share a stored value count in full, because the response copies each.
+#[inline]
+fn hold_row(row: Vec<ReplyCell>, meter: &Meter<'_>) -> PlanResult<Vec<ReplyCell>> {
+    meter.hold(size_of_row(&row)).map(|()| row)
 }
 
 /// Evaluates an item, and adds the size of its value to `row_bytes`.
@@ -305,6 +324,8 @@ pub struct Aggregation<'a> {
     cells: Vec<ReplyCell>,
     /// The items with the values of the first row filled in; empty before that row.
     items: Vec<ExpressionNode>,
+    /// Size of `cells`, and of the values in `items`.
+    first_bytes: usize,
 }
 
 impl Aggregation<'_> {
@@ -312,30 +333,37 @@ impl Aggregation<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if a function fails, or if the computed values are too large.
-    pub fn add(&mut self, row: &impl RowSource) -> Result<(), PlanError> {
+    /// Fails if a function fails, the computed values are too large, or the meter is exhausted.
+    pub fn add(&mut self, row: &impl RowSource, meter: &Meter<'_>) -> Result<(), PlanError> {
         let clause = &self.projection.clause;
         let evaluation =
-            Evaluation { environment: &self.projection.environment(), row: Some(row), aggregates: &[] };
+            Evaluation { environment: &self.projection.environment(meter), row: Some(row), aggregates: &[] };
         if self.items.is_empty() {
-            self.cells = self.projection.row(row)?;
+            self.cells = self.projection.row(row, meter)?;
             let mut held_bytes = 0;
             self.items = clause
                 .items
                 .iter()
                 .map(|item| item.evaluate_partially(&evaluation, &mut held_bytes))
                 .collect::<PlanResult<_>>()?;
+            self.first_bytes = size_of_row(&self.cells) + held_bytes;
         }
+        meter.charge(cost::NODE * self.accumulators.len() as u64)?;
         let mut bytes = 0;
         for (accumulator, call) in self.accumulators.iter_mut().zip(&clause.aggregates) {
             match &call.argument {
-                Some(argument) => accumulator.add(argument.evaluate(&evaluation)?.as_ref())?,
+                Some(argument) => accumulator.add(argument.evaluate(&evaluation)?.as_ref(), meter)?,
                 None => accumulator.add_count(1),
             }
             bytes += accumulator.held_bytes();
             check_computed_size(bytes)?;
         }
         Ok(())
+    }
+
+    /// Returns the memory that the aggregation keeps between rows.
+    pub fn held_bytes(&self) -> usize {
+        self.first_bytes + self.accumulators.iter().map(Accumulator::held_bytes).sum::<usize>()
     }
 
     /// Adds rows without their values. Requires [`Projection::counts_only`].
@@ -347,13 +375,14 @@ impl Aggregation<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if a function fails, or if the computed values are too large.
-    pub fn finish(self) -> Result<Vec<ReplyCell>, PlanError> {
+    /// Fails if a function fails, the computed values are too large, or the meter is exhausted.
+    pub fn finish(self, meter: &Meter<'_>) -> Result<Vec<ReplyCell>, PlanError> {
         let clause = &self.projection.clause;
         let items = if self.items.is_empty() { &clause.items } else { &self.items };
         let aggregates =
             &self.accumulators.into_iter().map(Accumulator::finish).collect::<PlanResult<Vec<_>>>()?;
-        let evaluation = Evaluation { environment: &self.projection.environment(), row: None, aggregates };
+        let evaluation =
+            Evaluation { environment: &self.projection.environment(meter), row: None, aggregates };
         if clause.json.is_some() {
             return self.projection.json_row(items, &evaluation);
         }
@@ -363,6 +392,6 @@ impl Aggregation<'_> {
             Some(cell) if !item.is_aggregate() => Ok(cell),
             _ => computed_cell(item, spec, &evaluation, &mut bytes),
         };
-        items.iter().zip(&clause.specs).map(cell).collect()
+        hold_row(items.iter().zip(&clause.specs).map(cell).collect::<PlanResult<_>>()?, meter)
     }
 }

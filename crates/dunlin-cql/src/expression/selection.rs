@@ -10,8 +10,7 @@ use super::inputs::{CellTime, RowInput};
 use super::tree::{AggregateCall, Expression, ExpressionNode, TokenCall};
 use super::typer::{Typed, Typer, apply, argument_name};
 use super::types::is_number;
-use crate::error::{PlanError, PlanResult, invalid, too_large, unknown_column};
-use crate::limits::NESTED_REFERENCES_MAX;
+use crate::error::{PlanError, PlanResult, invalid, unknown_column};
 use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
 use crate::syntax::term::Term;
@@ -70,12 +69,6 @@ impl<'a> Typer<'a> {
         let Some(selection) = &mut self.selection else {
             return Err(invalid(format!("a value cannot refer to column {}", Quoted(name))));
         };
-        selection.nested_references += usize::from(!self.columns[at].ty.is_scalar());
-        if selection.nested_references > NESTED_REFERENCES_MAX {
-            return Err(too_large(format!(
-                "more than {NESTED_REFERENCES_MAX} references to columns with elements: select them whole"
-            )));
-        }
         if selection.columns.iter().all(|column| column.name != name) {
             selection.columns.push(self.columns[at].clone());
         }

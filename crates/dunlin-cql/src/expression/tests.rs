@@ -4,6 +4,7 @@
 mod nested;
 
 use super::{Environment, FunctionSources, Typer};
+use crate::meter::Meter;
 use crate::syntax::term::Term;
 use crate::value::{validate, value_text};
 use crate::{PlanError, Statement, SyntaxError, parse_with_markers};
@@ -54,7 +55,7 @@ fn evaluate_in(environment: &Environment<'_>, ty: &Type, text: &str) -> Result<B
 }
 
 fn evaluate(ty: &Type, text: &str) -> Result<BoundValue, PlanError> {
-    evaluate_in(&Environment::new(&[], Some(&sources())), ty, text)
+    evaluate_in(&Environment::new(&[], Some(&sources()), &Meter::unlimited()), ty, text)
 }
 
 fn check(ty: Type, text: &str, expected: &str) {
@@ -71,13 +72,14 @@ fn functions_read_the_clock_once() {
     check(Type::Timestamp, "system.to_timestamp(current_date())", "2026-12-24T00:00:00.000Z");
     check(Type::Time, "CURRENTTIME()", "12:00:00.123");
     check(Type::Bigint, "toUnixTimestamp(now()) - toUnixTimestamp(currentTimestamp())", "0");
-    assert!(evaluate_in(&Environment::new(&[], None), &Type::Uuid, "uuid()").is_err());
+    assert!(evaluate_in(&Environment::new(&[], None, &Meter::unlimited()), &Type::Uuid, "uuid()").is_err());
 }
 
 #[test]
 fn uuids_of_one_statement_differ_and_timeuuids_increase() {
     let sources = sources();
-    let environment = Environment::new(&[], Some(&sources));
+    let meter = Meter::unlimited();
+    let environment = Environment::new(&[], Some(&sources), &meter);
     let ids = ["uuid()", "uuid()", "now()", "now()"].map(|text| {
         match evaluate_in(&environment, &Type::Uuid, text) {
             Ok(BoundValue::Value(id)) => Uuid::from_slice(&id).unwrap(),
@@ -108,7 +110,7 @@ fn results_are_exact_where_cassandra_loses_digits() {
 #[test]
 fn only_a_whole_value_may_be_unset() {
     let values = [BoundValue::Unset];
-    let unset = |text| evaluate_in(&Environment::new(&values, None), &Type::Int, text);
+    let unset = |text| evaluate_in(&Environment::new(&values, None, &Meter::unlimited()), &Type::Int, text);
     assert_eq!(unset("(int) ?"), Ok(BoundValue::Unset));
     assert_eq!(
         unset("(int) :n + 1").unwrap_err().message,
@@ -120,7 +122,8 @@ fn only_a_whole_value_may_be_unset() {
 fn elements_of_a_bound_list_are_validated() {
     let list = |element: &[u8]| {
         let values = [BoundValue::Value(Bytes::from([&[0, 0, 0, 1, 0, 0, 0, 1], element].concat()))];
-        evaluate_in(&Environment::new(&values, None), &Type::list(Type::Text), "?").is_ok()
+        evaluate_in(&Environment::new(&values, None, &Meter::unlimited()), &Type::list(Type::Text), "?")
+            .is_ok()
     };
     assert_eq!([list(b"a"), list(b"\xff"), list(b""), list(b"ab")], [true, false, false, false]);
 }
@@ -162,18 +165,9 @@ fn size_of_expressions_and_numbers_is_limited() {
     let doubling = format!("{}''{}", "to_json(".repeat(30), ")".repeat(30));
     assert_eq!(evaluate(&Type::Text, &doubling).unwrap_err().code, ErrorCode::Invalid);
     let values = [BoundValue::Value(vec![b'a'; 16 << 20].into())];
-    let error = evaluate_in(&Environment::new(&values, None), &Type::Text, "? + 'a'").unwrap_err();
+    let error = evaluate_in(&Environment::new(&values, None, &Meter::unlimited()), &Type::Text, "? + 'a'")
+        .unwrap_err();
     assert_eq!(error.code, ErrorCode::TooLarge);
-}
-
-#[test]
-fn calculations_in_a_statement_are_limited() {
-    let at_limit = "log(2), ".repeat(100);
-    term(&format!("{at_limit}1")).unwrap();
-    for extra in ["now()", "1 + 1"] {
-        let message = term(&format!("{at_limit}{extra}")).unwrap_err().message;
-        assert!(message.starts_with("more than 50000 function calls and operators"), "{message}");
-    }
 }
 
 /// Generates expressions over extreme values, many of them with type errors.

@@ -1,11 +1,13 @@
 //! The typed expression tree and its evaluation.
 
+use super::cost;
 use super::function::aggregate::AggregateFunction;
 use super::function::collection::Accessor;
 use super::function::{NativeFunction, Overload};
 use super::inputs::{Environment, RowInput, RowSource};
 use crate::error::{PlanError, PlanResult, invalid, too_large};
 use crate::limits::COMPUTED_ROW_BYTES_MAX;
+use crate::meter::Meter;
 use crate::value::key::{KeyValues, serialize_partition_key};
 use crate::value::validate::validate_counting;
 use bytes::Bytes;
@@ -19,6 +21,8 @@ use smallvec::SmallVec;
 const FOLDED_BYTES_MAX: usize = 256;
 /// Maximum size of the result of such a call, for the same reason.
 const FOLDED_RESULT_BYTES_MAX: usize = 4096;
+/// Maximum cost of such a call, which keeps the work of preparing proportional to the text too.
+const FOLDED_COST_MAX: u64 = 5000;
 
 /// Type-checked expression that does not depend on a row.
 #[derive(Debug, Clone, PartialEq)]
@@ -106,6 +110,12 @@ impl ExpressionNode {
         matches!(self, ExpressionNode::Call(_, arguments) if arguments.is_empty())
     }
 
+    /// Returns whether this node is a mathematical function of a constant that was too costly to fold.
+    pub fn is_unfolded_math(&self) -> bool {
+        matches!(self, ExpressionNode::Call(overload, arguments)
+            if matches!((overload.function, &arguments[..]), (NativeFunction::Math(_), [ExpressionNode::Constant(_)])))
+    }
+
     /// Returns whether this node is the value or the times of a multi-cell column, or a slice of them.
     pub fn is_multi_cell(&self) -> bool {
         match self {
@@ -130,13 +140,16 @@ impl ExpressionNode {
     }
 
     pub fn evaluate(&self, evaluation: &Evaluation<'_>) -> PlanResult<Option<Bytes>> {
+        let meter = evaluation.environment.meter;
+        meter.charge(cost::NODE)?;
         Ok(match self {
             ExpressionNode::Constant(value) => value.clone(),
             ExpressionNode::Marker(index, spec) => match evaluation.environment.values.get(*index) {
-                Some(BoundValue::Value(value)) => Some(
-                    validate_counting(&spec.ty, value, &evaluation.environment.omitted)
-                        .map_err(|error| invalid_value(&spec.name, &spec.ty, error))?,
-                ),
+                Some(BoundValue::Value(value)) => {
+                    meter.charge(cost::of_value(&spec.ty, value.len()))?;
+                    let value = validate_counting(&spec.ty, value, &evaluation.environment.omitted);
+                    Some(value.map_err(|error| invalid_value(&spec.name, &spec.ty, error))?)
+                }
                 Some(BoundValue::Null) => None,
                 _ => {
                     return Err(invalid(format!(
@@ -153,7 +166,9 @@ impl ExpressionNode {
             ExpressionNode::Call(overload, arguments) => {
                 overload.apply(&evaluate_arguments(arguments, evaluation)?, evaluation.environment)?
             }
-            ExpressionNode::Row(input) => evaluation.row.and_then(|row| input.read(row)),
+            ExpressionNode::Row(input) => {
+                evaluation.row.map_or(Ok(None), |row| input.read(row, evaluation.environment))?
+            }
             // Cassandra's tokens are signed.
             ExpressionNode::Token(call) => {
                 call.evaluate(evaluation)?.map(|token| bigint(token.0 ^ (1 << 63)))
@@ -170,15 +185,25 @@ impl ExpressionNode {
         if self.is_generator() || !overload.result.is_scalar() || !arguments.iter().all(is_small_constant) {
             return Ok(self);
         }
-        Ok(match self.evaluate_constant()? {
+        let meter = Meter::unlimited();
+        let environment = &Environment::new(&[], None, &meter);
+        let values = evaluate_arguments(arguments, &Evaluation { environment, row: None, aggregates: &[] })?;
+        if overload.cost(&values) > FOLDED_COST_MAX {
+            return Ok(self);
+        }
+        Ok(match overload.apply(&values, environment)? {
             Some(value) if value.len() > FOLDED_RESULT_BYTES_MAX => self,
             value => ExpressionNode::Constant(value),
         })
     }
 
-    /// Evaluates an expression that needs no row, bound value or clock.
+    /// Evaluates a literal of constants, which takes work in proportion to its text.
     pub fn evaluate_constant(&self) -> PlanResult<Option<Bytes>> {
-        self.evaluate(&Evaluation { environment: &Environment::new(&[], None), row: None, aggregates: &[] })
+        self.evaluate(&Evaluation {
+            environment: &Environment::new(&[], None, &Meter::unlimited()),
+            row: None,
+            aggregates: &[],
+        })
     }
 
     /// Returns a copy in which everything that does not depend on an aggregate is replaced by its value. Adds
@@ -210,6 +235,8 @@ impl TokenCall {
         let values: Option<KeyValues> =
             evaluate_arguments(&self.arguments, evaluation)?.into_iter().collect();
         let (Some(values), Some(row)) = (values, evaluation.row) else { return Ok(None) };
+        let bytes: usize = values.iter().map(Bytes::len).sum();
+        evaluation.environment.meter.charge(2 * cost::CALL + 4 * bytes as u64)?;
         Ok(row.token(&serialize_partition_key(&self.partition_key, &values)?))
     }
 }

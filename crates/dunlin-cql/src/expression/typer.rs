@@ -18,6 +18,7 @@ use crate::syntax::type_name::TypeName;
 use crate::value::value_bytes;
 use dunlin_types::schema::{ColumnDef, ColumnType, Schema};
 use dunlin_types::{ColumnSpec, TableDef};
+use std::collections::BTreeSet;
 
 /// Type checker for the terms of one statement on one table. It collects the statement's bind markers.
 #[derive(Debug)]
@@ -29,6 +30,8 @@ pub struct Typer<'a> {
     pub(crate) columns: &'a [ColumnDef],
     markers: Vec<(usize, ColumnSpec)>,
     pub(super) mapped: MappedAddress,
+    /// Addresses of the operands of casts that change nothing. Headings leave those casts out.
+    pub(super) uncast: BTreeSet<usize>,
     /// Present while a `SELECT` clause is checked.
     pub(crate) selection: Option<SelectionInputs>,
 }
@@ -38,8 +41,6 @@ pub struct Typer<'a> {
 pub(crate) struct SelectionInputs {
     pub columns: Vec<ColumnDef>,
     pub aggregates: Vec<AggregateCall>,
-    /// Number of references to columns with elements.
-    pub nested_references: usize,
 }
 
 /// Expression with its type.
@@ -59,6 +60,7 @@ impl<'a> Typer<'a> {
             columns,
             markers: Vec::new(),
             mapped: MappedAddress::Ipv4,
+            uncast: BTreeSet::new(),
             selection: None,
         }
     }
@@ -183,6 +185,7 @@ impl<'a> Typer<'a> {
             None => self.infer(term, &argument_name(0, &format!("cast_as_{to}")), None)?,
         };
         if from == *to {
+            self.uncast.extend(has_own_type(term).then(|| address(term)));
             Ok((node, from))
         } else if is_castable(&from, to) {
             Ok(apply(NativeFunction::Cast, vec![(node, from)], to.clone()))
@@ -236,6 +239,11 @@ impl<'a> Typer<'a> {
 
 /// Name of an anonymous bind marker in a `SELECT` clause.
 const SELECTION: &str = "[selection]";
+
+/// Identifies a term within its syntax tree.
+pub(super) fn address(term: &Term) -> usize {
+    std::ptr::from_ref(term).addr()
+}
 
 /// Builds a call.
 pub(super) fn apply(function: NativeFunction, arguments: Vec<Typed>, result: ColumnType) -> Typed {

@@ -3,6 +3,7 @@
 use crate::error::{PlanError, PlanResult, field_position, invalid, too_large};
 use crate::expression::function::is_addable;
 use crate::expression::{Environment, Expression, Typer};
+use crate::meter::Meter;
 use crate::operation::{Addition, ListChange, ListOperation};
 use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
@@ -196,6 +197,9 @@ impl Assignment {
             absent => (None, matches!(absent, BoundValue::Unset)),
         };
         row.check_size(value.as_ref())?;
+        if !matches!(self.kind, AssignmentKind::Element { .. }) {
+            hold_elements(column, value.as_ref(), environment.meter)?;
+        }
         match (&self.kind, value) {
             (AssignmentKind::Element { key, allows_unset_key }, value) => match key.evaluate(environment)? {
                 BoundValue::Value(key) => row.set_element(column, &key, value, is_unset)?,
@@ -239,6 +243,16 @@ impl Assignment {
             }
         }
         Ok(())
+    }
+}
+
+/// Reserves the memory for writing each element of a valid collection as a cell of `column`.
+pub(super) fn hold_elements(column: &ColumnDef, value: Option<&Bytes>, meter: &Meter<'_>) -> PlanResult<()> {
+    const ELEMENT_BYTES: usize = 96;
+    let is_collection = matches!(column.ty, ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_));
+    match value.filter(|_| column.is_multi_cell && is_collection).and_then(|value| value.first_chunk()) {
+        Some(count) => meter.hold(ELEMENT_BYTES * u32::from_be_bytes(*count) as usize),
+        None => Ok(()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Binding of a validated write: turns its values into one mutation for each partition.
 
-use super::assignment::RowChanges;
+use super::assignment::{RowChanges, hold_elements};
 use super::indexes::check_written_vectors;
 use super::keys::{check_expansion, extend_key};
 use super::operand::missing_value;
@@ -8,7 +8,8 @@ use super::planner::Planner;
 use super::using::{text, token};
 use super::write::{PreparedWrite, WriteEffect};
 use crate::error::{PlanResult, invalid, too_large};
-use crate::expression::{Environment, MappedAddress, json_row};
+use crate::expression::{Environment, MappedAddress, json_row, parsing_bytes};
+use crate::meter::Meter;
 use crate::operation::{Addition, CasOperation, ListChange, PartitionKeys, WriteOperation};
 use crate::value::key::{KeyValues, needs_cell, partition_key};
 use bytes::Bytes;
@@ -124,7 +125,7 @@ impl PreparedWrite {
             WriteEffect::InsertJson { document, default_unset } => {
                 let document = text(Some(document), "JSON", environment.values)?
                     .ok_or_else(|| invalid("the document of INSERT JSON cannot be null or unset"))?;
-                return Ok(smallvec![builder.insert_json(&document, *default_unset)?]);
+                return Ok(smallvec![builder.insert_json(&document, *default_unset, environment.meter)?]);
             }
             WriteEffect::Insert(assignments) | WriteEffect::Update(assignments) => {
                 if names_rows && matches!(effect, WriteEffect::Insert(_)) {
@@ -199,11 +200,13 @@ impl ChangeBuilder<'_> {
     }
 
     /// Writes the row of a JSON document, and returns its partition key.
-    fn insert_json(&mut self, document: &str, default_unset: bool) -> PlanResult<Key> {
+    fn insert_json(&mut self, document: &str, default_unset: bool, meter: &Meter<'_>) -> PlanResult<Key> {
+        meter.hold(parsing_bytes(document.as_bytes()))?;
         let table = self.table;
         let omitted = table.columns().iter().filter(|_| !default_unset).map(|column| (column, None));
         let mut row = BTreeMap::new();
         for (column, value) in omitted.chain(json_row(table, document.as_bytes(), self.mapped)?) {
+            hold_elements(column, value.as_ref(), meter)?;
             row.insert(column.id, (column, value));
         }
         let mut take = |key: &[ColumnDef]| -> PlanResult<KeyValues> {

@@ -8,8 +8,10 @@ use super::prepared::in_order;
 use super::using::{declare, limit};
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::expression::condition::{matches, tested_value};
+use crate::expression::cost;
 use crate::expression::projection::{Projection, RowSource};
 use crate::expression::{Environment, Typer};
+use crate::meter::Meter;
 use crate::operation::Operation;
 use crate::syntax::literal::Literal;
 use crate::syntax::name::Quoted;
@@ -81,7 +83,9 @@ impl InMemorySelect {
             Term::Column(name) => named(name),
             _ => Err(invalid("system tables can be grouped only by columns")),
         };
-        let group_by = select.group_by.iter().map(grouped).collect::<PlanResult<_>>()?;
+        let mut group_by = select.group_by.iter().map(grouped).collect::<PlanResult<Vec<_>>>()?;
+        group_by.sort_by_key(|column| column.id);
+        group_by.dedup_by_key(|column| column.id);
         if select.order.len() > table.len() {
             return Err(invalid("ORDER BY lists more columns than the table has"));
         }
@@ -113,9 +117,14 @@ impl InMemorySelect {
     ///
     /// # Errors
     ///
-    /// Fails if a value is invalid in its position.
-    pub fn bind(&self, values: &[BoundValue], session: &SessionState) -> Result<InMemoryQuery, PlanError> {
-        let environment = &Environment::new(values, session.sources.as_ref());
+    /// Fails if a value is invalid in its position, or the meter is exhausted.
+    pub fn bind(
+        &self,
+        values: &[BoundValue],
+        session: &SessionState,
+        meter: &Meter<'_>,
+    ) -> Result<InMemoryQuery, PlanError> {
+        let environment = &Environment::new(values, session.sources.as_ref(), meter);
         let filter = |filter: &PreparedFilter| {
             Ok(InMemoryFilter {
                 columns: filter.columns.clone(),
@@ -199,15 +208,18 @@ impl InMemoryQuery {
     ///
     /// # Errors
     ///
-    /// Fails if a selected function fails.
+    /// Fails if a selected function fails, or the meter is exhausted.
     pub fn apply(
         &self,
-        rows: impl Iterator<Item = Vec<Option<Bytes>>>,
+        table: impl Iterator<Item = Vec<Option<Bytes>>>,
+        meter: &Meter<'_>,
     ) -> Result<Vec<Vec<ReplyCell>>, PlanError> {
-        let mut rows: Vec<_> = rows
-            .map(InMemoryRow)
-            .filter(|row| self.filters.iter().all(|filter| filter.accepts(row)))
-            .collect();
+        let mut rows = Vec::new();
+        for row in table.map(InMemoryRow) {
+            if self.accepts(&row, meter)? {
+                rows.push(row);
+            }
+        }
         self.sort(&mut rows);
         let is_grouped = !self.group_by.is_empty();
         let mut counts = BTreeMap::new();
@@ -217,9 +229,13 @@ impl InMemoryQuery {
                     <= self.per_partition_limit
             });
         match (self.projection.is_aggregate(), is_grouped) {
-            (false, _) => groups.take(self.limit).map(|group| self.projection.row(&group[0])).collect(),
-            (true, true) => groups.take(self.limit).map(|group| self.aggregate(group.iter())).collect(),
-            (true, false) => Ok(vec![self.aggregate(groups.flatten())?]),
+            (false, _) => {
+                groups.take(self.limit).map(|group| self.projection.row(&group[0], meter)).collect()
+            }
+            (true, true) => {
+                groups.take(self.limit).map(|group| self.aggregate(group.iter(), meter)).collect()
+            }
+            (true, false) => Ok(vec![self.aggregate(groups.flatten(), meter)?]),
         }
     }
 
@@ -250,17 +266,24 @@ impl InMemoryQuery {
     fn aggregate<'r>(
         &self,
         mut rows: impl Iterator<Item = &'r InMemoryRow>,
+        meter: &Meter<'_>,
     ) -> Result<Vec<ReplyCell>, PlanError> {
         let mut aggregation = self.projection.aggregation();
-        rows.try_for_each(|row| aggregation.add(row))?;
-        aggregation.finish()
+        rows.try_for_each(|row| aggregation.add(row, meter))?;
+        aggregation.finish(meter)
     }
-}
 
-impl InMemoryFilter {
-    fn accepts(&self, row: &InMemoryRow) -> bool {
-        let values: Option<KeyValues> = self.columns.iter().map(|column| row.value(column)).collect();
-        matches(&self.ty, &self.test, values.map(|values| tested_value(&self.ty, &values)).as_deref())
+    fn accepts(&self, row: &InMemoryRow, meter: &Meter<'_>) -> PlanResult<bool> {
+        for InMemoryFilter { columns, ty, test } in &self.filters {
+            let values: Option<KeyValues> = columns.iter().map(|column| row.value(column)).collect();
+            let value = values.map(|values| tested_value(ty, &values));
+            let bytes = value.as_ref().map_or(0, Bytes::len);
+            meter.charge(cost::NODE * columns.len() as u64 + cost::of_test(ty, test, bytes))?;
+            if !matches(ty, test, value.as_deref()) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 

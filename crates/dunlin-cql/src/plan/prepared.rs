@@ -8,6 +8,7 @@ use super::watch::PreparedWatch;
 use super::write::PreparedWrite;
 use crate::error::{PlanError, invalid};
 use crate::expression::Environment;
+use crate::meter::Meter;
 use crate::operation::Operation;
 use crate::syntax::statement::{Statement, UsingOptions};
 use dunlin_types::mutation::BatchKind;
@@ -117,16 +118,17 @@ impl PreparedStatement {
     ///
     /// # Errors
     ///
-    /// Fails if a value is invalid in its position or too large, a function fails, or the statement expands
-    /// to too many keys.
+    /// Fails if a value is invalid in its position or too large, a function fails, the statement expands to
+    /// too many keys, or the meter is exhausted.
     pub fn bind(
         &self,
         values: &[BoundValue],
         schema: &Schema,
         session: &SessionState,
+        meter: &Meter<'_>,
     ) -> Result<Operation, PlanError> {
         let planner = &Planner { schema, session };
-        let environment = &Environment::new(values, session.sources.as_ref());
+        let environment = &Environment::new(values, session.sources.as_ref(), meter);
         if let PreparedKind::Write(write) = &self.kind {
             write.check_consistency(planner)?;
         }
@@ -145,7 +147,7 @@ impl PreparedStatement {
             }
             PreparedKind::Write(_) => {
                 let mut batch = BatchBuilder::new(BatchKind::Unlogged);
-                self.bind_into(&mut batch, 1, values, schema, session)?;
+                self.bind_into(&mut batch, 1, values, schema, session, meter)?;
                 batch.finish()
             }
             PreparedKind::Batch { writes, using, kind } => {
@@ -175,11 +177,12 @@ impl PreparedStatement {
         values: &[BoundValue],
         schema: &Schema,
         session: &SessionState,
+        meter: &Meter<'_>,
     ) -> Result<(), PlanError> {
         let PreparedKind::Write(write) = &self.kind else {
             return Err(invalid("only INSERT, UPDATE and DELETE are allowed in a batch"));
         };
-        let environment = Environment::new(values, session.sources.as_ref());
+        let environment = Environment::new(values, session.sources.as_ref(), meter);
         batch.bind(position, write, &Planner { schema, session }, &environment)
     }
 }

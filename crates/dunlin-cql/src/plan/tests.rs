@@ -452,8 +452,10 @@ fn system_table_reads_filter_and_project_rows() {
             ty: dunlin_types::schema::ColumnType::Text,
         };
         let select = InMemorySelect::new(["name", "rack", "is_up"].map(column), &select).unwrap();
-        let query = select.bind(&[], &SessionState::default()).unwrap();
-        let rows = query.apply([("n1", "r2"), ("n2", "r1"), ("n3", "r2")].map(row).into_iter()).unwrap();
+        let query = select.bind(&[], &SessionState::default(), &Meter::unlimited()).unwrap();
+        let rows = query
+            .apply([("n1", "r2"), ("n2", "r1"), ("n3", "r2")].map(row).into_iter(), &Meter::unlimited())
+            .unwrap();
         let cells: Vec<_> = rows.concat().iter().map(|cell| cell.to_text().unwrap().to_string()).collect();
         assert_eq!(cells.join(" "), expected);
     };

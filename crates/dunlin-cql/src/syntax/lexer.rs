@@ -78,6 +78,13 @@ fn symbol_at(text: &[u8]) -> Option<&'static str> {
     })
 }
 
+/// Returns an upper bound for the number of terms in a statement, without building them.
+pub fn count_terms(text: &str) -> usize {
+    let mut lexer = Lexer::new(text);
+    let tokens = std::iter::from_fn(|| lexer.next_token().ok().filter(|token| token.kind != TokenKind::End));
+    tokens.filter(|token| !matches!(token.kind, TokenKind::Symbol("," | ":" | ")" | "]" | "}"))).count()
+}
+
 /// Lexer that splits statement text into tokens.
 #[derive(Debug, Clone)]
 pub struct Lexer<'a> {

@@ -131,8 +131,6 @@ pub(crate) struct StatementParser<'a> {
     completing: bool,
     /// Number of bind markers so far; `None` if bind markers are not allowed.
     markers: Option<usize>,
-    /// Weighted number of function calls and binary operators so far.
-    calculations: usize,
 }
 
 impl<'a> StatementParser<'a> {
@@ -147,7 +145,6 @@ impl<'a> StatementParser<'a> {
             recording: true,
             completing: false,
             markers: None,
-            calculations: 0,
         })
     }
 

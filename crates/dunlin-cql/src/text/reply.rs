@@ -171,9 +171,9 @@ impl CqlReply {
     pub fn approximate_size(&self) -> usize {
         const LINE: usize = 64;
         match &self.body {
-            Body::Rows { rows, .. } => {
+            Body::Rows { columns, rows, .. } => {
                 let cells = rows.iter().flatten().map(|cell| cell.approximate_size() + 1);
-                LINE + cells.sum::<usize>()
+                LINE + columns.iter().map(String::len).chain(cells).sum::<usize>()
             }
             Body::Ok(_) | Body::Error { .. } | Body::UnknownError { .. } => LINE,
         }

@@ -80,8 +80,8 @@ pub(crate) struct NativeCodec {
     session: NativeSession,
     native: Arc<NativeServices>,
     input: NativeInput,
-    /// The pending parsing and planning of a large statement, tagged with its stream id. No later request is
-    /// accepted until it ends.
+    /// The pending parsing and planning of a large statement, or read of the schema, tagged with its stream id. No
+    /// later request is accepted until it ends.
     planning: Option<Tagged<i16, RequestOutcome>>,
     in_flight: InFlightRequests,
     events: Option<mpsc::Receiver<NativeEvent>>,
@@ -134,7 +134,7 @@ impl Codec for NativeCodec {
 
     fn poll_requests(&mut self, state: &mut ConnectionState, context: &mut Context<'_>) -> Poll<()> {
         let mut progress = Poll::Pending;
-        if let Some(planning) = &mut self.planning
+        while let Some(planning) = &mut self.planning
             && let Poll::Ready((stream, outcome)) = planning.poll_unpin(context)
         {
             self.planning = None;
@@ -150,6 +150,10 @@ impl Codec for NativeCodec {
             // A long queue of requests that complete immediately must not delay other connections.
             state.must_yield |= self.in_flight.can_advance();
             progress = Poll::Ready(());
+            // The driver yields, and then polls again.
+            if self.session.client().pacer.is_due() {
+                break;
+            }
         }
         while let Some(events) = &mut self.events
             && let Poll::Ready(Some(event)) = events.poll_recv(context)

@@ -6,10 +6,10 @@ use super::reply::{CONTEXT_KEY, ResponseFormat, invalid};
 use bytes::Bytes;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_cql::operation::{SelectOperation, SiblingRows, WriteOperation};
-use dunlin_cql::{BatchBuilder, Operation, SessionState};
+use dunlin_cql::{BatchBuilder, Meter, Operation, SessionState};
 use dunlin_native::request::Parameters;
 use dunlin_native::response::WriteType;
-use dunlin_query::QueryError;
+use dunlin_query::{ClientServices, QueryError, RequestBudget};
 use dunlin_types::mutation::{BatchKind, ChangeKind};
 use dunlin_types::schema::Schema;
 use dunlin_types::{BoundValue, ColumnSpec, ConflictMode, ErrorCode};
@@ -80,14 +80,14 @@ impl PlanningJob {
     /// # Errors
     ///
     /// Returns an error if a statement or the custom payload is invalid.
-    pub fn work(&self, schema: &Schema) -> Result<NativePlan, QueryError> {
+    pub fn work(&self, schema: &Schema, meter: &Meter<'_>) -> Result<NativePlan, QueryError> {
         let mut work = match &self.statements {
             JobStatements::Single(statement) => {
                 self.with_compiled(statement, schema, |compiled, values| {
-                    plan::bind(compiled, values, &self.parameters, &self.state, schema)
+                    plan::bind(compiled, values, &self.parameters, &self.state, schema, meter)
                 })?
             }
-            JobStatements::Batch { statements, kind } => self.plan_batch(statements, *kind, schema)?,
+            JobStatements::Batch { statements, kind } => self.plan_batch(statements, *kind, schema, meter)?,
         };
         if let NativePlan::Run(operation, shape) = &mut work {
             if let Some(level) = self.parameters.serial
@@ -106,11 +106,28 @@ impl PlanningJob {
         Ok(work)
     }
 
+    /// Like [`PlanningJob::work`], for a large request and on another thread than the worker's.
+    pub fn work_large(
+        &self,
+        services: &ClientServices,
+        schema: &Schema,
+        budget: &mut RequestBudget,
+    ) -> Result<NativePlan, QueryError> {
+        let unprepared = self.statements.all().iter().filter(|statement| statement.prepared().is_none());
+        let plan = budget
+            .plan_large(services, unprepared.map(JobStatement::text), |meter| self.work(schema, meter))?;
+        if let NativePlan::Run(operation, _) = &plan {
+            budget.release_tree(services, operation);
+        }
+        Ok(plan)
+    }
+
     fn plan_batch(
         &self,
         statements: &[JobStatement],
         kind: BatchKind,
         schema: &Schema,
+        meter: &Meter<'_>,
     ) -> Result<NativePlan, QueryError> {
         let mut batch = BatchBuilder::new(kind);
         for (position, statement) in (1..).zip(statements) {
@@ -118,7 +135,7 @@ impl PlanningJob {
                 let write = compiled
                     .data()
                     .ok_or_else(|| invalid("only INSERT, UPDATE and DELETE are allowed in a batch"))?;
-                Ok(write.bind_into(&mut batch, position, values, schema, &self.state)?)
+                Ok(write.bind_into(&mut batch, position, values, schema, &self.state, meter)?)
             });
             added.map_err(|error| error.in_batch(position))?;
         }

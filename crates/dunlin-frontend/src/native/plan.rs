@@ -5,7 +5,7 @@ use super::reply::{ResponseFormat, invalid};
 use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::syntax::statement::Statement as Parsed;
 use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement, Since};
-use dunlin_cql::{Operation, SessionState, plan};
+use dunlin_cql::{Meter, Operation, SessionState, plan_metered};
 use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::Parameters;
 use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType, WriteType};
@@ -37,12 +37,15 @@ pub(super) fn bind(
     parameters: &Parameters,
     state: &SessionState,
     schema: &Schema,
+    meter: &Meter<'_>,
 ) -> Result<NativePlan, QueryError> {
     let columns = compiled.columns.clone();
     match &compiled.kind {
-        CompiledKind::Data(prepared) => Ok(run(prepared.bind(values, schema, state)?, parameters, columns)),
+        CompiledKind::Data(prepared) => {
+            Ok(run(prepared.bind(values, schema, state, meter)?, parameters, columns))
+        }
         CompiledKind::System(table, select) => {
-            let read = SystemRead { table, query: select.bind(values, state)? };
+            let read = SystemRead { table, query: select.bind(values, state, meter)? };
             Ok(NativePlan::System(read, columns.unwrap_or_default()))
         }
         CompiledKind::Other(Parsed::Use { keyspace }, _) if is_system_keyspace(keyspace) => {
@@ -50,7 +53,7 @@ pub(super) fn bind(
         }
         CompiledKind::Other(statement, keyspace) => {
             let state = SessionState { keyspace: keyspace.clone(), ..state.clone() };
-            plan_other(statement.clone(), parameters, &state, schema)
+            plan_other(statement.clone(), parameters, &state, schema, meter)
         }
     }
 }
@@ -61,9 +64,10 @@ fn plan_other(
     parameters: &Parameters,
     state: &SessionState,
     schema: &Schema,
+    meter: &Meter<'_>,
 ) -> Result<NativePlan, QueryError> {
     let created = created_object(&statement, &state.keyspace);
-    let planned = plan(statement, schema, state).map_err(|error| match created {
+    let planned = plan_metered(statement, schema, state, meter).map_err(|error| match created {
         Some((keyspace, table)) => {
             QueryError::from(error).with_detail(ErrorDetail::Object { keyspace, table })
         }
@@ -234,10 +238,11 @@ pub(super) fn prepare(
     text: &str,
     state: &SessionState,
     schema: &Schema,
+    meter: &Meter<'_>,
 ) -> Result<CachedStatement, QueryError> {
     let mut compiled = CompiledStatement::new(text, state, schema)?;
     if matches!(compiled.kind, CompiledKind::Other(..))
-        && let NativePlan::Run(_, shape) = bind(&compiled, &[], &Parameters::default(), state, schema)?
+        && let NativePlan::Run(_, shape) = bind(&compiled, &[], &Parameters::default(), state, schema, meter)?
     {
         compiled.columns = shape.columns;
     }

@@ -12,16 +12,16 @@ use bytes::Bytes;
 use dunlin_cql::limits::PAGE_ROWS_MAX;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::{ClientProtocol, FunctionSources, Operation, SessionState};
+use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::{DecodedRequest, Parameters, QueryOrId, RequestStatement};
 use dunlin_native::response::{NativeError, NativeErrorKind, NativeEvent, PreparedResult};
 use dunlin_native::{
     FrameCompression, FrameFormat, NativeFrame, NativeRequest, NativeResponse, ProtocolVersion,
 };
-use dunlin_query::budget::BudgetReservation;
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::system::{CQL_VERSION, fetch_traces, store_trace};
-use dunlin_query::{ClientServices, PlannedStatement, QueryError, execute};
+use dunlin_query::system::{CQL_VERSION, SystemRead, fetch_traces, read_catalog, store_trace};
+use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking, boxed_in_place};
 use dunlin_types::schema::role::Secret;
@@ -56,6 +56,8 @@ pub struct NativeSession {
     /// The user, set by successful authentication.
     user: Arc<OnceLock<Arc<AuthenticatedUser>>>,
     aliases: Arc<StatementAliases>,
+    /// Held by a read of `system_traces`, so that a connection fetches the traces of one read at a time.
+    trace_read: Arc<tokio::sync::Mutex<()>>,
     /// `AUTHENTICATE` was sent, and one `AUTH_RESPONSE` is expected.
     awaits_credentials: bool,
     /// `STARTUP` was received.
@@ -74,8 +76,8 @@ pub enum RequestOutcome {
     Done(ResponseEnvelope),
     /// Work that may run concurrently with other requests.
     Running(BoxFuture<'static, ResponseEnvelope>),
-    /// A large statement that is being planned on another thread. Its keys are not known yet, so later
-    /// requests on the connection must wait for the plan.
+    /// Work on another thread, for which later requests on the connection wait: a read of the schema, or the
+    /// planning of a large statement, whose keys are not known yet.
     Planning(BoxFuture<'static, RequestOutcome>),
     /// A statement that reads or writes rows.
     Data {
@@ -122,6 +124,7 @@ impl NativeSession {
             client: Arc::default(),
             user: Arc::default(),
             aliases: Arc::default(),
+            trace_read: Arc::default(),
             awaits_credentials: false,
             is_started: false,
             allows_empty_pages: true,
@@ -298,16 +301,20 @@ impl NativeSession {
         let state = self.state(&Parameters::default());
         let schema = Arc::clone(&self.services.coordinator.core().views.peek().schema);
         if bytes < LONG_BYTES {
-            return Ok(self.finish_prepare(plan::prepare(&text, &state, &schema)).into());
+            let prepared = Metering::new(&self.services, &self.client, &RequestBudget::default())
+                .plan(bytes, |meter| plan::prepare(&text, &state, &schema, meter));
+            return Ok(self.finish_prepare(prepared).into());
         }
-        let held = self.services.reserve_work(bytes).map_err(native_error)?;
-        let session = self.clone();
-        Ok(RequestOutcome::Running(Box::pin(async move {
-            let _held = held;
-            let runtime = Arc::clone(session.services.runtime());
-            match blocking(&*runtime, move || plan::prepare(&text, &state, &schema)).await {
+        let mut budget = RequestBudget::of_large(&self.services, bytes).map_err(native_error)?;
+        let (session, services) = (self.clone(), Arc::clone(&self.services));
+        let work = move || {
+            budget
+                .plan_large(&services, [text.as_str()], |meter| plan::prepare(&text, &state, &schema, meter))
+        };
+        Ok(RequestOutcome::Planning(Box::pin(async move {
+            match blocking(&**session.services.runtime(), work).await {
                 Some(prepared) => session.finish_prepare(prepared).into(),
-                None => error_response(QueryError::stopping()),
+                None => RequestOutcome::Done(error_response(QueryError::stopping())),
             }
         })))
     }
@@ -356,22 +363,24 @@ impl NativeSession {
         }
         let state = self.state(&parameters);
         let job = PlanningJob { statements, parameters, state };
-        let mut request = AcceptedRequest { started, tracing, bytes, held: None };
+        let mut request = AcceptedRequest { started, tracing, bytes, budget: RequestBudget::default() };
         if bytes < LONG_BYTES {
-            let planned = job.work(&services.coordinator.core().views.peek().schema);
+            let planned = Metering::new(services, &self.client, &request.budget)
+                .plan(bytes, |meter| job.work(&services.coordinator.core().views.peek().schema, meter));
             if let Ok(NativePlan::Use(keyspace)) = planned {
                 self.keyspace.clone_from(&keyspace);
                 return Ok(NativeResponse::Keyspace(keyspace).into());
             }
             return self.execute_plan(planned, request, &job);
         }
-        request.held = Some(services.reserve_work(bytes).map_err(native_error)?);
+        request.budget = RequestBudget::of_large(services, bytes).map_err(native_error)?;
         let session = self.clone();
         Ok(RequestOutcome::Planning(Box::pin(async move {
             let schema = Arc::clone(&session.services.coordinator.core().views.peek().schema);
-            let runtime = Arc::clone(session.services.runtime());
-            let outcome = match blocking(&*runtime, move || (job.work(&schema), job)).await {
-                Some((planned, job)) => session.execute_plan(planned, request, &job),
+            let services = Arc::clone(&session.services);
+            let work = move || (job.work_large(&services, &schema, &mut request.budget), request, job);
+            let outcome = match blocking(&**session.services.runtime(), work).await {
+                Some((planned, request, job)) => session.execute_plan(planned, request, &job),
                 None => Err(native_error(QueryError::stopping())),
             };
             outcome.unwrap_or_else(|error| NativeResponse::Error(error).into())
@@ -390,23 +399,24 @@ impl NativeSession {
                 let message = format!("USE statement too large: it must be shorter than {LONG_BYTES} bytes");
                 return Err(NativeError::invalid(message));
             }
+            // Traces may come from other nodes, for which later requests must not wait.
             NativePlan::System(read, columns) if read.reads_traces() => {
-                let services = Arc::clone(&self.services);
-                let user = self.user.get().cloned();
-                RequestOutcome::Running(Box::pin(async move {
-                    let _held = request.held;
-                    let traces = fetch_traces(&services, read.query.partition_keys().as_deref()).await;
-                    let rows = read.rows(&services, user.as_deref(), &traces);
-                    rows.map_or_else(error_response, |rows| rows_response(columns, rows))
-                }))
+                RequestOutcome::Running(Box::pin(self.clone().read_system(read, columns, request.budget)))
             }
             NativePlan::System(read, columns) => {
-                let rows =
-                    read.rows(&self.services, self.user(), &[]).map_err(|error| self.rejection(error))?;
-                RequestOutcome::Done(rows_response(columns, rows))
+                let response = self.clone().read_system(read, columns, request.budget);
+                RequestOutcome::Planning(Box::pin(async move { RequestOutcome::Done(response.await) }))
             }
             NativePlan::Describe(what) => {
-                NativeResponse::Rows(describe::rows(&self.services.view(), &what)).into()
+                let services = Arc::clone(&self.services);
+                RequestOutcome::Planning(Box::pin(async move {
+                    let rows =
+                        read_catalog(&services, move |services| Ok(describe::rows(&services.view(), &what)))
+                            .await;
+                    RequestOutcome::Done(
+                        rows.map_or_else(error_response, |rows| NativeResponse::Rows(rows).into()),
+                    )
+                }))
             }
             NativePlan::Run(operation, shape) => {
                 let text = match &operation {
@@ -427,11 +437,31 @@ impl NativeSession {
         })
     }
 
+    /// Reads a system table. Drivers do so when they connect, so it needs neither admission nor a serving node.
+    async fn read_system(
+        self,
+        read: SystemRead,
+        columns: Arc<ColumnSpecs>,
+        _budget: RequestBudget,
+    ) -> ResponseEnvelope {
+        let (_turn, traces) = if read.reads_traces() {
+            let (turn, ids) = (self.trace_read.lock().await, read.query.partition_keys());
+            (Some(turn), fetch_traces(&self.services, ids.as_deref()).await)
+        } else {
+            (None, Vec::new())
+        };
+        let user = self.user.get().cloned();
+        let response = read_catalog(&self.services, move |services| {
+            read.rows(services, user.as_deref(), &traces).map(|rows| rows_response(columns, rows))
+        });
+        response.await.unwrap_or_else(|error| NativeResponse::Error(self.rejection(error)).into())
+    }
+
     /// Not an `async fn`, whose future would hold the operation twice.
     #[inline(always)]
     fn execute(
         &self,
-        AcceptedRequest { started, tracing, held, .. }: AcceptedRequest,
+        AcceptedRequest { started, tracing, budget, .. }: AcceptedRequest,
         operation: Operation,
         shape: ResponseFormat,
         text: String,
@@ -446,7 +476,7 @@ impl NativeSession {
             // next node, and tools abort. So queue for up to half the write timeout, leaving the rest for
             // execution.
             wait: services.settings.write_timeout.get() / 2,
-            reservation: held,
+            budget,
             client: Arc::clone(&self.client),
             login: self.user.get().cloned(),
         };
@@ -460,14 +490,13 @@ impl NativeSession {
     }
 }
 
-/// The start time, tracing flag, size and memory reservation of a request with statements.
+/// The start time, tracing flag, size and budget of a request with statements.
 struct AcceptedRequest {
     started: MonoTime,
     tracing: bool,
     /// Request size in bytes.
     bytes: usize,
-    /// Reservation from the memory budget for large statements.
-    held: Option<BudgetReservation>,
+    budget: RequestBudget,
 }
 
 /// Returns the approximate size in bytes of the parts of an operation that can be larger than its request.

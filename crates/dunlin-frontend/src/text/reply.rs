@@ -1,15 +1,62 @@
 //! Conversion of statement results and errors to text protocol replies, as described in `docs/protocol.md`.
 
-use dunlin_cql::{Body, CqlReply};
+use dunlin_cql::{Body, CqlReply, MemoryAccount, ReplyCell};
 use dunlin_query::error::{BatchProgress, ErrorDetail, QuorumCounts};
-use dunlin_query::{QueryError, QueryResponse, QueryResult, QueryRows};
+use dunlin_query::{Metering, QueryError, QueryResponse, QueryResult, QueryRows};
 use dunlin_types::error::WriteApplied;
+use dunlin_types::schema::ColumnType;
 
 /// Version of the text protocol, as reported by `SHOW VERSION`.
 const PROTOCOL_VERSION: &str = "1";
 
 /// Field that ends the rows of a conditional statement if it was applied.
 pub(super) const WRITE_TIME_FIELD: &str = "writetime";
+
+/// Size of the values of a reply, in bytes, up to which they are formatted only when the reply is encoded.
+const UNFORMATTED_BYTES_MAX: usize = 16 << 10;
+/// Approximate work of formatting, for each byte of the text.
+const FORMATTING_UNITS_PER_BYTE: u64 = 16;
+
+/// Returns the rows of a response that may still be replaced by an error, because nothing was written.
+fn replaceable_rows(response: &mut QueryResponse) -> &mut [Vec<ReplyCell>] {
+    match &mut response.outcome {
+        Ok(QueryResult::Rows(result)) => &mut result.rows,
+        Ok(QueryResult::Conditional(result)) => match result.written {
+            None => &mut result.rows,
+            Some(_) => &mut [],
+        },
+        _ => &mut [],
+    }
+}
+
+/// Returns whether the text of a cell may be far longer than its value, or slow to produce.
+fn is_costly(cell: &ReplyCell) -> bool {
+    matches!(cell, ReplyCell::Value(ty, _) if !ty.is_scalar() || matches!(ty, ColumnType::Decimal | ColumnType::Varint))
+}
+
+/// Returns whether a response must go through [`format_cells`].
+pub(super) fn needs_formatting(response: &mut QueryResponse) -> bool {
+    let costly = replaceable_rows(response).iter().flatten().filter(|cell| is_costly(cell));
+    costly.map(ReplyCell::approximate_size).sum::<usize>() > UNFORMATTED_BYTES_MAX
+}
+
+/// Formats the costly cells of a response one at a time, within the request's budget.
+pub(super) async fn format_cells(
+    metering: &Metering<'_>,
+    response: &mut QueryResponse,
+) -> Result<(), QueryError> {
+    for row in replaceable_rows(response) {
+        for cell in row {
+            if is_costly(cell) {
+                metering.pace().await?;
+                *cell = cell.to_text().map_or(ReplyCell::Null, ReplyCell::Text);
+                metering.spend(FORMATTING_UNITS_PER_BYTE * cell.approximate_size() as u64);
+                metering.hold(cell.approximate_size())?;
+            }
+        }
+    }
+    Ok(())
+}
 
 /// Converts the response of an executed statement to a reply.
 pub(crate) fn reply(QueryResponse { outcome, warnings, trace }: QueryResponse) -> CqlReply {

@@ -1,14 +1,15 @@
 //! A text protocol session: its settings and the execution of its statements.
 
-use super::reply::{error_reply, reply};
+use super::reply::{error_reply, format_cells, needs_formatting, reply};
 use crate::codec::LONG_BYTES;
 use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
 use dunlin_cql::syntax::statement::SessionStatement;
-use dunlin_cql::{CqlReply, FunctionSources, Operation, SessionState, parse, plan};
+use dunlin_cql::{CqlReply, FunctionSources, Meter, Operation, SessionState, parse, plan_metered};
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::{ClientServices, PlannedStatement, QueryError, execute};
-use dunlin_types::runtime::blocking;
+use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
+use dunlin_types::ErrorCode;
+use dunlin_types::runtime::{blocking, boxed};
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
 use std::sync::Arc;
@@ -91,22 +92,12 @@ impl TextSession {
         if let Some(rejection) = self.reject_unauthenticated(text) {
             return Err(rejection);
         }
-        let held = match text.len() {
-            0..LONG_BYTES => None,
-            bytes => Some(self.services.reserve_work(bytes)?),
+        let planned = if text.len() < LONG_BYTES {
+            self.plan_small(text, &self.services.coordinator.core().views.peek().schema)
+        } else {
+            boxed(self.plan_large(text)).await
         };
-        let planned = match held {
-            None => parse_and_plan(text, &self.services.coordinator.core().views.peek().schema, &self.state),
-            Some(_) => {
-                let text = text.to_owned();
-                let state = self.state.clone();
-                let schema = Arc::clone(&self.services.view().schema);
-                let runtime = &**self.services.runtime();
-                let planned = blocking(runtime, move || parse_and_plan(&text, &schema, &state)).await;
-                planned.unwrap_or_else(|| Err(QueryError::stopping()))
-            }
-        };
-        let operation = planned.map_err(|error| self.services.planning_error(error))?;
+        let (operation, budget) = planned.map_err(|error| self.services.planning_error(error))?;
         let wait = self.services.settings.admission.wait;
         let login = self.login.clone();
         Ok(PlannedStatement {
@@ -114,10 +105,32 @@ impl TextSession {
             started,
             session: self.number,
             wait,
-            reservation: held,
+            budget,
             client: Arc::clone(&self.client),
             login,
         })
+    }
+
+    #[inline]
+    fn plan_small(&self, text: &str, schema: &Schema) -> Result<(Operation, RequestBudget), QueryError> {
+        let budget = RequestBudget::default();
+        let operation = Metering::new(&self.services, &self.client, &budget)
+            .plan(text.len(), |meter| parse_and_plan(text, schema, &self.state, meter))?;
+        Ok((operation, budget))
+    }
+
+    async fn plan_large(&self, text: &str) -> Result<(Operation, RequestBudget), QueryError> {
+        let mut budget = RequestBudget::of_large(&self.services, text.len())?;
+        let (text, state, services) = (text.to_owned(), self.state.clone(), Arc::clone(&self.services));
+        let schema = Arc::clone(&services.view().schema);
+        let work = move || -> Result<(Operation, RequestBudget), QueryError> {
+            let operation = budget.plan_large(&services, [text.as_str()], |meter| {
+                parse_and_plan(&text, &schema, &state, meter)
+            })?;
+            budget.release_tree(&services, &operation);
+            Ok((operation, budget))
+        };
+        blocking(&**self.services.runtime(), work).await.unwrap_or_else(|| Err(QueryError::stopping()))
     }
 
     /// Rejects statements that reveal anything about the cluster, including its schema, unless the session
@@ -130,8 +143,9 @@ impl TextSession {
             self.services.authorize(self.login.as_deref(), || vec![AuthRequirement::Login]).err()?;
         // Plan against an empty schema, so that the outcome cannot reveal which tables exist.
         let needs_no_login = text.len() < LONG_BYTES
-            && parse_and_plan(text, &Schema::default(), &self.state)
-                .is_ok_and(|operation| requirements(&operation).is_empty());
+            && self
+                .plan_small(text, &Schema::default())
+                .is_ok_and(|(operation, _)| requirements(&operation).is_empty());
         if needs_no_login { None } else { Some(rejection) }
     }
 
@@ -168,7 +182,16 @@ impl TextSession {
         let services = Arc::clone(&self.services);
         let tracing = self.state.tracing;
         prepared.ensure_request_id(&**services.runtime());
-        async move { reply(execute::run(&services, &mut prepared, tracing).await) }
+        async move {
+            let mut response = execute::run(&services, &mut prepared, tracing).await;
+            if needs_formatting(&mut response) {
+                let metering = Metering::new(&services, &prepared.client, &prepared.budget);
+                if let Err(error) = boxed(format_cells(&metering, &mut response)).await {
+                    response.outcome = Err(error);
+                }
+            }
+            reply(response)
+        }
     }
 
     fn show(&self) -> CqlReply {
@@ -210,14 +233,23 @@ impl TextSession {
     }
 }
 
-fn parse_and_plan(text: &str, schema: &Schema, state: &SessionState) -> Result<Operation, QueryError> {
+fn parse_and_plan(
+    text: &str,
+    schema: &Schema,
+    state: &SessionState,
+    meter: &Meter<'_>,
+) -> Result<Operation, QueryError> {
     let statement = parse(text)?;
     let uses_paxos = statement.writes().iter().any(|write| {
         let keyspace = write.table.keyspace.as_deref().unwrap_or(&state.keyspace);
         write.condition.is_some()
             || schema.table(keyspace, &write.table.table).is_some_and(|table| table.has_counters())
     });
-    plan(statement, schema, state).map_err(|error| {
-        if uses_paxos { QueryError::not_applied(error.code, error.message) } else { error.into() }
+    plan_metered(statement, schema, state, meter).map_err(|error| {
+        if uses_paxos && error.code != ErrorCode::Overloaded {
+            QueryError::not_applied(error.code, error.message)
+        } else {
+            error.into()
+        }
     })
 }

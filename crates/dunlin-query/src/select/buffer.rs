@@ -1,6 +1,7 @@
 //! The result rows of a page: kept in read order, or sorted by clustering columns or by similarity.
 
 use bytes::Bytes;
+use dunlin_cql::expression::projection::size_of_row;
 use dunlin_cql::operation::SelectOperation;
 use dunlin_cql::value::key::encode_clustering;
 use dunlin_cql::{PlanError, ReplyCell};
@@ -128,10 +129,6 @@ fn sort_and_limit(request: &SelectOperation, entries: &mut Vec<SortEntry>) {
             .then_with(|| if request.reversed { b.key.cmp(&a.key) } else { a.key.cmp(&b.key) })
     });
     entries.truncate(request.limit.map_or(usize::MAX, |limit| limit as usize));
-}
-
-pub(crate) fn size_of_row(row: &[ReplyCell]) -> usize {
-    size_of_val(row) + row.iter().map(ReplyCell::approximate_size).sum::<usize>()
 }
 
 fn copy_values(rows: &mut [ResultRow]) {

@@ -21,8 +21,8 @@ impl PartitionReader<'_> {
         let mut rows: u64 = 0;
         while !self.is_done() {
             // Most partitions end with their first slice, which is cheaper to read through the caches.
-            if self.is_partly_read() && page.request.is_unbounded() && boxed(self.fill_filtered(page)).await?
-            {
+            let is_filtered = page.request.is_unbounded() && page.request.table.is_clustered();
+            if self.is_partly_read() && is_filtered && boxed(self.fill_filtered(page)).await? {
                 break;
             }
             let Some(timeout) = page.next_timeout()? else { break };
@@ -34,7 +34,7 @@ impl PartitionReader<'_> {
             rows = page.wanted().min(self.wanted()).max(rows.saturating_mul(8));
             let fetched = self.fetch(page.services, rows, timeout).await;
             let Some(record) = page.unless_timed_out(fetched)? else { break };
-            self.add(page, record.as_ref())?;
+            self.add(page, record.as_ref()).await?;
         }
         Ok(())
     }
@@ -91,7 +91,7 @@ impl PartitionReader<'_> {
             let get = self.get_request(services, rows, timeout)?;
             let read = services.proposer.get_serial(&get, serial).await?;
             page.decoder.now = read.now;
-            self.add(page, read.record.as_ref())?;
+            self.add(page, read.record.as_ref()).await?;
             slices.push((get, digest(read.record.as_ref())));
             services.runtime().yield_now().await;
         }

@@ -15,18 +15,17 @@ mod scan;
 pub(crate) mod source;
 mod step;
 
-pub(crate) use buffer::size_of_row;
 #[cfg(feature = "testing")]
 pub use cursor::fuzz_page;
 pub(crate) use page::selector_failed;
-pub(crate) use partition::{RECORDS_PER_YIELD, key_too_long, split};
+pub(crate) use partition::{key_too_long, split};
 pub(crate) use scan::token_of;
 
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
 use crate::replan::follow_truncation;
+use crate::request_budget::Metering;
 use crate::result::QueryRows;
-use crate::services::ClientServices;
 use cursor::{PageCursor, invalid_page_token};
 use dunlin_cql::operation::{Partitions, SelectOperation};
 use dunlin_types::runtime::boxed;
@@ -39,14 +38,15 @@ const SERIAL_ATTEMPTS_MAX: u8 = 32;
 
 /// Reads one page of a `SELECT` that was admitted at `started`.
 pub(crate) async fn select(
-    services: &ClientServices,
+    metering: &Metering<'_>,
     request: &mut SelectOperation,
     started: MonoTime,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
+    let services = metering.services;
     let mut attempts = 1;
     loop {
-        let outcome = read_page(services, request, started, attempts > 1, diagnostics).await;
+        let outcome = read_page(metering, request, started, attempts > 1, diagnostics).await;
         match outcome {
             Err(_) if follow_truncation(services, &mut request.table) => {}
             Err(error) if error.code == ErrorCode::Stale && request.serial().is_some() => {
@@ -62,7 +62,7 @@ pub(crate) async fn select(
 }
 
 async fn read_page(
-    services: &ClientServices,
+    metering: &Metering<'_>,
     request: &SelectOperation,
     started: MonoTime,
     is_retry: bool,
@@ -71,7 +71,7 @@ async fn read_page(
     let open = |text: &String| PageCursor::open(request.table.lineage, text).ok_or_else(invalid_page_token);
     let cursor = request.page.as_ref().map(open).transpose()?;
     let mut page =
-        ResultPage::new(services, request, cursor.as_ref().and_then(|cursor| cursor.left), started);
+        ResultPage::new(metering, request, cursor.as_ref().and_then(|cursor| cursor.left), started);
     page.is_retry = is_retry;
     // The rarer cases are boxed to keep the future of a single-partition read small.
     let next = match (&request.partitions, cursor.map(|cursor| cursor.position)) {

@@ -7,6 +7,7 @@ use super::row::{DecodedRow, RowDecoder};
 use super::source::{PartitionSource, VersionSource};
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
+use crate::request_budget::{Metering, ROW_UNITS_PER_BYTE};
 use crate::result::QueryRows;
 use crate::services::ClientServices;
 use bytes::Bytes;
@@ -14,7 +15,8 @@ use dunlin_cql::expression::condition::ResolvedFilters;
 use dunlin_cql::expression::projection::Aggregation;
 use dunlin_cql::operation::{Grouping, Partitions, SelectOperation, SiblingRows};
 use dunlin_cql::value::key::KeyValues;
-use dunlin_cql::{PlanError, ReplyCell};
+use dunlin_cql::{Meter, PlanError, ReplyCell};
+use dunlin_types::error::WriteApplied;
 use dunlin_types::{ErrorCode, MonoTime};
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ const FILTERED_PAGE_TIME: Duration = Duration::from_secs(1);
 /// One page of results. All counts of rows take the siblings of a row, and the rows of a group, as one.
 pub(super) struct ResultPage<'a> {
     pub services: &'a ClientServices,
+    pub metering: &'a Metering<'a>,
     pub request: &'a SelectOperation,
     pub decoder: RowDecoder<'a>,
     pub filters: ResolvedFilters<'a>,
@@ -40,10 +43,14 @@ pub(super) struct ResultPage<'a> {
     pub has_advanced: bool,
     /// Whether an earlier attempt at this page was discarded, because a partition changed during a serial read.
     pub is_retry: bool,
+    /// Whether the connection yields after every row, in a simulation.
+    pub always_yields: bool,
     pub rows: ResultBuffer<'a>,
+    /// Size of the records that were read ahead and wait to be added.
+    pub prefetched: usize,
     /// The group that may still get rows. A page never ends within a group.
     group: Option<Box<RowGroup<'a>>>,
-    /// Whether a group has ended after the page's time was up.
+    /// Whether a group has ended after the page's time was up, or the node has no memory for another row.
     is_late: bool,
     live: u64,
     /// Maximum number of rows in this page; `None` if the result is not paged.
@@ -76,12 +83,13 @@ impl ReadClock {
 impl<'a> ResultPage<'a> {
     /// Creates an empty page. `left` is what earlier pages have left of the `LIMIT`.
     pub fn new(
-        services: &'a ClientServices,
+        metering: &'a Metering<'a>,
         request: &'a SelectOperation,
         left: Option<u64>,
         started: MonoTime,
     ) -> ResultPage<'a> {
         let SelectOperation { projection, siblings, timeout, .. } = request;
+        let services = metering.services;
         let rows = ResultBuffer::new(request);
         // An aggregate or a sort needs all rows, whatever the page size and the `LIMIT`.
         let (page_rows, limit) = match rows.in_read_order().filter(|_| !request.is_total()) {
@@ -94,6 +102,7 @@ impl<'a> ResultPage<'a> {
         };
         ResultPage {
             services,
+            metering,
             request,
             decoder: RowDecoder {
                 table: &request.table,
@@ -111,7 +120,9 @@ impl<'a> ResultPage<'a> {
             dead: 0,
             has_advanced: false,
             is_retry: false,
+            always_yields: services.runtime().buggify("select_pauses"),
             rows,
+            prefetched: 0,
             filters: ResolvedFilters::new(&request.table, &request.filters),
             group: request.is_total().then(|| Box::new(RowGroup::of_all_rows(request))),
             is_late: false,
@@ -170,6 +181,12 @@ impl<'a> ResultPage<'a> {
         }
     }
 
+    /// Returns whether more of the rows that were already read should be added. They are, however long the read took,
+    /// unless computing them takes long too.
+    pub fn takes_more(&self) -> Result<bool, QueryError> {
+        Ok(self.wanted() > 0 && (!self.metering.is_long() || self.next_timeout()?.is_some()))
+    }
+
     /// Returns the result of a request to the replicas, or `None` if it timed out and the page can end instead.
     pub fn unless_timed_out<T>(&self, result: Result<T, QueryError>) -> Result<Option<T>, QueryError> {
         match result {
@@ -214,25 +231,32 @@ impl<'a> ResultPage<'a> {
         suffix: &[u8],
         clustering: &[Bytes],
         row: &DecodedRow,
+        meter: &Meter<'_>,
     ) -> Result<u64, QueryError> {
         self.count_conflict(row);
         let request = self.request;
         let mut versions =
             row.versions.iter().map(|cells| VersionSource { partition, suffix, clustering, row, cells });
+        versions.clone().for_each(|row| meter.allow(row.bytes(), ROW_UNITS_PER_BYTE));
+        let bytes_before = self.rows.bytes;
         match (&mut self.group, &request.grouping) {
             (None, None) => {
                 let score = versions.clone().filter_map(|row| request.score(&row)).reduce(f64::max);
-                self.rows.add(clustering, score, versions.map(|row| request.projection.row(&row)))
+                self.rows.add(clustering, score, versions.map(|row| request.projection.row(&row, meter)))
             }
-            (Some(group), _) => versions.try_for_each(|row| group.aggregation.add(&row)),
+            (Some(group), _) => versions.try_for_each(|row| group.aggregation.add(&row, meter)),
             (None, Some(by)) => {
-                let group = versions.next().map(|row| RowGroup::starting_with(request, by, &row)).transpose();
+                let group =
+                    versions.next().map(|row| RowGroup::starting_with(request, by, &row, meter)).transpose();
                 group.map(|group| self.group = group.map(Box::new))
             }
         }
         .map_err(selector_failed)?;
         let counted = u64::from(request.grouping.is_none());
         self.live += counted;
+        let grouped = self.group.as_ref().map_or(0, |group| group.aggregation.held_bytes());
+        self.metering.set_held(self.rows.bytes + grouped + self.prefetched)?;
+        self.is_late |= !self.metering.has_room(self.rows.bytes - bytes_before) && self.may_end_early();
         Ok(counted)
     }
 
@@ -241,7 +265,8 @@ impl<'a> ResultPage<'a> {
     #[inline]
     pub fn end_group(&mut self, next: Option<&VersionSource<'_>>) -> Result<bool, QueryError> {
         let (Some(group), Some(by)) = (&self.group, &self.request.grouping) else { return Ok(false) };
-        if next.map_or(Ok(false), |row| group.includes(by, row)).map_err(selector_failed)? {
+        let includes = |row: &VersionSource<'_>| self.metering.step(|meter| group.includes(by, row, meter));
+        if next.map_or(Ok(false), includes).map_err(selector_failed)? {
             return Ok(false);
         }
         self.add_group()?;
@@ -252,9 +277,12 @@ impl<'a> ResultPage<'a> {
 
     fn add_group(&mut self) -> Result<(), QueryError> {
         let Some(group) = self.group.take() else { return Ok(()) };
-        self.rows
-            .add(&group.clustering, None, std::iter::once(group.aggregation.finish()))
-            .map_err(selector_failed)
+        let RowGroup { aggregation, clustering, .. } = *group;
+        let row = self.metering.step(|meter| {
+            meter.allow(aggregation.held_bytes(), ROW_UNITS_PER_BYTE);
+            aggregation.finish(meter)
+        });
+        self.rows.add(&clustering, None, std::iter::once(row)).map_err(selector_failed)
     }
 
     /// Records for the client's warning that the siblings of `row` were reduced to one, if they were.
@@ -366,7 +394,7 @@ impl<'a> ResultPage<'a> {
 }
 
 pub(crate) fn selector_failed(error: PlanError) -> QueryError {
-    QueryError::not_applied(error.code, error.message)
+    QueryError { applied: Some(WriteApplied::No), ..QueryError::from(error) }
 }
 
 /// Rows that become one result row: those of a group of `GROUP BY`, or else all rows.
@@ -389,19 +417,24 @@ impl<'a> RowGroup<'a> {
         request: &'a SelectOperation,
         by: &Grouping,
         row: &VersionSource<'_>,
+        meter: &Meter<'_>,
     ) -> Result<RowGroup<'a>, PlanError> {
         let mut aggregation = request.projection.aggregation();
-        aggregation.add(row)?;
-        Ok(RowGroup { aggregation, clustering: row.clustering.into(), bucket: bucket(by, row)? })
+        aggregation.add(row, meter)?;
+        Ok(RowGroup { aggregation, clustering: row.clustering.into(), bucket: bucket(by, row, meter)? })
     }
 
     /// Returns whether a later row of the same partition belongs to the group.
-    fn includes(&self, by: &Grouping, row: &VersionSource<'_>) -> Result<bool, PlanError> {
+    fn includes(&self, by: &Grouping, row: &VersionSource<'_>, meter: &Meter<'_>) -> Result<bool, PlanError> {
         Ok(self.clustering.get(..by.columns) == row.clustering.get(..by.columns)
-            && self.bucket == bucket(by, row)?)
+            && self.bucket == bucket(by, row, meter)?)
     }
 }
 
-fn bucket(by: &Grouping, row: &VersionSource<'_>) -> Result<Option<Vec<ReplyCell>>, PlanError> {
-    by.function.as_ref().map(|function| function.row(row)).transpose()
+fn bucket(
+    by: &Grouping,
+    row: &VersionSource<'_>,
+    meter: &Meter<'_>,
+) -> Result<Option<Vec<ReplyCell>>, PlanError> {
+    by.function.as_ref().map(|function| function.row(row, meter)).transpose()
 }

@@ -2,12 +2,13 @@
 //! partition is a single row.
 
 use super::cursor::ReadPosition;
-use super::page::ResultPage;
+use super::page::{ResultPage, selector_failed};
 use super::row::{DecodedRow, LiveCells, RowDecoder, corrupt_record};
 use super::source::{PartitionSource, VersionSource};
 use crate::error::QueryError;
 use crate::services::ClientServices;
 use bytes::Bytes;
+use dunlin_cql::Meter;
 use dunlin_cql::operation::{SelectOperation, SiblingRows};
 use dunlin_cql::value::key::{KeyValues, clustering_values, partition_values};
 use dunlin_replication::coordinator::GetRequest;
@@ -18,12 +19,13 @@ use dunlin_types::record::RawBundle;
 use dunlin_types::schema::ColumnKind;
 use dunlin_types::{Context, ErrorCode, Key, RecordBytes, ScannedRecord, TableDef, Token};
 use smallvec::SmallVec;
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of records that a worker adds to a page before it lets other requests run.
-pub(crate) const RECORDS_PER_YIELD: usize = 64;
+/// Work that the filters of a row may do for each of its bytes.
+const FILTER_UNITS_PER_BYTE: u64 = 16;
 
 enum PartitionProgress {
     NotStarted,
@@ -174,7 +176,28 @@ impl<'a> PartitionReader<'a> {
 
     /// Adds the rows of the next slice, or the only row of a table without clustering columns, as far as the
     /// limits allow. The page must not be full.
-    pub fn add(&mut self, page: &mut ResultPage<'_>, record: Option<&RecordBytes>) -> Result<(), QueryError> {
+    pub async fn add(
+        &mut self,
+        page: &mut ResultPage<'_>,
+        record: Option<&RecordBytes>,
+    ) -> Result<(), QueryError> {
+        let mut left = usize::MAX;
+        loop {
+            page.metering.pace().await?;
+            self.add_slice(page, record, &mut left)?;
+            if left == 0 || self.is_done() || !page.takes_more()? {
+                page.rows.end_slice(record.map_or(0, |record| record.as_slice().len()));
+                return Ok(());
+            }
+        }
+    }
+
+    fn add_slice(
+        &mut self,
+        page: &mut ResultPage<'_>,
+        record: Option<&RecordBytes>,
+        left: &mut usize,
+    ) -> Result<(), QueryError> {
         let empty = Bytes::new();
         let table = &*self.request.table;
         let buffer = record.map_or(&empty, RecordBytes::bytes);
@@ -192,9 +215,7 @@ impl<'a> PartitionReader<'a> {
         };
         let row = |(suffix, record)| EncodedRow { suffix, key_buffer: buffer, record, buffer };
         let statics = static_record.map(|record| row((&[STATICS][..], record)));
-        self.add_encoded(page, statics, rows.iter().copied().map(row), cut)?;
-        page.rows.end_slice(buffer.len());
-        Ok(())
+        self.add_encoded(page, statics, rows.iter().copied().map(row), cut, left)
     }
 
     /// Adds what a scan has returned of the partition up to `cut`, as far as the limits allow. The page must not
@@ -212,36 +233,35 @@ impl<'a> PartitionReader<'a> {
         let request = page.request;
         let table = &*page.request.table;
         let statics = Some(encoded(table, &records[0])).filter(|row| row.suffix == [STATICS]);
-        let mut rest = &records[usize::from(statics.is_some())..];
+        let rest = &records[usize::from(statics.is_some())..];
+        let mut rows: SmallVec<[_; 2]> = rest.iter().map(|record| encoded(table, record)).collect();
+        rows.retain(|row| !table.is_clustered() || KeyRange::any_contains(&request.rows, row.suffix));
+        if request.reversed {
+            rows.reverse();
+        }
+        let mut left = usize::MAX;
         loop {
-            let (part, later) = rest.split_at(rest.len().min(RECORDS_PER_YIELD));
-            let mut rows: SmallVec<[_; 2]> = part.iter().map(|record| encoded(table, record)).collect();
-            let end = rows
-                .last()
-                .filter(|_| !later.is_empty())
-                .map(|row| Cut::after_row(row.suffix, request.reversed));
-            rows.retain(|row| !table.is_clustered() || KeyRange::any_contains(&request.rows, row.suffix));
-            if request.reversed {
-                rows.reverse();
-            }
-            self.add_encoded(page, statics, rows.into_iter(), end.or_else(|| cut.clone()))?;
-            if later.is_empty() || self.is_done() || page.wanted() == 0 {
+            page.metering.pace().await?;
+            self.add_encoded(page, statics, rows.iter().copied(), cut.clone(), &mut left)?;
+            if left == 0 || self.is_done() || !page.takes_more()? {
                 return Ok(());
             }
-            rest = later;
-            page.services.runtime().yield_now().await;
         }
     }
 
     /// Like [`Self::add`], for ascending `rows` that are complete up to `cut`. The caller ends the slice.
+    ///
+    /// It stops after a row when the connection has to yield. `left` is the number of rows, in read order the last
+    /// ones, that no earlier call has passed; it may exceed their number.
     fn add_encoded<'b>(
         &mut self,
         page: &mut ResultPage<'_>,
         static_record: Option<EncodedRow<'b>>,
         rows: impl DoubleEndedIterator<Item = EncodedRow<'b>> + ExactSizeIterator,
         cut: Option<Cut>,
+        left: &mut usize,
     ) -> Result<(), QueryError> {
-        let request = self.request;
+        let (request, metering) = (self.request, page.metering);
         let table = &*self.request.table;
         let decode_statics = |decoder: RowDecoder<'_>| {
             static_record.map_or_else(
@@ -249,6 +269,9 @@ impl<'a> PartitionReader<'a> {
                 |row| decoder.decode(row.buffer, row.record, |_| true).map_err(corrupt_record),
             )
         };
+        if let Some(row) = static_record {
+            metering.spend_on_record(row.record);
+        }
         let statics = decode_statics(RowDecoder { reduces: true, ..page.decoder })?;
         let values = self.key_values(page)?;
         let source = PartitionSource {
@@ -262,13 +285,13 @@ impl<'a> PartitionReader<'a> {
         };
         let has_statics = !statics.versions.is_empty() && !request.restricts_rows;
         page.has_advanced = true;
-        if !request.filters.is_empty() && !partition_matches(page, &source) {
+        if !request.filters.is_empty() && !partition_matches(page, &source)? {
             // A static cell may have changed since the partition's previous slice.
             return self.skip_to(page, None);
         }
         let (mut added, cut) = match request.distinct && has_statics {
             true => (0, None),
-            false => self.add_rows(page, &source, rows).map(|(added, stop)| (added, stop.or(cut)))?,
+            false => self.add_rows(page, &source, rows, left).map(|(added, stop)| (added, stop.or(cut)))?,
         };
         let cut = cut.filter(|cut| !cut.remaining(&request.rows).is_empty());
         added += u64::from(cut.is_none() && page.end_group(None)?);
@@ -277,7 +300,8 @@ impl<'a> PartitionReader<'a> {
             let is_filtered =
                 page.filters.reads(|kind| kind == ColumnKind::Static) && !page.decoder.needs_context;
             let decoder = RowDecoder { reduces: page.decoder.reduces || is_filtered, ..page.decoder };
-            page.add(&source, &[STATICS], &[], &decode_statics(decoder)?)?;
+            let row = decode_statics(decoder)?;
+            metering.step(|meter| page.add(&source, &[STATICS], &[], &row, meter))?;
             page.end_group(None)?;
             added = 1;
         } else if added > 0 && statics.reduced > 0 && self.selects(|kind| kind == ColumnKind::Static) {
@@ -298,14 +322,15 @@ impl<'a> PartitionReader<'a> {
     }
 
     /// Adds the live and matching ones of `rows`. Returns their number, or that of the groups that ended, and the
-    /// cut if a limit was reached before the last row.
+    /// cut if a limit was reached or a yield became due before the last row.
     fn add_rows<'b>(
         &self,
         page: &mut ResultPage<'_>,
         source: &PartitionSource<'_>,
         mut rows: impl DoubleEndedIterator<Item = EncodedRow<'b>> + ExactSizeIterator,
+        left: &mut usize,
     ) -> Result<(u64, Option<Cut>), QueryError> {
-        let request = self.request;
+        let (request, metering) = (self.request, page.metering);
         let wanted = self.wanted();
         let mut added = 0;
         let is_clustering = |kind| matches!(kind, ColumnKind::Clustering(_));
@@ -313,49 +338,84 @@ impl<'a> PartitionReader<'a> {
             || self.selects(is_clustering)
             || page.filters.reads(is_clustering)
             || request.grouping.as_ref().is_some_and(|by| by.columns > 0 || by.function.is_some());
+        *left = rows.len().min(*left);
         if rows.len() == 0 {
             self.report_context(page, source, &DecodedRow::default());
         }
         while let Some(encoded) = if request.reversed { rows.next_back() } else { rows.next() } {
-            let EncodedRow { suffix, key_buffer, record, buffer } = encoded;
-            let clustering = &match needs_clustering {
-                true => {
-                    clustering_values(source.table, &key_buffer.slice_ref(suffix)).map_err(corrupt_record)?
-                }
-                false => KeyValues::new(),
-            };
-            let matches = |cells: &LiveCells| {
-                let version =
-                    VersionSource { partition: source, suffix, clustering, row: source.statics, cells };
-                page.filters.accepts(|kind| !is_of_partition(kind), &version)
-            };
-            let mut row = page.decoder.decode(buffer, record, matches).map_err(corrupt_record)?;
-            self.report_context(page, source, &row);
-            if row.versions.is_empty() {
-                page.dead += 1;
+            if rows.len() >= *left {
                 continue;
             }
-            if request.distinct {
-                row.versions.truncate(1);
-                row.reduced = 0;
-            } else if page.is_newest_first() {
-                row.versions.sort_by_key(|cells| Reverse(cells.written_max()));
+            *left = rows.len();
+            metering.spend_on_record(encoded.record);
+            if !metering
+                .step(|meter| self.add_row(page, source, encoded, needs_clustering, &mut added, meter))?
+            {
+                return Ok((added, Some(Cut::before_row(encoded.suffix, request.reversed))));
             }
-            let next =
-                VersionSource { partition: source, suffix, clustering, row: &row, cells: &row.versions[0] };
-            if page.end_group(Some(&next))? {
-                added += 1;
-                if added == wanted || page.wanted() == 0 {
-                    return Ok((added, Some(Cut::before_row(suffix, request.reversed))));
-                }
+            if page.always_yields {
+                metering.force_yield();
             }
-            added += page.add(source, suffix, clustering, &row)?;
-            added += u64::from(request.distinct && page.end_group(None)?);
-            if rows.len() > 0 && (added == wanted || page.wanted() == 0) {
-                return Ok((added, Some(Cut::after_row(suffix, request.reversed))));
+            if *left > 0 && (added == wanted || page.wanted() == 0 || metering.is_due()) {
+                return Ok((added, Some(Cut::after_row(encoded.suffix, request.reversed))));
             }
         }
         Ok((added, None))
+    }
+
+    /// Adds a row with all its siblings if it is live and matches, and counts it in `added`. Returns `false` if it was
+    /// left out because the group before it reached a limit.
+    fn add_row(
+        &self,
+        page: &mut ResultPage<'_>,
+        source: &PartitionSource<'_>,
+        encoded: EncodedRow<'_>,
+        needs_clustering: bool,
+        added: &mut u64,
+        meter: &Meter<'_>,
+    ) -> Result<bool, QueryError> {
+        let request = self.request;
+        let EncodedRow { suffix, key_buffer, record, buffer } = encoded;
+        let clustering = &match needs_clustering {
+            true => clustering_values(source.table, &key_buffer.slice_ref(suffix)).map_err(corrupt_record)?,
+            false => KeyValues::new(),
+        };
+        let failure = Cell::new(None);
+        let matches = |cells: &LiveCells| {
+            let version = VersionSource { partition: source, suffix, clustering, row: source.statics, cells };
+            meter.allow(cells.bytes(), FILTER_UNITS_PER_BYTE);
+            page.filters.accepts(|kind| !is_of_partition(kind), &version, meter).unwrap_or_else(|error| {
+                failure.set(Some(error));
+                false
+            })
+        };
+        let mut row = page.decoder.decode(buffer, record, matches).map_err(corrupt_record)?;
+        // An exhausted meter must not look like a row that does not match.
+        if let Some(error) = failure.into_inner() {
+            return Err(selector_failed(error));
+        }
+        self.report_context(page, source, &row);
+        if row.versions.is_empty() {
+            page.dead += 1;
+            return Ok(true);
+        }
+        if request.distinct {
+            row.versions.truncate(1);
+            row.reduced = 0;
+        } else if page.is_newest_first() {
+            row.versions.sort_by_key(|cells| Reverse(cells.written_max()));
+        }
+        let next =
+            VersionSource { partition: source, suffix, clustering, row: &row, cells: &row.versions[0] };
+        if page.end_group(Some(&next))? {
+            *added += 1;
+            if *added == self.wanted() || page.wanted() == 0 {
+                return Ok(false);
+            }
+        }
+        *added += page.add(source, suffix, clustering, &row, meter)?;
+        *added += u64::from(request.distinct && page.end_group(None)?);
+        Ok(true)
     }
 
     /// Returns the causal context of a single-row read beside the result, if no result row can carry it.
@@ -404,14 +464,15 @@ fn is_of_partition(kind: ColumnKind) -> bool {
 }
 
 /// Tests the filters on the partition key and on the latest values of the static columns.
-fn partition_matches(page: &ResultPage<'_>, partition: &PartitionSource<'_>) -> bool {
+fn partition_matches(page: &ResultPage<'_>, partition: &PartitionSource<'_>) -> Result<bool, QueryError> {
     let row = partition.statics;
     let no_cells = LiveCells::default();
     let cells = row.versions.first().unwrap_or(&no_cells);
-    page.filters.accepts(
-        is_of_partition,
-        &VersionSource { partition, suffix: &[STATICS], clustering: &[], row, cells },
-    )
+    let version = VersionSource { partition, suffix: &[STATICS], clustering: &[], row, cells };
+    page.metering.step(|meter| {
+        meter.allow(cells.bytes(), FILTER_UNITS_PER_BYTE);
+        page.filters.accepts(is_of_partition, &version, meter).map_err(selector_failed)
+    })
 }
 
 pub(crate) fn key_too_long(error: impl std::fmt::Display) -> QueryError {

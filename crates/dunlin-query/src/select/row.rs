@@ -25,6 +25,11 @@ impl LiveCells {
         self.0.retain(|(id, _)| columns.iter().all(|column| column.id != *id));
     }
 
+    /// Returns the size of the values and blocks.
+    pub fn bytes(&self) -> usize {
+        self.0.iter().map(|(_, value)| value.data.as_ref().map_or(0, Bytes::len)).sum()
+    }
+
     pub fn written_max(&self) -> Option<Hlc> {
         self.0.iter().map(|(_, value)| value.written).max()
     }

@@ -5,7 +5,7 @@
 
 use super::cursor::{ReadPosition, invalid_page_token};
 use super::page::ResultPage;
-use super::partition::{PartitionReader, RECORDS_PER_YIELD, split};
+use super::partition::{PartitionReader, split};
 use super::row::corrupt_record;
 use super::step::ScanSteps;
 use crate::error::QueryError;
@@ -16,11 +16,12 @@ use dunlin_replication::message::scan::{ScanBatch, ScanSource};
 use dunlin_ring::Layout;
 use dunlin_types::partition::Cut;
 use dunlin_types::partition::key::{self, END};
-use dunlin_types::{Key, Position, TableDef, Token};
+use dunlin_types::{Key, Position, RecordBytes, TableDef, Token};
 use futures::future::{pending, select};
 use futures::stream::{FuturesOrdered, StreamExt};
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Fills the page from the partitions `keys`, in that order. Returns where it stopped, unless at the end.
 pub(super) async fn read_keys(
@@ -39,13 +40,20 @@ pub(super) async fn read_keys(
     }
     let rows = page.wanted();
     let yield_budget = &KeyYieldBudget::default();
+    let (buffered, buffered_max) = (&AtomicUsize::new(0), services.settings.unpaged_bytes / 2);
+    let is_buffer_full = move || buffered.load(Ordering::Relaxed) > buffered_max;
+    // A partition that comes without its first slice is read in its turn.
     let prefetch = |index: usize| async move {
         yield_budget.consume(&**services.runtime()).await;
         let reader = PartitionReader::of_key(request, &keys[index])?;
-        if request.serial().is_some() {
+        if request.serial().is_some() || is_buffer_full() {
             return Ok((reader, None));
         }
         let record = reader.fetch(services, rows.min(reader.wanted()), clock.remaining(services)).await?;
+        if is_buffer_full() {
+            return Ok((reader, None));
+        }
+        buffered.fetch_add(length_of(record.as_ref()), Ordering::Relaxed);
         Ok((reader, Some(record)))
     };
     let mut waiting = 0..keys.len();
@@ -59,21 +67,28 @@ pub(super) async fn read_keys(
         let Some((reader, record)) = page.unless_timed_out(fetched.transpose())?.flatten() else { break };
         unread -= 1;
         let reader = last.insert(reader);
-        if let Some(record) = record {
-            reader.add(page, record.as_ref())?;
-        }
-        if !reader.is_done() {
-            // The running prefetches must be polled while the rest is read, or they might time out.
-            let collect = async {
-                while let Some(fetched) = running.next().await {
-                    ready.push_back(fetched);
-                }
-                pending::<Result<(), QueryError>>().await
-            };
-            select(pin!(reader.fill(page)), pin!(collect)).await.factor_first().0?;
-        }
+        let bytes = length_of(record.as_ref().and_then(Option::as_ref));
+        page.prefetched = buffered.fetch_sub(bytes, Ordering::Relaxed) - bytes;
+        let read = async {
+            if let Some(record) = record {
+                reader.add(page, record.as_ref()).await?;
+            }
+            reader.fill(page).await
+        };
+        // The running prefetches must be polled meanwhile, or they might time out.
+        let collect = async {
+            while let Some(fetched) = running.next().await {
+                ready.push_back(fetched);
+            }
+            pending::<Result<(), QueryError>>().await
+        };
+        select(pin!(read), pin!(collect)).await.factor_first().0?;
     }
     Ok(last.filter(|last| unread > 0 || !last.is_done()).map(|last| last.position()))
+}
+
+fn length_of(record: Option<&RecordBytes>) -> usize {
+    record.map_or(0, |record| record.as_slice().len())
 }
 
 /// Returns the keys that satisfy the statement's conditions on `TOKEN`; `None` if it has no such conditions.
@@ -154,16 +169,13 @@ async fn add_batch<'a>(
     let is_complete = |key: &Key| end.is_none_or(|(_, end)| split(table, end).0 != split(table, key).0);
     let (complete, unfinished) =
         batch.entries.split_at(batch.entries.partition_point(|entry| is_complete(&entry.key)));
-    let mut added = 0;
+    let mut is_first = true;
     for records in complete.chunk_by(|a, b| split(table, &a.key).0 == split(table, &b.key).0) {
-        if page.wanted() == 0 {
+        // The page can end only after a partition, which gives its position.
+        if page.wanted() == 0 || !is_first && !page.takes_more()? {
             return Ok(false);
         }
-        if added >= RECORDS_PER_YIELD {
-            added = 0;
-            page.services.runtime().yield_now().await;
-        }
-        added += records.len();
+        is_first = false;
         let reader =
             last.insert(PartitionReader::new(request, records[0].token, prefix_of(table, &records[0].key)?));
         reader.add_scanned(page, records, None).await?;

@@ -46,6 +46,12 @@ pub(crate) struct VersionSource<'a> {
 }
 
 impl VersionSource<'_> {
+    /// Returns the size of the cells that a projection can read.
+    pub fn bytes(&self) -> usize {
+        let statics = self.partition.statics.versions.first().filter(|_| key::is_row(self.suffix));
+        self.cells.bytes() + statics.map_or(0, LiveCells::bytes)
+    }
+
     fn seconds_until(&self, expires: Option<Micros>) -> Option<u64> {
         Some(expires?.0.saturating_sub(self.partition.now.0).div_ceil(1_000_000))
     }
@@ -71,6 +77,11 @@ impl RowSource for VersionSource<'_> {
 
     fn value(&self, column: &ColumnDef) -> Option<Bytes> {
         cell_value(column, self.cell(column)?, self.partition.now)
+    }
+
+    fn stored_bytes(&self, column: &ColumnDef) -> usize {
+        let block = column.is_multi_cell.then(|| self.cell(column)).flatten();
+        block.and_then(|block| block.data.as_ref()).map_or(0, Bytes::len)
     }
 
     fn write_time(&self, column: &ColumnDef) -> Option<Micros> {

@@ -16,6 +16,7 @@ pub use traces::{fetch_traces, store_trace};
 
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
+use crate::request_budget::{Metering, ROW_UNITS_PER_BYTE, RequestBudget};
 use crate::result::QueryRows;
 use crate::services::ClientServices;
 use bytes::Bytes;
@@ -24,6 +25,7 @@ use dunlin_cql::syntax::statement::SelectStatement;
 use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, ReplyCell, SessionState};
 use dunlin_replication::message::trace::TraceSession;
 use dunlin_types::ErrorCode;
+use dunlin_types::runtime::blocking;
 use std::sync::{Arc, LazyLock};
 
 /// Returns whether a keyspace contains only system tables in the native protocol.
@@ -59,6 +61,27 @@ pub fn table(
     })
 }
 
+/// Runs work that grows with the schema, such as a read of a system table or `DESCRIBE`, on another thread than the
+/// worker's. Only a few such jobs run at a time; the others wait.
+///
+/// # Errors
+///
+/// Fails if `work` does, or if the node is stopping.
+pub async fn read_catalog<T: Send + 'static>(
+    services: &Arc<ClientServices>,
+    work: impl FnOnce(&ClientServices) -> Result<T, QueryError> + Send + 'static,
+) -> Result<T, QueryError> {
+    let permit =
+        Arc::clone(&services.catalog_reads).acquire_owned().await.map_err(|_| QueryError::stopping())?;
+    let shared = Arc::clone(services);
+    // The job continues if this future is dropped, so it owns the permit.
+    let job = move || {
+        let _permit = permit;
+        work(&shared)
+    };
+    blocking(&**services.runtime(), job).await.unwrap_or_else(|| Err(QueryError::stopping()))
+}
+
 /// A `SELECT` from a system table, with its values bound.
 pub struct SystemRead {
     /// Table to read.
@@ -74,11 +97,11 @@ impl SystemRead {
     }
 
     /// Executes the read against the node's current state. The rows of `system_traces` are those of `traces`, from
-    /// [`fetch_traces`], that `user` may see.
+    /// [`fetch_traces`], that `user` may see. Call it through [`read_catalog`].
     ///
     /// # Errors
     ///
-    /// Fails if a selected function fails.
+    /// Fails if a selected function fails, or if the read needs too much work or memory.
     pub fn rows(
         &self,
         services: &ClientServices,
@@ -94,8 +117,13 @@ impl SystemRead {
             "a row of {} does not have one cell for each column",
             self.table.name
         );
+        let bytes: usize =
+            rows.iter().flatten().map(|cell| size_of::<Bytes>() + cell.as_ref().map_or(0, Vec::len)).sum();
         let rows = rows.into_iter().map(|row| row.into_iter().map(|cell| cell.map(Bytes::from)).collect());
-        Ok(self.query.apply(rows)?)
+        Metering::off_worker(services, &RequestBudget::default()).step(|meter| {
+            meter.allow(bytes, ROW_UNITS_PER_BYTE);
+            self.query.apply(rows, meter).map_err(QueryError::from)
+        })
     }
 }
 
@@ -107,7 +135,9 @@ pub(crate) fn select(
     let table = table(ClientProtocol::Text, dunlin_cql::system::KEYSPACE, &statement.table.table)?;
     let select = table.select(statement)?;
     let sources = Some(FunctionSources::new(services.runtime().clone()));
-    let query = select.bind(&[], &SessionState { sources, ..SessionState::default() })?;
+    let session = SessionState { sources, ..SessionState::default() };
+    let query = Metering::off_worker(services, &RequestBudget::default())
+        .step(|meter| select.bind(&[], &session, meter))?;
     let headings = select.columns().iter().map(|column| column.name.clone()).collect();
     Ok(QueryRows::new(headings, SystemRead { table, query }.rows(services, None, &[])?))
 }

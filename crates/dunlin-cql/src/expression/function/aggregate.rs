@@ -3,6 +3,8 @@
 use super::decimal;
 use super::numeric::{Number, overflow};
 use crate::error::PlanResult;
+use crate::expression::cost;
+use crate::meter::Meter;
 use crate::syntax::term::Operator;
 use crate::value::decimal::{BYTES_MAX, Decimal};
 use crate::value::key::compare;
@@ -68,8 +70,9 @@ impl Accumulator {
         Accumulator { function, ty: ty.clone(), count: 0, state }
     }
 
-    pub fn add(&mut self, value: Option<&Bytes>) -> PlanResult<()> {
+    pub fn add(&mut self, value: Option<&Bytes>, meter: &Meter<'_>) -> PlanResult<()> {
         let Some(value) = value else { return Ok(()) };
+        meter.charge(cost::NODE + cost::of_value(&self.ty, value.len()))?;
         match &mut self.state {
             AccumulatorState::Count => {}
             AccumulatorState::Extreme(best, better) => {
@@ -83,6 +86,9 @@ impl Accumulator {
                 (AccumulatorState::FloatSum(sum), Number::Float(x)) => sum.add(x.into()),
                 (AccumulatorState::FloatSum(sum), Number::Double(x)) => sum.add(x),
                 (AccumulatorState::ExactSum(sum), Number::Exact(x)) => {
+                    meter.charge(cost::of_digits(
+                        sum.digits.bits() / 3 + u64::from(sum.scale.abs_diff(x.scale)),
+                    ))?;
                     // The sum may exceed a value's size by 64 bits, so that an average does not overflow.
                     let fits = |sum: &Decimal| sum.digits.bits() <= 8 * BYTES_MAX as u64 + 64;
                     *sum = decimal::arithmetic(sum, Operator::Add, &x).filter(fits).ok_or_else(overflow)?;

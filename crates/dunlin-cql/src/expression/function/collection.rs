@@ -2,6 +2,7 @@
 
 use super::aggregate::{Accumulator, AggregateFunction};
 use crate::error::{PlanResult, function_failure, invalid};
+use crate::meter::Meter;
 use crate::value::key::compare;
 use crate::value::nested::{element_type, entry_width, join_elements, split};
 use bytes::Bytes;
@@ -67,6 +68,7 @@ impl CollectionFunction {
         ty: &ColumnType,
         value: &Bytes,
         result: &ColumnType,
+        meter: &Meter<'_>,
     ) -> PlanResult<Option<Bytes>> {
         let elements = checked_split(ty, value)?;
         let at = if self == CollectionFunction::Keys { 0 } else { entry_width(ty) - 1 };
@@ -80,7 +82,7 @@ impl CollectionFunction {
             ))),
             CollectionFunction::Aggregate(function) => {
                 let mut accumulator = Accumulator::new(function, result);
-                parts.flatten().try_for_each(|part| accumulator.add(Some(&value.slice_ref(part))))?;
+                parts.flatten().try_for_each(|part| accumulator.add(Some(&value.slice_ref(part)), meter))?;
                 accumulator.finish()
             }
         }

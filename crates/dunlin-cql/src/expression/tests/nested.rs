@@ -6,6 +6,7 @@ use crate::expression::inputs::RowSource;
 use crate::expression::json::to_json;
 use crate::expression::projection::Projection;
 use crate::expression::tree::ExpressionNode;
+use crate::meter::Meter;
 use crate::syntax::term::Selector;
 use crate::text::reply::ReplyCell;
 use crate::value::{join_elements, validate, value_text};
@@ -78,7 +79,7 @@ fn check_selected(ty: &Type, is_multi_cell: bool, stored: Bytes, cases: &[(&str,
         assert_eq!(term(&selector.to_string()).as_ref(), Ok(&selector.term));
         let projection = Typer::for_columns(&columns).projection(&[selector], false).unwrap();
         assert_eq!(projection.columns()[0].name.replace("system.", ""), text.replace('"', ""));
-        let found = match &projection.row(&row).unwrap()[0] {
+        let found = match &projection.row(&row, &Meter::unlimited()).unwrap()[0] {
             ReplyCell::Value(ty, value) => value_text(ty, value).to_string(),
             other => format!("{other:?}"),
         };
@@ -110,7 +111,7 @@ fn markers_in_literals_are_named_after_their_position() {
     let expression = typer.value(&term("{(0, ?): {x: ?}}").unwrap(), "m", &ty).unwrap();
     let names: Vec<_> = typer.into_markers().into_iter().map(|(_, spec)| spec.name).collect();
     assert_eq!(names, ["key(m)[1]", "value(m).x"]);
-    let bound = |x| expression.evaluate(&Environment::new(&[BoundValue::Null, x], None));
+    let bound = |x| expression.evaluate(&Environment::new(&[BoundValue::Null, x], None, &Meter::unlimited()));
     assert_eq!(bound(BoundValue::Value(value(&Type::Int, "5"))), evaluate(&ty, "{(0): {x: 5}}"));
     assert!(bound(BoundValue::Unset).is_err());
 }
@@ -229,7 +230,8 @@ fn all_values_of_an_execution_share_the_limit_on_omitted_fields() {
     for text in ["?", "{x: 1}", "from_json('{}')"] {
         let expression = Typer::for_columns(&[]).value(&term(text).unwrap(), "v", &point()).unwrap();
         assert!(!matches!(expression.0, ExpressionNode::Constant(_)), "{text}");
-        let environment = Environment::new(&values, None);
+        let meter = Meter::unlimited();
+        let environment = Environment::new(&values, None, &meter);
         environment.omitted.add(crate::limits::OMITTED_FIELDS_MAX - 2).unwrap();
         let [first, _, third] = [(); 3].map(|()| expression.evaluate(&environment));
         assert!(first.is_ok() && third.unwrap_err().message.contains("omit more than"), "{text}");
@@ -244,9 +246,11 @@ fn repeated(ty: Type, text: &str, count: usize) -> PlanResult<Projection> {
 
 #[test]
 fn a_clause_cannot_multiply_a_value_without_bound() {
-    assert_eq!(repeated(Type::set(Type::Int), "[c[1], c[2]]", 2049).unwrap_err().code, ErrorCode::TooLarge);
     let projection = repeated(Type::Blob, "collection_count([max((blob)0x), c])", 65).unwrap();
-    let error = projection.aggregation().add(&SingleValueRow(vec![0; 1 << 20].into())).unwrap_err();
+    let error = projection
+        .aggregation()
+        .add(&SingleValueRow(vec![0; 1 << 20].into()), &Meter::unlimited())
+        .unwrap_err();
     assert_eq!(error.code, ErrorCode::TooLarge);
 }
 
@@ -258,7 +262,11 @@ fn an_unset_bound_leaves_a_slice_open() {
     for (bounds, expected) in
         [([BoundValue::Unset, two.clone()], "{1, 2}"), ([two, BoundValue::Unset], "{2, 3}")]
     {
-        let cells = projection.bind(&Environment::new(&bounds, None)).unwrap().row(&row).unwrap();
+        let cells = projection
+            .bind(&Environment::new(&bounds, None, &Meter::unlimited()))
+            .unwrap()
+            .row(&row, &Meter::unlimited())
+            .unwrap();
         assert_eq!(cells, [ReplyCell::Value(ty.clone(), value(&ty, expected))]);
     }
 }

@@ -14,7 +14,7 @@ fn prepared(text: &str) -> PreparedStatement {
 }
 
 fn bound(text: &str, values: &[BoundValue]) -> Result<Operation, PlanError> {
-    prepared(text).bind(values, &clustered(MIXED), &session())
+    prepared(text).bind(values, &clustered(MIXED), &session(), &Meter::unlimited())
 }
 
 /// Concatenates 32-bit integers, from which lists and tuples of `int` can be built too.
@@ -105,7 +105,7 @@ fn mapped_address_is_shortened_only_in_text_over_the_native_protocol() {
         let session = SessionState { protocol, ..SessionState::default() };
         let statement = parse_with_markers(statement).unwrap();
         let prepared = PreparedStatement::new(statement, &schema, &session).unwrap();
-        match prepared.bind(values, &schema, &session).unwrap() {
+        match prepared.bind(values, &schema, &session, &Meter::unlimited()).unwrap() {
             Operation::Write(write) => write.mutation.partition.as_bytes().to_vec(),
             other => panic!("{other:?}"),
         }

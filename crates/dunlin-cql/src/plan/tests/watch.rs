@@ -37,7 +37,12 @@ fn options_can_be_bound_and_default_by_protocol() {
         let wait =
             CqlDuration::parse(wait).map_or(BoundValue::Unset, |wait| BoundValue::Value(wait.to_bytes()));
         let values = [BoundValue::Value("a".into()), BoundValue::Unset, wait, since];
-        match watch.bind(&values, &schema(), &SessionState { protocol, ..SessionState::default() }) {
+        match watch.bind(
+            &values,
+            &schema(),
+            &SessionState { protocol, ..SessionState::default() },
+            &Meter::unlimited(),
+        ) {
             Ok(Operation::Watch(watch)) => Some((watch.wait.as_millis(), watch.since)),
             _ => None,
         }

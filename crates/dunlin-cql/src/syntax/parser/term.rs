@@ -1,7 +1,7 @@
 //! Parsing of expressions, including the literals of collections and user-defined types.
 
 use super::{ParseResult, StatementParser};
-use crate::limits::{ARGUMENTS_MAX, CALCULATIONS_MAX, MARKERS_MAX, SERIES_CALCULATIONS, TERM_NESTING_MAX};
+use crate::limits::{ARGUMENTS_MAX, MARKERS_MAX, TERM_NESTING_MAX};
 use crate::syntax::error::{ExpectedSyntax, SyntaxError};
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::literal::Literal;
@@ -97,22 +97,10 @@ impl StatementParser<'_> {
         };
         let operator = operators.iter().copied().find(|operator| operator.symbol() == symbol);
         if operator.is_some() {
-            self.count_calculations(1)?;
             self.lexer.seek(self.current.start + symbol.len());
             self.advance()?;
         }
         Ok(operator)
-    }
-
-    fn count_calculations(&mut self, count: usize) -> ParseResult<()> {
-        self.calculations += count;
-        if self.calculations > CALCULATIONS_MAX {
-            return Err(self.error(format!(
-                "more than {CALCULATIONS_MAX} function calls and operators; \
-                 exp, log and log10 count as {SERIES_CALCULATIONS} each"
-            )));
-        }
-        Ok(())
     }
 
     pub(super) fn check_nesting(&self, depth: usize) -> ParseResult<()> {
@@ -228,8 +216,6 @@ impl StatementParser<'_> {
 
     /// Parses the arguments of a call, starting at the opening parenthesis.
     fn call(&mut self, name: String, position: TermPosition) -> ParseResult<Term> {
-        let is_series = matches!(name.as_str(), "exp" | "log" | "log10");
-        self.count_calculations(if is_series { SERIES_CALCULATIONS } else { 1 })?;
         self.advance()?;
         let term = match name.as_str() {
             "count" if self.accept_symbol("*")? => Term::CountRows,

@@ -5,7 +5,7 @@ use super::{BATCH, NativeTestClient, TestParameters, cells, failure};
 use crate::native::plan::{NativePlan, bind};
 use crate::native::prepared::CompiledStatement;
 use crate::text::tests::{TestNode, run};
-use dunlin_cql::SessionState;
+use dunlin_cql::{Meter, SessionState};
 use dunlin_native::NativeResponse;
 use dunlin_native::request::Parameters;
 use dunlin_native::response::{NativeErrorKind, WriteType};
@@ -84,7 +84,7 @@ fn timeout_of_a_paxos_round_has_a_write_type_that_drivers_do_not_retry() {
         ] {
             let compiled = CompiledStatement::new(text, &state, &schema).unwrap();
             let Ok(NativePlan::Run(_, format)) =
-                bind(&compiled, &[], &Parameters::default(), &state, &schema)
+                bind(&compiled, &[], &Parameters::default(), &state, &schema, &Meter::unlimited())
             else {
                 panic!("{text}")
             };

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods)] // tests spawn their own tasks and sleep
 
 mod bounds;
+mod budget;
 mod conditions;
 mod conflicts;
 mod counters;

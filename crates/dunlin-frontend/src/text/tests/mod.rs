@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods)] // this file implements the tests' I/O traits: clock, timers, tasks
 
 mod admission;
+mod budget;
 mod conditions;
 mod counters;
 mod elements;
@@ -65,6 +66,8 @@ pub struct TestRuntime {
     pub ahead_us: AtomicU64,
     /// Simulates process exit: blocking work is no longer started.
     pub ending: AtomicBool,
+    /// Makes reads yield after every row.
+    pub always_yields: AtomicBool,
 }
 
 impl TestRuntime {
@@ -74,6 +77,7 @@ impl TestRuntime {
             random: AtomicU64::new(1),
             ahead_us: AtomicU64::new(0),
             ending: AtomicBool::new(false),
+            always_yields: AtomicBool::new(false),
         }
     }
 }
@@ -119,6 +123,10 @@ impl Runtime for TestRuntime {
             work();
         }
         Box::pin(std::future::ready(()))
+    }
+
+    fn buggify(&self, point: &'static str) -> bool {
+        point == "select_pauses" && self.always_yields.load(Ordering::Relaxed)
     }
 
     fn abort_process(&self, reason: &str) {

@@ -28,7 +28,9 @@ impl SimCluster {
 /// Checks that a stopped node counts no work as in progress. A nonzero counter means that capacity leaked
 /// while the node was running.
 pub(in crate::cluster) fn check_drained(node: &Node) -> Result<(), Violation> {
+    let clients = &node.workers[0].clients;
     let counts = [
+        ("bytes reserved for requests", clients.settings.work_bytes - clients.work_budget.available()),
         ("statements in progress", node.admission().in_flight),
         ("coordinator requests in progress", node.coordinator().core().foreground.in_flight() as usize),
         (

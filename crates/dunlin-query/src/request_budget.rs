@@ -1,0 +1,238 @@
+//! The memory and the work of one request (invariant E6).
+//!
+//! A request runs in synchronous steps, each under a [`Meter`], and its connection yields between them. What it keeps
+//! is reserved from the node's budget. Both can fail, so they apply only to reads, and to writes that have not started.
+
+use crate::budget::BudgetReservation;
+use crate::connected::ConnectedClient;
+use crate::error::QueryError;
+use crate::pacer::UNITS_PER_YIELD;
+use crate::services::ClientServices;
+use dunlin_cql::syntax::lexer::count_terms;
+use dunlin_cql::{MemoryAccount, Meter, Operation, PlanError};
+use dunlin_types::ErrorCode;
+use dunlin_types::runtime::boxed;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+/// Memory that a request may keep without a reservation, and the amount by which a reservation grows.
+const FREE_BYTES: usize = 64 << 10;
+/// Approximate memory of a parsed and typed term.
+const TERM_BYTES: usize = 128;
+/// Work that binding may do for each byte of the request.
+const BINDING_UNITS_PER_BYTE: u64 = 256;
+/// Approximate work of parsing and checking a byte of a request.
+const PARSING_UNITS_PER_BYTE: u64 = 32;
+/// Work that a step may do for each byte of the rows that it reads. It suffices to select each column together with
+/// its write times and times to live, or as JSON.
+pub(crate) const ROW_UNITS_PER_BYTE: u64 = 64;
+/// Work from which a request counts as long: about 100 ms.
+const LONG_UNITS: u64 = 100_000_000;
+
+/// The memory that a request has reserved, until this is dropped, and its work so far. The default, for a small
+/// request, allocates nothing.
+#[derive(Debug, Default)]
+pub struct RequestBudget {
+    /// Size of a large request.
+    text_bytes: usize,
+    /// Size of its syntax tree, or of the expressions that were made from it.
+    tree_bytes: usize,
+    /// Size of the values that were bound or read.
+    held: AtomicUsize,
+    worked: AtomicU64,
+    reservation: Mutex<Option<BudgetReservation>>,
+}
+
+impl RequestBudget {
+    /// Creates the budget of a large request of `bytes`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `OVERLOADED` if the node has too little memory left.
+    pub fn of_large(services: &ClientServices, bytes: usize) -> Result<RequestBudget, QueryError> {
+        let reservation = Mutex::new(Some(services.reserve_work(bytes)?));
+        Ok(RequestBudget { text_bytes: bytes, reservation, ..RequestBudget::default() })
+    }
+
+    /// Reserves memory for parsing the `texts` of a large request one at a time, and then calls `plan`. Must not run
+    /// on a worker.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `plan` does, or if there is too little memory.
+    pub fn plan_large<'t, T>(
+        &mut self,
+        services: &ClientServices,
+        texts: impl IntoIterator<Item = &'t str>,
+        plan: impl FnOnce(&Meter<'_>) -> Result<T, QueryError>,
+    ) -> Result<T, QueryError> {
+        self.tree_bytes = TERM_BYTES * texts.into_iter().map(count_terms).max().unwrap_or(0);
+        self.set_held(services, 0)?;
+        Metering::off_worker(services, self).plan(self.text_bytes, plan)
+    }
+
+    /// Releases the memory of the syntax tree if the planned operation keeps no expressions.
+    pub fn release_tree(&mut self, services: &ClientServices, planned: &Operation) {
+        if matches!(planned, Operation::Write(_) | Operation::Batch(_)) {
+            self.tree_bytes = 0;
+            self.shrink(services);
+        }
+    }
+
+    /// Releases the memory of a large request's text, and returns its size.
+    pub(crate) fn release_text(&mut self, services: &ClientServices) -> usize {
+        let bytes = std::mem::take(&mut self.text_bytes);
+        self.shrink(services);
+        bytes
+    }
+
+    fn shrink(&self, services: &ClientServices) {
+        let shrunk = self.resize(services, self.held());
+        debug_assert!(shrunk.is_ok(), "a reservation can always shrink");
+    }
+
+    #[inline]
+    fn held(&self) -> usize {
+        self.held.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    fn set_held(&self, services: &ClientServices, bytes: usize) -> Result<(), PlanError> {
+        if self.tree_bytes + bytes.max(self.held()) > FREE_BYTES {
+            self.resize(services, bytes)?;
+        }
+        self.held.store(bytes, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn resize(&self, services: &ClientServices, held: usize) -> Result<(), PlanError> {
+        let (kept, max) = (self.tree_bytes + held, services.settings.work_bytes);
+        let bytes = match self.text_bytes + kept {
+            _ if kept <= FREE_BYTES => self.text_bytes,
+            total if total <= max => total.next_multiple_of(FREE_BYTES).min(max),
+            _ => {
+                let message = format!(
+                    "the statement needs more than {max} bytes of memory: send fewer values, or select less data"
+                );
+                return Err(PlanError { code: ErrorCode::TooLarge, message });
+            }
+        };
+        let mut reservation = self.reservation.lock();
+        if reservation.get_or_insert_with(|| BudgetReservation::empty(&services.work_budget)).resize(bytes) {
+            return Ok(());
+        }
+        let message = "node overloaded: large statements and results use all of their memory; retry later";
+        Err(PlanError { code: ErrorCode::Overloaded, message: message.to_owned() })
+    }
+}
+
+/// A request's budget, together with the node and the connection that it is charged to.
+pub struct Metering<'a> {
+    pub(crate) services: &'a ClientServices,
+    /// `None` on another thread than the worker's.
+    client: Option<&'a ConnectedClient>,
+    budget: &'a RequestBudget,
+}
+
+impl<'a> Metering<'a> {
+    /// Creates the metering of a request that runs in the task of its connection.
+    #[inline]
+    pub fn new(
+        services: &'a ClientServices,
+        client: &'a ConnectedClient,
+        budget: &'a RequestBudget,
+    ) -> Metering<'a> {
+        Metering { services, client: Some(client), budget }
+    }
+
+    pub(crate) fn off_worker(services: &'a ClientServices, budget: &'a RequestBudget) -> Metering<'a> {
+        Metering { services, client: None, budget }
+    }
+
+    /// Runs a step, and counts its work whether or not it succeeds.
+    #[inline]
+    pub(crate) fn step<T>(&self, work: impl FnOnce(&Meter<'_>) -> T) -> T {
+        let meter = Meter::new(self);
+        let outcome = work(&meter);
+        self.spend(meter.used());
+        outcome
+    }
+
+    /// Runs the step that parses and binds all statements of a request of `bytes`.
+    #[inline]
+    pub fn plan<T>(&self, bytes: usize, plan: impl FnOnce(&Meter<'_>) -> T) -> T {
+        self.spend(PARSING_UNITS_PER_BYTE * bytes as u64);
+        self.step(|meter| {
+            meter.allow(bytes, BINDING_UNITS_PER_BYTE);
+            plan(meter)
+        })
+    }
+
+    /// Counts work towards the connection's next yield.
+    #[inline]
+    pub fn spend(&self, units: u64) {
+        if let Some(client) = self.client {
+            client.pacer.spend(units);
+            let worked = &self.budget.worked;
+            worked.store(worked.load(Ordering::Relaxed) + units, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts the work of decoding a record: about 128 small ones for each yield.
+    #[inline]
+    pub(crate) fn spend_on_record(&self, record: &[u8]) {
+        self.spend(8000 + record.len() as u64);
+    }
+
+    /// Makes the connection yield, although the request has done no work.
+    pub(crate) fn force_yield(&self) {
+        if let Some(client) = self.client {
+            client.pacer.spend(UNITS_PER_YIELD);
+        }
+    }
+
+    /// Returns whether [`Metering::pace`] must be called before the next step.
+    #[inline]
+    pub(crate) fn is_due(&self) -> bool {
+        self.client.is_some_and(|client| client.pacer.is_due())
+    }
+
+    /// Returns whether the request has kept the worker busy for long.
+    pub(crate) fn is_long(&self) -> bool {
+        self.budget.worked.load(Ordering::Relaxed) > LONG_UNITS
+    }
+
+    /// Lets other connections run if this one has worked for long enough. Call it only in a request's main flow: the
+    /// connection's other requests wait while the future is not polled.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request is long and its client has gone.
+    pub async fn pace(&self) -> Result<(), QueryError> {
+        let Some(client) = self.client.filter(|client| client.pacer.is_due()) else { return Ok(()) };
+        boxed(client.pacer.pause(&**self.services.runtime())).await;
+        if self.is_long() && client.is_gone(self.services.runtime().mono()) {
+            return Err(QueryError::client_gone());
+        }
+        Ok(())
+    }
+
+    /// Sets the size of the values that the request keeps, in place of all that its steps have reserved.
+    #[inline]
+    pub(crate) fn set_held(&self, bytes: usize) -> Result<(), QueryError> {
+        Ok(self.budget.set_held(self.services, bytes)?)
+    }
+
+    /// Returns whether the node has memory for `bytes` more.
+    #[inline]
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        self.budget.held() + bytes <= FREE_BYTES
+            || self.services.work_budget.available() >= bytes + 2 * FREE_BYTES
+    }
+}
+
+impl MemoryAccount for Metering<'_> {
+    fn hold(&self, bytes: usize) -> Result<(), PlanError> {
+        self.budget.set_held(self.services, self.budget.held() + bytes)
+    }
+}
