@@ -155,6 +155,8 @@ pub struct DefineParams {
     pub for_rows: bool,
     /// Id of the table that had the definition, in hexadecimal. Without it, no renamed column or field is accepted.
     pub of: Option<String>,
+    /// Lineage of that table, in hexadecimal. With it, names that the table got after a `TRUNCATE` are accepted too.
+    pub lineage: Option<String>,
 }
 
 /// Merges the records in the body: keys and encoded records, each prefixed with its length as a varint.

@@ -153,6 +153,8 @@ pub struct SnapshotMember {
 pub struct SnapshotTableDef {
     /// Table id, as 16 hexadecimal digits.
     pub id: String,
+    /// Id with which the table was created, which `TRUNCATE` keeps; `None` if the node did not know it.
+    pub lineage: Option<String>,
     /// `CREATE TABLE` statement of the table, followed by those that create its user types and indexes.
     pub definition: String,
     /// Minimum lifetime of a tombstone, in seconds: `gc_grace_seconds` plus `repair.purge_margin_s`.

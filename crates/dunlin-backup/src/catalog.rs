@@ -110,8 +110,8 @@ impl StoredSstable {
     ///
     /// Fails if the table id is not hexadecimal.
     pub fn file(&self) -> anyhow::Result<SstFile> {
-        let table = u64::from_str_radix(&self.table, 16).with_context(|| self.path.clone())?;
-        Ok(SstFile { path: self.path.clone(), table: TableId(table), sequence: self.sequence })
+        let table = self.table.parse::<TableId>().with_context(|| self.path.clone())?;
+        Ok(SstFile { path: self.path.clone(), table, sequence: self.sequence })
     }
 }
 

@@ -14,7 +14,9 @@ use crate::sstables::Inventory;
 use crate::store::BackupStore;
 use anyhow::{Context, bail};
 use dunlin_admin::client::AdminReply;
-use dunlin_admin::{DefineParams, DefineResponse, SnapshotGrant, SnapshotMetadata, endpoint as api};
+use dunlin_admin::{
+    DefineParams, DefineResponse, SnapshotGrant, SnapshotMetadata, SnapshotTableDef, endpoint as api,
+};
 use dunlin_cql::syntax::name::TableName;
 use dunlin_storage::archive::ArchiveSorter;
 use dunlin_storage::fs::remove_tree;
@@ -131,7 +133,7 @@ impl RestoreRun<'_> {
             .with_context(|| format!("invalid destination table {name}: expected KEYSPACE.TABLE"))?;
         let quoted = TableName { keyspace: Some(keyspace.to_owned()), table: plain.to_owned() };
         let statement = format!("CREATE TABLE {quoted} ({columns}");
-        let defined = self.define(&statement, true, Some(table.source.id.clone())).await?;
+        let defined = self.define(&statement, true, Some(&table.source)).await?;
         // A different id means that the table was recreated, so the checkpointed rows are gone.
         if let Some(mut checkpoint) = saved.filter(|checkpoint| checkpoint.id == defined.id) {
             // Start over if a part was added or replaced since the checkpoint: it also has rows before the
@@ -224,10 +226,11 @@ impl RestoreRun<'_> {
         &mut self,
         statement: &str,
         has_rows: bool,
-        of: Option<String>,
+        of: Option<&SnapshotTableDef>,
     ) -> anyhow::Result<DefineResponse> {
         // The statement is the body, because a URL has at most 64 KiB.
-        let request = DefineParams { statement: None, for_rows: has_rows, of };
+        let (of, lineage) = (of.map(|of| of.id.clone()), of.and_then(|of| of.lineage.clone()));
+        let request = DefineParams { statement: None, for_rows: has_rows, of, lineage };
         let reply = self.admin.upload(api::Define, &request, statement.to_owned().into()).await?;
         self.warn_of(&reply)
     }
@@ -275,10 +278,8 @@ fn sort_logs(
 ) -> anyhow::Result<()> {
     let mut wanted = BTreeMap::new();
     for table in tables {
-        wanted.insert(
-            TableId(u64::from_str_radix(&table.source.id, 16).context("invalid table id in the backup")?),
-            table,
-        );
+        let id: TableId = table.source.id.parse().context("invalid table id in the backup")?;
+        wanted.insert(id, table);
     }
     let mut sorter = ArchiveSorter::new(&*store.fs, dir, SORT_BYTES);
     forward.replay(store, &mut |chunk| Ok(sorter.add(chunk, |table| wanted.contains_key(&table))?))?;

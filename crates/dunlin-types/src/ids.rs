@@ -99,6 +99,14 @@ impl fmt::Display for TableId {
     }
 }
 
+impl FromStr for TableId {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<TableId, Self::Err> {
+        u64::from_str_radix(text, 16).map(TableId)
+    }
+}
+
 impl fmt::Debug for TableId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -17,6 +17,7 @@ pub fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, Snapshot
     let table = |def: &TableDef| {
         let table = SnapshotTableDef {
             id: def.id.to_string(),
+            lineage: Some(def.lineage.to_string()),
             definition: describe::stored_table(def),
             tombstone_life_s: Some(config.repair.purge_margin_s.saturating_add(def.gc_grace_s.into())),
             replicas: view

@@ -18,6 +18,7 @@ use dunlin_storage::{Engine, EngineError};
 use dunlin_store::run_job;
 use dunlin_types::schema::{FieldDef, INDEXES_MAX, Schema, SchemaStamp, UserType};
 use dunlin_types::{Consistency, KeyspaceDef, Micros, TableDef, TableId, TokenRange};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,8 +46,11 @@ pub(super) async fn define(
         }
         SchemaChange::CreateKeyspace(requested) => keyspace(node, requested, params.for_rows).await,
         SchemaChange::CreateTable(requested) => {
-            let of = params.of.as_deref().map(|of| table_id("of", of)).transpose()?;
-            let (table, warning) = create_table(node, requested, of).await?;
+            let mut origin = Vec::new();
+            for (parameter, id) in [("of", &params.of), ("lineage", &params.lineage)] {
+                origin.extend(id.as_deref().map(|id| table_id(parameter, id)).transpose()?);
+            }
+            let (table, warning) = create_table(node, requested, &origin).await?;
             let id = table.id.to_string();
             Ok(DefineResponse { id, holds_rows: holds_rows(node, table).await?, warning })
         }
@@ -56,19 +60,18 @@ pub(super) async fn define(
 
 /// Parses the table id in a request parameter.
 pub(super) fn table_id(parameter: &str, text: &str) -> Result<TableId, AdminError> {
-    u64::from_str_radix(text, 16)
-        .map(TableId)
+    text.parse()
         .map_err(|_| AdminError::BadRequest(format!("parameter {parameter}={text} is not a table id")))
 }
 
-/// Returns the destination for rows that table `of` wrote under `definition`, creating it if it does not exist.
+/// Returns the destination for rows that were written under `definition`, as [`create_table`] does.
 pub(super) async fn table(
     node: &Arc<Node>,
     definition: &str,
-    of: TableId,
-) -> Result<Arc<TableDef>, AdminError> {
+    origin: &[TableId],
+) -> Result<(Arc<TableDef>, Option<String>), AdminError> {
     match plan_definition(&node.view().schema, definition)? {
-        SchemaChange::CreateTable(requested) => Ok(create_table(node, requested, Some(of)).await?.0),
+        SchemaChange::CreateTable(requested) => create_table(node, requested, origin).await,
         _ => Err(not_a_definition(definition)),
     }
 }
@@ -192,19 +195,17 @@ async fn keyspace(
 }
 
 /// Creates a table and its user types if they do not exist. If they exist with other options or fields, the
-/// returned warning lists the differences. `of` is the table that had the definition.
+/// returned warning lists the differences. `origin` has the id and the lineage of the table that had the definition.
 async fn create_table(
     node: &Arc<Node>,
     requested: TableDef,
-    of: Option<TableId>,
+    origin: &[TableId],
 ) -> Result<(Arc<TableDef>, Option<String>), AdminError> {
-    check_types(&node.view().schema, &requested)?;
-    let has_other_names = check_names(&node.view().schema, &requested, &[]).is_err();
-    let known = match of {
-        Some(of) if has_other_names => known_definitions(node, of).await?,
-        _ => Vec::new(),
+    let known = known_definitions(node, origin).await?;
+    let check = |schema: &Schema| {
+        check_types(schema, &requested).and_then(|()| check_names(schema, &requested, &known))
     };
-    check_names(&node.view().schema, &requested, &known)?;
+    check(&node.view().schema)?;
     let mut warnings = Vec::new();
     for def in describe::types_of_table(&requested) {
         warnings.extend(change(node, SchemaChange::Type(TypeChange::Create(Arc::new(def.clone())))).await?);
@@ -212,8 +213,7 @@ async fn create_table(
     warnings.extend(change(node, SchemaChange::CreateTable(requested.clone())).await?);
     let view = node.view();
     // Another client may have created the table or one of the types meanwhile.
-    check_types(&view.schema, &requested)?;
-    check_names(&view.schema, &requested, &known)?;
+    check(&view.schema)?;
     let present = view.schema.shared_table(&requested.keyspace, &requested.name);
     let present =
         present.ok_or_else(|| AdminError::conflict("the table was dropped right after it was created"))?;
@@ -231,13 +231,15 @@ async fn create_table(
     Ok((present.clone(), (!warnings.is_empty()).then(|| warnings.join("; "))))
 }
 
-/// Returns the definitions of table `id` in the schema and in this node's snapshots. The automatic snapshot has
-/// the names that the table had when it was dropped or truncated.
-async fn known_definitions(node: &Arc<Node>, id: TableId) -> Result<Vec<TableDef>, AdminError> {
-    let stored = run_job(&node.store, move |engine| stored_definitions(engine, id)).await;
+/// Returns the definitions of the table with the id and lineage `origin`, in the schema and in this node's snapshots.
+/// The automatic snapshot has the names that the table had when it was dropped.
+async fn known_definitions(node: &Arc<Node>, origin: &[TableId]) -> Result<Vec<TableDef>, AdminError> {
+    let ids = origin.to_vec();
+    let stored = run_job(&node.store, move |engine| stored_definitions(engine, &ids)).await;
     let stored = stored.map_err(failed)?.map_err(|error| failed(error.into()))?;
     let view = node.view();
-    let mut known: Vec<TableDef> = view.schema.tables().filter(|def| def.id == id).cloned().collect();
+    let is_same = |def: &&TableDef| origin.contains(&def.id) || origin.contains(&def.lineage);
+    let mut known: Vec<TableDef> = view.schema.tables().filter(is_same).cloned().collect();
     for definition in &stored {
         if let Ok(SchemaChange::CreateTable(def)) = plan_definition(&view.schema, definition) {
             known.push(def);
@@ -246,11 +248,16 @@ async fn known_definitions(node: &Arc<Node>, id: TableId) -> Result<Vec<TableDef
     Ok(known)
 }
 
-fn stored_definitions(engine: &Engine, id: TableId) -> Result<Vec<String>, EngineError> {
-    let all = engine.snapshots()?;
-    let holding = all.iter().filter(|snapshot| snapshot.tables.iter().any(|kept| kept.table == id));
-    // A snapshot may expire meanwhile.
-    Ok(holding.filter_map(|snapshot| engine.snapshot_table_definition(&snapshot.name, id).ok()).collect())
+fn stored_definitions(engine: &Engine, ids: &[TableId]) -> Result<Vec<String>, EngineError> {
+    let mut found = Vec::new();
+    for snapshot in engine.snapshots()? {
+        let kept = snapshot.tables.iter().filter(|kept| ids.contains(&kept.table));
+        // A snapshot may expire meanwhile.
+        found.extend(
+            kept.filter_map(|kept| engine.snapshot_table_definition(&snapshot.name, kept.table).ok()),
+        );
+    }
+    Ok(found)
 }
 
 /// Checks that the key columns and fields in `schema` have the names that they have in `source`, or in one of the
@@ -278,7 +285,13 @@ fn check_names(schema: &Schema, source: &TableDef, known: &[TableDef]) -> Result
         let fields = |ty: &UserType| {
             ty.fields.iter().take(def.fields.len()).map(|field| field.name.clone()).collect::<Vec<_>>()
         };
-        let mut types = definitions().flat_map(describe::types_of_table);
+        // Only a column that has kept the type shows that it was not dropped and created again.
+        let users = |table: &TableDef| {
+            let columns = table.columns().iter().filter(|column| column.ty.uses_type(&def.name));
+            columns.map(|column| column.id).collect::<BTreeSet<_>>()
+        };
+        let has_kept = |table: &&TableDef| !users(table).is_disjoint(&users(source));
+        let mut types = definitions().filter(has_kept).flat_map(describe::types_of_table);
         if !types.any(|ty| ty.name == def.name && fields(ty) == fields(present)) {
             return Err(AdminError::Conflict(format!(
                 "type {}.{} has the fields ({}), but the rows to restore have ({}): restore into another \
@@ -419,6 +432,10 @@ mod tests {
             assert!(check_names(&schema, source, &[]).is_err(), "{source:?}");
             assert!(check_names(&schema, source, std::slice::from_ref(&present)).is_ok(), "{source:?}");
         }
+        // The column was dropped, so the type of the new one may be another type of the same name.
+        let column = ("w".to_owned(), present.column("v").unwrap().ty.clone(), ColumnKind::Regular);
+        let columns = present.columns.with_added([column]).unwrap().with_dropped(["v"]).unwrap();
+        assert!(check_names(&schema, &sources[2], &[TableDef { columns, ..present }]).is_err());
     }
 
     #[test]
