@@ -133,16 +133,19 @@ pub struct ClearSnapshotParams {
     pub all: bool,
 }
 
-/// Merges the rows of one table in a snapshot into that table.
+/// Merges the rows of one table in the snapshots of all nodes into that table.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RestoreParams {
     /// Snapshot name.
     pub name: String,
     /// The table, as `KEYSPACE.TABLE`.
     pub table: String,
-    /// Restores an automatic snapshot even if nodes have left since it was taken.
+    /// Restores even if some rows lack the snapshots of a majority of their replicas.
     #[serde(default)]
     pub allow_missing_nodes: bool,
+    /// Restores even if the table may have purged the tombstones of deletions that followed the snapshot.
+    #[serde(default)]
+    pub merge: bool,
 }
 
 /// Creates a keyspace, type or table from its definition in a snapshot, unless it exists.

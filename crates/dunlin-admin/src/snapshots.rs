@@ -80,13 +80,17 @@ pub struct SnapshotMetadata {
     /// `CREATE TYPE` statement of each user type, after those that it uses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub types: Vec<String>,
-    /// Tables by `KEYSPACE.TABLE`.
+    /// Tables by `KEYSPACE.TABLE`. An automatic snapshot has only the id and lineage of its table, by id.
     pub tables: BTreeMap<String, SnapshotTableDef>,
     /// Roles, with their password hashes and grants.
     pub roles: Vec<SnapshotRole>,
     /// Ids of tables in which the node had lost data that was not yet recovered. Its replica of these tables
     /// lacks writes, and may contain deleted rows whose tombstones the other replicas have purged.
     pub tables_stale: Vec<String>,
+    /// Token ranges that the node owned. Records outside them may have been deleted since it gave them away.
+    pub ranges: Vec<SnapshotRanges>,
+    /// Whether a topology change was in progress, so that the node may have had only part of the rows that it owned.
+    pub in_transition: bool,
     /// If the node archives its commit log: the time, in microseconds since 1970, up to which the archive
     /// contains nothing that the snapshot lacks.
     pub archived_us: Option<u64>,
@@ -94,7 +98,28 @@ pub struct SnapshotMetadata {
     pub completed_us: u64,
 }
 
+/// The token ranges of some tables in one node's snapshot, each with its first and last token.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotRanges {
+    /// Ids of the tables.
+    pub tables: Vec<String>,
+    /// Ranges that the node owned.
+    pub held: Vec<(u64, u64)>,
+    /// Ranges that the node did not serve, because they were lost or could contain old data.
+    pub untrusted: Vec<(u64, u64)>,
+}
+
 impl SnapshotMetadata {
+    /// Returns the ranges of the table with this id: the whole ring if none are recorded, as for a table that was
+    /// just created.
+    pub fn ranges_of(&self, table: &str) -> SnapshotRanges {
+        let recorded = self.ranges.iter().find(|ranges| ranges.tables.iter().any(|id| id == table));
+        recorded
+            .cloned()
+            .unwrap_or_else(|| SnapshotRanges { held: vec![(0, u64::MAX)], ..Default::default() })
+    }
+
     /// Checks that token range ownership is the same as when the snapshot `name` was taken, so that each node
     /// can restore its own files. `layout_version` and `ownership` are the current ring's version and
     /// ownership hash.
@@ -219,10 +244,11 @@ pub struct RestoreResult {
     pub restored: String,
     /// Table name, qualified by its keyspace.
     pub table: String,
-    /// Number of rows merged on this node.
+    /// Number of records written, including tombstones.
     pub rows: u64,
-    /// Number of rows sent to the nodes that now own them.
-    pub rows_of_other_nodes: u64,
+    /// Nodes whose snapshots were not used, and options in which the table differs from the snapshot's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// Response to `load`.

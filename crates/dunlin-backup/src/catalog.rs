@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use dunlin_admin::SnapshotMetadata;
 use dunlin_storage::format::FORMAT;
 use dunlin_storage::snapshot::{self, EngineSnapshot, SstFile};
-use dunlin_types::TableId;
+use dunlin_types::{TableId, TokenRange};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ pub struct StoredSstable {
 impl BackupPart {
     /// Builds a backup part from the snapshot in `dir`; its file paths point into that directory.
     pub fn from_snapshot(snapshot: &EngineSnapshot, dir: &str, of: SnapshotMetadata) -> BackupPart {
-        let stored = |(SstFile { path, table, sequence }, bytes)| StoredSstable {
+        let stored = |(SstFile { path, table, sequence, .. }, bytes)| StoredSstable {
             path,
             table: table.to_string(),
             sequence,
@@ -111,7 +111,12 @@ impl StoredSstable {
     /// Fails if the table id is not hexadecimal.
     pub fn file(&self) -> anyhow::Result<SstFile> {
         let table = self.table.parse::<TableId>().with_context(|| self.path.clone())?;
-        Ok(SstFile { path: self.path.clone(), table, sequence: self.sequence })
+        Ok(SstFile {
+            path: self.path.clone(),
+            table,
+            sequence: self.sequence,
+            ranges: TokenRange::ALL.into(),
+        })
     }
 }
 

@@ -11,7 +11,7 @@ use crate::output::BackupOutput;
 use crate::store::BackupStore;
 use anyhow::Context;
 use bytes::Bytes;
-use dunlin_admin::client::AdminClient;
+use dunlin_admin::client::{AdminClient, InvalidAdminRequest};
 use dunlin_admin::{LoadParams, SnapshotTableDef, endpoint as api};
 use dunlin_storage::EngineError;
 use dunlin_storage::fs::Fs;
@@ -136,7 +136,7 @@ impl RestoreRun<'_> {
         loop {
             // Resending is safe even if the batch was applied, because records keep their original versions.
             let Err(error) = self.admin.upload(api::Load, request, body.clone()).await else { return Ok(()) };
-            if Instant::now() >= until {
+            if Instant::now() >= until || error.is::<InvalidAdminRequest>() {
                 return Err(error);
             }
             tokio::time::sleep(RETRY_DELAY).await;

@@ -4,7 +4,7 @@
 //! timestamps and tombstones. The running cluster routes each key, so its size need not match the source
 //! cluster's.
 
-use crate::catalog::{self, BackupPart, StoredSstable};
+use crate::catalog::{self, BackupPart};
 use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::forward::RollForward;
 use crate::loader::{RestoreCheckpoint, RestoreRun, RestoreTable, SnapshotTimes};
@@ -20,7 +20,8 @@ use dunlin_admin::{
 use dunlin_cql::syntax::name::TableName;
 use dunlin_storage::archive::ArchiveSorter;
 use dunlin_storage::fs::remove_tree;
-use dunlin_types::TableId;
+use dunlin_storage::snapshot::SstFile;
+use dunlin_types::{TableId, TokenRanges};
 use std::collections::BTreeMap;
 
 /// Memory budget in bytes for sorting commit log records.
@@ -334,9 +335,14 @@ fn tables(
     let mut tables = Vec::new();
     for (name, source) in schema.tables.iter().filter(|(name, _)| wanted(name)) {
         let counts = |part: &&BackupPart| options.include_stale || !backup.is_stale(part, &source.id);
-        let files = backup.parts.iter().filter(counts).flat_map(|part| &part.files);
-        let files = files.filter(|file| file.table == source.id && !file.is_missing);
-        let files = files.map(StoredSstable::file).collect::<anyhow::Result<_>>()?;
+        let mut files = Vec::new();
+        for part in backup.parts.iter().filter(counts) {
+            // Outside its ranges, a node may still have had rows that their owners had deleted.
+            let held = TokenRanges::from_bounds(&part.of.ranges_of(&source.id).held);
+            for file in part.files.iter().filter(|file| file.table == source.id && !file.is_missing) {
+                files.push(SstFile { ranges: held.clone(), ..file.file()? });
+            }
+        }
         let name = options.into.as_ref().unwrap_or(name).clone();
         let checkpoint_path = format!("{checkpoint_prefix}-{name}.json");
         tables.push(RestoreTable { name, source: source.clone(), files, checkpoint_path });

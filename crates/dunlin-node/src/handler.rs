@@ -1,6 +1,7 @@
 //! Dispatches requests from other nodes to membership or replication, according to their traffic class
-//! (lane). Requests about records go to the replica, the acceptor, the proposer, `WATCH` or repair.
+//! (lane). Requests about records go to the replica, the acceptor, the proposer, `WATCH`, repair or the snapshots.
 
+use crate::maintenance::restore;
 use crate::observability::metrics::RequestMetrics;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::{Replica, StartedRequest};
 use dunlin_replication::trace;
+use dunlin_store::StoreHandle;
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::NotReadyReason;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, boxed, boxed_in_place};
@@ -201,6 +203,7 @@ pub struct Dispatcher {
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) watch: Arc<WatchReplica>,
     pub(crate) repair: Arc<Responder>,
+    pub(crate) store: Arc<StoreHandle>,
 }
 
 impl Dispatcher {
@@ -242,7 +245,7 @@ impl Dispatcher {
     /// Passes a request to its receiver. Only merges and reads start without a future of their own (invariant E5).
     #[inline]
     fn start(&self, envelope: Envelope, timeout: Duration) -> StartedRequest<'_> {
-        let Dispatcher { core, replica, proposer, watch, repair } = self;
+        let Dispatcher { core, replica, proposer, watch, repair, store } = self;
         let sender = (envelope.from, envelope.fence);
         StartedRequest::Other(match envelope.request {
             ReplicaRequest::Paxos(request) => boxed(async move {
@@ -261,6 +264,9 @@ impl Dispatcher {
                 Ok(ReplicaResponse::Watch(Box::new(reply)))
             }),
             ReplicaRequest::Repair(request) => boxed(repair.serve(core, sender, request)),
+            ReplicaRequest::Restore(request) => boxed(async move {
+                Ok(ReplicaResponse::Restore(restore::serve(core, store, *request).await.map(Box::new)))
+            }),
             _ => return replica.start(envelope, timeout),
         })
     }

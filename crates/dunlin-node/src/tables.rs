@@ -2,15 +2,18 @@
 
 use crate::maintenance::auto_snapshot;
 use crate::maintenance::snapshot_metadata::members_only;
+use dunlin_admin::SnapshotTableDef;
 use dunlin_cluster::{MetadataError, SchemaSink};
+use dunlin_ranges::{RangeEvent, RangeStates, Ranges};
 use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{Engine, EngineOptions, OpenError, TableOptions, rebuild_catalog};
-use dunlin_store::{StoreHandle, table_directory, table_options, term_extractors};
+use dunlin_store::{StoreHandle, snapshot_ranges, table_directory, table_options, term_extractors};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, wait_confirmed};
 use dunlin_types::schema::{PAXOS_TABLE_SUFFIX, Schema};
 use dunlin_types::{TableDef, TableId};
-use std::collections::BTreeSet;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,14 +25,27 @@ pub struct EngineTables {
     pub runtime: SharedRuntime,
     /// Whether a table is snapshotted before it is dropped.
     pub auto_snapshot: bool,
+    /// State of the local ranges. That of a dropped table is kept until its snapshot has recorded it.
+    pub ranges: Arc<Ranges>,
+    /// Lineage of each table, for its snapshot: the schema forgets a table before it is dropped here.
+    pub lineages: Arc<Mutex<BTreeMap<TableId, TableId>>>,
 }
 
 impl SchemaSink for EngineTables {
     fn open(&self, schema: &Schema) -> Result<Vec<TableId>, MetadataError> {
-        open(self.store.engine(), schema)
+        let dropped = open(self.store.engine(), schema)?;
+        let mut lineages = self.lineages.lock();
+        lineages.extend(schema.tables().map(|def| (def.id, def.lineage)));
+        let known: BTreeSet<TableId> =
+            lineages.keys().flat_map(|id| [*id, id.paxos()]).chain(dropped.iter().copied()).collect();
+        for table in self.ranges.read(RangeStates::held).into_keys().filter(|table| !known.contains(table)) {
+            self.ranges.apply(table, RangeEvent::Dropped);
+        }
+        Ok(dropped)
     }
 
     fn create_tables(&self, tables: &[Arc<TableDef>]) -> Result<(), MetadataError> {
+        self.lineages.lock().extend(tables.iter().map(|def| (def.id, def.lineage)));
         create_tables(self.store.engine(), tables.iter().map(Arc::as_ref))
     }
 
@@ -40,9 +56,8 @@ impl SchemaSink for EngineTables {
     ) -> BoxFuture<'static, Result<(), MetadataError>> {
         let store = self.store.clone();
         let runtime = self.runtime.clone();
-        let metadata = self.auto_snapshot.then(|| {
-            serde_json::to_vec(&members_only(view)).expect("snapshot metadata always serialises to JSON")
-        });
+        let (ranges, lineages) = (self.ranges.clone(), self.lineages.clone());
+        let metadata = self.auto_snapshot.then(|| members_only(view));
         Box::pin(async move {
             // Invariant T1: a snapshot that is dated too early would expire too early.
             let now = match metadata {
@@ -51,10 +66,19 @@ impl SchemaSink for EngineTables {
             };
             // The store's thread is shared, so submit one table per job.
             for table in tables {
-                let metadata = metadata.clone();
+                let metadata = metadata.clone().map(|mut metadata| {
+                    let lineage = lineages.lock().get(&table).map(ToString::to_string);
+                    let def =
+                        SnapshotTableDef { id: table.to_string(), lineage, ..SnapshotTableDef::default() };
+                    metadata.tables.insert(def.id.clone(), def);
+                    metadata.ranges = snapshot_ranges(&ranges, &[table]);
+                    serde_json::to_vec(&metadata).expect("snapshot metadata always serialises to JSON")
+                });
                 let job =
                     move |engine: &Engine| auto_snapshot::drop_table(engine, table, now, metadata.as_deref());
                 store.run(Box::new(job)).await?;
+                lineages.lock().remove(&table);
+                ranges.apply(table, RangeEvent::Dropped);
             }
             Ok(())
         })

@@ -176,18 +176,20 @@ pub enum NodetoolCommand {
     Restore {
         /// Name of the snapshot to restore from
         name: String,
-        /// Table (KEYSPACE.TABLE) that was dropped or truncated, or has lost rows. Run this on each node
-        /// while it is up; later writes are kept
+        /// Table (KEYSPACE.TABLE) that was dropped or truncated, or has lost rows. Run this once, on any
+        /// running node; later writes are kept
         #[arg(long, required_unless_present = "data_dir", conflicts_with = "data_dir")]
         table: Option<String>,
         /// Data directory of the stopped node (node.data_dir); writes made after the snapshot are fetched
         /// from the other replicas
         #[arg(long)]
         data_dir: Option<PathBuf>,
-        /// Restore the automatic snapshot of a dropped or truncated table even if nodes have left the
-        /// cluster since
+        /// Restore even if some rows lack the snapshots of a majority of their replicas
         #[arg(long, conflicts_with = "data_dir")]
         allow_missing_nodes: bool,
+        /// Restore even if rows that were deleted after the snapshot may come back
+        #[arg(long, conflicts_with = "data_dir")]
+        merge: bool,
     },
     /// Compare this node's vnodes with every other replica now, and repair the differences
     Repair(RepairArgs),

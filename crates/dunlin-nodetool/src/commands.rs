@@ -131,10 +131,14 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
             let request = ClearSnapshotParams { name: name.clone(), all: name.is_none() };
             Report::fields(node.run(api::ClearSnapshot, &request).await?)
         }
-        Command::Restore { name, table, allow_missing_nodes, .. } => {
+        Command::Restore { name, table, allow_missing_nodes, merge, .. } => {
             let table = table.clone().unwrap_or_default();
-            let request =
-                RestoreParams { name: name.clone(), table, allow_missing_nodes: *allow_missing_nodes };
+            let request = RestoreParams {
+                name: name.clone(),
+                table,
+                allow_missing_nodes: *allow_missing_nodes,
+                merge: *merge,
+            };
             Report::fields(tasks::run(node, api::Restore, &request).await?)
         }
         Command::Indexes { wait } => indexes::run(cli, node, *wait).await?,

@@ -85,7 +85,7 @@ pub fn restore(dir: &Path, name: &str) -> anyhow::Result<OfflineRestore> {
         next: NEXT_STEPS,
         dropped_since: format!(
             "tables dropped or truncated after the snapshot are not restored: once the node is running, run \
-             `nodetool restore {name} --table KEYSPACE.TABLE` on each node to restore their rows"
+             `nodetool restore {name} --table KEYSPACE.TABLE` on any node to restore their rows"
         ),
     })
 }

@@ -23,7 +23,7 @@ pub enum RangeEvent<'a> {
     Released(&'a TokenRanges),
     /// The ranges of one [`RangeEffects::unverified`] were checked, and the second ones had old data. They are lost.
     Verified(&'a TokenRanges, &'a [TokenRange]),
-    /// The table was dropped.
+    /// The table was dropped, and its files are gone.
     Dropped,
 
     /// A cleanup of the ranges that the node does not own has started ([`RangeStates::is_cleanup_due`]).

@@ -87,9 +87,6 @@ impl Cleanup {
     fn update_owned_ranges(&self, view: &View) {
         let ranges = &self.node.core().ranges;
         let held = ranges.read(RangeStates::held);
-        held.keys()
-            .filter(|id| view.table(**id).is_none())
-            .for_each(|id| ranges.apply(*id, RangeEvent::Dropped));
         let mut by_keyspace: BTreeMap<&str, Arc<TokenRanges>> = BTreeMap::new();
         let mut changed = Vec::new();
         for table in view.tables() {

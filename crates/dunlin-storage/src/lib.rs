@@ -93,6 +93,7 @@ pub use engine::{
 pub use error::{EngineError, OpenError};
 pub use observer::{ObserverState, TableObserver};
 pub use options::{CompactionOptions, EngineOptions, ReadMode, Stopwatch, TableOptions};
+pub use range_filter::RangeFilter;
 pub use salvage::{DirectoryScrub, FileLoss, rebuild_catalog, scrub_directory};
 pub use snapshot::{EngineSnapshot, SnapshotTable};
 pub use sstable::PartitionSize;

@@ -17,7 +17,7 @@ pub(crate) const HIDDEN_ENTRIES_MAX: usize = 4096;
 
 /// Removes from the records of one partition at a time what its range tombstones delete.
 #[derive(Default)]
-pub(crate) struct RangeFilter {
+pub struct RangeFilter {
     prefix: KeyBuffer,
     deleted: RangeTombstones,
     /// Further records of the partition, which are merged into `deleted` together at its first row.
@@ -39,12 +39,12 @@ impl RangeFilter {
 
     /// Returns what is left of a record; `None` if it is covered completely. Range tombstones, which sort
     /// before the rows of their partition, are returned unchanged and apply to later calls.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is malformed.
     #[inline]
-    pub(crate) fn apply<'a>(
-        &'a mut self,
-        key: &[u8],
-        record: &'a [u8],
-    ) -> Result<Option<&'a [u8]>, EngineError> {
+    pub fn apply<'a>(&'a mut self, key: &[u8], record: &'a [u8]) -> Result<Option<&'a [u8]>, EngineError> {
         if Record::is_range_tombstones(record) {
             return self.add(key, record).map(|()| Some(record));
         }

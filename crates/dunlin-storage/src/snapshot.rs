@@ -7,13 +7,14 @@
 mod files;
 mod restore;
 
+pub(crate) use files::visit_from;
 pub use files::{SstFile, UnreadableSstRanges, visit};
 pub use restore::{HINTS, restore, restore_times};
 pub(crate) use restore::{REPLACED, finish, resume};
 
 use crate::document::{self, DocumentFormat, read_text};
 use crate::error::{EngineError, OpenError};
-use crate::fs::{Fs, if_found, remove_tree};
+use crate::fs::{Fs, if_found, remove_tree, replace_file};
 use crate::manifest::join_path;
 use dunlin_types::codec::{put_bytes, put_varint};
 use dunlin_types::{Micros, TableId};
@@ -33,6 +34,9 @@ pub const NAME_BYTES_MAX: usize = 160;
 /// Name of the file in a snapshot directory that holds caller-supplied metadata. The engine does not
 /// interpret it.
 pub const METADATA: &str = "cluster.json";
+
+/// Name of the file that marks an automatic snapshot as possibly taken from rolled-back data.
+pub(crate) const STALE: &str = "stale";
 
 /// Name of the index file in a snapshot directory. A snapshot without it is incomplete.
 pub const INDEX: &str = "index";
@@ -66,6 +70,26 @@ impl SnapshotTable {
     pub fn bytes(&self) -> u64 {
         self.sstables.iter().map(|(_, bytes)| bytes).sum()
     }
+}
+
+impl EngineSnapshot {
+    /// Returns whether this is the automatic snapshot of an empty table. It only records that no rows are missing.
+    pub fn is_placeholder(&self) -> bool {
+        self.name.starts_with(AUTO_SNAPSHOT_PREFIX)
+            && self.tables.iter().all(|table| table.sstables.is_empty())
+    }
+}
+
+/// Marks all automatic snapshots as stale. A node does so when it learns that its data directory is an older copy,
+/// because it may have dropped tables before it knew.
+///
+/// # Errors
+///
+/// Fails if the snapshots cannot be listed, or a file cannot be written.
+pub fn mark_stale(fs: &dyn Fs) -> io::Result<()> {
+    let entries = if_found(fs.list(DIR))?.unwrap_or_default();
+    let mut automatic = entries.iter().filter(|e| e.is_dir && e.name.starts_with(AUTO_SNAPSHOT_PREFIX));
+    automatic.try_for_each(|entry| replace_file(fs, &join_path(&snapshot_dir(&entry.name), STALE), b""))
 }
 
 /// Returns the directory of the snapshot `name`.

@@ -30,6 +30,7 @@ mod read_threads_tests;
 mod replica;
 mod row_sizes;
 mod scan_step;
+mod snapshot_ranges;
 #[cfg(test)]
 mod tests;
 mod threaded;
@@ -54,6 +55,7 @@ pub use handle::{StoreHandle, run_job};
 pub use jobs::EngineJob;
 pub use large::LargeRecords;
 pub use read_pool::{ReadPool, ReadPoolStats, ReadPriority};
+pub use snapshot_ranges::snapshot_ranges;
 pub use threaded::ThreadOptions;
 
 /// Execution mode of the store's blocking work.

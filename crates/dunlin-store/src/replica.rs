@@ -8,6 +8,7 @@ use crate::index_step::CandidateList;
 use crate::large::LargeRecords;
 use crate::read::{self, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use crate::read_pool::ReadPriority;
+use crate::snapshot_ranges::snapshot_ranges;
 use dunlin_admin::SnapshotMetadata;
 use dunlin_replication::message::scan::{
     CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest,
@@ -267,6 +268,7 @@ impl ReplicaStore for StoreHandle {
         let runtime = self.core.runtime.clone();
         self.run_long(Box::new(move |engine| {
             let lost_before = ranges.untrusted();
+            let held = snapshot_ranges(&ranges, &engine.tables());
             let archived_us = engine.archive_stats().and_then(|stats| stats.newest).map(|newest| newest.0);
             let build_metadata = || {
                 let Ok(mut metadata) = serde_json::from_slice::<SnapshotMetadata>(&about) else {
@@ -276,6 +278,7 @@ impl ReplicaStore for StoreHandle {
                 let mut stale = ranges.untrusted();
                 stale.extend(lost_before.clone());
                 metadata.tables_stale = stale.keys().map(ToString::to_string).collect();
+                metadata.ranges.clone_from(&held);
                 metadata.archived_us = archived_us;
                 metadata.completed_us = runtime.wall().0;
                 serde_json::to_vec_pretty(&metadata).expect("snapshot metadata always serialises to JSON")

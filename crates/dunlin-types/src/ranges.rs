@@ -31,6 +31,17 @@ impl TokenRange {
 }
 
 impl TokenRanges {
+    /// Creates the set from the first and last tokens of ranges.
+    pub fn from_bounds(bounds: &[(u64, u64)]) -> TokenRanges {
+        let valid = bounds.iter().filter(|(first, last)| first <= last);
+        valid.map(|&(first, last)| TokenRange { first: Token(first), last: Token(last) }).collect()
+    }
+
+    /// Returns the first and last token of each range.
+    pub fn bounds(&self) -> Vec<(u64, u64)> {
+        self.0.iter().map(|range| (range.first.0, range.last.0)).collect()
+    }
+
     /// Returns the tokens that are not in this set.
     pub fn complement(&self) -> TokenRanges {
         let mut gaps = Vec::new();

@@ -46,6 +46,11 @@ pub const POLL_EVERY: Duration = Duration::from_millis(100);
 /// The outcome of a request whose response has the type `T`.
 pub type AdminResult<T> = anyhow::Result<AdminReply<T>>;
 
+/// Error for a request that the node has rejected as invalid, so that sending it again cannot help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidAdminRequest(String);
+
 /// A successful response, which is kept as the node sent it so that it can be printed with any unknown fields.
 pub struct AdminReply<T> {
     /// The body of the response.
@@ -290,6 +295,7 @@ fn parse_response(at: &str, name: &str, status: StatusCode, body: &[u8]) -> anyh
         });
     }
     match value.as_ref().and_then(|v| v["error"].as_str()) {
+        Some(error) if status == StatusCode::BAD_REQUEST => Err(InvalidAdminRequest(error.to_owned()).into()),
         Some(error) => bail!("{error}"),
         None if status == StatusCode::NOT_FOUND => {
             bail!("{at} has no endpoint {name}: it may be an older node, or not a Dunlin node")

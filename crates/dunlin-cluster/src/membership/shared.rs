@@ -359,10 +359,12 @@ impl MembershipCore {
     }
 
     fn mark_rolled_back(&self, known: Generation) {
-        // If either write fails, the peers still have their reports, and the next start detects the rollback
+        // If a write fails, the peers still have their reports, and the next start detects the rollback
         // again.
         let raised = self.identity.skip_generations(known).map_err(MetadataError::from);
         let marked = raised.and_then(|()| Ok(replace_file(&*self.fs, RESTORED, b"")?));
+        // Last, because another thread may be taking a snapshot until the process exits.
+        let marked = marked.and_then(|()| Ok(dunlin_storage::snapshot::mark_stale(&*self.fs)?));
         if let Err(error) = marked {
             tracing::error!(
                 error = error.to_string(),

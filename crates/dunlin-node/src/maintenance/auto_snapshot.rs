@@ -10,7 +10,7 @@ use dunlin_store::table_of_directory;
 use dunlin_types::{Micros, TableId};
 use std::time::Duration;
 
-/// Maximum number of automatic snapshots; each costs a directory of hard links.
+/// Maximum number of automatic snapshots, and again of placeholders; each costs a directory of hard links.
 const SNAPSHOTS_MAX: usize = 1000;
 
 /// Retention policy for the data of dropped tables.
@@ -22,7 +22,7 @@ pub struct AutoSnapshotPolicy {
     pub retention: Duration,
 }
 
-/// Drops a table. If `metadata` is given and the table has rows, first takes a snapshot of the table with
+/// Drops a table. If `metadata` is given, first takes a snapshot of the table with
 /// that metadata.
 ///
 /// # Errors
@@ -47,7 +47,7 @@ pub fn drop_table(
             table = name,
             snapshot = snapshot_name,
             "table dropped after an automatic snapshot: run `nodetool restore {snapshot_name} --table \
-             {name}` on each node to restore its rows"
+             {name}` on any node to restore its rows"
         ),
         None => tracing::info!(table = name, "table dropped"),
     }
@@ -55,7 +55,8 @@ pub fn drop_table(
 }
 
 /// Snapshots a table and returns the snapshot's name, or `None` if the table has no rows. The name contains
-/// the table id, so it is the same on every node.
+/// the table id, so it is the same on every node. An empty table leaves a placeholder, by which a restore tells it
+/// from one whose snapshot has expired.
 fn snapshot_table(
     engine: &Engine,
     table: TableId,
@@ -68,6 +69,7 @@ fn snapshot_table(
     if engine.snapshots()?.iter().all(|snapshot| snapshot.name != snapshot_name) {
         return Ok(engine
             .snapshot_table(table, &snapshot_name, now, metadata)?
+            .filter(|snapshot| !snapshot.is_placeholder())
             .map(|snapshot| snapshot.name));
     }
     Ok(Some(snapshot_name))
@@ -84,14 +86,20 @@ pub fn expire(
     is_full: bool,
 ) {
     let retention = u64::try_from(retention.as_micros()).unwrap_or(u64::MAX);
-    let mut automatic: Vec<(Micros, String)> =
-        all.iter().filter(|s| s.name.starts_with(PREFIX)).map(|s| (s.created, s.name.clone())).collect();
-    automatic.sort_unstable();
-    let too_many = automatic.len().saturating_sub(SNAPSHOTS_MAX).max(usize::from(is_full));
-    let is_over = |(n, (created, _)): &(usize, (Micros, String))| {
-        *n < too_many || now.0.saturating_sub(created.0) > retention
-    };
-    for (_, (_, name)) in automatic.into_iter().enumerate().filter(is_over) {
+    let mut expired = Vec::new();
+    for is_placeholder in [false, true] {
+        let automatic =
+            all.iter().filter(|s| s.name.starts_with(PREFIX) && s.is_placeholder() == is_placeholder);
+        let mut automatic: Vec<(Micros, String)> = automatic.map(|s| (s.created, s.name.clone())).collect();
+        automatic.sort_unstable();
+        let too_many =
+            automatic.len().saturating_sub(SNAPSHOTS_MAX).max(usize::from(is_full && !is_placeholder));
+        let is_over = |(n, (created, _)): &(usize, (Micros, String))| {
+            *n < too_many || now.0.saturating_sub(created.0) > retention
+        };
+        expired.extend(automatic.into_iter().enumerate().filter(is_over).map(|(_, (_, name))| name));
+    }
+    for name in expired {
         match engine.clear_snapshot(&name) {
             Ok(()) => {
                 tracing::info!(snapshot = name, is_full, "deleted the automatic snapshot of a dropped table");
@@ -130,7 +138,7 @@ mod tests {
         }
         assert_eq!(engine.tables(), []);
         let mut all = engine.snapshots().unwrap();
-        let names: Vec<&str> = all.iter().map(|s| s.name.as_str()).collect();
+        let names: Vec<&str> = all.iter().filter(|s| !s.is_placeholder()).map(|s| s.name.as_str()).collect();
         let first = "dropped-dunlin.kv-0000000000000001";
         assert_eq!(names, [first, "dropped-dunlin.kv-0000000000000003"]);
         let definition = engine.snapshot_table_definition(first, TableId(1)).unwrap();
@@ -142,10 +150,12 @@ mod tests {
         engine.snapshot("mine", at, &Vec::new).unwrap();
         all = engine.snapshots().unwrap();
         expire(&engine, &mut all, Micros(at.0 + 86_400_000_000), day, false);
-        assert_eq!(all.len(), 3);
+        assert_eq!(all.len(), 4);
         expire(&engine, &mut all, Micros(at.0 + 86_400_000_001), day, false);
         assert_eq!(all.iter().map(|s| s.name.as_str()).collect::<Vec<_>>(), ["mine"]);
         assert_eq!(engine.snapshots().unwrap(), all);
+        engine.create_table(TableId(4), dunlin_store::table_options(def)).unwrap();
+        engine.merge(KeyRef::new(TableId(4), Token(1), "k"), &record, Durability::Synced).unwrap();
         for n in 0..3 {
             engine.snapshot(&format!("{PREFIX}{n}"), at, &Vec::new).unwrap();
         }

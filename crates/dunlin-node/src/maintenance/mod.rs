@@ -1,7 +1,8 @@
-//! Maintenance of a node's data: commit log archiving, folding of collections, scrubs, automatic snapshots and
-//! checkpoints of the Merkle trees.
+//! Maintenance of a node's data: commit log archiving, folding of collections, scrubs, automatic snapshots,
+//! restores of tables and checkpoints of the Merkle trees.
 
 pub mod auto_snapshot;
+pub mod restore;
 pub mod scrub;
 pub mod snapshot_metadata;
 

@@ -47,6 +47,7 @@ pub fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, Snapshot
     metadata.cluster_id = Some(completed.cluster.to_string());
     metadata.layout_version = completed.version;
     metadata.ownership = Some(completed.ownership_digest());
+    metadata.in_transition = view.layouts.len() > 1;
     metadata.vnodes = completed.vnodes.get();
     metadata.members = members.values().copied().map(member).collect();
     let of = |member: &Member| {
@@ -63,6 +64,7 @@ pub fn members_only(view: &View) -> SnapshotMetadata {
     SnapshotMetadata {
         cluster_id: view.newest_layout().map(|layout| layout.cluster.to_string()),
         host_id: view.me.to_string(),
+        in_transition: view.layouts.len() > 1,
         members: data_holders(view).into_values().map(member).collect(),
         ..SnapshotMetadata::default()
     }

@@ -116,6 +116,8 @@ impl LocalData {
                 store: store.clone(),
                 runtime: runtime.clone(),
                 auto_snapshot: settings::auto_snapshot(config).enabled,
+                ranges: ranges.clone(),
+                lineages: Arc::default(),
             }),
             readiness: readiness.clone(),
             runs,

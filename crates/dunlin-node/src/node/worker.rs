@@ -90,6 +90,7 @@ impl Worker {
                 proposer: clients.proposer.clone(),
                 watch: clients.watch.replica.clone(),
                 repair: repair.clone(),
+                store: local.store.clone(),
             };
             let handler = Arc::new(NodeHandler::new(
                 membership.clone(),

@@ -93,10 +93,13 @@ impl ResyncTask<'_> {
     }
 
     async fn resync_table(&self, table: TableId, mark: &LostMark, lost_since: MonoTime) -> bool {
-        let ReplicationCore { runtime, views, .. } = self.node.core();
+        let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
         let view = views.load();
         // The schema is persisted before the engine creates a table, so a table missing from it was dropped.
-        let Some(def) = view.table(table).map(|table| &table.def) else { return true };
+        let Some(def) = view.table(table).map(|table| &table.def) else {
+            // Invariant D7: the loss is kept until the automatic snapshot has recorded it.
+            return !ranges.read(RangeStates::held).contains_key(&table);
+        };
         if self.cluster.lacks_resync_source(table, &mark.ranges) {
             return false;
         }

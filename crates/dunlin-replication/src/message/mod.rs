@@ -7,6 +7,7 @@ pub mod hints;
 pub mod paxos;
 mod rejection;
 pub mod repair;
+pub mod restore;
 pub mod rows;
 pub mod scan;
 pub mod trace;
@@ -83,6 +84,8 @@ pub enum ReplicaRequest {
     Watch(Box<watch::WatchMessage>),
     /// Executes one step of a query that uses an index.
     IndexStep(Box<scan::IndexStepRequest>),
+    /// Reads from the node's snapshots.
+    Restore(Box<restore::RestoreRequest>),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -309,6 +312,8 @@ pub enum ReplicaResponse {
     Watch(Box<watch::WatchReply>),
     /// Response to `IndexStep`.
     IndexStep(Box<scan::IndexStepReply>),
+    /// Response to `Restore`, or an error message.
+    Restore(Result<Box<restore::RestoreReply>, String>),
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the

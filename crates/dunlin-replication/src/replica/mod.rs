@@ -230,6 +230,7 @@ impl Replica {
             | ReplicaRequest::Paxos(_)
             | ReplicaRequest::Propose(_)
             | ReplicaRequest::Watch(_)
+            | ReplicaRequest::Restore(_)
             | ReplicaRequest::Repair(_) => Err(ReplicaRejection::Malformed),
         }
     }
@@ -428,6 +429,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         | ReplicaRequest::Ping
         | ReplicaRequest::TraceSession(_)
         | ReplicaRequest::Snapshot(_)
+        | ReplicaRequest::Restore(_)
         | ReplicaRequest::Traced(_) => (None, None),
     };
     one.into_iter().chain(hints.into_iter().flatten().map(|hint| hint.at.table))

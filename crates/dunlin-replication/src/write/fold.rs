@@ -5,7 +5,7 @@ use crate::coordinator::Coordinator;
 use crate::core::count;
 use dunlin_types::record::fold::FoldRule;
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{KeyAddress, Micros, Record, ScannedRecord, TableDef, TokenRange};
+use dunlin_types::{Consistency, KeyAddress, Micros, Record, ScannedRecord, TableDef, TokenRange};
 use std::time::Duration;
 
 /// Timeout for reading or writing a row on all its replicas.
@@ -82,7 +82,8 @@ impl Coordinator {
     async fn fold_row(&self, rule: FoldRule<'_>, at: KeyAddress) -> Option<()> {
         let core = &self.core;
         let has_siblings = rule.table.conflicts == ConflictMode::Siblings;
-        let write = |record| self.restore_record(rule.table, at.key.clone(), record, TIMEOUT);
+        let write =
+            |record| self.restore_record(rule.table, at.key.clone(), record, Consistency::All, TIMEOUT);
         // In a siblings table, the first round gives every replica the tombstones. The second finds the versions
         // that a replica created while it lacked them.
         for is_last in [false, true].into_iter().filter(|is_last| *is_last || has_siblings) {

@@ -92,22 +92,23 @@ impl Coordinator {
         Ok(PutOutcome { context: request.context_row().map(|_| context) })
     }
 
-    /// Merges a record durably into every replica of its key, with the versions that it has, as for a restore from
+    /// Merges a record durably into the live replicas of its key, with the versions that it has, as for a restore from
     /// a backup. Idempotent.
     ///
     /// # Errors
     ///
-    /// Fails if the table is unknown, or if any replica is down or does not acknowledge in time. The error's
+    /// Fails if the table is unknown, or if too few replicas for `level` acknowledge in time. The error's
     /// `applied` field says whether some replicas may have the record.
     pub async fn restore_record(
         &self,
         table: &TableDef,
         key: Key,
         record: Record,
+        level: Consistency,
         timeout: Duration,
     ) -> Result<(), Box<ClusterError>> {
         let core = &self.core;
-        let target = self.target(core.views.load(), table, &key, Consistency::All)?;
+        let target = self.target(core.views.load(), table, &key, level)?;
         // Fallback replicas cannot help: their hints would be dropped, since restored values are usually
         // older than `gc_grace_seconds`.
         if !target.fallbacks.is_empty() {

@@ -569,7 +569,13 @@ fn restored_record_is_merged_unchanged_by_every_owner() {
         let record = Record::Siblings(set);
         let restore = || {
             let (table, record) = (&cluster.siblings, record.clone());
-            cluster.nodes[0].coordinator.restore_record(table, key.clone(), record, Duration::from_secs(1))
+            cluster.nodes[0].coordinator.restore_record(
+                table,
+                key.clone(),
+                record,
+                Consistency::All,
+                Duration::from_secs(1),
+            )
         };
         cluster.sim.run(async {
             // A resumed restore may send the same record again.

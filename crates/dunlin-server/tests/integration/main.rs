@@ -18,6 +18,7 @@ mod process;
 mod purge;
 mod replace;
 mod replicas;
+mod restore;
 mod roles;
 mod rollback;
 mod schema;

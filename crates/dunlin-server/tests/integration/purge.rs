@@ -1,7 +1,7 @@
 //! Integration tests that tombstones are purged once every replica has them, and that deleted data is not
 //! resurrected.
 
-use crate::hub::{Hub, run, run_in_real_time};
+use crate::hub::{Hub, run};
 use crate::support::{
     address, config, is_converged, now, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until,
 };
@@ -10,7 +10,7 @@ use dunlin_node::Node;
 use dunlin_node::config::Config;
 use dunlin_server::AdminApi;
 use dunlin_storage::Engine;
-use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
+use dunlin_storage::fs::replace_file;
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
@@ -316,122 +316,6 @@ fn expired_values_are_purged() {
         until("one key is left", || nodes.iter().all(|n| entries(n, table) == 1)).await;
         stop_all(&nodes).await;
     });
-}
-
-#[test]
-fn table_restore_after_a_join_is_complete_or_rejected() {
-    run_in_real_time(async {
-        let hub = Arc::new(Hub::default());
-        let mut nodes = vec![start(&hub, &MemFs::new(), config(1, 1), 1)];
-        until("one node", || is_converged(&nodes, 1)).await;
-        let table = table(&nodes, "").await;
-        write(&nodes[0], |i| format!("INSERT INTO dunlin.t (k, v) VALUES ('{i}', 'v')")).await;
-        let api = AdminApi::new(nodes[0].clone(), None, None);
-        let params =
-            |name: &str| Params::from([("name".into(), name.into()), ("table".into(), "dunlin.t".into())]);
-        api.execute("snapshot".into(), [("name".into(), "by-hand".into())].into()).await.expect("a snapshot");
-        ok(&nodes[0], "TRUNCATE dunlin.t").await;
-        until("the truncated table is moved to an automatic snapshot", || {
-            !nodes[0].store.engine().tables().contains(&table)
-        })
-        .await;
-        nodes.push(start(&hub, &MemFs::new(), config(2, 1), 2));
-        until("two nodes in one layout", || is_converged(&nodes, 2)).await;
-
-        let rejected =
-            api.execute("restore".into(), params("by-hand")).await.expect_err("the ring has changed");
-        assert!(format!("{rejected:?}").contains("dunlin backup restore by-hand"), "{rejected:?}");
-        api.execute("restore".into(), params(&format!("dropped-dunlin.t-{table}")))
-            .await
-            .expect("the restore starts");
-        let table = nodes[0].view().schema.table("dunlin", "t").expect("the table").id;
-        until("every row is back", || entries(&nodes[0], table) + entries(&nodes[1], table) == KEYS as u64)
-            .await;
-        stop_all(&nodes).await;
-    });
-}
-
-#[test]
-fn automatic_snapshot_is_rejected_after_a_node_has_left_until_its_part_is_copied() {
-    run(async {
-        let (hub, disks) = (Arc::new(Hub::default()), [MemFs::new(), MemFs::new()]);
-        let mut nodes =
-            vec![start(&hub, &disks[0], config(1, 1), 1), start(&hub, &disks[1], config(2, 1), 2)];
-        until("two nodes in one layout", || is_converged(&nodes, 2)).await;
-        let table = table(&nodes, "").await;
-        write(&nodes[0], |i| format!("INSERT INTO dunlin.t (k, v) VALUES ('{i}', 'v')")).await;
-        ok(&nodes[0], "TRUNCATE dunlin.t").await;
-        until("the snapshots", || nodes.iter().all(|n| !n.store.engine().tables().contains(&table))).await;
-        let dead = nodes[1].host();
-        stop(nodes.pop().expect("the second")).await;
-        until("it is down", || nodes[0].view().alive.len() == 1).await;
-        nodes[0]
-            .membership
-            .topology()
-            .remove(dead, true, &["dunlin".to_owned()])
-            .await
-            .expect("the loss is accepted");
-        until("one node", || is_converged(&nodes, 1)).await;
-
-        let name = format!("dropped-dunlin.t-{table}");
-        let admin = AdminApi::new(nodes[0].clone(), None, None);
-        let restore = async |name: &str, allow: bool| {
-            let params = [("name", name), ("table", "dunlin.t"), ("allow_missing_nodes", &allow.to_string())];
-            admin
-                .execute("restore".into(), params.map(|(key, value)| (key.into(), value.into())).into())
-                .await
-        };
-        let rejected = format!("{:?}", restore(&name, false).await.expect_err("a part is missing"));
-        assert!(rejected.contains("n2") && rejected.contains("--allow-missing-nodes"), "{rejected}");
-
-        let copy = format!("{name}-n2");
-        copy_tree((&disks[1], &format!("snapshots/{name}")), (&disks[0], &format!("snapshots/{copy}")));
-        for name in [&name, &copy] {
-            restore(name, true).await.expect("it starts");
-        }
-        let table = nodes[0].view().schema.table("dunlin", "t").expect("the table").id;
-        until("every row is back", || entries(&nodes[0], table) == KEYS as u64).await;
-        nodes[0].stop().await;
-    });
-}
-
-#[test]
-fn automatic_snapshot_of_another_cluster_is_rejected() {
-    run(async {
-        let disks = [MemFs::new(), MemFs::new()];
-        let nodes = disks.each_ref().map(|disk| start(&Arc::new(Hub::default()), disk, config(1, 1), 1));
-        let (source, target) = nodes.split_at(1);
-        until("two clusters", || is_converged(source, 1) && is_converged(target, 1)).await;
-        let table = table(source, "").await;
-        write(&source[0], |i| format!("INSERT INTO dunlin.t (k, v) VALUES ('{i}', 'v')")).await;
-        ok(&source[0], "TRUNCATE dunlin.t").await;
-        until("the snapshot", || !source[0].store.engine().tables().contains(&table)).await;
-        let name = format!("dropped-dunlin.t-{table}");
-        let directory = format!("snapshots/{name}");
-        copy_tree((&disks[0], &directory), (&disks[1], &directory));
-
-        let admin = AdminApi::new(target[0].clone(), None, None);
-        for allow in ["false", "true"] {
-            let params = [("name", name.as_str()), ("table", "dunlin.t"), ("allow_missing_nodes", allow)];
-            let params = Params::from(params.map(|(key, value)| (key.into(), value.into())));
-            let rejected = admin.execute("restore".into(), params).await.expect_err("the cluster differs");
-            assert!(format!("{rejected:?}").contains("belongs to another cluster"), "{rejected:?}");
-        }
-        assert!(target[0].view().schema.table("dunlin", "t").is_none());
-        stop_all(&nodes).await;
-    });
-}
-
-fn copy_tree((source, from): (&MemFs, &str), (target, to): (&MemFs, &str)) {
-    create_dirs(target, to).expect("a directory");
-    for entry in source.list(from).expect("a listing") {
-        let (from, to) = (format!("{from}/{}", entry.name), format!("{to}/{}", entry.name));
-        if entry.is_dir {
-            copy_tree((source, &from), (target, &to));
-        } else {
-            replace_file(target, &to, &read_file(source, &from).expect("a file")).expect("a copy");
-        }
-    }
 }
 
 #[test]

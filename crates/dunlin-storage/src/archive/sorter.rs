@@ -82,7 +82,7 @@ impl<'a> ArchiveSorter<'a> {
                 writer.push(cursor.token(), cursor.key(), cursor.record(), LogPosition(0))?;
             }
             writer.finish()?;
-            self.files.push(SstFile { path, table, sequence });
+            self.files.push(SstFile { path, table, sequence, ranges: dunlin_types::TokenRange::ALL.into() });
         }
         self.bytes = 0;
         Ok(())

@@ -3,12 +3,13 @@
 use super::Engine;
 use super::table::LsmTable;
 use crate::LogPosition;
+use crate::cursor::SeekPosition;
 use crate::document;
 use crate::error::{EngineError, OpenError};
 use crate::fs::create_dirs;
 use crate::manifest::{self, Catalog, Manifest, TableCatalogEntry, join_path};
-use crate::snapshot::{self, EngineSnapshot, SnapshotTable};
-use dunlin_types::{Micros, TableId, Token};
+use crate::snapshot::{self, EngineSnapshot, SnapshotTable, SstFile};
+use dunlin_types::{Micros, Position, TableId, Token, TokenRanges};
 use std::io;
 
 impl Engine {
@@ -44,7 +45,7 @@ impl Engine {
     }
 
     /// Flushes one table and takes a snapshot of it. Returns `None`, without creating a snapshot, if the
-    /// table is empty or is a Paxos table.
+    /// table is a Paxos table.
     ///
     /// # Errors
     ///
@@ -59,11 +60,7 @@ impl Engine {
         if !self.table(table)?.is_backed_up() {
             return Ok(None);
         }
-        self.flush(Some(table))?;
-        match self.table(table)?.state().sstables.iter().next() {
-            None => Ok(None),
-            Some(_) => self.create_snapshot(name, now, Some(table), &|| metadata.to_vec()).map(Some),
-        }
+        self.create_snapshot(name, now, Some(table), &|| metadata.to_vec()).map(Some)
     }
 
     fn create_snapshot(
@@ -125,7 +122,18 @@ impl Engine {
         document::read(&*self.fs, &join_path(&snapshot::snapshot_dir(name), snapshot::METADATA))
     }
 
-    /// Calls `visitor` for every entry of a table in a snapshot; see [`snapshot::visit`].
+    /// Returns whether a snapshot was [marked as stale](snapshot::mark_stale).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the name is invalid or the file cannot be read.
+    pub fn is_snapshot_stale(&self, name: &str) -> Result<bool, EngineError> {
+        snapshot::check_name(name)?;
+        Ok(document::read(&*self.fs, &join_path(&snapshot::snapshot_dir(name), snapshot::STALE))?.is_some())
+    }
+
+    /// Calls `visitor` for the entries of a table in a snapshot that are in `ranges` and follow `after`; see
+    /// [`snapshot::visit`]. Range tombstones up to `after` are not applied.
     ///
     /// # Errors
     ///
@@ -135,6 +143,7 @@ impl Engine {
         &self,
         name: &str,
         table: TableId,
+        (ranges, after): (&TokenRanges, Option<&Position>),
         visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
         snapshot::check_name(name)?;
@@ -142,9 +151,13 @@ impl Engine {
         let index = index.ok_or_else(|| EngineError::Rejected(format!("there is no snapshot {name}")))?;
         let entry = index.tables.iter().find(|entry| entry.table == table);
         let entry = entry.ok_or(EngineError::UnknownTable(table))?;
-        let files: Vec<_> =
-            entry.files(&snapshot::snapshot_dir(name)).into_iter().map(|(file, _)| file).collect();
-        snapshot::visit(&*self.fs, &files, Token(0), None, visitor).map_err(to_engine_error)
+        let select = |(file, _): (SstFile, u64)| SstFile { ranges: ranges.clone(), ..file };
+        let files: Vec<_> = entry.files(&snapshot::snapshot_dir(name)).into_iter().map(select).collect();
+        let from = match after {
+            Some((token, key)) => SeekPosition::after(*token, key.as_bytes()),
+            None => SeekPosition::start_of(Token(0)),
+        };
+        snapshot::visit_from(&*self.fs, &files, &from, None, visitor).map_err(to_engine_error)
     }
 
     /// Returns all snapshots, sorted by name.

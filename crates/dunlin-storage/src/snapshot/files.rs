@@ -10,7 +10,7 @@ use crate::manifest;
 use crate::range_filter::RangeFilter;
 use crate::sstable::verify::SstVerifier;
 use crate::sstable::{BlockReadMode, FOOTER_BYTES, SsTable, SstCursor, SstShared};
-use dunlin_types::{TableId, Token, TokenRange};
+use dunlin_types::{TableId, Token, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
@@ -27,6 +27,8 @@ pub struct SstFile {
     pub table: TableId,
     /// Sequence number of the SSTable within its table.
     pub sequence: u64,
+    /// Token ranges that [`visit`] reads from the file.
+    pub ranges: TokenRanges,
 }
 
 impl SnapshotTable {
@@ -35,7 +37,7 @@ impl SnapshotTable {
         let dir = manifest::join_path(directory, &self.dir);
         let file = |&(sequence, bytes): &(u64, u64)| {
             let path = manifest::sstable_path(&dir, self.table, sequence);
-            (SstFile { path, table: self.table, sequence }, bytes)
+            (SstFile { path, table: self.table, sequence, ranges: TokenRange::ALL.into() }, bytes)
         };
         self.sstables.iter().map(file).collect()
     }
@@ -82,6 +84,9 @@ impl SstFile {
     }
 }
 
+/// An open SSTable, with the token ranges to read from it.
+type SstSelection = (Arc<SsTable>, TokenRanges);
+
 /// Shared list of unreadable data, as (SSTable path, token range).
 pub type UnreadableSstRanges = Arc<Mutex<Vec<(String, TokenRange)>>>;
 
@@ -103,19 +108,37 @@ pub fn visit(
     lost: Option<&UnreadableSstRanges>,
     visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
 ) -> Result<(), OpenError> {
+    visit_from(fs, files, &SeekPosition::start_of(from), lost, visitor)
+}
+
+/// Like [`visit`], but may start within a partition. Its range tombstones before `from` are then not applied.
+pub(crate) fn visit_from(
+    fs: &dyn Fs,
+    files: &[SstFile],
+    from: &SeekPosition,
+    lost: Option<&UnreadableSstRanges>,
+    visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
+) -> Result<(), OpenError> {
     let shared = Arc::new(SstShared::new(0, BLOCK_BYTES));
     let mut sstables = Vec::new();
     for file in files {
         match (file.open(fs, &shared), lost) {
-            (Ok(sstable), _) => sstables.push(Arc::new(sstable)),
+            (Ok(sstable), _) => {
+                let (first, last) = (sstable.statistics().first.max(from.token), sstable.statistics().last);
+                if first <= last {
+                    sstables.push((Arc::new(sstable), file.ranges.within(TokenRange { first, last })));
+                }
+            }
             (Err(OpenError::Engine(_)), Some(lost)) => lost.lock().push((file.path.clone(), TokenRange::ALL)),
             (Err(error), _) => return Err(error),
         }
     }
-    let open = |sstable| {
-        let cursor =
-            SstCursor::new(sstable, SeekPosition::start_of(from), Token(u64::MAX), BlockReadMode::Streamed);
-        if lost.is_some() { cursor.skip_corruption() } else { cursor }
+    let open = |(sstable, ranges): SstSelection| {
+        ranges.into_iter().map(move |TokenRange { first, last }| {
+            let start = if first == from.token { from.clone() } else { SeekPosition::start_of(first) };
+            let cursor = SstCursor::new(Arc::clone(&sstable), start, last, BlockReadMode::Streamed);
+            if lost.is_some() { cursor.skip_corruption() } else { cursor }
+        })
     };
     let report = |cursor: SstCursor| {
         if let Some(lost) = lost {
@@ -123,8 +146,9 @@ pub fn visit(
         }
     };
     // Only one SSTable of each run has its index, filter and blocks in memory at a time.
-    let cursor =
-        |run: Vec<_>| Box::new(ConcatCursor::new(run.into_iter().map(open), report)) as Box<dyn Cursor>;
+    let cursor = |run: Vec<SstSelection>| {
+        Box::new(ConcatCursor::new(run.into_iter().flat_map(open), report)) as Box<dyn Cursor>
+    };
     let mut merge = MergingCursor::new(runs(sstables).into_iter().map(cursor).collect())?;
     // A restore must not write a covered row and rely on its tombstone, which may be purged before the row arrives.
     let mut filter = RangeFilter::default();
@@ -137,13 +161,13 @@ pub fn visit(
 }
 
 /// Groups SSTables into sorted runs, each consisting of non-overlapping SSTables in token order.
-fn runs(mut sstables: Vec<Arc<SsTable>>) -> Vec<Vec<Arc<SsTable>>> {
-    sstables.sort_by_key(|sstable| sstable.statistics().first);
-    let mut runs: Vec<Vec<Arc<SsTable>>> = Vec::new();
+fn runs(mut sstables: Vec<SstSelection>) -> Vec<Vec<SstSelection>> {
+    sstables.sort_by_key(|(sstable, _)| sstable.statistics().first);
+    let mut runs: Vec<Vec<SstSelection>> = Vec::new();
     for sstable in sstables {
-        let first = sstable.statistics().first;
+        let first = sstable.0.statistics().first;
         let ends_before =
-            |run: &&mut Vec<Arc<SsTable>>| run.last().is_some_and(|last| last.statistics().last < first);
+            |run: &&mut Vec<SstSelection>| run.last().is_some_and(|(last, _)| last.statistics().last < first);
         match runs.iter_mut().find(ends_before) {
             Some(run) => run.push(sstable),
             None => runs.push(vec![sstable]),

@@ -102,7 +102,9 @@ fn snapshot_rows(engine: &Engine, name: &str, table: TableId) -> Vec<(Key, Recor
         found.push((token, key, record));
         Ok(())
     };
-    engine.visit_snapshot(name, table, &mut visitor).expect("read the snapshot");
+    engine
+        .visit_snapshot(name, table, (&TokenRange::ALL.into(), None), &mut visitor)
+        .expect("read the snapshot");
     found.into_iter().map(|(_, key, record)| (key, record)).collect()
 }
 
@@ -112,7 +114,9 @@ fn table_snapshot_keeps_definition_and_rows_after_drop() {
     driver.start().expect("open");
     let engine = driver.engine();
     let empty = engine.tables()[0];
-    assert_eq!(engine.snapshot_table(empty, "nothing", Micros(1), &[]), Ok(None));
+    let nothing = engine.snapshot_table(empty, "dropped-nothing", Micros(1), &[]).expect("taken");
+    assert!(nothing.is_some_and(|nothing| nothing.is_placeholder()));
+    engine.clear_snapshot("dropped-nothing").expect("cleared");
     workload(&mut driver).expect("runs");
     (0..30).for_each(|_| driver.write().expect("write"));
     let engine = driver.engine();
@@ -127,7 +131,7 @@ fn table_snapshot_keeps_definition_and_rows_after_drop() {
             .map(|entry| (entry.key, entry.record.decode().expect("a record")))
             .collect();
         let snapshot =
-            engine.snapshot_table(table, &name, Micros(2), &[]).expect("taken").expect("not empty");
+            engine.snapshot_table(table, &name, Micros(2), &[]).expect("taken").expect("not a Paxos table");
         assert_eq!(snapshot.tables.iter().map(|t| t.table).collect::<Vec<_>>(), [table]);
         let definition = engine.table_options(table).expect("the table exists").definition;
         engine.drop_table(table).expect("drop");

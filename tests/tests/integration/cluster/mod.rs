@@ -233,11 +233,9 @@ fn truncated_and_dropped_tables_are_restored_from_automatic_snapshots() {
     done("DROP TABLE gone");
     for table in ["emptied", "gone"] {
         let name = format!("dunlin.{table}");
-        for node in 1..=3 {
-            let kept = snapshot_of(&cluster, node, &format!("dropped-{name}-"));
-            let restored = cluster.nodetool(node, &["restore", &kept, "--table", &name]);
-            assert!(restored.status.success(), "{}", text(&restored));
-        }
+        let [kept, ..] = [1, 2, 3].map(|node| snapshot_of(&cluster, node, &format!("dropped-{name}-")));
+        let restored = cluster.nodetool(1, &["restore", &kept, "--table", &name]);
+        assert!(restored.status.success(), "{}", text(&restored));
         let count = done(&format!("SELECT COUNT(*) FROM {table} USING CONSISTENCY ALL"));
         // The truncated table has one extra key. The key with a sibling counts once.
         let wanted = if table == "emptied" { KEYS + 1 } else { KEYS };

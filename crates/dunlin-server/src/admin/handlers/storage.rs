@@ -254,8 +254,9 @@ pub(super) async fn take_snapshot(
 /// Handles `listsnapshots`: lists the snapshots on this node.
 pub(super) fn list_snapshots(node: &Node) -> Result<SnapshotList, AdminError> {
     let all = snapshots(node)?;
+    let listed = all.iter().filter(|snapshot| !snapshot.is_placeholder());
     let directory = node.config.node.data_dir.join(snapshot::DIR).display().to_string();
-    Ok(SnapshotList { snapshots: all.iter().map(|s| summarize(node, s)).collect(), directory })
+    Ok(SnapshotList { snapshots: listed.map(|s| summarize(node, s)).collect(), directory })
 }
 
 /// Returns this node's snapshots. May wait for the disk.
@@ -293,7 +294,7 @@ pub(super) async fn clear_snapshot(
         (Some(name), false) => vec![name],
         (None, true) => {
             let all = work::off_worker(node, |node| snapshots(node)).await?;
-            all.into_iter().map(|s| s.name).collect()
+            all.into_iter().filter(|s| !s.is_placeholder()).map(|s| s.name).collect()
         }
         _ => {
             return Err(AdminError::BadRequest(

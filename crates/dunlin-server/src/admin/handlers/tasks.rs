@@ -1,4 +1,4 @@
-//! Registry of long-running operator tasks. They run one at a time on a dedicated store thread, and their
+//! Registry of long-running operator tasks. Except for restores, they run one at a time on a dedicated store thread, and their
 //! progress and outcome can be queried by id.
 
 use super::work;
@@ -10,6 +10,7 @@ use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, EngineProgress};
 use dunlin_types::TableId;
 use dunlin_types::runtime::{BoxFuture, timeout};
+use futures::TryFutureExt;
 use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -29,7 +30,7 @@ const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// shutting down.
 pub(super) type ProgressCallback<'a> = &'a mut dyn FnMut(&str, EngineProgress) -> ControlFlow<()>;
 
-/// The work of an operator task (such as compact, scrub or restore), run on the store's thread.
+/// The work of an operator task (such as compact or scrub), run on the store's thread.
 pub(super) type TaskBody<T> =
     Box<dyn FnOnce(&Engine, &[TaskTable], ProgressCallback<'_>) -> Result<T, EngineError> + Send>;
 
@@ -136,6 +137,46 @@ impl OperatorTasks {
             tasks.with(id, |state| {
                 // If the task succeeded anyway, the cancellation came too late and its error is cleared.
                 state.error = error.map(|error| state.error.take().unwrap_or(error));
+                (state.running, state.eta_s) = (false, None);
+            });
+        };
+        drop(node.runtime.spawn("operator", Box::pin(task)));
+        Ok(first)
+    }
+
+    /// Starts a task on one table that runs on the worker, beside the others. `work` is given the function to which it
+    /// reports its completed fraction. Its future is dropped if the task is cancelled or the node stops.
+    pub(super) fn start_on_worker<E: TaskEndpoint>(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        _: E,
+        table: String,
+        work: impl FnOnce(Box<dyn Fn(f64) + Send + Sync>) -> BoxFuture<'static, Result<E::Result, String>>,
+    ) -> Result<TaskStatus, AdminError> {
+        let first = self.add(E::PATH)?;
+        let (id, began) = (first.id, node.runtime.mono());
+        self.with(id, |state| state.table = table);
+        let (tasks, runtime) = (Arc::clone(self), node.runtime.clone());
+        let work = work(Box::new(move |share| {
+            let eta_s = eta_s(runtime.mono().since(began), share);
+            tasks.with(id, |state| (state.share, state.eta_s) = (share, eta_s));
+        }));
+        let mut work = work.map_ok(|result| json!(result));
+        let (tasks, runtime, store) = (Arc::clone(self), node.runtime.clone(), Arc::downgrade(&node.store));
+        let task = async move {
+            let outcome = loop {
+                if let Some(outcome) = timeout(&*runtime, CANCEL_CHECK_INTERVAL, &mut work).await {
+                    break outcome;
+                }
+                if tasks.is_cancelled(id) || store.upgrade().is_none_or(|store| store.stopping()) {
+                    break Err(work::reason(StoreError::Stopping));
+                }
+            };
+            tasks.with(id, |state| {
+                match outcome {
+                    Ok(result) => (state.result, state.share, state.error) = (result, 1.0, None),
+                    Err(error) => state.error = state.error.take().or(Some(error)),
+                }
                 (state.running, state.eta_s) = (false, None);
             });
         };

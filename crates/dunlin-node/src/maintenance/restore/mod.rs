@@ -1,0 +1,330 @@
+//! Restore of one table from the snapshots of all members, typically to undo a `DROP` or `TRUNCATE`.
+//!
+//! Invariant D7: one node merges the snapshots, and then writes each key once. A value is therefore never written
+//! without the tombstone that another replica had for it, and a restore that was interrupted can be repeated.
+
+mod parts;
+mod serve;
+
+pub(crate) use serve::serve;
+
+use dunlin_admin::{RestoreParams, SnapshotMetadata};
+use dunlin_cluster::schema::too_few_nodes;
+use dunlin_query::yield_budget::KeyYieldBudget;
+use dunlin_replication::coordinator::Coordinator;
+use dunlin_replication::core::decode_response;
+use dunlin_replication::message::restore::{RestorePageRequest, RestoreReply, RestoreRequest};
+use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
+use dunlin_storage::RangeFilter;
+use dunlin_store::StoreHandle;
+use dunlin_transport::Lane;
+use dunlin_types::runtime::timeout;
+use dunlin_types::{
+    ConflictMode, Consistency, HostId, Key, Micros, Record, ScannedRecord, TableDef, TableId,
+};
+use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
+use parts::{RestorePart, RestoreParts};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time after which a member that has not described its snapshots counts as down. The operator is waiting.
+const PARTS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for reading one page, and for writing one record.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of attempts to read a page or to write a batch.
+const ATTEMPTS_MAX: u32 = 20;
+/// Delay between two such attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Approximate maximum size of the pages of all parts together, in bytes.
+const PAGES_BYTES_MAX: u32 = 32 << 20;
+/// Maximum number of records that are written concurrently.
+const WRITES_IN_PARALLEL: usize = 256;
+/// Approximate maximum size of a batch of such records, in bytes.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+
+/// A node's means to read snapshots and write records.
+struct RestoreCalls {
+    coordinator: Coordinator,
+    store: Arc<StoreHandle>,
+}
+
+/// A restore whose snapshots have been found and checked.
+pub struct TableRestore {
+    calls: RestoreCalls,
+    parts: RestoreParts,
+}
+
+/// The unread records of one part.
+struct RestorePartReader {
+    server: HostId,
+    entries: VecDeque<ScannedRecord>,
+    /// Request for the next page; `None` after the last.
+    next: Option<RestorePageRequest>,
+}
+
+impl TableRestore {
+    /// Finds the members' snapshots of a table, and checks that they may be restored. Changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there are none, they are from another cluster, too many are lacking, or the table has purged tombstones
+    /// that are newer than they are. The message says what to do.
+    pub async fn prepare(
+        coordinator: Coordinator,
+        store: Arc<StoreHandle>,
+        params: &RestoreParams,
+    ) -> Result<TableRestore, String> {
+        let RestoreParams { name, table, allow_missing_nodes, merge } = params;
+        let calls = RestoreCalls { coordinator, store };
+        let (found, horizon) = calls.find_parts(name, table).await?;
+        let parts = RestoreParts::select(found).ok_or_else(|| {
+            format!(
+                "no node that is up has a snapshot {name} with the table {table}; `nodetool listsnapshots` lists \
+                 the snapshots"
+            )
+        })?;
+        if !allow_missing_nodes && !parts.is_complete() {
+            return Err(format!(
+                "snapshot {name} is incomplete, so nothing was restored: {}. Start the nodes that are down. For a \
+                 node that has left, copy snapshots/{name} from its data directory to snapshots/{name}-NODE on a \
+                 member. With --allow-missing-nodes, rows may stay lost, and deleted rows may come back",
+                parts.lacking().unwrap_or_else(|| "no node had some token ranges".to_owned())
+            ));
+        }
+        if !merge && horizon > parts.taken {
+            return Err(format!(
+                "{table} may have purged the tombstones of rows that were deleted after snapshot {name}, so \
+                 nothing was restored: these rows would come back. Use --merge to accept that"
+            ));
+        }
+        Ok(TableRestore { calls, parts })
+    }
+
+    /// Returns the statements that create the table as it was.
+    pub fn definition(&self) -> &str {
+        &self.parts.all[0].stored.definition
+    }
+
+    /// Returns the id that the table had and, if it is known, its lineage.
+    pub fn origin(&self) -> Vec<TableId> {
+        let lineage = self.parts.all.iter().find_map(|part| part.recorded()?.lineage.as_ref()?.parse().ok());
+        std::iter::once(self.parts.all[0].stored.table).chain(lineage).collect()
+    }
+
+    /// Returns a warning if the snapshots of some nodes are not used.
+    pub fn warning(&self) -> Option<String> {
+        let lacking = self.parts.lacking()?;
+        Some(format!(
+            "the snapshot is not whole: {lacking}. Writes that reached no other node are not restored"
+        ))
+    }
+
+    /// Merges the snapshots into `into`, and returns the number of records written. Calls `report` with the completed
+    /// fraction from time to time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a snapshot cannot be read, or too few replicas accept a record. Some records may have been written.
+    pub async fn run(&self, into: &TableDef, report: impl Fn(f64) + Send) -> Result<u64, String> {
+        let from = self.parts.all[0].stored.table;
+        let mut readers = self.readers(into.id);
+        // A row must not rely on a range tombstone that only another part has: that may be purged before it arrives.
+        let mut filter = RangeFilter::default();
+        let (mut batch, mut bytes, mut written) = (Vec::new(), 0, 0);
+        while let Some(ScannedRecord { token, key, record }) = self.calls.next_merged(&mut readers).await? {
+            let left = filter.apply(key.as_bytes(), record.as_slice()).map_err(|error| error.to_string())?;
+            let Some(left) = left else { continue };
+            let record = Record::decode_slice(left).map_err(|error| error.to_string())?;
+            (bytes, written) = (bytes + left.len(), written + 1);
+            batch.push((key, convert_record(into, from, record)?));
+            if batch.len() >= WRITES_IN_PARALLEL || bytes >= BATCH_BYTES_MAX {
+                self.calls.write(into, std::mem::take(&mut batch)).await?;
+                bytes = 0;
+                report(token.0 as f64 / u64::MAX as f64);
+            }
+        }
+        self.calls.write(into, batch).await?;
+        Ok(written)
+    }
+
+    fn readers(&self, into: TableId) -> Vec<RestorePartReader> {
+        let bytes = PAGES_BYTES_MAX / u32::try_from(self.parts.all.len()).unwrap_or(u32::MAX);
+        let reader = |part: &RestorePart| {
+            let (snapshot, table) = (part.stored.snapshot.clone(), part.stored.table);
+            let ranges = part.trusted.to_vec();
+            let next = Some(RestorePageRequest { snapshot, table, into, ranges, after: None, bytes });
+            RestorePartReader { server: part.server, entries: VecDeque::new(), next }
+        };
+        self.parts.all.iter().filter(|part| !part.trusted.is_empty()).map(reader).collect()
+    }
+}
+
+impl RestoreCalls {
+    async fn call(
+        &self,
+        host: HostId,
+        request: RestoreRequest,
+        within: Duration,
+    ) -> Result<RestoreReply, String> {
+        let core = self.coordinator.core();
+        if host == core.me() {
+            let reply = timeout(&*core.runtime, within, serve(core, &self.store, request)).await;
+            return reply.ok_or("its disk is too slow")?;
+        }
+        let view = core.views.load();
+        let peer = view.peers.get(&host).filter(|_| view.is_alive(host)).ok_or("it is down")?;
+        let body = view.encode(ReplicaRequest::Restore(Box::new(request)));
+        match decode_response(core.transport.call(peer.address, Lane::Bulk, body, within).await) {
+            Ok(ReplicaResponse::Restore(reply)) => reply.map(|reply| *reply),
+            Ok(ReplicaResponse::Rejected(rejection)) => Err(rejection.to_string()),
+            Ok(_) => Err("unexpected response".to_owned()),
+            Err(error) => Err(error.outcome().name().to_owned()),
+        }
+    }
+
+    /// Returns the parts on all members that respond, and their latest purge horizon in the table.
+    async fn find_parts(&self, name: &str, table: &str) -> Result<(Vec<RestorePart>, Micros), String> {
+        let view = self.coordinator.core().views.load();
+        let cluster =
+            view.newest_layout().ok_or("this node is not part of a cluster yet")?.cluster.to_string();
+        let request = RestoreRequest::Parts { name: name.to_owned(), table: table.to_owned() };
+        let hosts: Vec<HostId> = view.peers.keys().copied().collect();
+        let calls: Vec<_> =
+            hosts.iter().map(|host| self.call(*host, request.clone(), PARTS_TIMEOUT)).collect();
+        let replies = join_all(calls).await;
+        let (mut found, mut latest) = (Vec::new(), Micros(0));
+        for (host, reply) in hosts.into_iter().zip(replies) {
+            let node = view.name_of(host);
+            let Ok(RestoreReply::Parts { parts, horizon }) = reply else {
+                tracing::info!(node, snapshot = name, error = reply.err(), "cannot list a node's snapshots");
+                continue;
+            };
+            latest = latest.max(horizon);
+            for stored in parts {
+                let about: SnapshotMetadata = serde_json::from_slice(&stored.metadata).map_err(|error| {
+                    format!("cannot parse the metadata of snapshot {name} on {node}: {error}")
+                })?;
+                if about.cluster_id.as_ref().is_some_and(|theirs| *theirs != cluster) {
+                    return Err(format!(
+                        "snapshot {name} on {node} belongs to another cluster, so nothing was restored. Unless it is \
+                         an automatic one, put the snapshots of all its nodes under DIR and run `dunlin backup \
+                         restore {name} --from DIR`"
+                    ));
+                }
+                found.push(RestorePart::new(host, stored, about));
+            }
+        }
+        Ok((found, latest))
+    }
+
+    /// Returns the next key of any part, with the merged records of all parts.
+    async fn next_merged(&self, readers: &mut [RestorePartReader]) -> Result<Option<ScannedRecord>, String> {
+        for reader in readers.iter_mut() {
+            if reader.entries.is_empty() && reader.next.is_some() {
+                self.read_page(reader).await?;
+            }
+        }
+        let heads = readers.iter().filter_map(|reader| reader.entries.front());
+        let Some(mut merged) = heads.min_by(|a, b| (a.token, &a.key).cmp(&(b.token, &b.key))).cloned() else {
+            return Ok(None);
+        };
+        for reader in readers {
+            if reader.entries.front().is_some_and(|head| head.token == merged.token && head.key == merged.key)
+                && let Some(head) = reader.entries.pop_front()
+            {
+                merged.record.join(&head.record).map_err(|error| error.to_string())?;
+            }
+        }
+        Ok(Some(merged))
+    }
+
+    async fn read_page(&self, reader: &mut RestorePartReader) -> Result<(), String> {
+        let Some(request) = reader.next.take() else { return Ok(()) };
+        let (core, mut reason) = (self.coordinator.core(), String::new());
+        for _ in 0..ATTEMPTS_MAX {
+            match self.call(reader.server, RestoreRequest::Page(request.clone()), STEP_TIMEOUT).await {
+                Ok(RestoreReply::Page(page)) => {
+                    let after = page.last_position().filter(|_| page.more);
+                    reader.next = after.is_some().then_some(RestorePageRequest { after, ..request });
+                    reader.entries = page.entries.into();
+                    return Ok(());
+                }
+                other => reason = other.err().unwrap_or_default(),
+            }
+            core.runtime.sleep(RETRY_DELAY).await;
+        }
+        let node = core.views.load().name_of(reader.server);
+        Err(format!("cannot read snapshot {} on {node} ({reason}): repeat the restore", request.snapshot))
+    }
+
+    /// Writes records to all their replicas, or else to a quorum. Repair then brings them to the others.
+    async fn write(&self, table: &TableDef, records: Vec<(Key, Record)>) -> Result<(), String> {
+        let (core, mut reason) = (self.coordinator.core(), String::new());
+        for _ in 0..ATTEMPTS_MAX {
+            let view = core.views.load();
+            let Some((current, layout)) = view.table(table.id).zip(view.newest_layout()) else {
+                return Err(replaced_error(&format!("{}.{}", table.keyspace, table.name)));
+            };
+            // With fewer nodes than replicas, a quorum may never be up.
+            let lacks_nodes = !too_few_nodes(&current.keyspace.def.replication, layout).is_empty();
+            let levels = [Consistency::All, Consistency::Quorum, Consistency::One];
+            for level in levels.into_iter().take(2 + usize::from(lacks_nodes)) {
+                match write_records(&self.coordinator, table, records.clone(), level).await {
+                    Ok(()) => return Ok(()),
+                    Err(error) => reason = error,
+                }
+            }
+            core.runtime.sleep(RETRY_DELAY).await;
+        }
+        Err(format!("cannot write the restored rows ({reason}): repeat the restore when all nodes are up"))
+    }
+}
+
+/// Returns the error for a restore into a table that has since got another id.
+pub fn replaced_error(table: &str) -> String {
+    format!("table {table} was truncated, dropped or re-created during the restore: restore it again")
+}
+
+/// Merges restored records into their replicas. Idempotent.
+///
+/// # Errors
+///
+/// Fails if a record is not acknowledged at `level`. Others may have been written.
+pub async fn write_records(
+    coordinator: &Coordinator,
+    table: &TableDef,
+    records: Vec<(Key, Record)>,
+    level: Consistency,
+) -> Result<(), String> {
+    let yield_budget = &KeyYieldBudget::default();
+    let write = |(key, record): (Key, Record)| async move {
+        yield_budget.consume(&*coordinator.core().runtime).await;
+        coordinator.restore_record(table, key, record, level, STEP_TIMEOUT).await
+    };
+    let writes = stream::iter(records).map(write).buffer_unordered(WRITES_IN_PARALLEL);
+    writes.try_collect::<()>().await.map_err(|error| error.message)
+}
+
+/// Converts a record that was written to table `from` into a record of `table`.
+///
+/// # Errors
+///
+/// Fails if one table keeps siblings and the other is last-write-wins.
+pub fn convert_record(table: &TableDef, from: TableId, record: Record) -> Result<Record, String> {
+    match (record, table.conflicts) {
+        (Record::Siblings(set), ConflictMode::Siblings) if from != table.id => {
+            Ok(Record::Siblings(set.restored_from(from)))
+        }
+        (record @ Record::Siblings(_), ConflictMode::Siblings)
+        | (record @ Record::Latest(_), ConflictMode::LastWriteWins) => Ok(record),
+        (record @ Record::RangeTombstones(_), ConflictMode::LastWriteWins) if table.is_clustered() => {
+            Ok(record)
+        }
+        (_, mode) => Err(format!(
+            "the restored rows are incompatible with a table that has conflicts = '{}'",
+            mode.name()
+        )),
+    }
+}

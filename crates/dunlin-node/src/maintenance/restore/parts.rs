@@ -1,0 +1,186 @@
+//! The parts of a restore, each one node's snapshot of the table, and whether they are complete.
+//!
+//! The rules are those of a backup, for one table and by token range: parts are from one cluster and one ring, a stale
+//! replica is not used, and at most half of the replicas of any token may be lacking. The others then have every write
+//! and every deletion that was acknowledged at QUORUM.
+
+use dunlin_admin::{SnapshotMember, SnapshotMetadata, SnapshotTableDef};
+use dunlin_replication::message::restore::StoredSnapshotPart;
+use dunlin_types::{HostId, Micros, Token, TokenRange, TokenRanges};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One node's snapshot of the table.
+pub(super) struct RestorePart {
+    /// Member that stores the snapshot, which may be a copy.
+    pub server: HostId,
+    pub stored: StoredSnapshotPart,
+    pub about: SnapshotMetadata,
+    /// Ranges that the node owned.
+    held: TokenRanges,
+    /// Ranges that are restored from this part.
+    pub trusted: TokenRanges,
+}
+
+impl RestorePart {
+    pub fn new(server: HostId, stored: StoredSnapshotPart, about: SnapshotMetadata) -> RestorePart {
+        let id = stored.table.to_string();
+        let ranges = about.ranges_of(&id);
+        let held = TokenRanges::from_bounds(&ranges.held);
+        let trusted = match stored.is_stale || about.tables_stale.contains(&id) {
+            true => TokenRanges::default(),
+            false => held.without(&TokenRanges::from_bounds(&ranges.untrusted)),
+        };
+        RestorePart { server, stored, about, held, trusted }
+    }
+
+    /// Returns the table as the metadata has it; `None` if it was being dropped when a named snapshot was taken.
+    pub fn recorded(&self) -> Option<&SnapshotTableDef> {
+        let id = self.stored.table.to_string();
+        self.about.tables.values().find(|table| table.id == id)
+    }
+
+    fn member(&self) -> Option<&SnapshotMember> {
+        self.about.members.iter().find(|member| member.host_id == self.about.host_id)
+    }
+
+    fn data_center(&self) -> &str {
+        self.member().map_or("", |member| &member.data_center)
+    }
+}
+
+/// The parts that a restore uses.
+pub(super) struct RestoreParts {
+    /// At most one for each node. The first has the latest definition of the table.
+    pub all: Vec<RestorePart>,
+    /// Time of the earliest part.
+    pub taken: Micros,
+    /// Members at that time that have no part.
+    missing: Vec<SnapshotMember>,
+}
+
+impl RestoreParts {
+    /// Selects the parts of the latest table among those found. Returns `None` if there are none.
+    pub fn select(mut all: Vec<RestorePart>) -> Option<RestoreParts> {
+        // Automatic snapshots have no schema version. A late one is from a node that may have missed an `ALTER`.
+        all.sort_by_cached_key(|part| {
+            (part.recorded().is_none(), Reverse(part.about.schema_version.clone()), part.stored.created)
+        });
+        let table = all.first()?.stored.table;
+        let mut hosts = BTreeSet::new();
+        all.retain(|part| part.stored.table == table && hosts.insert(part.about.host_id.clone()));
+        let earliest = all.iter().min_by_key(|part| part.stored.created)?;
+        let (taken, mut missing) = (earliest.stored.created, earliest.about.members.clone());
+        missing.retain(|member| !hosts.contains(&member.host_id));
+        // Only named snapshots have these times. An automatic one may be any time late: the table took no writes in
+        // between, and purged only the tombstones that the late node had.
+        let completed = all.iter().map(|part| (part.about.completed_us, part.about.host_id.clone()));
+        let (completed_us, last) = completed.max()?;
+        let life_s =
+            all.iter().filter_map(|part| part.recorded()?.tombstone_life_s).min().unwrap_or(u64::MAX);
+        for part in all.iter_mut().filter(|part| part.about.host_id != last) {
+            if completed_us.saturating_sub(part.stored.created.0) > life_s.saturating_mul(1_000_000) {
+                part.trusted = TokenRanges::default();
+            }
+        }
+        Some(RestoreParts { all, taken, missing })
+    }
+
+    /// Describes the nodes whose data is not restored; `None` if all of it is.
+    pub fn lacking(&self) -> Option<String> {
+        let missing =
+            self.missing.iter().map(|member| format!("{} is down, has left or lacks it", member.name));
+        let stale = self.all.iter().filter(|part| part.trusted != part.held).map(|part| {
+            let name = part.member().map_or(&part.about.host_id, |member| &member.name);
+            format!("that of {name} is stale (resynchronising, rolled back, or much older than the others)")
+        });
+        let mut all: Vec<String> = missing.chain(stale).collect();
+        all.extend(
+            self.has_mixed_layouts().then(|| "the ring changed between the nodes' snapshots".to_owned()),
+        );
+        (!all.is_empty()).then(|| all.join("; "))
+    }
+
+    fn has_mixed_layouts(&self) -> bool {
+        self.all.windows(2).any(|pair| pair[0].about.ownership != pair[1].about.ownership)
+    }
+
+    /// Returns whether every token has a trusted part, and lacks no more replicas than it has in any data centre. A
+    /// missing member counts as a replica of every token, because its ranges are not known.
+    pub fn is_complete(&self) -> bool {
+        // A new owner's part may be unfinished, so it cannot stand in for another.
+        let in_transition = self.all.iter().any(|part| part.about.in_transition);
+        if self.has_mixed_layouts() || in_transition && self.lacking().is_some() {
+            return false;
+        }
+        let mut lacking: BTreeMap<&str, i64> = BTreeMap::new();
+        for member in &self.missing {
+            let local = || self.all.iter().filter(|part| part.data_center() == member.data_center);
+            let has_replicas = local().next().is_none() || local().any(|part| !part.held.is_empty());
+            *lacking.entry(&member.data_center).or_default() += i64::from(has_replicas);
+        }
+        let centers: Vec<&str> = self.all.iter().map(RestorePart::data_center).collect();
+        let ranges = self.all.iter().flat_map(|part| part.held.iter().chain(part.trusted.iter()));
+        let starts: BTreeSet<u64> =
+            ranges.flat_map(|range| [range.first.0, range.last.0.saturating_add(1)]).chain([0]).collect();
+        starts.into_iter().all(|token| {
+            let at = TokenRange { first: Token(token), last: Token(token) };
+            let mut surplus = lacking.clone();
+            for (part, center) in self.all.iter().zip(&centers).filter(|(part, _)| part.held.overlaps(at)) {
+                *surplus.entry(center).or_default() += if part.trusted.overlaps(at) { -1 } else { 1 };
+            }
+            surplus.values().all(|more| *more <= 0) && self.all.iter().any(|part| part.trusted.overlaps(at))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_admin::SnapshotRanges;
+    use dunlin_types::TableId;
+
+    /// Returns the part of node `index` of three, which all own the whole ring and keep tombstones for a minute.
+    fn part(index: usize, second: u64, untrusted: &[(u64, u64)]) -> RestorePart {
+        let member = |n: usize| SnapshotMember { host_id: n.to_string(), ..SnapshotMember::default() };
+        let (id, created) = (TableId(1).to_string(), Micros(second * 1_000_000));
+        let ranges = SnapshotRanges {
+            tables: vec![id.clone()],
+            held: vec![(0, u64::MAX)],
+            untrusted: untrusted.to_vec(),
+        };
+        let table = SnapshotTableDef { id, tombstone_life_s: Some(60), ..SnapshotTableDef::default() };
+        let about = SnapshotMetadata {
+            host_id: index.to_string(),
+            members: (0..3).map(member).collect(),
+            tables: [("ks.t".to_owned(), table)].into(),
+            ranges: vec![ranges],
+            completed_us: created.0,
+            ..SnapshotMetadata::default()
+        };
+        let stored = StoredSnapshotPart {
+            snapshot: "s".to_owned(),
+            table: TableId(1),
+            definition: String::new(),
+            created,
+            is_stale: false,
+            metadata: bytes::Bytes::new(),
+        };
+        RestorePart::new(HostId::NONE, stored, about)
+    }
+
+    #[test]
+    fn every_token_needs_a_majority_of_trusted_parts() {
+        let is_complete = |parts| RestoreParts::select(parts).unwrap().is_complete();
+        assert!(is_complete(vec![part(0, 1, &[]), part(1, 1, &[])]));
+        assert!(!is_complete(vec![part(0, 1, &[]), part(0, 1, &[])]));
+        assert!(!is_complete(vec![part(0, 1, &[]), part(1, 1, &[(5, 9)])]));
+        assert!(is_complete(vec![part(0, 1, &[(1, 4)]), part(1, 1, &[(5, 9)]), part(2, 1, &[])]));
+        assert!(!is_complete(vec![part(0, 1, &[(1, 5)]), part(1, 1, &[(5, 9)]), part(2, 1, &[])]));
+        assert!(is_complete(vec![part(0, 1, &[]), part(1, 99, &[]), part(2, 99, &[])]));
+        assert!(!is_complete(vec![part(0, 1, &[]), part(1, 1, &[]), part(2, 99, &[])]));
+        let mut joining = part(0, 1, &[]);
+        joining.about.in_transition = true;
+        assert!(!is_complete(vec![joining, part(1, 1, &[])]));
+    }
+}

@@ -1,0 +1,67 @@
+//! Messages by which one node reads the snapshots of all members, to restore a table.
+
+use bytes::Bytes;
+use dunlin_types::{Micros, Position, RecordPage, TableId, TokenRange};
+use serde::{Deserialize, Serialize};
+
+/// Request to read from a member's snapshots.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum RestoreRequest {
+    /// Describes a table in a snapshot, and in the copies of other nodes' snapshots, which are named `NAME-NODE`.
+    Parts {
+        /// Name of the snapshot.
+        name: String,
+        /// The table, as `KEYSPACE.TABLE`.
+        table: String,
+    },
+    /// Reads records in (token, key) order.
+    Page(RestorePageRequest),
+}
+
+/// Request for a page of a table in a snapshot.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct RestorePageRequest {
+    /// Name of the snapshot or copy.
+    pub snapshot: String,
+    /// Table in the snapshot.
+    pub table: TableId,
+    /// Table that is being restored.
+    pub into: TableId,
+    /// Token ranges to read.
+    pub ranges: Vec<TokenRange>,
+    /// Exclusive start position.
+    pub after: Option<Position>,
+    /// Approximate maximum size of the page in bytes.
+    pub bytes: u32,
+}
+
+/// Response to a [`RestoreRequest`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum RestoreReply {
+    /// Response to `Parts`.
+    Parts {
+        /// The parts that the member stores.
+        parts: Vec<StoredSnapshotPart>,
+        /// The member's latest purge horizon in the table that now has the name; zero if there is none.
+        horizon: Micros,
+    },
+    /// Response to `Page`. It has an entry if more follow.
+    Page(RecordPage),
+}
+
+/// One table in one node's snapshot.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct StoredSnapshotPart {
+    /// Name of the snapshot or copy.
+    pub snapshot: String,
+    /// Id that the table had.
+    pub table: TableId,
+    /// Statements that create the table.
+    pub definition: String,
+    /// Time of the snapshot.
+    pub created: Micros,
+    /// Whether the snapshot may have been taken from rolled-back data.
+    pub is_stale: bool,
+    /// The snapshot's metadata, as JSON.
+    pub metadata: Bytes,
+}

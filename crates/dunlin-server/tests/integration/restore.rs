@@ -1,0 +1,209 @@
+//! Integration tests of `restore --table`: one command merges the snapshots of all nodes.
+
+use crate::hub::{Hub, run};
+use crate::support::{
+    config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until,
+};
+use dunlin_admin::params::Params;
+use dunlin_node::Node;
+use dunlin_node::config::Config;
+use dunlin_ranges::RangeEvent;
+use dunlin_server::AdminApi;
+use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
+use dunlin_testkit::fs::MemFs;
+use dunlin_types::{TableId, TokenRange};
+use std::sync::Arc;
+use std::time::Duration;
+
+const ROWS: usize = 20;
+
+/// Returns the configuration of node `i` of three, which repairs and purges within seconds.
+fn fast_purge_config(i: u16) -> Config {
+    let mut config = config(i, 3);
+    (config.cluster.vnodes, config.repair.interval_s, config.repair.purge_margin_s) = (16, 1, 1);
+    config
+}
+
+fn table_id(node: &Node) -> TableId {
+    node.view().schema.table("dunlin", "t").expect("the table").id
+}
+
+/// Creates `dunlin.t`, with the rows 0 and 1 in each of `ROWS / 2` partitions.
+async fn fill(node: &Node, options: &str) {
+    ok(node, &format!("CREATE TABLE dunlin.t (p int, c int, v text, PRIMARY KEY (p, c)) {options}")).await;
+    for row in 0..ROWS {
+        let (p, c) = (row / 2, row % 2);
+        ok(node, &format!("INSERT INTO dunlin.t (p, c, v) VALUES ({p}, {c}, 'v') USING CONSISTENCY ALL"))
+            .await;
+    }
+}
+
+/// Runs `TRUNCATE` or `DROP TABLE`, waits until `nodes` have their automatic snapshots, and returns the name.
+async fn remove(nodes: &[Arc<Node>], verb: &str) -> String {
+    let table = table_id(&nodes[0]);
+    ok(&nodes[0], &format!("{verb} dunlin.t")).await;
+    until("the snapshots", || nodes.iter().all(|n| !n.store.engine().tables().contains(&table))).await;
+    format!("dropped-dunlin.t-{table}")
+}
+
+fn params(pairs: &[(&str, &str)]) -> Params {
+    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
+/// Restores `dunlin.t` through `node`, and returns the finished task as text, or the rejection.
+async fn restore(node: &Arc<Node>, name: &str, flags: &[&str]) -> Result<String, String> {
+    let api = AdminApi::new(node.clone(), None, None);
+    let mut pairs = vec![("name", name), ("table", "dunlin.t")];
+    pairs.extend(flags.iter().map(|flag| (*flag, "true")));
+    let mut task = api.execute("restore".into(), params(&pairs)).await.map_err(|error| error.to_string())?;
+    while task["running"] == true {
+        sleep(Duration::from_millis(10)).await;
+        task =
+            api.execute("task".into(), params(&[("id", &task["id"].to_string())])).await.expect("the task");
+    }
+    assert!(task["error"].is_null(), "{task}");
+    Ok(task.to_string())
+}
+
+async fn assert_rows(node: &Node, rows: usize) {
+    let reply = ok(node, "SELECT COUNT(*) FROM dunlin.t USING CONSISTENCY QUORUM").await;
+    assert!(reply.contains(&format!("ROW\t{rows}\n")), "{reply}");
+}
+
+#[test]
+fn deleted_rows_stay_deleted_when_a_late_node_returns() {
+    for mode in ["siblings", "last_write_wins"] {
+        run(async {
+            let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+            let mut nodes = start_cluster(&hub, &disks, fast_purge_config).await;
+            fill(&nodes[0], &format!("WITH conflicts = '{mode}' AND gc_grace_seconds = 0")).await;
+            stop(nodes.pop().expect("the third")).await;
+            until("it is down", || nodes.iter().all(|n| n.view().alive.len() == 2)).await;
+            ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY QUORUM WHERE p = 0").await;
+            ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY QUORUM WHERE p = 1 AND c = 1").await;
+            let name = remove(&nodes, "TRUNCATE").await;
+            let task = restore(&nodes[1], &name, &[]).await.expect("two of three suffice");
+            assert!(task.contains("n3 is down"), "{task}");
+            assert_rows(&nodes[0], ROWS - 3).await;
+
+            nodes.push(start(&hub, &disks[2], fast_purge_config(3), 3));
+            let has_snapshot = |n: &Node| !n.store.engine().snapshots().expect("a list").is_empty();
+            until("its snapshot", || is_converged(&nodes, 3) && has_snapshot(&nodes[2])).await;
+            sleep(Duration::from_secs(20)).await;
+            let task = restore(&nodes[2], &name, &["merge"]).await.expect("all three");
+            assert!(!task.contains("warning"), "{task}");
+            assert_rows(&nodes[2], ROWS - 3).await;
+
+            ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE p = 2").await;
+            sleep(Duration::from_secs(20)).await;
+            let rejected = restore(&nodes[2], &name, &[]).await.expect_err("the tombstone may be purged");
+            assert!(rejected.contains("--merge"), "{rejected}");
+            stop_all(&nodes).await;
+        });
+    }
+}
+
+#[test]
+fn stale_snapshots_are_not_used() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        fill(&nodes[0], "").await;
+        nodes[2].ranges.apply(table_id(&nodes[2]), RangeEvent::Corrupted(&[TokenRange::ALL]));
+        let name = remove(&nodes, "DROP TABLE").await;
+        let task = restore(&nodes[2], &name, &[]).await.expect("two of three suffice");
+        assert!(task.contains("that of n3 is stale"), "{task}");
+        assert_rows(&nodes[0], ROWS).await;
+        dunlin_storage::snapshot::mark_stale(&disks[1]).expect("the mark");
+        let rejected = restore(&nodes[0], &name, &[]).await.expect_err("one of three");
+        assert!(rejected.contains("that of n2 is stale"), "{rejected}");
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn rows_reach_their_owners_after_a_join_and_a_rename() {
+    run(async {
+        let hub = Arc::new(Hub::default());
+        let mut nodes = vec![start(&hub, &MemFs::new(), config(1, 1), 1)];
+        until("one node", || is_converged(&nodes, 1)).await;
+        fill(&nodes[0], "").await;
+        // More than one page.
+        for c in 2..8 {
+            let value = "v".repeat(400_000);
+            ok(&nodes[0], &format!("INSERT INTO dunlin.t (p, c, v) VALUES (0, {c}, '{value}')")).await;
+        }
+        let api = AdminApi::new(nodes[0].clone(), None, None);
+        api.execute("snapshot".into(), params(&[("name", "by-hand")])).await.expect("a snapshot");
+        let (old, automatic) = (table_id(&nodes[0]).to_string(), remove(&nodes, "TRUNCATE").await);
+        ok(&nodes[0], "ALTER TABLE dunlin.t RENAME c TO d").await;
+        nodes.push(start(&hub, &MemFs::new(), config(2, 1), 2));
+        until("two nodes in one layout", || is_converged(&nodes, 2)).await;
+        for name in [automatic.as_str(), "by-hand"] {
+            restore(&nodes[1], name, &[]).await.expect(name);
+            assert_rows(&nodes[1], ROWS + 6).await;
+            remove(&nodes, "TRUNCATE").await;
+        }
+        let load = params(&[("table", "dunlin.t"), ("of", &old), ("into", &old)]);
+        let rejected = format!("{:?}", api.execute("load".into(), load).await.expect_err("another id"));
+        assert!(rejected.starts_with("BadRequest") && rejected.contains("was truncated"), "{rejected}");
+        // The table was empty on both nodes, which differs from having no snapshot.
+        let empty = remove(&nodes, "TRUNCATE").await;
+        restore(&nodes[0], &empty, &[]).await.expect("nothing is missing");
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn restore_is_rejected_after_a_node_has_left_until_its_part_is_copied() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), [MemFs::new(), MemFs::new()]);
+        let mut nodes = start_cluster(&hub, &disks, |i| config(i, 1)).await;
+        fill(&nodes[0], "").await;
+        let name = remove(&nodes, "TRUNCATE").await;
+        let dead = nodes[1].host();
+        stop(nodes.pop().expect("the second")).await;
+        until("it is down", || nodes[0].view().alive.len() == 1).await;
+        let accepted = ["dunlin".to_owned()];
+        nodes[0].membership.topology().remove(dead, true, &accepted).await.expect("the loss is accepted");
+        until("one node", || is_converged(&nodes, 1)).await;
+
+        let rejected = restore(&nodes[0], &name, &[]).await.expect_err("a part is missing");
+        assert!(rejected.contains("n2") && rejected.contains("--allow-missing-nodes"), "{rejected}");
+        restore(&nodes[0], &name, &["allow_missing_nodes"]).await.expect("the other part");
+        copy_tree((&disks[1], &format!("snapshots/{name}")), (&disks[0], &format!("snapshots/{name}-n2")));
+        restore(&nodes[0], &name, &[]).await.expect("both parts");
+        assert_rows(&nodes[0], ROWS).await;
+        nodes[0].stop().await;
+    });
+}
+
+#[test]
+fn automatic_snapshot_of_another_cluster_is_rejected() {
+    run(async {
+        let disks = [MemFs::new(), MemFs::new()];
+        let nodes = disks.each_ref().map(|disk| start(&Arc::new(Hub::default()), disk, config(1, 1), 1));
+        let (source, target) = nodes.split_at(1);
+        until("two clusters", || is_converged(source, 1) && is_converged(target, 1)).await;
+        fill(&source[0], "").await;
+        let name = remove(source, "TRUNCATE").await;
+        let directory = format!("snapshots/{name}");
+        copy_tree((&disks[0], &directory), (&disks[1], &directory));
+        let rejected = restore(&target[0], &name, &["allow_missing_nodes"]).await.expect_err("it differs");
+        assert!(rejected.contains("belongs to another cluster"), "{rejected}");
+        assert!(target[0].view().schema.table("dunlin", "t").is_none());
+        stop_all(&nodes).await;
+    });
+}
+
+fn copy_tree((source, from): (&MemFs, &str), (target, to): (&MemFs, &str)) {
+    create_dirs(target, to).expect("a directory");
+    for entry in source.list(from).expect("a listing") {
+        let (from, to) = (format!("{from}/{}", entry.name), format!("{to}/{}", entry.name));
+        if entry.is_dir {
+            copy_tree((source, &from), (target, &to));
+        } else {
+            replace_file(target, &to, &read_file(source, &from).expect("a file")).expect("a copy");
+        }
+    }
+}
