@@ -160,6 +160,10 @@ bugs! {
     ViewPerWorker => 12,
     /// A new owner fails a read of a range that it may not serve, and does not vote while it is joining.
     WitnessRejects => 12,
+    /// A statement during which its table is truncated fails with INVALID.
+    TruncatedNotReplanned => 12,
+    /// The undo of a `TRUNCATE` reads only the snapshot of the node that runs it.
+    UndoFromOnePart => 8,
     /// `USING TIMESTAMP` is ignored.
     TimestampIgnored => 13,
     /// A `last_write_wins` write keeps its server-assigned timestamp, instead of getting a newer one,

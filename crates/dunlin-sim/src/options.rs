@@ -122,7 +122,7 @@ pub struct SimOptions {
     pub hints_only: bool,
     /// Whether the run ends with invalid and extreme topology and replication changes.
     pub extreme_changes: bool,
-    /// Whether a run without those ends with topology changes during which no QUORUM request may fail.
+    /// Whether a run without those ends with a `TRUNCATE`, its undo and topology changes, during which no QUORUM request may fail.
     pub checks_availability: bool,
     /// Whether most reads need the disk: memtables are flushed often, and the block cache holds nearly nothing.
     pub cold_data: bool,

@@ -79,7 +79,7 @@ pub enum Rule {
     NotFormed,
     /// A node failed to start, or returned an invalid response.
     NodeHealth,
-    /// A QUORUM request failed during a topology change, although a quorum was up.
+    /// A QUORUM request failed during a topology change or a `TRUNCATE`, although a quorum was up.
     FailedWithQuorumUp,
     /// A slice or scan returned rows out of order, twice, outside its ranges or beyond its limit.
     SliceOrder,

@@ -26,7 +26,12 @@ pub async fn execute(
     }
     let copies = node.config.cluster.default_replication_factor;
     let now = world.wall_micros(host);
+    let truncated_id = || node.view().schema.table("emptied", "t").map(|table| table.id);
+    let planned = truncated_id();
     let mut reply = worker.session().execute(&rewrite_statement(bug, text, is_write, copies, now)).await;
+    if bug == Bug::TruncatedNotReplanned && text.contains("USING") && truncated_id() != planned {
+        return worker.session().execute("SELECT * FROM emptied.gone;").await;
+    }
     match (bug, &mut reply.body) {
         (Bug::UnknownReportedRejected, Body::Error { fields, .. }) => {
             let applied = fields.iter_mut().filter(|(name, _)| name == "applied");

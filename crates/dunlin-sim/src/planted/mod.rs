@@ -39,7 +39,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         Bug::DataLossUnchecked => {
             SimOptions { extreme_changes: true, duration: 1000 * MILLISECOND, ..under(&[]) }
         }
-        Bug::WitnessRejects => SimOptions {
+        Bug::WitnessRejects | Bug::TruncatedNotReplanned | Bug::UndoFromOnePart => SimOptions {
             checks_availability: true,
             nodes: 4,
             replicas: [3, 0],

@@ -8,6 +8,7 @@ use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
 use dunlin_node::Node;
 use dunlin_replication::message::hints::{HintOutcome, HintsPurpose, HintsResponse};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
+use dunlin_replication::message::restore::RestoreReply;
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse,
 };
@@ -15,7 +16,7 @@ use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::record::fold::FoldRule;
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Consistency, Context, Durability, Record, RecordBytes};
+use dunlin_types::{Consistency, Context, Durability, Record, RecordBytes, RecordPage};
 use futures::FutureExt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -229,6 +230,11 @@ fn alter_response(bug: Bug, request: &ReplicaRequest, mut response: DecodedCallR
         }
         (Bug::ScanOmitsTombstones, _, Ok(ReplicaResponse::Page(page))) if !page.more => {
             page.entries.retain(|entry| !is_deleted(&entry.record));
+        }
+        (Bug::UndoFromOnePart, _, Ok(ReplicaResponse::Restore(Ok(reply)))) => {
+            if let RestoreReply::Page(page) = &mut **reply {
+                *page = RecordPage::default();
+            }
         }
         (Bug::ScanEndsEarly, _, Ok(ReplicaResponse::ScanStep(reply))) => {
             drop(reply.batch.as_mut().and_then(|batch| batch.entries.pop()))

@@ -24,6 +24,7 @@ mod session;
 mod slices;
 mod statement;
 mod topology;
+mod truncate;
 mod watch;
 mod write;
 

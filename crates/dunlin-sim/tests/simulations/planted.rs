@@ -85,6 +85,8 @@ caught! {
     detects_disk_read_on_a_worker: Bug::ReplicaReadsOnWorker,
     detects_worker_with_an_outdated_ring: Bug::ViewPerWorker,
     detects_new_owner_that_fails_a_quorum: Bug::WitnessRejects,
+    detects_statement_that_fails_at_a_truncation: Bug::TruncatedNotReplanned,
+    detects_undo_from_one_snapshot: Bug::UndoFromOnePart,
     detects_short_read_of_a_slice: Bug::CutIgnored,
     detects_slice_without_range_tombstones: Bug::SliceOmitsRangeTombstones,
     detects_old_cells_after_a_restore: Bug::OldCellsKept,

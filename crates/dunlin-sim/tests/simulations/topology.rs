@@ -47,6 +47,7 @@ fn quorum_requests_succeed_during_changes() {
     let mut found = Vec::new();
     run_all(1..=8, 2, plan, |seed, report| {
         assert!(report.coverage.contains_key("availability checked"));
+        assert!(report.coverage.contains_key("truncation undone"));
         found.extend(report.violations.iter().map(|violation| format!("seed {seed}: {violation}")));
         true
     });

@@ -6,9 +6,10 @@
 mod parts;
 mod serve;
 
+pub use dunlin_admin::RestoreParams;
 pub(crate) use serve::serve;
 
-use dunlin_admin::{RestoreParams, SnapshotMetadata};
+use dunlin_admin::SnapshotMetadata;
 use dunlin_cluster::schema::too_few_nodes;
 use dunlin_query::yield_budget::KeyYieldBudget;
 use dunlin_replication::coordinator::Coordinator;
