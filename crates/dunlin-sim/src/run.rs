@@ -256,7 +256,13 @@ fn check_conditions(report: &SimReport, workload: &Workload, main: CheckAssumpti
     }
     let clocks_apart =
         if main.clocks_apart > HEALTHY_CLOCK_SKEW_MAX { Nanos::MAX } else { main.clocks_apart };
-    check_serial(&workload.take_serial(main.in_real_time), CheckAssumptions { clocks_apart, ..main })
+    let history = workload.take_serial(main.in_real_time);
+    let mut violations = check_serial(&history, CheckAssumptions { clocks_apart, ..main });
+    // Invariant P6: a purged partition starts at the present if the cluster time has gone back.
+    if main.clocks_apart == Nanos::MAX && workload.options.purges_tombstones() {
+        violations.retain(|violation| violation.rule != Rule::FencingTokenOrder);
+    }
+    violations
 }
 
 /// Returns the violations that the numbers of a run's events show.
