@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: ["workflows,package,workspaces,macos", "clients,sqlite", "book,demo", "upgrade,chaos", slow-tests, "determinism,planted", simulation, "simulation-paxos,simulation-watch", simulation-indexes]
+        steps: ["workflows,package,workspaces,macos", "clients,sqlite", "book,demo", "upgrade,chaos", hostile, slow-tests, "determinism,planted", simulation, "simulation-paxos,simulation-watch", simulation-indexes]
     # Debian with the current stable Rust. Fault injection creates namespaces and mounts, which needs privileges.
     container:
       image: rust:bookworm

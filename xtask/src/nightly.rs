@@ -1,8 +1,9 @@
 //! The tests that are too slow for every commit. A step fails, and says why, if a tool that it needs is missing.
 
+use crate::bench::hostile::HostileBench;
 use crate::build;
 use crate::cassandra::CassandraCluster;
-use crate::process::{RunCommand, absolute, command, require};
+use crate::process::{RunCommand, absolute, command, in_temp_dir, require};
 use crate::steps::StepFilter;
 use anyhow::{Result, ensure};
 use std::fs::{self, File};
@@ -46,6 +47,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("migration", &|| migration(args)),
         ("upgrade", &upgrade),
         ("chaos", &chaos),
+        ("hostile", &|| in_temp_dir(|work| HostileBench { seed: None, seconds: 300 }.run(work))),
         ("demo", &demo),
         ("slow-tests", &|| build::optimised("test --workspace --locked --tests -- --ignored").run()),
         ("determinism", &determinism),

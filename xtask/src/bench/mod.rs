@@ -13,6 +13,7 @@ mod data;
 mod drivers;
 mod engines;
 mod failures;
+pub(crate) mod hostile;
 mod instructions;
 mod native;
 mod operations;
@@ -51,6 +52,7 @@ pub enum Benchmark {
     Drivers(drivers::DriversBench),
     Engines(engines::EnginesBench),
     Steps(steps::StepsBench),
+    Hostile(hostile::HostileBench),
     Stages(stages::StagesBench),
     Instructions(instructions::InstructionsBench),
     Allocations(allocations::AllocationsBench),
@@ -78,6 +80,7 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Drivers(bench) => bench.run(work),
         Benchmark::Engines(bench) => bench.run(),
         Benchmark::Steps(bench) => bench.run(work),
+        Benchmark::Hostile(bench) => bench.run(work),
         Benchmark::Stages(bench) => bench.run(work),
         Benchmark::Instructions(bench) => bench.run(work),
         Benchmark::Allocations(bench) => bench.run(work),

@@ -1,0 +1,127 @@
+//! A minimal client of both protocols, which pipelines requests and discards their results.
+
+use anyhow::{Result, ensure};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::time::{Duration, Instant};
+
+/// Time after which a client that floods a node disconnects.
+const FLOOD_TIME: Duration = Duration::from_secs(3);
+
+const STARTUP: u8 = 0x01;
+const QUERY: u8 = 0x07;
+const RESULT: u8 = 0x08;
+const PREPARE: u8 = 0x09;
+const EXECUTE: u8 = 0x0a;
+const AUTH_RESPONSE: u8 = 0x0f;
+const AUTH_SUCCESS: u8 = 0x10;
+/// Query parameters: `QUORUM`, and pages of 5,000 rows.
+const PARAMETERS: [u8; 7] = [0, 4, 4, 0, 0, 0x13, 0x88];
+
+pub(super) struct HostileClient {
+    input: BufReader<TcpStream>,
+    is_native: bool,
+}
+
+impl HostileClient {
+    /// Connects, and logs in with a user name and password if they are given.
+    pub(super) fn connect(ip: &str, is_native: bool, login: Option<(&str, &str)>) -> Result<HostileClient> {
+        let stream = TcpStream::connect((ip, if is_native { 9042 } else { 9041 }))?;
+        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+        let mut client = HostileClient { input: BufReader::new(stream), is_native };
+        match login {
+            Some((user, password)) if is_native => {
+                client.call(STARTUP, &[0, 0])?;
+                let (opcode, _) =
+                    client.call(AUTH_RESPONSE, &long_string(&format!("\0{user}\0{password}")))?;
+                ensure!(opcode == AUTH_SUCCESS, "{user} cannot log in");
+            }
+            Some((user, password)) => _ = client.execute(&format!("LOGIN '{user}' '{password}'"))?,
+            None => {}
+        }
+        Ok(client)
+    }
+
+    /// Executes a statement that must succeed, in the text protocol. Returns the last line of the reply.
+    pub(super) fn execute(&mut self, statement: &str) -> Result<String> {
+        self.input.get_mut().write_all(format!("{statement};\n").as_bytes())?;
+        let reply = self.read_reply()?;
+        ensure!(!reply.starts_with("ERROR"), "{statement:.200}: {reply}");
+        Ok(reply)
+    }
+
+    /// Sends `copies` of a statement at once, reads responses for a short time, and disconnects. Returns the last line
+    /// of the first reply in the text protocol.
+    pub(super) fn flood(mut self, statement: &str, copies: usize, is_prepared: bool) -> Option<String> {
+        let request = match (self.is_native, is_prepared) {
+            (false, _) => format!("{statement};\n").into_bytes(),
+            (true, false) => frame(QUERY, &[&long_string(statement)[..], &PARAMETERS[..]].concat()),
+            (true, true) => {
+                let (_, body) = self
+                    .call(PREPARE, &long_string(statement))
+                    .ok()
+                    .filter(|(opcode, _)| *opcode == RESULT)?;
+                // The kind of result is followed by the id, with its length in two bytes.
+                let id = body.get(4..6 + usize::from(*body.get(5)?))?;
+                frame(EXECUTE, &[id, &PARAMETERS[..]].concat())
+            }
+        };
+        let mut output = self.input.get_ref().try_clone().ok()?;
+        output.set_read_timeout(Some(FLOOD_TIME)).ok()?;
+        let (started, mut first) = (Instant::now(), None);
+        std::thread::scope(|scope| {
+            scope.spawn(move || (0..copies).all(|_| output.write_all(&request).is_ok()));
+            for _ in (0..copies).take_while(|_| started.elapsed() < FLOOD_TIME) {
+                let read = if self.is_native {
+                    self.read_frame().map(|_| None)
+                } else {
+                    self.read_reply().map(Some)
+                };
+                let Ok(reply) = read else { break };
+                first = first.take().or(reply);
+            }
+            // This also ends a write that is blocked. The node may have closed the connection already.
+            let _ = self.input.get_ref().shutdown(Shutdown::Both);
+        });
+        first
+    }
+
+    fn call(&mut self, opcode: u8, body: &[u8]) -> io::Result<(u8, Vec<u8>)> {
+        self.input.get_mut().write_all(&frame(opcode, body))?;
+        self.read_frame()
+    }
+
+    fn read_frame(&mut self) -> io::Result<(u8, Vec<u8>)> {
+        let mut header = [0; 9];
+        self.input.read_exact(&mut header)?;
+        let [_, _, _, _, opcode, length @ ..] = header;
+        let mut body = vec![0; u32::from_be_bytes(length) as usize];
+        self.input.read_exact(&mut body)?;
+        Ok((opcode, body))
+    }
+
+    /// Returns the last line of the next reply.
+    fn read_reply(&mut self) -> io::Result<String> {
+        let mut line = String::new();
+        while !["OK", "END", "ERROR"].iter().any(|last| line.starts_with(last)) {
+            line.clear();
+            if self.input.read_line(&mut line)? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(line)
+    }
+}
+
+fn with_length(prefix: &[u8], bytes: &[u8]) -> Vec<u8> {
+    [prefix, &(bytes.len() as u32).to_be_bytes()[..], bytes].concat()
+}
+
+fn long_string(text: &str) -> Vec<u8> {
+    with_length(&[], text.as_bytes())
+}
+
+/// Returns a request of protocol version 4. All use one stream id, because responses are only counted.
+fn frame(opcode: u8, body: &[u8]) -> Vec<u8> {
+    with_length(&[4, 0, 0, 1, opcode], body)
+}

@@ -1,0 +1,145 @@
+//! A fuzzer of valid statements that are as costly as the limits allow.
+//!
+//! It observes real processes, because the node's own estimates of work and memory are what it tests.
+
+mod client;
+mod generator;
+
+use crate::build;
+use crate::cluster::BenchCluster;
+use crate::load::number;
+use crate::process::{RunCommand, command};
+use anyhow::{Context, Result, bail, ensure};
+use client::HostileClient;
+use generator::{HostileCase, StatementGenerator, setup, siblings};
+use rustix::process::Signal;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+const NODES: usize = 3;
+const PASSWORD: &str = "0123456789abcdef0123456789abcdef";
+
+/// Send valid but costly statements to three nodes; fail if one blocks a worker or takes much memory
+#[derive(clap::Args)]
+pub struct HostileBench {
+    /// Seed of the first statement [default: from the time]
+    #[arg(long)]
+    pub(crate) seed: Option<u64>,
+    /// Time after which no further statement starts
+    #[arg(long, default_value_t = 300)]
+    pub(crate) seconds: u64,
+}
+
+impl HostileBench {
+    /// Runs the fuzzer.
+    pub(crate) fn run(&self, work: &Path) -> Result<()> {
+        let cluster = start(work)?;
+        let first = self.seed.unwrap_or(UNIX_EPOCH.elapsed()?.as_secs() * 1000);
+        let (started, mut answered, mut invalid) = (Instant::now(), 0, 0);
+        for seed in first.. {
+            let case = StatementGenerator(seed).case();
+            let replay = || format!("replay with --seed {seed} --seconds 0: {case}");
+            if let Some(reply) = check(&cluster, &case).with_context(replay)? {
+                answered += 1;
+                if ["ERROR\tINVALID", "ERROR\tSYNTAX"].iter().any(|code| reply.starts_with(code)) {
+                    invalid += 1;
+                    println!("seed {seed} is invalid: {reply:.200}");
+                }
+            }
+            if started.elapsed().as_secs() >= self.seconds {
+                println!("seeds {first} to {seed} stayed within the limits");
+                break;
+            }
+        }
+        ensure!(answered < 20 || invalid * 5 <= answered, "{invalid} of {answered} statements were invalid");
+        cluster.remove()
+    }
+}
+
+/// Starts the nodes, loads the data, and then restarts them with logins and a role `guest` that has no grants.
+fn start(work: &Path) -> Result<BenchCluster> {
+    let mut cluster = BenchCluster::start(&build::release()?, work, NODES)?;
+    let mut client = HostileClient::connect(&cluster.ip(1), false, None)?;
+    setup().iter().try_for_each(|statement| client.execute(statement).map(drop))?;
+    let absent = client.execute("SELECT CONTEXT(t) FROM dunlin.h WHERE k = 5 AND c = 0")?;
+    let context = absent.split_whitespace().find_map(|field| field.strip_prefix("context="));
+    siblings(context.context("an absent row has no context")?)
+        .try_for_each(|insert| client.execute(&insert).map(drop))?;
+    drop(client);
+    let secret = cluster.dir.join("superuser");
+    fs::write(&secret, PASSWORD)?;
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o600))?;
+    for node in 1..=NODES {
+        cluster.stop_node(node, Signal::TERM)?;
+        let mut server = command(cluster.bin.join("dunlin"), "");
+        server.env("DUNLIN_CLIENT__SUPERUSER_FILE", &secret).env("DUNLIN_NODE__WORKERS", "1");
+        cluster.start_node_as(node, server, "")?;
+        cluster.wait_ready(node)?;
+    }
+    (1..=NODES).try_for_each(|node| cluster.wait_for_members(node, NODES))?;
+    HostileClient::connect(&cluster.ip(1), false, Some(("admin", PASSWORD)))?
+        .execute(&format!("CREATE ROLE guest WITH LOGIN = true AND PASSWORD = '{PASSWORD}'"))?;
+    wait_until_idle(&cluster)?;
+    Ok(cluster)
+}
+
+/// Runs a case and checks all nodes. Returns the last line of a reply on the text port, if one came in time.
+fn check(cluster: &BenchCluster, case: &HostileCase) -> Result<Option<String>> {
+    let user = if case.has_grants { "admin" } else { "guest" };
+    let client = HostileClient::connect(&cluster.ip(1), case.is_native, Some((user, PASSWORD)))?;
+    let mut before = Vec::new();
+    for (node, pid) in (1..).zip(cluster.pids()) {
+        cluster.nodetool(node, "tpstats --reset").read()?;
+        // This resets the peak of the resident memory.
+        fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
+        before.push(peak_mib(pid)?);
+    }
+    let reply = client.flood(&case.text, case.copies, case.is_prepared);
+    wait_until_idle(cluster)?;
+    // A step may take about 130 ms, or 2 s on a large row. The rest is a margin for slower machines.
+    let work_max_ms = if case.has_large_values { 4000.0 } else { 500.0 };
+    let growth_max_mib = if case.has_grants { 1536 } else { 768 };
+    for ((node, pid), before) in (1..).zip(cluster.pids()).zip(before) {
+        let growth = peak_mib(pid)?.saturating_sub(before);
+        ensure!(growth <= growth_max_mib, "the peak memory of n{node} grew by {growth} MiB");
+        let stats = cluster.nodetool(node, "tpstats").read_json()?;
+        for task in stats["tasks"].as_array().context("tpstats lists no tasks")? {
+            let ms = number(task, "/longest_work_ms").unwrap_or(0.0);
+            ensure!(ms <= work_max_ms, "task {} blocked the worker of n{node} for {ms} ms", task["task"]);
+        }
+        ensure!(cluster.members_up(node) == NODES, "n{node} has marked a node as down");
+    }
+    Ok(reply)
+}
+
+fn peak_mib(pid: u32) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).context("a node has exited")?;
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
+    Ok(kib.context("a node has exited")?.parse::<u64>()? >> 10)
+}
+
+/// Returns the CPU time of all nodes, in hundredths of a second.
+fn cpu_ticks(cluster: &BenchCluster) -> Result<u64> {
+    let mut ticks = 0;
+    for pid in cluster.pids() {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).context("a node has exited")?;
+        for field in stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2) {
+            ticks += field.parse::<u64>()?;
+        }
+    }
+    Ok(ticks)
+}
+
+/// Waits until the nodes together use less than a third of a core. The client has disconnected, so its work must end.
+fn wait_until_idle(cluster: &BenchCluster) -> Result<()> {
+    for _ in 0..200 {
+        let before = cpu_ticks(cluster)?;
+        std::thread::sleep(Duration::from_millis(300));
+        if cpu_ticks(cluster)? - before < 10 {
+            return Ok(());
+        }
+    }
+    bail!("the nodes are still busy a minute after the client disconnected")
+}
