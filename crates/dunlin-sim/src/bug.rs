@@ -187,6 +187,8 @@ bugs! {
     BatchNotLogged => 16,
     /// A coordinator folds collections up to the present, from its own copy of the row alone.
     FoldedWithoutProof => 17,
+    /// A replica acknowledges an element at or below the floor of its collection.
+    FloorIgnored => 17,
     /// An acceptor votes for a proposal below its promise.
     PromiseBroken => 19,
     /// A new proposer omits the pending changes that it finds.

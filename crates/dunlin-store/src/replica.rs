@@ -255,6 +255,10 @@ impl ReplicaStore for StoreHandle {
         self.core.row_sizes.check(&self.core.engine, &self.core.reads, at, limit)
     }
 
+    fn floor_max(&self, table: TableId, token: Token) -> Hlc {
+        self.core.engine.floor_max(table, token)
+    }
+
     fn check_readable(&self, table: TableId, range: TokenRange) -> Result<(), StoreError> {
         self.core.check_trusted(table, range)
     }

@@ -418,6 +418,10 @@ impl ReplicaStore for FaultyStore {
         MaybeReady::ready(self.complete(self.with(at.table).check_row_size(at, limit)))
     }
 
+    fn floor_max(&self, table: TableId, token: Token) -> Hlc {
+        self.inner.floor_max(table, token)
+    }
+
     fn check_readable(&self, _: TableId, _: TokenRange) -> StoreResult<()> {
         match self.needs_resync.load(SeqCst) {
             true => Err(StoreError::Corrupt("data was lost".into())),

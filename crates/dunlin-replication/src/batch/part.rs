@@ -7,8 +7,9 @@ use crate::batch::log::OpenBatch;
 use crate::coordinator::{Coordinator, GetRequest, PutRequest, WriteTime};
 use crate::message::rows::RowWrite;
 use crate::message::{KnownWrite, MergeReason, SiblingWrite, WriteMark};
-use crate::quorum::errors::not_applied;
+use crate::quorum::errors::{below_floor, not_applied};
 use crate::quorum::target::RequestTarget;
+use crate::replica::floor::AddedElements;
 use crate::write::range_delete::RangeReader;
 use crate::write::read_before_write::{PriorReader, ROWS_IN_PARALLEL};
 use crate::write::sibling_write::PerRow;
@@ -93,11 +94,40 @@ impl Coordinator {
         } else if request.needs_timestamp() {
             latest = self.written_locally_since(&target, &key, batch.time.written, deadline).await?;
         }
+        if siblings.is_none() && request.adds_element_before(self.core.backdated_before(batch.time.wall)) {
+            self.check_floors(batch, request, &key).await?;
+        }
         let known = match request.request_id {
             Some(id) => self.find_duplicate(&target, &key, &members, id, deadline).await?,
             None => None,
         };
         Ok(Some(BatchPart { index, request, key, target, latest, known, siblings }))
+    }
+
+    /// Fails if replicas would reject an element of the request. Once the batch is logged, that would split it.
+    async fn check_floors(
+        &self,
+        batch: &BatchPreparation,
+        request: &PutRequest,
+        key: &Key,
+    ) -> Result<(), Box<ClusterError>> {
+        let write = Versioner::new(&self.core, &request.table).timestamp(request, batch.time);
+        let rows = AddedElements::of(&write.record);
+        for some in rows.chunks(ROWS_IN_PARALLEL) {
+            let mut reads = Vec::new();
+            for added in some {
+                let key =
+                    if added.suffix.is_empty() { key.clone() } else { request.key_of(&added.suffix)? };
+                reads.push(async move { self.read_for(request, &request.read_of(&key, None)).await });
+            }
+            let stored = try_join_all(reads).await?;
+            if let Some(floor) =
+                some.iter().zip(&stored).find_map(|(added, row)| added.rejecting_floor(row.as_ref()))
+            {
+                return Err(below_floor(&request.table, floor, request.consistency));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the write of a request to a `siblings` table, with a deletion of each row in its ranges.

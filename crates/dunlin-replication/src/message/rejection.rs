@@ -1,7 +1,7 @@
 //! Reasons for which a replica rejects a request.
 
 use dunlin_ring::LayoutStamp;
-use dunlin_types::NotReadyReason;
+use dunlin_types::{Hlc, NotReadyReason};
 use serde::{Deserialize, Serialize};
 
 /// Reason why a replica rejected a request without applying anything.
@@ -47,6 +47,9 @@ pub enum ReplicaRejection {
     /// The write adds elements to a row that has reached its size limit.
     #[error("the row is too large")]
     RowTooLarge,
+    /// The write adds an element that is not later than this floor of its collection.
+    #[error("the collection is folded up to timestamp {}", .0.0)]
+    BelowFloor(Hlc),
 }
 
 impl ReplicaRejection {

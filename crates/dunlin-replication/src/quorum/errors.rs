@@ -5,7 +5,7 @@ use crate::message::ReplicaRejection;
 use crate::replica::store::StoreError;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
-use dunlin_types::{ClusterError, Consistency, ErrorCode, NotReadyReason, ReplicaOutcome, TableDef};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, Hlc, NotReadyReason, ReplicaOutcome, TableDef};
 
 /// Returns the error for a write whose deadline passed before it was started.
 pub(crate) fn not_started_error(level: Consistency) -> Box<ClusterError> {
@@ -32,6 +32,16 @@ pub(crate) fn row_too_large(table: &TableDef, level: Consistency) -> Box<Cluster
         table.keyspace, table.name
     );
     not_applied(ErrorCode::TooLarge, message, level)
+}
+
+/// Returns the error for a write that adds an element at or below the floor of its collection.
+pub(crate) fn below_floor(table: &TableDef, floor: Hlc, level: Consistency) -> Box<ClusterError> {
+    let message = format!(
+        "a collection in {}.{} was compacted up to timestamp {}, and accepts no element at or before it: use a \
+         later timestamp",
+        table.keyspace, table.name, floor.0
+    );
+    not_applied(ErrorCode::Invalid, message, level)
 }
 
 /// Returns a write error with `applied=no`.
@@ -85,7 +95,7 @@ pub fn rejection_error(
         | ReplicaRejection::StaleLayout(_)
         | ReplicaRejection::Behind(_)
         | ReplicaRejection::NotOwner(_) => ErrorCode::NotReady,
-        ReplicaRejection::UnknownTable => ErrorCode::Invalid,
+        ReplicaRejection::UnknownTable | ReplicaRejection::BelowFloor(_) => ErrorCode::Invalid,
         ReplicaRejection::RowTooLarge => ErrorCode::TooLarge,
         ReplicaRejection::Failed(_)
         | ReplicaRejection::Malformed
@@ -112,6 +122,7 @@ pub(crate) fn rejection_of(error: StoreError, retry_after_ms: u32) -> ReplicaRej
         StoreError::UnknownTable(_) => ReplicaRejection::UnknownTable,
         StoreError::DiskFull(_) => ReplicaRejection::DiskFull,
         StoreError::RowTooLarge => ReplicaRejection::RowTooLarge,
+        StoreError::BelowFloor(floor) => ReplicaRejection::BelowFloor(floor),
         StoreError::Overloaded => ReplicaRejection::Overloaded { retry_after_ms },
         StoreError::Stopping => ReplicaRejection::NotServing(NotReadyReason::Draining),
         StoreError::ReadOnly(why) => ReplicaRejection::ReadOnly(why),

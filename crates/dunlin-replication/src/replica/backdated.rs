@@ -15,7 +15,7 @@ pub(crate) fn note_write(core: &ReplicationCore, at: KeyRef<'_>, record: &Record
 
 #[cold]
 fn note_untrusted(core: &ReplicationCore, at: KeyRef<'_>, record: &RecordBytes, made: Micros) {
-    let before = Micros(made.0.saturating_sub(core.config.repair.purge_margin.as_micros() as u64 / 4));
+    let before = core.backdated_before(made);
     let note = |key: &[u8], row: &Record| {
         let mut times = write_times(row);
         times.dedup();

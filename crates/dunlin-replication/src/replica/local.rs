@@ -137,11 +137,17 @@ impl LocalReplica {
     }
 
     /// Like [`LocalReplica::merge`], for a request whose record has been parsed into `view`. A client's write with
-    /// elements fails, and applies nothing, if a row has reached the [size limit](RawRow::size_limit) for it.
-    pub(crate) fn merge_request(&self, request: &MergeRequest, view: &RecordView) -> DurabilityFuture {
+    /// elements fails, and applies nothing, if a row has reached the [size limit](RawRow::size_limit) for it, or
+    /// has a floor that rejects it. Elements from before `backdated_before` also need a range that has lost no data.
+    pub(crate) fn merge_request(
+        &self,
+        request: &MergeRequest,
+        view: &RecordView,
+        backdated_before: Hlc,
+    ) -> DurabilityFuture {
         let MergeRequest { at, record, durability, reason, .. } = request;
         if view.has_elements && *reason != MergeReason::Repair {
-            return self.merge_elements(at.borrowed(), record, *durability);
+            return self.merge_elements(request, view.written_min, backdated_before);
         }
         self.observe(view);
         self.apply(at.borrowed(), record, *durability)
@@ -155,10 +161,11 @@ impl LocalReplica {
 
     fn merge_elements(
         &self,
-        at: KeyRef<'_>,
-        record: &RecordBytes,
-        durability: Durability,
+        request: &MergeRequest,
+        earliest: Hlc,
+        backdated_before: Hlc,
     ) -> DurabilityFuture {
+        let (at, record) = (request.at.borrowed(), &request.record);
         let mut checks = Vec::new();
         let mut check = |key: &[u8], limit| match self.store.check_row_size(KeyRef { key, ..at }, limit) {
             MaybeReady::Ready(result) if result.clone().into_inner().is_ok() => {}
@@ -171,17 +178,18 @@ impl LocalReplica {
                 bundle.members.iter().filter_map(|(suffix, member)| Some((suffix, size_limit(member)?)));
             rows.for_each(|(suffix, limit)| check(&[at.key, suffix].concat(), limit));
         }
-        if checks.is_empty() {
-            return self.merge(at, record, durability);
+        let reads_floors = self.may_have_floor(at, earliest)
+            || (earliest < backdated_before && self.may_have_lost_floor(at));
+        if checks.is_empty() && !reads_floors {
+            return self.merge_above_floors(request, earliest);
         }
-        let local = self.clone();
-        let record = record.clone();
-        let table = at.table;
-        let token = at.token;
-        let key = at.key.to_vec();
+        let (local, request) = (self.clone(), request.clone());
         Box::pin(async move {
             try_join_all(checks).await?;
-            local.merge(KeyRef { table, token, key: &key }, &record, durability).await
+            if reads_floors {
+                local.check_floors(&request).await?;
+            }
+            local.merge_above_floors(&request, earliest).await
         })
     }
 

@@ -2,6 +2,7 @@
 
 pub mod backdated;
 pub mod checks;
+pub(crate) mod floor;
 pub mod local;
 pub mod observer;
 pub mod store;
@@ -294,7 +295,7 @@ impl Replica {
             local.check_space_for(&times).map_err(|error| store_rejection(&self.core, error))?;
             backdated::note_write(&self.core, at.borrowed(), record, request.made);
         }
-        let merged = local.merge_request(&request, &times);
+        let merged = local.merge_request(&request, &times, self.core.backdated_before(request.made));
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));
         let pending = PendingMerge { merged, sender, table, token, checked, superseded_by, idempotent };
         Ok(StartedRequest::Merge(pending))

@@ -62,6 +62,9 @@ pub enum StoreError {
     /// A row is too large for a client to add elements to it.
     #[error("the row is too large")]
     RowTooLarge,
+    /// A client's element is not later than this floor of its collection.
+    #[error("the collection is folded up to timestamp {}", .0.0)]
+    BelowFloor(Hlc),
     /// The update function rejected the write; nothing was written.
     #[error("the update was rejected: {0:?}")]
     Rejected(Box<ClusterError>),
@@ -265,7 +268,7 @@ pub trait ReplicaStore: Send + Sync {
     /// Fails if the table is unknown, the record cannot be read, or too many reads are waiting for the disk.
     fn pin(&self, at: KeyRef<'_>) -> MaybeReady<Result<PinGuard, StoreError>>;
 
-    /// Merges a record into the stored one. Completes when the requested durability is reached.
+    /// Merges a record into the stored one before it returns. Completes when the requested durability is reached.
     ///
     /// # Errors
     ///
@@ -324,6 +327,10 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// Fails if the row has reached `limit` bytes, or too many reads are waiting.
     fn check_row_size(&self, at: KeyRef<'_>, limit: usize) -> MaybeReady<Result<(), StoreError>>;
+
+    /// Returns an upper bound of the [floors](dunlin_types::record::row::Row::floor) in the rows of a token, durable
+    /// or not; zero if they have none. Must be fast.
+    fn floor_max(&self, table: TableId, token: Token) -> Hlc;
 
     /// Checks that a range may be read for clients. Repair can read the range regardless.
     ///

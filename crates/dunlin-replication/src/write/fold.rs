@@ -85,15 +85,21 @@ impl Coordinator {
         let write =
             |record| self.restore_record(rule.table, at.key.clone(), record, Consistency::All, TIMEOUT);
         // In a siblings table, the first round gives every replica the tombstones. The second finds the versions
-        // that a replica created while it lacked them.
-        for is_last in [false, true].into_iter().filter(|is_last| *is_last || has_siblings) {
+        // that a replica created while it lacked them. Otherwise the first gives every replica the floor, and the
+        // second finds the elements that a replica acknowledged before it had that (invariant R12).
+        for is_last in [false, true] {
             let copies = self.read_all_copies(&at).await?;
             let Some(mut merged) = copies.iter().flatten().next().cloned() else { return Some(()) };
             copies.iter().flatten().skip(1).for_each(|copy| merged.merge(copy));
-            if is_last && let Some(folded) = rule.fold(&merged) {
+            if let Some(announcement) = rule.announcement(&merged, &copies) {
+                write(announcement).await.ok()?;
+            } else if (is_last || !has_siblings)
+                && let Some(folded) = rule.fold(&merged)
+            {
                 write(folded).await.ok()?;
                 count(&core.stats.rows_folded);
                 core.runtime.event("row_folded", at.token.0, rule.before.0);
+                break;
             } else if copies.iter().any(|copy| copy.as_ref() != Some(&merged)) {
                 write(merged).await.ok()?;
             }

@@ -66,6 +66,13 @@ impl PutRequest {
         self.mutation.changes.iter().any(|change| change.timestamp.is_none())
     }
 
+    /// Returns whether the request adds an element with a client's timestamp from before `time`.
+    pub(crate) fn adds_element_before(&self, time: Micros) -> bool {
+        let mut old =
+            self.mutation.changes.iter().filter(|change| change.timestamp.is_some_and(|at| at < time));
+        old.any(|change| change.kind.elements().iter().any(|element| element.parts().1.is_some()))
+    }
+
     /// Returns the ranges that the request deletes.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = &KeyRange> {
         self.mutation.changes.iter().filter_map(|change| match &change.kind {

@@ -53,6 +53,7 @@ impl Coordinator {
         {
             time.written = core.clock.tick_after(later, time.wall);
         }
+        let is_retry = known.is_some();
         for is_repeated in [false, true] {
             let mut fanout = {
                 let versioner = Versioner::new(core, &request.table);
@@ -63,7 +64,7 @@ impl Coordinator {
                 self.fanout_for(request, &target, key, &write, deadline)
             };
             // The first round succeeded, so a failure of the second must not report `applied=no`.
-            fanout.maybe_applied = is_repeated;
+            fanout.maybe_applied = is_repeated || is_retry;
             let result = fanout.run().await;
             self.cache_request_id(&fanout, &target, result.is_ok());
             let Some(later) = result?.filter(|later| adjusts && !is_repeated && *later >= time.written)
@@ -94,6 +95,7 @@ impl Coordinator {
             WriteFanout::new(self, Arc::clone(target), (key, record), request.durability, deadline);
         fanout.write.idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: write.mark });
         fanout.write.reason = write.reason;
+        fanout.needs_replicas = request.adds_element_before(self.core.backdated_before(fanout.write.made));
         fanout
     }
 

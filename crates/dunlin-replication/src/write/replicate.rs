@@ -10,7 +10,7 @@ use crate::hints::HintStore;
 use crate::message::hints::{Hint, HintOutcome};
 use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
 use crate::quorum::calls::ReplicaError;
-use crate::quorum::errors::{row_too_large, with_applied};
+use crate::quorum::errors::{below_floor, outcome_unknown, row_too_large, with_applied};
 use crate::quorum::failure::FailureCause;
 use crate::quorum::fanout::{Event, Fanout};
 use crate::quorum::levels::indexes;
@@ -47,6 +47,8 @@ pub(crate) struct WriteFanout<'a> {
     pub maybe_applied: bool,
     /// Whether replicas that miss the record get a hint. Hints are dated now, so an old record must have none.
     pub stores_hints: bool,
+    /// Whether hints do not count towards the level, because only a replica can check the record against a floor.
+    pub needs_replicas: bool,
     /// Signalled once the record no longer needs the batch log, which may be after the level was met. Dropped if
     /// too few replicas store it.
     pub copied: Option<oneshot::Sender<()>>,
@@ -58,8 +60,10 @@ struct WriteRound<'a> {
     fanout: Fanout<'a, MergeRequest>,
     /// Latest timestamp that a replica reported in this round as superseding a `last_write_wins` write.
     superseded_by: Option<Hlc>,
-    /// Number of replicas at which the row is too large for the write.
-    too_large: u32,
+    /// Number of replicas that have declined the write, because a row is too large or has a floor above it.
+    declined: u32,
+    /// Highest such floor; zero if there is none.
+    floor: Hlc,
 }
 
 impl<'a> WriteFanout<'a> {
@@ -88,6 +92,7 @@ impl<'a> WriteFanout<'a> {
             durable: None,
             maybe_applied: false,
             stores_hints: true,
+            needs_replicas: false,
             copied: None,
         }
     }
@@ -184,7 +189,8 @@ impl<'a> WriteFanout<'a> {
         }
         for &(index, fallback) in fallbacks {
             let host = replicas.hosts[index];
-            if !acked.contains(&host)
+            if !self.needs_replicas
+                && !acked.contains(&host)
                 && let Some(hint) = self.hint_source().to_hint()
             {
                 let timeout = self.deadline.since(now);
@@ -204,17 +210,21 @@ impl<'a> WriteFanout<'a> {
             fanout.add(own, PendingWrite::Local(durable.unwrap_or_else(|| self.merge_locally())), now);
         }
         debug_assert_eq!(fanout.responses.uncalled(), 0, "invariant L2: a write goes to every live replica");
-        WriteRound { fanout, superseded_by: None, too_large: 0 }
+        WriteRound { fanout, superseded_by: None, declined: 0, floor: Micros(0) }
     }
 
-    /// Merges the record into the local replica, unless the disk is too full or the row too large for it.
+    /// Merges the record into the local replica, unless the disk is too full or a row declines it.
     fn merge_locally(&self) -> DurabilityFuture {
         let local = &self.coordinator.core.local;
         let merge = || {
             let view = self.write.record.view()?;
             local.check_space_for(&view)?;
             note_write(&self.coordinator.core, self.write.at.borrowed(), &self.write.record, self.write.made);
-            Ok(local.merge_request(&self.write, &view))
+            Ok(local.merge_request(
+                &self.write,
+                &view,
+                self.coordinator.core.backdated_before(self.write.made),
+            ))
         };
         merge().unwrap_or_else(|error: StoreError| boxed(std::future::ready(Err(error))))
     }
@@ -257,7 +267,7 @@ impl<'a> WriteFanout<'a> {
     fn give_up(&self, round: WriteRound<'_>) -> BoxFuture<'a, Result<(), Box<ClusterError>>> {
         let coordinator = self.coordinator;
         let RequestTarget { replicas, level, .. } = &*self.target;
-        if round.too_large > 0 || *level != Consistency::Any {
+        if round.declined > 0 || self.needs_replicas || *level != Consistency::Any {
             return boxed(std::future::ready(Err(self.fail(round))));
         }
         let error = round.fanout.failure(FailureCause::TooFewReplies).into_write_error(WriteApplied::Maybe);
@@ -277,11 +287,16 @@ impl<'a> WriteFanout<'a> {
     }
 
     /// Returns the client's error, and stores hints unless replicas have declined the write.
-    fn fail(&self, WriteRound { mut fanout, too_large, .. }: WriteRound<'_>) -> Box<ClusterError> {
+    fn fail(&self, WriteRound { mut fanout, declined, floor, .. }: WriteRound<'_>) -> Box<ClusterError> {
         let RequestTarget { table, level, .. } = &*self.target;
-        if too_large > 0 {
+        if declined > 0 {
             // No hints: they would bypass the limit.
-            let is_declined = !self.maybe_applied && too_large >= self.target.reachable().count_ones();
+            let is_declined = !self.maybe_applied && declined >= self.target.reachable().count_ones();
+            if floor > Micros(0) {
+                self.coordinator.core.runtime.event("below_floor", self.target.token.0, floor.0);
+                let error = below_floor(&table.def, floor, *level);
+                return if is_declined { error } else { outcome_unknown(*error) };
+            }
             let applied = if is_declined { WriteApplied::No } else { WriteApplied::Maybe };
             return with_applied(row_too_large(&table.def, *level), applied);
         }
@@ -321,7 +336,11 @@ impl WriteRound<'_> {
                 Ok(Acknowledgement::Merged { superseded_by }) => {
                     self.superseded_by = self.superseded_by.max(superseded_by);
                 }
-                Err(ReplicaError::Rejected(ReplicaRejection::RowTooLarge)) => self.too_large += 1,
+                Err(ReplicaError::Rejected(ReplicaRejection::RowTooLarge)) => self.declined += 1,
+                Err(ReplicaError::Rejected(ReplicaRejection::BelowFloor(floor))) => {
+                    self.declined += 1;
+                    self.floor = self.floor.max(floor);
+                }
                 Ok(Acknowledgement::Hinted) | Err(_) => {}
             }
         }

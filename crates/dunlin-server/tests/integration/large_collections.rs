@@ -76,6 +76,36 @@ fn removed_and_expired_elements_are_folded_on_every_replica() {
 }
 
 #[test]
+fn folded_collection_rejects_old_elements() {
+    run(async {
+        let nodes = cluster(1).await;
+        let table = create(&nodes, MODES[0], "k int PRIMARY KEY, s set<int>").await;
+        let update = |using: &str, change: &str, key: u32| {
+            format!("UPDATE dunlin.last_write_wins {using} SET s = s {change} WHERE k = {key}")
+        };
+        ok(&nodes[0], &update("", &format!("+ {}", set_of(0..500)), 1)).await;
+        ok(&nodes[0], &update("", &format!("- {}", set_of(1..500)), 1)).await;
+        until("folded rows", || nodes.iter().all(|node| (1..400).contains(&stored_bytes(node, table)))).await;
+        let old = |key| update("USING TIMESTAMP 7", "+ {50, 1000}", key);
+        let at_any = update("USING TIMESTAMP 7 AND CONSISTENCY ANY", "+ {50}", 1);
+        for statement in [old(1), at_any, format!("BEGIN BATCH {}; {}; APPLY BATCH", old(2), old(1))] {
+            let reply = nodes[0].session().execute(&statement).await;
+            let text = String::from_utf8_lossy(&reply.to_bytes()).into_owned();
+            assert!(reply.code() == Some(ErrorCode::Invalid) && text.contains("applied=no"), "{text}");
+            // The later statements find the floor in an SSTable.
+            for node in &nodes {
+                node.flush().await.expect("SSTables");
+            }
+        }
+        let rows = ok(&nodes[1], "SELECT s FROM dunlin.last_write_wins").await;
+        assert!(rows.contains("{0}") && !rows.contains("1000}"), "{rows}");
+        ok(&nodes[0], &old(2)).await;
+        ok(&nodes[0], &update("", "+ {50}", 1)).await;
+        futures::future::join_all(nodes.into_iter().map(stop)).await;
+    });
+}
+
+#[test]
 fn compact_removes_the_elements_of_a_dropped_column() {
     run(async {
         let nodes = cluster(1).await;

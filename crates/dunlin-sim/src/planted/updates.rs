@@ -174,6 +174,10 @@ impl ReplicaStore for ColdStore {
         self.inner.check_row_size(at, limit)
     }
 
+    fn floor_max(&self, table: TableId, token: Token) -> Hlc {
+        self.inner.floor_max(table, token)
+    }
+
     fn check_readable(&self, table: TableId, range: TokenRange) -> Result<(), StoreError> {
         self.inner.check_readable(table, range)
     }

@@ -204,6 +204,7 @@ fn alter_request(bug: Bug, request: &mut ReplicaRequest) {
         }
         (Bug::ForwardedAtOne, ReplicaRequest::Coordinate(write)) => write.consistency = Consistency::One,
         (_, ReplicaRequest::Merge(merge)) => match (bug, merge.reason) {
+            (Bug::FloorIgnored, MergeReason::TimestampedWrite) => merge.reason = MergeReason::Repair,
             (Bug::ReplicaBuffers, _) => merge.durability = Durability::Buffered,
             (Bug::ReplicaOverwrites, MergeReason::Write) | (Bug::RepairDropsValue, MergeReason::Repair) => {
                 keep_newest(&mut merge.record);

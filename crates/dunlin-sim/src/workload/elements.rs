@@ -50,7 +50,7 @@ impl SimClient {
 
     async fn write_element(&mut self, running: RunningNode, table: SimCollections) {
         let id = self.workload.elements.lock().writes.len();
-        let write = self.draw_write(id);
+        let write = self.draw_write(id, table);
         self.workload.elements.lock().writes.push(write);
         let request = (write.is_retried && write.timestamp.is_none())
             .then(|| statement::request_id(FIRST_REQUEST + id));
@@ -77,17 +77,21 @@ impl SimClient {
         self.workload.elements.lock().writes[id].outcome = outcome;
     }
 
-    fn draw_write(&mut self, id: WriteId) -> ElementWrite {
+    fn draw_write(&mut self, id: WriteId, table: SimCollections) -> ElementWrite {
         let (row, invoked) = (self.rng.pick(&WRITTEN_ROWS), self.now());
         let change = self.draw_change(id, row);
         let options = &self.workload.options;
         let has_timestamp = options.mode == TableMode::LastWriteWins && row.is_multiple_of(2);
         let is_append = matches!(change, ElementEffect::Put(ElementAddress { column: 'l', .. }));
         let expires = change.added().is_some() && self.rng.chance(options.expiring);
+        // Only in a row that is never cleared: whether a purged deletion hides an old element is uncertain.
+        let adds_to_set = matches!(change, ElementEffect::Put(ElementAddress { column: 's', .. }));
+        let is_backdated = table.folds && has_timestamp && row == 0 && adds_to_set && self.rng.chance(0.3);
+        let dated = if is_backdated { self.rng.below(invoked + 1) } else { invoked };
         ElementWrite {
             row,
             change,
-            timestamp: has_timestamp.then(|| self.workload.timestamp(WALL_START_MICROS + invoked / 1000)),
+            timestamp: has_timestamp.then(|| self.workload.timestamp(WALL_START_MICROS + dated / 1000)),
             ttl: expires.then(|| self.rng.between(1, 20) * SECOND),
             is_retried: is_append && (has_timestamp || options.gentle) && self.rng.chance(0.3),
             invoked,

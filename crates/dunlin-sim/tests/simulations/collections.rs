@@ -41,7 +41,8 @@ fn statements_on_collections_succeed_in_both_conflict_modes_and_protocols() {
             ("rows counted", true),
             ("row_folded", true),
             ("SYNTAX", false),
-            ("INVALID", false),
+            ("below_floor", mode == TableMode::LastWriteWins),
+            ("INVALID", mode == TableMode::LastWriteWins),
         ] {
             assert_eq!(report.coverage.contains_key(event), is_expected, "{event} in {mode:?}: {report:?}");
         }

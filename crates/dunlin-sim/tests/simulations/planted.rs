@@ -95,6 +95,7 @@ caught! {
     detects_torn_batch: Bug::BundleTruncated,
     detects_incomplete_logged_batch: Bug::BatchNotLogged,
     detects_fold_of_a_stale_copy: Bug::FoldedWithoutProof,
+    detects_element_below_a_floor: Bug::FloorIgnored,
     detects_filter_on_one_replica_only: Bug::SilentReplicaUnasked,
     detects_broken_promise: Bug::PromiseBroken,
     detects_dropped_pending_change: Bug::PendingDropped,

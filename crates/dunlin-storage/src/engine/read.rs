@@ -9,7 +9,7 @@ use crate::members::split_member;
 use crate::options::ReadMode;
 use crate::{EngineRead, LogPosition};
 use bytes::Bytes;
-use dunlin_types::{KeyRef, Token};
+use dunlin_types::{Hlc, KeyRef, TableId, Token};
 
 impl Engine {
     /// Returns the current record of a key, and the log position that must be durable before the record, or its
@@ -64,6 +64,18 @@ impl Engine {
         let in_sstables =
             state.sstables.covering(token).map(|sstable| sstable.statistics().collection_bytes_max);
         Ok(in_sstables.fold(in_memtables.sum::<usize>() as u64, u64::saturating_add))
+    }
+
+    /// Returns an upper bound of the [floors](dunlin_types::record::row::Row::floor) in the rows of a token, without
+    /// reading them. Returns zero if they have none, or the table does not exist.
+    pub fn floor_max(&self, table: TableId, token: Token) -> Hlc {
+        let Ok(state) = self.peek_state(table) else { return Hlc::default() };
+        let in_memtables = state.memtables().map(|memtable| memtable.floor_max()).max().unwrap_or_default();
+        state
+            .sstables
+            .covering(token)
+            .map(|sstable| sstable.statistics().floor_max)
+            .fold(in_memtables, Ord::max)
     }
 
     pub(super) fn visible_at(&self, position: LogPosition) -> LogPosition {

@@ -25,8 +25,9 @@ use crate::LogPosition;
 use crate::error::EngineError;
 use crate::members::for_each_stored;
 use crate::terms::TermExtractor;
-use dunlin_types::Token;
+use dunlin_types::record::raw::floor_max;
 use dunlin_types::schema::IndexId;
+use dunlin_types::{Hlc, Micros, Token};
 use postings::{MemtableIndex, RecordTerms, comparable_record};
 use shard::{MergeEffect, Shard};
 use smallvec::SmallVec;
@@ -45,6 +46,8 @@ pub(crate) struct Memtable {
     entries: AtomicU64,
     /// Lower bound of the log positions of the memtable's writes; `u64::MAX` while it is empty.
     start: AtomicU64,
+    /// Highest floor of a folded collection, in microseconds.
+    floor_max: AtomicU64,
 }
 
 fn shard_of(token: Token) -> usize {
@@ -61,6 +64,7 @@ impl Memtable {
             bytes: AtomicU64::new(0),
             entries: AtomicU64::new(0),
             start: AtomicU64::new(u64::MAX),
+            floor_max: AtomicU64::new(0),
         }
     }
 
@@ -94,6 +98,11 @@ impl Memtable {
         (start != u64::MAX).then_some(LogPosition(start))
     }
 
+    /// Returns the highest floor of a folded collection; zero if there is none.
+    pub(crate) fn floor_max(&self) -> Hlc {
+        Micros(self.floor_max.load(Ordering::Acquire))
+    }
+
     /// Merges a canonically encoded record into the memtable and returns the growth of [`Memtable::bytes`].
     /// The key and record must be within the engine's size limits. `logged` is the log position of the record's
     /// last byte; `visible` is the position that readers must wait for. `on_change` is called, under the lock, with
@@ -119,6 +128,9 @@ impl Memtable {
             // Check with a plain load first, so that most writes avoid a contended read-modify-write.
             if self.start.load(Ordering::Relaxed) > logged.0 {
                 self.start.fetch_min(logged.0, Ordering::AcqRel);
+            }
+            if let Some(floor) = floor_max(record) {
+                self.floor_max.fetch_max(floor.0, Ordering::AcqRel);
             }
             let positions = EntryPositions { visible, changed: logged };
             let effect = match self.indexes.is_empty() {

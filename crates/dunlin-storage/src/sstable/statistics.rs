@@ -5,7 +5,7 @@ use crate::checksum::{u32_at, u64_at};
 use crate::error::EngineError;
 use crate::members::split_member;
 use dunlin_types::partition::key::STATICS;
-use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::raw::{RecordView, floor_max};
 use dunlin_types::{Hlc, Micros, Record, Token};
 
 /// Statistics of an SSTable's entries. For an empty set, a minimum time is the highest value and a maximum
@@ -45,9 +45,11 @@ pub(crate) struct SstStatistics {
     pub(crate) collection_bytes_max: u64,
     /// Highest log position at which an entry has changed.
     pub(crate) changed_max: LogPosition,
+    /// Highest floor of a folded collection.
+    pub(crate) floor_max: Hlc,
 }
 
-const FIELDS: usize = 18;
+const FIELDS: usize = 19;
 /// Size of the encoded statistics in the footer.
 pub(crate) const STATISTICS_BYTES: usize = 4 + FIELDS * 8;
 
@@ -75,6 +77,7 @@ impl SstStatistics {
             lww_rows: 0,
             collection_bytes_max: 0,
             changed_max: LogPosition(0),
+            floor_max: zero,
         }
     }
 
@@ -134,6 +137,9 @@ impl SstStatistics {
         if view.has_elements {
             self.collection_bytes_max = self.collection_bytes_max.max(record.len() as u64);
         }
+        if view.has_floor {
+            self.floor_max = self.floor_max.max(floor_max(record).unwrap_or_default());
+        }
         Ok(view.written_max)
     }
 
@@ -158,6 +164,7 @@ impl SstStatistics {
             &mut self.lww_rows,
             &mut self.collection_bytes_max,
             &mut self.changed_max.0,
+            &mut self.floor_max.0,
         ]
     }
 

@@ -55,8 +55,23 @@ impl FoldRule<'_> {
         }
     }
 
-    /// Returns the folded record, or `None` if nothing can be folded. `record` must include every write from
-    /// before [`FoldRule::before`] that any replica has or can still receive.
+    /// Returns `merged` with the [floors](Row::floor) that folding it needs, unless all the `copies` that it was
+    /// merged from have them.
+    pub fn announcement(&self, merged: &Record, copies: &[Option<Record>]) -> Option<Record> {
+        let mut row = latest_row(merged)?;
+        let copies: Vec<Row> =
+            copies.iter().map(|copy| copy.as_ref().and_then(latest_row).unwrap_or_default()).collect();
+        let floors: Vec<_> = self
+            .due_collections(&row)
+            .map(|(column, dead, _)| (column, row.fold_time(column, &dead)))
+            .filter(|(column, floor)| copies.iter().any(|copy| copy.floor(*column) < Some(*floor)))
+            .collect();
+        floors.iter().for_each(|(column, floor)| row.raise_floor(*column, *floor));
+        (!floors.is_empty()).then(|| Record::Latest(LwwRecord::from_row(&row)))
+    }
+
+    /// Returns the folded record, or `None` if nothing can be folded. `record` must be merged from the copies of all
+    /// replicas, and need no [announcement](FoldRule::announcement).
     pub fn fold(&self, record: &Record) -> Option<Record> {
         match record {
             Record::Latest(latest) => self.fold_latest(latest.to_row().ok()?),
@@ -129,8 +144,8 @@ impl FoldRule<'_> {
             || (cell.value.written < self.before && self.table.columns.is_dropped(cell.column))
     }
 
-    /// Returns whether a cell shows that its writer uses timestamps from before the purge horizon. Folded ranges
-    /// could cover the elements that such a writer adds later.
+    /// Returns whether a cell shows that its writer uses timestamps from before the purge horizon. A floor would
+    /// reject the elements that such a writer adds later.
     fn is_backdated(&self, cell: &RowCell) -> bool {
         let written = cell.value.written;
         written < CLOCK_TIME_MIN
@@ -147,6 +162,12 @@ pub fn fold_new_sibling(row: &mut Row, set: &SiblingSet, before: Micros) {
     row.retain(|cell| {
         cell.path.is_empty() || !is_dead_before(cell, before) || copies.contains(&(cell.column, &cell.path))
     });
+}
+
+/// Returns the row of a well-formed last_write_wins record.
+pub fn latest_row(record: &Record) -> Option<Row> {
+    let Record::Latest(latest) = record else { return None };
+    latest.to_row().ok()
 }
 
 fn is_dead_before(cell: &RowCell, before: Micros) -> bool {

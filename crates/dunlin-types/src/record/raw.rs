@@ -36,6 +36,8 @@ pub struct RecordView {
     pub oldest_deletion: Option<Hlc>,
     /// Whether the record has a last_write_wins row with elements, live or not.
     pub has_elements: bool,
+    /// Whether the record has a row with a [floor](super::row::Row::floor).
+    pub has_floor: bool,
     /// Whether the record is a last_write_wins row with [a single cell](is_single_cell). Of two such rows, the later
     /// one replaces the other completely.
     pub is_single_cell: bool,
@@ -77,6 +79,7 @@ impl RecordView {
             dead_at: Some(Micros(0)),
             oldest_deletion: None,
             has_elements: false,
+            has_floor: false,
             is_single_cell: false,
             has_siblings: false,
         };
@@ -98,6 +101,7 @@ impl RecordView {
                     && let Ok(times) = RawRow::open(value).and_then(RawRow::times)
                 {
                     view.has_elements = times.has_elements;
+                    view.has_floor = times.has_floor;
                     view.written_min = view.written_min.min(times.earliest);
                     view.dead_at = view.dead_at.map(|at| at.max(times.local_deletion));
                     // Invariant R8: the earliest time counts, because a merge may supersede all other cells.
@@ -146,6 +150,7 @@ impl RecordView {
         self.written_max = self.written_max.max(member.written_max);
         self.tombstone &= member.tombstone;
         self.has_elements |= member.has_elements;
+        self.has_floor |= member.has_floor;
         self.has_siblings |= member.has_siblings;
         self.expires_min = [self.expires_min, member.expires_min].into_iter().flatten().min();
         self.dead_at = self.dead_at.zip(member.dead_at).map(|(a, b)| a.max(b));
@@ -203,6 +208,13 @@ pub fn latest_value(bytes: &[u8]) -> Result<Option<RawValue<'_>>, DecodeError> {
     let origin = Origin::read(&mut reader)?;
     let value = RawValue::read(&mut reader, origin)?;
     reader.finish("end of record").map(|()| Some(value))
+}
+
+/// Returns the highest [floor](super::row::Row::floor) of a record that is a well-formed last_write_wins row.
+#[inline]
+pub fn floor_max(bytes: &[u8]) -> Option<Hlc> {
+    let row = latest_value(bytes).ok()?.filter(|row| !row.data.is_none_or(is_single_cell))?;
+    RawRow::open(row).ok()?.floor_max()
 }
 
 /// Appends the last_write_wins record whose row has `cell` as its [single cell](is_single_cell).

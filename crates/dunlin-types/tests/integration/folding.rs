@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dunlin_types::record::fold::{FoldRule, fold_new_sibling};
-use dunlin_types::record::raw::{Shadowed, shadow};
+use dunlin_types::record::raw::{Shadowed, floor_max, shadow};
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
 use dunlin_types::schema::ConflictMode;
@@ -181,4 +181,19 @@ fn row_that_can_be_purged_is_left_to_compaction() {
             |before| FoldRule { table: &table, before: at(before), elements_min: 1, retention_us: 100 };
         assert!(rule(6).is_candidate(&row) && !rule(8).is_candidate(&row));
     }
+}
+
+#[test]
+fn floor_is_announced_until_every_copy_has_it_and_hides_nothing() {
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
+    let rule = FoldRule { table: &table, before: at(9), elements_min: 1, retention_us: 100 };
+    let row = record([cell(b"a", 1, true), cell(b"b", 5, false), cell(b"c", 4, false)]);
+    let announced = rule.announcement(&row, &[Some(row.clone())]).unwrap();
+    assert_eq!(floor_max(&announced.to_bytes()), Some(at(5)));
+    for (copy, is_needed) in [(None, true), (Some(row), true), (Some(announced.clone()), false)] {
+        assert_eq!(rule.announcement(&announced, &[Some(announced.clone()), copy]).is_some(), is_needed);
+    }
+    let folded = fold(&merged([&announced, &record([cell(b"z", 2, true)])]), 9);
+    assert_eq!((live(&folded, 0).len(), floor_max(&folded.to_bytes())), (2, Some(at(5))));
+    assert_eq!(floor_max(&merged([&folded, &record([cell(&[], 5, false)])]).to_bytes()), None);
 }

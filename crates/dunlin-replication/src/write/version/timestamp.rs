@@ -35,7 +35,10 @@ impl Versioner<'_> {
         {
             record = self.latest_record(request, WriteTime { written, wall });
         }
-        VersionedWrite { record, mark, reason: MergeReason::Repair }
+        // The first attempt may have met a floor, which a repair is not checked against.
+        let is_checked = matches!(mark, WriteMark::Time(_)) && request.adds_element_before(Micros(u64::MAX));
+        let reason = if is_checked { MergeReason::TimestampedWrite } else { MergeReason::Repair };
+        VersionedWrite { record, mark, reason }
     }
 
     /// Merges the changes of a request into the record of their only row, or into a bundle.

@@ -111,11 +111,25 @@ impl Row {
     /// Returns the row that deletes the `dead` elements of one column of this row, and the paths between them,
     /// but no element of `kept`. Both must be in ascending order.
     pub(crate) fn deletion_of(&self, column: u16, dead: &[&RowCell], kept: &[&RowCell]) -> Row {
-        // Not before an earlier fold, whose ranges then merge with the new ones.
-        let times = dead.iter().map(|cell| cell.value.written).chain(self.folded.written_max(column));
-        let written = times.max().unwrap_or_default();
+        let written = self.fold_time(column, dead);
         let kept = kept.iter().filter(|cell| cell.value.written <= written).map(|cell| &cell.path[..]);
         Row { folded: FoldedRanges::around(column, kept, written), ..Row::default() }
+    }
+
+    /// Returns the time of the ranges that replace the `dead` elements of a column.
+    pub(crate) fn fold_time(&self, column: u16, dead: &[&RowCell]) -> Hlc {
+        // Not before an earlier fold, whose ranges then merge with the new ones.
+        dead.iter().map(|cell| cell.value.written).chain(self.floor(column)).max().unwrap_or_default()
+    }
+
+    /// Returns the time up to which a column is folded, or is about to be. Its ranges may hide any element that is
+    /// added with a timestamp at or below this floor.
+    pub fn floor(&self, column: u16) -> Option<Hlc> {
+        self.folded.floor_of(column)
+    }
+
+    pub(crate) fn raise_floor(&mut self, column: u16, to: Hlc) {
+        self.folded.0.merge(&FoldedRanges::floor(column, to).0);
     }
 
     /// Inherits the deletion time of an earlier row, and its cells that this row does not have. The cells of

@@ -1,5 +1,8 @@
 //! Range tombstones over the paths of a row's elements, which [folding](crate::record::fold) leaves in place of many
 //! element tombstones. They follow the cells in the encoding.
+//!
+//! The *floor* of a column is the time of a range that follows all its elements. It hides nothing, and no other range
+//! of the column is later.
 
 use super::raw::RawCell;
 use crate::codec::DecodeError;
@@ -22,7 +25,21 @@ fn column_of(range: &KeyRange) -> u16 {
 }
 
 impl FoldedRanges {
-    /// Returns the deletion at `written` of all elements of a column but those at the ascending paths `kept`.
+    /// Returns the floor of a column at `written`.
+    pub(super) fn floor(column: u16, written: Hlc) -> FoldedRanges {
+        let [high, low] = column.to_be_bytes();
+        let range = KeyRange { start: vec![high, low, 1].into(), end: vec![high, low, 2].into() };
+        FoldedRanges(RangeTombstones::new(range, written))
+    }
+
+    /// Returns the floor of a column.
+    pub(super) fn floor_of(&self, column: u16) -> Option<Hlc> {
+        let [high, low] = column.to_be_bytes();
+        self.0.deleted_at(&[high, low, 1])
+    }
+
+    /// Returns the deletion at `written` of all elements of a column but those at the ascending paths `kept`,
+    /// with the floor.
     pub(super) fn around<'a>(
         column: u16,
         kept: impl Iterator<Item = &'a [u8]>,
@@ -39,7 +56,7 @@ impl FoldedRanges {
             ));
             start = after(path);
         }
-        gaps.push(RangeTombstones::new(KeyRange { start, end: vec![high, low, 1].into() }, written));
+        gaps.push(RangeTombstones::new(KeyRange { start, end: vec![high, low, 2].into() }, written));
         FoldedRanges(RangeTombstones::union(&gaps))
     }
 
@@ -50,13 +67,6 @@ impl FoldedRanges {
             self.0.merge(&RangeTombstones::decode(bytes)?);
         }
         Ok(())
-    }
-
-    /// Returns the latest deletion time in a column.
-    pub(super) fn written_max(&self, column: u16) -> Option<Hlc> {
-        let all = self.0.intervals();
-        let rest = all[all.partition_point(|(range, _)| column_of(range) < column)..].iter();
-        rest.take_while(|(range, _)| column_of(range) == column).map(|(_, written)| *written).max()
     }
 
     /// Removes the ranges that are not later than the deletion time of their column.

@@ -177,6 +177,7 @@ pub(crate) struct RowTimes {
     /// Earliest expiry of a value or local deletion time of a tombstone; `None` if the row has neither.
     pub dead_min: Option<Micros>,
     pub has_elements: bool,
+    pub has_floor: bool,
 }
 
 /// Cursor over the cells of an encoded row.
@@ -345,10 +346,18 @@ impl<'a> RawRow<'a> {
                 dead_min = Some(dead_min.map_or(at, |min| min.min(at)));
             }
         }
-        if let folded @ [_, ..] = self.unread() {
-            earliest = earliest.min(RangeTombstones::written_min_of(folded)?);
+        let has_floor = !self.unread().is_empty();
+        if has_floor {
+            earliest = earliest.min(RangeTombstones::written_min_of(self.unread())?);
         }
-        Ok(RowTimes { earliest, local_deletion, dead_min, has_elements: self.elements.is_some() })
+        Ok(RowTimes { earliest, local_deletion, dead_min, has_elements: self.elements.is_some(), has_floor })
+    }
+
+    /// Returns the highest floor of any column, without reading the elements; `None` if the row is malformed.
+    pub(crate) fn floor_max(mut self) -> Option<Hlc> {
+        while self.next_column().ok()?.is_some() {}
+        let folded @ [_, ..] = self.unread() else { return None };
+        RangeTombstones::decode(folded).ok()?.written_max()
     }
 
     /// Returns whether this row has a later cell for every cell of `older`, and at least its row tombstone,
