@@ -37,12 +37,14 @@ pub struct FoldRule<'a> {
 }
 
 impl FoldRule<'_> {
-    /// Returns whether a record is worth decoding: it is large enough, and compaction will not purge it whole.
+    /// Returns whether a record is worth decoding: it is large enough or has a floor, and compaction will not purge it
+    /// whole.
     pub fn is_candidate(&self, record: &RecordBytes) -> bool {
-        record.length() >= self.elements_min * (RowCell::OVERHEAD_BYTES_MIN + 1)
-            && record
-                .view()
-                .is_ok_and(|view| view.dead_at.is_none_or(|at| at.max(view.written_max) >= self.before))
+        let is_large = record.length() >= self.elements_min * (RowCell::OVERHEAD_BYTES_MIN + 1);
+        record.view().is_ok_and(|view| {
+            (is_large || view.has_floor)
+                && view.dead_at.is_none_or(|at| at.max(view.written_max) >= self.before)
+        })
     }
 
     /// Returns whether a record has a collection that should be folded.
@@ -123,8 +125,10 @@ impl FoldRule<'_> {
         row.cells().chunk_by(|a, b| a.column == b.column).filter_map(|cells| {
             let elements = cells.iter().filter(|cell| !cell.path.is_empty());
             let (dead, kept): (Vec<_>, Vec<_>) = elements.partition(|cell| self.is_garbage(cell));
-            let is_due =
-                self.is_worth_folding(&dead, &kept) && !cells.iter().any(|cell| self.is_backdated(cell));
+            // A row with a floor is not purged, so an emptied collection must shrink to one range.
+            let is_emptied = kept.is_empty() && !dead.is_empty() && row.floor(cells[0].column).is_some();
+            let is_due = (is_emptied || self.is_worth_folding(&dead, &kept))
+                && !cells.iter().any(|cell| self.is_backdated(cell));
             is_due.then_some((cells[0].column, dead, kept))
         })
     }

@@ -29,7 +29,8 @@ pub struct RecordView {
     /// Earliest expiry of any value.
     pub expires_min: Option<Micros>,
     /// Time from which the record contains only tombstones and expired values. `None` if a value never
-    /// expires. A tombstone counts with its local deletion time, which is zero unless it is backdated.
+    /// expires, or a row has a floor, which only a tombstone may remove (invariant R12). A tombstone counts with its
+    /// local deletion time, which is zero unless it is backdated.
     pub dead_at: Option<Micros>,
     /// Lower bound of [`RecordView::purgeable_at`] for any merge that keeps one of the record's tombstones or
     /// expiring values; `None` if it has none.
@@ -103,7 +104,8 @@ impl RecordView {
                     view.has_elements = times.has_elements;
                     view.has_floor = times.has_floor;
                     view.written_min = view.written_min.min(times.earliest);
-                    view.dead_at = view.dead_at.map(|at| at.max(times.local_deletion));
+                    view.dead_at =
+                        view.dead_at.filter(|_| !times.has_floor).map(|at| at.max(times.local_deletion));
                     // Invariant R8: the earliest time counts, because a merge may supersede all other cells.
                     dead_min = times.dead_min.or(dead_min);
                 }

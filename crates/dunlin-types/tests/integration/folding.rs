@@ -197,3 +197,16 @@ fn floor_is_announced_until_every_copy_has_it_and_hides_nothing() {
     assert_eq!((live(&folded, 0).len(), floor_max(&folded.to_bytes())), (2, Some(at(5))));
     assert_eq!(floor_max(&merged([&folded, &record([cell(&[], 5, false)])]).to_bytes()), None);
 }
+
+#[test]
+fn emptied_row_shrinks_and_keeps_its_floor_until_it_is_deleted() {
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
+    let rule = FoldRule { table: &table, before: at(9), elements_min: 64, retention_us: 100 };
+    let folded = fold(&record([cell(&[7; 80], 1, true), cell(b"b", 2, false)]), 5);
+    let emptied = rule.fold(&merged([&folded, &record([cell(&[7; 80], 6, false)])])).unwrap();
+    assert!(emptied.to_bytes().len() < 80);
+    let purgeable_at = |record: &Record| RecordBytes::from_record(record).view().unwrap().purgeable_at();
+    assert_eq!(purgeable_at(&emptied), None);
+    let deletion = Record::Latest(LwwRecord::row(HOST, &cell(&[], 8, false).value));
+    assert_eq!(purgeable_at(&merged([&emptied, &deletion])), Some(at(8)));
+}
