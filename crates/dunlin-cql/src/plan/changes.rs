@@ -14,7 +14,7 @@ use crate::operation::{Addition, CasOperation, ListChange, PartitionKeys, WriteO
 use crate::value::key::{KeyValues, needs_cell, partition_key};
 use bytes::Bytes;
 use dunlin_types::limits::{KEY_BYTES_MAX, RECORD_BYTES_MAX};
-use dunlin_types::mutation::{Change, ChangeKind, Mutation};
+use dunlin_types::mutation::{Change, ChangeKind, ElementChange, ElementOperation, Mutation};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::{ROW, STATICS};
 use dunlin_types::schema::{ColumnDef, ColumnKind, MARKER};
@@ -189,9 +189,10 @@ impl ChangeBuilder<'_> {
         check_expansion(rows.len(), rows.len().saturating_sub(1) * self.regulars.size())?;
         for (mut row, values) in repeat_n(std::mem::take(&mut self.regulars), rows.len()).zip(rows) {
             for (column, value) in self.table.clustering().iter().zip(values) {
-                if needs_cell(column) && row.has_value() {
-                    let at = row.cells.partition_point(|(id, _)| *id < column.id);
-                    row.cells.insert(at, (column.id, Some(value.clone())));
+                if needs_cell(column) && row.has_value() && !value.is_empty() {
+                    // The path of a tombstone neither expires nor keeps the row from being purged.
+                    let operation = ElementOperation::Set { path: value.clone(), data: None };
+                    row.elements.push(ElementChange { column: column.id, operation });
                 }
             }
             self.push_write(row_key(self.table, values)?, row);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use dunlin_cql::value::multi_cell::{assemble_block, has_live_element};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{latest_value, only_sibling};
-use dunlin_types::record::row::{RawColumn, RawRow, Row, RowCell, sibling_rows, single_cell};
+use dunlin_types::record::row::{RawColumn, RawElements, RawRow, Row, RowCell, sibling_rows, single_cell};
 use dunlin_types::record::{Origin, RawValue};
 use dunlin_types::schema::{ColumnDef, ColumnId, MARKER};
 use dunlin_types::{Context, ErrorCode, Hlc, Micros, Record, RecordValue, TableDef};
@@ -179,9 +179,15 @@ impl RowDecoder<'_> {
                 if column != MARKER {
                     cells.0.push((column, owned(cell)));
                 }
+            } else if matches!(entry, RawColumn::Elements(_)) && self.is_key(column) {
+                cells.0.extend(written_key_value(cell)?.map(|value| (column, owned(value))));
             }
         }
         Ok(exists.then_some(cells))
+    }
+
+    fn is_key(&self, column: ColumnId) -> bool {
+        self.table.column_by_id(column).is_some_and(|column| column.kind.is_key())
     }
 
     fn cells_of_row(&self, row: &Row, collections: &LiveCells) -> Option<LiveCells> {
@@ -192,10 +198,28 @@ impl RowDecoder<'_> {
                 live.filter(|cell| cell.path.is_empty() && self.table.column_by_id(cell.column).is_some());
             let simple = defined.map(|cell| (cell.column, cell.value.clone()));
             let mut cells = LiveCells(simple.chain(collections.0.iter().cloned()).collect());
+            let columns = row.cells().chunk_by(|a, b| a.column == b.column);
+            for of_key in columns.filter(|cells| self.is_key(cells[0].column)) {
+                let forms = of_key.iter().filter(|cell| !cell.path.is_empty());
+                cells.0.extend(forms.max_by_key(|cell| cell.value.written).map(|cell| {
+                    (cell.column, RecordValue { data: Some(cell.path.clone()), ..cell.value.clone() })
+                }));
+            }
             cells.0.sort_by_key(|(column, _)| *column);
             cells
         })
     }
+}
+
+/// Returns a clustering value as it was last written, which is the path of the latest tombstone in its block.
+fn written_key_value(block: RawValue<'_>) -> Result<Option<RawValue<'_>>, DecodeError> {
+    let (mut elements, mut latest) = (RawElements::new(block), None::<RawValue<'_>>);
+    while let Some((path, tombstone)) = elements.next_element()? {
+        if latest.is_none_or(|latest| latest.written <= tombstone.written) {
+            latest = Some(RawValue { data: Some(path), ..tombstone });
+        }
+    }
+    Ok(latest)
 }
 
 /// Returns the error for data that passed its checksum but cannot be decoded.

@@ -9,7 +9,7 @@ use super::row::{Row, RowCell};
 use super::siblings::SiblingSet;
 use super::trim::trim_expired;
 use super::value::RecordValue;
-use crate::schema::{ConflictMode, TableDef};
+use crate::schema::{ColumnKind, ConflictMode, TableDef};
 use crate::time::{Hlc, Micros};
 use std::collections::BTreeSet;
 
@@ -144,7 +144,7 @@ impl FoldRule<'_> {
     }
 
     fn is_garbage(&self, cell: &RowCell) -> bool {
-        is_dead_before(cell, self.before)
+        (is_dead_before(cell, self.before) && !is_of_key(self.table, cell))
             || (cell.value.written < self.before && self.table.columns.is_dropped(cell.column))
     }
 
@@ -159,12 +159,15 @@ impl FoldRule<'_> {
 
 /// Removes from `row`, a new version that is derived from `set`, the elements that were dead before `before`. Keeps
 /// those of which a sibling has a copy that they may have to hide.
-pub fn fold_new_sibling(row: &mut Row, set: &SiblingSet, before: Micros) {
+pub fn fold_new_sibling(table: &TableDef, row: &mut Row, set: &SiblingSet, before: Micros) {
     let siblings: Vec<Row> = if set.values().len() > 1 { stored_rows(set).collect() } else { Vec::new() };
     let copies = siblings.iter().flat_map(Row::cells).filter(|cell| !is_dead_before(cell, before));
     let copies: BTreeSet<_> = copies.map(|cell| (cell.column, &cell.path)).collect();
     row.retain(|cell| {
-        cell.path.is_empty() || !is_dead_before(cell, before) || copies.contains(&(cell.column, &cell.path))
+        cell.path.is_empty()
+            || !is_dead_before(cell, before)
+            || is_of_key(table, cell)
+            || copies.contains(&(cell.column, &cell.path))
     });
 }
 
@@ -172,6 +175,11 @@ pub fn fold_new_sibling(row: &mut Row, set: &SiblingSet, before: Micros) {
 pub fn latest_row(record: &Record) -> Option<Row> {
     let Record::Latest(latest) = record else { return None };
     latest.to_row().ok()
+}
+
+/// Returns whether a cell keeps the written form of a clustering value, which is the path of a tombstone.
+fn is_of_key(table: &TableDef, cell: &RowCell) -> bool {
+    table.column_by_id(cell.column).is_some_and(|column| matches!(column.kind, ColumnKind::Clustering(_)))
 }
 
 fn is_dead_before(cell: &RowCell, before: Micros) -> bool {

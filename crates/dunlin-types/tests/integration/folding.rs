@@ -149,7 +149,8 @@ fn sibling_keeps_the_tombstones_that_hide_inherited_elements() {
     assert!(merged([&alone, &fold(&alone, 5)]).to_bytes().len() < alone.to_bytes().len());
 
     set.write(&Context::new(), actor, 2, Row::from_iter([cell(b"a", 1, true)]).to_value(at(3), HOST));
-    fold_new_sibling(&mut row, &set, at(5));
+    let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::Siblings);
+    fold_new_sibling(&table, &mut row, &set, at(5));
     assert_eq!(row.cells(), [cell(b"a", 2, false), cell(b"c", 9, false)]);
     let both = Record::Siblings(set);
     assert_eq!(fold(&both, 5), both);

@@ -116,3 +116,24 @@ fn partition_keys_with_different_bytes_are_different_rows() {
         }
     });
 }
+
+#[test]
+fn decimal_clustering_value_keeps_its_scale_when_the_latest_write_expires() {
+    run(async {
+        let node = TestNode::start().await;
+        let mut session = TextSession::new(Arc::clone(&node.services));
+        for table in ["last_write_wins", "siblings"] {
+            let columns = "k int, c decimal, a int, b int, PRIMARY KEY (k, c)";
+            for statement in [
+                format!("CREATE TABLE {table} ({columns}) WITH conflicts = '{table}'"),
+                format!("INSERT INTO {table} (k, c, a) VALUES (1, 19.900, 2)"),
+                format!("UPDATE {table} USING TTL 1 SET b = 3 WHERE k = 1 AND c = 19.90"),
+            ] {
+                assert!(execute(&mut session, &statement).await.starts_with("OK"), "{statement}");
+            }
+            node.advance_wall_clock(std::time::Duration::from_secs(2));
+            let rows = execute(&mut session, &format!("SELECT c, a FROM {table} WHERE k = 1")).await;
+            assert!(rows.contains("ROW\t19.90\t2\n"), "{rows}");
+        }
+    });
+}

@@ -221,7 +221,7 @@ impl Versioner<'_> {
         let is_multi_cell = |id| table.column_by_id(id).is_some_and(|column| column.is_multi_cell);
         row.inherit(earlier, dot.actor.host, is_read, is_multi_cell);
         if let Some(before) = folded {
-            fold_new_sibling(&mut row, set, before);
+            fold_new_sibling(table, &mut row, set, before);
         }
         row.to_value(written, dot.actor.host)
     }
