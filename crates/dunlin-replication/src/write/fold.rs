@@ -1,11 +1,19 @@
 //! Folding of collections: finds the rows with many dead elements in the local replica, and replaces them on all
 //! replicas (`docs/decisions/folding.md`).
 
-use crate::coordinator::Coordinator;
+use crate::coordinator::{Coordinator, GetRequest};
 use crate::core::count;
-use dunlin_types::record::fold::FoldRule;
+use crate::quorum::errors::write_error;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::record::fold::{FoldRule, latest_row};
+use dunlin_types::record::raw::floor_max;
+use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{Consistency, KeyAddress, Micros, Record, ScannedRecord, TableDef, TokenRange};
+use dunlin_types::{
+    ClusterError, Consistency, ErrorCode, Key, KeyAddress, Micros, Record, ScannedRecord, TableDef,
+    TokenRange,
+};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for reading or writing a row on all its replicas.
@@ -70,6 +78,59 @@ impl Coordinator {
                 return Some(next);
             }
         }
+    }
+
+    /// Like [`Coordinator::restore_record`], for a record of another table, whose folds know nothing of this one's
+    /// elements. Returns `false`, and writes nothing, if a fold of either row could hide an element of the other.
+    ///
+    /// # Errors
+    ///
+    /// Also fails if the stored row cannot be read at `level`, or is folded meanwhile.
+    pub async fn restore_foreign_record(
+        &self,
+        table: &TableDef,
+        key: Key,
+        record: Record,
+        level: Consistency,
+        timeout: Duration,
+    ) -> Result<bool, Box<ClusterError>> {
+        let is_element = |cell: &RowCell| !cell.path.is_empty() && cell.value.data.is_some();
+        let has_floor = record.with_bytes(floor_max).is_some();
+        let Some(row) = latest_row(&record).filter(|row| has_floor || row.cells().iter().any(is_element))
+        else {
+            return self.restore_record(table, key, record, level, timeout).await.map(|()| true);
+        };
+        let def = Arc::clone(&self.target(self.core.views.load(), table, &key, level)?.table.def);
+        let read = GetRequest {
+            table: def,
+            key: key.clone(),
+            slice: None,
+            consistency: level,
+            timeout,
+            after: None,
+        };
+        let (stored, now) = (self.read_stored_row(&read).await?, self.core.runtime.wall());
+        if row.loses_elements_to(&stored, now) || stored.loses_elements_to(&row, now) {
+            return Ok(false);
+        }
+        self.restore_record(table, key, record, level, timeout).await?;
+        if stored.cells().is_empty() {
+            return Ok(true);
+        }
+        let after = self.read_stored_row(&read).await?;
+        let has_risen = |column| after.floor(column) > stored.floor(column).max(row.floor(column));
+        if row.cells().iter().any(|cell| has_risen(cell.column)) {
+            let message = "a collection was compacted while it was restored";
+            return Err(write_error(ErrorCode::WriteFailure, message, level, WriteApplied::Maybe));
+        }
+        Ok(true)
+    }
+
+    /// Returns a `last_write_wins` row, which is empty if there is none.
+    async fn read_stored_row(&self, read: &GetRequest) -> Result<Row, Box<ClusterError>> {
+        let found = self.read_key(read).await;
+        let found = found.map_err(|failure| failure.into_read_before_write_error(read.consistency))?;
+        Ok(found.and_then(|found| latest_row(&found.decode().ok()?)).unwrap_or_default())
     }
 
     /// Returns `None` unless the layout is stable and all replicas of the vnode are up.

@@ -1,11 +1,15 @@
 //! Tests of the search for collections to fold.
 
 use dunlin_ranges::RangeEvent;
-use dunlin_testcluster::RequestTestCluster;
 use dunlin_testcluster::wide_table::suffix;
+use dunlin_testcluster::{RequestTestCluster, key};
 use dunlin_types::mutation::{Cells, ChangeKind, ElementChange, ElementOperation};
-use dunlin_types::{ConflictMode, Micros, TableDef, TokenRange};
+use dunlin_types::record::fold::FoldRule;
+use dunlin_types::record::row::{Row, RowCell};
+use dunlin_types::record::{LwwRecord, Origin};
+use dunlin_types::{ConflictMode, Consistency, Micros, Record, RecordValue, TableDef, TokenRange};
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 #[test]
 fn row_that_cannot_be_folded_neither_ends_the_search_nor_repeats_it_at_once() {
@@ -32,6 +36,46 @@ fn row_that_cannot_be_folded_neither_ends_the_search_nor_repeats_it_at_once() {
             cluster.pause(pause_ms).await;
             search(after).await.unwrap();
             assert_eq!(node.core.stats.rows_folded.load(Relaxed), folded);
+        }
+    });
+}
+
+#[test]
+fn restore_from_another_table_fails_if_a_fold_would_hide_an_element() {
+    let cluster = RequestTestCluster::wide(ConflictMode::LastWriteWins);
+    let table = &*cluster.rows;
+    let at = |time: u64| Micros(1_500_000_000_000_000 + time);
+    let row = |elements: &[(u8, u64, bool)]| {
+        let cells = elements.iter().map(|&(path, time, is_live)| {
+            let value =
+                RecordValue { written: at(time), expires: None, data: is_live.then(|| "live".into()) };
+            RowCell { column: 1, path: vec![path].into(), origin: Origin::Client, value }
+        });
+        Record::Latest(LwwRecord::from_row(&cells.collect::<Row>()))
+    };
+    let rule = FoldRule { table, before: at(9), elements_min: 1, retention_us: 100 };
+    let folded = rule.fold(&row(&[(1, 1, true), (2, 5, false)])).unwrap();
+    let (older, later) = (row(&[(3, 4, true)]), row(&[(3, 6, true)]));
+    let cases = [
+        (&folded, &older, false),
+        (&older, &folded, false),
+        (&folded, &later, true),
+        (&folded, &folded, true),
+    ];
+    cluster.sim.run(async {
+        let (coordinator, timeout) = (&cluster.nodes[0].coordinator, Duration::from_secs(5));
+        for (number, (first, second, is_merged)) in cases.into_iter().enumerate() {
+            let key = table.storage_key(&key(&number.to_string()), &suffix(1)).unwrap();
+            for (record, expected) in [(first, true), (second, is_merged)] {
+                let restored = coordinator.restore_foreign_record(
+                    table,
+                    key.clone(),
+                    record.clone(),
+                    Consistency::All,
+                    timeout,
+                );
+                assert_eq!(restored.await.unwrap(), expected, "case {number}");
+            }
         }
     });
 }

@@ -141,12 +141,12 @@ impl TableRestore {
             (bytes, written) = (bytes + left.len(), written + 1);
             batch.push((key, convert_record(into, from, record)?));
             if batch.len() >= WRITES_IN_PARALLEL || bytes >= BATCH_BYTES_MAX {
-                self.calls.write(into, std::mem::take(&mut batch)).await?;
+                self.calls.write(into, from, std::mem::take(&mut batch)).await?;
                 bytes = 0;
                 report(token.0 as f64 / u64::MAX as f64);
             }
         }
-        self.calls.write(into, batch).await?;
+        self.calls.write(into, from, batch).await?;
         Ok(written)
     }
 
@@ -261,7 +261,12 @@ impl RestoreCalls {
     }
 
     /// Writes records to all their replicas, or else to a quorum. Repair then brings them to the others.
-    async fn write(&self, table: &TableDef, records: Vec<(Key, Record)>) -> Result<(), String> {
+    async fn write(
+        &self,
+        table: &TableDef,
+        from: TableId,
+        records: Vec<(Key, Record)>,
+    ) -> Result<(), String> {
         let (core, mut reason) = (self.coordinator.core(), String::new());
         for _ in 0..ATTEMPTS_MAX {
             let view = core.views.load();
@@ -272,9 +277,10 @@ impl RestoreCalls {
             let lacks_nodes = !too_few_nodes(&current.keyspace.def.replication, layout).is_empty();
             let levels = [Consistency::All, Consistency::Quorum, Consistency::One];
             for level in levels.into_iter().take(2 + usize::from(lacks_nodes)) {
-                match write_records(&self.coordinator, table, records.clone(), level).await {
+                match write_records(&self.coordinator, table, from, records.clone(), level).await {
                     Ok(()) => return Ok(()),
-                    Err(error) => reason = error,
+                    Err(RestoreWriteError::Unacknowledged(error)) => reason = error,
+                    Err(RestoreWriteError::Incompatible(error)) => return Err(error),
                 }
             }
             core.runtime.sleep(RETRY_DELAY).await;
@@ -288,24 +294,59 @@ pub fn replaced_error(table: &str) -> String {
     format!("table {table} was truncated, dropped or re-created during the restore: restore it again")
 }
 
-/// Merges restored records into their replicas. Idempotent.
+/// Failure to write restored records, with its message.
+#[derive(Debug)]
+pub enum RestoreWriteError {
+    /// Too few replicas responded. Another attempt may succeed.
+    Unacknowledged(String),
+    /// A record cannot be merged with the row that the table has.
+    Incompatible(String),
+}
+
+/// Merges records that were written to the table `from` into their replicas. Idempotent.
 ///
 /// # Errors
 ///
-/// Fails if a record is not acknowledged at `level`. Others may have been written.
+/// Fails if a record is not acknowledged at `level`, or its merge would lose elements. Others may have been written.
 pub async fn write_records(
     coordinator: &Coordinator,
     table: &TableDef,
+    from: TableId,
     records: Vec<(Key, Record)>,
     level: Consistency,
-) -> Result<(), String> {
+) -> Result<(), RestoreWriteError> {
     let yield_budget = &KeyYieldBudget::default();
     let write = |(key, record): (Key, Record)| async move {
         yield_budget.consume(&*coordinator.core().runtime).await;
-        coordinator.restore_record(table, key, record, level, STEP_TIMEOUT).await
+        // Within one table, an element that a folded range covers was removed.
+        let written = match from == table.id {
+            true => coordinator
+                .restore_record(table, key.clone(), record, level, STEP_TIMEOUT)
+                .await
+                .map(|()| true),
+            false => {
+                coordinator.restore_foreign_record(table, key.clone(), record, level, STEP_TIMEOUT).await
+            }
+        };
+        match written {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(RestoreWriteError::Incompatible(folded_error(table, &key))),
+            Err(error) => Err(RestoreWriteError::Unacknowledged(error.message)),
+        }
     };
     let writes = stream::iter(records).map(write).buffer_unordered(WRITES_IN_PARALLEL);
-    writes.try_collect::<()>().await.map_err(|error| error.message)
+    writes.try_collect::<()>().await
+}
+
+fn folded_error(table: &TableDef, key: &Key) -> String {
+    format!(
+        "cannot merge the row with the stored key \"{}\" into {}.{}: a collection was compacted in one copy, which \
+         would hide elements of the other. Other rows may have been restored. Restore into an empty table, for \
+         example with `dunlin backup restore --as`",
+        key.as_bytes().escape_ascii(),
+        table.keyspace,
+        table.name
+    )
 }
 
 /// Converts a record that was written to table `from` into a record of `table`.

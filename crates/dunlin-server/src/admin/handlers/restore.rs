@@ -9,7 +9,9 @@ use crate::admin::AdminError;
 use bytes::Bytes;
 use dunlin_admin::{LoadParams, LoadResponse, RestoreParams, RestoreResult, TaskStatus, endpoint as api};
 use dunlin_node::Node;
-use dunlin_node::maintenance::restore::{TableRestore, convert_record, replaced_error, write_records};
+use dunlin_node::maintenance::restore::{
+    RestoreWriteError, TableRestore, convert_record, replaced_error, write_records,
+};
 use dunlin_query::yield_budget::KeyYieldBudget;
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::{Consistency, Key, Record};
@@ -62,8 +64,11 @@ pub(super) async fn load(
         records.push((key, convert_record(table, of, record).map_err(AdminError::BadRequest)?));
     }
     let count = records.len();
-    write_records(node.coordinator(), table, records, Consistency::All)
-        .await
-        .map_err(AdminError::Conflict)?;
+    write_records(node.coordinator(), table, of, records, Consistency::All).await.map_err(
+        |error| match error {
+            RestoreWriteError::Unacknowledged(message) => AdminError::Conflict(message),
+            RestoreWriteError::Incompatible(message) => AdminError::BadRequest(message),
+        },
+    )?;
     Ok(LoadResponse { records: count })
 }

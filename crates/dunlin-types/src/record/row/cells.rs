@@ -128,6 +128,19 @@ impl Row {
         self.folded.floor_of(column)
     }
 
+    /// Returns whether a fold of `other` may hide an element of this row that is live at `now`, although `other` has
+    /// no tombstone for it.
+    pub fn loses_elements_to(&self, other: &Row, now: Micros) -> bool {
+        let mut live =
+            self.cells.iter().filter(|cell| !cell.path.is_empty() && cell.value.visible(now).is_some());
+        live.any(|RowCell { column, path, value, .. }| {
+            let cleared = other.find(*column, &[]).map(|tombstone| tombstone.written);
+            let deleted = cleared.max(other.deleted.map(|(at, _)| at));
+            let written = Some(value.written);
+            deleted < written && written <= other.floor(*column) && other.find(*column, path).is_none()
+        })
+    }
+
     pub(crate) fn raise_floor(&mut self, column: u16, to: Hlc) {
         self.folded.0.merge(&FoldedRanges::floor(column, to).0);
     }
