@@ -112,15 +112,15 @@ impl<'a, S> PartStatements<'a, S> {
     /// is sent by itself.
     ///
     /// If they fit in one batch, they are one group, so that nothing is deleted if a write is rejected. Otherwise
-    /// each list is a group, because its order is kept only within a batch.
+    /// each list is a group, because its order is kept only within a batch, and the deletion is the last.
     fn replacement(&self, key: &[Bytes], row: Option<TimedRow>, time: i64) -> Vec<Vec<BoundWrite<'_, S>>> {
-        let mut groups =
-            vec![Vec::from_iter(self.delete.as_ref().map(|delete| bind(delete, [time.into()], key)))];
-        let Some(mut row) = row else { return groups };
+        let deletion = Vec::from_iter(self.delete.as_ref().map(|delete| bind(delete, [time.into()], key)));
+        let Some(mut row) = row else { return vec![deletion] };
         let written = time.saturating_add(1);
         row.columns.iter_mut().flatten().for_each(|cell| cell.written = written);
-        groups[0].extend(self.cell_writes(&row, written));
+        let mut groups = vec![self.cell_writes(&row, written)];
         groups.extend(self.by_column.keys().map(|at| self.list_writes(&row, *at, &[])));
+        groups.push(deletion);
         if groups.iter().flatten().count() <= batch_length(groups.iter().flatten()) {
             return vec![groups.into_iter().flatten().collect()];
         }
@@ -391,7 +391,7 @@ mod tests {
         let statements = PartStatements::prepare(&part, async |text: String| Ok(text));
         let statements = statements.now_or_never().unwrap().unwrap();
         let now = Instant::now();
-        for (elements, lengths) in [(1, &[3][..]), (4095, &[2, 4095])] {
+        for (elements, lengths) in [(1, &[3][..]), (4095, &[1, 4095, 1])] {
             let cell = |seconds| TimedCell {
                 map_key: None,
                 value: "a".into(),
@@ -401,7 +401,7 @@ mod tests {
             let key = [Bytes::from("k")];
             let row = TimedRow { key: key.to_vec(), columns: vec![(0..elements).map(cell).collect()] };
             let groups = statements.replacement(&key, Some(row), 7);
-            assert!(groups[0][0].0.starts_with("DELETE"));
+            assert!(groups.iter().flatten().next_back().unwrap().0.starts_with("DELETE"));
             assert_eq!(Vec::from_iter(groups.iter().map(Vec::len)), lengths);
         }
     }
