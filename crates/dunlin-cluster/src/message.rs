@@ -17,8 +17,8 @@ use std::net::SocketAddr;
 pub enum MembershipMessage {
     /// Opens a gossip exchange. The response is `SynAck`.
     Syn(Syn),
-    /// Response to `Syn`, with the sender's wall clock time.
-    SynAck(SynAck, Micros),
+    /// Response to `Syn`, with the sender's clock.
+    SynAck(SynAck, ClockSample),
     /// Completes a gossip exchange or announces a shutdown. The response is `Done`.
     Ack(Ack),
     /// The sender's chain, if it has a cluster. The response holds the receiver's after merging the two, so this
@@ -41,6 +41,15 @@ pub enum MembershipMessage {
     /// The sender's host id and durable commit log position, which the receiver stores to detect a later
     /// rollback of the sender's data directory. The response is another `Progress`.
     Progress(HostId, RunProgress),
+}
+
+/// Reading of the sender's clock in a [`MembershipMessage::SynAck`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ClockSample {
+    /// Its uncorrected wall clock.
+    pub wall: Micros,
+    /// Its confirmed time without any recent forward step; `None` if it has none yet, or holds no step.
+    pub lowest: Option<Micros>,
 }
 
 /// Payload of [`MembershipMessage::History`], the handshake that detects a rollback.

@@ -12,6 +12,7 @@
 pub(crate) mod steady;
 pub(crate) mod votes;
 
+use crate::message::ClockSample;
 use dunlin_types::runtime::{
     BoxFuture, CLOCK_ERROR_MAX, Clock, LEASE_ERROR_MAX, Rng, Runtime, SharedRuntime, TaskHandle,
 };
@@ -21,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
+use steady::STEP_FOLLOWED_US;
 use tokio::sync::Notify;
 use votes::{ClockReading, ClockVoter, ClockVotes, distance};
 
@@ -55,8 +57,8 @@ struct Readings {
     majority: (AtomicI64, AtomicI64),
     /// Offset of this node's clock when `majority` was computed.
     own: AtomicI64,
-    /// Highest offset of the steady time; `i64::MIN` until it is known.
-    steady_max: AtomicI64,
+    /// Offset that the steady time follows; `i64::MIN` until it is known, and `i64::MAX` if no step is held.
+    lowest: AtomicI64,
     late_start_us: AtomicU64,
     /// Signalled when a clock has stepped, so that the other readings may be outdated too.
     stepped: Notify,
@@ -103,8 +105,8 @@ impl ClusterClock {
             latest: latest.into(),
             majority: (UNCONFIRMED.0.into(), UNCONFIRMED.1.into()),
             own: AtomicI64::new(0),
-            steady_max: i64::MIN.into(),
-            late_start_us: AtomicU64::new(0),
+            lowest: i64::MIN.into(),
+            late_start_us: u64::MAX.into(),
             stepped: Notify::new(),
         });
         let clock = ClusterClock { inner, shared };
@@ -118,22 +120,35 @@ impl ClusterClock {
         Arc::new(ClusterClock { inner, shared: self.shared.clone() })
     }
 
-    /// Returns the uncorrected local wall clock, which is the value sent to peers.
-    pub fn local_wall(&self) -> Micros {
-        self.inner.wall()
+    /// Returns the values that are sent to peers.
+    pub(crate) fn sample(&self) -> ClockSample {
+        let lowest = Some(self.shared.lowest.load(Ordering::Relaxed));
+        let lowest = lowest.filter(|offset| ![i64::MIN, i64::MAX].contains(offset));
+        ClockSample {
+            wall: self.inner.wall(),
+            lowest: lowest.map(|offset| time_at(micros(self.mono()), offset)),
+        }
     }
 
-    /// Records a peer's wall clock, read between `sent` and `received`. Ignores the sample if the round trip
+    /// Records a peer's clock, read between `sent` and `received`. Ignores the sample if the round trip
     /// took too long.
-    pub fn record_sample(&self, host: HostId, wall: Micros, sent: MonoTime, received: MonoTime) {
+    pub(crate) fn record_sample(
+        &self,
+        host: HostId,
+        sample: ClockSample,
+        sent: MonoTime,
+        received: MonoTime,
+    ) {
         let took = received.since(sent);
-        let Ok(wall) = i64::try_from(wall.0) else { return };
+        let Ok(wall) = i64::try_from(sample.wall.0) else { return };
         if took > VOTE_ROUND_TRIP_MAX {
             return;
         }
         // Assume that the peer read its clock halfway through the round trip.
         let offset = wall.saturating_sub(micros(sent.after(took / 2)));
-        let reading = ClockReading { offset, error: (took / 2).as_micros() as i64, own: self.offsets().0 };
+        let lowest = sample.lowest.map(|time| offset_of(time, micros(received)));
+        let reading =
+            ClockReading { offset, error: (took / 2).as_micros() as i64, own: self.offsets().0, lowest };
         let mut peers = self.shared.peers.lock();
         peers.votes.readings.insert(host, reading);
         if took <= ROUND_TRIP_MAX
@@ -152,10 +167,23 @@ impl ClusterClock {
         self.update_bounds(&peers);
     }
 
-    /// Sets the highest offset of [`Clock::steady`] from the monotonic clock, and [`Clock::late_start`].
-    pub(crate) fn set_steady(&self, offset_max: i64, late_start: Micros) {
-        self.shared.late_start_us.store(late_start.0, Ordering::Relaxed);
-        self.shared.steady_max.store(offset_max, Ordering::Release);
+    /// Sets the offset from the monotonic clock that [`Clock::steady`] follows.
+    pub(crate) fn set_lowest(&self, offset: i64) {
+        self.shared.lowest.store(offset, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_late_start(&self, time: Micros) {
+        self.shared.late_start_us.store(time.0, Ordering::Relaxed);
+    }
+
+    /// Returns the lowest offset that any peer has reported.
+    pub(crate) fn lowest_of_peers(&self) -> Option<i64> {
+        self.shared.peers.lock().votes.readings.values().filter_map(|reading| reading.lowest).min()
+    }
+
+    /// Returns the highest offset that has lasted on more than half of the other members.
+    pub(crate) fn lasting_offset(&self) -> Option<i64> {
+        self.shared.peers.lock().votes.lasting_offset()
     }
 
     /// Waits until this node's clock or a peer's has stepped.
@@ -191,7 +219,7 @@ impl ClusterClock {
     /// clock) minus the monotonic clock, and the monotonic clock.
     fn offsets(&self) -> (i64, i64, i64) {
         let mono = micros(self.inner.mono());
-        let own = i64::try_from(self.inner.wall().0).unwrap_or(i64::MAX).saturating_sub(mono);
+        let own = offset_of(self.inner.wall(), mono);
         // Not `clamp`, which panics if min > max: the two bounds may come from different updates.
         let agreed = own
             .max(self.shared.earliest.load(Ordering::Relaxed))
@@ -239,6 +267,11 @@ fn time_at(mono: i64, offset: i64) -> Micros {
     Micros(u64::try_from(mono.saturating_add(offset)).unwrap_or(0))
 }
 
+/// Returns the offset of `time` from the monotonic time `mono`.
+pub(crate) fn offset_of(time: Micros, mono: i64) -> i64 {
+    i64::try_from(time.0).unwrap_or(i64::MAX).saturating_sub(mono)
+}
+
 /// Returns a monotonic time in microseconds.
 pub(crate) fn micros(at: MonoTime) -> i64 {
     i64::try_from(at.0 / 1000).unwrap_or(i64::MAX)
@@ -269,9 +302,9 @@ impl Clock for ClusterClock {
 
     /// Implements invariant T2: a forward step of the confirmed time deletes nothing until it has lasted.
     fn steady(&self) -> Option<Micros> {
-        let offset_max =
-            Some(self.shared.steady_max.load(Ordering::Acquire)).filter(|max| *max > i64::MIN)?;
-        Some(self.confirmed(CLOCK_ERROR_MAX)?.min(time_at(micros(self.mono()), offset_max)))
+        let lowest = Some(self.shared.lowest.load(Ordering::Relaxed)).filter(|offset| *offset > i64::MIN)?;
+        let latest = time_at(micros(self.mono()), lowest.saturating_add(STEP_FOLLOWED_US));
+        Some(self.confirmed(CLOCK_ERROR_MAX)?.min(latest))
     }
 
     fn late_start(&self) -> Micros {
@@ -392,7 +425,7 @@ mod tests {
             runtime.mono.fetch_add(20_000, Ordering::Relaxed);
             let wall = Micros((NOON + runtime.mono.load(Ordering::Relaxed)).saturating_add_signed(*ahead));
             runtime.mono.fetch_add(20_000, Ordering::Relaxed);
-            clocks.record_sample(host(n), wall, asked, clocks.mono());
+            clocks.record_sample(host(n), ClockSample { wall, lowest: None }, asked, clocks.mono());
         }
         clocks.set_voters(voters(others.len() as u64, ClockVoter::Peer));
         (runtime, clocks)
@@ -426,6 +459,25 @@ mod tests {
             let (_, clocks) = node(0, &[heard]);
             clocks.set_voters(voters(3, ClockVoter::Absent));
             assert_eq!(clocks.confirmed(LEASE_ERROR_MAX).is_some(), expected);
+        }
+    }
+
+    #[test]
+    fn offset_has_lasted_if_most_other_members_report_it() {
+        for (reports, peers, expected) in [
+            (&[][..], 0, None),
+            (&[5], 1, Some(5)),
+            (&[5], 2, None),
+            (&[5, 9], 2, Some(5)),
+            (&[1, 5, 9], 3, Some(5)),
+        ] {
+            let (_, clocks) = node(0, &[]);
+            clocks.set_voters(voters(peers, ClockVoter::Peer));
+            for (n, lowest) in (1..).zip(reports) {
+                let sample = ClockSample { wall: Micros(NOON), lowest: Some(Micros(*lowest)) };
+                clocks.record_sample(host(n), sample, MonoTime(0), MonoTime(0));
+            }
+            assert_eq!(clocks.lasting_offset(), expected, "{reports:?} of {peers}");
         }
     }
 
@@ -486,7 +538,7 @@ mod tests {
         let (runtime, clocks) = node(HOUR, &[0]);
         let asked = clocks.mono();
         runtime.mono.fetch_add(10_000_000, Ordering::Relaxed);
-        clocks.record_sample(host(2), Micros(NOON), asked, clocks.mono());
+        clocks.record_sample(host(2), ClockSample { wall: Micros(NOON), lowest: None }, asked, clocks.mono());
         assert_eq!(error(&(runtime, clocks)), HOUR, "a single peer is not a majority");
     }
 

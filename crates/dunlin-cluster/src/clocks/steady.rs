@@ -3,13 +3,15 @@
 //! It follows the lowest offset between the confirmed time and the monotonic clock in the current and the previous
 //! period of uptime. A step back is therefore followed at once, and a step forward after one or two periods. The lowest
 //! offsets are saved as times, so downtime counts as a step, and so does a reboot of all nodes with wrong clocks.
+//!
+//! Peers report their lowest offsets. A node without one starts from theirs, and a node that was down catches up.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// Size of a forward step that is followed at once, in microseconds. It covers an ordinary restart, and leaves a
 /// Paxos receipt 180 of its 300 seconds.
-const STEP_FOLLOWED_US: i64 = 120_000_000;
+pub(super) const STEP_FOLLOWED_US: i64 = 120_000_000;
 
 /// The lowest offsets of the confirmed time from the monotonic clock, in microseconds.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -21,7 +23,7 @@ pub(crate) struct SteadyTime {
 }
 
 impl SteadyTime {
-    /// Starts from the first confirmed offset.
+    /// Starts from an offset.
     pub(crate) fn new(mono: i64, offset: i64) -> SteadyTime {
         SteadyTime { previous: offset, current: offset, period_start: mono }
     }
@@ -34,9 +36,15 @@ impl SteadyTime {
         }
     }
 
-    /// Returns the highest offset that the steady time may have.
-    pub(crate) fn offset_max(&self) -> i64 {
-        self.previous.min(self.current).saturating_add(STEP_FOLLOWED_US)
+    /// Accepts an offset that has lasted for a whole period on other nodes.
+    pub(crate) fn raise(&mut self, offset: i64) {
+        self.previous = self.previous.max(offset);
+        self.current = self.current.max(offset);
+    }
+
+    /// Returns the lowest offset of both periods.
+    pub(crate) fn lowest(&self) -> i64 {
+        self.previous.min(self.current)
     }
 
     /// Returns the same state for a monotonic clock whose zero is at `origin` of the present one.
@@ -63,7 +71,7 @@ mod tests {
             [(1, 9, 0), (24, 9, 0), (47, 9, 0), (48, 9, 9), (49, 2, 2), (50, 9, 2)]
         {
             steady.observe(hour * HOUR, offset * HOUR, HOLD);
-            assert_eq!(steady.offset_max(), expected * HOUR + STEP_FOLLOWED_US, "hour {hour}");
+            assert_eq!(steady.lowest(), expected * HOUR, "hour {hour}");
         }
     }
 
@@ -72,8 +80,8 @@ mod tests {
         let saved = SteadyTime::new(0, 100 * HOUR).rebased(23 * HOUR);
         let mut steady = saved.rebased(-HOUR);
         steady.observe(2 * HOUR, 500 * HOUR, HOLD);
-        assert_eq!(steady.offset_max(), 122 * HOUR + STEP_FOLLOWED_US);
+        assert_eq!(steady.lowest(), 122 * HOUR);
         steady.observe(26 * HOUR, 500 * HOUR, HOLD);
-        assert_eq!(steady.offset_max(), 500 * HOUR + STEP_FOLLOWED_US);
+        assert_eq!(steady.lowest(), 500 * HOUR);
     }
 }

@@ -26,6 +26,8 @@ pub(super) struct ClockReading {
     pub(super) error: i64,
     /// This node's own clock at that moment.
     pub(super) own: i64,
+    /// Lower bound of the peer's lowest offset (see `steady`), if it has one.
+    pub(super) lowest: Option<i64>,
 }
 
 impl ClockReading {
@@ -60,6 +62,19 @@ impl ClockVotes {
         }
         spans.sort_by_key(|span| distance(*span, time));
         spans.get(..needed)?.iter().copied().reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+    }
+
+    /// Returns the highest offset that has lasted on more than half of the other members.
+    pub(super) fn lasting_offset(&self) -> Option<i64> {
+        let of_peer = |voter: &ClockVoter| match voter {
+            ClockVoter::Own => None,
+            ClockVoter::Peer(host) | ClockVoter::Absent(host) => {
+                Some(self.readings.get(host).and_then(|reading| reading.lowest))
+            }
+        };
+        let mut offsets: Vec<Option<i64>> = self.voters.iter().filter_map(of_peer).collect();
+        offsets.sort_unstable();
+        offsets.get(offsets.len().checked_sub(1)? / 2).copied().flatten()
     }
 }
 

@@ -56,7 +56,7 @@ impl Membership {
                 }
                 let response = self.core.update_state(|state| state.gossip.handle_syn(syn, now));
                 response
-                    .map(|response| MembershipMessage::SynAck(response, self.core.clocks.local_wall()))
+                    .map(|response| MembershipMessage::SynAck(response, self.core.clocks.sample()))
                     .map_err(|rejection| {
                         if let GossipRejection::OtherCluster { theirs, .. } = &rejection {
                             self.core.contacts.record_foreign_cluster(*theirs, incoming.peer_addr, now);

@@ -42,6 +42,7 @@ use status::ClusterStatus;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use time_keeper::TimeKeeper;
 
 /// Membership service of a node: maintains gossip, the token ring and the schema, and publishes snapshots of
 /// them (views) for requests to use.
@@ -56,6 +57,7 @@ pub struct Membership {
     gate: Arc<TrafficGate>,
     distributor: Arc<SchemaDistributor>,
     proposer: Arc<SchemaProposer>,
+    time_keeper: TimeKeeper,
     tasks: Mutex<Vec<TaskHandle>>,
 }
 
@@ -76,6 +78,7 @@ impl Membership {
 
     fn assemble(parts: MembershipParts, stored: StoredState, callbacks: MembershipCallbacks) -> Membership {
         let StoredState { chain, acceptor, dropped } = stored;
+        let time_keeper = TimeKeeper::open(&parts);
         let callbacks = Arc::new(callbacks);
         let core = MembershipCore::new(parts, chain, &acceptor, callbacks.clone(), callbacks);
         let status = Arc::new(ClusterStatus { core: core.clone() });
@@ -100,6 +103,7 @@ impl Membership {
             gate,
             distributor,
             proposer,
+            time_keeper,
             tasks: Mutex::default(),
         }
     }
@@ -116,7 +120,7 @@ impl Membership {
         spawn("seeds", Box::pin(self.gossiper.clone().resolve_seeds_loop()));
         spawn("votes", Box::pin(self.proposer.clone().resolve_undecided_votes()));
         spawn("replicas", Box::pin(self.schema.clone().update_definitions_loop()));
-        spawn("time", Box::pin(time_keeper::keep_time(self.core.clone())));
+        spawn("time", Box::pin(self.time_keeper.run(self.core.clone())));
         spawn("isolation", Box::pin(self.status.clone().log_isolation_loop()));
         if !self.core.has_cluster() {
             let bootstrap = Bootstrap { core: self.core.clone(), distributor: self.distributor.clone() };

@@ -286,7 +286,7 @@ impl MembershipCore {
     pub(crate) async fn exchange_gossip(&self, address: SocketAddr) -> Option<HostId> {
         let syn = MembershipMessage::Syn(self.state.lock().gossip.syn());
         let sent_at = self.runtime.mono();
-        let MembershipMessage::SynAck(response, wall) = self.send_request(address, &syn).await? else {
+        let MembershipMessage::SynAck(response, sample) = self.send_request(address, &syn).await? else {
             return None;
         };
         let peer = response.header.from;
@@ -299,7 +299,7 @@ impl MembershipCore {
         });
         match ack {
             Ok(ack) => {
-                self.clocks.record_sample(peer, wall, sent_at, now);
+                self.clocks.record_sample(peer, sample, sent_at, now);
                 if !ack.delta.nodes.is_empty() {
                     self.send_request(address, &MembershipMessage::Ack(ack)).await;
                 }

@@ -72,11 +72,9 @@ impl SimCluster {
         self.world.sleep(RECOVERY).await;
     }
 
-    /// Checks that no purge horizon is ahead of true time. A node that starts without data has no earlier time to
-    /// compare with, so the check ends when there may be one.
+    /// Checks that no purge horizon is ahead of true time.
     pub(super) fn inspect_horizons(&self) {
-        let is_protected = self.options.clock_step_hold_s > 0 && !self.options.is_born_ahead;
-        if !is_protected || self.disks_lost() > 0 || self.replicas_may_have_moved() {
+        if self.options.clock_step_hold_s == 0 || self.options.is_born_ahead {
             return;
         }
         for running in self.running_all() {

@@ -162,3 +162,35 @@ fn forward_step_of_all_clocks_deletes_nothing() {
         });
     }
 }
+
+/// Returns the seconds by which a node's steady time is behind its cluster time.
+fn lag_s(script: &Script, machine: u32) -> u64 {
+    let runtime = &script.node(machine).runtime;
+    let steady = runtime.steady().expect("the time is confirmed");
+    runtime.wall().0.saturating_sub(steady.0) / 1_000_000
+}
+
+#[test]
+fn node_that_joins_after_a_forward_step_does_not_follow_it() {
+    let options = SimOptions { clock_step_hold_s: 86_400, joiners: 1, ..script::options(3) };
+    script::run(options, "'dc1': 1", |script| async move {
+        script.sleep(2).await;
+        script.set_clocks(&[0, 1, 2, 3], MONTH);
+        script.start(3).await;
+        script.sleep(10).await;
+        assert!(lag_s(&script, 3) > 29 * 86_400);
+    });
+}
+
+#[test]
+fn node_that_was_down_catches_up_with_the_steady_time_of_the_others() {
+    let options = SimOptions { clock_step_hold_s: 86_400, repair_interval_s: 0, ..script::options(3) };
+    script::run(options, "'dc1': 3", |script| async move {
+        script.sleep(2).await;
+        script.cluster.crash(2, false);
+        script.sleep(150).await;
+        script.start(2).await;
+        script.sleep(5).await;
+        assert_eq!(lag_s(&script, 2), 0);
+    });
+}

@@ -256,7 +256,8 @@ fn clocks(node: &Node) -> Vec<String> {
          members that are down, and check NTP on all nodes"
             .to_owned()
     });
-    lines.chain(unconfirmed).chain(held_clock_step(node, 3600)).collect()
+    // A shorter lag is usual on a laptop, and after a cluster was switched off for some days.
+    lines.chain(unconfirmed).chain(held_clock_step(node, 7 * 86_400)).collect()
 }
 
 /// Describes by how much deletions lag behind the cluster's time, if that is at least `lag_s_min` seconds.
@@ -264,8 +265,8 @@ pub(super) fn held_clock_step(node: &Node, lag_s_min: u64) -> Option<String> {
     let lag_s = age_s(node, node.runtime.steady()?);
     (lag_s >= lag_s_min).then(|| {
         format!(
-            "the clocks stepped forward, or this node was down: for one or two times repair.clock_step_hold_s, \
-             it deletes old data {lag_s} s later than usual; if the clocks are right, no action is needed"
+            "the clocks stepped forward, or most nodes were down: for one or two times repair.clock_step_hold_s, \
+             this node deletes old data {lag_s} s later than usual; if the clocks are right, no action is needed"
         )
     })
 }
