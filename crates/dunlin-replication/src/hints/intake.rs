@@ -2,6 +2,7 @@
 
 use super::{HintOrigin, HintStore};
 use crate::core::ReplicationCore;
+use crate::message::MergeRequest;
 use crate::message::ReplicaRejection;
 use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
 use crate::replica::backdated::note_write;
@@ -9,8 +10,7 @@ use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
 use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
 use dunlin_ring::Fence;
-use dunlin_types::runtime::CLOCK_ERROR_MAX;
-use dunlin_types::{Durability, HostId, Micros, RecordBytes, TokenRange};
+use dunlin_types::{Durability, HostId, RecordBytes, TokenRange};
 use futures::future::join_all;
 use std::sync::Arc;
 
@@ -50,10 +50,7 @@ impl HintStore {
 /// Returns whether a hint is older than the table's `gc_grace` by the steady time, and so may be dropped
 /// (invariant T2). That proves nothing about a younger one, because the grace period may have been raised.
 pub(super) fn is_too_old(core: &ReplicationCore, view: &View, hint: &Hint) -> bool {
-    core.runtime.steady().is_some_and(|now| is_older_than_grace(view, hint, now))
-}
-
-fn is_older_than_grace(view: &View, hint: &Hint, now: Micros) -> bool {
+    let Some(now) = core.runtime.steady() else { return false };
     let grace_s = view.table(hint.at.table).map_or(0, |table| table.def.gc_grace_s);
     now.0.saturating_sub(hint.since().0) > u64::from(grace_s).saturating_mul(1_000_000)
 }
@@ -92,10 +89,6 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
     let Some(time) = PurgeTime::read(&*core.runtime, core.config.repair.purge_margin) else {
         return HintOutcome::Failed;
     };
-    // The steady time lags. Until it tells whether the clocks are right, the hint is neither applied nor dropped.
-    if core.runtime.confirmed(CLOCK_ERROR_MAX).is_none_or(|now| is_older_than_grace(view, &hint, now)) {
-        return HintOutcome::Failed;
-    }
     let knows_horizon = view.is_read_from(table, token, core.me())
         && core.ranges.may_serve(table, TokenRange { first: token, last: token });
     let write = DeferredWrite { token, created: hint.created, since: hint.since(), knows_horizon };
@@ -105,7 +98,7 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
         WriteAdmission::Later => return HintOutcome::Failed,
     }
     let record = RecordBytes::from_record(&hint.record);
-    note_write(core, hint.at.borrowed(), &record, hint.created);
+    note_write(core, &MergeRequest::repair(hint.at.clone(), record.clone(), hint.created));
     let merged = core.local.merge(hint.at.borrowed(), &record, Durability::Synced).await;
     // An exchange may have started and read the replica since the admission.
     core.ranges.note_tombstone(table, token, write.deleted_from(time));
