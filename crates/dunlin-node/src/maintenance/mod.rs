@@ -14,7 +14,7 @@ use dunlin_replication::view::current::Views;
 use dunlin_storage::{Engine, EngineError};
 use dunlin_store::{StoreHandle, run_job};
 use dunlin_types::runtime::{CLOCK_ERROR_MAX, SharedRuntime, blocking, wait_confirmed};
-use dunlin_types::{LogLimiter, Micros, TableId};
+use dunlin_types::{LogLimiter, Micros, NotReadyReason, TableId};
 use snapshot_metadata::metadata_by_member;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,7 +117,10 @@ impl Archiver {
         let mut log_limiter = LogLimiter::every(LOG_INTERVAL);
         loop {
             if wait_confirmed(&*self.runtime, UNDATED_LOG_MAX).await.is_none() {
-                self.engine.stop_retaining_log();
+                // The log of a node that waits for the other members does not grow.
+                if self.readiness.not_ready_reason() != Some(NotReadyReason::Starting) {
+                    self.engine.stop_retaining_log();
+                }
                 continue;
             }
             // A node that is not ready may have a stale schema, so its view is not archived.
