@@ -6,7 +6,7 @@
 use dunlin_storage::format::{self, FORMAT, UnsupportedFormat};
 use dunlin_storage::fs::{Fs, LockGuard, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::RESTORED;
-use dunlin_types::runtime::Runtime;
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, Runtime};
 use dunlin_types::{Actor, ClusterId, Generation, HostId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,9 @@ const DATA_SUBDIRS: [&str; 3] = ["commitlog", "tables", "system"];
 /// copy. Generations follow the clock in seconds, but quick restarts run ahead of it, and the copy has no
 /// record of the generations used after it was made.
 const RESTORE_SKIPS: u64 = 5;
+/// Number of generations from which a start draws one while they are far ahead of the clock, which then cannot tell
+/// it from the starts that a rolled-back directory has forgotten.
+const GENERATION_CHOICES: u64 = 4096;
 
 /// Error that prevents a node from using its data directory.
 #[derive(Debug, thiserror::Error)]
@@ -128,8 +131,12 @@ impl Identity {
         let previous = old.as_ref().map_or(0, |f| f.generation);
         let rolled_back = exists(&*fs, RESTORED).map_err(|e| io_error(dir, RESTORED, e))?;
         let skipped = if rolled_back { RESTORE_SKIPS } else { 0 };
-        // Seconds since 1970 as a lower bound keep generations increasing even after a rollback.
-        let generation = (previous + 1).max(runtime.wall().0 / 1_000_000) + skipped;
+        let now_s = runtime.wall().0 / 1_000_000;
+        let generation = match previous > now_s + CLOCK_ERROR_MAX.as_secs() {
+            true => previous + 1 + runtime.below(GENERATION_CHOICES) + skipped * GENERATION_CHOICES,
+            // Seconds since 1970 as a lower bound keep generations increasing even after a rollback.
+            false => (previous + 1).max(now_s) + skipped,
+        };
         debug_assert!(generation > previous, "invariant V1: every start opens a new incarnation");
         let mut file = old.unwrap_or_else(|| NodeFile {
             host_id: HostId::from_words(runtime.random(), runtime.random()).to_string(),

@@ -1,5 +1,6 @@
 use super::*;
 use dunlin_testkit::InstantRuntime;
+use dunlin_testkit::executor::{SimRuntime, SimWorld};
 use dunlin_testkit::fs::MemFs;
 
 fn open(fs: &MemFs) -> Result<Identity, IdentityError> {
@@ -52,6 +53,22 @@ fn restored_directory_skips_generations_of_later_quick_restarts() {
     let missed = (0..3).map(|_| open(&fs).unwrap().generation()).max().unwrap();
     replace_file(&copy, RESTORED, b"").unwrap();
     assert!(open(&copy).unwrap().generation() > missed);
+}
+
+#[test]
+fn rolled_back_directory_reuses_no_generation_that_is_ahead_of_the_clock() {
+    let (fs, world) = (MemFs::new(), SimWorld::new(1));
+    let runtime = SimRuntime::start(&world);
+    let start =
+        |fs: &MemFs| Identity::open(Arc::new(fs.clone()), Path::new("/data"), "c", &*runtime).unwrap();
+    let first = start(&fs);
+    first.skip_generations(Generation(first.generation().0 + 86_400)).unwrap();
+    drop(first);
+    let (copy, restored) = (fs.fork(), fs.fork());
+    let forgotten = [(); 3].map(|()| start(&fs).generation());
+    assert!(!forgotten.contains(&start(&copy).generation()));
+    replace_file(&restored, RESTORED, b"").unwrap();
+    assert!(start(&restored).generation() > forgotten[2]);
 }
 
 #[test]
