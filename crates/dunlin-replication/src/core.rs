@@ -151,7 +151,7 @@ impl ReplicationCore {
         let views = Arc::new(self.views.for_worker());
         Arc::new(ReplicationCore {
             transport: Arc::new(TracingTransport { transport, views: views.clone() }),
-            local: LocalReplica::new(store, runtime.clone(), self.clock.clone()),
+            local: self.local.for_worker(store, runtime.clone()),
             runtime,
             views,
             clock: self.clock.clone(),

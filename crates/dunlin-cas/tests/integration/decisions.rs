@@ -121,6 +121,17 @@ fn fast_client_clock_does_not_move_the_timestamps_of_other_partitions() {
 }
 
 #[test]
+fn sibling_from_the_future_does_not_move_the_timestamps_of_other_tables() {
+    let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::Siblings);
+    cluster.sim.run(async {
+        cluster.put_ahead_of_first(cluster.mutate("p", [set(0, 1, "5")])).await;
+        assert_eq!(cluster.serial_texts(2).await, ["5"]);
+        cluster.pause(10).await;
+        assert_eq!(cluster.nodes[2].core.clock.tick(cluster.wall()), cluster.wall());
+    });
+}
+
+#[test]
 fn ballot_in_the_future_expires_nothing_and_dates_only_partitions_with_rows_from_then() {
     in_both_modes(async |cluster| {
         let future = Micros(cluster.wall().0 + 8 * 3_600_000_000);

@@ -14,7 +14,7 @@ use crate::quorum::errors::{not_started_error, rejection_error, with_applied, wr
 use crate::write::version::VersionedWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
-use dunlin_types::{ClusterError, Durability, ErrorCode, Hlc, MonoTime};
+use dunlin_types::{ClusterError, ConflictMode, Durability, ErrorCode, Hlc, MonoTime};
 use futures::TryFutureExt;
 use futures::future::{join, join_all, try_join_all};
 use std::sync::Arc;
@@ -74,7 +74,10 @@ impl Coordinator {
             |time| BatchPreparation { open: self.hints.batches.begin(core.actor), time, bytes: 0.into() };
         let wall =
             core.confirmed_time(first.consistency, first.timeout).await.map_err(BatchError::at(None))?;
-        let mut batch = begin(WriteTime { wall, written: core.clock.tick(wall) });
+        let has_only_siblings =
+            requests.iter().all(|request| request.table.conflicts == ConflictMode::Siblings);
+        let written = if has_only_siblings { core.local.sibling_time(wall) } else { core.clock.tick(wall) };
+        let mut batch = begin(WriteTime { wall, written });
         let mut parts = self.prepare_parts(&batch, requests, end).await?;
         if let Some(latest) = parts.iter().filter_map(|part| part.latest).max() {
             batch.time.written = core.clock.tick_after(latest, batch.time.wall);

@@ -18,23 +18,35 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use std::sync::Arc;
 
-/// The local store, wrapped to advance the hybrid clock on writes and to record trace spans.
+/// The local store, wrapped to observe the times of writes and to record trace spans.
 #[derive(Clone)]
 pub struct LocalReplica {
     /// The underlying store.
     pub store: Arc<dyn ReplicaStore>,
     runtime: SharedRuntime,
     clock: Arc<HlcClock>,
+    /// Follows the write times of `siblings` records, and dates only writes to such tables.
+    siblings_clock: Arc<HlcClock>,
 }
 
 impl LocalReplica {
     /// Creates a local replica over `store`.
     pub fn new(store: Arc<dyn ReplicaStore>, runtime: SharedRuntime, clock: Arc<HlcClock>) -> LocalReplica {
-        LocalReplica { store, runtime, clock }
+        LocalReplica { store, runtime, clock, siblings_clock: Arc::default() }
     }
 
-    /// Returns a hybrid clock timestamp that is later than every write observed so far, or `None` if the time
-    /// is not confirmed.
+    /// Returns the same replica for another worker, which has its own runtime and handle on the store.
+    pub(crate) fn for_worker(&self, store: Arc<dyn ReplicaStore>, runtime: SharedRuntime) -> LocalReplica {
+        LocalReplica { store, runtime, ..self.clone() }
+    }
+
+    /// Returns the time of a write to a `siblings` table: later than the [observed](LocalReplica::observe) records.
+    pub(crate) fn sibling_time(&self, wall: Hlc) -> Hlc {
+        let now = self.clock.tick(wall);
+        if self.siblings_clock.is_behind(now) { now } else { self.siblings_clock.tick(now) }
+    }
+
+    /// Returns a hybrid clock timestamp, or `None` if the time is not confirmed.
     pub fn now(&self) -> Option<Hlc> {
         self.runtime.confirmed(CLOCK_ERROR_MAX).map(|wall| self.clock.tick(wall))
     }
@@ -211,12 +223,12 @@ impl LocalReplica {
         })
     }
 
-    /// Advances the hybrid clock to the latest write time of a `siblings` record. In any other record, that time may
-    /// come from a client's clock, and must not spread to other keys (invariant V12).
+    /// Makes this node's next writes to `siblings` tables later than a record of such a table. No write time reaches
+    /// other tables, where one that is ahead would hide the writes of clients with right clocks (invariant V12).
     #[inline]
     pub fn observe(&self, record: &RecordView) {
         if record.has_siblings && self.clock.is_behind(record.written_max) {
-            self.clock.observe(record.written_max, self.runtime.wall());
+            self.siblings_clock.observe(record.written_max, self.runtime.wall());
         }
     }
 }

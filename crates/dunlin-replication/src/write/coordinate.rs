@@ -78,7 +78,7 @@ impl Coordinator {
             return Ok(context_with(request.last_context(), write.mark, value, &target.table.def));
         }
         let wall = core.runtime.wall();
-        let now = WriteTime { wall, written: core.clock.tick(wall) };
+        let now = WriteTime { wall, written: core.local.sibling_time(wall) };
         let nothing = request.rows.iter().map(|_| PriorRow::default()).collect();
         let (record, dot) =
             Versioner::new(core, &target.table.def).add_sibling(request, nothing, Author::NonReplica, now)?;

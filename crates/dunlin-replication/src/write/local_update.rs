@@ -89,7 +89,7 @@ impl AssignmentAttempt<'_> {
         let CoordinatedWrite { coordinator, request, ref target, .. } = *self.write;
         let core = &*coordinator.core;
         let wall = core.runtime.wall();
-        let now = WriteTime { wall, written: core.clock.tick(wall) };
+        let now = WriteTime { wall, written: core.local.sibling_time(wall) };
         let detach_threshold_bytes =
             if core.runtime.buggify("write_alone") { 0 } else { DETACH_THRESHOLD_BYTES };
         let priors = match self.observed {
