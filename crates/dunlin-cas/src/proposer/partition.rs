@@ -187,12 +187,14 @@ impl PartitionProposer {
 
     /// Returns a request of the current ballot.
     fn request(&self, action: PaxosAction, mut reads: PaxosReads) -> PaxosRequest {
-        // Invariant P6: write times do not follow a ballot in the future. If the register was purged, any row of
-        // the partition may have the latest one.
-        reads.written |= !reads.receipts.is_empty()
-            && self.voters.table().is_clustered()
-            && self.highest.is_ahead_of(self.proposer.core.runtime.wall());
+        reads.written |= self.voters.table().is_clustered() && self.is_dated_by_rows(&reads);
         self.voters.request(action, reads)
+    }
+
+    /// Returns whether `reads` are for writes whose times do not follow the ballot, because that is in the future.
+    /// Invariant P6: if the register was purged, any row of the partition may have the latest time, on any voter.
+    fn is_dated_by_rows(&self, reads: &PaxosReads) -> bool {
+        !reads.receipts.is_empty() && self.highest.is_ahead_of(self.proposer.core.runtime.wall())
     }
 
     /// Sends the ballot's last proposal to the replicas that need it, without waiting for them.
@@ -222,7 +224,8 @@ impl PartitionProposer {
         let started = runtime.mono();
         let trace = self.operations().find_map(|next| next.trace.clone());
         let round = PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?;
-        let votes = trace::within(trace.as_ref(), std::pin::pin!(round.run(committed))).await;
+        let hears_all = self.is_dated_by_rows(&request.reads);
+        let votes = trace::within(trace.as_ref(), std::pin::pin!(round.run(committed, hears_all))).await;
         debug_assert!(
             votes.is_err() || self.voters.own_index(self.voters.proposers()).is_some(),
             "invariant P3: only an owner in the layout that serves reads proposes"

@@ -16,7 +16,7 @@ use dunlin_replication::paxos_table::check_may_vote;
 use dunlin_replication::quorum::calls::ReplicaError;
 use dunlin_replication::quorum::errors::{not_applied, outcome_of};
 use dunlin_replication::quorum::failure::FailureCause;
-use dunlin_replication::quorum::fanout::{Fanout, Response};
+use dunlin_replication::quorum::fanout::{Event, Fanout, Response};
 use dunlin_replication::quorum::levels::{Mask, indexes};
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
@@ -34,6 +34,9 @@ use std::time::Duration;
 const BUSY_PROPOSERS: usize = 8;
 /// Time after which a request that only a quorum got is sent to the other voters.
 const SPARE_VOTERS_DELAY: Duration = Duration::from_millis(25);
+/// Time for which a round that should hear all voters waits for those beyond its quorum. It is below the delay after
+/// which a statement goes to a second proposer.
+const REMAINING_VOTES_WAIT: Duration = Duration::from_millis(200);
 
 /// Reason why a ballot ends before it is closed.
 pub(super) enum BallotError {
@@ -97,13 +100,21 @@ impl<'a> PaxosRound<'a> {
     }
 
     /// Returns the votes of a quorum that includes this node. `committed` are the rows that the request commits;
-    /// replicas that do not vote get them as a write, and those that miss them get a hint.
-    pub async fn run(mut self, committed: Option<&RecordBytes>) -> Result<Vec<PaxosVote>, BallotError> {
+    /// replicas that do not vote get them as a write, and those that miss them get a hint. With `hears_all`, the votes
+    /// of the other live voters are included if they come soon.
+    pub async fn run(
+        mut self,
+        committed: Option<&RecordBytes>,
+        hears_all: bool,
+    ) -> Result<Vec<PaxosVote>, BallotError> {
         let core = &*self.proposer.core;
         let voters = self.voters;
         let resyncs = core.ranges.resyncs();
         let own_vote = self.vote_locally().await?;
-        self.collect_votes(own_vote).await;
+        self.collect_votes(own_vote, if hears_all { 0 } else { self.spare_voters() }).await;
+        if hears_all && self.phase.has_succeeded(voters) {
+            self.collect_remaining_votes().await;
+        }
         self.finish_in_background(committed);
         if let Err(error) = check_may_vote(core, voters.register.table, voters.register.token) {
             return Err(self.own_rejection(store_rejection(core, error)));
@@ -162,10 +173,9 @@ impl<'a> PaxosRound<'a> {
         self.voters.members & self.voters.target.replicas.alive & !self.voters.fastest_quorum()
     }
 
-    async fn collect_votes(&mut self, own_vote: AcceptorStep<'_>) {
+    async fn collect_votes(&mut self, own_vote: AcceptorStep<'_>, mut spare: Mask) {
         let core = &*self.proposer.core;
         let mut own_vote = std::pin::pin!(own_vote.finish().fuse());
-        let mut spare = self.spare_voters();
         self.send_to(self.voters.members & !spare);
         let mut timer = core.runtime.sleep(if spare == 0 {
             core.remaining(self.fanout.deadline)
@@ -203,6 +213,17 @@ impl<'a> PaxosRound<'a> {
             if needs_spare && spare != 0 {
                 self.send_to(std::mem::take(&mut spare));
                 timer = core.runtime.sleep(core.remaining(self.fanout.deadline));
+            }
+        }
+    }
+
+    async fn collect_remaining_votes(&mut self) {
+        let core = &*self.proposer.core;
+        let mut timer =
+            core.runtime.sleep(REMAINING_VOTES_WAIT.min(core.remaining(self.fanout.deadline) / 2));
+        while let Event::Response(response) = self.fanout.next_or(&mut timer).await {
+            if let Some((index, vote)) = vote_in(core, &self.voters.target, response) {
+                self.record_vote(index, vote);
             }
         }
     }

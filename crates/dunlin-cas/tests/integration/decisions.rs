@@ -4,12 +4,17 @@ use crate::statement::CasCluster;
 use crate::statement::NumberStatement::{Clear, Increment, Insert, Reset};
 use dunlin_cas::{CasOutcome, CasRequest};
 use dunlin_testcluster::RequestTestCluster;
-use dunlin_testcluster::wide_table::{MODES, set};
+use dunlin_testcluster::wide_table::{MODES, set, suffix};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::mutation::Change;
+use dunlin_types::partition::key::prefix;
 use dunlin_types::partition::{KeyRange, Slice};
-use dunlin_types::{ConflictMode, Consistency, ErrorCode, Micros, Record, SerialConsistency};
+use dunlin_types::record::{Bundle, LwwRecord, Origin};
+use dunlin_types::{
+    ConflictMode, Consistency, Durability, ErrorCode, KeyRef, Micros, Record, RecordBytes, RecordValue,
+    SerialConsistency,
+};
 use futures::future::join_all;
 
 fn in_both_modes(test: impl AsyncFn(&CasCluster)) {
@@ -143,6 +148,26 @@ fn ballot_in_the_future_expires_nothing_and_dates_only_partitions_with_rows_from
         cluster.put_ahead_of_first(cluster.mutate("p", [set(9, 1, "x")])).await;
         let outcome = cluster.decide(0, Insert(2)).await;
         assert!(matches!(outcome, CasOutcome::Applied { written } if written > cluster.wall()));
+    });
+}
+
+/// The quorum has purged the register and a tombstone from the time when the clocks were ahead.
+#[test]
+fn ballot_in_the_future_supersedes_a_tombstone_that_only_the_slowest_voter_still_has() {
+    let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::LastWriteWins);
+    cluster.sim.run(async {
+        let [proposer, _, last] = cluster.proposer_order();
+        let future = cluster.wall().0 + 8 * 3_600_000_000;
+        cluster.promise_everywhere(Micros(future + 1_000_000)).await;
+        let deleted = Record::Latest(LwwRecord::new(Origin::Client, RecordValue::tombstone(Micros(future))));
+        let record = RecordBytes::from_record(&Record::Bundle(Bundle::new(vec![(suffix(0), deleted)], None)));
+        let key = prefix(b"p").unwrap();
+        let at = KeyRef::new(cluster.rows.id, cluster.layout.token(&cluster.rows, &key), &key);
+        cluster.nodes[last].core.local.merge(at, &record, Durability::Synced).await.unwrap();
+        cluster.link(last, LinkState::Slow(50));
+        cluster.decide(proposer, Insert(0)).await;
+        cluster.link(last, LinkState::Up);
+        assert_eq!(cluster.partition_texts("p").await.len(), 1);
     });
 }
 
