@@ -170,9 +170,17 @@ fn repair_table(
             losses.extend(missing.into_iter().map(loss));
             manifest
         }
-        Ok(_) | Err(OpenError::Engine(EngineError::Corrupt { .. })) => {
+        Ok(Manifest { flushed, .. }) => {
+            let file = manifest::manifest_path(dir, table);
+            let quarantined = Some(quarantine(fs, &file).map_err(failed("quarantine", &file))?);
             let what =
-                "the manifest is missing or corrupt, or is an older copy; it was rebuilt from the SSTables";
+                "the manifest or the commit log is an older copy; the manifest was rebuilt from the SSTables";
+            losses.push(FileLoss { file, what, quarantined });
+            // An older commit log may have records that were flushed and have since been deleted and purged.
+            Manifest { flushed, ..rebuild_manifest(fs, table, dir, &present, losses)? }
+        }
+        Err(OpenError::Engine(EngineError::Corrupt { .. })) => {
+            let what = "the manifest is missing or corrupt; it was rebuilt from the SSTables";
             losses.push(discard(fs, &manifest::manifest_path(dir, table), what)?);
             create_dirs(fs, dir).map_err(failed("create", dir))?;
             rebuild_manifest(fs, table, dir, &present, losses)?

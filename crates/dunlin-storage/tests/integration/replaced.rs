@@ -4,6 +4,8 @@ use crate::support::{EngineDriver, TABLES, all, table_options, tiny};
 use dunlin_storage::fs::{Fs, read_file};
 use dunlin_storage::{rebuild_catalog, scrub_directory};
 use dunlin_testkit::fs::MemFs;
+use dunlin_types::TokenRanges;
+use std::ops::ControlFlow;
 
 fn write_and_flush(driver: &mut EngineDriver) {
     (0..12).for_each(|_| driver.write().expect("write"));
@@ -70,4 +72,23 @@ fn scrub_rebuilds_an_older_catalog_and_manifest() {
     rebuild_catalog(&driver.fs, TABLES.map(|table| (table, table_options(table)))).expect("a catalog");
     driver.start().expect("open");
     assert!(driver.engine().replaced_tables().is_empty() && all(driver.engine()) == rows);
+}
+
+#[test]
+fn scrub_replays_no_flushed_record_of_an_older_commit_log() {
+    let mut driver = EngineDriver::new(1, tiny());
+    driver.start().expect("open");
+    (0..12).for_each(|_| driver.write().expect("write"));
+    driver.engine().commit().expect("commit");
+    let older = driver.fs.fork();
+    for table in TABLES {
+        let nothing = || Some(TokenRanges::default());
+        driver.engine().cleanup(table, &nothing, &mut |_| ControlFlow::Continue(())).expect("cleanup");
+    }
+    driver.stop(None);
+    driver.fs.restore_path(&older, "commitlog").expect("put back");
+    assert!(scrub_directory(&driver.fs, &tiny()).expect("scrub").lost_data());
+    rebuild_catalog(&driver.fs, TABLES.map(|table| (table, table_options(table)))).expect("a catalog");
+    driver.start().expect("open");
+    assert!(all(driver.engine()).is_empty());
 }
