@@ -58,7 +58,6 @@ use crate::fs::{Fs, LockGuard, Space, create_dirs, if_found, is_missing, remove_
 use crate::manifest::{self, Catalog, TABLES};
 use crate::memtable::ChunkPool;
 use crate::options::EngineOptions;
-use crate::quarantine::quarantine;
 use crate::snapshot::{self, EngineSnapshot};
 use crate::sstable::SstShared;
 use arc_swap::{ArcSwap, Guard};
@@ -362,17 +361,11 @@ impl Engine {
                 path == manifest::manifest_path(&table.dir, id)
                     || path == table.checkpoint_path()
                     || table.state().sstables.all().any(|s| s.path() == path)
+                    || table.is_replaced.load(Ordering::Relaxed)
             });
-            if is_live {
-                continue;
+            if !is_live {
+                self.fs.remove(&path)?;
             }
-            // An older manifest does not list the newer SSTables, which may have the only copy of their data.
-            if path.ends_with(".sst")
-                && tables.get(&id).is_some_and(|t| t.is_replaced.load(Ordering::Relaxed))
-            {
-                quarantine(&*self.fs, &path)?;
-            }
-            self.fs.remove(&path)?;
         }
         for entry in if_found(self.fs.list(file_digests::DIR))?.unwrap_or_default() {
             if manifest::table_of(&entry.name).is_some_and(|id| !tables.contains_key(&id)) {

@@ -3,7 +3,8 @@
 use super::Engine;
 use super::table::VersionEdit;
 use crate::error::EngineError;
-use crate::manifest::Removals;
+use crate::manifest::{self, Removals};
+use crate::quarantine::quarantine;
 use dunlin_types::{TableId, TokenRange};
 use std::sync::atomic::Ordering;
 
@@ -20,13 +21,24 @@ impl Engine {
     }
 
     /// Makes the present files of a replaced table its own, durably. `random` is a random number, which invalidates
-    /// the cursors of the table's changes.
+    /// the cursors of the table's changes. SSTables that the manifest does not list are moved to `quarantine/`: they
+    /// may be newer than it, and have the only copy of their data.
     ///
     /// # Errors
     ///
-    /// Fails if the table does not exist or its manifest cannot be written.
+    /// Fails if the table does not exist, an SSTable cannot be moved, or the manifest cannot be written.
     pub fn accept_replaced(&self, table: TableId, random: u64) -> Result<(), EngineError> {
         let table = self.table(table)?;
+        for file in manifest::list(&*self.fs, &table.dir)? {
+            let path = format!("{}/{}", table.dir, file.name);
+            let is_sstable = path.ends_with(".sst") && manifest::table_of(&file.name) == Some(table.id);
+            if is_sstable && !table.state().sstables.all().any(|listed| listed.path() == path) {
+                let what =
+                    format!("move the unlisted SSTable {path} to quarantine/ (move it elsewhere yourself)");
+                let moved = quarantine(&*self.fs, &path).and_then(|_| self.fs.remove(&path));
+                moved.map_err(|e| EngineError::io(what, &e))?;
+            }
+        }
         let edit = VersionEdit {
             outputs: Vec::new(),
             inputs: &[],

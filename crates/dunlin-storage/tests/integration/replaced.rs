@@ -38,8 +38,8 @@ fn older_table_is_reported_until_it_is_accepted() {
             driver.start().expect("open");
             assert_eq!(driver.engine().replaced_tables(), [TABLES[0]], "{path}");
         }
-        assert_eq!(driver.fs.list("quarantine").is_ok(), path == manifest(), "no SSTable is deleted");
         driver.engine().accept_replaced(TABLES[0], 7).expect("accept");
+        assert_eq!(driver.fs.list("quarantine").is_ok(), path == manifest(), "no SSTable is deleted");
         driver.stop(Some(1));
         driver.start().expect("open");
         assert!(driver.engine().replaced_tables().is_empty());
