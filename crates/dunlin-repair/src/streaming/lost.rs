@@ -5,9 +5,10 @@ use crate::maintenance::{ClusterState, Maintenance, POLL_INTERVAL};
 use dunlin_ranges::trust::LostMark;
 use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::unfinished_registers::paxos_state;
 use dunlin_replication::view::View;
-use dunlin_storage::Engine;
-use dunlin_types::{MonoTime, TableId};
+use dunlin_storage::{Engine, EngineError, ReadMode};
+use dunlin_types::{MonoTime, Position, TableId, TokenRange, TokenRanges};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -15,11 +16,15 @@ use std::time::Duration;
 
 /// Polling interval while a node that was rolled back waits for the current layouts and schema.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of records in one page of the search for proposals.
+const PAGE_RECORDS: usize = 1024;
+/// Approximate size of such a page.
+const PAGE_BYTES: usize = 1 << 20;
 
 /// Resynchronises the lost ranges until the future is dropped.
 pub async fn run(node: Maintenance, cluster: Arc<dyn ClusterState>) {
     let ReplicationCore { runtime, views, ranges, .. } = node.core();
-    let mut task = ResyncTask { node: &node, cluster: &*cluster, emptied: BTreeMap::new() };
+    let mut task = ResyncTask { node: &node, cluster: &*cluster, cleared: BTreeMap::new() };
     loop {
         if ranges.is_everything_lost() {
             // The layouts and the schema were rolled back too.
@@ -43,8 +48,8 @@ pub async fn run(node: Maintenance, cluster: Arc<dyn ClusterState>) {
 struct ResyncTask<'a> {
     node: &'a Maintenance,
     cluster: &'a dyn ClusterState,
-    /// The marks for which Paxos tables have been emptied.
-    emptied: BTreeMap<TableId, LostMark>,
+    /// The marks for which the proposals of Paxos tables have been deleted.
+    cleared: BTreeMap<TableId, LostMark>,
 }
 
 impl ResyncTask<'_> {
@@ -53,13 +58,13 @@ impl ResyncTask<'_> {
         let ReplicationCore { views, ranges, .. } = self.node.core();
         let marks = ranges.read(RangeStates::marks);
         let lost_since = self.node.core().runtime.mono();
-        self.emptied.retain(|table, mark| marks.get(table) == Some(mark));
+        self.cleared.retain(|table, mark| marks.get(table) == Some(mark));
         for (table, mark) in marks {
-            if views.load().is_paxos_table(table) && !self.emptied.contains_key(&table) {
-                if !self.empty_paxos_table(table, &mark).await {
+            if views.load().is_paxos_table(table) && !self.cleared.contains_key(&table) {
+                if !self.delete_proposals(table, &mark).await {
                     continue;
                 }
-                self.emptied.insert(table, mark.clone());
+                self.cleared.insert(table, mark.clone());
             }
             // Invariant R2: if the layouts have changed, the new owners must be consulted too.
             if self.resync_table(table, &mark, lost_since).await && !views.load().supersedes(view) {
@@ -69,18 +74,25 @@ impl ResyncTask<'_> {
         }
     }
 
-    /// Invariant P7: deletes the lost ranges of a Paxos table, once the node knows the current layouts, and returns
-    /// whether it did. They may hold proposals that the other replicas have superseded and then purged.
-    async fn empty_paxos_table(&self, table: TableId, mark: &LostMark) -> bool {
+    /// Invariant P7: deletes the proposals with changes in the lost ranges of a Paxos table, once the node knows the
+    /// current layouts, and returns whether it did. The other replicas may have superseded and then purged them. The
+    /// state of other partitions is kept, because all replicas may be resynchronising.
+    async fn delete_proposals(&self, table: TableId, mark: &LostMark) -> bool {
         if !self.cluster.has_caught_up() || self.cluster.lacks_resync_source(table, &mark.ranges) {
             return false;
         }
         debug_assert!(
             !mark.ranges.iter().any(|range| self.node.core().ranges.may_serve(table, *range)),
-            "invariant P7: Paxos state is emptied only where votes do not use it"
+            "invariant P7: Paxos state is deleted only where votes do not use it"
         );
-        let kept = mark.ranges.complement();
+        let lost = mark.ranges.clone();
         let job = move |engine: &Engine| {
+            let kept = match tokens_with_changes(engine, table, &lost) {
+                Ok(tokens) if tokens.is_empty() => return Ok(()),
+                Ok(tokens) => tokens.complement(),
+                Err(EngineError::Corrupt { .. }) => lost.complement(),
+                Err(error) => return Err(error),
+            };
             engine.cleanup(table, &|| Some(kept.clone()), &mut |_| ControlFlow::Continue(())).map(drop)
         };
         if let Err(error) = self.node.store.run_long(Box::new(job)).await {
@@ -88,7 +100,7 @@ impl ResyncTask<'_> {
             return false;
         }
         self.node.repairer.invalidate(table, &mark.ranges);
-        self.node.core().runtime.event("paxos_table_emptied", table.0, 0);
+        self.node.core().runtime.event("paxos_proposals_deleted", table.0, 0);
         true
     }
 
@@ -122,4 +134,30 @@ impl ResyncTask<'_> {
         }
         is_complete
     }
+}
+
+/// Returns the tokens in `ranges` at which a register of a Paxos table has changes. Blocks on disk I/O.
+fn tokens_with_changes(
+    engine: &Engine,
+    table: TableId,
+    ranges: &TokenRanges,
+) -> Result<TokenRanges, EngineError> {
+    let mut tokens = Vec::new();
+    for range in ranges.iter() {
+        let mut after: Option<Position> = None;
+        loop {
+            let from = after.as_ref().map(|(token, key)| (*token, key));
+            let (page, _) = engine.scan(table, *range, from, PAGE_RECORDS, PAGE_BYTES, ReadMode::Blocking)?;
+            for entry in &page.entries {
+                if paxos_state(&entry.record).is_some_and(|state| state.oldest_change().is_some()) {
+                    tokens.push(TokenRange { first: entry.token, last: entry.token });
+                }
+            }
+            if !page.more {
+                break;
+            }
+            after = page.last_position();
+        }
+    }
+    Ok(tokens.into_iter().collect())
 }

@@ -70,7 +70,7 @@ struct DeletionEvidence {
 
 /// Refetches the vnodes of a table that overlap `lost` from all their other owners, and deletes the local
 /// values whose tombstones those owners have already purged. Afterwards the replica is fully usable.
-/// The lost ranges of a Paxos table must have been emptied. Nothing is deleted until half the purge margin after
+/// A Paxos table must have no old proposals with changes. Nothing is deleted until half the purge margin after
 /// `lost_since`, a time at which the ranges were already marked as lost.
 ///
 /// # Errors
@@ -117,7 +117,7 @@ pub async fn resync(
             break;
         }
     }
-    // A Paxos table is emptied before it is resynchronised, so nothing in it needs to be deleted.
+    // The old proposals of a Paxos table are gone already, and its other records do no harm.
     if view.is_paxos_table(table) {
         return Ok(result);
     }

@@ -7,7 +7,7 @@ use crate::support::{
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_server::AdminApi;
-use dunlin_storage::fs::replace_file;
+use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::snapshot;
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::Micros;
@@ -109,6 +109,30 @@ fn snapshots_far_apart_are_merged_only_on_request() {
         replace_file(&disks[2], snapshot::RESTORED, b"").expect("the marker is written");
         nodes.push(start(&hub, &disks[2], config(3, 3), 3));
         wait_until_resynced(&nodes).await;
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn receipts_survive_a_resynchronisation_of_all_nodes() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        ok(&nodes[0], "CREATE TABLE dunlin.c (k int PRIMARY KEY, n counter)").await;
+        let increment =
+            "UPDATE dunlin.c USING REQUEST '6f1c0c1e-8a55-4c0b-9d53-0a1b2c3d4e5f' SET n = n + 1 WHERE k = 1";
+        ok(&nodes[0], increment).await;
+        sleep(Duration::from_secs(2)).await;
+        for node in nodes {
+            stop(node).await;
+        }
+        disks.iter().for_each(|disk| disk.remove("system/repaired").expect("a clean stop writes it"));
+        let nodes = start_all(&hub, &disks);
+        assert!(nodes.iter().all(|node| !node.ranges.is_all_trusted()));
+        wait_until_resynced(&nodes).await;
+        ok(&nodes[1], increment).await;
+        let reply = ok(&nodes[2], "SELECT n FROM dunlin.c WHERE k = 1").await;
+        assert!(reply.contains("ROW\t1\n"), "{reply}");
         stop_all(&nodes).await;
     });
 }
