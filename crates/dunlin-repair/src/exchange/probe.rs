@@ -47,7 +47,7 @@ impl Repairer {
                 layout: view.fence.newest.version,
                 purpose: RepairPurpose::Preview,
             };
-            let lacking = self.lost_ranges_of_peer(params, &ranges).await.map(|(lost, _)| lost);
+            let lacking = self.lost_ranges_of_peer(params, &ranges).await;
             let lacking = lacking.unwrap_or_else(|error| {
                 tracing::debug!(peer = %host, %table, %error, "a current owner did not confirm that it has the ranges that this node gave up");
                 ranges
@@ -59,50 +59,59 @@ impl Repairer {
 
     /// Invariant R2: returns the owner with the oldest snapshot, if a range has no intact owner, and the owners were
     /// restored from snapshots further apart than a tombstone is kept. The newer ones may then lack the tombstones
-    /// of values in that snapshot. `shared` has this node's lost ranges by peer.
+    /// of values in that snapshot. `shared` has this node's lost ranges by peer, at least one for each.
     pub(crate) async fn find_outdated_snapshot(
         &self,
         view: &View,
         table: TableId,
         shared: &BTreeMap<HostId, Vec<TokenRange>>,
     ) -> Result<Option<HostId>, RepairError> {
-        let placed = view.table(table).filter(|_| !view.is_paxos_table(table));
-        let own = self.core.ranges.read(RangeStates::restored_snapshot);
-        let Some((placed, own)) = placed.zip(own) else { return Ok(None) };
+        let own = self.core.ranges.read(RangeStates::restored_snapshot).map(|at| (at, view.me));
+        // A node that has lost data in another way would merge the snapshots of two peers too.
+        let may_merge = !view.is_paxos_table(table) && shared.len() + usize::from(own.is_some()) > 1;
+        let Some(placed) = view.table(table).filter(|_| may_merge) else { return Ok(None) };
         let kept = Duration::from_secs(placed.def.gc_grace_s.into()) + self.core.config.repair.purge_margin;
+        let outdated = |taken: &Vec<(Micros, HostId)>| {
+            let (&(oldest, host), &(newest, _)) = taken.iter().min().zip(taken.iter().max())?;
+            (Duration::from_micros(newest.0 - oldest.0) > kept).then_some(host)
+        };
+        let params = |host| ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
+        let mut restored = Vec::from_iter(own);
+        for (&host, ranges) in shared {
+            restored.extend(self.probe(params(host), &ranges[..1]).await?.snapshot.map(|at| (at, host)));
+        }
+        if outdated(&restored).is_none() {
+            return Ok(None);
+        }
         let (mut snapshots, mut intact) = (BTreeMap::new(), BTreeSet::new());
         for (&host, ranges) in shared {
-            let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
-            let (lost, snapshot) = self.lost_ranges_of_peer(params, ranges).await?;
+            let lost = self.lost_ranges_of_peer(params(host), ranges).await?;
             let lost: BTreeSet<_> = lost.iter().map(|range| range.first).collect();
+            let theirs = restored.iter().copied().find(|(_, owner)| *owner == host);
             for first in ranges.iter().map(|range| range.first) {
-                snapshots
-                    .entry(first)
-                    .or_insert_with(|| vec![(own, view.me)])
-                    .extend(snapshot.map(|at| (at, host)));
+                snapshots.entry(first).or_insert_with(|| Vec::from_iter(own)).extend(theirs);
                 intact.extend((!lost.contains(&first)).then_some(first));
             }
         }
-        Ok(snapshots.iter().filter(|(first, _)| !intact.contains(*first)).find_map(|(_, taken)| {
-            let (&(oldest, host), &(newest, _)) = taken.iter().min().zip(taken.iter().max())?;
-            (Duration::from_micros(newest.0 - oldest.0) > kept).then_some(host)
-        }))
+        Ok(snapshots
+            .iter()
+            .filter(|(first, _)| !intact.contains(*first))
+            .find_map(|(_, taken)| outdated(taken)))
     }
 
-    /// Returns the ranges in which the peer reports that it has lost data, and the time of its restored snapshot.
+    /// Returns the ranges in which the peer reports that it has lost data.
     async fn lost_ranges_of_peer(
         &self,
         params: ExchangeParams,
         mut ranges: &[TokenRange],
-    ) -> Result<(Vec<TokenRange>, Option<Micros>), RepairError> {
-        let (mut lacking, mut restored) = (Vec::new(), None);
+    ) -> Result<Vec<TokenRange>, RepairError> {
+        let mut lacking = Vec::new();
         while !ranges.is_empty() {
-            let RootsComparison { compared, needs_resync, snapshot, .. } = self.probe(params, ranges).await?;
-            restored = restored.or(snapshot);
+            let RootsComparison { compared, needs_resync, .. } = self.probe(params, ranges).await?;
             lacking.extend(needs_resync.iter().filter_map(|index| ranges.get(*index as usize)));
             ranges = &ranges[compared..];
         }
-        Ok((lacking, restored))
+        Ok(lacking)
     }
 
     /// Invariant P7: raises the ballot floors of `ranges`, which were just pulled from a peer, to those of that peer.

@@ -99,6 +99,8 @@ fn snapshots_far_apart_are_merged_only_on_request() {
         take_snapshot(&nodes[2], Micros(1));
         nodes[..2].iter().for_each(|node| take_snapshot(node, node.runtime.wall()));
         restore_all(nodes, &disks).await;
+        // The first node only knows that it has lost data, as after a scrub.
+        replace_file(&disks[0], snapshot::RESTORED, b"").expect("the marker is written");
         let mut nodes = start_all(&hub, &disks);
         let waits = |node: &Arc<Node>| {
             let status = AdminApi::new(node.clone(), None, None).show("status", &Params::new());
