@@ -117,6 +117,9 @@ pub enum MergeReason {
     /// Like [`MergeReason::Write`], for a `last_write_wins` write with the client's timestamp. That is never
     /// adjusted, so the replica does not look for a later one.
     TimestampedWrite,
+    /// Like [`MergeReason::TimestampedWrite`], for a record of either mode that was stored before. Its elements are not
+    /// new, so they are checked against neither the size limit of a row nor its floor.
+    Restore,
 }
 
 /// Request to merge a record into a replica.

@@ -1,21 +1,23 @@
 //! Reports the backdated writes to ranges that are not trusted, so that their resynchronisation does not delete them.
 
 use crate::core::ReplicationCore;
+use crate::message::{MergeReason, MergeRequest};
 use dunlin_ranges::{BackdatedWrite, RangeEvent};
-use dunlin_types::{KeyRef, Micros, Record, RecordBytes, TokenRange};
+use dunlin_types::{Micros, Record, TokenRange};
 
-/// Takes note of a client's write that was made at the time `made`, before it is merged. Costs one atomic load while
-/// the node trusts all its data.
+/// Takes note of a client's write or a restored record, before it is merged. Costs one atomic load while the node trusts
+/// all its data.
 #[inline]
-pub(crate) fn note_write(core: &ReplicationCore, at: KeyRef<'_>, record: &RecordBytes, made: Micros) {
+pub(crate) fn note_write(core: &ReplicationCore, write: &MergeRequest) {
+    let at = &write.at;
     if !core.ranges.may_serve(at.table, TokenRange { first: at.token, last: at.token }) {
-        note_untrusted(core, at, record, made);
+        note_untrusted(core, write);
     }
 }
 
 #[cold]
-fn note_untrusted(core: &ReplicationCore, at: KeyRef<'_>, record: &RecordBytes, made: Micros) {
-    let before = core.backdated_before(made);
+fn note_untrusted(core: &ReplicationCore, write: &MergeRequest) {
+    let (at, record, before) = (write.at.borrowed(), &write.record, core.backdated_before(write.made));
     let note = |key: &[u8], row: &Record| {
         let mut times = write_times(row);
         times.dedup();
@@ -23,8 +25,8 @@ fn note_untrusted(core: &ReplicationCore, at: KeyRef<'_>, record: &RecordBytes, 
             core.ranges.apply(at.table, RangeEvent::Backdated(BackdatedWrite::new(at.token, key, written)));
         }
     };
-    // Siblings have no client timestamps. Their old values are copies.
-    if !record.is_last_write_wins() {
+    // Siblings have no client timestamps. Their old values are copies of what other replicas have, unless restored.
+    if !record.is_last_write_wins() && write.reason != MergeReason::Restore {
         return;
     }
     match record.decode() {

@@ -158,7 +158,7 @@ impl LocalReplica {
         backdated_before: Hlc,
     ) -> DurabilityFuture {
         let MergeRequest { at, record, durability, reason, .. } = request;
-        if view.has_elements && *reason != MergeReason::Repair {
+        if view.has_elements && !matches!(reason, MergeReason::Repair | MergeReason::Restore) {
             return self.merge_elements(request, view.written_min, backdated_before);
         }
         self.observe(view);

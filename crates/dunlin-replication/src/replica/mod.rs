@@ -293,7 +293,7 @@ impl Replica {
         };
         if *reason != MergeReason::Repair {
             local.check_space_for(&times).map_err(|error| store_rejection(&self.core, error))?;
-            backdated::note_write(&self.core, at.borrowed(), record, request.made);
+            backdated::note_write(&self.core, &request);
         }
         let merged = local.merge_request(&request, &times, self.core.backdated_before(request.made));
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));

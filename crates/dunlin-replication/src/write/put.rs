@@ -111,7 +111,7 @@ impl Coordinator {
         let target = self.target(core.views.load(), table, &key, level)?;
         // Fallback replicas cannot help: their hints would be dropped, since restored values are usually
         // older than `gc_grace_seconds`.
-        if !target.fallbacks.is_empty() {
+        if !target.tally().possible_with(target.replicas.alive) {
             return Err(Responses::new(&target)
                 .failure(FailureCause::Unavailable)
                 .into_write_error(WriteApplied::No));
@@ -119,11 +119,8 @@ impl Coordinator {
         let deadline = core.runtime.mono().after(timeout);
         let record = RecordBytes::from_record(&record);
         let mut fanout = WriteFanout::new(self, target, (&key, record), Durability::Synced, deadline);
-        fanout.stores_hints = false;
-        // The elements are not new, so the limit on the size of a row does not apply.
-        if fanout.write.record.view().is_ok_and(|view| view.has_elements) {
-            fanout.write.reason = MergeReason::Repair;
-        }
+        (fanout.stores_hints, fanout.needs_replicas) = (false, true);
+        fanout.write.reason = MergeReason::Restore;
         fanout.run().await.map(drop)
     }
 }

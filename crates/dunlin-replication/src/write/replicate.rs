@@ -47,7 +47,7 @@ pub(crate) struct WriteFanout<'a> {
     pub maybe_applied: bool,
     /// Whether replicas that miss the record get a hint. Hints are dated now, so an old record must have none.
     pub stores_hints: bool,
-    /// Whether hints do not count towards the level, because only a replica can check the record against a floor.
+    /// Whether hints do not count towards the level, as for a record that a replica must check against a floor.
     pub needs_replicas: bool,
     /// Signalled once the record no longer needs the batch log, which may be after the level was met. Dropped if
     /// too few replicas store it.
@@ -219,7 +219,7 @@ impl<'a> WriteFanout<'a> {
         let merge = || {
             let view = self.write.record.view()?;
             local.check_space_for(&view)?;
-            note_write(&self.coordinator.core, self.write.at.borrowed(), &self.write.record, self.write.made);
+            note_write(&self.coordinator.core, &self.write);
             Ok(local.merge_request(
                 &self.write,
                 &view,

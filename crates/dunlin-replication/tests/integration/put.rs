@@ -567,30 +567,36 @@ fn restored_record_is_merged_unchanged_by_every_owner() {
         let value = RecordValue { written: Micros(5), expires: None, data: Some("old".into()) };
         let set = SiblingSet::detached(&Context::new(), Dot { actor, counter: 7 }, value);
         let record = Record::Siblings(set);
-        let restore = || {
+        let restore = |level| {
             let (table, record) = (&cluster.siblings, record.clone());
             cluster.nodes[0].coordinator.restore_record(
                 table,
                 key.clone(),
                 record,
-                Consistency::All,
+                level,
                 Duration::from_secs(1),
             )
         };
+        let (table, token) = (cluster.siblings.id, cluster.layout.token(&text_table(), &key));
+        let ranges = &cluster.nodes[1].core.ranges;
+        ranges.apply(table, RangeEvent::Corrupted(&[dunlin_types::TokenRange::ALL]));
         cluster.sim.run(async {
             // A resumed restore may send the same record again.
-            restore().await.unwrap();
-            restore().await.unwrap();
-            for node in &cluster.nodes[1..] {
-                let (table, token) = (cluster.siblings.id, cluster.layout.token(&text_table(), &key));
+            restore(Consistency::All).await.unwrap();
+            restore(Consistency::All).await.unwrap();
+            // The replica that is resynchronising must not take the old value for a deleted one.
+            let write = dunlin_ranges::BackdatedWrite::new(token, key.as_bytes(), Micros(5));
+            assert!(ranges.read(|states| states.was_backdated(table, write)));
+            for node in &cluster.nodes[2..] {
                 assert_eq!(
                     node.store.get(KeyRef::new(table, token, &key)).await.unwrap().as_ref(),
                     Some(&record)
                 );
             }
             cluster.mark_down(0, &[3]);
-            let error = restore().await.unwrap_err();
+            let error = restore(Consistency::All).await.unwrap_err();
             assert_eq!((error.code, error.applied), (ErrorCode::Unavailable, Some(WriteApplied::No)));
+            restore(Consistency::Quorum).await.unwrap();
         });
     }
 }
