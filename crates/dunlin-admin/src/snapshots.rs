@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// Maximum time between the snapshots that are restored together (one day), regardless of table settings.
+pub const SNAPSHOT_SKEW_S_MAX: u64 = 86_400;
+
 /// Response to `listsnapshots`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -182,7 +185,8 @@ pub struct SnapshotTableDef {
     pub lineage: Option<String>,
     /// `CREATE TABLE` statement of the table, followed by those that create its user types and indexes.
     pub definition: String,
-    /// Minimum lifetime of a tombstone, in seconds: `gc_grace_seconds` plus `repair.purge_margin_s`.
+    /// Minimum lifetime of a tombstone, in seconds: `gc_grace_seconds` plus `repair.purge_margin_s`, or the age of
+    /// the node's purge horizon if that is less.
     pub tombstone_life_s: Option<u64>,
     /// Replication factor; with several data centres, the smallest one that is not zero.
     pub replicas: u32,

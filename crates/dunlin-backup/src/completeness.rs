@@ -7,11 +7,9 @@
 use crate::catalog::{Backup, BackupPart};
 use crate::output::format_time;
 use crate::sstables::Inventory;
-use dunlin_admin::{SnapshotMetadata, SnapshotTableDef};
+use dunlin_admin::{SNAPSHOT_SKEW_S_MAX, SnapshotMetadata, SnapshotTableDef};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum time between the snapshots of one backup (one day), regardless of table settings.
-const SNAPSHOT_SKEW_S_MAX: u64 = 86_400;
 /// Maximum number of problems listed in a one-line backup summary.
 const SUMMARY_MAX: usize = 3;
 const SECOND_US: u64 = 1_000_000;

@@ -418,6 +418,10 @@ impl PurgeState {
         self.get(table, range).map_or(Micros(0), |vnode| vnode.horizon)
     }
 
+    pub(super) fn latest_horizon(&self, table: TableId) -> Micros {
+        self.vnodes(table).map(|vnode| vnode.horizon).max().unwrap_or_default()
+    }
+
     pub(super) fn floor(&self, table: TableId, range: TokenRange) -> Micros {
         self.get(table, range).map_or(Micros(0), VnodeState::floor)
     }

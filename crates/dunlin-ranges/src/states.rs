@@ -338,6 +338,11 @@ impl RangeStates {
         self.purge.horizon(table, range)
     }
 
+    /// Returns the latest purge horizon of any vnode of a table.
+    pub fn latest_horizon(&self, table: TableId) -> Micros {
+        self.purge.latest_horizon(table)
+    }
+
     /// Returns the highest purge horizon that a vnode has ever had. It never decreases.
     pub fn floor(&self, table: TableId, range: TokenRange) -> Micros {
         self.purge.floor(table, range)

@@ -285,6 +285,13 @@ impl ReplicaStore for StoreHandle {
                 metadata.ranges.clone_from(&held);
                 metadata.archived_us = archived_us;
                 metadata.completed_us = runtime.wall().0;
+                // The grace period may have been shorter before.
+                for table in metadata.tables.values_mut() {
+                    let Ok(id) = table.id.parse::<TableId>() else { continue };
+                    let horizon = ranges.read(|states| states.latest_horizon(id));
+                    let kept_s = metadata.completed_us.saturating_sub(horizon.0) / 1_000_000;
+                    table.tombstone_life_s = table.tombstone_life_s.map(|life_s| life_s.min(kept_s));
+                }
                 serde_json::to_vec_pretty(&metadata).expect("snapshot metadata always serialises to JSON")
             };
             engine.snapshot(&name, created, &build_metadata).map(drop)

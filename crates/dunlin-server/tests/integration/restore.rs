@@ -50,6 +50,11 @@ fn params(pairs: &[(&str, &str)]) -> Params {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
+async fn snapshot(node: &Arc<Node>) {
+    let api = AdminApi::new(node.clone(), None, None);
+    api.execute("snapshot".into(), params(&[("name", "by-hand")])).await.expect("a snapshot");
+}
+
 /// Restores `dunlin.t` through `node`, and returns the finished task as text, or the rejection.
 async fn restore(node: &Arc<Node>, name: &str, flags: &[&str]) -> Result<String, String> {
     let api = AdminApi::new(node.clone(), None, None);
@@ -122,6 +127,27 @@ fn stale_snapshots_are_not_used() {
 }
 
 #[test]
+fn snapshot_from_before_a_purge_is_stale_although_the_grace_period_is_long_again() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, fast_purge_config).await;
+        fill(&nodes[0], "").await;
+        snapshot(&nodes[2]).await;
+        ok(&nodes[0], "ALTER TABLE dunlin.t WITH gc_grace_seconds = 0").await;
+        ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE p = 2").await;
+        sleep(Duration::from_secs(20)).await;
+        ok(&nodes[0], "ALTER TABLE dunlin.t WITH gc_grace_seconds = 864000").await;
+        snapshot(&nodes[0]).await;
+        snapshot(&nodes[1]).await;
+        remove(&nodes, "TRUNCATE").await;
+        let task = restore(&nodes[0], "by-hand", &[]).await.expect("two of three suffice");
+        assert!(task.contains("that of n3 is stale"), "{task}");
+        assert_rows(&nodes[0], ROWS - 2).await;
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
 fn rows_reach_their_owners_after_a_join_and_a_rename() {
     run(async {
         let hub = Arc::new(Hub::default());
@@ -133,8 +159,7 @@ fn rows_reach_their_owners_after_a_join_and_a_rename() {
             let value = "v".repeat(400_000);
             ok(&nodes[0], &format!("INSERT INTO dunlin.t (p, c, v) VALUES (0, {c}, '{value}')")).await;
         }
-        let api = AdminApi::new(nodes[0].clone(), None, None);
-        api.execute("snapshot".into(), params(&[("name", "by-hand")])).await.expect("a snapshot");
+        snapshot(&nodes[0]).await;
         let (old, automatic) = (table_id(&nodes[0]).to_string(), remove(&nodes, "TRUNCATE").await);
         ok(&nodes[0], "ALTER TABLE dunlin.t RENAME c TO d").await;
         nodes.push(start(&hub, &MemFs::new(), config(2, 1), 2));
@@ -144,6 +169,7 @@ fn rows_reach_their_owners_after_a_join_and_a_rename() {
             assert_rows(&nodes[1], ROWS + 6).await;
             remove(&nodes, "TRUNCATE").await;
         }
+        let api = AdminApi::new(nodes[0].clone(), None, None);
         let load = params(&[("table", "dunlin.t"), ("of", &old), ("into", &old)]);
         let rejected = format!("{:?}", api.execute("load".into(), load).await.expect_err("another id"));
         assert!(rejected.starts_with("BadRequest") && rejected.contains("was truncated"), "{rejected}");

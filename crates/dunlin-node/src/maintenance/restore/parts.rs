@@ -4,7 +4,7 @@
 //! replica is not used, and at most half of the replicas of any token may be lacking. The others then have every write
 //! and every deletion that was acknowledged at QUORUM.
 
-use dunlin_admin::{SnapshotMember, SnapshotMetadata, SnapshotTableDef};
+use dunlin_admin::{SNAPSHOT_SKEW_S_MAX, SnapshotMember, SnapshotMetadata, SnapshotTableDef};
 use dunlin_replication::message::restore::StoredSnapshotPart;
 use dunlin_types::{HostId, Micros, Token, TokenRange, TokenRanges};
 use std::cmp::Reverse;
@@ -76,8 +76,10 @@ impl RestoreParts {
         // between, and purged only the tombstones that the late node had.
         let completed = all.iter().map(|part| (part.about.completed_us, part.about.host_id.clone()));
         let (completed_us, last) = completed.max()?;
-        let life_s =
-            all.iter().filter_map(|part| part.recorded()?.tombstone_life_s).min().unwrap_or(u64::MAX);
+        let life_s = all
+            .iter()
+            .filter_map(|part| part.recorded()?.tombstone_life_s)
+            .fold(SNAPSHOT_SKEW_S_MAX, u64::min);
         for part in all.iter_mut().filter(|part| part.about.host_id != last) {
             if completed_us.saturating_sub(part.stored.created.0) > life_s.saturating_mul(1_000_000) {
                 part.trusted = TokenRanges::default();

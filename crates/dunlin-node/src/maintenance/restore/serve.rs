@@ -35,9 +35,9 @@ pub(crate) async fn serve(
 }
 
 fn latest_horizon(core: &ReplicationCore, table: &str) -> Option<Micros> {
-    let (view, (keyspace, name)) = (core.views.load(), table.split_once('.')?);
-    let table = view.table(view.schema.table(keyspace, name)?.id)?;
-    view.owned(table).iter().map(|vnode| core.ranges.horizon(table.def.id, vnode.range)).max()
+    let (keyspace, name) = table.split_once('.')?;
+    let id = core.views.load().schema.table(keyspace, name)?.id;
+    Some(core.ranges.read(|states| states.latest_horizon(id)))
 }
 
 fn find_parts(engine: &Engine, name: &str, table: &str) -> Result<Vec<StoredSnapshotPart>, EngineError> {
