@@ -143,6 +143,9 @@ pub struct RestoreParams {
     /// Restores even if some rows lack the snapshots of a majority of their replicas.
     #[serde(default)]
     pub allow_missing_nodes: bool,
+    /// Restores the rows that no other snapshot has from stale ones.
+    #[serde(default)]
+    pub include_stale: bool,
     /// Restores even if the table may have purged the tombstones of deletions that followed the snapshot.
     #[serde(default)]
     pub merge: bool,

@@ -248,7 +248,7 @@ pub struct RestoreResult {
     pub restored: String,
     /// Table name, qualified by its keyspace.
     pub table: String,
-    /// Number of records written, including tombstones.
+    /// Number of rows written, not counting deleted ones.
     pub rows: u64,
     /// Nodes whose snapshots were not used, and options in which the table differs from the snapshot's.
     #[serde(skip_serializing_if = "Option::is_none")]

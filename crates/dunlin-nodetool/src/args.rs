@@ -187,6 +187,9 @@ pub enum NodetoolCommand {
         /// Restore even if some rows lack the snapshots of a majority of their replicas
         #[arg(long, conflicts_with = "data_dir")]
         allow_missing_nodes: bool,
+        /// Use stale snapshots where there is no other; rows that were deleted long ago may come back
+        #[arg(long, requires = "allow_missing_nodes")]
+        include_stale: bool,
         /// Restore even if rows that were deleted after the snapshot may come back
         #[arg(long, conflicts_with = "data_dir")]
         merge: bool,

@@ -131,12 +131,13 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
             let request = ClearSnapshotParams { name: name.clone(), all: name.is_none() };
             Report::fields(node.run(api::ClearSnapshot, &request).await?)
         }
-        Command::Restore { name, table, allow_missing_nodes, merge, .. } => {
+        Command::Restore { name, table, allow_missing_nodes, include_stale, merge, .. } => {
             let table = table.clone().unwrap_or_default();
             let request = RestoreParams {
                 name: name.clone(),
                 table,
                 allow_missing_nodes: *allow_missing_nodes,
+                include_stale: *include_stale,
                 merge: *merge,
             };
             Report::fields(tasks::run(node, api::Restore, &request).await?)

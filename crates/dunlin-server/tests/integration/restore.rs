@@ -63,11 +63,9 @@ async fn restore(node: &Arc<Node>, name: &str, flags: &[&str]) -> Result<String,
     let mut task = api.execute("restore".into(), params(&pairs)).await.map_err(|error| error.to_string())?;
     while task["running"] == true {
         sleep(Duration::from_millis(10)).await;
-        task =
-            api.execute("task".into(), params(&[("id", &task["id"].to_string())])).await.expect("the task");
+        task = api.show("task", &params(&[("id", &task["id"].to_string())])).expect("the task");
     }
-    assert!(task["error"].is_null(), "{task}");
-    Ok(task.to_string())
+    if task["error"].is_null() { Ok(task.to_string()) } else { Err(task["error"].to_string()) }
 }
 
 async fn assert_rows(node: &Node, rows: usize) {
@@ -122,6 +120,15 @@ fn stale_snapshots_are_not_used() {
         dunlin_storage::snapshot::mark_stale(&disks[1]).expect("the mark");
         let rejected = restore(&nodes[0], &name, &[]).await.expect_err("one of three");
         assert!(rejected.contains("that of n2 is stale"), "{rejected}");
+        dunlin_storage::snapshot::mark_stale(&disks[0]).expect("the mark");
+        remove(&nodes, "TRUNCATE").await;
+        for (flags, rows) in
+            [(&["allow_missing_nodes"][..], 0), (&["allow_missing_nodes", "include_stale"][..], ROWS)]
+        {
+            let task = restore(&nodes[0], &name, flags).await.expect("the operator accepts it");
+            assert!(task.contains("is incomplete") && task.contains(&format!("\"rows\":{rows},")), "{task}");
+            assert_rows(&nodes[0], rows).await;
+        }
         stop_all(&nodes).await;
     });
 }
@@ -195,7 +202,7 @@ fn restore_is_rejected_after_a_node_has_left_until_its_part_is_copied() {
         until("one node", || is_converged(&nodes, 1)).await;
 
         let rejected = restore(&nodes[0], &name, &[]).await.expect_err("a part is missing");
-        assert!(rejected.contains("n2") && rejected.contains("--allow-missing-nodes"), "{rejected}");
+        assert!(rejected.contains("n2 has left") && rejected.contains("--allow-missing-nodes"), "{rejected}");
         restore(&nodes[0], &name, &["allow_missing_nodes"]).await.expect("the other part");
         copy_tree((&disks[1], &format!("snapshots/{name}")), (&disks[0], &format!("snapshots/{name}-n2")));
         restore(&nodes[0], &name, &[]).await.expect("both parts");

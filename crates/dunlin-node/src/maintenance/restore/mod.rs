@@ -26,13 +26,11 @@ use dunlin_types::{
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use parts::{RestorePart, RestoreParts};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time after which a member that has not described its snapshots counts as down. The operator is waiting.
-const PARTS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for reading one page, and for writing one record.
+/// Timeout for a member's response, and for writing one record.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of attempts to read a page or to write a batch.
 const ATTEMPTS_MAX: u32 = 20;
@@ -55,6 +53,18 @@ struct RestoreCalls {
 pub struct TableRestore {
     calls: RestoreCalls,
     parts: RestoreParts,
+    /// Warning for the operator if the snapshots of some nodes are not used.
+    pub warning: Option<String>,
+}
+
+/// The members' descriptions of their snapshots.
+#[derive(Default)]
+struct FoundRestoreParts {
+    parts: Vec<RestorePart>,
+    /// Latest purge horizon of any member in the table that now has the name.
+    horizon: Micros,
+    /// For each member's host id, the reason to report if it has no part.
+    absences: BTreeMap<String, String>,
 }
 
 /// The unread records of one part.
@@ -77,30 +87,42 @@ impl TableRestore {
         store: Arc<StoreHandle>,
         params: &RestoreParams,
     ) -> Result<TableRestore, String> {
-        let RestoreParams { name, table, allow_missing_nodes, merge } = params;
+        let RestoreParams { name, table, allow_missing_nodes, include_stale, merge } = params;
         let calls = RestoreCalls { coordinator, store };
-        let (found, horizon) = calls.find_parts(name, table).await?;
-        let parts = RestoreParts::select(found).ok_or_else(|| {
+        let FoundRestoreParts { parts, horizon, absences } = calls.find_parts(name, table).await?;
+        let mut parts = RestoreParts::select(parts).ok_or_else(|| {
             format!(
-                "no node that is up has a snapshot {name} with the table {table}; `nodetool listsnapshots` lists \
-                 the snapshots"
+                "no node that responded has a snapshot {name} with the table {table}: `nodetool listsnapshots` \
+                 lists the snapshots, and their tables as KEYSPACE.TABLE"
             )
         })?;
-        if !allow_missing_nodes && !parts.is_complete() {
-            return Err(format!(
-                "snapshot {name} is incomplete, so nothing was restored: {}. Start the nodes that are down. For a \
-                 node that has left, copy snapshots/{name} from its data directory to snapshots/{name}-NODE on a \
-                 member. With --allow-missing-nodes, rows may stay lost, and deleted rows may come back",
-                parts.lacking().unwrap_or_else(|| "no node had some token ranges".to_owned())
-            ));
-        }
+        let lacking = parts.lacking(name, &absences);
+        let warning = if parts.is_complete() {
+            lacking.map(|lacking| {
+                format!("not every snapshot was used: {lacking}. Writes that reached no other node are not restored")
+            })
+        } else {
+            let lacking = lacking.unwrap_or_else(|| "no node had some token ranges".to_owned());
+            if !allow_missing_nodes {
+                return Err(format!(
+                    "snapshot {name} is incomplete, so nothing was restored: {lacking}. Correct that and restore \
+                     again. With --allow-missing-nodes, rows may stay lost, and deleted rows may come back"
+                ));
+            }
+            Some(format!(
+                "the snapshot is incomplete: {lacking}. Rows may be missing, and deleted rows may be back"
+            ))
+        };
         if !merge && horizon > parts.taken {
             return Err(format!(
                 "{table} may have purged the tombstones of rows that were deleted after snapshot {name}, so \
                  nothing was restored: these rows would come back. Use --merge to accept that"
             ));
         }
-        Ok(TableRestore { calls, parts })
+        if *include_stale {
+            parts.include_stale();
+        }
+        Ok(TableRestore { calls, parts, warning })
     }
 
     /// Returns the statements that create the table as it was.
@@ -114,15 +136,7 @@ impl TableRestore {
         std::iter::once(self.parts.all[0].stored.table).chain(lineage).collect()
     }
 
-    /// Returns a warning if the snapshots of some nodes are not used.
-    pub fn warning(&self) -> Option<String> {
-        let lacking = self.parts.lacking()?;
-        Some(format!(
-            "the snapshot is not whole: {lacking}. Writes that reached no other node are not restored"
-        ))
-    }
-
-    /// Merges the snapshots into `into`, and returns the number of records written. Calls `report` with the completed
+    /// Merges the snapshots into `into`, and returns the number of live rows written. Calls `report` with the completed
     /// fraction from time to time.
     ///
     /// # Errors
@@ -134,11 +148,13 @@ impl TableRestore {
         // A row must not rely on a range tombstone that only another part has: that may be purged before it arrives.
         let mut filter = RangeFilter::default();
         let (mut batch, mut bytes, mut written) = (Vec::new(), 0, 0);
+        let now = self.calls.coordinator.core().runtime.wall();
         while let Some(ScannedRecord { token, key, record }) = self.calls.next_merged(&mut readers).await? {
             let left = filter.apply(key.as_bytes(), record.as_slice()).map_err(|error| error.to_string())?;
             let Some(left) = left else { continue };
             let record = Record::decode_slice(left).map_err(|error| error.to_string())?;
-            (bytes, written) = (bytes + left.len(), written + 1);
+            bytes += left.len();
+            written += u64::from(!record.visible(now).is_empty());
             batch.push((key, convert_record(into, from, record)?));
             if batch.len() >= WRITES_IN_PARALLEL || bytes >= BATCH_BYTES_MAX {
                 self.calls.write(into, from, std::mem::take(&mut batch)).await?;
@@ -163,46 +179,45 @@ impl TableRestore {
 }
 
 impl RestoreCalls {
-    async fn call(
-        &self,
-        host: HostId,
-        request: RestoreRequest,
-        within: Duration,
-    ) -> Result<RestoreReply, String> {
+    /// Sends a request to a member. An error is a sentence about that member.
+    async fn call(&self, host: HostId, request: RestoreRequest) -> Result<RestoreReply, String> {
         let core = self.coordinator.core();
-        if host == core.me() {
-            let reply = timeout(&*core.runtime, within, serve(core, &self.store, request)).await;
-            return reply.ok_or("its disk is too slow")?;
-        }
         let view = core.views.load();
-        let peer = view.peers.get(&host).filter(|_| view.is_alive(host)).ok_or("it is down")?;
-        let body = view.encode(ReplicaRequest::Restore(Box::new(request)));
-        match decode_response(core.transport.call(peer.address, Lane::Bulk, body, within).await) {
-            Ok(ReplicaResponse::Restore(reply)) => reply.map(|reply| *reply),
-            Ok(ReplicaResponse::Rejected(rejection)) => Err(rejection.to_string()),
-            Ok(_) => Err("unexpected response".to_owned()),
-            Err(error) => Err(error.outcome().name().to_owned()),
-        }
+        let node = view.name_of(host);
+        let reply = if host == core.me() {
+            let reply = timeout(&*core.runtime, STEP_TIMEOUT, serve(core, &self.store, request)).await;
+            reply.unwrap_or_else(|| Err("timeout".to_owned()))
+        } else {
+            let peer = view.peers.get(&host).filter(|_| view.is_alive(host));
+            let peer = peer.ok_or_else(|| format!("{node} is down"))?;
+            let body = view.encode(ReplicaRequest::Restore(Box::new(request)));
+            match decode_response(core.transport.call(peer.address, Lane::Bulk, body, STEP_TIMEOUT).await) {
+                Ok(ReplicaResponse::Restore(reply)) => reply.map(|reply| *reply),
+                Ok(ReplicaResponse::Rejected(rejection)) => Err(rejection.to_string()),
+                Ok(_) => Err("unexpected response".to_owned()),
+                Err(error) => Err(error.outcome().name().to_owned()),
+            }
+        };
+        reply.map_err(|error| format!("the request to {node} failed ({error})"))
     }
 
-    /// Returns the parts on all members that respond, and their latest purge horizon in the table.
-    async fn find_parts(&self, name: &str, table: &str) -> Result<(Vec<RestorePart>, Micros), String> {
+    async fn find_parts(&self, name: &str, table: &str) -> Result<FoundRestoreParts, String> {
         let view = self.coordinator.core().views.load();
         let cluster =
             view.newest_layout().ok_or("this node is not part of a cluster yet")?.cluster.to_string();
         let request = RestoreRequest::Parts { name: name.to_owned(), table: table.to_owned() };
         let hosts: Vec<HostId> = view.peers.keys().copied().collect();
-        let calls: Vec<_> =
-            hosts.iter().map(|host| self.call(*host, request.clone(), PARTS_TIMEOUT)).collect();
+        let calls: Vec<_> = hosts.iter().map(|host| self.call(*host, request.clone())).collect();
         let replies = join_all(calls).await;
-        let (mut found, mut latest) = (Vec::new(), Micros(0));
+        let mut found = FoundRestoreParts::default();
         for (host, reply) in hosts.into_iter().zip(replies) {
             let node = view.name_of(host);
-            let Ok(RestoreReply::Parts { parts, horizon }) = reply else {
-                tracing::info!(node, snapshot = name, error = reply.err(), "cannot list a node's snapshots");
-                continue;
-            };
-            latest = latest.max(horizon);
+            let absence = reply.as_ref().err().cloned();
+            found
+                .absences
+                .insert(host.to_string(), absence.unwrap_or_else(|| format!("{node} does not have it")));
+            let Ok(RestoreReply::Parts { parts, horizon }) = reply else { continue };
+            found.horizon = found.horizon.max(horizon);
             for stored in parts {
                 let about: SnapshotMetadata = serde_json::from_slice(&stored.metadata).map_err(|error| {
                     format!("cannot parse the metadata of snapshot {name} on {node}: {error}")
@@ -214,10 +229,10 @@ impl RestoreCalls {
                          restore {name} --from DIR`"
                     ));
                 }
-                found.push(RestorePart::new(host, stored, about));
+                found.parts.push(RestorePart::new(host, stored, about));
             }
         }
-        Ok((found, latest))
+        Ok(found)
     }
 
     /// Returns the next key of any part, with the merged records of all parts.
@@ -245,7 +260,7 @@ impl RestoreCalls {
         let Some(request) = reader.next.take() else { return Ok(()) };
         let (core, mut reason) = (self.coordinator.core(), String::new());
         for _ in 0..ATTEMPTS_MAX {
-            match self.call(reader.server, RestoreRequest::Page(request.clone()), STEP_TIMEOUT).await {
+            match self.call(reader.server, RestoreRequest::Page(request.clone())).await {
                 Ok(RestoreReply::Page(page)) => {
                     let after = page.last_position().filter(|_| page.more);
                     reader.next = after.is_some().then_some(RestorePageRequest { after, ..request });
@@ -256,8 +271,11 @@ impl RestoreCalls {
             }
             core.runtime.sleep(RETRY_DELAY).await;
         }
-        let node = core.views.load().name_of(reader.server);
-        Err(format!("cannot read snapshot {} on {node} ({reason}): repeat the restore", request.snapshot))
+        Err(format!(
+            "cannot read snapshot {}: {reason}. Repeat the restore; if that node's snapshot is corrupt, first delete it \
+             there with `nodetool clearsnapshot`",
+            request.snapshot
+        ))
     }
 
     /// Writes records to all their replicas, or else to a quorum. Repair then brings them to the others.

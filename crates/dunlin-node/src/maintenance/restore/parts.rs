@@ -62,6 +62,8 @@ pub(super) struct RestoreParts {
 impl RestoreParts {
     /// Selects the parts of the latest table among those found. Returns `None` if there are none.
     pub fn select(mut all: Vec<RestorePart>) -> Option<RestoreParts> {
+        // A node that was not a member had stale data.
+        all.retain(|part| part.member().is_some());
         // Automatic snapshots have no schema version. A late one is from a node that may have missed an `ALTER`.
         all.sort_by_cached_key(|part| {
             (part.recorded().is_none(), Reverse(part.about.schema_version.clone()), part.stored.created)
@@ -88,19 +90,32 @@ impl RestoreParts {
         Some(RestoreParts { all, taken, missing })
     }
 
-    /// Describes the nodes whose data is not restored; `None` if all of it is.
-    pub fn lacking(&self) -> Option<String> {
-        let missing =
-            self.missing.iter().map(|member| format!("{} is down, has left or lacks it", member.name));
-        let stale = self.all.iter().filter(|part| part.trusted != part.held).map(|part| {
-            let name = part.member().map_or(&part.about.host_id, |member| &member.name);
+    /// Describes the nodes whose data is not restored; `None` if all of it is. `absences` says, by host id, why a
+    /// present member has no part.
+    pub fn lacking(&self, snapshot: &str, absences: &BTreeMap<String, String>) -> Option<String> {
+        let missing = self.missing.iter().map(|SnapshotMember { name, host_id, .. }| {
+            absences.get(host_id).cloned().unwrap_or_else(|| {
+                format!(
+                    "{name} has left the cluster (copy snapshots/{snapshot} from its data directory to \
+                     snapshots/{snapshot}-{name} on a member)"
+                )
+            })
+        });
+        let stale = self.all.iter().filter(|part| part.trusted != part.held).filter_map(RestorePart::member);
+        let stale = stale.map(|SnapshotMember { name, .. }| {
             format!("that of {name} is stale (resynchronising, rolled back, or much older than the others)")
         });
-        let mut all: Vec<String> = missing.chain(stale).collect();
-        all.extend(
-            self.has_mixed_layouts().then(|| "the ring changed between the nodes' snapshots".to_owned()),
-        );
-        (!all.is_empty()).then(|| all.join("; "))
+        let mixed =
+            self.has_mixed_layouts().then(|| "the ring changed between the nodes' snapshots".to_owned());
+        missing.chain(stale).chain(mixed).reduce(|all, next| format!("{all}; {next}"))
+    }
+
+    /// Lets the stale parts supply the ranges that no part is trusted for.
+    pub fn include_stale(&mut self) {
+        let covered: TokenRanges = self.all.iter().flat_map(|part| part.trusted.iter().copied()).collect();
+        for part in &mut self.all {
+            part.trusted = part.held.without(&covered.without(&part.trusted));
+        }
     }
 
     fn has_mixed_layouts(&self) -> bool {
@@ -112,7 +127,7 @@ impl RestoreParts {
     pub fn is_complete(&self) -> bool {
         // A new owner's part may be unfinished, so it cannot stand in for another.
         let in_transition = self.all.iter().any(|part| part.about.in_transition);
-        if self.has_mixed_layouts() || in_transition && self.lacking().is_some() {
+        if self.has_mixed_layouts() || in_transition && self.lacking("", &BTreeMap::new()).is_some() {
             return false;
         }
         let mut lacking: BTreeMap<&str, i64> = BTreeMap::new();
@@ -184,5 +199,16 @@ mod tests {
         let mut joining = part(0, 1, &[]);
         joining.about.in_transition = true;
         assert!(!is_complete(vec![joining, part(1, 1, &[])]));
+        let mut outsider = part(0, 1, &[]);
+        outsider.about.members.clear();
+        assert!(RestoreParts::select(vec![outsider]).is_none());
+    }
+
+    #[test]
+    fn stale_parts_supply_only_what_no_other_has() {
+        let mut parts = RestoreParts::select(vec![part(0, 1, &[(1, 6)]), part(1, 1, &[(5, 9)])]).unwrap();
+        parts.include_stale();
+        let unused: Vec<_> = parts.all.iter().map(|part| part.trusted.complement().bounds()).collect();
+        assert_eq!(unused, [[(1, 4)], [(7, 9)]]);
     }
 }

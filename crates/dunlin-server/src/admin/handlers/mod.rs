@@ -279,7 +279,7 @@ impl AdminRoutes {
                 api::ClearSnapshot,
                 |a, which, _| async move { storage::clear_snapshot(&a.node, which).await },
             )
-            .run(api::Restore, |a, table, _| async move { restore::start(&a.node, &a.tasks, table).await })
+            .run(api::Restore, |a, table, _| async move { restore::start(&a.node, &a.tasks, table) })
             .run(
                 api::Define,
                 |a, options, body| async move { define::define(&a.node, &options, &body).await },

@@ -18,23 +18,30 @@ use dunlin_types::{Consistency, Key, Record};
 use std::sync::Arc;
 
 /// Handles `restore`: starts a task that restores one table from the snapshots of all members.
-pub(super) async fn start(
+pub(super) fn start(
     node: &Arc<Node>,
     tasks: &Arc<OperatorTasks>,
     params: RestoreParams,
 ) -> Result<TaskStatus, AdminError> {
-    let restore = TableRestore::prepare(node.coordinator().clone(), node.store.clone(), &params).await;
-    let restore = restore.map_err(AdminError::Conflict)?;
-    let (target, differences) = define::table(node, restore.definition(), &restore.origin()).await?;
-    let warning = restore.warning().into_iter().chain(differences).reduce(|a, b| format!("{a}; {b}"));
-    let RestoreParams { name, table, .. } = params;
-    tasks.start_on_worker(node, api::Restore, table.clone(), move |report| {
-        Box::pin(async move {
-            let rows = restore.run(&target, report).await?;
-            tracing::info!(table, snapshot = name, rows, warning, "restored rows from a snapshot");
-            Ok(RestoreResult { restored: name, table, rows, warning })
-        })
+    let (table, owned) = (params.table.clone(), Arc::clone(node));
+    tasks.start_on_worker(node, api::Restore, table, move |report| {
+        Box::pin(restore_table(owned, params, report))
     })
+}
+
+async fn restore_table(
+    node: Arc<Node>,
+    params: RestoreParams,
+    report: Box<dyn Fn(f64) + Send + Sync>,
+) -> Result<RestoreResult, String> {
+    let restore = TableRestore::prepare(node.coordinator().clone(), node.store.clone(), &params).await?;
+    let defined = define::table(&node, restore.definition(), &restore.origin()).await;
+    let (target, differences) = defined.map_err(|error| error.to_string())?;
+    let warning = restore.warning.clone().into_iter().chain(differences).reduce(|a, b| format!("{a}; {b}"));
+    let rows = restore.run(&target, report).await?;
+    let RestoreParams { name, table, .. } = params;
+    tracing::info!(table, snapshot = name, rows, warning, "restored rows from a snapshot");
+    Ok(RestoreResult { restored: name, table, rows, warning })
 }
 
 /// Handles `load`: writes the records of a backup to their current owners.
