@@ -6,7 +6,7 @@ use crate::error::PlanError;
 use crate::expression::cost;
 use crate::expression::inputs::{RowSource, assembly_cost, column_value};
 use crate::meter::Meter;
-use crate::value::key::compare;
+use crate::value::key::{compare, encode_ordered, is_lossy};
 use crate::value::nested::{element_type, join_elements, split};
 use crate::value::similarity::score;
 use crate::value::text_options::transform;
@@ -135,22 +135,23 @@ pub(crate) fn locate(table: &TableDef, id: ColumnId) -> Option<(&ColumnDef, usiz
 /// apply to the type.
 pub fn matches(ty: &ColumnType, test: &ValueTest, value: Option<&[u8]>) -> bool {
     let Some(value) = value else { return false };
-    let equal = |ty, a: &[u8], b: &[u8]| compare(ty, a, b).is_eq();
     match (test, ty) {
         (ValueTest::Compare(comparison, bound), _) => comparison.accepts(compare(ty, value, bound)),
         (ValueTest::In(listed), _) => listed.binary_search_by(|one| compare(ty, one, value)).is_ok(),
         (ValueTest::Contains(wanted), ColumnType::List(ty) | ColumnType::Set(ty)) => {
-            items(value).any(|element| equal(ty, element, wanted))
+            items(value).any(equal_to(ty, wanted))
         }
         (ValueTest::Contains(wanted), ColumnType::Map(types)) => {
-            entries(value).any(|entry| equal(&types.1, entry.1, wanted))
+            entries(value).map(|entry| entry.1).any(equal_to(&types.1, wanted))
         }
         (ValueTest::ContainsKey(key), ColumnType::Map(types)) => {
-            entries(value).any(|entry| equal(&types.0, entry.0, key))
+            entries(value).map(|entry| entry.0).any(equal_to(&types.0, key))
         }
-        (ValueTest::Entry(key, wanted), ColumnType::Map(types)) => entries(value)
-            .find(|entry| equal(&types.0, entry.0, key))
-            .is_some_and(|entry| equal(&types.1, entry.1, wanted)),
+        (ValueTest::Entry(key, wanted), ColumnType::Map(types)) => {
+            let mut is_key = equal_to(&types.0, key);
+            let entry = entries(value).find(|entry| is_key(entry.0));
+            entry.is_some_and(|entry| compare(&types.1, entry.1, wanted).is_eq())
+        }
         (ValueTest::Text { target, options, text }, _) => {
             let is_wanted = |part: &[u8]| *transform(*options, part) == **text;
             match (target, ty) {
@@ -166,6 +167,23 @@ pub fn matches(ty: &ColumnType, test: &ValueTest, value: Option<&[u8]>) -> bool 
         (ValueTest::Similar { similarity, vector, threshold }, _) => score(*similarity, value, vector)
             .is_some_and(|score| threshold.is_none_or(|bits| score > f64::from_bits(bits))),
         _ => false,
+    }
+}
+
+/// Returns a test for equality with `wanted`. Comparing decimals encodes both, which is slow for a long one, so
+/// `wanted` is encoded only once.
+fn equal_to<'a>(ty: &'a ColumnType, wanted: &'a [u8]) -> impl FnMut(&[u8]) -> bool + 'a {
+    let (mut encoded, mut other) = (Vec::new(), Vec::new());
+    if is_lossy(ty) {
+        encode_ordered(ty, wanted, &mut encoded);
+    }
+    move |value: &[u8]| {
+        if encoded.is_empty() {
+            return compare(ty, value, wanted).is_eq();
+        }
+        other.clear();
+        encode_ordered(ty, value, &mut other);
+        other == encoded
     }
 }
 

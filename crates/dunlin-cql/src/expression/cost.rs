@@ -30,14 +30,15 @@ pub(super) fn of_value(ty: &ColumnType, bytes: usize) -> u64 {
 
 /// Returns the cost of a filter's test of a value of this length.
 pub(crate) fn of_test(ty: &ColumnType, test: &ValueTest, bytes: usize) -> u64 {
+    // A comparison of decimals encodes both, and the other one may be long.
+    let comparison = || of_value(ty, bytes + if matches!(ty, ColumnType::Decimal) { BYTES_MAX } else { 0 });
     NODE + match test {
-        ValueTest::Compare(..) => of_value(ty, bytes),
-        ValueTest::In(listed) => of_value(ty, bytes) * u64::from((listed.len() + 1).ilog2()),
-        // Each comparison of such numbers encodes both.
+        ValueTest::Compare(..) => comparison(),
+        ValueTest::In(listed) => comparison() * u64::from((listed.len() + 1).ilog2()),
         ValueTest::Contains(wanted) | ValueTest::ContainsKey(wanted) | ValueTest::Entry(wanted, _)
             if ty.children().any(is_exact) =>
         {
-            (8 + wanted.len().min(BYTES_MAX) as u64 / 2) * bytes as u64
+            16 * (wanted.len() + bytes) as u64
         }
         ValueTest::Text { .. } => 8 * bytes as u64,
         _ => 2 * bytes as u64,

@@ -72,6 +72,21 @@ fn large_values_can_be_selected_in_the_usual_ways() {
 }
 
 #[test]
+fn long_decimal_is_found_by_its_value_among_many() {
+    run(async {
+        let node = TestNode::start().await;
+        let shell = &mut TestShell::new(&node);
+        succeed(shell, "CREATE TABLE n (k int PRIMARY KEY, l frozen<list<decimal>>)").await;
+        succeed(shell, &format!("INSERT INTO n (k, l) VALUES (0, [{}, 2.50])", repeated("1", 5000))).await;
+        for (last, rows) in [(0, 1), (1, 0)] {
+            let conditions = format!(" AND l CONTAINS 2.5{}{last}", "0".repeat(1200)).repeat(16);
+            let select = format!("SELECT k FROM n WHERE k = 0{conditions} ALLOW FILTERING");
+            assert_eq!(row_count(&succeed(shell, &select).await), rows);
+        }
+    });
+}
+
+#[test]
 fn every_kind_of_read_yields_between_costly_rows() {
     run(async {
         let node = TestNode::start().await;
