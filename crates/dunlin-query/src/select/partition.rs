@@ -252,7 +252,7 @@ impl<'a> PartitionReader<'a> {
     /// Like [`Self::add`], for ascending `rows` that are complete up to `cut`. The caller ends the slice.
     ///
     /// It stops after a row when the connection has to yield. `left` is the number of rows, in read order the last
-    /// ones, that no earlier call has passed; it may exceed their number.
+    /// ones, that no earlier call has passed, or `usize::MAX` in the first call.
     fn add_encoded<'b>(
         &mut self,
         page: &mut ResultPage<'_>,
@@ -269,7 +269,9 @@ impl<'a> PartitionReader<'a> {
                 |row| decoder.decode(row.buffer, row.record, |_| true).map_err(corrupt_record),
             )
         };
-        if let Some(row) = static_record {
+        // After a yield, the static row is the one that was already counted and tested.
+        let is_resumed = *left != usize::MAX;
+        if let Some(row) = static_record.filter(|_| !is_resumed) {
             metering.spend_on_record(row.record);
         }
         let statics = decode_statics(RowDecoder { reduces: true, ..page.decoder })?;
@@ -285,7 +287,7 @@ impl<'a> PartitionReader<'a> {
         };
         let has_statics = !statics.versions.is_empty() && !request.restricts_rows;
         page.has_advanced = true;
-        if !request.filters.is_empty() && !partition_matches(page, &source)? {
+        if !is_resumed && !request.filters.is_empty() && !partition_matches(page, &source)? {
             // A static cell may have changed since the partition's previous slice.
             return self.skip_to(page, None);
         }

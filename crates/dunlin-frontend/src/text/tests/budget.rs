@@ -18,6 +18,16 @@ async fn succeed(shell: &mut TestShell, statement: &str) -> CqlReply {
     reply
 }
 
+async fn count_polls(shell: &mut TestShell, statement: &str) -> (CqlReply, usize) {
+    let (mut reply, mut polls) = (pin!(succeed(shell, statement)), 0);
+    let reply = poll_fn(|context| {
+        polls += 1;
+        reply.as_mut().poll(context)
+    })
+    .await;
+    (reply, polls)
+}
+
 fn repeated(item: &str, count: usize) -> String {
     vec![item; count].join(", ")
 }
@@ -100,16 +110,26 @@ fn every_kind_of_read_yields_between_costly_rows() {
             "SELECT count(*), $ FROM t WHERE k = 0 GROUP BY c",
             "SELECT $ FROM t WHERE k = 0 USING CONSISTENCY SERIAL",
         ] {
-            let text = statement.replace('$', &items);
-            let (mut reply, mut polls) = (pin!(succeed(shell, &text)), 0);
-            let reply = poll_fn(|context| {
-                polls += 1;
-                reply.as_mut().poll(context)
-            })
-            .await;
+            let (reply, polls) = count_polls(shell, &statement.replace('$', &items)).await;
             assert_eq!(row_count(&reply), ROWS, "{statement}");
             assert!(polls >= ROWS - 1, "{statement}: {polls} polls");
         }
+    });
+}
+
+#[test]
+fn large_static_value_does_not_make_a_read_yield_after_every_row() {
+    run(async {
+        let node = TestNode::start().await;
+        let shell = &mut TestShell::new(&node);
+        succeed(shell, "CREATE TABLE s (k int, c int, s text STATIC, PRIMARY KEY (k, c))").await;
+        succeed(shell, &format!("UPDATE s SET s = '{}' WHERE k = 0", "x".repeat(600_000))).await;
+        for c in 0..ROWS {
+            succeed(shell, &format!("INSERT INTO s (k, c) VALUES (0, {c})")).await;
+        }
+        let (reply, polls) =
+            count_polls(shell, "SELECT c FROM s WHERE k = 0 AND s > '' ALLOW FILTERING").await;
+        assert!(row_count(&reply) == ROWS && polls < ROWS / 2, "{polls} polls");
     });
 }
 
