@@ -223,11 +223,12 @@ impl<'a> Metering<'a> {
         Ok(self.budget.set_held(self.services, bytes)?)
     }
 
-    /// Returns whether the node has memory for `bytes` more.
+    /// Returns whether a page may grow by `bytes`. Pages leave a quarter of the node's budget to the requests that cannot
+    /// end early, such as large writes.
     #[inline]
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         self.budget.held() + bytes <= FREE_BYTES
-            || self.services.work_budget.available() >= bytes + 2 * FREE_BYTES
+            || self.services.work_budget.available() >= bytes + self.services.settings.work_bytes / 4
     }
 }
 

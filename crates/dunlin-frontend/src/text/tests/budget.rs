@@ -187,7 +187,8 @@ fn literals_results_and_their_text_share_the_memory_budget() {
             assert_eq!((reply.code(), reply.field("applied")), (Some(ErrorCode::TooLarge), Some("no")));
         }
 
-        let others = node.services.reserve_work(800 << 10).unwrap();
+        // The rows would fit, but leave no room for large writes.
+        let others = node.services.reserve_work(250 << 10).unwrap();
         let select = "SELECT v FROM t WHERE k = 0";
         let mut reply = succeed(shell, select).await;
         let mut pages = vec![row_count(&reply)];
@@ -196,6 +197,7 @@ fn literals_results_and_their_text_share_the_memory_budget() {
             pages.push(row_count(&reply));
         }
         assert!(pages.len() > 1 && pages.iter().sum::<usize>() == ROWS, "{pages:?}");
+        let others = (others, node.services.reserve_work(550 << 10).unwrap());
         succeed(shell, "PAGING OFF").await;
         assert_eq!(shell.reply(select).await.code(), Some(ErrorCode::Overloaded));
         succeed(shell, "SELECT v FROM t WHERE k = 0 AND c = 0").await;
