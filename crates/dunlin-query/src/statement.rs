@@ -44,7 +44,9 @@ impl PlannedStatement {
     /// Returns whether the statement is a read that may run for any length of time.
     pub fn is_unbounded(&self) -> bool {
         match &self.operation {
-            Operation::Select(select) => select.is_unbounded(),
+            Operation::Select(select) => {
+                select.is_unbounded() || select.page_rows.is_none() && !select.is_single_row
+            }
             operation => matches!(operation, Operation::Watch(_)),
         }
     }
