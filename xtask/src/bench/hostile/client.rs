@@ -1,5 +1,6 @@
 //! A minimal client of both protocols, which pipelines requests and discards their results.
 
+use super::generator::HostileCase;
 use anyhow::{Result, ensure};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -8,15 +9,20 @@ use std::time::{Duration, Instant};
 /// Time after which a client that floods a node disconnects.
 const FLOOD_TIME: Duration = Duration::from_secs(3);
 
+const ERROR: u8 = 0x00;
 const STARTUP: u8 = 0x01;
 const QUERY: u8 = 0x07;
 const RESULT: u8 = 0x08;
 const PREPARE: u8 = 0x09;
 const EXECUTE: u8 = 0x0a;
+const BATCH: u8 = 0x0d;
 const AUTH_RESPONSE: u8 = 0x0f;
 const AUTH_SUCCESS: u8 = 0x10;
-/// Query parameters: `QUORUM`, and pages of 5,000 rows.
-const PARAMETERS: [u8; 7] = [0, 4, 4, 0, 0, 0x13, 0x88];
+const UNLOGGED: u8 = 1;
+const QUORUM: [u8; 2] = [0, 4];
+/// Query flags: there are values, and a page size.
+const VALUES_AND_PAGE_SIZE: u8 = 0x05;
+const PAGE_ROWS: u32 = 5000;
 
 pub(super) struct HostileClient {
     input: BufReader<TcpStream>,
@@ -50,22 +56,20 @@ impl HostileClient {
         Ok(reply)
     }
 
-    /// Sends `copies` of a statement at once, reads responses for a short time, and disconnects. Returns the last line
-    /// of the first reply in the text protocol.
-    pub(super) fn flood(mut self, statement: &str, copies: usize, is_prepared: bool) -> Option<String> {
-        let request = match (self.is_native, is_prepared) {
-            (false, _) => format!("{statement};\n").into_bytes(),
-            (true, false) => frame(QUERY, &[&long_string(statement)[..], &PARAMETERS[..]].concat()),
-            (true, true) => {
-                let (_, body) = self
-                    .call(PREPARE, &long_string(statement))
-                    .ok()
-                    .filter(|(opcode, _)| *opcode == RESULT)?;
-                // The kind of result is followed by the id, with its length in two bytes.
-                let id = body.get(4..6 + usize::from(*body.get(5)?))?;
-                frame(EXECUTE, &[id, &PARAMETERS[..]].concat())
+    /// Sends all copies of a case at once, reads responses for a short time, and disconnects. Returns the first response,
+    /// if one came in time, like the last line of a reply in the text protocol.
+    pub(super) fn flood(mut self, case: &HostileCase) -> Option<String> {
+        let (mut statement, copies) = (long_string(&case.text), case.copies);
+        if case.is_prepared {
+            let (opcode, body) = self.call(PREPARE, &statement).ok()?;
+            if opcode != RESULT {
+                return Some(summary(opcode, &body));
             }
-        };
+            // The kind of result is followed by the id, with its length in two bytes.
+            statement = body.get(4..6 + usize::from(*body.get(5)?))?.to_vec();
+        }
+        let request =
+            if self.is_native { request(case, &statement) } else { format!("{};\n", case.text).into_bytes() };
         let mut output = self.input.get_ref().try_clone().ok()?;
         output.set_read_timeout(Some(FLOOD_TIME)).ok()?;
         let (started, mut first) = (Instant::now(), None);
@@ -73,12 +77,12 @@ impl HostileClient {
             scope.spawn(move || (0..copies).all(|_| output.write_all(&request).is_ok()));
             for _ in (0..copies).take_while(|_| started.elapsed() < FLOOD_TIME) {
                 let read = if self.is_native {
-                    self.read_frame().map(|_| None)
+                    self.read_frame().map(|(opcode, body)| summary(opcode, &body))
                 } else {
-                    self.read_reply().map(Some)
+                    self.read_reply()
                 };
                 let Ok(reply) = read else { break };
-                first = first.take().or(reply);
+                first.get_or_insert(reply);
             }
             // This also ends a write that is blocked. The node may have closed the connection already.
             let _ = self.input.get_ref().shutdown(Shutdown::Both);
@@ -111,6 +115,33 @@ impl HostileClient {
         }
         Ok(line)
     }
+}
+
+/// Returns the frame of a case whose statement has the given text or id.
+fn request(case: &HostileCase, statement: &[u8]) -> Vec<u8> {
+    let mut values = (case.values.len() as u16).to_be_bytes().to_vec();
+    values.extend(case.values.iter().flat_map(|value| with_length(&[], value)));
+    let Some(count) = case.batched else {
+        let body =
+            [statement, &QUORUM[..], &[VALUES_AND_PAGE_SIZE][..], &values[..], &PAGE_ROWS.to_be_bytes()[..]];
+        return frame(if case.is_prepared { EXECUTE } else { QUERY }, &body.concat());
+    };
+    let mut body = vec![UNLOGGED];
+    body.extend((count as u16).to_be_bytes());
+    body.extend([&[u8::from(case.is_prepared)][..], statement, &values[..]].concat().repeat(count));
+    body.extend(QUORUM);
+    // No flags.
+    body.push(0);
+    frame(BATCH, &body)
+}
+
+/// Describes a response in the terms of the text protocol, which has a code of its own for exceeded limits.
+fn summary(opcode: u8, body: &[u8]) -> String {
+    let (ERROR, [0, 0, code, _, _, _, message @ ..]) = (opcode, body) else { return "OK".to_owned() };
+    let message = String::from_utf8_lossy(message);
+    let is_limit = ["too ", "more than", "exceed"].iter().any(|word| message.contains(word));
+    let is_invalid = matches!(code, 0x0 | 0x20 | 0x22) && !is_limit;
+    format!("ERROR\t{}\t{message}", if is_invalid { "INVALID" } else { "OTHER" })
 }
 
 fn with_length(prefix: &[u8], bytes: &[u8]) -> Vec<u8> {

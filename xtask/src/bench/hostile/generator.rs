@@ -48,23 +48,27 @@ const TERMS: [(char, &str); 8] = [
 /// Items of a `SELECT` from a user table.
 const ITEMS: &str =
     "$i;$d;$t;$x;t;l;m;w;m[1];m[1..];to_json(w);token(k);ttl(l);writetime(m);maxwritetime(l);context(t)";
+const PARTITIONS: &str = "k = 0;k = 0;k = 1;k = 2;k = 3;k = 4;k = 5;k = 6;i = 1;k IN (0, 1, 2, 3, 4, 5, 6)";
 const AGGREGATES: &str = "count($x);min($t);max($t);sum($d);avg($d)";
-const CONDITIONS: &str = "l CONTAINS 99999;m CONTAINS KEY 99999;m CONTAINS 0;m[99999] = 0";
+const CONDITIONS: &str =
+    "l CONTAINS 99999;m CONTAINS KEY 99999;m CONTAINS 0;m[99999] = 0;n CONTAINS $d;d > $d";
 /// Clauses of an `UPDATE`.
-const ASSIGNMENTS: &str = "i = $i;d = $d;t = $t;l = [#];l = from_json('[#]')";
+const ASSIGNMENTS: &str = "i = $i;d = $d;t = $t;l = $l;l = [#];l = from_json('[#]')";
 
 /// Returns the statements that create the data. In `dunlin.h`, partition 0 has many rows, 1 and 2 have large values,
 /// 3 has large collections, 4 their tombstones, and 6 values with long field names.
 pub(super) fn setup() -> Vec<String> {
     let columns = "(k int, c int, i int, d decimal, t text, l list<int>, m map<int, int>, \
-                   w frozen<list<wide>>, PRIMARY KEY (k, c))";
+                   n list<decimal>, w frozen<list<wide>>, PRIMARY KEY (k, c))";
     let mut all = vec![
         format!("CREATE TYPE dunlin.wide ({} int)", "f".repeat(255)),
         format!("CREATE TABLE dunlin.h {columns}"),
-        format!("CREATE TABLE dunlin.written {columns} WITH conflicts = 'last_write_wins'"),
+        format!("CREATE TABLE dunlin.siblings {columns} WITH conflicts = 'siblings'"),
+        format!("CREATE TABLE dunlin.written {columns}"),
         "CREATE INDEX ON dunlin.h (i)".to_owned(),
     ];
-    all.extend((0..500).map(|n| format!("CREATE TABLE dunlin.t{n} (k int PRIMARY KEY, a text, b text)")));
+    let many: String = (0..100).map(|n| format!(", c{n} text")).collect();
+    all.extend((0..50).map(|n| format!("CREATE TABLE dunlin.t{n} (k int PRIMARY KEY{many})")));
     let update =
         |k: usize, c: usize, set: &str| format!("UPDATE dunlin.h SET {set} WHERE k = {k} AND c = {c}");
     let values = |bytes: usize| format!("i = 1, d = 2.5, t = '{}'", "x".repeat(bytes));
@@ -75,22 +79,27 @@ pub(super) fn setup() -> Vec<String> {
     all.push(update(2, 0, &values(15 << 20)));
     let each = |suffix: &str| (0..100_000).map(|n| format!("{n}{suffix}")).collect::<Vec<_>>().join(", ");
     all.extend([3, 4].map(|k| update(k, 0, &format!("i = 1, l = [{}], m = {{{}}}", each(""), each(": 0")))));
+    all.push(update(3, 0, &format!("n = [{}]", each(".25"))));
     all.push(update(4, 0, &format!("m = m - {{{}}}", each(""))));
     all.push(update(6, 0, &format!("w = from_json('[{}]')", vec!["{}"; 100_000].join(","))));
     all
 }
 
-/// Returns the statements that give partition 5 many siblings, given the context of its absent row.
+/// Returns the statements that give partition 5 of `dunlin.siblings` many siblings, given the context of its absent row.
 pub(super) fn siblings(context: &str) -> impl Iterator<Item = String> {
     (0..50).map(move |n| {
         let text = "x".repeat(50_000 + n);
-        format!("INSERT INTO dunlin.h (k, c, t) VALUES (5, 0, '{text}') USING CONTEXT '{context}'")
+        format!("INSERT INTO dunlin.siblings (k, c, t) VALUES (5, 0, '{text}') USING CONTEXT '{context}'")
     })
 }
 
 /// A statement, and how it is sent.
 pub(super) struct HostileCase {
     pub text: String,
+    /// Values of its bind markers.
+    pub values: Vec<Vec<u8>>,
+    /// Number of times that a `BATCH` frame holds the statement, if it is sent in one.
+    pub batched: Option<usize>,
     pub copies: usize,
     pub is_native: bool,
     pub is_prepared: bool,
@@ -101,12 +110,11 @@ pub(super) struct HostileCase {
 
 impl fmt::Display for HostileCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let HostileCase { text, copies, is_native, is_prepared, has_grants, .. } = self;
+        let HostileCase { text, values, batched, copies, is_native, is_prepared, has_grants, .. } = self;
         let (bytes, end) = (text.len(), &text[text.len().saturating_sub(100)..]);
-        write!(
-            f,
-            "{copies} of {bytes} bytes, native {is_native}, prepared {is_prepared}, grants {has_grants}: "
-        )?;
+        let bound: usize = values.iter().map(Vec::len).sum();
+        write!(f, "{copies} of {bytes} + {bound} bytes, native {is_native}, prepared {is_prepared}, ")?;
+        write!(f, "batched {batched:?}, grants {has_grants}: ")?;
         write!(f, "{text:.400} ... {end}")
     }
 }
@@ -141,43 +149,66 @@ impl StatementGenerator {
         text
     }
 
-    /// Repeats a part up to `max` times, and often as many as that.
+    /// Picks a number of parts of `bytes` each: up to `max`, and often as many as that.
+    fn count(&mut self, bytes: usize, max: usize) -> usize {
+        self.pick(&[1, max.isqrt(), max / 8, max]).min(REPEATED_BYTES_MAX / bytes).max(1)
+    }
+
     fn repeat(&mut self, part: &str, separator: &str, max: usize) -> String {
-        let count = self
-            .pick(&[1, max.isqrt(), max / 8, max])
-            .min(REPEATED_BYTES_MAX / (part.len() + separator.len()));
-        vec![part; count.max(1)].join(separator)
+        vec![part; self.count(part.len() + separator.len(), max)].join(separator)
     }
 
     pub(super) fn case(mut self) -> HostileCase {
         let (is_native, depth) = (self.pick(&[false, true]), self.pick(&[0, 1, 3, 7]));
-        let (text, has_grants, reads_large_values) = match self.pick(&['s', 'w', 'r', 'r']) {
-            's' => (self.system_read(is_native, depth), false, false),
-            'w' => (self.write(depth), self.pick(&[false, true]), false),
-            _ => {
-                let partitions = self.pick(&[
-                    "k = 0",
-                    "k = 0",
-                    "k = 1",
-                    "k = 2",
-                    "k = 3",
-                    "k = 4",
-                    "k = 5",
-                    "k = 6",
-                    "i = 1",
-                    "k IN (0, 1, 2, 3, 4, 5, 6)",
-                ]);
-                (self.read(partitions, depth), true, partitions != "k = 0")
-            }
+        let kind = self.pick(&['s', 's', 'w', 'w', 'c', 'r', 'r', 'r']);
+        let is_batched = is_native && kind == 'w' && self.pick(&[false, true, true]);
+        let partitions = self.pick(&PARTITIONS.split(';').collect::<Vec<_>>());
+        let (mut text, has_grants) = match kind {
+            's' => (self.system_read(is_native, depth), false),
+            'w' => (self.write(depth, is_batched), self.pick(&[false, true])),
+            'c' => (self.conditional_write(), true),
+            _ => (self.read(partitions, depth), true),
         };
+        let values = if is_native && self.pick(&[false, true]) { self.bind(&mut text) } else { Vec::new() };
+        let mut bytes = text.len() + values.iter().map(Vec::len).sum::<usize>();
+        let batched = is_batched.then(|| self.count(bytes, 10_000));
+        bytes *= batched.unwrap_or(1);
+        let reads_large_values = kind == 'c' || kind == 'r' && partitions != "k = 0";
         HostileCase {
-            copies: self.pick(&[1, 8, 128]).min(REPEATED_BYTES_MAX / text.len()).max(1),
+            copies: self.pick(&[1, 8, 128]).min(REPEATED_BYTES_MAX / bytes).max(1),
             is_prepared: is_native && text.len() < 1 << 20 && self.pick(&[false, true]),
-            has_large_values: reads_large_values || has_grants && text.len() >= 1 << 20,
+            has_large_values: reads_large_values || has_grants && bytes >= 1 << 20,
             text,
+            values,
+            batched,
             is_native,
             has_grants,
         }
+    }
+
+    /// Replaces the constants of one type by bind markers, and returns their values, which are often large.
+    fn bind(&mut self, text: &mut String) -> Vec<Vec<u8>> {
+        let is_used =
+            |(ty, constant, _): &(char, &str, Option<&str>)| "dtlx".contains(*ty) && text.contains(*constant);
+        let used: Vec<_> = LEAVES.into_iter().filter(is_used).collect();
+        if used.is_empty() {
+            return Vec::new();
+        }
+        let (ty, constant, _) = self.pick(&used);
+        let markers = text.matches(constant).count().min(u16::MAX.into());
+        let hint = constant.split_inclusive(')').next().unwrap_or_default();
+        *text = text.replacen(constant, &format!("{hint} ?"), markers);
+        let value = match ty {
+            // A scale of 1,200, and up to 1,233 digits.
+            'd' => [vec![0_u8, 0, 0x04, 0xb0], vec![0x7f; self.count(markers, 512)]].concat(),
+            'l' => {
+                let elements = self.count(8 * markers, 1 << 20);
+                [(elements as u32).to_be_bytes().to_vec(), [0_u8, 0, 0, 4, 0, 0, 0, 1].repeat(elements)]
+                    .concat()
+            }
+            _ => vec![b'x'; self.count(markers, 4 << 20)],
+        };
+        vec![value; markers]
     }
 
     fn system_read(&mut self, is_native: bool, depth: usize) -> String {
@@ -200,21 +231,32 @@ impl StatementGenerator {
         let templates = self.pick(&[ITEMS, ITEMS, AGGREGATES]);
         let item = self.fill(templates, depth, &leaf);
         let items = self.repeat(&item, ", ", 4096);
+        let table = if partitions == "k = 5" || item == "context(t)" { "siblings" } else { "h" };
         if templates == ITEMS && partitions.starts_with("k =") && self.pick(&[true, false, false, false]) {
-            return format!("WATCH {items} FROM dunlin.h WHERE {partitions}");
+            return format!("WATCH {items} FROM dunlin.{table} WHERE {partitions}");
         }
-        let condition = format!(" AND {}", self.fill(CONDITIONS, 0, &leaf));
+        let condition = format!(" AND {}", self.fill(CONDITIONS, 0, &|_| None));
         let conditions =
             if self.pick(&[false, true]) { self.repeat(&condition, "", 4000) } else { String::new() };
         let json = self.pick(&["", "", "JSON "]);
-        format!("SELECT {json}{items} FROM dunlin.h WHERE {partitions}{conditions} ALLOW FILTERING")
+        format!("SELECT {json}{items} FROM dunlin.{table} WHERE {partitions}{conditions} ALLOW FILTERING")
     }
 
-    fn write(&mut self, depth: usize) -> String {
+    fn conditional_write(&mut self) -> String {
+        let condition = self.fill(CONDITIONS, 0, &|_| None);
+        let (k, conditions) = (self.pick(&[0, 2, 3, 4]), self.repeat(&condition, " AND ", 4000));
+        format!("UPDATE dunlin.h SET i = 1 WHERE k = {k} AND c = 0 IF {conditions} AND t = 'other'")
+    }
+
+    /// Returns a batch, or one statement for a `BATCH` frame.
+    fn write(&mut self, depth: usize, is_batched: bool) -> String {
         let elements = self.repeat("0", ",", 1 << 20);
         let set = self.fill(ASSIGNMENTS, depth, &|_| None).replace('#', &elements);
         let rows = self.pick(&["c = 0", "c IN (0, 1, 2, 3)"]);
         let update = format!("UPDATE dunlin.written SET {set} WHERE k = 0 AND {rows}");
+        if is_batched {
+            return update;
+        }
         format!("BEGIN UNLOGGED BATCH {}; APPLY BATCH", self.repeat(&update, "; ", 2500))
     }
 }

@@ -37,22 +37,32 @@ impl HostileBench {
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
         let cluster = start(work)?;
         let first = self.seed.unwrap_or(UNIX_EPOCH.elapsed()?.as_secs() * 1000);
-        let (started, mut answered, mut invalid) = (Instant::now(), 0, 0);
+        let (started, mut answered, mut invalid, mut failed) = (Instant::now(), 0, 0, Vec::new());
         for seed in first.. {
             let case = StatementGenerator(seed).case();
             let replay = || format!("replay with --seed {seed} --seconds 0: {case}");
-            if let Some(reply) = check(&cluster, &case).with_context(replay)? {
-                answered += 1;
-                if ["ERROR\tINVALID", "ERROR\tSYNTAX"].iter().any(|code| reply.starts_with(code)) {
-                    invalid += 1;
-                    println!("seed {seed} is invalid: {reply:.200}");
-                }
+            // A node whose worker is blocked would not handle SIGTERM.
+            let kill =
+                |_: &anyhow::Error| (1..=NODES).for_each(|node| _ = cluster.signal(node, Signal::KILL));
+            let cost = measure(&cluster, &case).inspect_err(kill).with_context(replay)?;
+            let CaseCost { reply, work_ms, task, growth_mib } = cost;
+            let is_invalid =
+                |reply: &str| reply.starts_with("ERROR\tINVALID") || reply.starts_with("ERROR\tSYNTAX");
+            answered += usize::from(reply.is_some());
+            invalid += usize::from(reply.as_deref().is_some_and(is_invalid));
+            let reply = reply.as_deref().map_or("no response in time", str::trim_end);
+            println!("seed {seed}: {work_ms:.0} ms in {task}, {growth_mib} MiB, {reply:.100}");
+            // A step may take about 130 ms, or 2 s on a large row. The rest is a margin for slower machines.
+            let work_max_ms = if case.has_large_values { 4000.0 } else { 500.0 };
+            if work_ms > work_max_ms || growth_mib > if case.has_grants { 1536 } else { 768 } {
+                println!("FAILED; {}", replay());
+                failed.push(seed);
             }
             if started.elapsed().as_secs() >= self.seconds {
-                println!("seeds {first} to {seed} stayed within the limits");
                 break;
             }
         }
+        ensure!(failed.is_empty(), "seeds {failed:?} blocked a worker or took much memory");
         ensure!(answered < 20 || invalid * 5 <= answered, "{invalid} of {answered} statements were invalid");
         cluster.remove()
     }
@@ -63,7 +73,7 @@ fn start(work: &Path) -> Result<BenchCluster> {
     let mut cluster = BenchCluster::start(&build::release()?, work, NODES)?;
     let mut client = HostileClient::connect(&cluster.ip(1), false, None)?;
     setup().iter().try_for_each(|statement| client.execute(statement).map(drop))?;
-    let absent = client.execute("SELECT CONTEXT(t) FROM dunlin.h WHERE k = 5 AND c = 0")?;
+    let absent = client.execute("SELECT CONTEXT(t) FROM dunlin.siblings WHERE k = 5 AND c = 0")?;
     let context = absent.split_whitespace().find_map(|field| field.strip_prefix("context="));
     siblings(context.context("an absent row has no context")?)
         .try_for_each(|insert| client.execute(&insert).map(drop))?;
@@ -73,7 +83,9 @@ fn start(work: &Path) -> Result<BenchCluster> {
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600))?;
     for node in 1..=NODES {
         cluster.stop_node(node, Signal::TERM)?;
-        let mut server = command(cluster.bin.join("dunlin"), "");
+        // A node that allocates without bound must fail before the machine does.
+        let mut server = command("prlimit", &format!("--data={}", 6_u64 << 30));
+        server.arg(cluster.bin.join("dunlin"));
         server.env("DUNLIN_CLIENT__SUPERUSER_FILE", &secret).env("DUNLIN_NODE__WORKERS", "1");
         cluster.start_node_as(node, server, "")?;
         cluster.wait_ready(node)?;
@@ -85,8 +97,20 @@ fn start(work: &Path) -> Result<BenchCluster> {
     Ok(cluster)
 }
 
-/// Runs a case and checks all nodes. Returns the last line of a reply on the text port, if one came in time.
-fn check(cluster: &BenchCluster, case: &HostileCase) -> Result<Option<String>> {
+/// What a case has cost the node that it affected most.
+#[derive(Default)]
+struct CaseCost {
+    /// The first response, if it came in time.
+    reply: Option<String>,
+    /// CPU time of the longest step on a worker, and its task.
+    work_ms: f64,
+    task: String,
+    /// Growth of the resident memory at its peak.
+    growth_mib: u64,
+}
+
+/// Runs a case. Fails if a node exits, is marked as down, or stays busy.
+fn measure(cluster: &BenchCluster, case: &HostileCase) -> Result<CaseCost> {
     let user = if case.has_grants { "admin" } else { "guest" };
     let client = HostileClient::connect(&cluster.ip(1), case.is_native, Some((user, PASSWORD)))?;
     let mut before = Vec::new();
@@ -96,22 +120,20 @@ fn check(cluster: &BenchCluster, case: &HostileCase) -> Result<Option<String>> {
         fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
         before.push(peak_mib(pid)?);
     }
-    let reply = client.flood(&case.text, case.copies, case.is_prepared);
+    let mut cost = CaseCost { reply: client.flood(case), ..CaseCost::default() };
     wait_until_idle(cluster)?;
-    // A step may take about 130 ms, or 2 s on a large row. The rest is a margin for slower machines.
-    let work_max_ms = if case.has_large_values { 4000.0 } else { 500.0 };
-    let growth_max_mib = if case.has_grants { 1536 } else { 768 };
     for ((node, pid), before) in (1..).zip(cluster.pids()).zip(before) {
-        let growth = peak_mib(pid)?.saturating_sub(before);
-        ensure!(growth <= growth_max_mib, "the peak memory of n{node} grew by {growth} MiB");
+        cost.growth_mib = cost.growth_mib.max(peak_mib(pid)?.saturating_sub(before));
         let stats = cluster.nodetool(node, "tpstats").read_json()?;
         for task in stats["tasks"].as_array().context("tpstats lists no tasks")? {
             let ms = number(task, "/longest_work_ms").unwrap_or(0.0);
-            ensure!(ms <= work_max_ms, "task {} blocked the worker of n{node} for {ms} ms", task["task"]);
+            if ms > cost.work_ms {
+                (cost.work_ms, cost.task) = (ms, format!("{} of n{node}", task["task"]));
+            }
         }
         ensure!(cluster.members_up(node) == NODES, "n{node} has marked a node as down");
     }
-    Ok(reply)
+    Ok(cost)
 }
 
 fn peak_mib(pid: u32) -> Result<u64> {
