@@ -36,6 +36,7 @@ pub struct Ranges {
     published: PublishedRanges,
     states: Mutex<RangeStates>,
     receiver: OnceLock<OnPurgeLimits>,
+    last_backdated: AtomicU64,
     /// Held while a file is written. Lock order: before `states`.
     writing: Mutex<()>,
     /// Number of calls of [`Ranges::save`], and the highest of those numbers whose call has succeeded.
@@ -66,6 +67,7 @@ impl Ranges {
             },
             states: Mutex::new(states),
             receiver: OnceLock::new(),
+            last_backdated: AtomicU64::new(0),
             writing: Mutex::new(()),
             saves_begun: AtomicU64::new(0),
             saves_ended: AtomicU64::new(0),
@@ -136,6 +138,16 @@ impl Ranges {
             let now = now();
             self.states.lock().is_outdated(table, token, made, now)
         }
+    }
+
+    /// Records that this node is about to send a write with an old timestamp, which a resynchronisation must wait for.
+    pub fn note_backdated(&self, now: Micros) {
+        self.last_backdated.store(now.0, Ordering::SeqCst);
+    }
+
+    /// Returns the time of the last [`Ranges::note_backdated`], or zero.
+    pub fn last_backdated(&self) -> Micros {
+        Micros(self.last_backdated.load(Ordering::SeqCst))
     }
 
     /// Runs a query under the lock.

@@ -1,13 +1,16 @@
 //! Probes, which ask a peer for its purge horizons and its lost ranges, and transfer no records.
 
 use super::compare::RootsComparison;
-use super::initiator::RepairError;
+use super::initiator::{ExchangePeer, RepairError};
 use super::repairer::{ExchangeParams, Repairer};
 use dunlin_ranges::RangeStates;
 use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::repair::{ROOTS_MAX, RangeRoot, RepairDigest, RepairPurpose};
+use dunlin_replication::message::repair::{
+    MemberTimes, ROOTS_MAX, RangeRoot, RepairDigest, RepairPurpose, RepairRequest, RepairResponse,
+};
 use dunlin_replication::view::View;
 use dunlin_types::{HostId, Micros, TableId, TokenRange};
+use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -142,6 +145,21 @@ impl Repairer {
         }
         // State that was equal on both sides was not copied, and may not be durable here yet.
         Ok(self.core.local.store.sync().await?)
+    }
+
+    /// Returns the times of each other member; `None` for one that does not respond.
+    pub(crate) async fn times_of_members(&self) -> Vec<Option<MemberTimes>> {
+        let view = self.core.views.load();
+        let others = view.peers.keys().filter(|host| **host != view.me);
+        let calls: Vec<_> = others.map(|host| self.times_of(*host)).collect();
+        join_all(calls).await
+    }
+
+    async fn times_of(&self, host: HostId) -> Option<MemberTimes> {
+        match self.peer(host).request(RepairRequest::Times).await {
+            Ok(RepairResponse::Times(times)) => Some(times),
+            _ => None,
+        }
     }
 
     /// Sends placeholder roots for as many leading `ranges` as fit in one request, to learn the peer's purge

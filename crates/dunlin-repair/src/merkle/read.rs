@@ -8,7 +8,7 @@ use dunlin_ranges::{RangeEvent, Ranges};
 use dunlin_replication::load::foreground::ForegroundLoad;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
-    KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, RECORD_BYTES_MAX, RECORDS_MAX,
+    KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, MemberTimes, RECORD_BYTES_MAX, RECORDS_MAX,
 };
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
@@ -85,6 +85,11 @@ impl RepairReader {
     /// Returns the confirmed time, if there is one.
     pub(crate) fn time(&self) -> Option<PurgeTime> {
         PurgeTime::read(&*self.runtime, self.purge_margin)
+    }
+
+    /// Returns the response to a request for this node's times.
+    pub(crate) fn member_times(&self) -> MemberTimes {
+        MemberTimes { backdated: self.ranges.last_backdated() }
     }
 
     /// Invariant R14: adopts the horizon of a repair. The peer does not send the older tombstones for which this replica

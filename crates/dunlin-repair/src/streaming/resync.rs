@@ -43,6 +43,7 @@ use dunlin_types::{
 use futures::future::try_join_all;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Statistics of a resync, in which a replica refetches lost data from the other owners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -70,8 +71,8 @@ struct DeletionEvidence {
 
 /// Refetches the vnodes of a table that overlap `lost` from all their other owners, and deletes the local
 /// values whose tombstones those owners have already purged. Afterwards the replica is fully usable.
-/// A Paxos table must have no old proposals with changes. Nothing is deleted until half the purge margin after
-/// `lost_since`, a time at which the ranges were already marked as lost.
+/// A Paxos table must have no old proposals with changes. `lost_since` is a time at which the ranges were already
+/// marked as lost. A deletion may wait until half the purge margin after it, for backdated writes in flight.
 ///
 /// # Errors
 ///
@@ -117,12 +118,13 @@ pub async fn resync(
             break;
         }
     }
+    evidence.retain(|_, (_, found)| found.purged.floor > Micros(0));
     // The old proposals of a Paxos table are gone already, and its other records do no harm.
-    if view.is_paxos_table(table) {
+    if view.is_paxos_table(table) || evidence.is_empty() {
         return Ok(result);
     }
-    let settled = lost_since.after(repairer.reader.purge_margin / 2);
-    for (range, evidence) in evidence.into_values().filter(|(_, v)| v.purged.floor > Micros(0)) {
+    let settled = backdated_settled(repairer, lost_since).await;
+    for (range, evidence) in evidence.into_values() {
         let purged = evidence.purged;
         result.deleted +=
             DeletionCheck { repairer, table, evidence, settled, deleted: 0.into() }.run(range).await?;
@@ -134,6 +136,18 @@ pub async fn resync(
         repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
     }
     Ok(result)
+}
+
+/// Returns the time from which no backdated write from before `lost_since` is still in flight. That is the present,
+/// unless a member has recently coordinated one or does not respond.
+async fn backdated_settled(repairer: &Repairer, lost_since: MonoTime) -> MonoTime {
+    let members = repairer.times_of_members().await;
+    let (runtime, lifetime) = (&repairer.core.runtime, repairer.reader.purge_margin / 2);
+    let now = runtime.wall();
+    let last = members.into_iter().map(|times| times.map_or(now, |times| times.backdated));
+    let last = last.fold(repairer.core.ranges.last_backdated(), Micros::max);
+    let left = lifetime.saturating_sub(Duration::from_micros(now.0.saturating_sub(last.0)));
+    runtime.mono().after(left).min(lost_since.after(lifetime))
 }
 
 /// Fails if merging the owners' restored snapshots could bring deleted data back. This precedes any transfer.

@@ -235,6 +235,7 @@ fn resync_deletes_nothing_if_the_other_owner_loses_data_during_its_last_read() {
         cluster
     });
     assert_eq!(resync(&counted, 0).deleted, 1);
+    assert!(counted.sim.now() < 10_000 * MILLISECOND, "there is no backdated write to wait for");
     let store = cluster.nodes[1].store.clone();
     let lose_data = Box::new(move || store.needs_resync.store(true, Ordering::Relaxed));
     cluster.sim.after(counted.sim.now() - 50 * MILLISECOND, lose_data);
@@ -641,6 +642,7 @@ fn resync_keeps_backdated_writes_that_are_on_their_way_to_the_other_owner() {
     purged(&cluster, 1, 10);
     // The first value was deleted. The second arrived just before the loss, and the third after it.
     (1..=2).for_each(|key| cluster.put(0, key, 5));
+    cluster.nodes[1].core.ranges.note_backdated(cluster.nodes[1].core.runtime.wall());
     let node = &cluster.nodes[0];
     node.core.ranges.apply(TABLE, RangeEvent::Corrupted(&[TokenRange::ALL]));
     let key = |number: u32| Key::new(number.to_be_bytes().to_vec()).unwrap();

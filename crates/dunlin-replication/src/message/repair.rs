@@ -184,6 +184,13 @@ pub struct ChunkSummary {
     pub sum: RepairDigest,
 }
 
+/// Times of the latest events in a member's process; zero if there was none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MemberTimes {
+    /// It coordinated a write with an old timestamp.
+    pub backdated: Micros,
+}
+
 /// Request sent by the initiator of a repair exchange.
 ///
 /// `layout` is the ring layout version that the responder must know before it reads its data. The response
@@ -300,6 +307,8 @@ pub enum RepairRequest {
         /// Rows that differ between the replicas; at most [`RECORDS_MAX`].
         rows: Vec<OldRow>,
     },
+    /// Asks any member for its [`MemberTimes`]. Response: `Times`.
+    Times,
 }
 
 /// Response to a [`RepairRequest`].
@@ -359,4 +368,6 @@ pub enum RepairResponse {
     Chunks(Vec<ChunkSummary>),
     /// Positions of records of range tombstones: at most one for each row of the request.
     Covering(Vec<Position>),
+    /// Response to `Times`.
+    Times(MemberTimes),
 }

@@ -121,6 +121,7 @@ impl Coordinator {
         let mut fanout = WriteFanout::new(self, target, (&key, record), Durability::Synced, deadline);
         (fanout.stores_hints, fanout.needs_replicas) = (false, true);
         fanout.write.reason = MergeReason::Restore;
+        core.ranges.note_backdated(fanout.write.made);
         fanout.run().await.map(drop)
     }
 }

@@ -95,7 +95,11 @@ impl Coordinator {
             WriteFanout::new(self, Arc::clone(target), (key, record), request.durability, deadline);
         fanout.write.idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: write.mark });
         fanout.write.reason = write.reason;
-        fanout.needs_replicas = request.adds_element_before(self.core.backdated_before(fanout.write.made));
+        let before = self.core.backdated_before(fanout.write.made);
+        if request.mutation.changes.iter().any(|change| change.timestamp.is_some_and(|at| at < before)) {
+            self.core.ranges.note_backdated(fanout.write.made);
+            fanout.needs_replicas = request.adds_element_before(before);
+        }
         fanout
     }
 
