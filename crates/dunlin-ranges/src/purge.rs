@@ -187,6 +187,10 @@ pub(super) struct PurgeState {
     pub(super) latest: Micros,
     /// Upper bound of all horizons.
     pub(super) highest: Micros,
+    /// Highest horizon at the start, until a confirmed time has shown that it is not in the future.
+    pub(super) unchecked: Micros,
+    /// Last time at which a horizon in the future was lowered.
+    pub(super) corrected_at: Micros,
     pub(super) status: SaveStatus,
 }
 
@@ -203,7 +207,7 @@ impl PurgeState {
                 vnode.ahead = vnode.ahead.max(ahead);
             }
         }
-        state
+        PurgeState { unchecked: state.highest, ..state }
     }
 
     /// Raises the time that meets conditions 1 to 4 to `before`, as far as the vnode's repair times still permit.
@@ -301,9 +305,16 @@ impl PurgeState {
 
     /// Corrects the horizons and repair times of the vnodes that overlap `range`, if a wrong clock has set them.
     pub(super) fn see_time(&mut self, table: TableId, range: TokenRange, time: PurgeTime) -> bool {
+        if time.is_future(self.unchecked) {
+            return false;
+        }
+        self.unchecked = Micros(0);
         let has_changed =
             self.overlapping(table, range).map(|vnode| vnode.see_time(time)).max() == Some(true);
         if has_changed {
+            if time.is_future(self.highest) {
+                self.corrected_at = time.now;
+            }
             let horizons = self.tables.values().flat_map(BTreeMap::values).map(VnodeState::horizon_to_save);
             self.highest = horizons.max().unwrap_or_default();
             self.status = SaveStatus::Unsaved;

@@ -166,7 +166,8 @@ impl Ranges {
     }
 
     /// Returns [`RangeStates::purged`], after lowering a horizon that lies in the future. Without a confirmed time that
-    /// cannot be told, so it returns `None` unless nothing was ever purged.
+    /// cannot be told, so it returns `None` unless nothing was ever purged. It also does while
+    /// [`RangeStates::was_stopped_ahead`].
     pub fn purged(
         &self,
         table: TableId,
@@ -178,7 +179,7 @@ impl Ranges {
         let mut purged = None;
         self.update(|states| {
             let effects = states.apply(table, RangeEvent::TimeSeen(range, time));
-            purged = Some(states.purged(table, range, peer, time));
+            purged = (!states.was_stopped_ahead(time)).then(|| states.purged(table, range, peer, time));
             effects
         });
         purged

@@ -194,6 +194,27 @@ impl RangeStates {
         effects
     }
 
+    /// Returns whether the node has started with a horizon in the future. The clocks may have been corrected long ago,
+    /// and the horizon must not cover what was written since, so it stays until [`RangeStates::correct_start`].
+    pub fn was_stopped_ahead(&self, time: PurgeTime) -> bool {
+        time.is_future(self.purge.unchecked)
+    }
+
+    /// Lowers the horizons with which the node has started, as it would have done at `time`.
+    pub fn correct_start(&mut self, time: PurgeTime) -> RangeEffects {
+        self.purge.unchecked = Micros(0);
+        let mut effects = RangeEffects::default();
+        for table in self.repaired_tables() {
+            effects.limits.extend(self.apply(table, RangeEvent::TimeSeen(TokenRange::ALL, time)).limits);
+        }
+        effects
+    }
+
+    /// Returns the last time at which a horizon in the future was lowered; zero if none was since the start.
+    pub fn corrected_at(&self) -> Micros {
+        self.purge.corrected_at
+    }
+
     /// Invariant R14: decides whether a deferred write may be merged. If so, its deletion is not purged before the next
     /// repair; apply [`RangeEvent::Tombstone`] with [`DeferredWrite::deleted_from`] again after the merge.
     pub fn admit(
@@ -209,7 +230,9 @@ impl RangeStates {
         let restores = &self.trust.restores;
         let mut restored = restores.tables.get(&table).into_iter().chain([&restores.node]);
         let is_undone = restored.any(|at| write.created < *at && !time.is_future(*at));
-        let admission = if is_undone || self.purge.may_have_purged(table, token, deleted, time) {
+        let admission = if self.was_stopped_ahead(time) {
+            WriteAdmission::Later
+        } else if is_undone || self.purge.may_have_purged(table, token, deleted, time) {
             WriteAdmission::Obsolete
         } else if !write.knows_horizon && deleted < time.settled() {
             WriteAdmission::Later

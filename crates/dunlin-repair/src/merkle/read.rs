@@ -89,7 +89,8 @@ impl RepairReader {
 
     /// Returns the response to a request for this node's times.
     pub(crate) fn member_times(&self) -> MemberTimes {
-        MemberTimes { backdated: self.ranges.last_backdated() }
+        let corrected = self.ranges.read(|states| states.corrected_at());
+        MemberTimes { backdated: self.ranges.last_backdated(), corrected }
     }
 
     /// Invariant R14: adopts the horizon of a repair. The peer does not send the older tombstones for which this replica

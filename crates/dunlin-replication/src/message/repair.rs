@@ -189,6 +189,8 @@ pub struct ChunkSummary {
 pub struct MemberTimes {
     /// It coordinated a write with an old timestamp.
     pub backdated: Micros,
+    /// It lowered a purge horizon that lay in the future, so the clocks had been corrected by then.
+    pub corrected: Micros,
 }
 
 /// Request sent by the initiator of a repair exchange.
