@@ -277,7 +277,8 @@ impl DeletionCheck<'_> {
             core.ranges.read(|states| states.was_backdated(self.table, write))
         };
         let is_old = |written| self.evidence.purged.was_deleted(written, time) && !is_new(written);
-        Ok(redelete(mine.record.decode().map_err(StoreError::from)?, theirs, &is_old, new_dot))
+        let record = mine.record.decode().map_err(StoreError::from)?;
+        Ok(redelete(record, theirs, &is_old, &|written| time.is_future(written), new_dot))
     }
 }
 
@@ -293,6 +294,7 @@ fn redelete(
     mut mine: Record,
     theirs: Option<&Record>,
     is_old: &dyn Fn(Micros) -> bool,
+    is_future: &dyn Fn(Micros) -> bool,
     new_dot: impl FnOnce() -> Dot,
 ) -> Option<Record> {
     theirs.inspect(|theirs| mine.merge(theirs));
@@ -312,7 +314,7 @@ fn redelete(
         Record::Latest(latest) if is_all_deleted => {
             Some(Record::Latest(LwwRecord { value: tombstone, ..latest }))
         }
-        Record::Latest(latest) => cell_tombstones(&latest, theirs, is_old),
+        Record::Latest(latest) => cell_tombstones(&latest, theirs, is_old, is_future),
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => None,
     }
 }
@@ -333,21 +335,29 @@ fn cell_tombstones(
     mine: &LwwRecord,
     theirs: Option<&Record>,
     is_old: &dyn Fn(Micros) -> bool,
+    is_future: &dyn Fn(Micros) -> bool,
 ) -> Option<Record> {
     let row = mine.to_row().ok()?;
     let known = match theirs {
         Some(Record::Latest(theirs)) => theirs.to_row().ok()?,
         _ => Row::default(),
     };
-    let is_purged = |RowCell { column, path, value, .. }: &&RowCell| {
-        let is_known = known.find(*column, path).is_some_and(|value| value.data.is_some());
-        value.data.is_some() && is_old(value.written) && !is_known
+    let replace = |cell: &RowCell| {
+        let written = cell.value.written;
+        if cell.value.data.is_none() || !is_old(written) {
+            return None;
+        }
+        let value = match known.find(cell.column, &cell.path).filter(|value| value.data.is_some()) {
+            None => RecordValue::tombstone(written),
+            // The cell was written again after the clocks were corrected, and must win against the deleted value.
+            Some(again) if again.written < written && is_future(written) => {
+                RecordValue { written: Micros(written.0 + 1), ..again.clone() }
+            }
+            Some(_) => return None,
+        };
+        Some(RowCell { value, ..cell.clone() })
     };
-    let delete = |mut cell: RowCell| {
-        (cell.value.expires, cell.value.data) = (None, None);
-        cell
-    };
-    let tombstones: Row = row.cells().iter().filter(is_purged).cloned().map(delete).collect();
+    let tombstones: Row = row.cells().iter().filter_map(replace).collect();
     (!tombstones.cells().is_empty()).then(|| Record::Latest(LwwRecord::from_row(&tombstones)))
 }
 
@@ -358,6 +368,8 @@ mod tests {
     use dunlin_types::{Actor, Context, Generation, HostId};
 
     const HORIZON: Micros = Micros(100);
+    /// A time in the future, below the floor.
+    const AHEAD: Micros = Micros(9000);
 
     fn dot(host: u8) -> Dot {
         Dot { actor: Actor { host: HostId([host; 16]), generation: Generation(1) }, counter: 1 }
@@ -385,7 +397,9 @@ mod tests {
     /// Returns the replica's record after it has resynchronised.
     fn resynced(mine: &[Record], theirs: &[Record]) -> Record {
         let known = (!theirs.is_empty()).then(|| merged(theirs));
-        let deletion = redelete(merged(mine), known.as_ref(), &|written| written < HORIZON, || dot(9));
+        let is_old = |written: Micros| written < HORIZON || written == AHEAD;
+        let deletion =
+            redelete(merged(mine), known.as_ref(), &is_old, &|written| written >= AHEAD, || dot(9));
         merged(&[mine, theirs, deletion.as_slice()].concat())
     }
 
@@ -411,6 +425,17 @@ mod tests {
         let mut row = after.to_row().unwrap();
         row.retain(|cell| cell.value.data.is_some());
         assert_eq!(row.cells().iter().map(|cell| &cell.path).collect::<Vec<_>>(), ["kept", "new"]);
+    }
+
+    #[test]
+    fn deleted_value_from_the_future_does_not_replace_a_later_write() {
+        let single = |written, data: &'static str| {
+            let value = RecordValue { written, expires: None, data: Some(data.into()) };
+            Record::Latest(LwwRecord::new(HostId([1; 16]), value))
+        };
+        let after = resynced(&[single(AHEAD, "deleted")], &[single(Micros(200), "new")]);
+        let Record::Latest(after) = after else { panic!("not a row") };
+        assert_eq!(after.to_row().unwrap().find(1, &[]).unwrap().data, Some("new".into()));
     }
 
     #[test]
