@@ -408,8 +408,7 @@ impl<'a> ReadExecutor<'a> {
 
     async fn repair(&mut self, merged: Option<RecordBytes>) -> Result<Option<RecordBytes>, Box<Failure>> {
         let Fanout { responses, retry, deadline, .. } = &mut self.fanout;
-        let mut repair = ReadRepair::new(self.coordinator, self.target, self.key, *deadline);
-        repair.read_at = self.started;
+        let repair = ReadRepair::new(self.coordinator, self.target, self.key, self.started..*deadline);
         repair.run(&self.tracker, merged, responses, retry).await
     }
 

@@ -13,6 +13,7 @@ use crate::quorum::tracker::{QuorumProgress, ReadReply, ReadTracker};
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{BundleWriter, RangeTombstones, RawBundle};
 use dunlin_types::{HostId, Key, Micros, MonoTime, Record, RecordBytes, ReplicaOutcome, TableDef};
+use std::ops::Range;
 
 /// Read repair of one key, or of rows of one partition.
 pub struct ReadRepair<'a> {
@@ -22,26 +23,20 @@ pub struct ReadRepair<'a> {
     deadline: MonoTime,
     /// Whether to copy old tombstones that delete nothing on the replicas that were read. Initially `false`.
     pub includes_obsolete_tombstones: bool,
-    /// Time at which the replicas were asked. Initially the present.
-    pub read_at: MonoTime,
+    /// Time at which the replicas were asked.
+    read_at: MonoTime,
 }
 
 impl<'a> ReadRepair<'a> {
-    /// Prepares the repair of `key`, which must have the token of `target`.
+    /// Prepares the repair of `key`, which must have the token of `target`. The times are those at which the replicas
+    /// were asked, and at which the repair must end.
     pub fn new(
         coordinator: &'a Coordinator,
         target: &'a RequestTarget,
         key: &'a Key,
-        deadline: MonoTime,
+        Range { start: read_at, end: deadline }: Range<MonoTime>,
     ) -> Self {
-        ReadRepair {
-            coordinator,
-            target,
-            key,
-            deadline,
-            includes_obsolete_tombstones: false,
-            read_at: coordinator.core.runtime.mono(),
-        }
+        ReadRepair { coordinator, target, key, deadline, includes_obsolete_tombstones: false, read_at }
     }
 
     /// Merges the `copies` that replicas have returned, and repairs those that are stale. At monotonic levels such as

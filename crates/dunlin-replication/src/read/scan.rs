@@ -68,7 +68,7 @@ impl Coordinator {
                     limit: limit - batch.examined,
                     bytes: page_bytes / concurrency,
                 };
-                ScanExecutor { coordinator: self, target, deadline }.step(page, request.filter.as_ref())
+                ScanExecutor::new(self, target, deadline).step(page, request.filter.as_ref())
             });
             let steps = futures::future::join_all(steps).await;
             // Invariant L2: results count only under the layouts that are still in effect.
@@ -123,7 +123,7 @@ impl Coordinator {
         let deadline = self.core.runtime.mono().after(timeout);
         let table = self.table_view(&view, table)?;
         let target = &RequestTarget::of_read(view, table, source.tokens().first, consistency);
-        let executor = ScanExecutor { coordinator: self, target, deadline };
+        let executor = ScanExecutor::new(self, target, deadline);
         match executor.compare(source, limit, self.core.config.scan_page_bytes, Some(filter)).await {
             Ok(Some(batch)) if !target.is_read_stale(&self.core) => {
                 self.count_records(&batch);
@@ -183,10 +183,15 @@ impl Coordinator {
 struct ScanExecutor<'a> {
     coordinator: &'a Coordinator,
     target: &'a RequestTarget,
+    started: MonoTime,
     deadline: MonoTime,
 }
 
-impl ScanExecutor<'_> {
+impl<'a> ScanExecutor<'a> {
+    fn new(coordinator: &'a Coordinator, target: &'a RequestTarget, deadline: MonoTime) -> Self {
+        ScanExecutor { coordinator, target, started: coordinator.core.runtime.mono(), deadline }
+    }
+
     /// Reads the start of a sub-range: filtered if its replicas agree, and merged otherwise.
     async fn step(
         self,
@@ -306,7 +311,10 @@ impl ScanExecutor<'_> {
             };
             records.push((host, copy.first().map(whole)));
         }
-        match ReadRepair::new(self.coordinator, &target, &key, self.deadline).reconcile(records).await? {
+        match ReadRepair::new(self.coordinator, &target, &key, self.started..self.deadline)
+            .reconcile(records)
+            .await?
+        {
             Some(bundle) if is_clustered => unbundle(token, prefix, &bundle),
             merged => {
                 Ok(Vec::from_iter(merged.map(|record| ScannedRecord { token, key: key.clone(), record })))

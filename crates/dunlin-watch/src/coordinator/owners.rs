@@ -37,6 +37,7 @@ pub(super) struct WatchRound<'a> {
     pub view: Arc<View>,
     pub table: TableView,
     pub level: Consistency,
+    pub started: MonoTime,
     /// Time after which the records that the round has read must not be written anywhere.
     pub deadline: MonoTime,
 }
@@ -95,7 +96,7 @@ impl WatchRound<'_> {
         if !is_stored && self.watch.core.remaining(self.deadline).is_zero() {
             return Err(self.timed_out());
         }
-        let mut repair = ReadRepair::new(&self.watch.coordinator, &target, key, self.deadline);
+        let mut repair = ReadRepair::new(&self.watch.coordinator, &target, key, self.started..self.deadline);
         // An owner that has not responded may still have the deleted data, and report it to the watcher later.
         repair.includes_obsolete_tombstones = records.len() != target.counted_hosts().count();
         repair.reconcile(records).await

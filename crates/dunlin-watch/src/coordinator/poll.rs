@@ -160,7 +160,8 @@ impl<'a> WatchPoll<'a> {
             let mut retry = LayoutRetry::new(core, deadline);
             let mut result = loop {
                 let table = watch.coordinator.table_view(&view, &request.table)?;
-                let round = WatchRound { watch, view, table, level: request.consistency, deadline };
+                let started = watch.core.runtime.mono();
+                let round = WatchRound { watch, view, table, level: request.consistency, started, deadline };
                 match self.run_round(&round).await {
                     Err(PollFailure::Read(failure)) => match retry.after(&round.view, failure).await {
                         Ok(next) => view = next,
