@@ -55,10 +55,13 @@ const PURGE: Budget = Budget { repairs: 1, tombstones: 1, purges: 2, ..FAULTS };
 const SCRUB: Budget = Budget { scrubs: 1, ..FAULTS };
 const OWNERSHIP: Budget = Budget { layouts: 2, unowned_writes: 1, ..FAULTS };
 const ROLLBACK: Budget = Budget { repairs: 1, purges: 1, replaced_files: 1, ..FAULTS };
+const CLOCKS: Budget = Budget { clock_corrections: 1, repairs: 2, purges: 1, restarts: 1, ..Budget::NONE };
+const HINTS: Budget = Budget { hints: 1, repairs: 1, ..CLOCKS };
+const LOST_HINTS: Budget = Budget { hints: 1, replaced_files: 1, restarts: 1, ..Budget::NONE };
 
 #[test]
 fn guarantees_hold_in_every_order_of_events() {
-    let scenarios = [PURGE, SCRUB, OWNERSHIP, ROLLBACK];
+    let scenarios = [PURGE, SCRUB, OWNERSHIP, ROLLBACK, CLOCKS, HINTS, LOST_HINTS];
     let taken: BTreeSet<Step> =
         scenarios.into_iter().flat_map(|budget| explore(budget, None).unwrap()).collect();
     assert_eq!(taken, STEPS.into(), "every step must occur in some scenario");
@@ -72,6 +75,7 @@ fn guarantees_hold_when_the_scenarios_are_combined() {
         Budget { layouts: 4, unowned_writes: 1, restarts: 2, ..FAULTS },
         Budget { layouts: 2, scrubs: 1, replaced_files: 1, ..FAULTS },
         Budget { layouts: 2, repairs: 1, tombstones: 1, purges: 1, ..FAULTS },
+        Budget { hints: 1, purges: 2, failed_writes: 1, ..CLOCKS },
     ] {
         explore(budget, None).unwrap();
     }
@@ -88,6 +92,9 @@ fn model_fails_without_any_one_rule() {
         (Rule::LossIsSavedBeforeRangeIsHeld, OWNERSHIP, "R2"),
         (Rule::UnownedWriteRepeatsCleanup, OWNERSHIP, "R2"),
         (Rule::LossIsSavedBeforeMarkerIsRemoved, ROLLBACK, "R2"),
+        (Rule::ExchangeLowersHorizon, CLOCKS, "R13"),
+        (Rule::HintIsAdmitted, HINTS, "R14"),
+        (Rule::HintWaitsForResync, LOST_HINTS, "R14"),
     ] {
         let Err(Violation { guarantee, path }) = explore(budget, Some(rule)) else {
             panic!("the model does not notice the lack of {rule:?}")

@@ -1,22 +1,31 @@
 //! The state machine with its surroundings: the disk, the replica's data, and the tasks that send it events.
 
-use dunlin_ranges::purge::OwnedVnode;
-use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
+use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole, OwnedVnode};
 use dunlin_ranges::trust::LostMark;
 use dunlin_ranges::{
     FileContent, HeldRanges, RangeEffects, RangeEvent, RangeFile, RangeStates, StoredRanges,
 };
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::sync::Arc;
+use std::time::Duration;
 
 const TABLE: TableId = TableId(1);
 const RANGE: TokenRange = TokenRange::ALL;
 const PEER: HostId = HostId([2; 16]);
 const EXCHANGE: ExchangeId = ExchangeId { peer: PEER, side: ExchangeRole::Initiator, number: 1 };
+const TOKEN: Token = Token(7);
+const SECOND_US: u64 = 1_000_000;
+const MARGIN_US: u64 = 100 * SECOND_US;
 /// Write time of the one tombstone, which may arrive at any moment.
-const DELETED_AT: Micros = Micros(1);
-const NOW: Micros = Micros(2);
-const PEER_HORIZON: Micros = Micros(3);
+const DELETED_AT: Micros = Micros(1000 * SECOND_US);
+const NOW: Micros = Micros(2000 * SECOND_US);
+/// The time while the clocks are ahead.
+const AHEAD: Micros = Micros(9000 * SECOND_US);
+/// A little later than any horizon of this node's own.
+const PEER_HORIZON: Micros = Micros(1940 * SECOND_US);
+/// Write times of hints: an old one, a new one, and one from the time when the clocks were ahead.
+const HINTED_AT: [Micros; 3] = [Micros(900 * SECOND_US), NOW, Micros(8000 * SECOND_US)];
 
 /// How often each fault or outside event may still occur.
 #[derive(Clone, Copy, Hash, Debug)]
@@ -31,6 +40,9 @@ pub struct Budget {
     pub repairs: u8,
     pub tombstones: u8,
     pub purges: u8,
+    pub hints: u8,
+    /// If 1, the clocks are ahead at first.
+    pub clock_corrections: u8,
 }
 
 impl Budget {
@@ -44,6 +56,8 @@ impl Budget {
         repairs: 0,
         tombstones: 0,
         purges: 0,
+        hints: 0,
+        clock_corrections: 0,
     };
 }
 
@@ -58,6 +72,9 @@ pub enum Rule {
     LossIsSavedBeforeRangeIsHeld,
     UnownedWriteRepeatsCleanup,
     LossIsSavedBeforeMarkerIsRemoved,
+    ExchangeLowersHorizon,
+    HintIsAdmitted,
+    HintWaitsForResync,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -70,12 +87,15 @@ pub enum Step {
     CatchUp,
     Verify,
     Scrub,
+    MergeHint,
     Resync,
     // The steps above are all that a node needs to recover.
     Cleanup,
     Prune,
     EndRepair,
     AllowPurge,
+    /// The purger corrects the horizons.
+    SeeTime,
     // Each of the rest uses up some of the budget.
     FailWrite,
     Crash,
@@ -87,16 +107,20 @@ pub enum Step {
     StartRepair,
     WriteTombstone,
     ComputePurge,
+    ClockBack,
+    /// Receives the hint with this index in [`HINTED_AT`].
+    AdmitHint(usize),
 }
 
 use Step::*;
 
 /// All steps, in order.
 #[rustfmt::skip]
-pub const STEPS: [Step; 24] = [
-    BeginWrite(0), BeginWrite(1), BeginWrite(2), BeginWrite(3), Persist, EndWrite, CatchUp, Verify, Scrub, Resync,
-    Cleanup, Prune, EndRepair, AllowPurge, FailWrite, Crash, CleanRestart, RollBack, ChangeLayout,
-    UnownedWrite, FindCorruption, StartRepair, WriteTombstone, ComputePurge,
+pub const STEPS: [Step; 30] = [
+    BeginWrite(0), BeginWrite(1), BeginWrite(2), BeginWrite(3), Persist, EndWrite, CatchUp, Verify, Scrub, MergeHint,
+    Resync, Cleanup, Prune, EndRepair, AllowPurge, SeeTime, FailWrite, Crash, CleanRestart, RollBack, ChangeLayout,
+    UnownedWrite, FindCorruption, StartRepair, WriteTombstone, ComputePurge, ClockBack, AdmitHint(0), AdmitHint(1),
+    AdmitHint(2),
 ];
 
 /// Progress of a task that works in three steps: it announces the work, changes the data, and reports the end.
@@ -124,6 +148,8 @@ struct Process {
     repair: Option<bool>,
     /// The limit that the purger has computed and not applied yet.
     purge: Option<Micros>,
+    /// Write time of the hint that was admitted and is not merged yet.
+    hint: Option<Micros>,
 }
 
 /// One state of the model.
@@ -139,6 +165,10 @@ pub struct World {
     purged: Micros,
     /// Whether the replica has the tombstone, and the peer does not.
     is_tombstone_needed: bool,
+    now: Micros,
+    was_ahead: bool,
+    /// The guarantee that a step has broken.
+    broken: Option<&'static str>,
     budget: Budget,
     without: Option<Rule>,
 }
@@ -154,6 +184,9 @@ impl World {
             is_stale: false,
             purged: Micros(0),
             is_tombstone_needed: false,
+            now: if budget.clock_corrections > 0 { AHEAD } else { NOW },
+            was_ahead: budget.clock_corrections > 0,
+            broken: None,
             budget,
             without,
         };
@@ -166,6 +199,7 @@ impl World {
         let Process { states, limit, .. } = &self.process;
         let saved = self.disk.horizons.values().flatten().map(|record| record.horizon);
         let guarantees = [
+            (self.broken.is_none(), self.broken.unwrap_or_default()),
             (!(self.serves() && self.is_stale), "R2, R3: stale data is not served"),
             (
                 !(self.is_tombstone_needed && *limit > DELETED_AT),
@@ -205,6 +239,9 @@ impl World {
             Verify => !process.gains.is_empty(),
             // A scrub drops data only after it has saved the loss.
             Scrub => process.scrub.is_some() && !states.needs_save(RangeFile::Lost),
+            MergeHint => process.hint.is_some(),
+            // An exchange ends only after the writes that were in progress.
+            Resync | EndRepair if process.hint.is_some() => false,
             Resync => process.resync.is_some() || !states.marks().is_empty(),
             Cleanup => process.cleanup.is_some() || (!is_owned && states.is_cleanup_due(TABLE)),
             Prune => !is_owned,
@@ -218,9 +255,15 @@ impl World {
             ChangeLayout => budget.layouts > 0 && (*is_owned || !states.needs_save(RangeFile::Held)),
             UnownedWrite => budget.unowned_writes > 0 && !is_owned,
             FindCorruption => budget.scrubs > 0 && process.scrub.is_none(),
-            StartRepair => budget.repairs > 0 && self.serves(),
+            StartRepair => budget.repairs > 0 && self.serves() && !states.was_stopped_ahead(self.time()),
             WriteTombstone => budget.tombstones > 0,
             ComputePurge => budget.purges > 0 && *is_owned && process.purge.is_none(),
+            SeeTime => self.was_ahead && self.now == NOW,
+            ClockBack => budget.clock_corrections > 0,
+            AdmitHint(index) => {
+                let exists = [true, self.now == NOW, self.was_ahead][index];
+                budget.hints > 0 && *is_owned && process.hint.is_none() && exists
+            }
         }
     }
 
@@ -257,9 +300,33 @@ impl World {
             }
             FindCorruption | Scrub => self.scrub(),
             Resync => self.resync(),
+            StartRepair | EndRepair | WriteTombstone | ComputePurge | AllowPurge => self.purge(step),
+            ClockBack => self.now = NOW,
+            SeeTime => {
+                let time = self.time();
+                self.update(|states| states.correct_start(time));
+            }
+            AdmitHint(index) => self.admit_hint(HINTED_AT[index]),
+            MergeHint => {
+                let write = self.process.hint.take().unwrap();
+                self.require(
+                    self.purged <= write,
+                    "R14: a hint is not merged after its tombstone was purged",
+                );
+                self.apply(RangeEvent::Tombstone(TOKEN, Micros(write.0 - MARGIN_US / 2)));
+            }
+        }
+    }
+
+    fn purge(&mut self, step: Step) {
+        let time = self.time();
+        match step {
             StartRepair => {
+                self.apply_if(Rule::ExchangeLowersHorizon, RangeEvent::TimeSeen(RANGE, time));
+                let horizon = self.process.states.purged(TABLE, RANGE, PEER, time).horizon;
+                self.require(horizon < self.now, "R13: an exchange leaves out no later write");
                 self.process.repair = Some(self.is_tombstone_needed);
-                self.apply(RangeEvent::ExchangeStarted(RANGE, EXCHANGE, NOW));
+                self.apply(RangeEvent::ExchangeStarted(RANGE, EXCHANGE, self.now));
             }
             EndRepair => {
                 self.is_tombstone_needed &= !self.process.repair.take().unwrap();
@@ -268,21 +335,47 @@ impl World {
             WriteTombstone => {
                 self.is_tombstone_needed = true;
                 if DELETED_AT < self.process.states.late_before() {
-                    self.apply_if(
-                        Rule::LateTombstoneLowersTimes,
-                        RangeEvent::Tombstone(Token(7), DELETED_AT),
-                    );
+                    self.apply_if(Rule::LateTombstoneLowersTimes, RangeEvent::Tombstone(TOKEN, DELETED_AT));
                 }
             }
             ComputePurge => {
                 let status = self.process.states.statuses(TABLE, &[vnode()])[0];
-                self.process.purge = Some(status.purge_before(NOW, 0, Micros(u64::MAX)));
+                self.process.purge = Some(status.purge_before(time.settled(), 0, Micros(u64::MAX)));
             }
-            AllowPurge => {
+            _ => {
                 let before = self.process.purge.take().unwrap();
                 self.apply(RangeEvent::PurgeAllowed(&[(&vnode(), before)]));
             }
         }
+    }
+
+    fn admit_hint(&mut self, created: Micros) {
+        let knows_horizon = self.serves() || !self.has(Rule::HintWaitsForResync);
+        let (write, time) =
+            (DeferredWrite { token: TOKEN, created, since: created, knows_horizon }, self.time());
+        let mut admission = WriteAdmission::Apply;
+        if self.has(Rule::HintIsAdmitted) {
+            self.update(|states| {
+                let effects;
+                (admission, effects) = states.admit(TABLE, write, time);
+                effects
+            });
+        }
+        if created == self.now {
+            self.require(admission != WriteAdmission::Obsolete, "R13: a new hint is not discarded");
+        } else if admission == WriteAdmission::Apply {
+            // The peer may have purged anything that is older than the margin.
+            self.require(!self.is_stale || created > self.now, "R14: a stale replica takes no old hint");
+            self.process.hint = Some(created);
+        }
+    }
+
+    fn require(&mut self, holds: bool, guarantee: &'static str) {
+        self.broken = self.broken.or((!holds).then_some(guarantee));
+    }
+
+    fn time(&self) -> PurgeTime {
+        PurgeTime { now: self.now, steady: self.now, margin: Duration::from_micros(MARGIN_US) }
     }
 
     fn spend(&mut self, step: Step) {
@@ -297,6 +390,8 @@ impl World {
             StartRepair => &mut budget.repairs,
             WriteTombstone => &mut budget.tombstones,
             ComputePurge => &mut budget.purges,
+            ClockBack => &mut budget.clock_corrections,
+            AdmitHint(_) => &mut budget.hints,
             _ => return,
         } -= 1;
     }
