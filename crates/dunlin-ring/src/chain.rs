@@ -36,6 +36,7 @@
 mod bytes;
 mod guard;
 mod stage;
+mod withdrawal;
 
 use crate::altered::ReplicationOverride;
 use crate::data_loss::DataLoss;
@@ -359,10 +360,7 @@ impl LayoutChain {
     /// up: members, joining hosts and this node. Changes that would lose data in `keyspaces` are left out
     /// ([`crate::BlockedChange`]).
     pub fn propose(&mut self, me: HostId, live: &BTreeSet<HostId>, keyspaces: &[KeyspaceDef]) -> bool {
-        let removing = |host: &HostId| self.staging.is_declared_dead(*host);
-        let proposer =
-            self.base.members.iter().map(|m| m.host).find(|host| live.contains(host) && !removing(host));
-        if proposer != Some(me) || self.candidates.len() >= CANDIDATES_MAX {
+        if !self.may_propose(me, live) {
             return false;
         }
         let top = if self.in_transition() { Some(self.newest()) } else { None };
@@ -376,8 +374,7 @@ impl LayoutChain {
         if unchanged || (top.is_none() && !folded.differs) {
             return false;
         }
-        let version = 1 + self.candidates.last().map_or(self.base.version, |c| c.version);
-        let candidate = Arc::new(self.base.next_from_spec(version, folded));
+        let candidate = Arc::new(self.base.next_from_spec(self.next_version(), folded));
         if self.is_blocked(&candidate) {
             return false;
         }
@@ -388,6 +385,16 @@ impl LayoutChain {
         self.candidates.push(candidate);
         self.refresh();
         true
+    }
+
+    fn may_propose(&self, me: HostId, live: &BTreeSet<HostId>) -> bool {
+        let mut members = self.base.members.iter().map(|m| m.host);
+        let proposer = members.find(|host| live.contains(host) && !self.staging.is_declared_dead(*host));
+        proposer == Some(me) && self.candidates.len() < CANDIDATES_MAX
+    }
+
+    fn next_version(&self) -> u64 {
+        1 + self.candidates.last().map_or(self.base.version, |c| c.version)
     }
 
     /// Returns whether a proposed ring layout is obsolete: it includes an aborted change, requires a host

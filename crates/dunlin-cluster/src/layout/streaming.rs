@@ -8,7 +8,9 @@ use crate::schema::proposer::SchemaProposer;
 use dunlin_gossip::key;
 use dunlin_repair::Repairer;
 use dunlin_repair::streaming::transfer::{TransferError, TransferProgress, sync_layout};
+use dunlin_replication::message::ReplicaRequest;
 use dunlin_ring::{Layout, LayoutDigest, LayoutStamp};
+use dunlin_transport::Lane;
 use dunlin_types::MonoTime;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -21,6 +23,8 @@ use std::time::Duration;
 const SCHEMA_PAUSE: Duration = Duration::from_millis(20);
 /// Delay before restarting a failed range transfer.
 const RETRY: Duration = Duration::from_millis(500);
+/// Time for which a node that has finished streaming waits for the others to show that they are up.
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which streaming progress is announced through gossip.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -153,6 +157,9 @@ impl RangeStreamer {
         if self.core.runtime.buggify("synced_late") {
             self.core.runtime.sleep(Duration::from_millis(700)).await;
         }
+        while self.lacks_quorum().await {
+            self.core.runtime.sleep(RETRY).await;
+        }
         self.core.runtime.event("layout_synced", version, self.core.me().short());
         self.mark_synced(&layout.digest()).await;
     }
@@ -191,6 +198,25 @@ impl RangeStreamer {
             .as_ref()
             .and_then(|chain| chain.candidate_to_sync(me))
             .is_some_and(|layout| layout.digest() == *digest)
+    }
+
+    /// Invariant L10: returns whether the nodes that respond now lack a quorum in the proposed ring layout. Once the last
+    /// node has synced, it cannot be withdrawn, and the failure detector may not have noticed yet.
+    async fn lacks_quorum(&self) -> bool {
+        let Some(repairer) = self.repairer.get() else { return false };
+        let (core, view) = (repairer.core(), self.core.views.load());
+        let mut calls = Vec::new();
+        for peer in view.peers.values() {
+            if peer.host != view.me && view.is_alive(peer.host) {
+                let call = core.call(peer, Lane::Request, view.encode(ReplicaRequest::Ping), PING_TIMEOUT);
+                calls.push(async move { call.await.is_ok().then_some(peer.host) });
+            }
+        }
+        let responses = futures::future::join_all(calls).await;
+        let live: BTreeSet<_> = responses.into_iter().flatten().chain([view.me]).collect();
+        let state = self.core.state.lock();
+        let keyspaces = keyspaces_with_tables(&state.schema);
+        state.chain.as_ref().is_some_and(|chain| chain.lacks_quorum(&live, &keyspaces))
     }
 
     /// Returns whether the proposed ring layout would lose data without an operator having accepted the loss.

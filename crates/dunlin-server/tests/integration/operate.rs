@@ -182,9 +182,11 @@ fn fewer_nodes_than_replicas_is_rejected_and_pending_changes_can_be_aborted() {
         })
         .await;
         assert_eq!(transition().changes[0].describe(), "n3 leaves");
-        let reply = nodes[0].session().execute("SELECT * FROM dunlin.kv WHERE key = 'k'").await.to_bytes();
-        let reply = String::from_utf8_lossy(&reply);
-        assert!(reply.contains("only 1 are available; during a topology change"), "{reply}");
+        // Without n3, a quorum would need n2.
+        let is_withdrawn = || nodes[0].view().layouts.iter().all(|layout| layout.contains(nodes[2].host()));
+        until("the decommission is withdrawn", is_withdrawn).await;
+        ok(&nodes[0], "SELECT * FROM dunlin.kv WHERE key = 'k'").await;
+        assert_eq!(transition().changes[0].describe(), "n3 leaves");
         act(&nodes[0], "abort", &[("host", "n3")]).await.unwrap();
         let is_over = || transition().changes.is_empty() && status(&nodes[0]).layout.active == 1;
         until("the decommission is aborted while n2 is down", is_over).await;

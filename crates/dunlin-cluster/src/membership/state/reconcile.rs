@@ -109,7 +109,7 @@ impl MembershipState {
         if !debouncing
             && (!waits_for_members || runtime.buggify("propose_early"))
             && !runtime.buggify("propose_late")
-            && self.loss_check.propose(chain, me, live, &self.schema)
+            && self.loss_check.propose(chain, me, live, &self.schema, self.startup_sync.is_complete)
         {
             let newest = chain.newest();
             tracing::info!(

@@ -3,10 +3,9 @@
 mod cluster;
 mod encoding;
 mod histories;
-use crate::ring;
 mod rivals;
 
-use crate::ring::{fence, member, moves};
+use crate::ring::{fence, keyspace, member, moves};
 use cluster::{ChainCluster, THREE};
 use dunlin_ring::{FenceMismatch, LayoutChain, Member, StageError, StagedChange};
 use dunlin_types::schema::Replication;
@@ -88,6 +87,30 @@ fn a_joining_node_that_dies_can_be_aborted_and_come_back() {
     cluster.join(3);
     cluster.converge();
     cluster.assert_members(&[0, 1, 2, 3]);
+}
+
+#[test]
+fn change_that_takes_a_quorum_away_is_withdrawn_until_all_are_up() {
+    for (nodes, copies, is_withdrawn) in [(3, 3, true), (4, 3, false), (3, 5, false)] {
+        let mut cluster = ChainCluster::new(nodes, nodes);
+        let (keyspaces, proposer) = ([keyspace(copies)], cluster.chains[0].completed().members[0].host);
+        let at = cluster.hosts.iter().position(|host| *host == proposer).unwrap();
+        let (leaving, down) = ((at + 1) % 3, (at + 2) % 3);
+        let (all, leaver) = (cluster.live(), cluster.hosts[leaving]);
+        cluster.chains[at].stage(proposer, leaver, StagedChange::Leave).unwrap();
+        assert!(cluster.chains[at].propose(proposer, &all, &keyspaces));
+        assert!(!cluster.chains[at].withdraw(proposer, &all, &keyspaces));
+        cluster.down.insert(down);
+        let live = cluster.live();
+        assert_eq!(cluster.chains[at].withdraw(proposer, &live, &keyspaces), is_withdrawn);
+        cluster.converge();
+        assert!(!cluster.chains[at].withdraw(proposer, &live, &keyspaces));
+        let layouts = cluster.chains[leaving].write_layouts();
+        assert_eq!(layouts.iter().all(|layout| layout.contains(leaver)), is_withdrawn);
+        cluster.down.clear();
+        cluster.converge();
+        cluster.assert_members(&Vec::from_iter((0..nodes as usize).filter(|node| *node != leaving)));
+    }
 }
 
 #[test]
@@ -446,7 +469,7 @@ fn dead_nodes_own_requests_do_not_undo_its_removal() {
 #[test]
 fn repeated_replication_change_survives_a_concurrent_abort() {
     let mut cluster = ChainCluster::new(3, 3);
-    let (ks, two) = (ring::keyspace(1), Replication::Simple(2));
+    let (ks, two) = (keyspace(1), Replication::Simple(2));
     assert!(cluster.chains[0].stage_keyspace(cluster.hosts[0], &ks, two.clone()));
     cluster.exchange(0, 1);
     assert!(cluster.chains[0].abort_keyspace(&ks.name));

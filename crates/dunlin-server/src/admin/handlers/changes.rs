@@ -111,7 +111,12 @@ pub(super) fn waits_for(chain: &LayoutChain, view: &View) -> Vec<String> {
         let change = chain.pending_changes().find(|(changed, _)| *changed == host);
         change.is_some_and(|(_, change)| change.declares_dead())
     };
-    let members = chain.write_layouts().iter().flat_map(|layout| &layout.members);
+    // A join that was withdrawn is in no layout.
+    let joining = chain.pending_changes().filter_map(|(_, change)| match change {
+        StagedChange::Join(member) => Some(member),
+        _ => None,
+    });
+    let members = chain.write_layouts().iter().flat_map(|layout| &layout.members).chain(joining);
     let mut down: Vec<String> =
         members.filter(|m| !view.is_alive(m.host) && !removed(m.host)).map(|m| m.name.clone()).collect();
     down.sort_unstable();
