@@ -10,6 +10,7 @@ use crate::replica::store::{DurabilityFuture, StoreError};
 use bytes::Bytes;
 use dunlin_types::record::Origin;
 use dunlin_types::record::fold::latest_row;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::row::Row;
 use dunlin_types::{Hlc, KeyRef, Micros, Record, TokenRange};
 
@@ -50,6 +51,17 @@ impl ReplicationCore {
     /// Returns the time before which the timestamp of a write that was made at `made` counts as backdated.
     pub(crate) fn backdated_before(&self, made: Micros) -> Micros {
         Micros(made.0.saturating_sub(self.config.repair.purge_margin.as_micros() as u64 / 4))
+    }
+
+    /// Returns the time before which the elements of a write need a replica that has lost no floor. A new owner that
+    /// is still a witness (invariant L9) needs none, because the old owners that acknowledge the write have checked it.
+    #[inline]
+    pub(crate) fn floor_needed_before(&self, request: &MergeRequest, record: &RecordView) -> Micros {
+        let is_new_owner = || {
+            let view = self.views.peek();
+            view.read == 0 && !view.is_read_from(request.at.table, request.at.token, view.me)
+        };
+        if record.has_elements && is_new_owner() { Micros(0) } else { self.backdated_before(request.made) }
     }
 }
 

@@ -295,7 +295,7 @@ impl Replica {
             local.check_space_for(&times).map_err(|error| store_rejection(&self.core, error))?;
             backdated::note_write(&self.core, &request);
         }
-        let merged = local.merge_request(&request, &times, self.core.backdated_before(request.made));
+        let merged = local.merge_request(&request, &times, self.core.floor_needed_before(&request, &times));
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));
         let pending = PendingMerge { merged, sender, table, token, checked, superseded_by, idempotent };
         Ok(StartedRequest::Merge(pending))

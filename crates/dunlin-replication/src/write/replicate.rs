@@ -223,7 +223,7 @@ impl<'a> WriteFanout<'a> {
             Ok(local.merge_request(
                 &self.write,
                 &view,
-                self.coordinator.core.backdated_before(self.write.made),
+                self.coordinator.core.floor_needed_before(&self.write, &view),
             ))
         };
         merge().unwrap_or_else(|error: StoreError| boxed(std::future::ready(Err(error))))
