@@ -6,7 +6,7 @@
 use super::KEYSPACE;
 use super::client::SimClient;
 use super::topology::simple;
-use crate::cluster::{NotConverged, RunningNode, Site};
+use crate::cluster::{NotConverged, RunningNode, SimCluster, Site};
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_types::Token;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
@@ -16,11 +16,14 @@ const USING: &str = "USING CONSISTENCY QUORUM AND TIMEOUT 10s";
 const COMPLETE_WITHIN: Nanos = 120 * SECOND;
 /// Number of keys in each table.
 const KEYS: usize = 16;
-const SCHEMA: [&str; 5] = [
+/// Number of counters that are incremented while a node moves.
+const MOVED_KEYS: usize = 12;
+const SCHEMA: [&str; 6] = [
     "TABLE up.s (k int PRIMARY KEY, v int) WITH conflicts = 'siblings'",
     "TABLE up.l (k int, c int, v int, PRIMARY KEY (k, c)) WITH conflicts = 'last_write_wins'",
     "INDEX by_v ON up.l (v)",
     "TABLE up.c (k int PRIMARY KEY, v int) WITH conflicts = 'last_write_wins'",
+    "TABLE up.e (k int PRIMARY KEY, s set<int>) WITH conflicts = 'last_write_wins'",
     "TABLE up.n (k int PRIMARY KEY, n counter)",
 ];
 
@@ -31,6 +34,13 @@ struct QuorumClient {
     writes: [u64; KEYS],
     /// Machine that may stop serving clients at any time.
     leaver: Option<u32>,
+}
+
+/// The increments at a local level, as sums of distinct powers of four.
+#[derive(Default)]
+struct LocalCounts {
+    sent: u64,
+    acknowledged: [u64; MOVED_KEYS],
 }
 
 impl SimClient {
@@ -60,10 +70,11 @@ impl SimClient {
             client.await_factor(factor).await?;
         }
         if client.client.rng.chance(0.3) {
-            return client.move_nodes().await;
+            return client.move_node().await;
         }
-        client.change_with_a_node_down().await?;
-        client.use_keys(KEYS).await?;
+        if client.change_with_a_node_down().await? {
+            client.use_keys(KEYS).await?;
+        }
         cluster.abort_all_changes().await.map(drop).map_err(violation)
     }
 }
@@ -111,6 +122,8 @@ impl QuorumClient {
                 self.execute(&format!("DELETE FROM up.l {USING} WHERE k = {key};")).await?;
             }
             self.execute(&format!("UPDATE up.n {USING} SET n = n + 1 WHERE k = {key};")).await?;
+            self.execute(&format!("UPDATE up.e {USING} AND TIMESTAMP 7 SET s = s + {{1}} WHERE k = {key};"))
+                .await?;
             self.execute(&format!("WATCH * FROM up.l {USING} AND WAIT 0ms;")).await?;
             let rows: u64 = self.writes.iter().map(|writes| writes % 2).sum();
             for (statement, expected) in [
@@ -162,74 +175,158 @@ impl QuorumClient {
         Ok(())
     }
 
-    /// Starts a change and kills a node. Returns once the others know that it is down (invariant V13).
-    async fn change_with_a_node_down(&mut self) -> Result<(), Violation> {
+    /// Starts a change and kills a node. Returns once the others know that it is down (invariant V13), and tells
+    /// whether requests must succeed: not if a change to fewer than three replicas was made before the death.
+    async fn change_with_a_node_down(&mut self) -> Result<bool, Violation> {
         let cluster = self.client.cluster.clone();
         let machines = self.ready_machines();
-        let (victim, leaver) = (self.client.rng.pick(&machines), self.client.rng.pick(&machines));
+        let (victim, subject) = (self.client.rng.pick(&machines), self.client.rng.pick(&machines));
         let accepted = ["dunlin".to_owned()];
-        match self.client.rng.below(6) {
+        let change = self.client.rng.below(9);
+        match change {
             0 => cluster.remove_at_once(&[victim], &accepted).await,
             1 => cluster.replace_by_spare(victim, &accepted).await,
-            change => {
-                match change {
-                    2 => self.replicate(4).await?,
-                    3 => {
-                        self.leaver = Some(leaver);
-                        cluster.decommission_at_once(&[leaver], &accepted).await;
-                    }
-                    _ => cluster.join_spare(),
-                }
-                let has_begun = |running: &RunningNode| running.node.view().layouts.len() > 1;
-                let deadline = cluster.world.now() + 5 * SECOND;
-                while !cluster.running_all().iter().any(has_begun) && cluster.world.now() < deadline {
-                    cluster.world.sleep(5 * MILLISECOND).await;
-                }
+            2..=4 => self.replicate([1, 2, 4][change as usize - 2]).await?,
+            5 => {
+                self.leaver = Some(subject);
+                cluster.decommission_at_once(&[subject], &accepted).await;
+            }
+            6 => {
+                let weight = self.client.rng.pick(&[50, 100, 200]);
+                self.restart_at(&[subject], Site { data_center: "dc2", rack: "r0", weight }).await?;
+            }
+            _ => cluster.join_spare(),
+        }
+        if change < 2 {
+            return Ok(true);
+        }
+        let has_begun = |running: &RunningNode| running.node.view().layouts.len() > 1;
+        self.wait_until(5 * SECOND, || cluster.running_all().iter().any(has_begun)).await;
+        cluster.world.sleep(self.client.rng.heavy_tail(0, SECOND)).await;
+        cluster.kill_and_wait(&[victim]).await;
+        let has_three = |running: &RunningNode| {
+            let view = running.node.view();
+            let placed = view.keyspace("up").map_or(&[][..], |keyspace| &keyspace.placements[..]);
+            placed.iter().all(|placed| placed.replicas(Token(0)).len() >= 3)
+        };
+        // Invariant L10: the change is withdrawn, unless all nodes have synced.
+        let is_made = |running: &RunningNode| {
+            let Some(chain) = running.node.membership.chain() else { return false };
+            !chain.in_transition()
+                || chain.watermarks(running.node.host()).sync_ack_max > chain.completed().version
+        };
+        let is_withdrawn = self.wait_until(5 * SECOND, || cluster.running_all().iter().all(has_three)).await;
+        Ok(is_withdrawn || !cluster.running_all().iter().any(is_made))
+    }
+
+    /// Returns whether a condition holds within the given time.
+    async fn wait_until(&mut self, within: Nanos, holds: impl Fn() -> bool) -> bool {
+        let world = self.client.cluster.world.clone();
+        let deadline = world.now() + within;
+        while !holds() && world.now() < deadline {
+            world.sleep(5 * MILLISECOND).await;
+        }
+        holds()
+    }
+
+    /// Restarts nodes, the first of them at another site. Returns once they are ready and known to be up.
+    async fn restart_at(&mut self, machines: &[u32], site: Site) -> Result<(), Violation> {
+        let cluster = self.client.cluster.clone();
+        cluster.kill_and_wait(machines).await;
+        cluster.reconfigure(machines[0], site);
+        for machine in machines {
+            cluster.start(*machine);
+        }
+        let sees_all = |running: &RunningNode| {
+            let view = running.node.view();
+            view.not_serving.is_empty()
+                && cluster.running_all().iter().all(|other| view.is_alive(other.node.host()))
+        };
+        let are_up = || {
+            machines.iter().all(|machine| cluster.is_ready(*machine))
+                && cluster.running_all().iter().all(sees_all)
+        };
+        match self.wait_until(COMPLETE_WITHIN, are_up).await {
+            true => Ok(()),
+            false => {
+                Err(Violation { rule: Rule::NotHealed, message: "a moved node is not ready".to_owned() })
+            }
+        }
+    }
+
+    /// Adds the next power of four to each counter of keyspace `moved` at LOCAL_QUORUM, which may fail.
+    async fn count_locally(&mut self, counts: &mut LocalCounts) {
+        let amount = 1_u64 << (2 * counts.sent.count_ones());
+        counts.sent |= amount;
+        for key in 0..MOVED_KEYS {
+            let using = "USING CONSISTENCY LOCAL_QUORUM AND TIMEOUT 500ms";
+            let update = format!("UPDATE moved.n {using} SET n = n + {amount} WHERE k = {key};");
+            if self.try_execute(&update).await.is_ok() {
+                counts.acknowledged[key] |= amount;
+            }
+        }
+    }
+
+    /// Moves a node to the other data center and back. Each time, it and a node there have missed local increments.
+    async fn move_node(&mut self) -> Result<(), Violation> {
+        let cluster = self.client.cluster.clone();
+        let by_center = "{'class': 'NetworkTopologyStrategy', 'dc1': 3, 'dc2': 3}";
+        let replication = if cluster.options.replicas[1] > 0 { by_center.to_owned() } else { simple(3) };
+        self.execute(&format!("CREATE KEYSPACE moved WITH replication = {replication};")).await?;
+        self.execute("CREATE TABLE moved.n (k int PRIMARY KEY, n counter);").await?;
+        let select = |key: usize| {
+            format!("SELECT n FROM moved.n WHERE k = {key} USING CONSISTENCY ALL AND TIMEOUT 10s;")
+        };
+        // Earlier faults may have left a data center with too few nodes.
+        if self.try_execute(&select(0)).await.is_err() {
+            return Ok(());
+        }
+        let machines = self.ready_machines();
+        let mover = self.client.rng.pick(&machines);
+        let home = cluster.options.data_center_of(mover);
+        let mut counts = LocalCounts::default();
+        for center in [1 - home, home] {
+            let is_there =
+                |machine: &u32| *machine != mover && cluster.options.data_center_of(*machine) == center;
+            let lagging = machines.iter().copied().find(is_there).filter(|_| machines.len() > 5);
+            let stopped = Vec::from_iter([mover].into_iter().chain(lagging));
+            cluster.kill_and_wait(&stopped).await;
+            pause_hints(&cluster, true);
+            self.count_locally(&mut counts).await;
+            self.count_locally(&mut counts).await;
+            let site = Site { data_center: ["dc1", "dc2"][center], rack: "r0", weight: 100 };
+            self.restart_at(&stopped, site).await?;
+            for _ in 0..3 {
+                self.use_keys(1).await?;
                 cluster.world.sleep(self.client.rng.heavy_tail(0, SECOND)).await;
-                cluster.kill_and_wait(&[victim]).await;
+            }
+            cluster.wait_until_healthy(COMPLETE_WITHIN).await.map_err(violation)?;
+            self.count_locally(&mut counts).await;
+            pause_hints(&cluster, false);
+        }
+        cluster.world.trace_event("node moved to another data center", &[]);
+        let is_home = |running: RunningNode| {
+            let view = running.node.view();
+            view.layouts.len() == 1 && view.data_center == ["dc1", "dc2"][home]
+        };
+        self.wait_until(COMPLETE_WITHIN, || cluster.running(mover).is_some_and(is_home)).await;
+        cluster.abort_all_changes().await.map_err(violation)?;
+        for (key, acknowledged) in counts.acknowledged.into_iter().enumerate() {
+            let rows = self.execute(&select(key)).await?;
+            let total: u64 = rows.first().and_then(|cell| cell.parse().ok()).unwrap_or(0);
+            if total & acknowledged != acknowledged || total & !counts.sent != 0 {
+                let message =
+                    format!("after a move, the total is {total:#x}; {acknowledged:#x} was acknowledged");
+                return Err(Violation { rule: Rule::WrongTotal, message });
             }
         }
         Ok(())
     }
+}
 
-    /// Moves nodes between two data centers while it adds distinct powers of four to a counter at LOCAL_QUORUM.
-    async fn move_nodes(&mut self) -> Result<(), Violation> {
-        let cluster = self.client.cluster.clone();
-        let by_center = "{'class': 'NetworkTopologyStrategy', 'dc1': 3, 'dc2': 2}";
-        let replication = if cluster.options.replicas[1] > 0 { by_center.to_owned() } else { simple(3) };
-        self.execute(&format!("CREATE KEYSPACE moved WITH replication = {replication};")).await?;
-        self.execute("CREATE TABLE moved.n (k int PRIMARY KEY, n counter);").await?;
-        let machines = self.ready_machines();
-        let (mut sent, mut acknowledged) = (0_u64, 0_u64);
-        for step in 0..30 {
-            if step % 10 == 3 {
-                let site =
-                    Site { data_center: self.client.rng.pick(&["dc1", "dc2"]), rack: "r0", weight: 100 };
-                cluster.reconfigure(self.client.rng.pick(&machines), site);
-            }
-            let amount = 1_u64 << (2 * step);
-            let using = "USING CONSISTENCY LOCAL_QUORUM AND TIMEOUT 500ms";
-            sent |= amount;
-            if self
-                .try_execute(&format!("UPDATE moved.n {using} SET n = n + {amount} WHERE k = 0;"))
-                .await
-                .is_ok()
-            {
-                acknowledged |= amount;
-            }
-            cluster.world.sleep(self.client.rng.heavy_tail(0, SECOND)).await;
-        }
-        cluster.abort_all_changes().await.map_err(violation)?;
-        // A data center may have too few nodes for ALL now.
-        let read = self.try_execute("SELECT n FROM moved.n WHERE k = 0 USING CONSISTENCY ALL;").await;
-        let Ok(rows) = read else { return Ok(()) };
-        let total: u64 = rows.first().and_then(|cell| cell.parse().ok()).unwrap_or(0);
-        if total & acknowledged != acknowledged || total & !sent != 0 {
-            let message =
-                format!("after nodes moved, the total is {total:#x}; {acknowledged:#x} was acknowledged");
-            return Err(Violation { rule: Rule::WrongTotal, message });
-        }
-        Ok(())
+fn pause_hints(cluster: &SimCluster, paused: bool) {
+    for running in cluster.running_all() {
+        running.node.hints.set_paused(None, paused);
     }
 }
 
