@@ -3,7 +3,7 @@
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 29] = [
+pub const BUGGIFY_POINTS: [&str; 30] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -26,6 +26,8 @@ pub const BUGGIFY_POINTS: [&str; 29] = [
     "propose_early",
     // Delays proposing a new ring layout.
     "propose_late",
+    // Splits a deleted range however small its record is.
+    "ranges_split_early",
     // Sends the speculative read immediately.
     "read_early_speculation",
     // Reverses the order in which replicas are read.

@@ -94,11 +94,11 @@ impl<'a> BatchEvaluation<'a> {
                 self.bytes += record.as_ref().map_or(0, RecordBytes::length);
                 Ok(ProposeOutcome::Read { record, now: self.now })
             }
-            ProposedOperation::Write(write) => self.add_write(submission, write),
+            ProposedOperation::Write(write) => self.add_write(submission, write).await,
         }
     }
 
-    fn add_write(
+    async fn add_write(
         &mut self,
         submission: &Submission,
         write: &ProposedWrite,
@@ -137,7 +137,12 @@ impl<'a> BatchEvaluation<'a> {
         );
         let decision =
             if self.state.covers(write) { evaluator.evaluate(input) } else { Err(too_many_rows()) };
-        let (mut outcome, record) = self.execute(decision, input.current, version, scope);
+        let (mut outcome, mut record) = self.execute(decision, input.current, version, scope);
+        if let Some(whole) = record.take_if(|_| !write.deleted.is_empty()) {
+            let (coordinator, at) = (&self.proposer.coordinator, (voters.table(), &voters.partition));
+            let split = coordinator.split_nested_ranges(at, whole, voters.target.level, submission.deadline);
+            record = Some(Box::pin(split).await);
+        }
         record.iter().try_for_each(|record| self.check_space(record))?;
         if core.remaining(submission.deadline).is_zero() || !submission.mark_proposed() {
             return Err(

@@ -135,7 +135,12 @@ impl Coordinator {
         let Some(first) = parts.first() else { return Ok(None) };
         let (mut writes, mut logged) = (Vec::new(), LoggedBatch { id: batch.open.id, writes: Vec::new() });
         for part in parts {
-            let write = self.version_part(&batch, part).map_err(BatchError::at(Some(part.index)))?;
+            let mut write = self.version_part(&batch, part).map_err(BatchError::at(Some(part.index)))?;
+            if part.request.ranges().next().is_some() {
+                let PutRequest { table, mutation, consistency, .. } = part.request;
+                let at = (table, &mutation.partition);
+                write.record = self.split_nested_ranges(at, write.record, *consistency, end).await;
+            }
             logged.writes.push(Hint {
                 created: batch.time.wall,
                 at: part.target.address(part.key.clone()),

@@ -11,7 +11,8 @@
 //! | decided by Paxos | `conditional`, `version`, `replicate` |
 //!
 //! Before `version`, a write with a request id is looked up in `dedup`, and one that depends on the stored row reads
-//! it in `read_before_write`. In a `siblings` table, `range_delete` turns a range into deletions of its rows.
+//! it in `read_before_write`. In a `siblings` table, `range_delete` turns a range into deletions of its rows. In
+//! other tables, `nested_ranges` may split a range after `version`.
 
 mod conditional;
 mod confirmed_time;
@@ -24,6 +25,7 @@ mod idempotency_cache_tests;
 pub mod large_siblings;
 pub(crate) mod local_update;
 pub mod mutation;
+mod nested_ranges;
 pub(crate) mod put;
 pub(crate) mod put_latest;
 pub(crate) mod put_siblings;

@@ -56,11 +56,14 @@ impl Coordinator {
         let is_retry = known.is_some();
         for is_repeated in [false, true] {
             let mut fanout = {
-                let versioner = Versioner::new(core, &request.table);
-                let write = match known.take() {
-                    Some(known) => versioner.repeat(request, known, time.wall),
-                    None => versioner.timestamp(request, time),
+                let mut write = match known.take() {
+                    Some(known) => Versioner::new(core, &request.table).repeat(request, known, time.wall),
+                    None => Versioner::new(core, &request.table).timestamp(request, time),
                 };
+                if request.ranges().next().is_some() {
+                    let at = (&request.table, &request.mutation.partition);
+                    write.record = boxed(self.split_nested_ranges(at, write.record, level, deadline)).await;
+                }
                 self.fanout_for(request, &target, key, &write, deadline)
             };
             // The first round succeeded, so a failure of the second must not report `applied=no`.

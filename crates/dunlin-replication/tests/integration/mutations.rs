@@ -1,6 +1,7 @@
 //! Writes to several rows and ranges of one partition.
 
 use crate::hints::start_delivery;
+use bytes::Bytes;
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_testcluster::wide_table::{MODES, delete, set, set_in, suffix};
 use dunlin_testcluster::{EditWrite, RequestTestCluster};
@@ -8,9 +9,9 @@ use dunlin_testkit::network::LinkState;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::limits::{MUTATION_SIBLING_ROWS_MAX, SIBLINGS_MAX, VALUE_BYTES_MAX};
 use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::KeyRange;
-use dunlin_types::record::BundleMember;
+use dunlin_types::partition::{KeyRange, key};
 use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::{BundleMember, RangeTombstones};
 use dunlin_types::schema::ConflictMode::{LastWriteWins, Siblings};
 use dunlin_types::{Consistency, Context, ErrorCode, Micros};
 use std::sync::atomic::Ordering;
@@ -176,6 +177,38 @@ fn range_deletions_have_no_limit_and_are_spread_over_records() {
     let stored = cluster.nodes[0].store.contents(cluster.rows.id);
     let counts = stored.values().filter_map(BundleMember::range_tombstones).map(|all| all.intervals().len());
     assert_eq!((counts.clone().sum::<usize>(), counts.max()), (20_000, Some(128)));
+}
+
+#[test]
+fn nested_range_deletions_are_split_and_keep_their_times() {
+    let row = |n: u16| Bytes::from([&suffix(n)[..], &[7]].concat());
+    let range = |n: u16, is_rising: bool| match is_rising {
+        true => KeyRange { start: row(5 * n), ..KeyRange::rows() },
+        false => KeyRange { end: row(u16::MAX - 5 * n), ..KeyRange::rows() },
+    };
+    for (is_rising, batch) in [(true, 25), (false, 25), (true, 1000)] {
+        let cluster = RequestTestCluster::new(1, 1).with_wide_table(LastWriteWins);
+        let all: Vec<_> = (0..2000).map(|n| (range(n, is_rising), Micros(u64::from(n) + 1))).collect();
+        cluster.sim.run(async {
+            for some in all.chunks(batch) {
+                let changes = some.iter().map(|(range, written)| Change {
+                    timestamp: Some(*written),
+                    ..ChangeKind::DeleteRange(range.clone()).into()
+                });
+                cluster.put(0, cluster.mutate("p", changes)).await.unwrap();
+            }
+        });
+        let mut parts = Vec::new();
+        for (at, record) in cluster.nodes[0].store.contents(cluster.rows.id).iter() {
+            let deleted = record.range_tombstones().unwrap();
+            let common = key::common_prefix_in(key::split(at.1.as_bytes()).unwrap().1);
+            assert!(deleted.intervals().len() < 400);
+            assert_eq!(deleted.within([&KeyRange::with_prefix(common.into())]), *deleted);
+            parts.push(deleted.clone());
+        }
+        let expected: Vec<_> = all.into_iter().map(|(range, at)| RangeTombstones::new(range, at)).collect();
+        assert_eq!(RangeTombstones::union(&parts).intervals(), RangeTombstones::union(&expected).intervals());
+    }
 }
 
 #[test]
