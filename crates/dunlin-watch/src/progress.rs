@@ -37,10 +37,6 @@ pub(crate) struct WatchProgress {
     layouts: (u64, u64),
     /// The base layout: the latest that was the oldest active one in a round. `None` before the first round.
     base: Option<LayoutStamp>,
-    /// Start of the first round with that base layout.
-    base_changed_at: Micros,
-    /// A successor of the base layout in which each delivered row keeps an owner that has it.
-    safe_successor: Option<LayoutStamp>,
     /// Whether the last round followed the owners in all data centres.
     follows_all_owners: bool,
     started_at: Micros,
@@ -65,6 +61,10 @@ pub(crate) struct ReplicaProgress {
     pub has_passed_unowned: bool,
     /// Whether the cursor may have passed a change that the replica withheld as a witness.
     pub has_passed_withheld: bool,
+    /// Whether the cursor began again under this base layout, so that a gap before that may be unreported.
+    pub was_restarted: bool,
+    /// Whether the replica may be the only one that reports a deletion from before the last change of the base layout.
+    pub is_needed: bool,
     /// Start of the last round that read all changes of the replica.
     pub complete_at: Micros,
 }
@@ -119,8 +119,6 @@ impl WatchProgress {
             round: 0,
             layouts: (0, 0),
             base: None,
-            base_changed_at: now,
-            safe_successor: None,
             follows_all_owners: false,
             started_at: now,
             issued_at: now,
@@ -149,10 +147,14 @@ impl WatchProgress {
     /// Adopts the layouts of `view` at time `now`. Fails if rows may have gone unnoticed (invariant W5): with a `quorum`
     /// of replicas that was removed as dead, or by a deletion that only former owners had. An owner stores a deletion
     /// at least the purge `margin` before it can be purged, or left out of a transfer.
+    ///
+    /// `kept` returns the owners that have stayed since a layout, if each of its quorums has one. A delivered row is on a
+    /// quorum, so one of them must store its deletion before any replica purges that.
     pub fn adopt_layouts(
         &mut self,
         view: &View,
         quorum: usize,
+        kept: impl FnOnce(LayoutStamp) -> Option<BTreeSet<HostId>>,
         margin: Duration,
         now: Micros,
     ) -> Result<(), WatchResetReason> {
@@ -162,31 +164,38 @@ impl WatchProgress {
             return Err(WatchResetReason::DataLoss);
         }
         let is_recent = |at: Micros| Duration::from_micros(now.0.abs_diff(at.0)) <= margin / 2;
-        let were_all_read =
-            self.follows_all_owners && self.replicas.values().all(|replica| is_recent(replica.complete_at));
-        let followed = self.replicas.len();
+        let were_all_read = self.follows_all_owners
+            && self.replicas.values().all(|replica| is_recent(replica.complete_at) && !replica.is_needed);
         let layouts = (base.version, view.fence.newest.version);
         if std::mem::replace(&mut self.layouts, layouts) != layouts && !self.replicas.is_empty() {
             self.owners_changed_at = now;
             // Such a replica may own the token again, in place of those that have yet to report the change.
-            self.replicas.retain(|_, replica| !replica.has_passed_unowned && !replica.has_passed_withheld);
+            for replica in
+                self.replicas.values_mut().filter(|r| r.has_passed_unowned || r.has_passed_withheld)
+            {
+                let (is_needed, complete_at) = (replica.is_needed, self.started_at);
+                *replica =
+                    ReplicaProgress { was_restarted: true, is_needed, complete_at, ..Default::default() };
+            }
         }
-        // A cursor that was dropped cannot report a gap.
-        self.safe_successor = self.safe_successor.filter(|_| self.replicas.len() == followed);
         let stamp = LayoutStamp::of(base);
-        match self.base {
-            // This coordinator may be behind the previous one.
-            Some(old) if stamp.version <= old.version => return Ok(()),
-            // Nothing is known about the losses that were accepted in the layouts in between.
-            Some(old) if !base.parent.starts_with(&old.digest.to_be_bytes()) => {
-                return Err(WatchResetReason::DataLoss);
-            }
-            Some(_) if self.safe_successor != Some(stamp) && !were_all_read => {
-                return Err(WatchResetReason::Outdated);
-            }
-            _ => {}
+        let old = *self.base.get_or_insert(stamp);
+        // This coordinator may be behind the previous one.
+        if stamp.version <= old.version {
+            return Ok(());
         }
-        (self.base, self.base_changed_at) = (Some(stamp), now);
+        // Nothing else is known about the losses that were accepted in the layouts in between.
+        let is_child = base.parent.starts_with(&old.digest.to_be_bytes());
+        let reason = if is_child { WatchResetReason::Outdated } else { WatchResetReason::DataLoss };
+        let needed = if is_child && were_all_read { BTreeSet::new() } else { kept(old).ok_or(reason)? };
+        for (host, replica) in &mut self.replicas {
+            let is_needed = needed.contains(host);
+            if (is_needed && replica.was_restarted) || (!is_needed && replica.is_needed) {
+                return Err(reason);
+            }
+            (replica.is_needed, replica.was_restarted) = (is_needed, false);
+        }
+        self.base = Some(stamp);
         Ok(())
     }
 
@@ -202,20 +211,6 @@ impl WatchProgress {
     fn replica(&mut self, host: HostId) -> &mut ReplicaProgress {
         let new = ReplicaProgress { complete_at: self.started_at, ..ReplicaProgress::default() };
         self.replicas.entry(host).or_insert(new)
-    }
-
-    /// Notes a transition to the second layout of `view`, in which the `kept` owners include one of every quorum of the
-    /// first. A delivered row is on a quorum, so one of them must store its deletion before any replica purges that.
-    ///
-    /// That holds for rows from earlier layouts only if the deletions that came with them were read.
-    pub fn note_transition(&mut self, view: &View, kept: &BTreeSet<HostId>) {
-        let was_read = |host| self.replicas.get(host).is_some_and(|r| r.complete_at >= self.base_changed_at);
-        if let [base, next, ..] = &view.layouts[..]
-            && self.base == Some(LayoutStamp::of(base))
-            && kept.iter().all(was_read)
-        {
-            self.safe_successor = Some(LayoutStamp::of(next));
-        }
     }
 
     /// Returns the progress of a replica that has responded, which begins at its first record. Deletions before

@@ -80,7 +80,7 @@ pub struct WatchPage {
 pub enum WatchResetReason {
     /// A replica has purged a deletion that may not have been delivered.
     Purged,
-    /// A replica has lost data, a quorum of replicas was removed, or a whole ring layout was missed.
+    /// A replica has lost data, a quorum of replicas was removed, or the owners changed in several layouts that were missed.
     DataLoss,
     /// The token is older than the table's `gc_grace_seconds` allow, or than a change of owners allows.
     Outdated,

@@ -31,6 +31,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
+/// Maximum length of [`KeyspaceView::retired`].
+const RETIRED_LAYOUTS_MAX: usize = 4;
+
 /// Ring layouts (versions of the token ring) in which a request must meet its consistency level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CountedLayouts {
@@ -58,6 +61,9 @@ pub struct KeyspaceView {
     pub placements: Vec<LayoutPlacement>,
     /// Index into `placements` of the ring layout that serves reads.
     pub read: usize,
+    /// The last few predecessors of the oldest active ring layout, newest first. Only those are known that this node
+    /// has used since it started, and since the definition's replication changed.
+    pub retired: Vec<Arc<Layout>>,
     /// Vnodes owned by this node, computed lazily. Shared by all tables of the keyspace and all cluster views
     /// with the same placements.
     owned: Arc<OnceLock<Vec<OwnedVnode>>>,
@@ -406,7 +412,15 @@ impl KeyspaceView {
         };
         let (owned, groups) =
             old.filter(same).map(|old| (old.owned.clone(), old.groups.clone())).unwrap_or_default();
-        KeyspaceView { def: def.clone(), placements: placed, read, owned, groups }
+        let mut known: Vec<&Arc<Layout>> = Vec::new();
+        if let Some(old) = old {
+            known.extend(old.retired.iter().chain(old.placements.iter().map(|placed| &placed.layout)));
+        }
+        let lineage = std::iter::successors(layouts.first(), |child| {
+            known.iter().copied().find(|layout| layout.digest() == child.parent)
+        });
+        let retired = lineage.skip(1).take(RETIRED_LAYOUTS_MAX).cloned().collect();
+        KeyspaceView { def: def.clone(), placements: placed, read, retired, owned, groups }
     }
 
     /// Returns the data centres that have a counter shard of their own: none unless the keyspace has replicas in

@@ -294,11 +294,6 @@ impl SimCluster {
         self.layouts.lock().has_changed
     }
 
-    /// Returns whether the nodes have held several ring layouts since the workload's table was created.
-    pub fn has_had_several_layouts(&self) -> bool {
-        self.layouts.lock().has_several
-    }
-
     /// Drops all nodes and tasks, breaking the reference cycles of the simulation.
     pub fn close(&self) {
         *self.statement_fault_handler.lock() = None;

@@ -16,6 +16,8 @@ use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::read::read_repair::ReadRepair;
 use dunlin_replication::view::{TableView, View};
+use dunlin_ring::{LayoutStamp, Member, Placement, Vnode};
+use dunlin_types::consistency::majority;
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{self, BoxFuture, boxed};
 use dunlin_types::{
@@ -58,6 +60,36 @@ impl WatchRound<'_> {
         };
         targets.iter().try_for_each(|target| target.check_reachable(&self.watch.core))?;
         Ok(ScopeOwners { hosts: targets.iter().flat_map(RequestTarget::counted_hosts).collect(), targets })
+    }
+
+    /// Returns the followed replicas that have owned a token of `range` in every layout from the retired one `since` to
+    /// the oldest active one. Returns `None` if this node does not know them, or some quorum of `since` has none.
+    pub fn kept_owners(&self, range: TokenRange, since: LayoutStamp) -> Option<BTreeSet<HostId>> {
+        let keyspace = &*self.table.keyspace;
+        let base = &keyspace.placements.first()?.layout;
+        let oldest = keyspace.retired.iter().position(|layout| LayoutStamp::of(layout) == since)?;
+        let layouts = keyspace.retired[..=oldest].iter().rev().chain([base]);
+        let placed: Vec<_> = layouts
+            .map(|layout| (layout, Placement::new(layout, layout.replication_of(&keyspace.def))))
+            .collect();
+        let is_followed =
+            |member: &Member| !self.level.is_local() || member.data_center == self.view.data_center;
+        let mut hosts = BTreeSet::new();
+        for vnode in (base.vnode_of(range.first).0..=base.vnode_of(range.last).0).map(Vnode) {
+            let owns = |at: usize, host: HostId| {
+                let (layout, placement) = &placed[at];
+                placement.replicas(vnode).contains(&host) && layout.member(host).is_some_and(is_followed)
+            };
+            let mut owners = placed[0].1.replicas(vnode).to_vec();
+            owners.retain(|host| owns(0, *host));
+            let count = owners.len();
+            owners.retain(|host| (1..placed.len()).all(|at| owns(at, *host)));
+            if count - owners.len() >= majority(count) {
+                return None;
+            }
+            hosts.extend(owners);
+        }
+        Some(hosts)
     }
 
     /// Returns the purge horizon.
@@ -126,20 +158,6 @@ impl ScopeOwners {
     /// Returns whether no token has an owner in a data centre that is not followed.
     pub fn are_all(&self) -> bool {
         self.targets.iter().all(|target| target.counted_hosts().count() == target.replicas.hosts.len())
-    }
-
-    /// Returns the replicas that own a token in both the oldest layout and the next. Returns `None` if there is no next
-    /// layout, or some quorum of the oldest has no such replica.
-    pub fn kept(&self) -> Option<BTreeSet<HostId>> {
-        let mut hosts = BTreeSet::new();
-        for target in &self.targets {
-            let [old, new, ..] = &target.needs[..] else { return None };
-            if (old.members & !new.members).count_ones() >= old.required {
-                return None;
-            }
-            hosts.extend(target.hosts(old.members & new.members));
-        }
-        Some(hosts)
     }
 
     /// Returns the size of the smallest quorum.

@@ -101,6 +101,7 @@ impl<'a> WatchPageBuilder<'a> {
             }
             if passed == indexes.len() && !page.more {
                 replica.complete_at = started;
+                replica.is_needed = false;
                 complete.insert(*host);
             }
         }

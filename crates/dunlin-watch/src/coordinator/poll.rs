@@ -192,11 +192,10 @@ impl<'a> WatchPoll<'a> {
         let owners = round.owners(self.request.scope.tokens())?;
         let started = self.watch.core.runtime.wall();
         let margin = self.watch.core.config.repair.purge_margin;
-        self.progress.adopt_layouts(&round.view, owners.quorum_min(), margin, started)?;
+        let tokens = self.request.scope.tokens();
+        let kept = |since| round.kept_owners(tokens, since);
+        self.progress.adopt_layouts(&round.view, owners.quorum_min(), kept, margin, started)?;
         self.progress.follow_owners(&owners.hosts, owners.are_all());
-        if let Some(kept) = owners.kept() {
-            self.progress.note_transition(&round.view, &kept);
-        }
         let mut calls = self.request_changes(round, &owners);
         let wanted: Vec<_> = owners
             .hosts

@@ -95,17 +95,30 @@ fn new_owners_reset_a_watcher_that_has_not_read_the_old_ones_recently() {
     assert!(assert_reset(&cluster, &mut watcher, WatchResetReason::Outdated).is_empty());
 }
 
+/// Returns a watcher that has not polled for a while, in which these members of five were the owners in turn.
+fn absent_during(changes: &[[usize; 3]]) -> (WatchCluster, TestWatcher) {
+    let (cluster, watcher) = watched(RequestTestCluster::with_joiners(3, 5, 3));
+    let mut layout = cluster.layout.clone();
+    for members in changes {
+        layout = Arc::new(layout.next(layout.version + 1, members.map(member).into(), Vec::new()));
+        (0..5).for_each(|node| cluster.set_layouts(node, &[&layout], layout.version));
+    }
+    cluster.sim.run(async { cluster.pause(130_000).await });
+    (cluster, watcher)
+}
+
 #[test]
-fn watcher_continues_if_an_owner_of_every_quorum_stays() {
-    let (cluster, mut watcher) = watched(RequestTestCluster::with_joiners(3, 4, 3));
-    let next = Arc::new(cluster.layout.next(3, [0, 1, 3].map(member).into(), Vec::new()));
-    cluster.sim.run(async {
-        (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
-        watcher.catch_up(&cluster).await;
-        cluster.pause(130_000).await;
-        (0..4).for_each(|node| cluster.set_layouts(node, &[&next], 3));
-        assert_eq!((watcher.catch_up(&cluster).await.len(), watcher.resets), (2, 1));
-    });
+fn absent_watcher_continues_only_if_an_owner_of_every_quorum_stays() {
+    for changes in [&[[0, 1, 3]][..], &[[0, 1, 2], [0, 1, 3], [0, 1, 4]]] {
+        let (cluster, mut watcher) = absent_during(changes);
+        cluster
+            .sim
+            .run(async { assert_eq!((watcher.catch_up(&cluster).await.len(), watcher.resets), (2, 1)) });
+    }
+    let (cluster, mut watcher) = absent_during(&[[0, 3, 4]]);
+    assert_reset(&cluster, &mut watcher, WatchResetReason::Outdated);
+    let (cluster, mut watcher) = absent_during(&[[0, 1, 3], [0, 3, 4], [0, 1, 2]]);
+    assert_reset(&cluster, &mut watcher, WatchResetReason::DataLoss);
 }
 
 #[test]

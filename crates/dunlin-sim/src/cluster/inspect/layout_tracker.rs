@@ -1,5 +1,6 @@
 //! State that the periodic checks of ring layouts (versions of the token ring) keep between inspections.
 
+use dunlin_replication::view::LayoutPlacement;
 use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_types::{HostId as NodeId, Key, Record, TableId, Token};
 use std::collections::BTreeMap;
@@ -20,8 +21,8 @@ pub(in crate::cluster) struct LayoutTracker {
     pub(super) first: Option<Arc<Layout>>,
     /// Whether a ring layout with other members, data centers, racks or weights was seen since.
     pub has_changed: bool,
-    /// Whether any other ring layout was seen since.
-    pub has_several: bool,
+    /// Replicas of the workload's keyspace in every ring layout that was seen since.
+    pub(super) placements: BTreeMap<LayoutStamp, LayoutPlacement>,
 }
 
 /// For each key, the record that each node stored durably.

@@ -5,7 +5,7 @@ use super::layout_tracker::{RequiredTransfer, StoredRecords};
 use crate::cluster::stored::range_deleted_at;
 use crate::cluster::{RunningNode, SimCluster};
 use dunlin_check::oracle::Rule;
-use dunlin_replication::view::View;
+use dunlin_replication::view::{LayoutPlacement, View};
 use dunlin_ring::{LayoutStamp, Member};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_types::consistency::majority;
@@ -46,12 +46,40 @@ impl SimCluster {
         let tracker = &mut *self.layouts.lock();
         let views = nodes.iter().map(|running| running.node.view());
         for view in views.filter(|view| view.schema.table(keyspace, table).is_some()) {
-            for layout in view.layouts.iter() {
+            for placed in view.keyspace(keyspace).iter().flat_map(|keyspace| &keyspace.placements) {
+                let layout = &placed.layout;
+                tracker.placements.entry(LayoutStamp::of(layout)).or_insert_with(|| placed.clone());
                 let first = tracker.first.get_or_insert_with(|| layout.clone());
-                tracker.has_several |= layout.version != first.version;
                 tracker.has_changed |= !layout.members.iter().map(place).eq(first.members.iter().map(place));
             }
         }
+    }
+
+    /// Returns whether `running` can tell that the ring layouts so far have hidden no deletion from a watcher: it knows
+    /// them all, and they have the same owners, or there was one join that replaced at most one of several.
+    pub fn knows_that_owners_stayed(&self, running: &RunningNode, table: (&str, &str)) -> bool {
+        self.inspect_members(std::slice::from_ref(running), table);
+        let (view, tracker) = (running.node.view(), self.layouts.lock());
+        let (Some(keyspace), Some(first)) = (view.keyspace(table.0), tracker.placements.values().next())
+        else {
+            return true;
+        };
+        let may_join = tracker.placements.len() == 2;
+        let keeps_owners = |later: &LayoutPlacement| {
+            let is_in_place =
+                |member: &Member| later.layout.member(member.host).map(place) == Some(place(member));
+            first.layout.members.iter().all(is_in_place)
+                && first.layout.vnodes.iter().all(|vnode| {
+                    let (old, new) = (first.placement.replicas(vnode), later.placement.replicas(vnode));
+                    let left = old.iter().filter(|host| !new.contains(host)).count();
+                    left <= usize::from(may_join && old.len() > 1)
+                        && new
+                            .iter()
+                            .all(|host| old.contains(host) || (may_join && !first.layout.contains(*host)))
+                })
+        };
+        keyspace.retired.iter().chain(&view.layouts).any(|layout| layout.version <= first.layout.version)
+            && tracker.placements.values().all(keeps_owners)
     }
 
     /// Samples the records that the nodes store durably. Skipped if replicas may legitimately lose data,

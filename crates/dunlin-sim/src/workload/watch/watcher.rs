@@ -6,7 +6,7 @@ use crate::cluster::RunningNode;
 use crate::oracle::WatchHistory;
 use crate::workload::client::SimClient;
 use crate::workload::statement::UsingClause;
-use crate::workload::{RECONNECT, TABLE, TIMEOUTS_MS};
+use crate::workload::{KEYSPACE, RECONNECT, TABLE, TIMEOUTS_MS};
 use dunlin_check::oracle::{HistoryRead, KeyId, Rule, Violation};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_types::time::{Nanos, SECOND};
@@ -24,6 +24,8 @@ pub(super) struct SimWatcher {
     center: Option<usize>,
     /// Whether the watch begins with `SINCE NOW`.
     skips_existing_rows: bool,
+    /// Whether a poll has met a change of owners that may justify a reset.
+    may_have_lost_owners: bool,
     machine: u32,
 }
 
@@ -37,6 +39,7 @@ impl SimWatcher {
             history: WatchHistory::default(),
             center,
             skips_existing_rows: table == TABLE && client.rng.chance(0.2),
+            may_have_lost_owners: false,
             machine: client.machine(),
             client,
         }
@@ -79,7 +82,9 @@ impl SimWatcher {
         };
         let text = format!("WATCH {} LIMIT {limit} {using} AND WAIT {wait_ms}ms{since};", self.scope.query);
         let (mut invoked, center) = (self.client.now(), self.client.data_center_of(&running));
-        let reply = self.client.execute(running, &text).await;
+        let reply = self.client.execute(running.clone(), &text).await;
+        self.may_have_lost_owners |=
+            !self.client.cluster.knows_that_owners_stayed(&running, (KEYSPACE, TABLE));
         let Some(page) = self.interpret(reply, limit)? else {
             self.client.cluster.world.sleep(5 * RECONNECT).await;
             return Ok(None);
@@ -170,8 +175,7 @@ impl SimWatcher {
     /// Returns whether anything has happened that justifies a reset. Crashes and network faults do not.
     fn may_be_reset(&self) -> bool {
         let cluster = &self.client.cluster;
-        // With the simulator's short purge margin, missing the transition to a layout may be enough.
-        cluster.has_had_several_layouts()
+        self.may_have_lost_owners
             || cluster.options.purges_tombstones()
             || cluster.options.table.alters
             || cluster.disks_lost() > 0
