@@ -3,6 +3,7 @@
 use crate::merkle::chunk_scan::ChunkScan;
 use crate::merkle::read::{ListBudget, RepairReader, unconfirmed_time};
 use crate::merkle::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
+use bytes::Bytes;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
@@ -14,14 +15,14 @@ use dunlin_replication::message::repair::{
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;
-use dunlin_types::partition::key;
-use dunlin_types::record::RangeTombstones;
+use dunlin_types::partition::{KeyRange, KeyRanges, Slice, key};
+use dunlin_types::record::{RangeTombstones, RawBundle};
 use dunlin_types::{
     Durability, Hlc, HostId, Key, KeyRef, Micros, NotReadyReason, PartitionerKey, Position, Record,
     ScannedRecord, TableId, Token, TokenRange,
 };
 use futures::future::{join, join_all};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -408,32 +409,37 @@ pub(super) async fn covering(
     let mut found = BTreeSet::new();
     for rows in rows.chunk_by(|a, b| partition_of(a) == partition_of(b)) {
         let Some((token, prefix)) = partition_of(&rows[0]) else { continue };
-        let Some(slice) = tombstones_of(token, prefix) else { continue };
-        let mut latest: Vec<Option<(Hlc, Key)>> = vec![None; rows.len()];
-        let mut pages = reader.pages(table, slice);
-        while let Some(page) = pages.next().await? {
-            for entry in page.iter().filter(|e| Record::is_range_tombstones(e.record.as_slice())) {
-                let deleted = RangeTombstones::decode(entry.record.as_slice())?;
-                let at = entry.key.detached();
-                for (row, latest) in rows.iter().zip(&mut latest) {
-                    let time = deleted.deleted_at(&row.key.as_bytes()[prefix.len()..]);
-                    let time = time.filter(|time| *time >= row.written_min);
-                    *latest = latest.take().max(time.map(|time| (time, at.clone())));
+        // For each row, the time and key of the latest tombstone so far.
+        let mut latest = BTreeMap::<Bytes, (Hlc, Option<Key>)>::new();
+        latest
+            .extend(rows.iter().map(|row| (row.key.bytes().slice(prefix.len()..), (row.written_min, None))));
+        let mut wanted: KeyRanges =
+            latest.keys().filter(|row| key::is_row(row)).map(|row| KeyRange::single(row)).collect();
+        loop {
+            let slice = Slice::new(wanted);
+            let read = reader.store.read(KeyRef { table, token, key: prefix }, Some(&slice)).await?;
+            reader.runtime.yield_now().await;
+            let Some(read) = read else { break };
+            let RawBundle { members, cut } = RawBundle::parse(read.as_slice())?;
+            for (suffix, record) in
+                members.into_iter().filter(|(_, record)| Record::is_range_tombstones(record))
+            {
+                for (range, written) in RangeTombstones::decode(record)?.intervals() {
+                    for (_, best) in latest.range_mut(range.start.clone()..range.end.clone()) {
+                        if *written >= best.0 {
+                            *best = (*written, Key::new([prefix, suffix].concat()).ok());
+                        }
+                    }
                 }
             }
+            let Some(cut) = cut else { break };
+            wanted = cut.remaining(&slice.ranges);
         }
-        found.extend(latest.into_iter().flatten().map(|(_, at)| (token, at)));
+        found.extend(latest.into_values().filter_map(|(_, at)| Some((token, at?))));
     }
     Ok(found)
 }
 
 fn partition_of(row: &OldRow) -> Option<(Token, &[u8])> {
     key::split(row.key.as_bytes()).map(|(prefix, _)| (row.token, prefix))
-}
-
-/// Returns the part of a partition that precedes its rows.
-fn tombstones_of(token: Token, prefix: &[u8]) -> Option<KeySlice> {
-    let after = Key::new(prefix.to_vec()).ok()?;
-    let upto = Key::new([prefix, &[key::STATICS]].concat()).ok()?;
-    Some(KeySlice::of_token(TokenTail { token, after: Some(after), horizon: Micros(0) }, Some(upto)))
 }
