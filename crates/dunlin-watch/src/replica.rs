@@ -73,8 +73,16 @@ impl WatchReplica {
             // A change may have been written under a layout that neither node knows yet.
             let view = core.views.peek();
             let table = view.table(table).ok_or(ReplicaRejection::UnknownTable)?;
-            if !page.entries.iter().all(|entry| view.owns(table, entry.token, to)) {
-                return Err(ReplicaRejection::Behind(view.fence.newest));
+            let tokens = page.entries.iter().map(|entry| entry.token);
+            let unowned = tokens.filter(|token| !view.owns(table, *token, to));
+            let unowned: TokenRanges = unowned.map(|first| TokenRange { first, last: first }).collect();
+            // A node that joins or leaves is not ready for as long as the change waits. It is only a witness.
+            let is_read_from = view.read_layout().is_none_or(|layout| layout.contains(to));
+            if !unowned.is_empty() {
+                if is_read_from || sender.1.read != view.fence.read {
+                    return Err(ReplicaRejection::Behind(view.fence.newest));
+                }
+                withhold(&mut reply, &[], &unowned);
             }
         }
         Ok(reply)
@@ -181,7 +189,7 @@ fn withhold(reply: &mut WatchReply, tokens: &[Token], ranges: &TokenRanges) {
     match reply {
         WatchReply::Changes { page, withheld, .. } => {
             let entries = page.entries.iter().filter(|entry| is_withheld(entry.token));
-            *withheld = entries.map(|entry| entry.changed).max();
+            *withheld = entries.map(|entry| entry.changed).max().max(*withheld);
             page.entries.retain(|entry| !is_withheld(entry.token));
         }
         WatchReply::Lookup(found) => {

@@ -8,7 +8,7 @@ use dunlin_testkit::network::LinkState;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::schema::ConflictMode::LastWriteWins;
-use dunlin_types::{Consistency, ErrorCode};
+use dunlin_types::{Consistency, ErrorCode, NotReadyReason};
 use dunlin_watch::WatchStart;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -212,6 +212,25 @@ fn new_owner_with_old_data_reports_nothing_until_it_is_read_from() {
         cluster.nodes[3].store.needs_resync.store(false, Ordering::Relaxed);
         (0..4).for_each(|node| cluster.set_layouts(node, &[&next], 3));
         assert_eq!(watcher.catch_up(&cluster).await, ["0", "1", "withheld"]);
+    });
+}
+
+#[test]
+fn joining_node_with_data_of_other_ranges_counts_while_an_owner_is_down() {
+    let cluster = WatchCluster::new(RequestTestCluster::with_joiners(4, 5, 3).with_wide_table(LastWriteWins));
+    let next = Arc::new(cluster.layout.next(3, (0..5).map(member).collect(), Vec::new()));
+    let alone = Arc::new(cluster.layout.next(3, vec![member(4)], Vec::new()));
+    let mut watcher = TestWatcher::new(&cluster, 10);
+    cluster.sim.run(async {
+        cluster.set_layouts(4, &[&alone], 3);
+        for partition in 0..20 {
+            let old = cluster.mutate(&format!("p{partition}"), [set(0, 1, "v")]);
+            cluster.put(4, PutRequest { consistency: Consistency::One, ..old }).await.unwrap();
+        }
+        (0..5).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
+        cluster.nodes[4].readiness.set_not_ready(NotReadyReason::Joining, "");
+        cluster.link(2, LinkState::Unreachable);
+        assert!(watcher.catch_up(&cluster).await.len() < 20, "rows of unowned ranges were delivered");
     });
 }
 
