@@ -115,11 +115,6 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             write_levels: vec![(Consistency::One, 1)],
             ..under(&["isolate", "split", "compact"])
         },
-        Bug::HintAgeFromSchema => SimOptions {
-            mode: TableMode::LastWriteWins,
-            faults: 12,
-            ..with_fast_purge(under(&["grace", "cut"]))
-        },
         Bug::RollbackUndetected => with_fast_purge(under(&["rollback", "compact"])),
         // Large values make the commit log release the segments from which a start would replay the deletions.
         Bug::OlderTableTrusted => {
@@ -175,6 +170,9 @@ fn partition_options(drawn: SimOptions, bug: Bug) -> SimOptions {
         Bug::BatchNotLogged => SimOptions { replicas: [1, 0], ..under(batches, &["kill"]) },
         Bug::LateRangeTombstonesUnsent => {
             SimOptions { clients: 0, ..with_fast_purge(under(reinserts, &["isolate", "kill"])) }
+        }
+        Bug::HintAgeFromSchema => {
+            SimOptions { clients: 0, faults: 4, ..with_fast_purge(under(reinserts, &["grace"])) }
         }
         Bug::OldCellsKept => SimOptions {
             clients: 0,

@@ -9,6 +9,7 @@ use super::client::SimClient;
 use super::rows::SimRow;
 use super::statement::UsingClause;
 use super::{KEYSPACE, REINSERTED_TABLE};
+use crate::fault::SimFault;
 use dunlin_testkit::executor::WALL_START_MICROS;
 use dunlin_types::Consistency;
 use dunlin_types::schema::SortOrder;
@@ -48,6 +49,25 @@ impl SimClient {
         .await?;
         self.workload.deleted_rows.lock().push(row);
         self.execute_later(steps[2], epoch, Consistency::Quorum, |using| set("new", using)).await
+    }
+
+    /// Writes rows while `machine` cannot reach the next one, and deletes them through a third. Their hints remain.
+    pub(super) async fn delete_hinted_rows(&self, machine: u32) {
+        let [a, b, third] = [0, 1, 2].map(|next| (machine + next) % self.workload.options.nodes);
+        self.cluster.inject(SimFault::Cut { a, b, lasts: 4 * SECOND });
+        join_all((0..4).map(|number| self.delete_hinted_row(number, [a, third]))).await;
+    }
+
+    async fn delete_hinted_row(&self, number: u64, [writer, deleter]: [u32; 2]) -> Option<()> {
+        let row = SimRow::Clustered(format!("h{number}"), format!("c{}", self.now()), SortOrder::Ascending);
+        let epoch = if number == 0 { 0 } else { WALL_START_MICROS };
+        let (table, relations) = (format!("{KEYSPACE}.{REINSERTED_TABLE}"), row.relations());
+        let set = |using: &str| format!("UPDATE {table} {using} SET old = 'x' WHERE {relations};");
+        self.execute_later((0, writer), epoch, Consistency::Quorum, set).await?;
+        let delete = |using: &str| format!("DELETE FROM {table} {using} WHERE {relations};");
+        self.execute_later((3 * SECOND, deleter), epoch, Consistency::Quorum, delete).await?;
+        self.workload.deleted_rows.lock().push(row);
+        Some(())
     }
 
     /// After a pause, executes a write on the first running machine from `machine` on. Its timestamp is the
