@@ -222,6 +222,15 @@ mod tests {
     }
 
     #[test]
+    fn log_that_ends_before_the_saved_position_is_older() {
+        let fs = disk();
+        let mut log = start(&fs, 1, 0);
+        report(&mut log, 200);
+        log.save(&fs).unwrap();
+        assert_eq!([199, 200].map(|end| RunLog::is_ahead_of(&fs, LogPosition(end))), [true, false]);
+    }
+
+    #[test]
     fn run_missing_from_a_copy_is_uncovered_until_marked_restored() {
         let fs = disk();
         start(&fs, 1, 0);

@@ -129,6 +129,10 @@ impl LocalData {
                 %table, directory,
                 "this table directory matches no table in the schema; keeping its files"
             );
+            // Otherwise its loss would wait for a drop that never comes.
+            for stored in [table, table.paxos()] {
+                ranges.apply(stored, RangeEvent::Dropped);
+            }
         }
         let stored = store.engine().tables();
         ranges.update(|states| states.open_tables(&stored));
