@@ -131,6 +131,11 @@ impl<C: ChangeSet> NextProposal<C> {
         &mut self.0.pending
     }
 
+    /// Returns whether the register has the version of an earlier change.
+    pub fn has_version(&self) -> bool {
+        self.0.counter > 0
+    }
+
     /// Returns the version of a new change, which counts only once it is [used](Self::use_version).
     ///
     /// Its write time is at least `earliest`, and later than that of every earlier change in the register. It also

@@ -44,9 +44,14 @@ pub fn check_may_vote(core: &ReplicationCore, base: TableId, token: Token) -> Re
 /// Returns the time up to which ballots must be rejected for a token, because higher promises may have been
 /// purged. It rises before anything is purged, so it must be read after the register.
 pub fn ballot_floor(core: &ReplicationCore, base: TableId, token: Token) -> Micros {
+    purge_floor(core, base.paxos(), token)
+}
+
+/// Returns the highest purge horizon that this replica has ever had for a token.
+pub fn purge_floor(core: &ReplicationCore, table: TableId, token: Token) -> Micros {
     let view = core.views.peek();
     let vnode = view.newest_layout().map(|layout| layout.range_of(layout.vnode_of(token)));
-    vnode.map_or(Micros(0), |vnode| core.ranges.floor(base.paxos(), vnode))
+    vnode.map_or(Micros(0), |vnode| core.ranges.floor(table, vnode))
 }
 
 /// Rejects the request that completes a repair of a Paxos table, unless both nodes have the same newest layout.

@@ -15,6 +15,7 @@ use dunlin_replication::core::count;
 use dunlin_replication::message::paxos::{
     PaxosAction, PaxosReads, PaxosRequest, PaxosVote, ProposeOutcome, ProposedOperation,
 };
+use dunlin_replication::paxos_table::purge_floor;
 use dunlin_replication::quorum::errors::not_applied;
 use dunlin_replication::trace;
 use dunlin_types::paxos::PaxosScope;
@@ -192,9 +193,17 @@ impl PartitionProposer {
     }
 
     /// Returns whether `reads` are for writes whose times do not follow the ballot, because that is in the future.
-    /// Invariant P6: if the register was purged, any row of the partition may have the latest time, on any voter.
+    /// Invariant P6: if the register was purged, any row of the partition may have the latest time.
     fn is_dated_by_rows(&self, reads: &PaxosReads) -> bool {
         !reads.receipts.is_empty() && self.highest.is_ahead_of(self.proposer.core.runtime.wall())
+    }
+
+    /// Returns the table's purge floor if the writes of `reads` may be dated before it. A replica that has not compacted
+    /// yet may then have a tombstone from the future, which all others have purged.
+    fn floor_ahead(&self, reads: &PaxosReads) -> Option<Micros> {
+        let (core, register) = (&*self.proposer.core, self.voters.register);
+        let floor = self.is_dated_by_rows(reads).then(|| purge_floor(core, register.table, register.token));
+        floor.filter(|floor| *floor > core.runtime.wall())
     }
 
     /// Sends the ballot's last proposal to the replicas that need it, without waiting for them.
@@ -224,7 +233,7 @@ impl PartitionProposer {
         let started = runtime.mono();
         let trace = self.operations().find_map(|next| next.trace.clone());
         let round = PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?;
-        let hears_all = self.is_dated_by_rows(&request.reads);
+        let hears_all = self.floor_ahead(&request.reads).is_some();
         let votes = trace::within(trace.as_ref(), std::pin::pin!(round.run(committed, hears_all))).await;
         debug_assert!(
             votes.is_err() || self.voters.own_index(self.voters.proposers()).is_some(),
@@ -249,7 +258,11 @@ impl PartitionProposer {
             "invariant P4: a batch is evaluated only after the previous one was decided"
         );
         let purgeable_before = self.proposer.coordinator.purgeable_before(self.voters.table());
+        // Invariant P6: the first change must also supersede what a replica that has not voted may still have.
+        let is_known = next.has_version() || votes.len() == self.voters.target.replicas.hosts.len();
+        let unheard = self.floor_ahead(&reads).filter(|_| !is_known).unwrap_or_default();
         let mut state = QuorumReads::new(reads, votes, purgeable_before).map_err(corrupt)?;
+        state.written = state.written.max(unheard);
         // Any later quorum will do: it has every change that has left the register.
         while let Some(page) = state.next_page() {
             let request = self.voters.request(PaxosAction::Read, page);

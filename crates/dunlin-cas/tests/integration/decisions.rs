@@ -3,6 +3,7 @@
 use crate::statement::CasCluster;
 use crate::statement::NumberStatement::{Clear, Increment, Insert, Reset};
 use dunlin_cas::{CasOutcome, CasRequest};
+use dunlin_ranges::RangeEvent;
 use dunlin_testcluster::RequestTestCluster;
 use dunlin_testcluster::wide_table::{MODES, set, suffix};
 use dunlin_testkit::network::LinkState;
@@ -153,22 +154,28 @@ fn ballot_in_the_future_expires_nothing_and_dates_only_partitions_with_rows_from
 
 /// The quorum has purged the register and a tombstone from the time when the clocks were ahead.
 #[test]
-fn ballot_in_the_future_supersedes_a_tombstone_that_only_the_slowest_voter_still_has() {
-    let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::LastWriteWins);
-    cluster.sim.run(async {
-        let [proposer, _, last] = cluster.proposer_order();
-        let future = cluster.wall().0 + 8 * 3_600_000_000;
-        cluster.promise_everywhere(Micros(future + 1_000_000)).await;
-        let deleted = Record::Latest(LwwRecord::new(Origin::Client, RecordValue::tombstone(Micros(future))));
-        let record = RecordBytes::from_record(&Record::Bundle(Bundle::new(vec![(suffix(0), deleted)], None)));
-        let key = prefix(b"p").unwrap();
-        let at = KeyRef::new(cluster.rows.id, cluster.layout.token(&cluster.rows, &key), &key);
-        cluster.nodes[last].core.local.merge(at, &record, Durability::Synced).await.unwrap();
-        cluster.link(last, LinkState::Slow(50));
-        cluster.decide(proposer, Insert(0)).await;
-        cluster.link(last, LinkState::Up);
-        assert_eq!(cluster.partition_texts("p").await.len(), 1);
-    });
+fn change_supersedes_a_tombstone_from_the_future_that_only_a_slow_or_absent_voter_still_has() {
+    for link in [LinkState::Slow(50), LinkState::RequestLost] {
+        let cluster = CasCluster::new(RequestTestCluster::new(3, 3), ConflictMode::LastWriteWins);
+        cluster.sim.run(async {
+            let [proposer, _, last] = cluster.proposer_order();
+            let written = Micros(cluster.wall().0 + 8 * 3_600_000_000);
+            let floor = Micros(written.0 + 1_000_000);
+            let key = prefix(b"p").unwrap();
+            let at = KeyRef::new(cluster.rows.id, cluster.layout.token(&cluster.rows, &key), &key);
+            let vnode = cluster.layout.range_of(cluster.layout.vnode_of(at.token));
+            cluster.nodes[proposer].core.ranges.apply(at.table, RangeEvent::FloorInherited(vnode, floor));
+            cluster.promise_everywhere(floor).await;
+            let deleted = Record::Latest(LwwRecord::new(Origin::Client, RecordValue::tombstone(written)));
+            let record =
+                RecordBytes::from_record(&Record::Bundle(Bundle::new(vec![(suffix(0), deleted)], None)));
+            cluster.nodes[last].core.local.merge(at, &record, Durability::Synced).await.unwrap();
+            cluster.link(last, link);
+            let outcome = cluster.decide(proposer, Insert(0)).await;
+            let after = if link == LinkState::RequestLost { floor } else { written };
+            assert_eq!(outcome, CasOutcome::Applied { written: Micros(after.0 + 1) });
+        });
+    }
 }
 
 #[test]
