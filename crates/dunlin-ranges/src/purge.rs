@@ -187,8 +187,6 @@ pub(super) struct PurgeState {
     pub(super) latest: Micros,
     /// Upper bound of all horizons.
     pub(super) highest: Micros,
-    /// Highest horizon at the start, until a confirmed time has shown that it is not in the future.
-    pub(super) unchecked: Micros,
     /// Last time at which a horizon in the future was lowered.
     pub(super) corrected_at: Micros,
     pub(super) status: SaveStatus,
@@ -207,7 +205,7 @@ impl PurgeState {
                 vnode.ahead = vnode.ahead.max(ahead);
             }
         }
-        PurgeState { unchecked: state.highest, ..state }
+        state
     }
 
     /// Raises the time that meets conditions 1 to 4 to `before`, as far as the vnode's repair times still permit.
@@ -303,23 +301,33 @@ impl PurgeState {
         }
     }
 
-    /// Corrects the horizons and repair times of the vnodes that overlap `range`, if a wrong clock has set them.
+    /// Corrects the horizons and repair times of the vnodes that overlap `range`, if a wrong clock has set them. Does
+    /// nothing while a horizon lies in the future, which needs [`PurgeState::correct`].
     pub(super) fn see_time(&mut self, table: TableId, range: TokenRange, time: PurgeTime) -> bool {
-        if time.is_future(self.unchecked) {
+        if time.is_future(self.highest) {
             return false;
         }
-        self.unchecked = Micros(0);
         let has_changed =
             self.overlapping(table, range).map(|vnode| vnode.see_time(time)).max() == Some(true);
         if has_changed {
-            if time.is_future(self.highest) {
-                self.corrected_at = time.now;
-            }
-            let horizons = self.tables.values().flat_map(BTreeMap::values).map(VnodeState::horizon_to_save);
-            self.highest = horizons.max().unwrap_or_default();
-            self.status = SaveStatus::Unsaved;
+            self.note_changed_horizons();
         }
         has_changed
+    }
+
+    /// Lowers all horizons that are too late for `time`, at which the clocks were right again.
+    pub(super) fn correct(&mut self, time: PurgeTime) {
+        for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
+            vnode.see_time(time);
+        }
+        self.corrected_at = time.now;
+        self.note_changed_horizons();
+    }
+
+    fn note_changed_horizons(&mut self) {
+        let horizons = self.tables.values().flat_map(BTreeMap::values).map(VnodeState::horizon_to_save);
+        self.highest = horizons.max().unwrap_or_default();
+        self.status = SaveStatus::Unsaved;
     }
 
     /// Discards the vnodes that are not owned, and the repair times and exchanges with nodes that are not members.

@@ -165,9 +165,9 @@ impl Ranges {
         self.states.lock().floor(table, range)
     }
 
-    /// Returns [`RangeStates::purged`], after lowering a horizon that lies in the future. Without a confirmed time that
+    /// Returns [`RangeStates::purged`], after lowering a horizon that is a little too late. Without a confirmed time that
     /// cannot be told, so it returns `None` unless nothing was ever purged. It also does while
-    /// [`RangeStates::was_stopped_ahead`].
+    /// [`RangeStates::awaits_correction`].
     pub fn purged(
         &self,
         table: TableId,
@@ -179,7 +179,7 @@ impl Ranges {
         let mut purged = None;
         self.update(|states| {
             let effects = states.apply(table, RangeEvent::TimeSeen(range, time));
-            purged = (!states.was_stopped_ahead(time)).then(|| states.purged(table, range, peer, time));
+            purged = (!states.awaits_correction(time)).then(|| states.purged(table, range, peer, time));
             effects
         });
         purged

@@ -63,7 +63,7 @@ pub enum RangeEvent<'a> {
     HorizonInherited(TokenRange, Micros),
     /// A vnode's data came from a replica with this floor.
     FloorInherited(TokenRange, Micros),
-    /// A majority confirms this time. Horizons in the range that are too late for it are lowered.
+    /// A majority confirms this time. Horizons in the range that are a little too late for it are lowered.
     TimeSeen(TokenRange, PurgeTime),
     /// Repair times and horizons are needed only for the vnodes and the peers that these functions accept.
     Pruned(&'a dyn Fn(TokenRange) -> bool, &'a dyn Fn(&HostId) -> bool),
@@ -194,20 +194,17 @@ impl RangeStates {
         effects
     }
 
-    /// Returns whether the node has started with a horizon in the future. The clocks may have been corrected long ago,
-    /// and the horizon must not cover what was written since, so it stays until [`RangeStates::correct_start`].
-    pub fn was_stopped_ahead(&self, time: PurgeTime) -> bool {
-        time.is_future(self.purge.unchecked)
+    /// Returns whether a horizon lies in the future. The clocks may have been corrected while this node was away, and the
+    /// horizon must not cover what was written since, so it stays until [`RangeStates::correct_horizons`].
+    pub fn awaits_correction(&self, time: PurgeTime) -> bool {
+        time.is_future(self.purge.highest)
     }
 
-    /// Lowers the horizons with which the node has started, as it would have done at `time`.
-    pub fn correct_start(&mut self, time: PurgeTime) -> RangeEffects {
-        self.purge.unchecked = Micros(0);
-        let mut effects = RangeEffects::default();
-        for table in self.repaired_tables() {
-            effects.limits.extend(self.apply(table, RangeEvent::TimeSeen(TokenRange::ALL, time)).limits);
-        }
-        effects
+    /// Lowers the horizons that are too late for `time`, the earliest known time at which the clocks were right again.
+    pub fn correct_horizons(&mut self, time: PurgeTime) -> RangeEffects {
+        self.purge.correct(time);
+        let limits = self.purge.tables().map(|table| self.limits(table)).collect();
+        RangeEffects { limits, ..RangeEffects::default() }
     }
 
     /// Returns the last time at which a horizon in the future was lowered; zero if none was since the start.
@@ -230,7 +227,7 @@ impl RangeStates {
         let restores = &self.trust.restores;
         let mut restored = restores.tables.get(&table).into_iter().chain([&restores.node]);
         let is_undone = restored.any(|at| write.created < *at && !time.is_future(*at));
-        let admission = if self.was_stopped_ahead(time) {
+        let admission = if self.awaits_correction(time) {
             WriteAdmission::Later
         } else if is_undone || self.purge.may_have_purged(table, token, deleted, time) {
             WriteAdmission::Obsolete

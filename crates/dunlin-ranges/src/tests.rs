@@ -189,12 +189,14 @@ fn horizon_in_the_future_is_lowered_and_the_floor_stays() {
     node.allow(&[1], 8000 * SECOND);
     assert_eq!(node.ranges.purged(TABLE, RANGE, host(1), None), None);
     assert_eq!(purged(&node, time(9000)), [8000; 3]);
+    assert_eq!(node.ranges.purged(TABLE, RANGE, host(1), Some(time(1000))), None);
+    node.ranges.update(|states| states.correct_horizons(time(1000)));
     assert_eq!(purged(&node, time(1000)), [990, 990, 8000]);
     assert!(node.repaired_at(&[1]).is_err() && node.told.lock().pop() == Some(Vec::new()));
     assert_eq!(node.ranges.read(RangeStates::corrected_at), time(1000).now);
     let late = node.reopen(LastRun::Unclean);
     assert_eq!(late.ranges.purged(TABLE, RANGE, host(1), Some(time(1500))), None, "before the write");
-    late.ranges.update(|states| states.correct_start(time(1000)));
+    late.ranges.update(|states| states.correct_horizons(time(1000)));
     assert_eq!(purged(&late, time(1500)), [990, 990, 8000], "what was written since is not covered");
     node.repair(1, 2000 * SECOND);
     assert_eq!(purged(&node, time(2000)), [990, 1990, 8000]);

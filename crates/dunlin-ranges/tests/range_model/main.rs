@@ -92,7 +92,7 @@ fn model_fails_without_any_one_rule() {
         (Rule::LossIsSavedBeforeRangeIsHeld, OWNERSHIP, "R2"),
         (Rule::UnownedWriteRepeatsCleanup, OWNERSHIP, "R2"),
         (Rule::LossIsSavedBeforeMarkerIsRemoved, ROLLBACK, "R2"),
-        (Rule::ExchangeLowersHorizon, CLOCKS, "R13"),
+        (Rule::ExchangeAwaitsCorrection, CLOCKS, "R13"),
         (Rule::HintIsAdmitted, HINTS, "R14"),
         (Rule::HintWaitsForResync, LOST_HINTS, "R14"),
     ] {

@@ -72,7 +72,7 @@ pub enum Rule {
     LossIsSavedBeforeRangeIsHeld,
     UnownedWriteRepeatsCleanup,
     LossIsSavedBeforeMarkerIsRemoved,
-    ExchangeLowersHorizon,
+    ExchangeAwaitsCorrection,
     HintIsAdmitted,
     HintWaitsForResync,
 }
@@ -255,10 +255,13 @@ impl World {
             ChangeLayout => budget.layouts > 0 && (*is_owned || !states.needs_save(RangeFile::Held)),
             UnownedWrite => budget.unowned_writes > 0 && !is_owned,
             FindCorruption => budget.scrubs > 0 && process.scrub.is_none(),
-            StartRepair => budget.repairs > 0 && self.serves() && !states.was_stopped_ahead(self.time()),
+            StartRepair => {
+                let waits = states.awaits_correction(self.time()) && self.has(Rule::ExchangeAwaitsCorrection);
+                budget.repairs > 0 && self.serves() && !waits
+            }
             WriteTombstone => budget.tombstones > 0,
             ComputePurge => budget.purges > 0 && *is_owned && process.purge.is_none(),
-            SeeTime => self.was_ahead && self.now == NOW,
+            SeeTime => states.awaits_correction(self.time()),
             ClockBack => budget.clock_corrections > 0,
             AdmitHint(index) => {
                 let exists = [true, self.now == NOW, self.was_ahead][index];
@@ -304,7 +307,7 @@ impl World {
             ClockBack => self.now = NOW,
             SeeTime => {
                 let time = self.time();
-                self.update(|states| states.correct_start(time));
+                self.update(|states| states.correct_horizons(time));
             }
             AdmitHint(index) => self.admit_hint(HINTED_AT[index]),
             MergeHint => {
@@ -322,7 +325,7 @@ impl World {
         let time = self.time();
         match step {
             StartRepair => {
-                self.apply_if(Rule::ExchangeLowersHorizon, RangeEvent::TimeSeen(RANGE, time));
+                self.apply(RangeEvent::TimeSeen(RANGE, time));
                 let horizon = self.process.states.purged(TABLE, RANGE, PEER, time).horizon;
                 self.require(horizon < self.now, "R13: an exchange leaves out no later write");
                 self.process.repair = Some(self.is_tombstone_needed);

@@ -3,16 +3,21 @@
 use super::compare::RootsComparison;
 use super::initiator::{ExchangePeer, RepairError};
 use super::repairer::{ExchangeParams, Repairer};
-use dunlin_ranges::RangeStates;
+use dunlin_ranges::horizon::PurgeTime;
+use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     MemberTimes, ROOTS_MAX, RangeRoot, RepairDigest, RepairPurpose, RepairRequest, RepairResponse,
 };
 use dunlin_replication::view::View;
+use dunlin_types::runtime::timeout;
 use dunlin_types::{HostId, Micros, TableId, TokenRange};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// Time for which a member is asked for its times.
+const TIMES_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Repairer {
     /// Asks the current owners of `vnodes` whether they have the data, and returns the ranges that not every
@@ -147,6 +152,29 @@ impl Repairer {
         Ok(self.core.local.store.sync().await?)
     }
 
+    /// Lowers this node's purge horizons if one lies in the future: to the time at which the other members lowered
+    /// theirs, or else to the present.
+    pub async fn correct_future_horizons(&self) {
+        let ranges = &self.core.ranges;
+        let awaited =
+            || self.reader.time().filter(|time| ranges.read(|states| states.awaits_correction(*time)));
+        if awaited().is_none() {
+            return;
+        }
+        // Compaction must stop purging at once.
+        for table in ranges.read(RangeStates::repaired_tables) {
+            ranges.apply(table, RangeEvent::Invalidated(&[TokenRange::ALL]));
+        }
+        let members = self.times_of_members().await;
+        // Until another member is up, nothing needs the horizons.
+        let is_cut_off = !members.is_empty() && members.iter().all(Option::is_none);
+        let Some(time) = awaited().filter(|_| !is_cut_off) else { return };
+        let corrected = members.into_iter().flatten().filter(|times| !time.is_future(times.horizon));
+        let corrected = corrected.map(|times| times.corrected).max().filter(|at| *at > Micros(0));
+        let now = corrected.map_or(time.now, |at| at.min(time.now));
+        ranges.update(|states| states.correct_horizons(PurgeTime { now, ..time }));
+    }
+
     /// Returns the times of each other member; `None` for one that does not respond.
     pub(crate) async fn times_of_members(&self) -> Vec<Option<MemberTimes>> {
         let view = self.core.views.load();
@@ -156,8 +184,9 @@ impl Repairer {
     }
 
     async fn times_of(&self, host: HostId) -> Option<MemberTimes> {
-        match self.peer(host).request(RepairRequest::Times).await {
-            Ok(RepairResponse::Times(times)) => Some(times),
+        let peer = self.peer(host);
+        match timeout(&*self.core.runtime, TIMES_TIMEOUT, peer.request(RepairRequest::Times)).await {
+            Some(Ok(RepairResponse::Times(times))) => Some(times),
             _ => None,
         }
     }

@@ -89,8 +89,9 @@ impl RepairReader {
 
     /// Returns the response to a request for this node's times.
     pub(crate) fn member_times(&self) -> MemberTimes {
-        let corrected = self.ranges.read(|states| states.corrected_at());
-        MemberTimes { backdated: self.ranges.last_backdated(), corrected }
+        let (corrected, horizon) =
+            self.ranges.read(|states| (states.corrected_at(), states.highest_horizon()));
+        MemberTimes { backdated: self.ranges.last_backdated(), corrected, horizon }
     }
 
     /// Invariant R14: adopts the horizon of a repair. The peer does not send the older tombstones for which this replica

@@ -6,7 +6,6 @@
 mod paxos;
 
 use crate::maintenance::{ClusterState, Maintenance};
-use dunlin_ranges::horizon::PurgeTime;
 use dunlin_ranges::purge::{OwnedVnode, VnodeRepairStatus};
 use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
@@ -155,17 +154,7 @@ impl TombstonePurger {
     /// Lowers the horizons and discards the repair times that lie in the future.
     async fn correct_horizons(&self) {
         let ReplicationCore { runtime, ranges, .. } = self.node.core();
-        let Some(time) = self.node.repairer.reader.time() else { return };
-        if ranges.read(|states| states.was_stopped_ahead(time)) {
-            let members = self.node.repairer.times_of_members().await;
-            let corrected = members.iter().flatten().map(|times| times.corrected).max();
-            // Until another member is up, nothing needs the horizons.
-            if corrected.is_none() && !members.is_empty() {
-                return;
-            }
-            let now = corrected.filter(|at| *at > Micros(0)).map_or(time.now, |at| at.min(time.now));
-            ranges.update(|states| states.correct_start(PurgeTime { now, ..time }));
-        }
+        self.node.repairer.correct_future_horizons().await;
         for table in ranges.read(RangeStates::repaired_tables) {
             let Some(time) = self.node.repairer.reader.time() else { return };
             ranges.apply(table, RangeEvent::TimeSeen(TokenRange::ALL, time));

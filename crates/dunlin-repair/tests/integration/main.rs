@@ -600,6 +600,7 @@ fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
             cluster.nodes[node].store.load(dunlin_types::KeyRef::new(TABLE, token, &key), &record);
         }
     }
+    (0..3).for_each(|node| cluster.sim.run(cluster.nodes[node].repairer.correct_future_horizons()));
     cluster.grow(&[0, 1, 2, 3]);
     cluster.sync(3).unwrap();
     cluster.assert_complete(3, 50);
@@ -608,10 +609,24 @@ fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
 }
 
 #[test]
+fn node_that_missed_the_correction_of_the_clocks_takes_its_time_from_the_others() {
+    let cluster = RepairTestCluster::new(2, 2);
+    let runtime = &cluster.nodes[0].core.runtime;
+    let corrected = runtime.wall();
+    (0..2).for_each(|node| purged(&cluster, node, corrected.0 + 8 * HOUR_US));
+    for node in &cluster.nodes {
+        cluster.sim.run(node.repairer.correct_future_horizons());
+        assert!(node.core.ranges.read(|states| states.highest_horizon()) < corrected);
+        cluster.sim.run(runtime.sleep(Duration::from_secs(3600)));
+    }
+}
+
+#[test]
 fn resync_under_a_floor_in_the_future_deletes_only_what_can_have_been_purged() {
     let cluster = RepairTestCluster::new(2, 2);
     let now = cluster.nodes[0].core.runtime.wall().0;
     purged(&cluster, 1, now + 8 * HOUR_US);
+    cluster.sim.run(cluster.nodes[1].repairer.correct_future_horizons());
     for (key, written) in [(1, now - HOUR_US), (2, now), (3, now + 7 * HOUR_US), (4, now + 9 * HOUR_US)] {
         cluster.put(0, key, written);
     }

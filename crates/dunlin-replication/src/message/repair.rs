@@ -191,6 +191,8 @@ pub struct MemberTimes {
     pub backdated: Micros,
     /// It lowered a purge horizon that lay in the future, so the clocks had been corrected by then.
     pub corrected: Micros,
+    /// Its highest purge horizon. If that is in the future, `corrected` belongs to an earlier fault.
+    pub horizon: Micros,
 }
 
 /// Request sent by the initiator of a repair exchange.

@@ -283,8 +283,8 @@ fn old_hint(cluster: &RequestTestCluster, value: &'static str, age_s: u64) -> Hi
 
 #[test]
 fn hint_from_before_the_horizon_is_dropped_without_a_later_one_for_its_key() {
-    // A horizon in the future is lowered first.
-    for horizon_s in [-1000, 30_000] {
+    // A horizon that is too late is lowered first.
+    for horizon_s in [-1000, 30] {
         let cluster = RequestTestCluster::new(3, 3);
         let horizon = Micros(cluster.wall().0.saturating_add_signed(horizon_s * 1_000_000));
         let purged = RangeEvent::HorizonInherited(TokenRange::ALL, horizon);
