@@ -2,7 +2,7 @@
 
 use crate::config::ReplicationConfig;
 use crate::load::foreground::ForegroundLoad;
-use crate::message::ReplicaResponse;
+use crate::message::{MergeRequest, ReplicaResponse};
 use crate::replica::local::LocalReplica;
 use crate::replica::observer::RangeObserver;
 use crate::replica::store::ReplicaStore;
@@ -14,6 +14,7 @@ use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
 use dunlin_ranges::Ranges;
 use dunlin_transport::{Lane, Transport, TransportError};
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::{Actor, HlcClock, HostId, Key, Micros, MonoTime, ReplicaOutcome, TableDef, TableId};
 use parking_lot::RwLock;
@@ -198,6 +199,22 @@ impl ReplicationCore {
         let now = self.runtime.mono();
         peer.health.record_call(now, now.since(started), response.is_ok());
         decode_response(response)
+    }
+
+    /// Returns the time before which the timestamp of a write that was made at `made` counts as backdated.
+    pub(crate) fn backdated_before(&self, made: Micros) -> Micros {
+        Micros(made.0.saturating_sub(self.config.repair.purge_margin.as_micros() as u64 / 4))
+    }
+
+    /// Returns the time before which the elements of a write need a replica that has lost no floor. A new owner that
+    /// is still a witness (invariant L9) needs none, because the old owners that acknowledge the write have checked it.
+    #[inline]
+    pub(crate) fn floor_needed_before(&self, request: &MergeRequest, record: &RecordView) -> Micros {
+        let is_new_owner = || {
+            let view = self.views.peek();
+            view.read == 0 && !view.is_read_from(request.at.table, request.at.token, view.me)
+        };
+        if record.has_elements && is_new_owner() { Micros(0) } else { self.backdated_before(request.made) }
     }
 }
 

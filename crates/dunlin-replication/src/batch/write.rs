@@ -11,6 +11,7 @@ use crate::core::count;
 use crate::load::hot_keys::KeyAccess;
 use crate::message::hints::{Hint, LoggedBatch};
 use crate::quorum::errors::{not_started_error, rejection_error, with_applied, write_error};
+use crate::write::confirmed_time::confirmed_time;
 use crate::write::version::VersionedWrite;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{boxed, timeout};
@@ -73,7 +74,7 @@ impl Coordinator {
         let begin =
             |time| BatchPreparation { open: self.hints.batches.begin(core.actor), time, bytes: 0.into() };
         let wall =
-            core.confirmed_time(first.consistency, first.timeout).await.map_err(BatchError::at(None))?;
+            confirmed_time(core, first.consistency, first.timeout).await.map_err(BatchError::at(None))?;
         let has_only_siblings =
             requests.iter().all(|request| request.table.conflicts == ConflictMode::Siblings);
         let written = if has_only_siblings { core.local.sibling_time(wall) } else { core.clock.tick(wall) };

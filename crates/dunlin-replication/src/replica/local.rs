@@ -2,6 +2,7 @@
 
 use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use crate::message::{MergeReason, MergeRequest, ScanReplicaRequest};
+use crate::replica::floor::AddedElements;
 use crate::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError,
 };
@@ -12,7 +13,7 @@ use dunlin_types::record::raw::{RecordView, latest_value};
 use dunlin_types::record::row::RawRow;
 use dunlin_types::runtime::{BoxFuture, CLOCK_ERROR_MAX, MaybeReady, SharedRuntime};
 use dunlin_types::{
-    Durability, Hlc, HlcClock, KeyRef, RecordBytes, RecordPage, TableDef, TableId, TokenRange,
+    Durability, Hlc, HlcClock, KeyRef, Micros, RecordBytes, RecordPage, TableDef, TableId, TokenRange,
 };
 use futures::FutureExt;
 use futures::future::try_join_all;
@@ -202,6 +203,45 @@ impl LocalReplica {
                 local.check_floors(&request).await?;
             }
             local.merge_above_floors(&request, earliest).await
+        })
+    }
+
+    /// Returns whether a row of the token may have a floor of `earliest` or more. Reads no row.
+    fn may_have_floor(&self, at: KeyRef<'_>, earliest: Hlc) -> bool {
+        self.store.floor_max(at.table, at.token) >= earliest.max(Micros(1))
+    }
+
+    /// Returns whether the token has lost data, and with it perhaps a floor.
+    fn may_have_lost_floor(&self, at: KeyRef<'_>) -> bool {
+        self.store.check_readable(at.table, TokenRange { first: at.token, last: at.token }).is_err()
+    }
+
+    /// Fails if the write adds an element at or below a floor, or to a row that cannot be read.
+    async fn check_floors(&self, request: &MergeRequest) -> Result<(), StoreError> {
+        let at = request.at.borrowed();
+        for added in AddedElements::of(&request.record.decode()?) {
+            let key = [at.key, &added.suffix[..]].concat();
+            let stored = self.read(KeyRef { key: &key, ..at }, None).await?;
+            let stored = stored.map(|stored| stored.decode()).transpose()?;
+            if let Some(floor) = added.rejecting_floor(stored.as_ref()) {
+                return Err(StoreError::BelowFloor(floor));
+            }
+        }
+        Ok(())
+    }
+
+    /// Merges a write whose earliest timestamp is `earliest`, and fails if a floor has risen above one of its elements
+    /// since it was checked.
+    fn merge_above_floors(&self, request: &MergeRequest, earliest: Hlc) -> DurabilityFuture {
+        let merged = self.merge(request.at.borrowed(), &request.record, request.durability);
+        if !self.may_have_floor(request.at.borrowed(), earliest) {
+            return merged;
+        }
+        let (local, request) = (self.clone(), request.clone());
+        Box::pin(async move {
+            merged.await?;
+            // Any other error would tell the sender that nothing was applied.
+            local.check_floors(&request).await.map_err(|error| StoreError::Unconfirmed(error.to_string()))
         })
     }
 

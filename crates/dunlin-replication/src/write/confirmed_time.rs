@@ -6,21 +6,19 @@ use dunlin_types::runtime::wait_confirmed;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Micros};
 use std::time::Duration;
 
-impl ReplicationCore {
-    /// Waits for a confirmed time for half of a write's `timeout`, and then fails with `applied=no` (invariant T1).
-    pub(crate) async fn confirmed_time(
-        &self,
-        level: Consistency,
-        timeout: Duration,
-    ) -> Result<Micros, Box<ClusterError>> {
-        let now = wait_confirmed(&*self.runtime, timeout / 2).await;
-        now.ok_or_else(|| {
-            let message = format!(
-                "no majority of the nodes confirms the clock of {}, and this write depends on the time: use \
-                 another node, and check NTP",
-                self.views.load().name_of(self.me())
-            );
-            not_applied(ErrorCode::Unavailable, message, level)
-        })
-    }
+/// Waits for a confirmed time for half of a write's `timeout`, and then fails with `applied=no` (invariant T1).
+pub(crate) async fn confirmed_time(
+    core: &ReplicationCore,
+    level: Consistency,
+    timeout: Duration,
+) -> Result<Micros, Box<ClusterError>> {
+    let now = wait_confirmed(&*core.runtime, timeout / 2).await;
+    now.ok_or_else(|| {
+        let message = format!(
+            "no majority of the nodes confirms the clock of {}, and this write depends on the time: use \
+             another node, and check NTP",
+            core.views.load().name_of(core.me())
+        );
+        not_applied(ErrorCode::Unavailable, message, level)
+    })
 }

@@ -17,6 +17,7 @@ use crate::quorum::errors::{not_applied, write_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::Updated;
 use crate::trace;
+use crate::write::confirmed_time::confirmed_time;
 use dunlin_ring::Fence;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::record::SiblingSet;
@@ -39,7 +40,7 @@ impl Coordinator {
         let core = &self.core;
         if core.runtime.confirmed(CLOCK_ERROR_MAX).is_none() {
             // The shorter wait leaves the sender time for another replica.
-            boxed(core.confirmed_time(request.consistency, core.remaining(deadline) / 2)).await?;
+            boxed(confirmed_time(core, request.consistency, core.remaining(deadline) / 2)).await?;
         }
         let view = core.views.load();
         core.views.check(&view, sender, Fence::check_forwarded_write)?;

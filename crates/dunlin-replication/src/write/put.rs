@@ -6,6 +6,7 @@ use crate::load::hot_keys::KeyAccess;
 use crate::message::MergeReason;
 use crate::quorum::failure::FailureCause;
 use crate::quorum::responses::Responses;
+use crate::write::confirmed_time::confirmed_time;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{CLOCK_ERROR_MAX, boxed};
 use dunlin_types::schema::ConflictMode;
@@ -32,7 +33,7 @@ impl Coordinator {
         let wall = match self.core.runtime.confirmed(CLOCK_ERROR_MAX) {
             Some(wall) => wall,
             None => match requests.iter().find(|request| self.depends_on_time(request)) {
-                Some(request) => self.core.confirmed_time(request.consistency, request.timeout).await?,
+                Some(request) => confirmed_time(&self.core, request.consistency, request.timeout).await?,
                 None => self.core.runtime.wall(),
             },
         };

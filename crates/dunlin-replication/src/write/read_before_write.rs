@@ -17,6 +17,7 @@ use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::read::get::{ReadExecutor, ReadPurpose};
 use crate::replica::store::check_rows_read;
+use crate::write::confirmed_time::confirmed_time;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::SiblingSet;
@@ -217,7 +218,7 @@ impl Coordinator {
             Slice::new(KeyRange::single(suffix).intersection(&KeyRange::rows()).into_iter().collect())
         });
         let found = self.read_for(write, &write.read_of(&write.key_of(&[])?, slice)).await?;
-        let now = self.core.confirmed_time(write.consistency, write.timeout).await?;
+        let now = confirmed_time(&self.core, write.consistency, write.timeout).await?;
         let record =
             if let Some(Record::Bundle(bundle)) = &found { bundle.get(suffix) } else { found.as_ref() };
         record
