@@ -199,6 +199,12 @@ impl WatchProgress {
         Ok(())
     }
 
+    /// Returns the owners that have no cursor yet, and so will report no gap for what they have purged.
+    pub fn unread_owners(&self) -> BTreeSet<HostId> {
+        let unread = self.replicas.iter().filter(|(_, replica)| replica.cursor == ChangeCursor::default());
+        unread.map(|(host, _)| *host).collect()
+    }
+
     /// Follows exactly these owners, whether they respond or not. `are_all` tells whether there are no others.
     pub fn follow_owners(&mut self, hosts: &BTreeSet<HostId>, are_all: bool) {
         self.replicas.retain(|host, _| hosts.contains(host));

@@ -15,6 +15,7 @@ use dunlin_replication::message::watch::{WatchAction, WatchReply};
 use dunlin_replication::quorum::failure::Failure;
 use dunlin_replication::quorum::stale_layout::LayoutRetry;
 use dunlin_replication::view::View;
+use dunlin_ring::LayoutStamp;
 use dunlin_types::runtime::{self, boxed};
 use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest};
 use dunlin_types::{ClusterError, Consistency, HostId, Micros, MonoTime};
@@ -193,7 +194,15 @@ impl<'a> WatchPoll<'a> {
         let started = self.watch.core.runtime.wall();
         let margin = self.watch.core.config.repair.purge_margin;
         let tokens = self.request.scope.tokens();
-        let kept = |since| round.kept_owners(tokens, since);
+        let unread = self.progress.unread_owners();
+        let kept = |since: LayoutStamp| {
+            let kept = round.kept_owners(tokens, since)?;
+            if !kept.is_disjoint(&unread) {
+                round.watch.core.runtime.event("watch_kept_owner_unread", since.version, 0);
+                return None;
+            }
+            Some(kept)
+        };
         self.progress.adopt_layouts(&round.view, owners.quorum_min(), kept, margin, started)?;
         self.progress.follow_owners(&owners.hosts, owners.are_all());
         let mut calls = self.request_changes(round, &owners);

@@ -122,6 +122,21 @@ fn absent_watcher_continues_only_if_an_owner_of_every_quorum_stays() {
 }
 
 #[test]
+fn owner_that_stays_proves_nothing_if_it_was_never_read() {
+    let cluster = WatchCluster::new(RequestTestCluster::with_joiners(3, 4, 3).with_wide_table(LastWriteWins));
+    let next = Arc::new(cluster.layout.next(3, [0, 1, 3].map(member).into(), Vec::new()));
+    let mut watcher = TestWatcher::new(&cluster, 10);
+    cluster.sim.run(async {
+        cluster.fill(0..2).await;
+        cluster.mark_down(0, &[1]);
+        watcher.catch_up(&cluster).await;
+        cluster.pause(130_000).await;
+    });
+    (0..4).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+    assert_reset(&cluster, &mut watcher, WatchResetReason::Outdated);
+}
+
+#[test]
 fn truncate_resets() {
     let (mut cluster, mut watcher) = watched(RequestTestCluster::new(3, 3));
     let table = TableDef { id: TableId(10), ..TableDef::clone(&cluster.rows) };

@@ -179,6 +179,7 @@ impl SimWatcher {
             || cluster.options.purges_tombstones()
             || cluster.options.table.alters
             || cluster.disks_lost() > 0
+            || cluster.world.trace().coverage().contains_key("watch_kept_owner_unread")
     }
 
     /// Returns the mirror's state of a row of the main table as a read, unless the row is unknown.
