@@ -21,7 +21,9 @@ use dunlin_cql::operation::authorization::select_permission;
 use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows, WatchOperation};
 use dunlin_cql::syntax::statement::Since;
 use dunlin_cql::text::watch::{CHANGE_COLUMN, TOKEN_COLUMN, WatchChange};
-use dunlin_cql::value::key::{KeyValues, clustering_intervals, clustering_values, partition_values};
+use dunlin_cql::value::key::{
+    KeyValues, clustering_intervals, clustering_values, partition_values, round_position,
+};
 use dunlin_types::partition::KeyRange;
 use dunlin_types::partition::key::STATICS;
 use dunlin_types::schema::ColumnKind;
@@ -124,6 +126,7 @@ async fn read_page(
         },
         limit: limit.into_iter().chain(select.page_rows).min().unwrap_or(u32::MAX),
         wait: *wait,
+        round_position,
         consistency: select.consistency,
         timeout: select.timeout.unwrap_or(services.settings.read_timeout.get()),
     };

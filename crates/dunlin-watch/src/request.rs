@@ -1,5 +1,6 @@
 //! The requests of watchers, and their results.
 
+use bytes::Bytes;
 use dunlin_types::partition::KeyRange;
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{Consistency, Key, RecordBytes, TableDef};
@@ -30,6 +31,9 @@ pub struct WatchRequest {
     pub consistency: Consistency,
     /// Timeout for reading the page, in addition to `wait`.
     pub timeout: Duration,
+    /// Moves a position among the rows of a partition up (`true`) or down, to one that the client can be given as the
+    /// end of a range. It must keep the position after a row.
+    pub round_position: fn(&TableDef, &Bytes, bool) -> Bytes,
 }
 
 /// The point from which a poll returns changes.

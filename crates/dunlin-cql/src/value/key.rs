@@ -15,12 +15,16 @@ use crate::value::validate;
 use bytes::{Buf, Bytes};
 use dunlin_types::limits::KEY_BYTES_MAX;
 use dunlin_types::partition::KeyRange;
-use dunlin_types::partition::key::{ROW, prefix_end};
+use dunlin_types::partition::key::{ROW, is_row, prefix_end};
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, SortOrder};
 use dunlin_types::{ErrorCode, Key, TableDef};
 use smallvec::{SmallVec, smallvec};
 
 pub use crate::value::ordered::{compare, decode_ordered, encode_ordered, is_lossy};
+
+/// Maximum number of bytes that [`round_position`] adds to a position or removes from it, before it gives up and
+/// returns an end of the partition.
+const ROUNDED_BYTES_MAX: usize = 32;
 
 /// Values of the partition key columns or of the clustering columns, in key order.
 pub type KeyValues = SmallVec<[Bytes; 4]>;
@@ -128,8 +132,8 @@ pub fn clustering_values(table: &TableDef, suffix: &Bytes) -> Result<KeyValues, 
             decode_next(&column.ty, suffix, &mut at, order_mask(column)).ok_or_else(|| corrupt_key(table))?,
         );
     }
-    let is_row = !table.is_clustered() || suffix.first() == Some(&ROW) && at == suffix.len();
-    if is_row { Ok(values) } else { Err(corrupt_key(table)) }
+    let is_valid = !table.is_clustered() || is_row(suffix) && at == suffix.len();
+    if is_valid { Ok(values) } else { Err(corrupt_key(table)) }
 }
 
 /// Returns whether `column` is a clustering column whose value must also be stored as a cell, because the key
@@ -181,6 +185,29 @@ pub fn clustering_intervals(
     let decode = |rows| decode_bounds(table.clustering(), &rows).ok_or_else(|| corrupt_key(table));
     let bounds = range.intersection(&KeyRange::rows()).map(decode).transpose()?;
     Ok(bounds.into_iter().flat_map(|(first, last)| split_by_column(table.clustering(), first, last)))
+}
+
+/// Returns a position that [`clustering_intervals`] accepts as an end of a range: one between the same rows as
+/// `position`, or else a later one if `is_upward`, and an earlier one if not.
+///
+/// A range that was split, or a slice that was cut, may end in the middle of a value.
+pub fn round_position(table: &TableDef, position: &Bytes, is_upward: bool) -> Bytes {
+    let columns = table.clustering();
+    let equivalent = |at: Bytes| {
+        if !is_row(&at) || starting_at(columns, &at).is_some() || ending_at(columns, &at).is_some() {
+            return Some(at);
+        }
+        // No encoding is a prefix of another, so no row lies before these zeros.
+        let padded = Bytes::from([&at[..], &[0; ROUNDED_BYTES_MAX]].concat());
+        decode_prefix(columns, &padded, at.len()).map(|(_, encoded)| Bytes::from(encoded))
+    };
+    let shortened = (1..position.len()).rev().take(ROUNDED_BYTES_MAX).map(|length| match is_upward {
+        true => prefix_end(&position[..length]),
+        false => position.slice(..length),
+    });
+    let KeyRange { start, end } = KeyRange::rows();
+    let mut candidates = std::iter::once(position.clone()).chain(shortened);
+    candidates.find_map(equivalent).unwrap_or(if is_upward { end } else { start })
 }
 
 /// Splits the rows between two bounds in clustering order. It is lazy, because the result's size is quadratic.

@@ -10,6 +10,7 @@ use dunlin_replication::quorum::failure::{Failure, corrupt};
 use dunlin_types::partition::{Cut, KeyRange, Slice, key};
 use dunlin_types::record::{BundleWriter, RangeTombstones, RawBundle};
 use dunlin_types::runtime::boxed;
+use dunlin_types::watch::WatchScope;
 use dunlin_types::{Key, Micros, RecordBytes};
 use futures::stream::{self, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,8 +47,8 @@ impl<'a> WatchPageBuilder<'a> {
 
     /// Builds a page from the rest of a range deletion.
     pub async fn resume(mut self, deleted: &DeletedRanges) -> Result<RoundResult, Box<Failure>> {
-        let rows = self.round.read_survivors(deleted, self.request.limit).await?;
-        self.progress.pending = self.page.clear(deleted, rows.as_ref())?;
+        let rows = self.round.read_survivors(deleted, self.request).await?;
+        self.progress.pending = self.page.clear(deleted, rows)?;
         Ok(RoundResult { events: self.page.events, progress: self.progress, is_caught_up: false })
     }
 
@@ -185,14 +186,14 @@ impl<'a> WatchPageBuilder<'a> {
             let parts =
                 indexes.iter().map(|index| RangeTombstones::decode(changes[*index].record.as_slice()));
             let all = RangeTombstones::union(&parts.collect::<Result<Vec<_>, _>>().map_err(corrupt)?);
-            let ranges = all.intervals().iter().map(|(range, _)| range.clone()).collect();
+            let ranges = widened(&all, self.request);
             partitions.push((indexes, DeletedRanges { token, partition, ranges }));
         }
         partitions.sort_by_key(|(indexes, _)| indexes[0]);
         let round = self.round;
-        let limit = self.request.limit;
+        let request = self.request;
         let reads: Vec<_> =
-            partitions.iter().map(|(_, ranges)| boxed(round.read_survivors(ranges, limit))).collect();
+            partitions.iter().map(|(_, ranges)| boxed(round.read_survivors(ranges, request))).collect();
         let mut reads = stream::iter(reads).buffered(SLICES_MAX);
         for (indexes, deleted) in &partitions {
             debug_assert!(
@@ -200,7 +201,7 @@ impl<'a> WatchPageBuilder<'a> {
                 "invariant W4: the rest of a range deletion is never dropped"
             );
             let rows = reads.next().await.expect("there is a read for each partition")?;
-            self.progress.pending = self.page.clear(deleted, rows.as_ref())?;
+            self.progress.pending = self.page.clear(deleted, rows)?;
             indexes.iter().for_each(|index| self.handled[*index] = true);
             if self.progress.pending.is_some() || self.is_late() {
                 break;
@@ -213,6 +214,24 @@ impl<'a> WatchPageBuilder<'a> {
     fn is_late(&self) -> bool {
         self.round.watch.core.remaining(self.round.deadline) < self.request.timeout / 2
     }
+}
+
+/// Returns watched ranges that contain those of `deleted`, and whose ends a client can be given.
+fn widened(deleted: &RangeTombstones, request: &WatchRequest) -> Vec<KeyRange> {
+    let round =
+        |position: &Bytes, is_upward: bool| (request.round_position)(&request.table, position, is_upward);
+    let mut parts = Vec::new();
+    for (KeyRange { start, end }, written) in deleted.intervals() {
+        parts.push(RangeTombstones::new(
+            KeyRange { start: round(start, false), end: round(end, true) },
+            *written,
+        ));
+    }
+    let mut all = RangeTombstones::union(&parts);
+    if let WatchScope::Partition { rows, .. } = &request.scope {
+        all = all.within(rows);
+    }
+    all.intervals().iter().map(|(range, _)| range.clone()).collect()
 }
 
 /// Writes a change to a quorum. Returns the state of its row; `None` if a range tombstone covers that.
@@ -280,11 +299,11 @@ impl PageEvents {
     fn clear(
         &mut self,
         deleted: &DeletedRanges,
-        rows: Option<&RecordBytes>,
+        Survivors { rows, mut end }: Survivors,
     ) -> Result<Option<DeletedRanges>, Box<Failure>> {
-        let bundle = rows.map(|rows| RawBundle::parse(rows.as_slice())).transpose().map_err(corrupt)?;
-        let RawBundle { members, cut } = bundle.unwrap_or_default();
-        let mut end = if let Some(Cut::Before(end)) = cut { end } else { KeyRange::partition().end };
+        let bundle =
+            rows.as_ref().map(|rows| RawBundle::parse(rows.as_slice())).transpose().map_err(corrupt)?;
+        let members = bundle.unwrap_or_default().members;
         for range in &deleted.ranges {
             if self.ranges_left == 0 || self.bytes_left == 0 {
                 end = end.min(range.start.clone());
@@ -321,17 +340,41 @@ impl PageEvents {
     }
 }
 
+/// The rows that remain in deleted ranges.
+struct Survivors {
+    /// An encoded bundle.
+    rows: Option<RecordBytes>,
+    /// Position before which they are complete, and which a client can be given.
+    end: Bytes,
+}
+
 impl WatchRound<'_> {
-    /// Reads the static row, and up to `limit` rows of the first `limit` ranges. Rows with later timestamps survive a
+    /// Reads the static row, and up to the request's limit of rows and of ranges. Rows with later timestamps survive a
     /// range deletion, so each cleared range is read again.
     async fn read_survivors(
         &self,
         deleted: &DeletedRanges,
-        limit: u32,
-    ) -> Result<Option<RecordBytes>, Box<Failure>> {
-        let ranges = deleted.ranges.iter().take(limit as usize);
+        request: &WatchRequest,
+    ) -> Result<Survivors, Box<Failure>> {
+        let ranges = deleted.ranges.iter().take(request.limit as usize);
         let ranges = ranges.filter_map(|range| range.intersection(&KeyRange::rows())).collect();
-        let slice = Slice { rows: limit.min(Slice::ROWS_MAX), ..Slice::new(ranges) };
-        self.read_slice(deleted.token, &deleted.partition, slice).await
+        let mut slice = Slice { rows: request.limit.min(Slice::ROWS_MAX), ..Slice::new(ranges) };
+        let start = slice.ranges.first().map(|range| range.start.clone()).unwrap_or_default();
+        loop {
+            let rows = self.read_slice(deleted.token, &deleted.partition, slice.clone()).await?;
+            let bundle = rows.as_ref().map(|rows| RawBundle::parse(rows.as_slice())).transpose();
+            let bundle = bundle.map_err(corrupt)?.unwrap_or_default();
+            let mut end = KeyRange::partition().end;
+            if let Some(cut @ Cut::Before(at)) = &bundle.cut {
+                // Many range tombstones cut a slice anywhere. If that leaves no progress, there was no row either.
+                let after_rows = bundle.rows().last().map(|(row, _)| key::successor(row)).unwrap_or_default();
+                end = (request.round_position)(&request.table, at, false).max(after_rows);
+                slice.ranges = cut.remaining(&slice.ranges);
+            }
+            drop(bundle);
+            if end > start {
+                return Ok(Survivors { rows, end });
+            }
+        }
     }
 }

@@ -29,6 +29,7 @@ impl TestWatcher {
             wait: Duration::ZERO,
             consistency: Consistency::Quorum,
             timeout: Duration::from_secs(2),
+            round_position: |_, position, _| position.clone(),
         };
         TestWatcher { request, node: 0, deliveries: 0, resets: 0, rows: BTreeMap::new() }
     }

@@ -200,6 +200,30 @@ fn is_within(table: &TableDef, row: &[Bytes], bound: &ClusteringBound, side: Ord
 
 proptest! {
     #[test]
+    fn rounded_position_is_a_bound_and_passes_rows_only_in_its_direction(
+        ty in select(key_types().collect::<Vec<_>>()),
+        order in select(&[SortOrder::Ascending, SortOrder::Descending][..]),
+        bytes in edge_bytes(),
+        length in any::<prop::sample::Index>(),
+    ) {
+        let table = table(&[ColumnType::Int], &[(ty.clone(), order)]);
+        let rows: Vec<_> = values_from(&ty, &bytes).into_iter().map(|value| suffix(&table, &[value])).collect();
+        for row in &rows {
+            prop_assert_eq!(round_position(&table, &successor(row), false), successor(row));
+            let part = row.slice(..=length.index(row.len()));
+            for position in [prefix_end(&part), successor(&part), part] {
+                let [start, end] = [false, true].map(|is_upward| round_position(&table, &position, is_upward));
+                let is_kept = |row: &Bytes| if *row < position { *row < end } else { *row >= start };
+                prop_assert!(rows.iter().all(is_kept));
+                let KeyRange { start: first, end: last } = KeyRange::rows();
+                for range in [KeyRange { start, end: last }, KeyRange { start: first, end }] {
+                    prop_assert!(clustering_intervals(&table, &range).is_ok());
+                }
+            }
+        }
+    }
+
+    #[test]
     fn intervals_contain_exactly_the_rows_of_their_range(
         columns in vec((select(key_types().collect::<Vec<_>>()), select(&[SortOrder::Ascending, SortOrder::Descending][..])), 3),
         samples in vec((edge_bytes(), any::<prop::sample::Index>()), 3),
