@@ -6,14 +6,14 @@ use crate::identity::Identity;
 use crate::membership::parts::MembershipParts;
 use crate::rollback::runs::RunLog;
 use crate::schema::acceptor::{self, SchemaAcceptor};
-use dunlin_ranges::RANGE_FILES;
+use dunlin_ranges::{HORIZONS_FILE, RANGE_FILES};
 use dunlin_ring::{LayoutChain, Partitioner};
 use dunlin_storage::fs::{Fs, create_dirs, replace_file};
-use dunlin_storage::snapshot::RESTORED;
+use dunlin_storage::snapshot::{RESTORED, mark_restored, restore_times};
 use dunlin_storage::state_file::{self, StateFile};
 use dunlin_storage::{LogPosition, file_digests};
 use dunlin_types::schema::Schema;
-use dunlin_types::{ClusterId, TableId};
+use dunlin_types::{ClusterId, Micros, TableId};
 use std::io;
 use std::sync::Arc;
 
@@ -86,6 +86,7 @@ pub fn mark_partial_rollback(
     fs: &Arc<dyn Fs>,
     identity: &Identity,
     recovered: LogPosition,
+    now: Micros,
 ) -> Result<bool, MembershipError> {
     // The volume of `system/` may only be unmounted, so nothing is marked or written then.
     match_cluster(identity, LAYOUTS.load(&**fs)?.as_ref().map(LayoutChain::cluster))?;
@@ -106,7 +107,10 @@ pub fn mark_partial_rollback(
         "a part of the data directory was replaced by an older copy, or is missing or corrupt: all tables are \
          resynchronised from the other replicas before this node serves them"
     );
-    if is_unmarked {
+    if replaced.contains(&HORIZONS_FILE) {
+        // Invariant R14: the other replicas may have lost their horizons too, and then none can check an earlier hint.
+        mark_restored(&**fs, restore_times(&**fs)?.0, now)?;
+    } else if is_unmarked {
         replace_file(&**fs, RESTORED, b"")?;
     }
     create_dirs(&**fs, state_file::DIR)?;

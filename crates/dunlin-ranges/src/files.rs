@@ -14,6 +14,8 @@ const HELD: StateFile<HeldRanges> = StateFile::json("system/held", 1).with_diges
 
 /// Paths of the files. A start must treat the node as rolled back if one of them does not match its digest.
 pub const RANGE_FILES: [&str; 3] = [HORIZONS.path(), LOST.path(), HELD.path()];
+/// Path of the file with the purge horizons.
+pub const HORIZONS_FILE: &str = HORIZONS.path();
 
 /// Token ranges, by table.
 pub type RangesByTable = BTreeMap<TableId, TokenRanges>;
@@ -30,7 +32,7 @@ pub struct LostRanges {
 /// Times at which this node's data was put back to an older state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct RestoreTimes {
-    /// Time of the last restore of a snapshot; zero if there was none.
+    /// Time of the last restore of a snapshot or loss of the purge horizons; zero if there was none.
     pub node: Micros,
     /// For each table whose files were replaced, the time of the start that found them.
     pub tables: BTreeMap<TableId, Micros>,
@@ -148,9 +150,9 @@ impl StoredRanges {
     pub fn load(fs: &dyn Fs, last_run: LastRun) -> io::Result<StoredRanges> {
         let mut lost = load_or_default(fs, &LOST)?;
         if last_run == LastRun::RolledBack {
-            let times = restore_times(fs)?;
-            lost.restores.snapshot = times.map(|(taken, _)| taken);
-            lost.restores.node = times.map_or(lost.restores.node, |(_, restored)| restored);
+            let (taken, restored) = restore_times(fs)?;
+            lost.restores.snapshot = taken;
+            lost.restores.node = restored.unwrap_or(lost.restores.node);
         }
         Ok(StoredRanges {
             lost,

@@ -25,8 +25,8 @@ pub mod trust;
 
 pub use backdated::BackdatedWrite;
 pub use files::{
-    FileContent, HeldRanges, LastRun, LostRanges, RANGE_FILES, RangeFile, RangesByTable, RepairRecords,
-    RestoreTimes, StoredRanges, VnodeRepairRecord,
+    FileContent, HORIZONS_FILE, HeldRanges, LastRun, LostRanges, RANGE_FILES, RangeFile, RangesByTable,
+    RepairRecords, RestoreTimes, StoredRanges, VnodeRepairRecord,
 };
 pub use shared::{OnPurgeLimits, Ranges};
 pub use states::{RangeEffects, RangeEvent, RangeStates};

@@ -9,7 +9,7 @@ mod restore;
 
 pub(crate) use files::visit_from;
 pub use files::{SstFile, UnreadableSstRanges, visit};
-pub use restore::{HINTS, restore, restore_times};
+pub use restore::{HINTS, mark_restored, restore, restore_times};
 pub(crate) use restore::{REPLACED, finish, resume};
 
 use crate::document::{self, DocumentFormat, read_text};

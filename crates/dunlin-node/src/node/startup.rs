@@ -54,7 +54,7 @@ impl LocalData {
         let started = runtime.mono();
         let mut engine = tables::open_engine(fs, options, identity.was_rolled_back())
             .map_err(|source| StartError::Store { dir: dir.display().to_string(), source })?;
-        if dunlin_cluster::mark_partial_rollback(fs, &identity, engine.recovered_end())? {
+        if dunlin_cluster::mark_partial_rollback(fs, &identity, engine.recovered_end(), runtime.wall())? {
             // The generation and the engine's recovery depend on the marker. The second attempt finds it.
             drop((engine, identity, disk));
             return LocalData::open(parts);

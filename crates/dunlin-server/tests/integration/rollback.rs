@@ -131,6 +131,8 @@ fn receipts_survive_a_resynchronisation_of_all_nodes() {
         disks.iter().for_each(|disk| disk.remove("system/repaired").expect("a clean stop writes it"));
         let nodes = start_all(&hub, &disks);
         assert!(nodes.iter().all(|node| !node.ranges.is_all_trusted()));
+        let discards_hints = |disk: &MemFs| matches!(snapshot::restore_times(disk), Ok((None, Some(_))));
+        assert!(disks.iter().all(discards_hints), "no horizon is left against which to check them");
         wait_until_resynced(&nodes).await;
         ok(&nodes[1], increment).await;
         let reply = ok(&nodes[2], "SELECT n FROM dunlin.c WHERE k = 1").await;

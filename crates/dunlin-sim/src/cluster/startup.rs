@@ -95,7 +95,7 @@ impl SimCluster {
     fn accept_snapshots_far_apart(&self, machine: u32) {
         let fs = self.disk(machine).fs();
         if self.disks_lost() > 1
-            && matches!(restore_times(fs), Ok(Some(_)))
+            && matches!(restore_times(fs), Ok((Some(_), _)))
             && let Err(error) = replace_file(fs, RESTORED, b"")
         {
             tracing::info!(machine, %error, "failed to empty the marker of the restore");

@@ -75,23 +75,34 @@ pub fn restore(fs: &dyn Fs, name: &str, now: Micros) -> Result<EngineSnapshot, O
         .ok_or_else(|| EngineError::Rejected(format!("there is no snapshot {name} in {DIR}/")))?;
     check(fs, &snapshot)?;
     // The marker precedes the plan, so that a node never starts on restored data without noticing.
-    let mark = replace_file(fs, RESTORED, format!("{} {}", snapshot.created.0, now.0).as_bytes());
+    let mark = mark_restored(fs, Some(snapshot.created), now);
     mark.map_err(|e| EngineError::io(format!("write {RESTORED}"), &e))?;
     SnapshotRestorePlan { phase: SnapshotRestorePhase::SaveCurrent, name: name.to_owned() }.write(fs)?;
     resume(fs)?;
     Ok(snapshot)
 }
 
-/// Returns the times at which the snapshot was taken and restored, if [`restore`] wrote the [`RESTORED`] marker.
+/// Durably writes the [`RESTORED`] marker, with the time at which a restored snapshot was `taken`. The node discards
+/// the hints and logged batches from before `now`.
+///
+/// # Errors
+///
+/// Fails if the marker cannot be written.
+pub fn mark_restored(fs: &dyn Fs, taken: Option<Micros>, now: Micros) -> io::Result<()> {
+    let taken = taken.map_or_else(|| "-".to_owned(), |at| at.0.to_string());
+    replace_file(fs, RESTORED, format!("{taken} {}", now.0).as_bytes())
+}
+
+/// Returns the two times of [`mark_restored`], as far as the [`RESTORED`] marker has them.
 ///
 /// # Errors
 ///
 /// Fails if the marker exists but cannot be read.
-pub fn restore_times(fs: &dyn Fs) -> io::Result<Option<(Micros, Micros)>> {
+pub fn restore_times(fs: &dyn Fs) -> io::Result<(Option<Micros>, Option<Micros>)> {
     let bytes = if_found(read_file(fs, RESTORED))?.unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
     let time = |digits: &str| digits.parse().ok().map(Micros);
-    Ok(text.split_once(' ').and_then(|(taken, restored)| time(taken).zip(time(restored))))
+    Ok(text.split_once(' ').map_or((None, None), |(taken, restored)| (time(taken), time(restored))))
 }
 
 /// Continues the snapshot restore recorded in the `restoring` file, if there is one. If this returns `true`,

@@ -36,7 +36,7 @@ fn restore_yields_snapshot_content() {
     for seed in 0..4 {
         let (mut driver, then, _) = with_snapshot(seed);
         restore(&driver.fs, "s", Micros(9)).expect("restore");
-        assert!(matches!(restore_times(&driver.fs), Ok(Some((_, Micros(9))))));
+        assert!(matches!(restore_times(&driver.fs), Ok((Some(_), Some(Micros(9))))));
         driver.fs.crash(seed);
         driver.durable_rows = then;
         driver.start().expect("open");
