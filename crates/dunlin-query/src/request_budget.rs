@@ -66,7 +66,9 @@ impl RequestBudget {
         texts: impl IntoIterator<Item = &'t str>,
         plan: impl FnOnce(&Meter<'_>) -> Result<T, QueryError>,
     ) -> Result<T, QueryError> {
-        self.tree_bytes = TERM_BYTES * texts.into_iter().map(count_terms).max().unwrap_or(0);
+        let too_many = services.settings.work_bytes.max(FREE_BYTES) / TERM_BYTES + 1;
+        self.tree_bytes =
+            TERM_BYTES * texts.into_iter().map(|text| count_terms(text, too_many)).max().unwrap_or(0);
         self.set_held(services, 0)?;
         Metering::off_worker(services, self).plan(self.text_bytes, plan)
     }

@@ -78,11 +78,14 @@ fn symbol_at(text: &[u8]) -> Option<&'static str> {
     })
 }
 
-/// Returns an upper bound for the number of terms in a statement, without building them.
-pub fn count_terms(text: &str) -> usize {
+/// Returns an upper bound for the number of terms in a statement, without building them. It stops at `max`.
+pub fn count_terms(text: &str, max: usize) -> usize {
     let mut lexer = Lexer::new(text);
     let tokens = std::iter::from_fn(|| lexer.next_token().ok().filter(|token| token.kind != TokenKind::End));
-    tokens.filter(|token| !matches!(token.kind, TokenKind::Symbol("," | ":" | ")" | "]" | "}"))).count()
+    tokens
+        .filter(|token| !matches!(token.kind, TokenKind::Symbol("," | ":" | ")" | "]" | "}")))
+        .take(max)
+        .count()
 }
 
 /// Lexer that splits statement text into tokens.
