@@ -49,7 +49,7 @@ fn put_cells(store: &dyn ReplicaStore, token: Token, rows: Range<u32>, column: u
 
 fn delete_rows(store: &dyn ReplicaStore, token: Token, rows: Range<u32>, written: u64) {
     let range = KeyRange { start: suffix(rows.start), end: suffix(rows.end) };
-    let at = key::tombstones_suffix(1, &range, Micros(written), key::PERIOD_BITS);
+    let at = range.tombstones_suffix(1, Micros(written), key::PERIOD_BITS);
     merge(store, token, &at, &Record::RangeTombstones(RangeTombstones::new(range, Micros(written))));
 }
 

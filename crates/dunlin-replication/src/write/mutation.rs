@@ -97,10 +97,9 @@ impl PutRequest {
                     (row.len(), values.chain(elements.iter().map(ElementChange::size)).sum())
                 }
                 ChangeKind::DeleteRow { row } => (row.len(), 0),
-                ChangeKind::DeleteRange(range) => (
-                    key::tombstones_suffix(prefix, range, wall, 0).len(),
-                    range.start.len() + range.end.len(),
-                ),
+                ChangeKind::DeleteRange(range) => {
+                    (range.tombstones_suffix(prefix, wall, 0).len(), range.start.len() + range.end.len())
+                }
             };
             self.check_size("the primary key", prefix + suffix, KEY_BYTES_MAX, "bytes")?;
             self.check_size("the value", value, VALUE_BYTES_MAX, "bytes")?;

@@ -119,8 +119,7 @@ fn split(
             if length < bound.len()
                 && let Some(part) = rest.intersection(&KeyRange::with_prefix(bound.slice(..length)))
             {
-                let at =
-                    key::tombstones_suffix(partition_bytes, &KeyRange::single(&bound[..length]), period, 0);
+                let at = KeyRange::single(&bound[..length]).tombstones_suffix(partition_bytes, period, 0);
                 deeper.entry(at).or_default().push(deleted.within([&part]));
                 match part.start == rest.start {
                     true => rest.start = part.end,

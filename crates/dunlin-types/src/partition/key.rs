@@ -8,10 +8,7 @@
 //! | suffix of the static row | [`STATICS`] |
 //! | suffix of a row | [`ROW`], the clustering values in an order-preserving encoding |
 
-use super::KeyRange;
 use crate::key::{Key, KeyLengthError};
-use crate::limits::KEY_BYTES_MAX;
-use crate::time::Hlc;
 use bytes::Bytes;
 
 /// First byte of the suffix of a record of range tombstones.
@@ -57,24 +54,6 @@ pub fn partition_key(key: &[u8]) -> Option<&[u8]> {
     split(key).map(|(prefix, _)| &prefix[2..])
 }
 
-/// Returns the suffix under which the deletion of `range` is stored, given the length of the partition key.
-///
-/// It contains the common prefix of the range's bounds, with which every row in the range begins. So the range
-/// tombstones over a row are found under the prefixes of that row, and a record has at most 256 disjoint ranges.
-/// A common prefix that is too long for a key is shortened.
-///
-/// Each period of `2^period_bits` microseconds has its own records, which therefore age and are purged as a whole.
-/// For a backdated tombstone, pass its local deletion time as `written`.
-pub fn tombstones_suffix(partition_bytes: usize, range: &KeyRange, written: Hlc, period_bits: u32) -> Bytes {
-    // The rest of the key has 13 bytes, and escaping may double the length.
-    let length_max = KEY_BYTES_MAX.saturating_sub(partition_bytes + 13) / 2;
-    let length = common_length(&range.start, &range.end).min(length_max);
-    let mut suffix = tombstones_start(&range.start[..length]);
-    suffix.extend_from_slice(&[0, 0]);
-    suffix.extend_from_slice(&(written.0 >> period_bits).to_be_bytes());
-    suffix.into()
-}
-
 /// Returns the suffix that separates the range tombstones with a common prefix less than `common` from the others.
 pub fn tombstones_start(common: &[u8]) -> Vec<u8> {
     let mut suffix = Vec::with_capacity(2 * common.len() + 11);
@@ -86,7 +65,7 @@ pub fn tombstones_start(common: &[u8]) -> Vec<u8> {
     suffix
 }
 
-/// Returns the common prefix in a result of [`tombstones_suffix`].
+/// Returns the common prefix in a result of [`KeyRange::tombstones_suffix`](super::KeyRange::tombstones_suffix).
 pub fn common_prefix_in(suffix: &[u8]) -> Vec<u8> {
     let mut bytes = suffix.iter().copied().skip(1);
     std::iter::from_fn(|| bytes.next().filter(|byte| *byte != 0 || bytes.next() == Some(u8::MAX))).collect()

@@ -6,6 +6,8 @@
 
 pub mod key;
 
+use crate::limits::KEY_BYTES_MAX;
+use crate::time::Hlc;
 use bytes::Bytes;
 use key::{END, ROW, STATICS};
 use serde::{Deserialize, Serialize};
@@ -76,6 +78,24 @@ impl KeyRange {
         let start = (&self.start).max(&other.start);
         let end = (&self.end).min(&other.end);
         (start < end).then(|| KeyRange { start: start.clone(), end: end.clone() })
+    }
+
+    /// Returns the suffix under which the deletion of this range is stored, given the length of the partition key.
+    ///
+    /// It contains the common prefix of the range's bounds, with which every row in the range begins. So the range
+    /// tombstones over a row are found under the prefixes of that row, and a record has at most 256 disjoint ranges.
+    /// A common prefix that is too long for a key is shortened.
+    ///
+    /// Each period of `2^period_bits` microseconds has its own records, which therefore age and are purged as a whole.
+    /// For a backdated tombstone, pass its local deletion time as `written`.
+    pub fn tombstones_suffix(&self, partition_bytes: usize, written: Hlc, period_bits: u32) -> Bytes {
+        // The rest of the key has 13 bytes, and escaping may double the length.
+        let length_max = KEY_BYTES_MAX.saturating_sub(partition_bytes + 13) / 2;
+        let length = key::common_length(&self.start, &self.end).min(length_max);
+        let mut suffix = key::tombstones_start(&self.start[..length]);
+        suffix.extend_from_slice(&[0, 0]);
+        suffix.extend_from_slice(&(written.0 >> period_bits).to_be_bytes());
+        suffix.into()
     }
 }
 

@@ -46,22 +46,6 @@ pub struct RecordView {
     pub has_siblings: bool,
 }
 
-impl Record {
-    /// Returns [`RecordView::oldest_deletion`].
-    pub fn oldest_deletion(&self) -> Option<Hlc> {
-        let of =
-            |value: &RecordValue| (value.data.is_none() || value.expires.is_some()).then_some(value.written);
-        match self {
-            Record::Siblings(set) => set.values().iter().filter_map(|(_, value)| of(value)).min(),
-            Record::Latest(_) | Record::RangeTombstones(_) => {
-                self.with_bytes(RecordView::parse).ok()?.oldest_deletion
-            }
-            Record::Paxos(_) => self.is_tombstone().then(|| self.written_max()),
-            Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
-        }
-    }
-}
-
 impl RecordView {
     /// Extracts the timestamps from an encoded record. A last_write_wins record that parses is canonical; for
     /// siblings, the order and coverage of dots are not checked ([`Record::decode`] checks them).
@@ -175,6 +159,22 @@ impl RecordView {
             (Some(so_far), Some(expires)) => Some(so_far.max(expires)),
             _ => None,
         };
+    }
+}
+
+impl Record {
+    /// Returns [`RecordView::oldest_deletion`].
+    pub fn oldest_deletion(&self) -> Option<Hlc> {
+        let of =
+            |value: &RecordValue| (value.data.is_none() || value.expires.is_some()).then_some(value.written);
+        match self {
+            Record::Siblings(set) => set.values().iter().filter_map(|(_, value)| of(value)).min(),
+            Record::Latest(_) | Record::RangeTombstones(_) => {
+                self.with_bytes(RecordView::parse).ok()?.oldest_deletion
+            }
+            Record::Paxos(_) => self.is_tombstone().then(|| self.written_max()),
+            Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
+        }
     }
 }
 

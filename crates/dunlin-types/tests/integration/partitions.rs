@@ -91,7 +91,7 @@ fn bundle(reversed: bool) -> impl Strategy<Value = Record> {
         |(start, length, at, local)| {
             let ranges =
                 RangeTombstones::new(range(start, start + length), at).with_local_deletion_time(local);
-            (key::tombstones_suffix(1, &range(start, start + length), at, 1), Record::RangeTombstones(ranges))
+            (range(start, start + length).tombstones_suffix(1, at, 1), Record::RangeTombstones(ranges))
         },
     );
     let member = prop_oneof![1 => deletion, 3 => ((0..ROWS).prop_map(suffix), row())];
@@ -108,7 +108,7 @@ fn bound() -> impl Strategy<Value = Bytes> {
 fn long_common_prefix_is_shortened_to_fit_in_a_key() {
     let range = KeyRange::single(&[0; 60_000]);
     for partition in [vec![1; 1], vec![1; 40_000]] {
-        let suffix = key::tombstones_suffix(partition.len(), &range, Micros(1), 0);
+        let suffix = range.tombstones_suffix(partition.len(), Micros(1), 0);
         assert!(key::storage_key(&partition, &suffix).is_ok());
         assert!(range.start.starts_with(&key::common_prefix_in(&suffix)));
     }
@@ -121,7 +121,7 @@ proptest! {
     ) {
         let common = start.slice(..key::common_length(&start, &end));
         let range = KeyRange { start, end };
-        let suffix = key::tombstones_suffix(1, &range, Micros(written), 0);
+        let suffix = range.tombstones_suffix(1, Micros(written), 0);
         prop_assert_eq!(key::common_prefix_in(&suffix), common.to_vec());
         prop_assert!(!range.contains(&other) || other.starts_with(&common));
         prop_assert_eq!(suffix.to_vec() < key::tombstones_start(&other), common < other);

@@ -36,7 +36,7 @@ fn cell(row: u32, column: u16, written: u64) -> (Bytes, Record) {
 
 fn deletion(rows: Range<u32>, written: u64) -> (Bytes, Record) {
     let range = KeyRange { start: suffix(rows.start), end: suffix(rows.end) };
-    let at = key::tombstones_suffix(1, &range, Micros(written), 2);
+    let at = range.tombstones_suffix(1, Micros(written), 2);
     (at, Record::RangeTombstones(RangeTombstones::new(range, Micros(written))))
 }
 

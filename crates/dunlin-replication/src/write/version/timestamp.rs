@@ -6,7 +6,6 @@ use crate::message::{KnownWrite, MergeReason, WriteMark};
 use crate::write::mutation::{expiry, row_of};
 use bytes::Bytes;
 use dunlin_types::mutation::{Change, ChangeKind};
-use dunlin_types::partition::key;
 use dunlin_types::record::row::{Row, encode_cells};
 use dunlin_types::record::{Bundle, LwwRecord, Origin, RangeTombstones};
 use dunlin_types::{Micros, Record, RecordValue};
@@ -67,12 +66,8 @@ impl Versioner<'_> {
                 let written = change.timestamp.unwrap_or(time.written);
                 let local = self.local_deletion_time(change, time.wall).unwrap_or_default();
                 let deleted = RangeTombstones::new(range.clone(), written).with_local_deletion_time(local);
-                let suffix = key::tombstones_suffix(
-                    partition_bytes,
-                    range,
-                    written.max(local),
-                    self.tombstone_period_bits,
-                );
+                let suffix =
+                    range.tombstones_suffix(partition_bytes, written.max(local), self.tombstone_period_bits);
                 by_suffix.entry(suffix).or_default().push(deleted);
             }
         }

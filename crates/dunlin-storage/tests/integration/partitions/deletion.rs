@@ -7,7 +7,7 @@ use super::{
 use dunlin_storage::{Engine, MaintenanceLane, ReadMode};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::partition::{KeyRange, Slice, key};
+use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::RangeTombstones;
 use dunlin_types::{Key, KeyRef, Micros, Record, TokenRange};
 
@@ -128,7 +128,7 @@ fn idle_table_frees_the_space_of_a_deleted_range() {
 }
 
 fn backdated_deletion(range: KeyRange, local: u64) -> Member {
-    let suffix = key::tombstones_suffix(1, &range, Micros(local), 4);
+    let suffix = range.tombstones_suffix(1, Micros(local), 4);
     let deleted = RangeTombstones::new(range, Micros(5)).with_local_deletion_time(Micros(local));
     (suffix, Record::RangeTombstones(deleted))
 }

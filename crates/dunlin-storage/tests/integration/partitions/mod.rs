@@ -55,10 +55,7 @@ fn row(number: u64, written: u64) -> Member {
 
 fn deletion(range: KeyRange, written: u64) -> Member {
     let written = Micros(written);
-    (
-        key::tombstones_suffix(1, &range, written, 4),
-        Record::RangeTombstones(RangeTombstones::new(range, written)),
-    )
+    (range.tombstones_suffix(1, written, 4), Record::RangeTombstones(RangeTombstones::new(range, written)))
 }
 
 fn bundle(members: impl IntoIterator<Item = Member>) -> Record {
