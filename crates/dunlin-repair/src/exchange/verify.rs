@@ -98,7 +98,9 @@ impl Repairer {
             // Earlier exchanges may have taken the replicas for equal because of these leaves.
             self.core.ranges.apply(table, RangeEvent::Invalidated(&[range]));
             self.core.runtime.sleep(WRITES_SETTLE).await;
-            wrong.retain(|index| plan.is_current(*index));
+            let floor = self.core.ranges.floor(table, range);
+            let before: Vec<LeafRead> = plan.cached().map(Option::unwrap_or_default).collect();
+            wrong.retain(|index| plan.is_current(*index) && !before[*index].may_include_purged(floor));
             self.report_wrong(plan, wrong.len() as u64);
         }
         let counter = match scanned {

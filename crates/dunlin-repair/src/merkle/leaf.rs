@@ -28,6 +28,12 @@ impl Default for LeafRead {
 }
 
 impl LeafRead {
+    /// Returns whether the sum includes something that may have been purged, given the highest horizon so far. Such a
+    /// leaf is valid only if the horizon has fallen.
+    pub fn may_include_purged(&self, floor: Micros) -> bool {
+        self.upto < floor
+    }
+
     /// Adds a record. It is excluded from the sum if it was fully deleted or expired (`gone_at`) before
     /// `horizon`.
     pub fn add(&mut self, gone_at: Option<Micros>, horizon: Micros, hash: impl FnOnce() -> HashSum) {

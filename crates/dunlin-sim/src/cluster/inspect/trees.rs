@@ -44,7 +44,8 @@ pub(in crate::cluster) fn check_trees(node: &Node) -> Result<usize, Violation> {
                 let Some(read) = read_leaf(node.store.engine(), &plan, tokens, &hasher) else {
                     continue;
                 };
-                if read.sum != cached.sum {
+                let floor = node.ranges.floor(id, plan.range);
+                if read.sum != cached.sum && !cached.may_include_purged(floor) {
                     let (name, table) = (&node.config.node.name, view.name_of_table(id));
                     let message =
                         format!("{name} has the leaf {cached:?} for {tokens:?} of {table}, not {read:?}");
