@@ -73,6 +73,12 @@ impl PutRequest {
         old.any(|change| change.kind.elements().iter().any(|element| element.parts().1.is_some()))
     }
 
+    /// Returns whether the request adds an element.
+    pub(crate) fn adds_element(&self) -> bool {
+        let mut elements = self.mutation.changes.iter().flat_map(|change| change.kind.elements());
+        elements.any(|element| element.parts().1.is_some())
+    }
+
     /// Returns the ranges that the request deletes.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = &KeyRange> {
         self.mutation.changes.iter().filter_map(|change| match &change.kind {

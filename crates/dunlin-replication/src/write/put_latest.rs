@@ -9,7 +9,7 @@ use crate::quorum::errors::{not_started_error, store_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{ClusterError, Consistency, Key, Micros, MonoTime, RecordBytes};
+use dunlin_types::{ClusterError, ConflictMode, Consistency, Key, Micros, MonoTime, RecordBytes};
 use std::sync::Arc;
 
 impl Coordinator {
@@ -102,6 +102,11 @@ impl Coordinator {
         if request.mutation.changes.iter().any(|change| change.timestamp.is_some_and(|at| at < before)) {
             self.core.ranges.note_backdated(fanout.write.made);
             fanout.needs_replicas = request.adds_element_before(before);
+        }
+        let counts_hints = target.level == Consistency::Any || !target.fallbacks.is_empty();
+        if counts_hints && request.table.conflicts == ConflictMode::LastWriteWins && request.adds_element() {
+            // If the clocks were once ahead, a fold may have reached beyond the present.
+            fanout.needs_replicas |= self.core.ranges.read(|states| states.highest_floor()) > before;
         }
         fanout
     }

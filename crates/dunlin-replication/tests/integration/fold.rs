@@ -79,3 +79,32 @@ fn restore_from_another_table_fails_if_a_fold_would_hide_an_element() {
         }
     });
 }
+
+#[test]
+fn hints_acknowledge_no_element_while_a_fold_may_lie_in_the_future() {
+    let cluster = RequestTestCluster::new(4, 3).with_wide_table(ConflictMode::LastWriteWins);
+    cluster.mark_down(0, &[1, 2, 3]);
+    let add = |partition: u32| {
+        let operation = ElementOperation::Set { path: vec![1u8].into(), data: Some("live".into()) };
+        let elements = std::iter::once(ElementChange { column: 1, operation }).collect();
+        let write = ChangeKind::Write { row: suffix(1), cells: Cells::new(), elements };
+        let mut request = cluster.mutate(&partition.to_string(), [write.into()]);
+        request.consistency = Consistency::Any;
+        cluster.put(0, request)
+    };
+    cluster.sim.run(async {
+        for was_ahead in [false, true] {
+            if was_ahead {
+                let floor = Micros(cluster.wall().0 + 8 * 3_600_000_000);
+                let inherited = RangeEvent::FloorInherited(TokenRange::ALL, floor);
+                cluster.nodes[0].core.ranges.apply(cluster.rows.id, inherited);
+            }
+            // The coordinator is no replica of some of these partitions.
+            let mut has_failed = false;
+            for partition in 0..64 {
+                has_failed |= add(partition).await.is_err();
+            }
+            assert_eq!(has_failed, was_ahead);
+        }
+    });
+}
