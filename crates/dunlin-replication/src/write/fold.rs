@@ -3,15 +3,12 @@
 
 use crate::coordinator::{Coordinator, GetRequest};
 use crate::core::count;
-use crate::quorum::errors::write_error;
-use dunlin_types::error::WriteApplied;
 use dunlin_types::record::fold::{FoldRule, latest_row};
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{
-    ClusterError, Consistency, ErrorCode, Key, KeyAddress, Micros, Record, ScannedRecord, TableDef,
-    TokenRange,
+    ClusterError, Consistency, Key, KeyAddress, Micros, Record, ScannedRecord, TableDef, TokenRange,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,11 +78,12 @@ impl Coordinator {
     }
 
     /// Like [`Coordinator::restore_record`], for a record of another table, whose folds know nothing of this one's
-    /// elements. Returns `false`, and writes nothing, if a fold of either row could hide an element of the other.
+    /// elements. Returns `false` if a fold of either row could hide an element of the other. Nothing is then written,
+    /// unless that fold began during the call.
     ///
     /// # Errors
     ///
-    /// Also fails if the stored row cannot be read at `level`, or is folded meanwhile.
+    /// Also fails if the stored row cannot be read at `level`.
     pub async fn restore_foreign_record(
         &self,
         table: &TableDef,
@@ -118,12 +116,14 @@ impl Coordinator {
             return Ok(true);
         }
         let after = self.read_stored_row(&read).await?;
-        let has_risen = |column| after.floor(column) > stored.floor(column).max(row.floor(column));
-        if row.cells().iter().any(|cell| has_risen(cell.column)) {
-            let message = "a collection was compacted while it was restored";
-            return Err(write_error(ErrorCode::WriteFailure, message, level, WriteApplied::Maybe));
-        }
-        Ok(true)
+        // Not an error, because a retry could find the elements just before the fold hides them.
+        let is_at_risk = |cell: &RowCell| {
+            let floor = after.floor(cell.column);
+            is_element(cell)
+                && Some(cell.value.written) <= floor
+                && floor > stored.floor(cell.column).max(row.floor(cell.column))
+        };
+        Ok(!row.cells().iter().any(is_at_risk))
     }
 
     /// Returns a `last_write_wins` row, which is empty if there is none.
