@@ -35,9 +35,13 @@ impl LayoutChain {
 
     /// Returns whether the `live` nodes are a quorum of some range, or of its replicas in one data centre, in the last
     /// completed layout but not in the newest, although all its owners there would be.
+    ///
+    /// Returns `false` once a node has committed to the newest. It must then complete, even without a node that has died.
     pub fn lacks_quorum(&self, live: &BTreeSet<HostId>, keyspaces: &[KeyspaceDef]) -> bool {
         let (before, after) = (&*self.base, &**self.newest());
-        if after.members.iter().all(|member| live.contains(&member.host)) {
+        let digest = after.digest();
+        let is_binding = self.watermarks.values().any(|marks| marks.committed(&digest));
+        if is_binding || after.members.iter().all(|member| live.contains(&member.host)) {
             return false;
         }
         let settings: BTreeSet<_> =

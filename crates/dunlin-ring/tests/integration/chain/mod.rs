@@ -114,6 +114,25 @@ fn change_that_takes_a_quorum_away_is_withdrawn_until_all_are_up() {
 }
 
 #[test]
+fn committed_change_does_not_wait_for_its_quorum() {
+    let mut cluster = ChainCluster::new(3, 3);
+    let (all, keyspaces) = (cluster.live(), [keyspace(3)]);
+    let chain = &mut cluster.chains[0];
+    let hosts = [0, 1, 2].map(|at| chain.completed().members[at].host);
+    let [proposer, leaver, _] = hosts;
+    chain.stage(proposer, leaver, StagedChange::Leave).unwrap();
+    assert!(chain.propose(proposer, &all, &keyspaces));
+    let candidate = chain.newest().digest();
+    assert!(hosts.iter().all(|host| chain.acknowledge(*host)));
+    assert!(hosts.iter().all(|host| chain.set_synced(*host, &candidate)));
+    assert!(chain.lacks_quorum(&[proposer, leaver].into(), &keyspaces));
+    // The last of them commits. A node that had moved on to a withdrawal now has to report `sync` again.
+    assert!(hosts.iter().all(|host| chain.advance(*host)));
+    assert!(chain.in_transition());
+    assert!(!chain.lacks_quorum(&[proposer, leaver].into(), &keyspaces));
+}
+
+#[test]
 fn dead_node_can_be_removed_during_a_change() {
     let mut cluster = ChainCluster::new(4, 3);
     cluster.down.insert(2);
