@@ -106,7 +106,8 @@ impl Node {
         }
         parts.config.validate()?;
         let routes = parts.route_workers();
-        let (local, runs) = LocalData::open(&parts)?;
+        let (wall, mono) = (parts.workers[0].runtime.wall(), parts.workers[0].runtime.mono());
+        let (local, runs) = LocalData::open(&parts, wall)?;
         let clock = Arc::new(HlcClock::default());
         let membership = local.open_membership(&parts, clock.clone(), clocks, runs)?;
         let (coordinator, repairer) = local.open_replication(&parts, &membership, clock);
@@ -140,6 +141,10 @@ impl Node {
             stopped: AtomicBool::new(false),
         });
         node.start_tasks();
+        if node.ranges.read(RangeStates::has_restore_times) {
+            let task = startup::correct_restore_times(node.runtime.clone(), node.ranges.clone(), wall, mono);
+            node.spawn_background("restore-times", task);
+        }
         Ok(node)
     }
 

@@ -5,10 +5,11 @@
 
 use super::backdated::{BackdatedWrite, BackdatedWrites};
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
-use super::horizon::{DeferredWrite, PurgeTime, Purged, WriteAdmission};
+use super::horizon::{DeferredWrite, PurgeTime, Purged, WriteAdmission, earlier};
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
 use super::trust::{IncompleteRanges, LostMark, Rollback, Trust, UntrustedRanges};
+use dunlin_types::runtime::CLOCK_ERROR_MAX;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -301,6 +302,26 @@ impl RangeStates {
     /// Returns the time of the snapshot from which the node was restored, until it has resynchronised all tables.
     pub fn restored_snapshot(&self) -> Option<Micros> {
         self.trust.restores.snapshot
+    }
+
+    /// Returns whether the node, or any of its tables, was ever put back to an older state.
+    pub fn has_restore_times(&self) -> bool {
+        self.trust.restores.node > Micros(0) || !self.trust.restores.tables.is_empty()
+    }
+
+    /// Invariant T1: corrects the times of the restores, given the time of this start by the node's `own` clock and by
+    /// the `confirmed` time. An earlier restore that is dated in the future is forgotten, because it would discard
+    /// later writes once that time has come.
+    pub fn correct_restore_times(&mut self, own: Micros, confirmed: Micros) -> RangeEffects {
+        let restores = &mut self.trust.restores;
+        for at in restores.tables.values_mut().chain([&mut restores.node]) {
+            if *at == own {
+                *at = confirmed;
+            } else if earlier(*at, CLOCK_ERROR_MAX) > confirmed {
+                *at = Micros(0);
+            }
+        }
+        RangeEffects::default()
     }
 
     /// Returns the ranges that must not be served.

@@ -1,6 +1,6 @@
 //! Tests of the state of ranges with its files. `tests/range_model` checks every order of events.
 
-use super::horizon::{PurgeTime, Purged};
+use super::horizon::{DeferredWrite, PurgeTime, Purged, WriteAdmission};
 use super::purge::{ExchangeId, ExchangeRole, OwnedVnode, PurgeLimits, VnodeRepairStatus};
 use super::trust::{LOST_RANGES_MAX, LostMark};
 use super::*;
@@ -387,5 +387,27 @@ fn a_node_that_lost_or_deleted_data_does_not_count_as_cleanly_stopped() {
         assert!(node.ranges.read(RangeStates::is_intact) && !node.ranges.is_incomplete(TABLE, RANGE.last));
         node.apply(event);
         assert!(!node.ranges.read(RangeStates::is_intact) && node.ranges.is_incomplete(TABLE, RANGE.last));
+    }
+}
+
+#[test]
+fn restore_that_a_wrong_clock_has_dated_discards_no_later_writes() {
+    let day = |n: u64| Micros(n * 86_400_000_000);
+    let admission = |replaced: u64, own: u64, created: u64| {
+        let mut states = RangeStates::default();
+        let _ = states.apply(TableId(1), RangeEvent::Replaced(day(replaced)));
+        let _ = states.correct_restore_times(day(own), day(50));
+        let created = day(created);
+        let write = DeferredWrite { token: Token(1), created, since: created, knows_horizon: true };
+        let time = PurgeTime { now: day(100), steady: day(100), margin: Duration::from_secs(240) };
+        states.admit(TableId(1), write, time).0
+    };
+    for own in [20, 50, 80] {
+        assert_eq!(admission(own, own, 49), WriteAdmission::Obsolete, "{own}");
+        assert_eq!(admission(own, own, 51), WriteAdmission::Apply, "{own}");
+        // Restores that earlier starts have found.
+        assert_eq!(admission(40, own, 39), WriteAdmission::Obsolete, "{own}");
+        assert_eq!(admission(40, own, 41), WriteAdmission::Apply, "{own}");
+        assert_eq!(admission(70, own, 49), WriteAdmission::Apply, "{own}");
     }
 }

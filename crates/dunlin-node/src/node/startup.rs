@@ -18,9 +18,11 @@ use dunlin_storage::Engine;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
 use dunlin_store::{Disk, StoreHandle, StoreMode};
-use dunlin_types::{HlcClock, MonoTime};
+use dunlin_types::runtime::{SharedRuntime, wait_confirmed};
+use dunlin_types::{HlcClock, Micros, MonoTime};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The node's open data directory.
 pub(super) struct LocalData {
@@ -37,8 +39,8 @@ pub(super) struct LocalData {
 
 impl LocalData {
     /// Locks the data directory, replays the commit log and starts the store. Also returns the node's start
-    /// history, which membership uses to detect a rolled-back data directory.
-    pub(super) fn open(parts: &NodeParts) -> Result<(LocalData, RunLog), StartError> {
+    /// history, which membership uses to detect a rolled-back data directory. `now` dates the restores that it finds.
+    pub(super) fn open(parts: &NodeParts, now: Micros) -> Result<(LocalData, RunLog), StartError> {
         let NodeParts { config, fs, .. } = parts;
         let runtime = &parts.workers[0].runtime;
         let dir = &config.node.data_dir;
@@ -54,10 +56,10 @@ impl LocalData {
         let started = runtime.mono();
         let mut engine = tables::open_engine(fs, options, identity.was_rolled_back())
             .map_err(|source| StartError::Store { dir: dir.display().to_string(), source })?;
-        if dunlin_cluster::mark_partial_rollback(fs, &identity, engine.recovered_end(), runtime.wall())? {
+        if dunlin_cluster::mark_partial_rollback(fs, &identity, engine.recovered_end(), now)? {
             // The generation and the engine's recovery depend on the marker. The second attempt finds it.
             drop((engine, identity, disk));
-            return LocalData::open(parts);
+            return LocalData::open(parts, now);
         }
         let failed = |error| lost_error(config, error);
         create_dirs(&**fs, "system").map_err(failed)?;
@@ -72,7 +74,7 @@ impl LocalData {
         };
         let ranges =
             Arc::new(Ranges::new(RangeStates::new(StoredRanges::load(&**fs, last_run).map_err(failed)?)));
-        lose_replaced_tables(parts, &engine, &ranges)?;
+        lose_replaced_tables(parts, &engine, &ranges, now)?;
         let store = match parts.store_mode {
             StoreMode::Threads => {
                 StoreHandle::start_threaded(engine, ranges.clone(), disk, runtime, settings::threads(config))
@@ -182,7 +184,12 @@ impl LocalData {
 }
 
 /// Invariant R15: records the tables whose files were replaced by another copy as lost, and then accepts those files.
-fn lose_replaced_tables(parts: &NodeParts, engine: &Engine, ranges: &Ranges) -> Result<(), StartError> {
+fn lose_replaced_tables(
+    parts: &NodeParts,
+    engine: &Engine,
+    ranges: &Ranges,
+    now: Micros,
+) -> Result<(), StartError> {
     let NodeParts { config, fs, .. } = parts;
     let runtime = &parts.workers[0].runtime;
     for table in engine.replaced_tables() {
@@ -191,7 +198,7 @@ fn lose_replaced_tables(parts: &NodeParts, engine: &Engine, ranges: &Ranges) -> 
             "a table's files were replaced by an older copy: it is resynchronised from the other replicas before this \
              node serves it, and SSTables that the copy does not list are kept in quarantine/"
         );
-        ranges.apply(table, RangeEvent::Replaced(runtime.wall()));
+        ranges.apply(table, RangeEvent::Replaced(now));
         ranges.save_file(&**fs, RangeFile::Lost).map_err(|error| lost_error(config, error))?;
         engine.accept_replaced(table, runtime.random()).map_err(|error| StartError::Store {
             dir: config.node.data_dir.display().to_string(),
@@ -199,6 +206,18 @@ fn lose_replaced_tables(parts: &NodeParts, engine: &Engine, ranges: &Ranges) -> 
         })?;
     }
     Ok(())
+}
+
+/// Corrects the times of the restores once a time is confirmed. The node's clock showed `own` at `started`.
+pub(super) async fn correct_restore_times(
+    runtime: SharedRuntime,
+    ranges: Arc<Ranges>,
+    own: Micros,
+    started: MonoTime,
+) {
+    let Some(now) = wait_confirmed(&*runtime, Duration::MAX).await else { return };
+    let confirmed = Micros(now.0.saturating_sub(runtime.mono().since(started).as_micros() as u64));
+    ranges.update(|states| states.correct_restore_times(own, confirmed));
 }
 
 fn lost_error(config: &Config, source: io::Error) -> StartError {
