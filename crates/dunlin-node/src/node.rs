@@ -188,6 +188,7 @@ impl Node {
             metrics: self.metrics.clone(),
             cores: self.workers.iter().map(|worker| worker.coordinator.core().clone()).collect(),
             keep_dropped: settings::auto_snapshot(&self.config).retention,
+            holds_steps: self.config.repair.clock_step_hold_s > 0,
         };
         self.spawn_background("report", reporter.run());
         if let Some(archiver) = self.archiver() {
@@ -377,6 +378,8 @@ struct StatusReporter {
     cores: Vec<Arc<ReplicationCore>>,
     /// Retention period of the automatic snapshots of dropped tables.
     keep_dropped: Duration,
+    /// Whether forward steps of the clocks are disregarded for a while.
+    holds_steps: bool,
 }
 
 impl StatusReporter {
@@ -384,6 +387,8 @@ impl StatusReporter {
         // Number of corrupt SSTables already logged, by table.
         let mut logged: BTreeMap<TableId, usize> = BTreeMap::new();
         let mut was_behind = false;
+        let delay = if self.holds_steps { self.keep_dropped } else { Duration::ZERO };
+        let mut expiry = auto_snapshot::ExpiryClock::new(delay);
         let core = &self.cores[0];
         loop {
             self.metrics.checkpoint(core.runtime.mono());
@@ -392,7 +397,8 @@ impl StatusReporter {
             // thread.
             let snapshots = self.snapshot_bytes.clone();
             let view = self.membership.views().load();
-            let now = core.runtime.steady().unwrap_or_default();
+            let now =
+                core.runtime.steady().map(|now| expiry.read(now, core.runtime.mono())).unwrap_or_default();
             let keep = self.keep_dropped;
             let is_full =
                 matches!(self.store.check_client_write(ClientWrite::Value), Err(StoreError::DiskFull(_)));
