@@ -16,9 +16,9 @@ use dunlin_replication::quorum::failure::Failure;
 use dunlin_replication::quorum::stale_layout::LayoutRetry;
 use dunlin_replication::view::View;
 use dunlin_ring::LayoutStamp;
-use dunlin_types::runtime::{self, boxed};
+use dunlin_types::runtime::{self, CLOCK_ERROR_MAX, boxed};
 use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest};
-use dunlin_types::{ClusterError, Consistency, HostId, Micros, MonoTime};
+use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, Micros, MonoTime};
 use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -76,7 +76,7 @@ impl WatchCoordinator {
     /// # Errors
     ///
     /// Fails if the token is not one of this cluster, table and scope, the table was dropped, or too few
-    /// replicas of any watched token are up or respond in time.
+    /// replicas of any watched token are up or respond in time. Also fails if no majority confirms this node's time.
     pub async fn poll(&self, mut request: WatchRequest) -> Result<WatchPage, Box<ClusterError>> {
         let is_local = request.consistency.is_local();
         request.consistency = if is_local { Consistency::LocalQuorum } else { Consistency::Quorum };
@@ -85,11 +85,14 @@ impl WatchCoordinator {
         let table = &*request.table;
         let view = self.core.views.load();
         self.coordinator.table_view(&view, table)?;
+        let now = match core.runtime.confirmed(CLOCK_ERROR_MAX) {
+            Some(now) => now,
+            None => boxed(self.wait_for_time(request.consistency, request.timeout / 2)).await?,
+        };
         let layout = view.newest_layout().expect("`table_view` fails without a layout");
         let tokens = WatchTokens::new(layout, table, &request.scope);
         let data_center = is_local.then_some(view.data_center.as_str());
-        let new =
-            WatchProgress::new(table, data_center, request.since == WatchStart::Now, core.runtime.wall());
+        let new = WatchProgress::new(table, data_center, request.since == WatchStart::Now, now);
         let resumed = if let WatchStart::Token(text) = &request.since { tokens.open(text)? } else { None };
         let poll = async {
             resumed.iter().try_for_each(|progress| progress.check_resumable(&new, table))?;
@@ -119,6 +122,20 @@ impl WatchCoordinator {
             }
             Err(PollFailure::Read(failure)) => Err(failure.into_read_error()),
         }
+    }
+
+    /// Invariant T1: waits for a confirmed time. A wrong one would reset the watcher, or hide the age of its token.
+    async fn wait_for_time(&self, level: Consistency, wait: Duration) -> Result<Micros, Box<ClusterError>> {
+        runtime::wait_confirmed(&*self.core.runtime, wait).await.ok_or_else(|| {
+            let message = format!(
+                "no majority of the nodes confirms the clock of {}, and a watch depends on the time: use \
+                 another node, and check NTP",
+                self.core.views.load().name_of(self.core.me())
+            );
+            let mut error = ClusterError::new(ErrorCode::Unavailable, message);
+            error.consistency = Some(level);
+            Box::new(error)
+        })
     }
 }
 
