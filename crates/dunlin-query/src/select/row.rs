@@ -199,7 +199,8 @@ impl RowDecoder<'_> {
             let simple = defined.map(|cell| (cell.column, cell.value.clone()));
             let mut cells = LiveCells(simple.chain(collections.0.iter().cloned()).collect());
             let columns = row.cells().chunk_by(|a, b| a.column == b.column);
-            for of_key in columns.filter(|cells| self.is_key(cells[0].column)) {
+            let with_elements = columns.filter(|cells| cells.iter().any(|cell| !cell.path.is_empty()));
+            for of_key in with_elements.filter(|cells| self.is_key(cells[0].column)) {
                 let forms = of_key.iter().filter(|cell| !cell.path.is_empty());
                 cells.0.extend(forms.max_by_key(|cell| cell.value.written).map(|cell| {
                     (cell.column, RecordValue { data: Some(cell.path.clone()), ..cell.value.clone() })

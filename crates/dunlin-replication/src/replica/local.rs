@@ -233,7 +233,8 @@ impl LocalReplica {
     /// Merges a write whose earliest timestamp is `earliest`, and fails if a floor has risen above one of its elements
     /// since it was checked.
     fn merge_above_floors(&self, request: &MergeRequest, earliest: Hlc) -> DurabilityFuture {
-        let merged = self.merge(request.at.borrowed(), &request.record, request.durability);
+        // Only `last_write_wins` rows have elements, and their times are not observed.
+        let merged = self.apply(request.at.borrowed(), &request.record, request.durability);
         if !self.may_have_floor(request.at.borrowed(), earliest) {
             return merged;
         }
@@ -267,8 +268,9 @@ impl LocalReplica {
     /// other tables, where one that is ahead would hide the writes of clients with right clocks (invariant V12).
     #[inline]
     pub fn observe(&self, record: &RecordView) {
-        if record.has_siblings && self.clock.is_behind(record.written_max) {
-            self.siblings_clock.observe(record.written_max, self.runtime.wall());
+        let written = record.written_max;
+        if record.has_siblings && self.clock.is_behind(written) && self.siblings_clock.is_behind(written) {
+            self.siblings_clock.observe(written, self.runtime.wall());
         }
     }
 }
