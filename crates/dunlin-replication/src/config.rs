@@ -75,6 +75,23 @@ pub struct RepairConfig {
     pub verify_interval: Duration,
 }
 
+impl RepairConfig {
+    /// Returns the minimum time for which a tombstone is kept in a table with this grace period.
+    pub fn tombstone_life(&self, gc_grace_s: u32) -> Duration {
+        Duration::from_secs(gc_grace_s.into()) + self.purge_margin
+    }
+
+    /// Returns the part of the purge margin that allows for records in flight: one half.
+    pub fn flight_time_max(&self) -> Duration {
+        self.purge_margin / 2
+    }
+
+    /// Returns the age beyond which a client's timestamp is backdated: a quarter of the purge margin.
+    pub(crate) fn backdated_after(&self) -> Duration {
+        self.purge_margin / 4
+    }
+}
+
 impl Default for RepairConfig {
     fn default() -> Self {
         RepairConfig {

@@ -78,7 +78,7 @@ impl Repairer {
         // A node that has lost data in another way would merge the snapshots of two peers too.
         let may_merge = !view.is_paxos_table(table) && shared.len() + usize::from(own.is_some()) > 1;
         let Some(placed) = view.table(table).filter(|_| may_merge) else { return Ok(None) };
-        let kept = Duration::from_secs(placed.def.gc_grace_s.into()) + self.core.config.repair.purge_margin;
+        let kept = self.core.config.repair.tombstone_life(placed.def.gc_grace_s);
         let outdated = |taken: &Vec<(Micros, HostId)>| {
             let (&(oldest, host), &(newest, _)) = taken.iter().min().zip(taken.iter().max())?;
             (Duration::from_micros(newest.0 - oldest.0) > kept).then_some(host)

@@ -175,7 +175,7 @@ impl TombstonePurger {
         let mut steps: BTreeMap<TableId, Vec<(&OwnedVnode, Micros)>> = BTreeMap::new();
         for table in view.tables() {
             let id = table.def.id;
-            let lifetime = Duration::from_secs(table.def.gc_grace_s.into()) + config.repair.purge_margin;
+            let lifetime = config.repair.tombstone_life(table.def.gc_grace_s);
             let step_us = (lifetime / STEPS).as_micros() as u64;
             let owned = view.owned(table);
             let statuses = ranges.read(|states| states.statuses(id, owned));

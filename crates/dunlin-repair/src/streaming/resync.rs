@@ -142,7 +142,7 @@ pub async fn resync(
 /// unless a member has recently coordinated one or does not respond.
 async fn backdated_settled(repairer: &Repairer, lost_since: MonoTime) -> MonoTime {
     let members = repairer.times_of_members().await;
-    let (runtime, lifetime) = (&repairer.core.runtime, repairer.reader.purge_margin / 2);
+    let (runtime, lifetime) = (&repairer.core.runtime, repairer.core.config.repair.flight_time_max());
     let now = runtime.wall();
     let last = members.into_iter().map(|times| times.map_or(now, |times| times.backdated));
     let last = last.fold(repairer.core.ranges.last_backdated(), Micros::max);

@@ -34,7 +34,7 @@ impl Coordinator {
         let core = &self.core;
         let config = &self.core.config.repair;
         let now = self.core.runtime.steady()?;
-        let retention = Duration::from_secs(table.gc_grace_s.into()) + config.purge_margin;
+        let retention = config.tombstone_life(table.gc_grace_s);
         let retention_us = u64::try_from(retention.as_micros()).ok()?;
         // The grace period may have been raised since the horizon was set.
         let before = core.ranges.horizon(table.id, range).min(Micros(now.0.saturating_sub(retention_us)));
@@ -179,7 +179,7 @@ impl Coordinator {
         let copies = self.read_each_replica(&view, at, None, &replicas.hosts, TIMEOUT).await;
         let is_stable = view.layouts.len() == 1 && self.core.views.peek().fence.newest == view.fence.newest;
         // After a long pause, a copy may have been deleted and its tombstone purged.
-        let is_recent = self.core.runtime.mono().since(started) <= self.core.config.repair.purge_margin / 2;
+        let is_recent = self.core.runtime.mono().since(started) <= self.core.config.repair.flight_time_max();
         copies.into_iter().map(Result::ok).collect::<Option<_>>().filter(|_| is_stable && is_recent)
     }
 }

@@ -311,8 +311,7 @@ impl LocalRangeState for LocalRange<'_> {
         let Some(now) = self.core.runtime.steady() else { return false };
         // A generation is at least the incarnation's start time in Unix seconds, unless the clock was behind then.
         let began_us = incarnation.0.saturating_mul(1_000_000).max(self.core.runtime.late_start().0);
-        let margin_us = self.core.config.repair.purge_margin.as_micros() as u64;
-        let retention_us = u64::from(table.def.gc_grace_s) * 1_000_000 + margin_us;
+        let retention_us = self.core.config.repair.tombstone_life(table.def.gc_grace_s).as_micros() as u64;
         now.0 > began_us.saturating_add(retention_us)
             && self.repaired_at(&view, table).is_some_and(|at| at.0 >= began_us)
     }

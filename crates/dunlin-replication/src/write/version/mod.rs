@@ -44,7 +44,7 @@ impl<'a> Versioner<'a> {
             table,
             actor: core.actor,
             dots: &core.dots,
-            backdated_after: core.config.repair.purge_margin / 4,
+            backdated_after: core.config.repair.backdated_after(),
             tombstone_period_bits: core.config.tombstone_period_bits,
             large_siblings: &core.large_siblings,
             folded_rows: &core.folded_rows,
