@@ -208,6 +208,11 @@ impl Layout {
         self.members.binary_search_by_key(&host, |m| m.host).ok().map(|at| &self.members[at])
     }
 
+    /// Returns the data centre of a member.
+    pub fn data_center_of(&self, host: HostId) -> Option<&str> {
+        self.member(host).map(|member| member.data_center.as_str())
+    }
+
     /// Returns whether `host` is a member.
     pub fn contains(&self, host: HostId) -> bool {
         self.member(host).is_some()

@@ -14,7 +14,7 @@
 //! The losing replica cannot gain unique data afterwards: once it knows the new layout it rejects writes and
 //! hints sent without it, and all others go to the owners in both layouts.
 
-use super::{OwnershipChange, center_of, ownership_changes};
+use super::{OwnershipChange, ownership_changes};
 use crate::exchange::initiator::RangeRepairResult;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_replication::message::repair::RepairPurpose;
@@ -53,7 +53,10 @@ pub fn losses(view: &View, layout: LayoutStamp) -> Vec<LostOwnership> {
             new_owners.retain(|owner| *owner != view.me);
             new_owners.sort_by_key(|owner| !before.contains(owner));
             let local = |owners: &[HostId], layout: &Layout| {
-                owners.iter().filter(|owner| center_of(layout, **owner) == center_of(&old, view.me)).count()
+                owners
+                    .iter()
+                    .filter(|owner| layout.data_center_of(**owner) == old.data_center_of(view.me))
+                    .count()
             };
             let shrinks = new_owners.len() < before.len()
                 || ((has_local_quorums(table, &old) || has_local_quorums(table, &new))

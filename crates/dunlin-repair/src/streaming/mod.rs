@@ -29,12 +29,8 @@ impl OwnershipChange {
     fn stays(&self, host: HostId) -> bool {
         self.before.contains(&host)
             && self.after.contains(&host)
-            && center_of(&self.old, host) == center_of(&self.new, host)
+            && self.old.data_center_of(host) == self.new.data_center_of(host)
     }
-}
-
-fn center_of(layout: &Layout, host: HostId) -> Option<&str> {
-    layout.member(host).map(|member| member.data_center.as_str())
 }
 
 /// Returns every vnode of every table, with its owners in the ring layout that serves reads and in `layout`.

@@ -26,7 +26,7 @@
 //! pulled from the next owner, which usually has nothing to add.
 
 use super::handover::{Handover, losses};
-use super::{OwnershipChange, center_of, ownership_changes};
+use super::{OwnershipChange, ownership_changes};
 use crate::exchange::initiator::{ExchangePeer, RangeRepairResult, RepairError, RepairOutcome};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
@@ -97,7 +97,7 @@ pub fn gains(view: &View, layout: LayoutStamp) -> Vec<GainedRange> {
         .filter(|shift| shift.after.contains(&view.me) && !shift.stays(view.me))
         .map(|OwnershipChange { table, range, before: mut owners, old, new, .. }| {
             owners.retain(|owner| *owner != view.me);
-            let is_local = |owner: &HostId| center_of(&old, *owner) == center_of(&new, view.me);
+            let is_local = |owner: &HostId| old.data_center_of(*owner) == new.data_center_of(view.me);
             let local_owners = owners.iter().copied().filter(is_local).collect();
             GainedRange { table, range, owners, local_owners }
         })

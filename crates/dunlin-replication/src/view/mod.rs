@@ -374,7 +374,7 @@ impl View {
         }
         let mut needs = QuorumRequirements::new();
         for at in counted {
-            let center_of = |host: HostId| Some(placed.get(at)?.layout.member(host)?.data_center.as_str());
+            let center_of = |host: HostId| placed.get(at)?.layout.data_center_of(host);
             let data_centers: SmallVec<[&str; 8]> =
                 replicas.hosts.iter().map(|host| center_of(*host).unwrap_or("")).collect();
             let local = data_center.or_else(|| center_of(self.me)).unwrap_or(&self.data_center);

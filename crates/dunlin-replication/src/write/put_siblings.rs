@@ -196,7 +196,7 @@ impl Coordinator {
         });
         if level.is_local() {
             // A replica that is moving here would count another data centre in the old layout.
-            let center_of = |host: HostId| Some(view.layouts.first()?.member(host)?.data_center.as_str());
+            let center_of = |host: HostId| view.layouts.first()?.data_center_of(host);
             let is_moving = |host: HostId| {
                 center_of(host).is_some_and(|old| old != view.data_center && Some(old) != center_of(me))
             };

@@ -4,8 +4,7 @@
 //! that is down takes that quorum away. The candidate is then replaced as in an abort, but its changes stay staged.
 
 use super::LayoutChain;
-use crate::layout::Layout;
-use crate::layout::LayoutSpec;
+use crate::layout::{Layout, LayoutSpec};
 use crate::placement::Placement;
 use dunlin_types::HostId;
 use dunlin_types::consistency::majority;
