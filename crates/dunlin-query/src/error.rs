@@ -118,6 +118,11 @@ impl QueryError {
         QueryError::not_applied(ErrorCode::NotReady, "this node is stopping")
     }
 
+    /// Creates the error for a statement that finds the node's memory budget exhausted.
+    pub(crate) fn out_of_memory(message: impl Into<String>) -> QueryError {
+        QueryError::overloaded(message, Duration::from_millis(200))
+    }
+
     /// Creates the error for a long read whose client has disconnected.
     pub(crate) fn client_gone() -> QueryError {
         let message = "the read was cancelled, because the client closed its side of the connection: keep it open \
@@ -215,7 +220,7 @@ impl From<PlanError> for QueryError {
         match code {
             // A `TOO_LARGE` error states that nothing was applied, wherever it originates.
             ErrorCode::TooLarge => QueryError::not_applied(code, message),
-            ErrorCode::Overloaded => QueryError::overloaded(message, Duration::from_millis(200)),
+            ErrorCode::Overloaded => QueryError::out_of_memory(message),
             _ => QueryError::new(code, message),
         }
     }

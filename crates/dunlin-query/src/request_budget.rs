@@ -26,6 +26,8 @@ const PARSING_UNITS_PER_BYTE: u64 = 32;
 /// Work that a step may do for each byte of the rows that it reads. It suffices to select each column together with
 /// its write times and times to live, or as JSON.
 pub(crate) const ROW_UNITS_PER_BYTE: u64 = 64;
+/// Approximate work of decoding a small record. A connection yields after 125 of them.
+const RECORD_UNITS: u64 = 8000;
 /// Work from which a request counts as long: about 100 ms.
 const LONG_UNITS: u64 = 100_000_000;
 
@@ -180,10 +182,10 @@ impl<'a> Metering<'a> {
         }
     }
 
-    /// Counts the work of decoding a record: about 128 small ones for each yield.
+    /// Counts the work of decoding a record.
     #[inline]
     pub(crate) fn spend_on_record(&self, record: &[u8]) {
-        self.spend(8000 + record.len() as u64);
+        self.spend(RECORD_UNITS + record.len() as u64);
     }
 
     /// Makes the connection yield, although the request has done no work.

@@ -372,8 +372,6 @@ impl ClientServices {
     /// Fails with `OVERLOADED` if the budget for large statements is exhausted.
     pub fn reserve_work(&self, bytes: usize) -> Result<BudgetReservation, QueryError> {
         let message = "node overloaded: too many large statements are being executed; retry later";
-        self.work_budget
-            .reserve(bytes)
-            .ok_or_else(|| QueryError::overloaded(message, Duration::from_millis(200)))
+        self.work_budget.reserve(bytes).ok_or_else(|| QueryError::out_of_memory(message))
     }
 }

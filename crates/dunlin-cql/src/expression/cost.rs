@@ -8,11 +8,14 @@ use dunlin_types::schema::ColumnType;
 pub(crate) const NODE: u64 = 50;
 /// Cost of a call, without what depends on its arguments.
 pub(super) const CALL: u64 = 300;
+/// Cost of a calculation with a `decimal` or `varint`, without what depends on its digits.
+pub(super) const EXACT_CALL: u64 = 2000;
 /// Cost of taking a value with elements apart or putting it together, for each byte.
 pub(super) const ELEMENTS_PER_BYTE: u64 = 8;
 /// Cost of reading or writing JSON, for each byte of the input.
 pub(super) const JSON_PER_BYTE: u64 = 16;
 
+/// Returns whether a type is a number of arbitrary precision.
 pub(super) fn is_exact(ty: &ColumnType) -> bool {
     matches!(ty, ColumnType::Decimal | ColumnType::Varint)
 }

@@ -130,7 +130,7 @@ impl Overload {
             cost::digits(value.len())
                 + scale.map_or(0, |scale| u64::from(i32::from_be_bytes(*scale).unsigned_abs()))
         };
-        2000 + cost::of_digits(arguments.iter().zip(&self.parameters).map(digits).sum())
+        cost::EXACT_CALL + cost::of_digits(arguments.iter().zip(&self.parameters).map(digits).sum())
     }
 
     fn call(&self, arguments: &[Option<Bytes>], environment: &Environment<'_>) -> PlanResult<Option<Bytes>> {

@@ -1,6 +1,7 @@
 //! `nodetool tombstones`: the tombstones of each table and the reasons they cannot be purged yet. Also the
 //! repair metrics.
 
+use super::warnings::held_clock_step;
 use super::work::{self, age_s};
 use crate::admin::AdminError;
 use dunlin_admin::{TableScope, TableTombstones, TombstoneReport};
@@ -10,6 +11,9 @@ use dunlin_ranges::purge::OwnedVnode;
 use dunlin_replication::view::{TableView, View};
 use dunlin_types::{HostId, Micros};
 use std::collections::BTreeMap;
+
+/// Lag of deletions behind the cluster's time, in seconds, from which it is listed as a reason.
+const DELETION_LAG_S_MIN: u64 = 10;
 
 /// Repair progress and tombstone purge state of a table, aggregated over the vnodes that this node owns.
 struct TableRepairState {
@@ -71,7 +75,7 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
             kept_by
                 .push(format!("gc_grace_seconds plus a safety margin ({kept_s} s in total) has not elapsed"));
         }
-        kept_by.extend(oldest.and_then(|_| super::warnings::held_clock_step(node, 10)));
+        kept_by.extend(oldest.and_then(|_| held_clock_step(node, DELETION_LAG_S_MIN)));
         for (peer, vnodes) in &state.missing {
             let up = if view.is_alive(*peer) { "up" } else { "down" };
             kept_by.push(format!(

@@ -13,6 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of keys with large sibling sets that are listed by name.
 const KEYS_NAMED_MAX: usize = 3;
+/// Lag of deletions behind the cluster's time, in seconds, from which there is a warning. A shorter one is usual on a
+/// laptop, and after a cluster was switched off for some days.
+const DELETION_LAG_S_MIN: u64 = 7 * 86_400;
 
 /// Returns all warnings, grouped by topic, with cluster-wide topics first.
 pub(super) fn lines(node: &Node) -> Vec<String> {
@@ -256,8 +259,7 @@ fn clocks(node: &Node) -> Vec<String> {
          members that are down, and check NTP on all nodes"
             .to_owned()
     });
-    // A shorter lag is usual on a laptop, and after a cluster was switched off for some days.
-    lines.chain(unconfirmed).chain(held_clock_step(node, 7 * 86_400)).collect()
+    lines.chain(unconfirmed).chain(held_clock_step(node, DELETION_LAG_S_MIN)).collect()
 }
 
 /// Describes by how much deletions lag behind the cluster's time, if that is at least `lag_s_min` seconds.
