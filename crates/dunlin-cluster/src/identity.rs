@@ -22,8 +22,8 @@ const DATA_SUBDIRS: [&str; 3] = ["commitlog", "tables", "system"];
 /// copy. Generations follow the clock in seconds, but quick restarts run ahead of it, and the copy has no
 /// record of the generations used after it was made.
 const RESTORE_SKIPS: u64 = 5;
-/// Number of generations from which a start draws one while they are far ahead of the clock, which then cannot tell
-/// it from the starts that a rolled-back directory has forgotten.
+/// Maximum random step of the generation while it is far ahead of the clock. With a fixed step, a rolled-back
+/// directory would repeat the generations that were used after its copy was made.
 const GENERATION_CHOICES: u64 = 4096;
 
 /// Error that prevents a node from using its data directory.

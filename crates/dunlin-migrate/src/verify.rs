@@ -31,7 +31,7 @@ const RECHECK_DELAY: Duration = Duration::from_millis(200);
 /// Number of times that a row is read again while it differs and keeps changing.
 const RECHECKS_MAX: usize = 5;
 const KEY_BUCKETS: usize = 1 << 20;
-/// Number of rows that may be only on the target from which the source is scanned for them without waiting for more.
+/// Number of [`SuspectRow`]s that are collected before the source is scanned for them.
 const SUSPECTS_MAX: usize = 1_000_000;
 
 /// Returns whether the clusters were equal.

@@ -3,10 +3,10 @@
 use crate::fs::{Fs, create_dirs};
 use std::io;
 
-/// Quarantine directory for corrupt files.
+/// Path of the directory.
 const QUARANTINE_DIR: &str = "quarantine";
 
-/// Maximum number of quarantined files with the same name before scrub fails.
+/// Maximum number of quarantined files with the same name.
 const COPIES_MAX: u32 = 1000;
 
 /// Hard-links a file into the quarantine directory and returns the new path.

@@ -249,8 +249,8 @@ impl<'a> BatchEvaluation<'a> {
         }
     }
 
-    /// Returns range tombstones for an earlier attempt, because the rows that were read do not include them. They
-    /// are dated just before `written`, so that they delete all that the statement superseded, and none of its rows.
+    /// Rebuilds the range tombstones of a statement that was already applied at `written`: the rows that were read do
+    /// not include them. They are dated just before it, so they delete all that it superseded, and none of its rows.
     fn repeat_deletions(&self, write: &ProposedWrite, written: Micros, scope: &PaxosScope) -> MergedRows {
         let version = ChangeVersion { written: Micros(written.0.saturating_sub(1)), counter: 0 };
         let mut all = MergedRows::default();

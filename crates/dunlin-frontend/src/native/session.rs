@@ -438,6 +438,7 @@ impl NativeSession {
     }
 
     /// Reads a system table. Drivers do so when they connect, so it needs neither admission nor a serving node.
+    /// The request's memory stays reserved until the read ends.
     async fn read_system(
         self,
         read: SystemRead,

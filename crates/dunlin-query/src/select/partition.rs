@@ -251,8 +251,8 @@ impl<'a> PartitionReader<'a> {
 
     /// Like [`Self::add`], for ascending `rows` that are complete up to `cut`. The caller ends the slice.
     ///
-    /// It stops after a row when the connection has to yield. `left` is the number of rows, in read order the last
-    /// ones, that no earlier call has passed, or `usize::MAX` in the first call.
+    /// It stops after a row when the connection has to yield, and is then called again with the same `rows`. `left`
+    /// counts those that remain to be added, and must be `usize::MAX` in the first call.
     fn add_encoded<'b>(
         &mut self,
         page: &mut ResultPage<'_>,

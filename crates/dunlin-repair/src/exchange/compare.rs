@@ -271,6 +271,7 @@ impl Repairer {
         Ok(())
     }
 
+    /// Adds the outcome of a differing range to `total` and to the statistics.
     fn count(&self, purpose: RepairPurpose, outcome: RepairOutcome, total: &mut PairOutcome) {
         // Only the horizons differed.
         if purpose == RepairPurpose::Repair && outcome.leaves_differing == 0 {

@@ -70,6 +70,7 @@ impl Coordinator {
         Record::Bundle(Bundle::new(done, None))
     }
 
+    /// Reads the record of range tombstones under `suffix`. It is empty if the read fails.
     async fn stored_ranges(
         &self,
         (table, partition): (&Arc<TableDef>, &Key),

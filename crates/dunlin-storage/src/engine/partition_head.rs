@@ -1,7 +1,8 @@
 //! The records that precede the rows of a partition: its range tombstones and its static row.
 //!
-//! Range tombstones are stored by the common prefix of their bounds ([`key::tombstones_suffix`]). Those that overlap a
-//! range of rows therefore have a common prefix that is a prefix of its start, or lies inside it. All others are skipped.
+//! Range tombstones are stored by the common prefix of their bounds ([`KeyRange::tombstones_suffix`]). Those that
+//! overlap a range of rows therefore have a common prefix that is a prefix of its start, or lies inside it. All others
+//! are skipped.
 
 use super::merged_record::MergedRecord;
 use super::state::LsmState;

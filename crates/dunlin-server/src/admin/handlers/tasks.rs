@@ -1,5 +1,5 @@
-//! Registry of long-running operator tasks. Except for restores, they run one at a time on a dedicated store thread, and their
-//! progress and outcome can be queried by id.
+//! Registry of long-running operator tasks. Except for restores, they run one at a time on a dedicated store
+//! thread. Their progress and outcome can be queried by id.
 
 use super::work;
 use crate::admin::AdminError;
