@@ -63,7 +63,9 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("this node's data was restored", &["restore", "rollback", "rollback-part", "flip-log"]),
     // Crashes, power losses and restarts must not cause this message.
     ("replaced by an older copy", &["rollback", "rollback-part", "flip-log"]),
-    ("corruption found in the commit log", &["flip-log"]),
+    // After a rollback or restore, a part that is put back can be newer than the commit log and the schema.
+    ("corruption found in the commit log", &["flip-log", "rollback-part"]),
+    ("this table directory matches no table in the schema", &["rollback-part"]),
     ("SSTable is corrupt", &["flip-table"]),
     ("secondary index is corrupt", &["flip-table"]),
     ("cannot read SSTable footer", &["flip-table"]),
