@@ -349,7 +349,7 @@ impl Scenario {
         }
         if cluster.options.extreme_changes {
             SimClient::new(cluster.clone(), workload.clone(), 0).change_topology().await?;
-        } else if cluster.options.checks_availability && !cluster.options.skews_clocks() {
+        } else if cluster.options.checks_availability && !faults.iter().any(|one| one.fault.skews_clocks()) {
             SimClient::new(cluster.clone(), workload.clone(), 0).truncate_and_undo().await?;
             SimClient::new(cluster.clone(), workload.clone(), 0).check_availability().await?;
         }

@@ -69,7 +69,7 @@ impl SimClient {
             client.replicate(factor).await?;
             client.await_factor(factor).await?;
         }
-        if client.client.rng.chance(0.3) {
+        if client.client.rng.chance(if cluster.options.replicas[1] > 0 { 0.6 } else { 0.3 }) {
             return client.move_node().await;
         }
         if client.change_with_a_node_down().await? {

@@ -54,6 +54,27 @@ fn quorum_requests_succeed_during_changes() {
     assert_eq!(found, [""; 0]);
 }
 
+#[test]
+#[ignore = "slow: run by `cargo xtask check`"]
+fn requests_succeed_while_a_node_moves_between_two_data_centers() {
+    let plan = |seed| {
+        let options = SimOptions { nodes: 6, replicas: [3, 3], vnodes: 16, ..SimOptions::idle(SECOND) };
+        SimPlan::from_options(SimOptions {
+            seed,
+            checks_availability: true,
+            fault_kinds: Vec::new(),
+            ..options
+        })
+    };
+    let mut has_moved = false;
+    run_all(1..=8, 2, plan, |seed, report| {
+        assert_eq!(report.violations, [], "seed {seed}");
+        has_moved |= report.coverage.contains_key("node moved to another data center");
+        !has_moved
+    });
+    assert!(has_moved);
+}
+
 /// Fault duration longer than the test.
 const FOREVER: Nanos = 10_000 * SECOND;
 
