@@ -311,10 +311,12 @@ impl Scenario {
         self.form().await?;
         let workload = Workload::new(cluster.options.clone(), world.now());
         *self.workload.lock() = Some(workload.clone());
-        SimClient::new(cluster.clone(), workload.clone(), 0)
+        let operator = || SimClient::new(cluster.clone(), workload.clone(), 0);
+        operator()
             .create_schema(FORM_WITHIN)
             .await
             .map_err(|message| Violation { rule: Rule::NotFormed, message })?;
+        let has_rows_ahead = cluster.options.is_born_ahead && operator().write_rows_ahead().await;
         if cluster.options.is_born_ahead {
             cluster.correct_clocks_after_purging(KEYSPACE).await;
         }
@@ -342,16 +344,19 @@ impl Scenario {
         }
         if cluster.options.collections.is_some() {
             ConvergedTable::wait_for(cluster, COLLECTIONS_TABLE).await?;
-            SimClient::new(cluster.clone(), workload.clone(), 0).compare_final_scans().await?;
+            operator().compare_final_scans().await?;
         }
         if cluster.options.indexes.is_some() {
             cluster.check_stored_indexes(KEYSPACE, &workload.created_indexes(), HEAL_WITHIN).await?;
         }
+        if has_rows_ahead {
+            operator().check_rows_ahead().await?;
+        }
         if cluster.options.extreme_changes {
-            SimClient::new(cluster.clone(), workload.clone(), 0).change_topology().await?;
+            operator().change_topology().await?;
         } else if cluster.options.checks_availability && !faults.iter().any(|one| one.fault.skews_clocks()) {
-            SimClient::new(cluster.clone(), workload.clone(), 0).truncate_and_undo().await?;
-            SimClient::new(cluster.clone(), workload.clone(), 0).check_availability().await?;
+            operator().truncate_and_undo().await?;
+            operator().check_availability().await?;
         }
         cluster.stop_all().await
     }

@@ -75,7 +75,8 @@ impl SimClient {
         Ok(lines.lines().filter_map(|line| line.strip_prefix("ROW\t")?.parse().ok()).collect())
     }
 
-    async fn must(&mut self, text: &str) -> Result<BTreeSet<u64>, Violation> {
+    /// Like `must_on`, on a random machine that is ready.
+    pub(super) async fn must(&mut self, text: &str) -> Result<BTreeSet<u64>, Violation> {
         let machine = self.ready_machine();
         self.must_on(machine, text).await
     }
