@@ -48,6 +48,12 @@ pub fn change<T>(
     Ok(written)
 }
 
+/// Creates the directory for the digests of a file that will be written later. A directory takes a block of the commit
+/// log's volume, unlike a digest, and that volume may be full by then.
+pub(crate) fn prepare(fs: &dyn Fs, path: &str) -> io::Result<()> {
+    fs.create_dir(&directory(path))
+}
+
 /// Replaces a file like [`crate::fs::replace_file`], and records its digest.
 pub(crate) fn replace(fs: &dyn Fs, path: &str, bytes: &[u8]) -> io::Result<()> {
     // This comes first, so that retries on a full disk leave no digests behind.

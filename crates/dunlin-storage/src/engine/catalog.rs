@@ -3,6 +3,7 @@
 use super::Engine;
 use super::table::{LsmTable, LsmTableMap};
 use crate::error::EngineError;
+use crate::file_digests;
 use crate::manifest::{self, Catalog, TableCatalogEntry};
 use crate::options::TableOptions;
 use dunlin_types::TableId;
@@ -44,6 +45,9 @@ impl Engine {
                     TableCatalogEntry { options, ..*listed }
                 }
                 _ => {
+                    // Not left to the first flush, which may be the only way to free the commit log's volume.
+                    file_digests::prepare(&*self.fs, &manifest::manifest_path(&options.dir, id))
+                        .map_err(|e| EngineError::io(format!("write to {}", file_digests::DIR), &e))?;
                     tables.insert(id, Arc::new(LsmTable::create(id, &options, &self.chunks)));
                     TableCatalogEntry { options, has_files: false }
                 }

@@ -2,9 +2,10 @@
 
 use crate::support::{EngineDriver, TABLES, all, table_options, tiny};
 use dunlin_storage::fs::{Fs, read_file};
-use dunlin_storage::{rebuild_catalog, scrub_directory};
-use dunlin_testkit::fs::MemFs;
+use dunlin_storage::{file_digests, rebuild_catalog, scrub_directory};
+use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
 use dunlin_types::TokenRanges;
+use std::io::ErrorKind;
 use std::ops::ControlFlow;
 
 fn write_and_flush(driver: &mut EngineDriver) {
@@ -91,4 +92,18 @@ fn scrub_replays_no_flushed_record_of_an_older_commit_log() {
     rebuild_catalog(&driver.fs, TABLES.map(|table| (table, table_options(table)))).expect("a catalog");
     driver.start().expect("open");
     assert!(all(driver.engine()).is_empty());
+}
+
+#[test]
+fn first_flush_needs_no_new_directory_on_the_volume_of_the_commit_log() {
+    let mut driver = EngineDriver::new(1, tiny());
+    driver.start().expect("open");
+    let existing = driver.fs.list(file_digests::DIR).expect("the digests");
+    driver.fs.set_hook(Some(Box::new(move |operation| {
+        let name = operation.path.strip_prefix("commitlog/digests/")?;
+        let is_new =
+            operation.kind == FsOperationKind::CreateDir && existing.iter().all(|dir| dir.name != name);
+        is_new.then_some(FsFault::Error(ErrorKind::StorageFull))
+    })));
+    write_and_flush(&mut driver);
 }
