@@ -363,7 +363,7 @@ impl MembershipCore {
         // again.
         let raised = self.identity.skip_generations(known).map_err(MetadataError::from);
         let marked = raised.and_then(|()| Ok(replace_file(&*self.fs, RESTORED, b"")?));
-        // Last, because another thread may be taking a snapshot until the process exits.
+        // Last, because a snapshot that another thread begins after this must find the marker.
         let marked = marked.and_then(|()| Ok(dunlin_storage::snapshot::mark_stale(&*self.fs)?));
         if let Err(error) = marked {
             tracing::error!(

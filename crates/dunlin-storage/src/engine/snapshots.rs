@@ -6,7 +6,7 @@ use crate::LogPosition;
 use crate::cursor::SeekPosition;
 use crate::document;
 use crate::error::{EngineError, OpenError};
-use crate::fs::create_dirs;
+use crate::fs::{OpenMode, create_dirs};
 use crate::manifest::{self, Catalog, Manifest, TableCatalogEntry, join_path};
 use crate::snapshot::{self, EngineSnapshot, SnapshotTable, SstFile};
 use dunlin_types::{Micros, Position, TableId, Token, TokenRanges};
@@ -45,7 +45,7 @@ impl Engine {
     }
 
     /// Flushes one table and takes a snapshot of it. Returns `None`, without creating a snapshot, if the
-    /// table is a Paxos table.
+    /// table is a Paxos table. The snapshot is stale if the data directory has the [`snapshot::RESTORED`] marker.
     ///
     /// # Errors
     ///
@@ -212,6 +212,14 @@ impl Engine {
     ) -> Result<EngineSnapshot, EngineError> {
         let root = snapshot::snapshot_dir(name);
         create_dirs(&*self.fs, &root).map_err(|e| EngineError::io(format!("create {root}"), &e))?;
+        // The marker is written before `mark_stale` lists the directories, so one of the two sees the other.
+        if only.is_some() && document::read(&*self.fs, snapshot::RESTORED)?.is_some() {
+            let path = join_path(&root, snapshot::STALE);
+            // Writing the catalog makes it durable.
+            self.fs
+                .open(&path, OpenMode::Truncate)
+                .map_err(|e| EngineError::io(format!("create {path}"), &e))?;
+        }
         // A copy, so that tables can be created and dropped while the files are linked.
         let listed = self.catalog.lock().clone();
         let (mut catalog, mut tables) = (Catalog::new(), Vec::new());

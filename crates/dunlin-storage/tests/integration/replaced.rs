@@ -1,10 +1,11 @@
 //! Files that were replaced by older copies are reported. `check_recovered` shows that crashes and faults never are.
 
 use crate::support::{EngineDriver, TABLES, all, table_options, tiny};
-use dunlin_storage::fs::{Fs, read_file};
+use dunlin_storage::fs::{Fs, read_file, replace_file};
+use dunlin_storage::snapshot::RESTORED;
 use dunlin_storage::{file_digests, rebuild_catalog, scrub_directory};
 use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
-use dunlin_types::TokenRanges;
+use dunlin_types::{Micros, TokenRanges};
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
 
@@ -106,4 +107,15 @@ fn first_flush_needs_no_new_directory_on_the_volume_of_the_commit_log() {
         is_new.then_some(FsFault::Error(ErrorKind::StorageFull))
     })));
     write_and_flush(&mut driver);
+}
+
+#[test]
+fn automatic_snapshot_is_stale_once_a_rollback_is_marked() {
+    let mut driver = EngineDriver::new(1, tiny());
+    driver.start().expect("open");
+    for (name, is_stale) in [("dropped-before", false), ("dropped-after", true)] {
+        driver.engine().snapshot_table(TABLES[0], name, Micros(1), b"").expect("a snapshot");
+        assert_eq!(driver.engine().is_snapshot_stale(name).expect("the mark"), is_stale);
+        replace_file(&driver.fs, RESTORED, b"").expect("the marker");
+    }
 }
