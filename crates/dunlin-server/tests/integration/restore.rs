@@ -7,6 +7,7 @@ use crate::support::{
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_node::config::Config;
+use dunlin_node::maintenance::restore::{RestoreParams, TableRestore};
 use dunlin_ranges::RangeEvent;
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
@@ -104,6 +105,27 @@ fn deleted_rows_stay_deleted_when_a_late_node_returns() {
             stop_all(&nodes).await;
         });
     }
+}
+
+#[test]
+fn restore_stops_if_a_later_deletion_is_purged_after_its_start() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, fast_purge_config).await;
+        fill(&nodes[0], "").await;
+        let name = remove(&nodes, "TRUNCATE").await;
+        let request = RestoreParams { name, table: "dunlin.t".to_owned(), ..RestoreParams::default() };
+        let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());
+        let prepared = TableRestore::prepare(coordinator, store, &request).await.expect("nothing is purged");
+        ok(&nodes[0], "ALTER TABLE dunlin.t WITH gc_grace_seconds = 0").await;
+        ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE p = 2").await;
+        sleep(Duration::from_secs(20)).await;
+        let into = nodes[0].view().schema.shared_table("dunlin", "t").cloned().expect("the table");
+        let stopped = prepared.run(&into, |_| {}).await.expect_err("the tombstone may be purged");
+        assert!(stopped.contains("--merge"), "{stopped}");
+        assert_rows(&nodes[0], 0).await;
+        stop_all(&nodes).await;
+    });
 }
 
 #[test]

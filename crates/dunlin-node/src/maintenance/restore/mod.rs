@@ -21,7 +21,7 @@ use dunlin_store::StoreHandle;
 use dunlin_transport::Lane;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{
-    ConflictMode, Consistency, HostId, Key, Micros, Record, ScannedRecord, TableDef, TableId,
+    ConflictMode, Consistency, HostId, Key, Micros, MonoTime, Record, ScannedRecord, TableDef, TableId,
 };
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -36,6 +36,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS_MAX: u32 = 20;
 /// Delay between two such attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Interval at which a running restore checks the members' purge horizons again.
+const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Approximate maximum size of the pages of all parts together, in bytes.
 const PAGES_BYTES_MAX: u32 = 32 << 20;
 /// Maximum number of records that are written concurrently.
@@ -53,8 +55,20 @@ struct RestoreCalls {
 pub struct TableRestore {
     calls: RestoreCalls,
     parts: RestoreParts,
+    /// `None` if the operator accepts that deleted rows come back.
+    purge_check: Option<RestorePurgeCheck>,
     /// Warning for the operator if the snapshots of some nodes are not used.
     pub warning: Option<String>,
+}
+
+/// The check that no member has purged a tombstone that is newer than the snapshots.
+#[derive(Clone)]
+struct RestorePurgeCheck {
+    name: String,
+    table: String,
+    taken: Micros,
+    /// Time from which it must be repeated before a write.
+    due: MonoTime,
 }
 
 /// The members' descriptions of their snapshots.
@@ -76,7 +90,7 @@ struct RestorePartReader {
 }
 
 impl TableRestore {
-    /// Finds the members' snapshots of a table, and checks that they may be restored. Changes nothing.
+    /// Finds the members' snapshots of a table, and checks that they may be restored. Writes nothing.
     ///
     /// # Errors
     ///
@@ -122,7 +136,9 @@ impl TableRestore {
         if *include_stale {
             parts.include_stale();
         }
-        Ok(TableRestore { calls, parts, warning })
+        let due = calls.coordinator.core().runtime.mono().after(PURGE_CHECK_INTERVAL);
+        let check = RestorePurgeCheck { name: name.clone(), table: table.clone(), taken: parts.taken, due };
+        Ok(TableRestore { calls, parts, purge_check: (!merge).then_some(check), warning })
     }
 
     /// Returns the statements that create the table as it was.
@@ -141,10 +157,12 @@ impl TableRestore {
     ///
     /// # Errors
     ///
-    /// Fails if a snapshot cannot be read, or too few replicas accept a record. Some records may have been written.
+    /// Fails if a snapshot cannot be read, too few replicas accept a record, or the table has meanwhile purged
+    /// tombstones that are newer than the snapshots. Some records may have been written.
     pub async fn run(&self, into: &TableDef, report: impl Fn(f64) + Send) -> Result<u64, String> {
         let from = self.parts.all[0].stored.table;
         let mut readers = self.readers(into.id);
+        let mut check = self.purge_check.clone();
         // A row must not rely on a range tombstone that only another part has: that may be purged before it arrives.
         let mut filter = RangeFilter::default();
         let (mut batch, mut bytes, mut written) = (Vec::new(), 0, 0);
@@ -157,12 +175,12 @@ impl TableRestore {
             written += u64::from(!record.visible(now).is_empty());
             batch.push((key, convert_record(into, from, record)?));
             if batch.len() >= WRITES_IN_PARALLEL || bytes >= BATCH_BYTES_MAX {
-                self.calls.write(into, from, std::mem::take(&mut batch)).await?;
+                self.calls.write(into, from, std::mem::take(&mut batch), &mut check).await?;
                 bytes = 0;
                 report(token.0 as f64 / u64::MAX as f64);
             }
         }
-        self.calls.write(into, from, batch).await?;
+        self.calls.write(into, from, batch, &mut check).await?;
         Ok(written)
     }
 
@@ -278,15 +296,37 @@ impl RestoreCalls {
         ))
     }
 
+    /// Repeats the check if it is due, which also makes the members hold back purging again.
+    async fn repeat_check(&self, check: &mut RestorePurgeCheck) -> Result<(), String> {
+        let runtime = &self.coordinator.core().runtime;
+        if runtime.mono() < check.due {
+            return Ok(());
+        }
+        let horizon = self.find_parts(&check.name, &check.table).await?.horizon;
+        if horizon > check.taken {
+            return Err(format!(
+                "{} may by now have purged the tombstones of rows that were deleted after snapshot {}, so the \
+                 restore was stopped: these rows would come back. Repeat it with --merge to accept that",
+                check.table, check.name
+            ));
+        }
+        check.due = runtime.mono().after(PURGE_CHECK_INTERVAL);
+        Ok(())
+    }
+
     /// Writes records to all their replicas, or else to a quorum. Repair then brings them to the others.
     async fn write(
         &self,
         table: &TableDef,
         from: TableId,
         records: Vec<(Key, Record)>,
+        check: &mut Option<RestorePurgeCheck>,
     ) -> Result<(), String> {
         let (core, mut reason) = (self.coordinator.core(), String::new());
         for _ in 0..ATTEMPTS_MAX {
+            if let Some(check) = check.as_mut() {
+                self.repeat_check(check).await?;
+            }
             let view = core.views.load();
             let Some((current, layout)) = view.table(table.id).zip(view.newest_layout()) else {
                 return Err(replaced_error(&format!("{}.{}", table.keyspace, table.name)));

@@ -21,7 +21,7 @@ pub(crate) async fn serve(
 ) -> Result<RestoreReply, String> {
     let reply = match request {
         RestoreRequest::Parts { name, table } => {
-            let horizon = latest_horizon(core, &table).unwrap_or_default();
+            let horizon = hold_back_purging(core, &table).unwrap_or_default();
             let reply = move |parts| RestoreReply::Parts { parts, horizon };
             run_job(store, move |engine| find_parts(engine, &name, &table).map(reply)).await
         }
@@ -34,9 +34,11 @@ pub(crate) async fn serve(
     reply.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
-fn latest_horizon(core: &ReplicationCore, table: &str) -> Option<Micros> {
+/// Stops purging in a table until its next repair, and returns its latest purge horizon.
+fn hold_back_purging(core: &ReplicationCore, table: &str) -> Option<Micros> {
     let (keyspace, name) = table.split_once('.')?;
     let id = core.views.load().schema.table(keyspace, name)?.id;
+    core.ranges.apply(id, RangeEvent::Invalidated(&[TokenRange::ALL]));
     Some(core.ranges.read(|states| states.latest_horizon(id)))
 }
 
