@@ -73,6 +73,15 @@ impl Purged {
     }
 }
 
+/// The snapshot from which a replica's table was restored, as reported to a peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RestoredTableTimes {
+    /// Time at which the snapshot was taken.
+    pub taken: Micros,
+    /// Time before which the snapshot may lack tombstones, because they were purged; zero if that is not known.
+    pub horizon: Micros,
+}
+
 /// A write that has waited for an unbounded time: a hint, or a part of a logged batch.
 #[derive(Clone, Copy, Debug)]
 pub struct DeferredWrite {

@@ -5,7 +5,7 @@
 
 use super::backdated::{BackdatedWrite, BackdatedWrites};
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
-use super::horizon::{DeferredWrite, PurgeTime, Purged, WriteAdmission, earlier};
+use super::horizon::{DeferredWrite, PurgeTime, Purged, RestoredTableTimes, WriteAdmission, earlier};
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
 use super::trust::{IncompleteRanges, LostMark, Rollback, Trust, UntrustedRanges};
@@ -92,6 +92,8 @@ pub struct RangeStates {
     purge: PurgeState,
     ownership: Ownership,
     backdated: BackdatedWrites,
+    /// For each table in the restored snapshot, [`RestoredTableTimes::horizon`].
+    restored_horizons: BTreeMap<TableId, Micros>,
 }
 
 impl RangeStates {
@@ -106,6 +108,7 @@ impl RangeStates {
             purge,
             ownership: Ownership::new(held),
             backdated: BackdatedWrites::default(),
+            restored_horizons: BTreeMap::new(),
         }
     }
 
@@ -302,6 +305,17 @@ impl RangeStates {
     /// Returns the time of the snapshot from which the node was restored, until it has resynchronised all tables.
     pub fn restored_snapshot(&self) -> Option<Micros> {
         self.trust.restores.snapshot
+    }
+
+    /// Records, for each table, the time before which the restored snapshot may lack tombstones.
+    pub fn set_restored_horizons(&mut self, horizons: BTreeMap<TableId, Micros>) {
+        self.restored_horizons = horizons;
+    }
+
+    /// Returns the times of a table in the [`RangeStates::restored_snapshot`].
+    pub fn restored_table(&self, table: TableId) -> Option<RestoredTableTimes> {
+        let horizon = self.restored_horizons.get(&table).copied().unwrap_or_default();
+        self.restored_snapshot().map(|taken| RestoredTableTimes { taken, horizon })
     }
 
     /// Returns whether the node, or any of its tables, was ever put back to an older state.

@@ -6,9 +6,10 @@ use dunlin_admin::{SnapshotGrant, SnapshotMember, SnapshotMetadata, SnapshotRole
 use dunlin_cql::schema::describe;
 use dunlin_replication::view::View;
 use dunlin_ring::Member;
+use dunlin_storage::Engine;
 use dunlin_types::schema::Replication;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, SUPERUSER, Secret};
-use dunlin_types::{HostId, TableDef};
+use dunlin_types::{HostId, Micros, TableDef, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Builds the snapshot metadata of every member from the current view; only this node's if it is not in a
@@ -68,6 +69,19 @@ pub fn members_only(view: &View) -> SnapshotMetadata {
         members: data_holders(view).into_values().map(member).collect(),
         ..SnapshotMetadata::default()
     }
+}
+
+/// Returns, for each table in the snapshot that was created at `taken`, the time before which it may lack tombstones.
+/// Returns `None` if the snapshot was deleted or has no readable metadata.
+pub(crate) fn purge_horizons(engine: &Engine, taken: Micros) -> Option<BTreeMap<TableId, Micros>> {
+    let snapshot = engine.snapshots().ok()?.into_iter().find(|snapshot| snapshot.created == taken)?;
+    let bytes = engine.snapshot_metadata(&snapshot.name).ok()??;
+    let metadata: SnapshotMetadata = serde_json::from_slice(&bytes).ok()?;
+    let horizon = |table: &SnapshotTableDef| {
+        let life_us = table.tombstone_life_s?.saturating_mul(1_000_000);
+        Some((table.id.parse::<TableId>().ok()?, Micros(metadata.completed_us.saturating_sub(life_us))))
+    };
+    Some(metadata.tables.values().filter_map(horizon).collect())
 }
 
 /// Returns the members that hold data. A leaving node does until the change completes; a node that is being

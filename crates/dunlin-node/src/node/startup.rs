@@ -2,6 +2,7 @@
 
 use super::parts::{NodeParts, StartError, WorkerParts};
 use crate::config::Config;
+use crate::maintenance::snapshot_metadata::purge_horizons;
 use crate::settings;
 use crate::tables::{self, EngineTables};
 use dunlin_cluster::clocks::ClusterClock;
@@ -72,8 +73,10 @@ impl LocalData {
             None if identity.was_rolled_back() => LastRun::RolledBack,
             None => LastRun::Unclean,
         };
-        let ranges =
-            Arc::new(Ranges::new(RangeStates::new(StoredRanges::load(&**fs, last_run).map_err(failed)?)));
+        let mut states = RangeStates::new(StoredRanges::load(&**fs, last_run).map_err(failed)?);
+        let horizons = states.restored_snapshot().and_then(|taken| purge_horizons(&engine, taken));
+        states.set_restored_horizons(horizons.unwrap_or_default());
+        let ranges = Arc::new(Ranges::new(states));
         lose_replaced_tables(parts, &engine, &ranges, now)?;
         let store = match parts.store_mode {
             StoreMode::Threads => {

@@ -10,12 +10,13 @@ use super::respond::RepairClusterInfo;
 use crate::merkle::read::unconfirmed_time;
 use crate::merkle::tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
 use dunlin_ranges::RangeEvent;
+use dunlin_ranges::horizon::RestoredTableTimes;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::repair::{
     DifferingRange, LISTED_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RepairPurpose, RepairRequest,
     RepairResponse,
 };
-use dunlin_types::{Micros, TokenRange};
+use dunlin_types::TokenRange;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -27,7 +28,7 @@ pub(super) struct RootsComparison {
     pub(super) compared: usize,
     pub(super) differing: Vec<DifferingRange>,
     pub(super) needs_resync: Vec<u32>,
-    pub(super) snapshot: Option<Micros>,
+    pub(super) snapshot: Option<RestoredTableTimes>,
 }
 
 impl Repairer {

@@ -3,7 +3,7 @@
 use super::compare::RootsComparison;
 use super::initiator::{ExchangePeer, RepairError};
 use super::repairer::{ExchangeParams, Repairer};
-use dunlin_ranges::horizon::PurgeTime;
+use dunlin_ranges::horizon::{PurgeTime, RestoredTableTimes};
 use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
@@ -74,14 +74,18 @@ impl Repairer {
         table: TableId,
         shared: &BTreeMap<HostId, Vec<TokenRange>>,
     ) -> Result<Option<HostId>, RepairError> {
-        let own = self.core.ranges.read(RangeStates::restored_snapshot).map(|at| (at, view.me));
+        let own = self.core.ranges.read(|states| states.restored_table(table)).map(|at| (at, view.me));
         // A node that has lost data in another way would merge the snapshots of two peers too.
         let may_merge = !view.is_paxos_table(table) && shared.len() + usize::from(own.is_some()) > 1;
         let Some(placed) = view.table(table).filter(|_| may_merge) else { return Ok(None) };
         let kept = self.core.config.repair.tombstone_life(placed.def.gc_grace_s);
-        let outdated = |taken: &Vec<(Micros, HostId)>| {
-            let (&(oldest, host), &(newest, _)) = taken.iter().min().zip(taken.iter().max())?;
-            (Duration::from_micros(newest.0 - oldest.0) > kept).then_some(host)
+        let outdated = |all: &Vec<(RestoredTableTimes, HostId)>| {
+            let (oldest, host) = all.iter().map(|(times, host)| (times.taken, *host)).min()?;
+            // The grace period may have been shorter when a snapshot was taken.
+            let lacks_tombstones = |times: &RestoredTableTimes| {
+                times.horizon > oldest || Duration::from_micros(times.taken.0 - oldest.0) > kept
+            };
+            all.iter().any(|(times, _)| times.taken > oldest && lacks_tombstones(times)).then_some(host)
         };
         let params = |host| ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
         let mut restored = Vec::from_iter(own);

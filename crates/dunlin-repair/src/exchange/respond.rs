@@ -4,8 +4,8 @@ use crate::merkle::chunk_scan::ChunkScan;
 use crate::merkle::read::{ListBudget, RepairReader, unconfirmed_time};
 use crate::merkle::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
 use bytes::Bytes;
+use dunlin_ranges::RangeEvent;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
-use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     ChunkSummary, DifferingRange, KeySlice, KeySummary, LEVELS_MAX, OldRow, PARENTS_MAX, RECORDS_MAX,
@@ -227,7 +227,7 @@ impl Responder {
                 break;
             }
         }
-        let snapshot = self.reader.ranges.read(RangeStates::restored_snapshot);
+        let snapshot = self.reader.ranges.read(|states| states.restored_table(table));
         Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot })
     }
 

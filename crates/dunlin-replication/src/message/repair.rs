@@ -1,7 +1,7 @@
 //! Anti-entropy messages with which two replicas find and repair their differences. Sent on the `Bulk` lane.
 
 use super::rejection::ReplicaRejection;
-use dunlin_ranges::horizon::Purged;
+use dunlin_ranges::horizon::{Purged, RestoredTableTimes};
 use dunlin_types::{Hlc, Key, Micros, Position, ScannedRecord, TableId, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 
@@ -330,8 +330,8 @@ pub enum RepairResponse {
         /// refetched it from other replicas. The responder compares such a range only in a handover or a
         /// resync; for any other purpose it skips the range, which must not be taken as equal.
         needs_resync: Vec<u32>,
-        /// Time of the snapshot from which the responder was restored, if it has not been resynchronised since.
-        snapshot: Option<Micros>,
+        /// Times of the snapshot from which the responder was restored, if it has not been resynchronised since.
+        snapshot: Option<RestoredTableTimes>,
     },
     /// Digests of the requested tree nodes, in request order.
     Nodes(Vec<RepairDigest>),

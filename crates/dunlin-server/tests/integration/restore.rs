@@ -155,23 +155,52 @@ fn stale_snapshots_are_not_used() {
     });
 }
 
+/// Takes a snapshot on the third node, purges two rows under a short grace period, and takes one on the others.
+async fn snapshot_around_a_purge(nodes: &[Arc<Node>]) {
+    fill(&nodes[0], "").await;
+    snapshot(&nodes[2]).await;
+    ok(&nodes[0], "ALTER TABLE dunlin.t WITH gc_grace_seconds = 0").await;
+    ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE p = 2").await;
+    sleep(Duration::from_secs(20)).await;
+    ok(&nodes[0], "ALTER TABLE dunlin.t WITH gc_grace_seconds = 864000").await;
+    snapshot(&nodes[0]).await;
+    snapshot(&nodes[1]).await;
+}
+
 #[test]
 fn snapshot_from_before_a_purge_is_stale_although_the_grace_period_is_long_again() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, fast_purge_config).await;
-        fill(&nodes[0], "").await;
-        snapshot(&nodes[2]).await;
-        ok(&nodes[0], "ALTER TABLE dunlin.t WITH gc_grace_seconds = 0").await;
-        ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE p = 2").await;
-        sleep(Duration::from_secs(20)).await;
-        ok(&nodes[0], "ALTER TABLE dunlin.t WITH gc_grace_seconds = 864000").await;
-        snapshot(&nodes[0]).await;
-        snapshot(&nodes[1]).await;
+        snapshot_around_a_purge(&nodes).await;
         remove(&nodes, "TRUNCATE").await;
         let task = restore(&nodes[0], "by-hand", &[]).await.expect("two of three suffice");
         assert!(task.contains("that of n3 is stale"), "{task}");
         assert_rows(&nodes[0], ROWS - 2).await;
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn owners_wait_if_one_was_restored_from_before_a_purge() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, fast_purge_config).await;
+        snapshot_around_a_purge(&nodes).await;
+        let now = nodes[0].runtime.wall();
+        for node in nodes {
+            stop(node).await;
+        }
+        for disk in &disks {
+            dunlin_storage::snapshot::restore(disk, "by-hand", now).expect("the restore succeeds");
+        }
+        let nodes: Vec<_> =
+            (1..).zip(&disks).map(|(i, disk)| start(&hub, disk, fast_purge_config(i), i)).collect();
+        let waits = |node: &Arc<Node>| {
+            let status = AdminApi::new(node.clone(), None, None).show("status", &Params::new());
+            status.is_ok_and(|status| status["attention"].to_string().contains("n3 has the oldest"))
+        };
+        until("all nodes wait", || nodes.iter().all(waits)).await;
         stop_all(&nodes).await;
     });
 }
