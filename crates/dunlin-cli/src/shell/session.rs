@@ -14,6 +14,9 @@ use dunlin_types::{ErrorCode, SerialConsistency};
 use futures::FutureExt;
 use std::time::Duration;
 
+/// Maximum total delay before the retries of a statement that is rejected as OVERLOADED.
+const OVERLOAD_WAIT_MAX: Duration = Duration::from_secs(2);
+
 /// The shell's connection to the cluster.
 pub struct ShellSession {
     connection: FailoverConnection,
@@ -163,7 +166,32 @@ impl ShellSession {
         })
     }
 
+    /// Sends a statement, and again after the delay that the node asks for while it is overloaded.
     async fn send(
+        &mut self,
+        statement: &str,
+        on_lost_reply: OnLostReply,
+        mut on_event: impl FnMut(FailoverEvent<'_>),
+        interrupted: &mut (impl Future<Output = ()> + Unpin),
+    ) -> StatementOutcome {
+        let mut waited = Duration::ZERO;
+        loop {
+            let outcome = self.send_once(statement, on_lost_reply, &mut on_event, interrupted).await;
+            let Err(StatementFailure::Rejected(error)) = &outcome else { return outcome };
+            let Some(delay) = overload_delay(error) else { return outcome };
+            waited = waited.saturating_add(delay);
+            if waited > OVERLOAD_WAIT_MAX.min(self.timeout) {
+                return outcome;
+            }
+            tokio::select! {
+                biased;
+                () = &mut *interrupted => return Err(StatementFailure::Cancelled(false)),
+                () = tokio::time::sleep(delay) => {}
+            }
+        }
+    }
+
+    async fn send_once(
         &mut self,
         statement: &str,
         on_lost_reply: OnLostReply,
@@ -192,6 +220,13 @@ impl ShellSession {
         let was_sent = self.connection.was_sent();
         Err(if was_sent { StatementFailure::Lost(message) } else { StatementFailure::Unsent(message) })
     }
+}
+
+/// Returns the delay after which a statement may be sent again, if an overloaded node did not apply it.
+fn overload_delay(error: &ErrorReply) -> Option<Duration> {
+    let delay_ms: u64 = error.field("retry_after_ms")?.parse().ok()?;
+    let is_safe = error.kind() == Some(ErrorCode::Overloaded) && !error.maybe_applied();
+    is_safe.then(|| Duration::from_millis(delay_ms.max(1)))
 }
 
 fn print_event(event: FailoverEvent<'_>, retried: &str) {

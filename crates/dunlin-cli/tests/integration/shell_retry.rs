@@ -1,9 +1,9 @@
-//! Tests of how `dunlin shell` retries conditional statements and counter updates.
+//! Tests of how `dunlin shell` retries conditional statements, counter updates and rejected statements.
 
 // These tests use real processes and sockets.
 
 use crate::scripted::{dunlin, internal_query_response, node, outcome};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 
 const UPDATE: &str = "UPDATE t SET v = 2 WHERE k = 1 IF v = 1";
@@ -45,5 +45,27 @@ fn outcome_stays_unknown_at_a_local_level_or_if_the_retry_fails() {
         let id = received[1].split('\'').nth(1).unwrap();
         assert!(err.contains("may have been applied") && err.contains(id), "{err}");
         assert!(err.contains("of the first attempt") && err.contains("same data centre"), "{err}");
+    }
+}
+
+#[test]
+fn statement_is_resent_only_if_an_overloaded_node_has_not_applied_it() {
+    for (fields, expected) in [
+        ("applied=no\tretry_after_ms=1", (0, 3)),
+        ("applied=maybe\tretry_after_ms=1", (1, 1)),
+        ("applied=no\tretry_after_ms=60000", (1, 1)),
+    ] {
+        let ((sender, received), rejected) = (mpsc::channel(), AtomicUsize::new(0));
+        let host = node(move |statement| {
+            internal_query_response(statement).or_else(|| {
+                sender.send(()).unwrap();
+                Some(match rejected.fetch_add(1, Ordering::Relaxed) {
+                    0 | 1 => format!("ERROR\tOVERLOADED\tlater\t{fields}\n"),
+                    _ => "OK\n".to_owned(),
+                })
+            })
+        });
+        let (status, _, err) = outcome(&dunlin(&["shell", &host, "-e", "UPDATE t SET v = 2 WHERE k = 1"]));
+        assert_eq!((status, received.try_iter().count()), expected, "{fields}: {err}");
     }
 }
