@@ -44,6 +44,18 @@ impl ElementAssumptions {
         }
     }
 
+    /// Returns the time from which the element of `write` may count as expired; `None` if it has no TTL.
+    fn may_expire_at(&self, write: &ElementWrite) -> Option<Nanos> {
+        write.ttl.map(|ttl| write.invoked + ttl.saturating_sub(self.clocks_apart))
+    }
+
+    /// Returns whether the read that `removal` begins with must have found the element of `write`. A clock that is
+    /// ahead hides an element with a TTL from that read, and the element reappears when the clock is corrected.
+    fn must_find(&self, removal: &ElementWrite, write: &ElementWrite) -> bool {
+        let expiry = self.may_expire_at(write).unwrap_or(Nanos::MAX);
+        self.has_seen(removal, write) && self.effective_at(removal).is_some_and(|at| at < expiry)
+    }
+
     /// Returns the time from which one of `removals` has certainly deleted or overwritten the element of `write`.
     fn removed_at(&self, write: &ElementWrite, removals: &[&ElementWrite]) -> Option<Nanos> {
         let added = self.effective_at(write).filter(|_| !write.is_retried)?;
@@ -56,7 +68,7 @@ impl ElementAssumptions {
         }
         let is_certain = |removal: &ElementWrite| {
             let reads_first = matches!(removal.change, ElementEffect::RemoveIfRead(_));
-            self.follows(removal, write) && (!reads_first || self.has_seen(removal, write))
+            self.follows(removal, write) && (!reads_first || self.must_find(removal, write))
         };
         removals
             .iter()
@@ -100,7 +112,7 @@ impl<'a> ModelElement<'a> {
         };
         let removals: Vec<_> = writes[..id].iter().chain(&writes[id + 1..]).filter(may_remove).collect();
         let added = terms.effective_at(write).unwrap_or(Nanos::MAX);
-        let may_expire = write.ttl.map(|ttl| write.invoked + ttl.saturating_sub(terms.clocks_apart));
+        let may_expire = terms.may_expire_at(write);
         let lifetime = write.ttl.filter(|_| !write.is_retried).unwrap_or(Nanos::MAX);
         Some(ModelElement {
             column: address.column,

@@ -116,6 +116,18 @@ fn a_sibling_may_keep_an_element_after_an_overwrite_or_a_concurrent_deletion() {
 }
 
 #[test]
+fn a_removal_that_reads_first_may_miss_an_element_that_seems_expired() {
+    let with = |ttl, clocks_apart, change| {
+        let writes = [ElementWrite { ttl, ..write(20, Put(X)) }, write(30, change)];
+        first_element(ElementAssumptions { clocks_apart, ..LATEST }, &writes)
+    };
+    assert_eq!(with(Some(200), u64::MAX, RemoveIfRead(X)), EITHER);
+    assert_eq!(with(Some(200), 10, RemoveIfRead(X)), ABSENT);
+    assert_eq!(with(None, u64::MAX, RemoveIfRead(X)), ABSENT);
+    assert_eq!(with(Some(200), u64::MAX, Remove(X)), ABSENT);
+}
+
+#[test]
 fn elements_expire_within_the_clock_skew() {
     let with = |ttl, clocks_apart| {
         let put = ElementWrite { ttl: Some(ttl), ..write(20, Put(X)) };
