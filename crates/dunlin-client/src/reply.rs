@@ -5,6 +5,7 @@ use dunlin_cql::syntax::statement::{Bindable, SelectStatement};
 use dunlin_cql::text::reply::{ReplyField, SharedText, TraceLine};
 use dunlin_types::ErrorCode;
 use std::fmt;
+use std::time::Duration;
 
 /// An error reported by a node in an `ERROR` line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +27,11 @@ impl ErrorReply {
     /// Returns the value of the named field.
     pub fn field(&self, name: &str) -> Option<&str> {
         value(&self.fields, name)
+    }
+
+    /// Returns the delay after which the node asks for a retry; `None` if it names none.
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.field("retry_after_ms")?.parse().ok().map(Duration::from_millis)
     }
 
     /// Returns whether a write may have been applied. Uses the `applied` field if present; otherwise true for

@@ -66,8 +66,7 @@ pub(crate) fn retry_delay(
         // Readiness is specific to one node, so there is no reason to wait before trying another.
         (_, ErrorCode::NotReady) if has_untried => Some(Duration::ZERO),
         (_, ErrorCode::NotReady | ErrorCode::Overloaded) => {
-            let after = failure.field("retry_after_ms").and_then(|ms| ms.parse().ok());
-            Some(after.map_or(BACKOFF.initial, Duration::from_millis).min(BACKOFF.max))
+            Some(failure.retry_after().unwrap_or(BACKOFF.initial).min(BACKOFF.max))
         }
         (
             Idempotence::Deduplicated | Idempotence::ExactlyOnce { .. },

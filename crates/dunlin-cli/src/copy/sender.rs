@@ -408,7 +408,5 @@ fn is_transient(failure: &ErrorReply) -> bool {
 }
 
 fn transient_failure(failure: &ErrorReply) -> TransientFailure {
-    let retry_after =
-        failure.field("retry_after_ms").and_then(|ms| ms.parse().ok()).map(Duration::from_millis);
-    TransientFailure { reason: failure.to_string(), retry_after }
+    TransientFailure { reason: failure.to_string(), retry_after: failure.retry_after() }
 }

@@ -224,9 +224,8 @@ impl ShellSession {
 
 /// Returns the delay after which a statement may be sent again, if an overloaded node did not apply it.
 fn overload_delay(error: &ErrorReply) -> Option<Duration> {
-    let delay_ms: u64 = error.field("retry_after_ms")?.parse().ok()?;
     let is_safe = error.kind() == Some(ErrorCode::Overloaded) && !error.maybe_applied();
-    is_safe.then(|| Duration::from_millis(delay_ms.max(1)))
+    error.retry_after().filter(|_| is_safe).map(|delay| delay.max(Duration::from_millis(1)))
 }
 
 fn print_event(event: FailoverEvent<'_>, retried: &str) {
