@@ -45,6 +45,11 @@ pub(crate) fn resident_mib(pid: u32) -> Result<f64> {
     Ok(kibibytes(&format!("/proc/{pid}/status"), "VmRSS")? / 1024.0)
 }
 
+/// Returns the peak of the resident memory of a process in whole MiB.
+pub(crate) fn peak_mib(pid: u32) -> Result<u64> {
+    Ok(kibibytes(&format!("/proc/{pid}/status"), "VmHWM")? as u64 >> 10)
+}
+
 /// Returns the number of bytes that the processes have read from storage devices.
 pub(crate) fn disk_read_bytes(pids: &[u32]) -> Result<f64> {
     pids.iter().map(|pid| Ok(field(&format!("/proc/{pid}/io"), "read_bytes")?.parse::<f64>()?)).sum()

@@ -5,6 +5,7 @@
 mod client;
 mod generator;
 
+use super::system::{cpu_time, peak_mib};
 use crate::build;
 use crate::cluster::BenchCluster;
 use crate::load::number;
@@ -118,12 +119,13 @@ fn measure(cluster: &BenchCluster, case: &HostileCase) -> Result<CaseCost> {
         cluster.nodetool(node, "tpstats --reset").read()?;
         // This resets the peak of the resident memory.
         fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
-        before.push(peak_mib(pid)?);
+        before.push(peak_mib(pid).context("a node has exited")?);
     }
     let mut cost = CaseCost { reply: client.flood(case), ..CaseCost::default() };
     wait_until_idle(cluster)?;
     for ((node, pid), before) in (1..).zip(cluster.pids()).zip(before) {
-        cost.growth_mib = cost.growth_mib.max(peak_mib(pid)?.saturating_sub(before));
+        cost.growth_mib =
+            cost.growth_mib.max(peak_mib(pid).context("a node has exited")?.saturating_sub(before));
         let stats = cluster.nodetool(node, "tpstats").read_json()?;
         for task in stats["tasks"].as_array().context("tpstats lists no tasks")? {
             let ms = number(task, "/longest_work_ms").unwrap_or(0.0);
@@ -136,30 +138,15 @@ fn measure(cluster: &BenchCluster, case: &HostileCase) -> Result<CaseCost> {
     Ok(cost)
 }
 
-fn peak_mib(pid: u32) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).context("a node has exited")?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
-    Ok(kib.context("a node has exited")?.parse::<u64>()? >> 10)
-}
-
-/// Returns the CPU time of all nodes, in hundredths of a second.
-fn cpu_ticks(cluster: &BenchCluster) -> Result<u64> {
-    let mut ticks = 0;
-    for pid in cluster.pids() {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).context("a node has exited")?;
-        for field in stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2) {
-            ticks += field.parse::<u64>()?;
-        }
-    }
-    Ok(ticks)
-}
-
 /// Waits until the nodes together use less than a third of a core. The client has disconnected, so its work must end.
 fn wait_until_idle(cluster: &BenchCluster) -> Result<()> {
     for _ in 0..200 {
-        let before = cpu_ticks(cluster)?;
-        std::thread::sleep(Duration::from_millis(300));
-        if cpu_ticks(cluster)? - before < 10 {
+        let pause = || {
+            std::thread::sleep(Duration::from_millis(300));
+            Ok(())
+        };
+        let ((), used_us) = cpu_time(&cluster.pids(), pause).context("a node has exited")?;
+        if used_us < 100_000.0 {
             return Ok(());
         }
     }
