@@ -25,23 +25,19 @@ impl PurgeTime {
 
     /// Returns the latest horizon that a correct clock can have set.
     pub fn settled(self) -> Micros {
-        earlier(self.now, self.margin)
+        self.now.before(self.margin)
     }
 
     /// Returns whether a horizon is so late that the clocks must have gone back since it was set. Half of the margin
     /// allows for clock errors.
     pub fn is_too_late(self, horizon: Micros) -> bool {
-        horizon > earlier(self.now, self.margin / 2)
+        horizon > self.now.before(self.margin / 2)
     }
 
     /// Returns whether `time` can only have been read from a clock that was ahead.
     pub fn is_future(self, time: Micros) -> bool {
-        earlier(time, CLOCK_ERROR_MAX) > self.now
+        time.before(CLOCK_ERROR_MAX) > self.now
     }
-}
-
-pub(super) fn earlier(time: Micros, by: Duration) -> Micros {
-    Micros(time.0.saturating_sub(u64::try_from(by.as_micros()).unwrap_or(u64::MAX)))
 }
 
 /// Bounds of what a replica has purged in a vnode, as reported to a peer. The three times are equal unless the clocks
@@ -99,7 +95,7 @@ impl DeferredWrite {
     /// Returns the earliest time that a later deletion of the write can count from. A deletion may be dated back by a
     /// quarter of the margin without a local deletion time, and another quarter allows for clock errors.
     pub fn deleted_from(self, time: PurgeTime) -> Micros {
-        earlier(self.since, time.margin / 2)
+        self.since.before(time.margin / 2)
     }
 }
 

@@ -26,7 +26,7 @@
 //! again. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
 
 use super::files::{RepairRecords, SaveStatus, VnodeRepairRecord};
-use super::horizon::{PurgeTime, Purged, earlier};
+use super::horizon::{PurgeTime, Purged};
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -471,7 +471,7 @@ impl PurgeState {
         let Some(vnode) = self.get(table, range) else { return Purged::default() };
         let (horizon, floor) = (vnode.horizon, vnode.floor());
         // Below a floor in the future there are new writes too. Only those that a repair has covered must be here.
-        let repaired = vnode.repair_times.get(&peer).map_or(Micros(0), |at| earlier(*at, time.margin));
+        let repaired = vnode.repair_times.get(&peer).map_or(Micros(0), |at| at.before(time.margin));
         let deleted_before = if floor <= time.settled() { floor } else { horizon.max(repaired).min(floor) };
         Purged { horizon, deleted_before, floor }
     }

@@ -5,7 +5,7 @@
 
 use super::backdated::{BackdatedWrite, BackdatedWrites};
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
-use super::horizon::{DeferredWrite, PurgeTime, Purged, RestoredTableTimes, WriteAdmission, earlier};
+use super::horizon::{DeferredWrite, PurgeTime, Purged, RestoredTableTimes, WriteAdmission};
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
 use super::trust::{IncompleteRanges, LostMark, Rollback, Trust, UntrustedRanges};
@@ -331,7 +331,7 @@ impl RangeStates {
         for at in restores.tables.values_mut().chain([&mut restores.node]) {
             if *at == own {
                 *at = confirmed;
-            } else if earlier(*at, CLOCK_ERROR_MAX) > confirmed {
+            } else if at.before(CLOCK_ERROR_MAX) > confirmed {
                 *at = Micros(0);
             }
         }

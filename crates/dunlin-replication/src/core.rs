@@ -203,7 +203,7 @@ impl ReplicationCore {
 
     /// Returns the time before which the timestamp of a write that was made at `made` counts as backdated.
     pub(crate) fn backdated_before(&self, made: Micros) -> Micros {
-        Micros(made.0.saturating_sub(self.config.repair.backdated_after().as_micros() as u64))
+        made.before(self.config.repair.backdated_after())
     }
 
     /// Returns the time before which the elements of a write need a replica that has lost no floor. A new owner that

@@ -21,6 +21,18 @@ pub const SECOND: Nanos = 1_000_000_000;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Micros(pub u64);
 
+impl Micros {
+    /// Returns this time plus `duration`, saturating on overflow.
+    pub fn after(self, duration: Duration) -> Micros {
+        Micros(self.0.saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
+    }
+
+    /// Returns this time minus `duration`, or the epoch if that is later.
+    pub fn before(self, duration: Duration) -> Micros {
+        Micros(self.0.saturating_sub(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
+    }
+}
+
 /// Monotonic time in nanoseconds since an arbitrary origin. It never decreases and is not comparable between
 /// nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]

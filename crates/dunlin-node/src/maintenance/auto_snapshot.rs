@@ -40,7 +40,7 @@ impl ExpiryClock {
     pub(crate) fn read(&mut self, steady: Micros, mono: MonoTime) -> Micros {
         if let Some((time, at)) = self.followed {
             let elapsed = mono.since(at);
-            let expected = Micros(time.0.saturating_add(elapsed.as_micros() as u64));
+            let expected = time.after(elapsed);
             let step = Duration::from_micros(steady.0.saturating_sub(expected.0));
             if step > CLOCK_ERROR_MAX * 5 && elapsed < self.delay {
                 return expected;
@@ -114,7 +114,6 @@ pub fn expire(
     retention: Duration,
     is_full: bool,
 ) {
-    let retention = u64::try_from(retention.as_micros()).unwrap_or(u64::MAX);
     let mut expired = Vec::new();
     for is_placeholder in [false, true] {
         let automatic =
@@ -123,9 +122,8 @@ pub fn expire(
         automatic.sort_unstable();
         let too_many =
             automatic.len().saturating_sub(SNAPSHOTS_MAX).max(usize::from(is_full && !is_placeholder));
-        let is_over = |(n, (created, _)): &(usize, (Micros, String))| {
-            *n < too_many || now.0.saturating_sub(created.0) > retention
-        };
+        let is_over =
+            |(n, (created, _)): &(usize, (Micros, String))| *n < too_many || *created < now.before(retention);
         expired.extend(automatic.into_iter().enumerate().filter(is_over).map(|(_, (_, name))| name));
     }
     for name in expired {

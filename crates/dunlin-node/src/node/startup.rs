@@ -219,7 +219,7 @@ pub(super) async fn correct_restore_times(
     started: MonoTime,
 ) {
     let Some(now) = wait_confirmed(&*runtime, Duration::MAX).await else { return };
-    let confirmed = Micros(now.0.saturating_sub(runtime.mono().since(started).as_micros() as u64));
+    let confirmed = now.before(runtime.mono().since(started));
     ranges.update(|states| states.correct_restore_times(own, confirmed));
 }
 

@@ -12,7 +12,7 @@ use dunlin_replication::message::repair::{
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{Key, Micros, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
+use dunlin_types::{Key, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
 use futures::future::join;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -350,7 +350,7 @@ impl Exchange<'_> {
         // This process may have been paused since the read.
         let age = self.reader.runtime.mono().since(read_at);
         check_age(age, READ_AGE_MAX, "the records to send were read too long ago")?;
-        let read_at = Micros(self.reader.runtime.wall().0.saturating_sub(age.as_micros() as u64));
+        let read_at = self.reader.runtime.wall().before(age);
         let tokens: Vec<Token> = entries.iter().map(|entry| entry.token).collect();
         match self.peer.request(RepairRequest::Store { table: self.table, read_at, entries }).await? {
             RepairResponse::Stored { rejected, .. } => {

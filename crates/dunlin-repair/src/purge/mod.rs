@@ -85,8 +85,7 @@ impl PurgeMargin {
         self.checks.push_back(now);
         // After a process pause or a step of the clocks an earlier check is the lower bound, so neither uses up the
         // margin.
-        let earliest = Micros(now.0.saturating_sub(self.length.as_micros() as u64));
-        self.checks.iter().copied().fold(earliest, Micros::min)
+        self.checks.iter().copied().fold(now.before(self.length), Micros::min)
     }
 }
 

@@ -37,16 +37,13 @@ impl DelayedLimit {
 
 /// Times before which Paxos allows purging, by table and first token of a vnode.
 pub(super) struct PaxosPurgeLimits {
-    margin_us: u64,
+    margin: Duration,
     limits: BTreeMap<(TableId, Token), DelayedLimit>,
 }
 
 impl PaxosPurgeLimits {
     pub(super) fn new(margin: Duration) -> PaxosPurgeLimits {
-        PaxosPurgeLimits {
-            margin_us: u64::try_from(margin.as_micros()).unwrap_or(u64::MAX),
-            limits: BTreeMap::new(),
-        }
+        PaxosPurgeLimits { margin, limits: BTreeMap::new() }
     }
 
     /// Recomputes the limits. No message sent before `settled` is still in flight.
@@ -66,8 +63,7 @@ impl PaxosPurgeLimits {
             for (vnode, status) in owned.iter().zip(ranges.read(|states| states.statuses(id, owned))) {
                 let repaired = status.repaired_at.unwrap_or_default().min(now);
                 // A change that was proposed after the repair may have its time from a slower clock.
-                let finished = Micros(repaired.0.saturating_sub(self.margin_us))
-                    .min(unfinished.finished_before(id, vnode.range));
+                let finished = repaired.before(self.margin).min(unfinished.finished_before(id, vnode.range));
                 for (table, limit) in [(id, repaired), (base, finished)] {
                     let at = (table, vnode.range.first);
                     let delayed = previous.get(&at).copied().unwrap_or_default();

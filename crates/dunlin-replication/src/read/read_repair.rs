@@ -152,7 +152,7 @@ impl<'a> ReadRepair<'a> {
     fn send(&self, fanout: &mut Fanout<'_, MergeRequest>, replicas: Mask, record: RecordBytes) {
         let runtime = &self.coordinator.core.runtime;
         let now = runtime.mono();
-        let made = Micros(runtime.wall().0.saturating_sub(now.since(self.read_at).as_micros() as u64));
+        let made = runtime.wall().before(now.since(self.read_at));
         let request = MergeRequest::repair(self.target.address(self.key.clone()), record, made);
         fanout.send(replicas, &request, now);
     }

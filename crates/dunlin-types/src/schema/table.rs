@@ -334,8 +334,7 @@ impl TableDef {
 
     /// Returns the time that precedes `now` by the table's `gc_grace` and `margin`, or the epoch.
     pub fn grace_start(&self, margin: Duration, now: Micros) -> Micros {
-        let age = Duration::from_secs(self.gc_grace_s.into()).saturating_add(margin);
-        Micros(now.0.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)))
+        now.before(Duration::from_secs(self.gc_grace_s.into()).saturating_add(margin))
     }
 }
 
