@@ -47,7 +47,7 @@ impl BackdatedWrites {
     pub(super) fn keep_only(&mut self, untrusted: &UntrustedRanges) {
         for writes in &mut self.0 {
             writes.retain(|(table, BackdatedWrite { token, .. })| {
-                !untrusted.may_serve(*table, TokenRange { first: *token, last: *token })
+                !untrusted.may_serve(*table, TokenRange::single(*token))
             });
         }
     }

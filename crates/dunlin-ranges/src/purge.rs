@@ -259,7 +259,7 @@ impl PurgeState {
 
     /// Invariant R8: lowers all times of the token's vnode to the write time of a late tombstone.
     pub(super) fn lower_to(&mut self, table: TableId, token: Token, written: Hlc) -> bool {
-        let Some(vnode) = self.overlapping(table, TokenRange { first: token, last: token }).next() else {
+        let Some(vnode) = self.overlapping(table, TokenRange::single(token)).next() else {
             return false;
         };
         // A running exchange may already have read past this key, so it proves nothing for the tombstone.

@@ -241,7 +241,7 @@ impl Ranges {
 
     /// Returns whether this incarnation has deleted or lost its data for `token`. Takes no lock.
     pub fn is_incomplete(&self, table: TableId, token: Token) -> bool {
-        let range = TokenRange { first: token, last: token };
+        let range = TokenRange::single(token);
         self.published.incomplete.load().get(&table).is_some_and(|ranges| ranges.overlaps(range))
     }
 

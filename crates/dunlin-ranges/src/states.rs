@@ -225,7 +225,7 @@ impl RangeStates {
         time: PurgeTime,
     ) -> (WriteAdmission, RangeEffects) {
         let (token, deleted) = (write.token, write.deleted_from(time));
-        let range = TokenRange { first: token, last: token };
+        let range = TokenRange::single(token);
         let mut have_limits_changed = self.purge.see_time(table, range, time);
         // A write from before a restore would undo it. A time from a clock that was ahead must not discard later ones.
         let restores = &self.trust.restores;

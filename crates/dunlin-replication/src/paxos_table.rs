@@ -37,7 +37,7 @@ impl Call for PaxosRequest {
 ///
 /// Fails if it has lost rows or Paxos state there, and has not been resynchronised yet.
 pub fn check_may_vote(core: &ReplicationCore, base: TableId, token: Token) -> Result<(), StoreError> {
-    let range = TokenRange { first: token, last: token };
+    let range = TokenRange::single(token);
     [base, base.paxos()].into_iter().try_for_each(|table| core.local.store.check_readable(table, range))
 }
 

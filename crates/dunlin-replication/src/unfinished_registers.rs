@@ -210,7 +210,7 @@ mod tests {
         let index = scanned();
         index.note(at(1), Some(Micros(10)));
         index.note(at(2), Some(Micros(20)));
-        assert_eq!(index.finished_before(TABLE, TokenRange { first: Token(2), last: Token(2) }), Micros(20));
+        assert_eq!(index.finished_before(TABLE, TokenRange::single(Token(2))), Micros(20));
         assert_eq!(index.begin_round(|_| true), []);
         let due = index.begin_round(|_| true);
         index.note(at(2), Some(Micros(30)));

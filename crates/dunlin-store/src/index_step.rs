@@ -81,8 +81,7 @@ impl<'a> CandidateList<'a> {
     /// if more than the digest was requested.
     pub fn add(&mut self, key: &[u8], record: &[u8], filter: impl FnOnce() -> RowVerdict) {
         let token = self.last.0;
-        let verdict =
-            self.request.data_tokens.overlaps(TokenRange { first: token, last: token }).then(filter);
+        let verdict = self.request.data_tokens.overlaps(TokenRange::single(token)).then(filter);
         self.add_left.0 = self.add_left.0.saturating_sub((key == self.last.1).into());
         self.add_left.1 = self.add_left.1.saturating_sub(key.len() + record.len());
         self.buffer.extend_from_slice(key);

@@ -136,7 +136,7 @@ fn of_token(
     mode: ReadMode,
 ) -> Result<(Vec<ScannedRecord>, LogPosition), EngineError> {
     let mut entries = Vec::new();
-    let range = TokenRange { first: token, last: token };
+    let range = TokenRange::single(token);
     let position = engine.examine(table, range, None, 2, mode, |_, key, record| {
         if let Some(record) = record.map(Bytes::copy_from_slice).map(RecordBytes::new) {
             entries.push(Key::new(key.to_vec()).map(|key| ScannedRecord { token, key, record }));

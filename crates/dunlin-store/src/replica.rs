@@ -214,7 +214,7 @@ impl ReplicaStore for StoreHandle {
         let present = read_for_update(at.key, update, |key| Ok(locked.get(at.table, key)?));
         // A write without a context supersedes the local record, so the local replica must be complete. Checked
         // after the read, because a scrub marks a range as lost before it removes data (invariant S3).
-        core.check_trusted(at.table, TokenRange { first: at.token, last: at.token })?;
+        core.check_trusted(at.table, TokenRange::single(at.token))?;
         let record = update.change(present?)?;
         let position = core.observed(at, record.oldest_deletion(), || {
             locked.merge(at.table, at.key, &record, durability).inspect(|_| update.applied())
@@ -318,7 +318,7 @@ impl TokenRecords for LockedRecords<'_> {
     fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError> {
         let found = self.locked.get(table, key).map_err(StoreError::from);
         // Checked after the read, because a range is marked as lost before its data is removed.
-        self.core.check_trusted(table, TokenRange { first: self.token, last: self.token }).and(found)
+        self.core.check_trusted(table, TokenRange::single(self.token)).and(found)
     }
 
     fn merge(&mut self, table: TableId, key: &[u8], record: &[u8]) -> Result<(), StoreError> {

@@ -146,6 +146,11 @@ impl TokenRange {
     /// The range that covers the whole ring.
     pub const ALL: TokenRange = TokenRange { first: Token(0), last: Token(u64::MAX) };
 
+    /// Returns the range that contains only `token`.
+    pub const fn single(token: Token) -> TokenRange {
+        TokenRange { first: token, last: token }
+    }
+
     /// Returns whether `token` is within the range.
     pub fn contains(&self, token: Token) -> bool {
         self.first <= token && token <= self.last

@@ -30,7 +30,7 @@ impl WatchScope {
     /// Returns the tokens of the scope.
     pub fn tokens(&self) -> TokenRange {
         match *self {
-            WatchScope::Partition { token, .. } => TokenRange { first: token, last: token },
+            WatchScope::Partition { token, .. } => TokenRange::single(token),
             WatchScope::Tokens(range) => range,
         }
     }

@@ -75,7 +75,7 @@ impl WatchReplica {
             let table = view.table(table).ok_or(ReplicaRejection::UnknownTable)?;
             let tokens = page.entries.iter().map(|entry| entry.token);
             let unowned = tokens.filter(|token| !view.owns(table, *token, to));
-            let unowned: TokenRanges = unowned.map(|first| TokenRange { first, last: first }).collect();
+            let unowned: TokenRanges = unowned.map(TokenRange::single).collect();
             // A node that joins or leaves is not ready for as long as the change waits. It is only a witness.
             let is_read_from = view.read_layout().is_none_or(|layout| layout.contains(to));
             if !unowned.is_empty() {
@@ -185,7 +185,7 @@ impl WatchReplica {
 
 /// Invariant L9: removes the records in `ranges` from a reply. `tokens` are those of the keys that were looked up.
 fn withhold(reply: &mut WatchReply, tokens: &[Token], ranges: &TokenRanges) {
-    let is_withheld = |token: Token| ranges.overlaps(TokenRange { first: token, last: token });
+    let is_withheld = |token: Token| ranges.overlaps(TokenRange::single(token));
     match reply {
         WatchReply::Changes { page, withheld, .. } => {
             let entries = page.entries.iter().filter(|entry| is_withheld(entry.token));

@@ -307,7 +307,7 @@ impl Exchange<'_> {
             // Data loss on this replica may have been detected since the exchange started, or during the read.
             let check = || {
                 rest.iter().take(RECORDS_MAX).try_for_each(|(token, ..)| {
-                    self.local.store.check_readable(self.table, TokenRange { first: *token, last: *token })
+                    self.local.store.check_readable(self.table, TokenRange::single(*token))
                 })
             };
             check()?;

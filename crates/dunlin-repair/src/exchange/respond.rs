@@ -162,8 +162,9 @@ impl Responder {
         read: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, ReplicaRejection> {
         ensure(tokens.len() <= RECORDS_MAX)?;
-        let at = |token: Token| TokenRange { first: token, last: token };
-        let check = || tokens.iter().try_for_each(|token| self.check_source(table, purpose, at(*token)));
+        let check = || {
+            tokens.iter().try_for_each(|token| self.check_source(table, purpose, TokenRange::single(*token)))
+        };
         check()?;
         let result = read.await.map_err(store_rejection)?;
         // A scrub may have dropped tombstones since the first check.

@@ -150,7 +150,7 @@ fn tokens_with_changes(
             let (page, _) = engine.scan(table, *range, from, PAGE_RECORDS, PAGE_BYTES, ReadMode::Blocking)?;
             for entry in &page.entries {
                 if paxos_state(&entry.record).is_some_and(|state| state.oldest_change().is_some()) {
-                    tokens.push(TokenRange { first: entry.token, last: entry.token });
+                    tokens.push(TokenRange::single(entry.token));
                 }
             }
             if !page.more {

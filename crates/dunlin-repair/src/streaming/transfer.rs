@@ -409,7 +409,7 @@ mod tests {
 
     #[test]
     fn each_range_has_one_source_per_round_and_sources_are_balanced() {
-        let ranges = (0..9).map(|first| TokenRange { first: Token(first), last: Token(first) });
+        let ranges = (0..9).map(|first| TokenRange::single(Token(first)));
         let gains: Vec<GainedRange> =
             ranges.map(|range| GainedRange { range, ..gain(&[1, 2, 3], &[]) }).collect();
         let sources = [host(1), host(2), host(3)].into();

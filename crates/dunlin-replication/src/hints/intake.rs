@@ -89,8 +89,8 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
     let Some(time) = PurgeTime::read(&*core.runtime, core.config.repair.purge_margin) else {
         return HintOutcome::Failed;
     };
-    let knows_horizon = view.is_read_from(table, token, core.me())
-        && core.ranges.may_serve(table, TokenRange { first: token, last: token });
+    let knows_horizon =
+        view.is_read_from(table, token, core.me()) && core.ranges.may_serve(table, TokenRange::single(token));
     let write = DeferredWrite { token, created: hint.created, since: hint.since(), knows_horizon };
     match core.ranges.admit(table, write, time) {
         WriteAdmission::Apply => {}

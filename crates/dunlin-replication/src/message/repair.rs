@@ -134,7 +134,7 @@ impl KeySlice {
     /// Returns the records of a [`TokenTail`] up to and including the key `upto`, or all of them.
     pub fn of_token(TokenTail { token, after, horizon }: TokenTail, upto: Option<Key>) -> KeySlice {
         let [after, upto] = [after, upto].map(|key| key.map(|key| (token, key)));
-        KeySlice { tokens: TokenRange { first: token, last: token }, after, upto, horizon }
+        KeySlice { tokens: TokenRange::single(token), after, upto, horizon }
     }
 }
 

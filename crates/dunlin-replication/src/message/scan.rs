@@ -132,7 +132,7 @@ impl ScanSource {
     pub fn tokens(&self) -> TokenRange {
         match *self {
             ScanSource::Tokens { range, .. } => range,
-            ScanSource::Partition { token, .. } => TokenRange { first: token, last: token },
+            ScanSource::Partition { token, .. } => TokenRange::single(token),
         }
     }
 }

@@ -51,7 +51,7 @@ impl WatchAction {
         match self {
             WatchAction::Changes { request, .. } => Some((request.table, request.scope.tokens())),
             WatchAction::Lookup { table, range, .. } => Some((*table, *range)),
-            WatchAction::Rows(at, _) => Some((at.table, TokenRange { first: at.token, last: at.token })),
+            WatchAction::Rows(at, _) => Some((at.table, TokenRange::single(at.token))),
             WatchAction::Notify(_) => None,
         }
     }

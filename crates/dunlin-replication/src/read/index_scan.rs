@@ -246,7 +246,7 @@ fn by_key(rows: ListedPartition<'_>) -> impl Iterator<Item = &[&IndexCandidate]>
 
 /// Returns whether every replica that was asked has listed every row alike, and one has filtered them.
 fn is_agreed(rows: ListedPartition<'_>, replicas: &[ReplicaCandidates]) -> bool {
-    let token = TokenRange { first: rows[0].token, last: rows[0].token };
+    let token = TokenRange::single(rows[0].token);
     let asked = replicas.iter().filter(|replica| replica.tokens.overlaps(token)).count();
     by_key(rows).all(|versions| {
         versions.len() == asked

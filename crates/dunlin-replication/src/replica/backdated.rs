@@ -10,7 +10,7 @@ use dunlin_types::{Micros, Record, TokenRange};
 #[inline]
 pub(crate) fn note_write(core: &ReplicationCore, write: &MergeRequest) {
     let at = &write.at;
-    if !core.ranges.may_serve(at.table, TokenRange { first: at.token, last: at.token }) {
+    if !core.ranges.may_serve(at.table, TokenRange::single(at.token)) {
         note_untrusted(core, write);
     }
 }

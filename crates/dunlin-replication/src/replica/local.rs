@@ -64,7 +64,7 @@ impl LocalReplica {
         slice: Option<&Slice>,
     ) -> MaybeReady<Result<Option<RecordBytes>, StoreError>> {
         let table = at.table;
-        let range = TokenRange { first: at.token, last: at.token };
+        let range = TokenRange::single(at.token);
         if let Err(error) = self.store.check_readable(table, range) {
             return MaybeReady::ready(Err(error));
         }
@@ -213,7 +213,7 @@ impl LocalReplica {
 
     /// Returns whether the token has lost data, and with it perhaps a floor.
     fn may_have_lost_floor(&self, at: KeyRef<'_>) -> bool {
-        self.store.check_readable(at.table, TokenRange { first: at.token, last: at.token }).is_err()
+        self.store.check_readable(at.table, TokenRange::single(at.token)).is_err()
     }
 
     /// Fails if the write adds an element at or below a floor, or to a row that cannot be read.

@@ -144,7 +144,7 @@ fn scan_is_abandoned_when_its_sender_times_out() {
     let replica = &node.handler;
     let range = ScanReplicaRequest {
         table: cluster.siblings.id,
-        range: TokenRange { first: Token(0), last: Token(0) },
+        range: TokenRange::single(Token(0)),
         after: None,
         limit: 10,
         bytes: 1000,

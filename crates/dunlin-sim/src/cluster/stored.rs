@@ -25,7 +25,7 @@ pub(super) async fn stored_keys(mut nodes: Vec<&Node>, table: TableId) -> Result
 
 /// Returns the time of the latest range tombstone over a row, if there is one.
 pub(super) fn range_deleted_at(engine: &Engine, table: TableId, token: Token, row: &Key) -> Option<Hlc> {
-    let (tokens, suffix) = (TokenRange { first: token, last: token }, key::split(row.as_bytes())?.1);
+    let (tokens, suffix) = (TokenRange::single(token), key::split(row.as_bytes())?.1);
     let next = |after: Option<&Key>| {
         let page = engine.scan(table, tokens, after.map(|key| (token, key)), 1, 1, ReadMode::Background);
         let entry = page.ok()?.0.entries.pop()?;

@@ -136,7 +136,7 @@ impl CandidateSearch<'_, '_> {
         let mut flow = ControlFlow::Continue(());
         if prefix == self.partition {
             let CandidateSearch { engine, table, request, mode, .. } = *self;
-            let range = TokenRange { first: token, last: token };
+            let range = TokenRange::single(token);
             let end = [prefix, &[END]].concat();
             let expected = request.candidates as usize;
             let read =
@@ -163,7 +163,7 @@ impl CandidateSearch<'_, '_> {
             let is_unwanted_static = is_on_rows && suffix == [STATICS];
             !Record::is_range_tombstones(record)
                 && !is_unwanted_static
-                && self.request.tokens.overlaps(TokenRange { first: token, last: token })
+                && self.request.tokens.overlaps(TokenRange::single(token))
                 && verdict(&mut self.leading, key, record) != RowVerdict::Skip
         };
         let Some(record) = record.filter(is_candidate) else { return ControlFlow::Continue(()) };

@@ -104,7 +104,7 @@ impl WatchRound<'_> {
         partition: &Key,
         slice: Slice,
     ) -> Result<Option<RecordBytes>, Box<Failure>> {
-        let owners = self.owners(TokenRange { first: token, last: token })?;
+        let owners = self.owners(TokenRange::single(token))?;
         let mut calls = OwnerCalls::new(self, &owners, |reply| match reply {
             WatchReply::Rows(rows) if rows.iter().all(|rows| rows.check().is_ok()) => Some(rows),
             _ => None,

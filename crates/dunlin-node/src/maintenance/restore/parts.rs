@@ -141,7 +141,7 @@ impl RestoreParts {
         let starts: BTreeSet<u64> =
             ranges.flat_map(|range| [range.first.0, range.last.0.saturating_add(1)]).chain([0]).collect();
         starts.into_iter().all(|token| {
-            let at = TokenRange { first: Token(token), last: Token(token) };
+            let at = TokenRange::single(Token(token));
             let mut surplus = lacking.clone();
             for (part, center) in self.all.iter().zip(&centers).filter(|(part, _)| part.held.overlaps(at)) {
                 *surplus.entry(center).or_default() += if part.trusted.overlaps(at) { -1 } else { 1 };

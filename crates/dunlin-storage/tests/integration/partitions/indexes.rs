@@ -141,7 +141,7 @@ fn check_random_lookup(engine: &Engine, rng: &mut EngineTestRng, index: IndexId,
     let terms = term(first)..=term(if rng.below(2) == 0 { first } else { byte(rng, values) });
     let ranges = match rng.below(3) {
         0 => vec![TokenRange::ALL],
-        1 => vec![TokenRange { first: one, last: one }],
+        1 => vec![TokenRange::single(one)],
         _ => TokenRange::ALL.split(9).into_iter().filter(|_| rng.below(2) == 0).collect(),
     };
     let mode = [ReadMode::Memory, ReadMode::PageCache, ReadMode::Blocking, ReadMode::Background]
