@@ -187,6 +187,8 @@ pub(super) struct PurgeState {
     pub(super) latest: Micros,
     /// Upper bound of all horizons.
     pub(super) highest: Micros,
+    /// Highest floor of any vnode.
+    pub(super) highest_floor: Micros,
     /// Last time at which a horizon in the future was lowered.
     pub(super) corrected_at: Micros,
     pub(super) status: SaveStatus,
@@ -205,6 +207,7 @@ impl PurgeState {
                 vnode.ahead = vnode.ahead.max(ahead);
             }
         }
+        state.highest_floor = state.max_of(VnodeState::floor);
         state
     }
 
@@ -223,9 +226,11 @@ impl PurgeState {
         self.highest = self.highest.max(allowed);
         let Some(vnode) = self.entry(table, owned.range) else { return false };
         let has_risen = vnode.raise(|vnode| vnode.allowed = vnode.allowed.max(allowed));
+        let floor = vnode.floor();
         if vnode.allowed > vnode.saving {
             self.status = SaveStatus::Unsaved;
         }
+        self.highest_floor = self.highest_floor.max(floor);
         has_risen
     }
 
@@ -288,6 +293,7 @@ impl PurgeState {
         {
             vnode.horizon = horizon;
             self.highest = self.highest.max(horizon);
+            self.highest_floor = self.highest_floor.max(horizon);
             self.status = SaveStatus::Unsaved;
         }
     }
@@ -297,6 +303,7 @@ impl PurgeState {
             && let Some(vnode) = self.entry(table, range)
         {
             vnode.raise_floor(floor);
+            self.highest_floor = self.highest_floor.max(floor);
             self.status = SaveStatus::Unsaved;
         }
     }
@@ -325,8 +332,8 @@ impl PurgeState {
     }
 
     fn note_changed_horizons(&mut self) {
-        let horizons = self.tables.values().flat_map(BTreeMap::values).map(VnodeState::horizon_to_save);
-        self.highest = horizons.max().unwrap_or_default();
+        self.highest = self.max_of(VnodeState::horizon_to_save);
+        self.highest_floor = self.max_of(VnodeState::floor);
         self.status = SaveStatus::Unsaved;
     }
 
@@ -338,6 +345,7 @@ impl PurgeState {
         is_member: &dyn Fn(&HostId) -> bool,
     ) -> bool {
         let Some(vnodes) = self.tables.get_mut(&table) else { return false };
+        let count_before = self.vnode_count;
         let mut had_limit = false;
         vnodes.retain(|_, vnode| {
             vnode.repair_times.retain(|peer, _| is_member(peer));
@@ -351,11 +359,15 @@ impl PurgeState {
         if vnodes.is_empty() {
             self.tables.remove(&table);
         }
+        if self.vnode_count < count_before {
+            self.highest_floor = self.max_of(VnodeState::floor);
+        }
         had_limit
     }
 
     /// Returns the horizons to write.
     pub(super) fn begin_save(&mut self) -> RepairRecords {
+        debug_assert_eq!(self.highest_floor, self.max_of(VnodeState::floor));
         self.status.begin();
         for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
             vnode.saving = vnode.horizon_to_save();
@@ -375,6 +387,7 @@ impl PurgeState {
             for vnode in vnodes.values_mut() {
                 vnode.ahead_status.end();
                 has_risen |= vnode.raise(|vnode| vnode.saved = vnode.saving);
+                self.highest_floor = self.highest_floor.max(vnode.floor());
             }
             risen.extend(has_risen.then_some(*table));
         }
@@ -463,8 +476,8 @@ impl PurgeState {
         made < horizon && horizon <= now
     }
 
-    pub(super) fn highest_floor(&self) -> Micros {
-        self.tables.values().flat_map(BTreeMap::values).map(VnodeState::floor).max().unwrap_or_default()
+    fn max_of(&self, time: fn(&VnodeState) -> Micros) -> Micros {
+        self.tables.values().flat_map(BTreeMap::values).map(time).max().unwrap_or_default()
     }
 
     pub(super) fn purged(&self, table: TableId, range: TokenRange, peer: HostId, time: PurgeTime) -> Purged {

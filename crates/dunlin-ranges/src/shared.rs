@@ -27,6 +27,7 @@ struct PublishedRanges {
     incomplete: ArcSwap<IncompleteRanges>,
     late_before: AtomicU64,
     highest_horizon: AtomicU64,
+    highest_floor: AtomicU64,
     resyncs: AtomicU64,
 }
 
@@ -63,6 +64,7 @@ impl Ranges {
                 incomplete: ArcSwap::from_pointee(states.incomplete().clone()),
                 late_before: AtomicU64::new(states.late_before().0),
                 highest_horizon: AtomicU64::new(states.highest_horizon().0),
+                highest_floor: AtomicU64::new(states.highest_floor().0),
                 resyncs: AtomicU64::new(0),
             },
             states: Mutex::new(states),
@@ -90,6 +92,7 @@ impl Ranges {
     pub fn update(&self, step: impl FnOnce(&mut RangeStates) -> RangeEffects) {
         let mut states = self.states.lock();
         let (late_before, highest_horizon) = (states.late_before(), states.highest_horizon());
+        let highest_floor = states.highest_floor();
         let RangeEffects { limits, has_trust_changed, has_resynced, .. } = step(&mut states);
         let published = &self.published;
         if states.late_before() > late_before {
@@ -97,6 +100,9 @@ impl Ranges {
         }
         if states.highest_horizon() != highest_horizon {
             published.highest_horizon.store(states.highest_horizon().0, Ordering::Relaxed);
+        }
+        if states.highest_floor() != highest_floor {
+            published.highest_floor.store(states.highest_floor().0, Ordering::Relaxed);
         }
         // Pairs with the fence in `note_tombstone`: either a write sees the new bound, or whatever reads the replica
         // after this call sees the write.
@@ -138,6 +144,12 @@ impl Ranges {
             let now = now();
             self.states.lock().is_outdated(table, token, made, now)
         }
+    }
+
+    /// Returns [`RangeStates::highest_floor`]. Costs one atomic load.
+    #[inline]
+    pub fn highest_floor(&self) -> Micros {
+        Micros(self.published.highest_floor.load(Ordering::Relaxed))
     }
 
     /// Records that this node is about to send a write with an old timestamp, which a resynchronisation must wait for.

@@ -426,7 +426,7 @@ impl RangeStates {
 
     /// Returns the highest floor of any vnode. It lies in the future if the clocks were once ahead.
     pub fn highest_floor(&self) -> Micros {
-        self.purge.highest_floor()
+        self.purge.highest_floor
     }
 
     /// Returns what a vnode reports to `peer` as purged. [`RangeEvent::TimeSeen`] must have been applied for `time`.

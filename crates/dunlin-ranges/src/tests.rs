@@ -207,6 +207,20 @@ fn horizon_in_the_future_is_lowered_and_the_floor_stays() {
 }
 
 #[test]
+fn highest_floor_follows_the_vnodes() {
+    let node = TestNode::new();
+    node.allow(&[], 50);
+    assert_eq!(node.ranges.highest_floor(), Micros(50));
+    node.apply(RangeEvent::HorizonInherited(range(20, 29), Micros(60)));
+    assert_eq!(node.ranges.highest_floor(), Micros(60));
+    node.apply(RangeEvent::FloorInherited(range(20, 29), Micros(70)));
+    assert_eq!(node.ranges.highest_floor(), Micros(70));
+    assert_eq!(node.reopen(LastRun::Unclean).ranges.highest_floor(), Micros(70));
+    node.apply(RangeEvent::Pruned(&|owned| owned == RANGE, &|_| true));
+    assert_eq!(node.ranges.highest_floor(), Micros(50));
+}
+
+#[test]
 fn purge_limit_and_waiters_wait_for_the_disk() {
     let node = TestNode::new();
     node.ranges.apply(TABLE, RangeEvent::PurgeAllowed(&[(&vnode(RANGE, &[]), Micros(50))]));
