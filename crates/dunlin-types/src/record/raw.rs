@@ -47,6 +47,19 @@ pub struct RecordView {
 }
 
 impl RecordView {
+    const EMPTY: RecordView = RecordView {
+        written_min: Micros(u64::MAX),
+        written_max: Micros(0),
+        tombstone: true,
+        expires_min: None,
+        dead_at: Some(Micros(0)),
+        oldest_deletion: None,
+        has_elements: false,
+        has_floor: false,
+        is_single_cell: false,
+        has_siblings: false,
+    };
+
     /// Extracts the timestamps from an encoded record. A last_write_wins record that parses is canonical; for
     /// siblings, the order and coverage of dots are not checked ([`Record::decode`] checks them).
     ///
@@ -56,18 +69,7 @@ impl RecordView {
     pub fn parse(bytes: &[u8]) -> Result<RecordView, DecodeError> {
         let mut reader = ByteReader::from_slice(bytes);
         let bad = reader.error("record kind");
-        let mut view = RecordView {
-            written_min: Micros(u64::MAX),
-            written_max: Micros(0),
-            tombstone: true,
-            expires_min: None,
-            dead_at: Some(Micros(0)),
-            oldest_deletion: None,
-            has_elements: false,
-            has_floor: false,
-            is_single_cell: false,
-            has_siblings: false,
-        };
+        let mut view = RecordView::EMPTY;
         match reader.u8("record kind")? {
             Record::SIBLINGS => {
                 view.has_siblings = true;
@@ -77,23 +79,7 @@ impl RecordView {
             }
             Record::LATEST => {
                 let origin = Origin::read(&mut reader)?;
-                let value = RawValue::read(&mut reader, origin)?;
-                view.add(value);
-                view.is_single_cell = value.data.is_some_and(is_single_cell);
-                let mut dead_min = view.dead_at;
-                // A corrupt row is ignored here and reported when it is read.
-                if !view.is_single_cell
-                    && let Ok(times) = RawRow::open(value).and_then(RawRow::times)
-                {
-                    view.has_elements = times.has_elements;
-                    view.has_floor = times.has_floor;
-                    view.written_min = view.written_min.min(times.earliest);
-                    view.dead_at =
-                        view.dead_at.filter(|_| !times.has_floor).map(|at| at.max(times.local_deletion));
-                    // Invariant R8: the earliest time counts, because a merge may supersede all other cells.
-                    dead_min = times.dead_min.or(dead_min);
-                }
-                view.oldest_deletion = dead_min.map(|at| at.max(value.written));
+                view.add_row(RawValue::read(&mut reader, origin)?);
             }
             Record::RANGE_TOMBSTONES => {
                 let ranges = RangeTombstones::read(&mut reader)?;
@@ -129,6 +115,26 @@ impl RecordView {
     /// age of its causal context is therefore unknown.
     pub fn purgeable_at(&self) -> Option<Micros> {
         self.dead_at.map(|at| at.max(self.written_max)).filter(|at| *at > Micros(0))
+    }
+
+    /// Adds the value of a last_write_wins record to an empty view.
+    #[inline(always)]
+    fn add_row(&mut self, value: RawValue<'_>) {
+        self.add(value);
+        self.is_single_cell = value.data.is_some_and(is_single_cell);
+        let mut dead_min = self.dead_at;
+        // A corrupt row is ignored here and reported when it is read.
+        if !self.is_single_cell
+            && let Ok(times) = RawRow::open(value).and_then(RawRow::times)
+        {
+            self.has_elements = times.has_elements;
+            self.has_floor = times.has_floor;
+            self.written_min = self.written_min.min(times.earliest);
+            self.dead_at = self.dead_at.filter(|_| !times.has_floor).map(|at| at.max(times.local_deletion));
+            // Invariant R8: the earliest time counts, because a merge may supersede all other cells.
+            dead_min = times.dead_min.or(dead_min);
+        }
+        self.oldest_deletion = dead_min.map(|at| at.max(value.written));
     }
 
     fn add_member(&mut self, member: &RecordView) {
@@ -169,8 +175,13 @@ impl Record {
             |value: &RecordValue| (value.data.is_none() || value.expires.is_some()).then_some(value.written);
         match self {
             Record::Siblings(set) => set.values().iter().filter_map(|(_, value)| of(value)).min(),
-            Record::Latest(_) | Record::RangeTombstones(_) => {
-                self.with_bytes(RecordView::parse).ok()?.oldest_deletion
+            Record::Latest(latest) => {
+                let mut view = RecordView::EMPTY;
+                view.add_row(latest.as_raw());
+                view.oldest_deletion
+            }
+            Record::RangeTombstones(ranges) => {
+                ranges.intervals().iter().map(|(_, written)| ranges.local_deletion_time.max(*written)).min()
             }
             Record::Paxos(_) => self.is_tombstone().then(|| self.written_max()),
             Record::Bundle(bundle) => bundle.records().filter_map(Record::oldest_deletion).min(),
