@@ -8,7 +8,7 @@ use super::token_locks::{PinnedRecords, TokenLocks};
 use crate::LogPosition;
 use crate::entry::decode;
 use crate::error::EngineError;
-use crate::members::{check_key, for_each_stored};
+use crate::members::{SplitWrite, check_key};
 use crate::options::ReadMode;
 use bytes::Bytes;
 use dunlin_types::record::raw;
@@ -192,7 +192,7 @@ impl Engine {
         })?;
         // Checked and decoded first, because nothing may fail after the write.
         let mut for_pins = Vec::new();
-        for_each_stored(at.key, record, |key, record| {
+        SplitWrite::of(at.key, record)?.visit(|key, record| {
             if pinned.find(KeyRef { key, ..at }).is_some() {
                 let decoded = decode(&Bytes::copy_from_slice(record), "the record being written", 0)?;
                 for_pins.push((key.to_vec(), decoded));

@@ -23,9 +23,8 @@ use super::RwLock;
 use super::atomic::{AtomicU64, Ordering};
 use crate::LogPosition;
 use crate::error::EngineError;
-use crate::members::for_each_stored;
+use crate::members::SplitWrite;
 use crate::terms::TermExtractor;
-use dunlin_types::record::raw::floor_max;
 use dunlin_types::schema::IndexId;
 use dunlin_types::{Hlc, Micros, Token};
 use postings::{MemtableIndex, RecordTerms, comparable_record};
@@ -121,16 +120,18 @@ impl Memtable {
         visible: LogPosition,
         mut on_change: impl FnMut(&[u8], &[u8]),
     ) -> Result<u64, EngineError> {
+        let stored = SplitWrite::of(key, record)?;
+        // An upper bound, so it may rise before the records are visible.
+        if let Some(floor) = stored.floor_max() {
+            self.floor_max.fetch_max(floor.0, Ordering::AcqRel);
+        }
         let mut shard = self.shards[shard_of(token)].write();
         let before = shard.bytes();
         let mut index_bytes = 0;
-        for_each_stored(key, record, |key, record| {
+        stored.visit(|key, record| {
             // Check with a plain load first, so that most writes avoid a contended read-modify-write.
             if self.start.load(Ordering::Relaxed) > logged.0 {
                 self.start.fetch_min(logged.0, Ordering::AcqRel);
-            }
-            if let Some(floor) = floor_max(record) {
-                self.floor_max.fetch_max(floor.0, Ordering::AcqRel);
             }
             let positions = EntryPositions { visible, changed: logged };
             let effect = match self.indexes.is_empty() {
