@@ -2,10 +2,9 @@
 
 use super::{HintOrigin, HintStore};
 use crate::core::ReplicationCore;
-use crate::message::MergeRequest;
 use crate::message::ReplicaRejection;
 use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
-use crate::replica::backdated::note_write;
+use crate::replica::backdated::note_hint;
 use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
 use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
@@ -98,7 +97,7 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
         WriteAdmission::Later => return HintOutcome::Failed,
     }
     let record = RecordBytes::from_record(&hint.record);
-    note_write(core, &MergeRequest::repair(hint.at.clone(), record.clone(), hint.created));
+    note_hint(core, &hint, &record);
     let merged = core.local.merge(hint.at.borrowed(), &record, Durability::Synced).await;
     // An exchange may have started and read the replica since the admission.
     core.ranges.note_tombstone(table, token, write.deleted_from(time));

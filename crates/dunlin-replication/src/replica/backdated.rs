@@ -1,9 +1,10 @@
 //! Reports the backdated writes to ranges that are not trusted, so that their resynchronisation does not delete them.
 
 use crate::core::ReplicationCore;
+use crate::message::hints::Hint;
 use crate::message::{MergeReason, MergeRequest};
 use dunlin_ranges::{BackdatedWrite, RangeEvent};
-use dunlin_types::{Micros, Record, TokenRange};
+use dunlin_types::{Micros, Record, RecordBytes, TokenRange};
 
 /// Takes note of a client's write or a restored record, before it is merged. Costs one atomic load while the node trusts
 /// all its data.
@@ -12,6 +13,13 @@ pub(crate) fn note_write(core: &ReplicationCore, write: &MergeRequest) {
     let at = &write.at;
     if !core.ranges.may_serve(at.table, TokenRange::single(at.token)) {
         note_untrusted(core, write);
+    }
+}
+
+/// Like [`note_write`], for a hint whose encoded record is `record`.
+pub(crate) fn note_hint(core: &ReplicationCore, hint: &Hint, record: &RecordBytes) {
+    if !core.ranges.may_serve(hint.at.table, TokenRange::single(hint.at.token)) {
+        note_untrusted(core, &MergeRequest::repair(hint.at.clone(), record.clone(), hint.created));
     }
 }
 
