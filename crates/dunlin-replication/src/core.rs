@@ -214,7 +214,7 @@ impl ReplicationCore {
             let view = self.views.peek();
             view.read == 0 && !view.is_read_from(request.at.table, request.at.token, view.me)
         };
-        if record.has_elements && is_new_owner() { Micros(0) } else { self.backdated_before(request.made) }
+        if !record.has_elements || is_new_owner() { Micros(0) } else { self.backdated_before(request.made) }
     }
 }
 
