@@ -104,7 +104,9 @@ async fn dispatch(
     let outcome = match operation {
         // The latency of Paxos is not recorded: it includes the wait for other statements on the partition, which a
         // lower limit would not shorten. Rounds would only decide fewer statements each.
-        Operation::Write(write) if write.cas.is_some() => return boxed(cas::execute(services, write)).await,
+        Operation::Write(write) if write.cas.is_some() => {
+            return boxed(cas::execute(services, write, started)).await;
+        }
         Operation::Write(write) => write::put(services, write, started, diagnostics).await,
         Operation::Select(request) if request.is_unbounded() => {
             let read = boxed(select::select(&metering, request, started, diagnostics));
@@ -135,10 +137,8 @@ async fn dispatch(
         }
     };
     // A timed-out statement indicates load just as a slow one does.
-    if matches!(
-        outcome,
-        Ok(_) | Err(QueryError { code: ErrorCode::WriteTimeout | ErrorCode::ReadTimeout, .. })
-    ) {
+    let code = outcome.as_ref().err().map(|error| error.code);
+    if matches!(code, None | Some(ErrorCode::WriteTimeout | ErrorCode::ReadTimeout)) {
         let now = services.runtime().mono();
         permit.record_latency(now, now.since(started));
     }

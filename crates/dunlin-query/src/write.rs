@@ -248,7 +248,10 @@ async fn replan_batch(
 /// Decides the write to each partition on its own. Receipts belong to a partition, so the writes can share a request id.
 async fn counter_batch(services: &ClientServices, batch: BatchOperation) -> Result<QueryResult, QueryError> {
     let id = batch.writes[0].request.filter(|id| batch.writes.iter().all(|write| write.request == Some(*id)));
-    let execute = |mut write| async move { cas::execute(services, &mut write).await.map(drop) };
+    let execute = |mut write| async move {
+        let started = services.runtime().mono();
+        cas::execute(services, &mut write, started).await.map(drop)
+    };
     write_each(services, batch.writes, batch.origins, execute).await.map_err(|error| error.with_request(id))
 }
 

@@ -20,45 +20,51 @@ use crate::result::QueryResult;
 use crate::services::ClientServices;
 use dunlin_cas::{CasOutcome, CasRequest};
 use dunlin_cql::operation::WriteOperation;
-use dunlin_types::Consistency;
+use dunlin_types::{Consistency, MonoTime};
 use std::sync::Arc;
+use std::time::Duration;
 
-/// Executes a write that has a [`WriteOperation::cas`], and consumes its changes.
+/// Executes a write that has a [`WriteOperation::cas`], and consumes its changes. Its timeout counts from `started`.
 pub(crate) async fn execute(
     services: &ClientServices,
     write: &mut WriteOperation,
+    started: MonoTime,
 ) -> Result<QueryResult, QueryError> {
     let is_conditional = write.is_conditional();
     let cas = write.cas.take().unwrap_or_default();
-    let statement = CasStatement::take_from(write, &cas);
-    let table = &write.table;
+    let mut statement = CasStatement::take_from(write, &cas);
     let partition = &write.mutation.partition;
-    let reads = statement.reads(table);
     // These levels need every data centre anyway.
     let reaches_all = matches!(write.consistency, Consistency::All | Consistency::EachQuorum);
-    let shard_deletions =
-        if reaches_all && table.has_counters() { statement.encode_deletions() } else { None };
-    let (statement, fingerprint) = statement.encode(&cas.generated);
-    let mut request = CasRequest {
-        table: Arc::clone(table),
-        partition: partition.clone(),
-        reads,
-        statement,
-        shard_deletions,
-        fingerprint,
-        request_id: write.request.map(|id| id.into_bytes()),
-        serial: cas.serial,
-        consistency: write.consistency,
-        timeout: write.timeout.unwrap_or(services.settings.write_timeout.get()),
-    };
-    let deadline = services.runtime().mono().after(request.timeout);
+    let timeout = write.timeout.unwrap_or(services.settings.write_timeout.get());
+    let mut elapsed = Duration::ZERO;
     let outcome = loop {
-        let outcome = services.proposer.compare_and_set(request.clone()).await;
-        if outcome.is_ok() || !follow_truncation(services, &mut request.table) {
+        let table = &write.table;
+        let reads = statement.reads(table);
+        let shard_deletions =
+            if reaches_all && table.has_counters() { statement.encode_deletions() } else { None };
+        let (encoded, fingerprint) = statement.encode(&cas.generated);
+        let request = CasRequest {
+            table: Arc::clone(table),
+            partition: partition.clone(),
+            reads,
+            statement: encoded.clone(),
+            shard_deletions,
+            fingerprint,
+            request_id: write.request.map(|id| id.into_bytes()),
+            serial: cas.serial,
+            consistency: write.consistency,
+            timeout: timeout.saturating_sub(elapsed),
+        };
+        let outcome = services.proposer.compare_and_set(request).await;
+        if outcome.is_ok() || !follow_truncation(services, &mut write.table) {
             break outcome;
         }
-        request.timeout = deadline.since(services.runtime().mono());
+        // A repetition is rare, so it decodes the statement instead of every write keeping a copy of its request.
+        let Ok(decoded) = CasStatement::decode(&encoded) else { break outcome };
+        (statement, elapsed) = (decoded, services.runtime().mono().since(started));
     };
+    let table = &write.table;
     let result = match outcome
         .map_err(|error| services.key_error(*error, table, partition).with_request(write.request))?
     {
