@@ -26,6 +26,8 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Pause after each table, to let other tasks run.
 const BETWEEN_TABLES: Duration = Duration::from_millis(1);
+/// Number of tables whose horizons are compared with the time before other tasks may run.
+const TABLES_PER_YIELD: usize = 16;
 /// A purge limit advances in steps of `1 / STEPS` of the minimum tombstone lifetime, because each step costs an fsync.
 /// The check interval is likewise `1 / STEPS` of the margin.
 const STEPS: u32 = 16;
@@ -154,9 +156,11 @@ impl TombstonePurger {
     async fn correct_horizons(&self) {
         let ReplicationCore { runtime, ranges, .. } = self.node.core();
         self.node.repairer.correct_future_horizons().await;
-        for table in ranges.read(RangeStates::repaired_tables) {
-            let Some(time) = self.node.repairer.reader.time() else { return };
-            ranges.apply(table, RangeEvent::TimeSeen(TokenRange::ALL, time));
+        for tables in ranges.read(RangeStates::repaired_tables).chunks(TABLES_PER_YIELD) {
+            for table in tables {
+                let Some(time) = self.node.repairer.reader.time() else { return };
+                ranges.apply(*table, RangeEvent::TimeSeen(TokenRange::ALL, time));
+            }
             runtime.yield_now().await;
         }
     }
