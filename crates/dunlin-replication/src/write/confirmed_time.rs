@@ -1,7 +1,8 @@
-//! The wait of a write for a time that a majority of the members confirms.
+//! The wait of a write or a watch for a time that a majority of the members confirms.
 
 use crate::core::ReplicationCore;
-use crate::quorum::errors::not_applied;
+use crate::quorum::errors::with_applied;
+use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::wait_confirmed;
 use dunlin_types::{ClusterError, Consistency, ErrorCode, Micros};
 use std::time::Duration;
@@ -12,13 +13,29 @@ pub(crate) async fn confirmed_time(
     level: Consistency,
     timeout: Duration,
 ) -> Result<Micros, Box<ClusterError>> {
+    let now = wait_for_time(core, "this write", level, timeout).await;
+    now.map_err(|error| with_applied(error, WriteApplied::No))
+}
+
+/// Waits for a confirmed time for half of a request's `timeout` (invariant T1).
+///
+/// # Errors
+///
+/// Fails with `UNAVAILABLE` if there is none by then. The message calls the request `subject`.
+pub async fn wait_for_time(
+    core: &ReplicationCore,
+    subject: &str,
+    level: Consistency,
+    timeout: Duration,
+) -> Result<Micros, Box<ClusterError>> {
     let now = wait_confirmed(&*core.runtime, timeout / 2).await;
     now.ok_or_else(|| {
         let message = format!(
-            "no majority of the nodes confirms the clock of {}, and this write depends on the time: use \
+            "no majority of the nodes confirms the clock of {}, and {subject} depends on the time: use \
              another node, and check NTP",
             core.views.load().name_of(core.me())
         );
-        not_applied(ErrorCode::Unavailable, message, level)
+        let error = ClusterError::new(ErrorCode::Unavailable, message);
+        Box::new(ClusterError { consistency: Some(level), ..error })
     })
 }

@@ -15,7 +15,7 @@
 //! other tables, `nested_ranges` may split a range after `version`.
 
 mod conditional;
-pub(crate) mod confirmed_time;
+pub mod confirmed_time;
 pub(crate) mod coordinate;
 pub(crate) mod dedup;
 pub(crate) mod fold;

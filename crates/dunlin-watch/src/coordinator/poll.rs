@@ -15,10 +15,11 @@ use dunlin_replication::message::watch::{WatchAction, WatchReply};
 use dunlin_replication::quorum::failure::Failure;
 use dunlin_replication::quorum::stale_layout::LayoutRetry;
 use dunlin_replication::view::View;
+use dunlin_replication::write::confirmed_time::wait_for_time;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::runtime::{self, CLOCK_ERROR_MAX, boxed};
 use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest};
-use dunlin_types::{ClusterError, Consistency, ErrorCode, HostId, Micros, MonoTime};
+use dunlin_types::{ClusterError, Consistency, HostId, Micros, MonoTime};
 use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -85,9 +86,10 @@ impl WatchCoordinator {
         let table = &*request.table;
         let view = self.core.views.load();
         self.coordinator.table_view(&view, table)?;
+        // Invariant T1: a wrong time would reset the watcher, or hide the age of its token.
         let now = match core.runtime.confirmed(CLOCK_ERROR_MAX) {
             Some(now) => now,
-            None => boxed(self.wait_for_time(request.consistency, request.timeout / 2)).await?,
+            None => boxed(wait_for_time(core, "a watch", request.consistency, request.timeout)).await?,
         };
         let layout = view.newest_layout().expect("`table_view` fails without a layout");
         let tokens = WatchTokens::new(layout, table, &request.scope);
@@ -122,20 +124,6 @@ impl WatchCoordinator {
             }
             Err(PollFailure::Read(failure)) => Err(failure.into_read_error()),
         }
-    }
-
-    /// Invariant T1: waits for a confirmed time. A wrong one would reset the watcher, or hide the age of its token.
-    async fn wait_for_time(&self, level: Consistency, wait: Duration) -> Result<Micros, Box<ClusterError>> {
-        runtime::wait_confirmed(&*self.core.runtime, wait).await.ok_or_else(|| {
-            let message = format!(
-                "no majority of the nodes confirms the clock of {}, and a watch depends on the time: use \
-                 another node, and check NTP",
-                self.core.views.load().name_of(self.core.me())
-            );
-            let mut error = ClusterError::new(ErrorCode::Unavailable, message);
-            error.consistency = Some(level);
-            Box::new(error)
-        })
     }
 }
 
