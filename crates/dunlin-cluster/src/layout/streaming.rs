@@ -202,6 +202,10 @@ impl RangeStreamer {
 
     /// Invariant L10: returns whether the nodes that respond now lack a quorum in the proposed ring layout. Once the last
     /// node has synced, it cannot be withdrawn, and the failure detector may not have noticed yet.
+    ///
+    /// Unlike in the choice of a replica for a request, a rejection counts as a response. A new owner rejects pings
+    /// until it has joined. And a layout is withdrawn only for a node that gossip shows as down, so a wait for one that
+    /// is up but does not serve could last indefinitely.
     async fn lacks_quorum(&self) -> bool {
         let Some(repairer) = self.repairer.get() else { return false };
         let (core, view) = (repairer.core(), self.core.views.load());
