@@ -121,7 +121,7 @@ impl OperatorTasks {
                 }
             };
             let result = work(engine, &tables, &mut report)?;
-            tasks.with(id, |state| (state.result, state.share) = (json!(result), 1.0));
+            tasks.set_result(id, json!(result));
             Ok(())
         });
         let tasks = Arc::clone(self);
@@ -134,11 +134,7 @@ impl OperatorTasks {
             drop(preparation);
             let queued = store.upgrade().map(|store| store.run_long(job));
             let error = async { queued.ok_or(StoreError::Stopping)?.await }.await.err().map(work::reason);
-            tasks.with(id, |state| {
-                // If the task succeeded anyway, the cancellation came too late and its error is cleared.
-                state.error = error.map(|error| state.error.take().unwrap_or(error));
-                (state.running, state.eta_s) = (false, None);
-            });
+            tasks.finish(id, error);
         };
         drop(node.runtime.spawn("operator", Box::pin(task)));
         Ok(first)
@@ -172,13 +168,7 @@ impl OperatorTasks {
                     break Err(work::reason(StoreError::Stopping));
                 }
             };
-            tasks.with(id, |state| {
-                match outcome {
-                    Ok(result) => (state.result, state.share, state.error) = (result, 1.0, None),
-                    Err(error) => state.error = state.error.take().or(Some(error)),
-                }
-                (state.running, state.eta_s) = (false, None);
-            });
+            tasks.finish(id, outcome.map(|result| tasks.set_result(id, result)).err());
         };
         drop(node.runtime.spawn("operator", Box::pin(task)));
         Ok(first)
@@ -198,6 +188,18 @@ impl OperatorTasks {
             "ids are unique, and old tasks are evicted"
         );
         Ok(task)
+    }
+
+    fn set_result(&self, id: u64, result: serde_json::Value) {
+        self.with(id, |state| (state.result, state.share) = (result, 1.0));
+    }
+
+    /// Marks a task as finished. A cancelled task keeps the error of the cancellation, unless it succeeded anyway.
+    fn finish(&self, id: u64, error: Option<String>) {
+        self.with(id, |state| {
+            state.error = error.map(|error| state.error.take().unwrap_or(error));
+            (state.running, state.eta_s) = (false, None);
+        });
     }
 
     /// `cancel` signals a cancellation by setting the task's error.
