@@ -124,6 +124,11 @@ impl ChangeKind {
         }
     }
 
+    /// Returns whether this is a write that gives an element of a collection a value.
+    pub fn adds_element(&self) -> bool {
+        self.elements().iter().any(|element| element.parts().1.is_some())
+    }
+
     /// Returns whether this is a write without cells or elements.
     pub fn is_empty(&self) -> bool {
         matches!(self, ChangeKind::Write { cells, elements, .. } if cells.is_empty() && elements.is_empty())

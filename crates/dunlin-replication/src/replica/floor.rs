@@ -21,9 +21,7 @@ impl AddedElements {
     pub fn of(write: &Record) -> Vec<AddedElements> {
         let of_row = |suffix: &Bytes, record: &Record| {
             let mut elements = latest_row(record)?;
-            elements.retain(|cell| {
-                !cell.path.is_empty() && cell.value.data.is_some() && cell.origin == Origin::Client
-            });
+            elements.retain(|cell| cell.adds_element() && cell.origin == Origin::Client);
             (!elements.cells().is_empty()).then(|| AddedElements { suffix: suffix.clone(), elements })
         };
         match write {

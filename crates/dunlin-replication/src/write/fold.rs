@@ -92,9 +92,9 @@ impl Coordinator {
         level: Consistency,
         timeout: Duration,
     ) -> Result<bool, Box<ClusterError>> {
-        let is_element = |cell: &RowCell| !cell.path.is_empty() && cell.value.data.is_some();
         let has_floor = record.with_bytes(floor_max).is_some();
-        let Some(row) = latest_row(&record).filter(|row| has_floor || row.cells().iter().any(is_element))
+        let Some(row) =
+            latest_row(&record).filter(|row| has_floor || row.cells().iter().any(RowCell::adds_element))
         else {
             return self.restore_record(table, key, record, level, timeout).await.map(|()| true);
         };
@@ -119,7 +119,7 @@ impl Coordinator {
         // Not an error, because a retry could find the elements just before the fold hides them.
         let is_at_risk = |cell: &RowCell| {
             let floor = after.floor(cell.column);
-            is_element(cell)
+            cell.adds_element()
                 && Some(cell.value.written) <= floor
                 && floor > stored.floor(cell.column).max(row.floor(cell.column))
         };

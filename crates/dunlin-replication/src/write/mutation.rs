@@ -70,13 +70,12 @@ impl PutRequest {
     pub(crate) fn adds_element_before(&self, time: Micros) -> bool {
         let mut old =
             self.mutation.changes.iter().filter(|change| change.timestamp.is_some_and(|at| at < time));
-        old.any(|change| change.kind.elements().iter().any(|element| element.parts().1.is_some()))
+        old.any(|change| change.kind.adds_element())
     }
 
     /// Returns whether the request adds an element.
     pub(crate) fn adds_element(&self) -> bool {
-        let mut elements = self.mutation.changes.iter().flat_map(|change| change.kind.elements());
-        elements.any(|element| element.parts().1.is_some())
+        self.mutation.changes.iter().any(|change| change.kind.adds_element())
     }
 
     /// Returns the ranges that the request deletes.

@@ -27,6 +27,11 @@ impl RowCell {
     /// Minimum size of an encoded element without its path and data: the flags and the length of the path.
     pub(crate) const OVERHEAD_BYTES_MIN: usize = 2;
 
+    /// Returns whether the cell is an element that has a value, which may have expired.
+    pub fn adds_element(&self) -> bool {
+        !self.path.is_empty() && self.value.data.is_some()
+    }
+
     /// Returns a lower bound of the cell's encoded size, in bytes.
     pub(crate) fn encoded_bytes_min(&self) -> usize {
         RowCell::OVERHEAD_BYTES_MIN + self.path.len() + self.value.data_bytes()
