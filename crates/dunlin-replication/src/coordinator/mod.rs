@@ -62,6 +62,14 @@ pub struct WriteTime {
     pub written: Hlc,
 }
 
+impl WriteTime {
+    /// Returns the time of a write to a `siblings` table that this node makes now.
+    pub(crate) fn of_sibling(core: &ReplicationCore) -> WriteTime {
+        let wall = core.runtime.wall();
+        WriteTime { wall, written: core.local.sibling_time(wall) }
+    }
+}
+
 /// Result of a write that met its consistency level.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PutOutcome {

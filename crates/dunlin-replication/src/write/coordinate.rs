@@ -78,8 +78,7 @@ impl Coordinator {
             let value = request.rows.last().and_then(|row| row.value.as_deref());
             return Ok(context_with(request.last_context(), write.mark, value, &target.table.def));
         }
-        let wall = core.runtime.wall();
-        let now = WriteTime { wall, written: core.local.sibling_time(wall) };
+        let now = WriteTime::of_sibling(core);
         let nothing = request.rows.iter().map(|_| PriorRow::default()).collect();
         let (record, dot) =
             Versioner::new(core, &target.table.def).add_sibling(request, nothing, Author::NonReplica, now)?;

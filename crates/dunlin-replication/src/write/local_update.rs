@@ -88,8 +88,7 @@ impl AssignmentAttempt<'_> {
     fn assign(&self, old: Option<Record>) -> Result<(Record, Version), StoreError> {
         let CoordinatedWrite { coordinator, request, ref target, .. } = *self.write;
         let core = &*coordinator.core;
-        let wall = core.runtime.wall();
-        let now = WriteTime { wall, written: core.local.sibling_time(wall) };
+        let now = WriteTime::of_sibling(core);
         let detach_threshold_bytes =
             if core.runtime.buggify("write_alone") { 0 } else { DETACH_THRESHOLD_BYTES };
         let priors = match self.observed {
