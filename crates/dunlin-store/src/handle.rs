@@ -10,7 +10,6 @@ use crate::warnings::BacklogMonitor;
 use dunlin_replication::replica::store::{ReplicaStore, StoreError, StoreFuture};
 use dunlin_storage::Engine;
 use dunlin_types::runtime::{SharedRuntime, TaskHandle, blocking};
-use dunlin_types::{Durability, KeyRef, Record, RecordBytes};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -142,18 +141,6 @@ impl StoreHandle {
     /// Fails if the job fails or the store is stopping.
     pub fn run_long(&self, job: EngineJob) -> StoreFuture<()> {
         Arc::clone(&self.background.driver).run_long(job)
-    }
-
-    /// Merges a record as if it came from another replica. Callable from any thread; the record becomes
-    /// durable with the next commit.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the store is stopping or overloaded, or if the engine rejects the write.
-    pub fn restore_record(&self, at: KeyRef<'_>, record: &Record) -> Result<(), StoreError> {
-        self.core
-            .apply_merge(at, &RecordBytes::from_record(record), Durability::Buffered, &self.queue)
-            .map(drop)
     }
 
     /// Returns whether the store is shutting down.

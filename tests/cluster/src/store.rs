@@ -141,7 +141,9 @@ impl FaultyStore {
     /// Merges a record whatever the faults. It is committed with the next operation, which makes this the quick way
     /// to store many.
     pub fn load(&self, at: KeyRef<'_>, record: &Record) {
-        self.with(at.table).restore_record(at, record).expect("the store accepts the record");
+        let merged = self.with(at.table).merge(at, &RecordBytes::from_record(record), Durability::Buffered);
+        // The record is merged at once. The future only reports a rejection, or waits for the commit.
+        merged.now_or_never().transpose().expect("the store accepts the record");
     }
 
     /// Returns the record of a key in any table.
