@@ -262,7 +262,7 @@ fn stored_definitions(engine: &Engine, ids: &[TableId]) -> Result<Vec<String>, E
 
 /// Checks that the key columns and fields in `schema` have the names that they have in `source`, or in one of the
 /// `known` definitions of the same table. Both are stored by position, so only that tells a rename from another
-/// table or type.
+/// table or type (invariant D6).
 fn check_names(schema: &Schema, source: &TableDef, known: &[TableDef]) -> Result<(), AdminError> {
     let definitions = || std::iter::once(source).chain(known);
     let key = |def: &TableDef| def.primary_key().iter().map(|column| column.name.clone()).collect::<Vec<_>>();
