@@ -1,6 +1,6 @@
 //! A cluster with one table that has clustering columns, and short forms of its writes and reads.
 
-use crate::cluster::{RequestTestCluster, host, key};
+use crate::cluster::{RequestTestCluster, host, key, member};
 use bytes::Bytes;
 use dunlin_replication::coordinator::{GetRequest, PutRequest};
 use dunlin_types::mutation::{Change, ChangeKind, Mutation};
@@ -116,6 +116,13 @@ impl RequestTestCluster {
     /// Returns the write times of the records of the `rows` table on one node.
     pub fn write_times(&self, node: usize) -> BTreeSet<Micros> {
         self.nodes[node].store.contents(self.rows.id).values().map(Record::written_max).collect()
+    }
+
+    /// Gives a node old data: makes it the only member of a layout that it alone knows, and writes to it.
+    pub async fn put_alone(&self, node: usize, request: PutRequest) {
+        let alone = Arc::new(self.layout.next(3, vec![member(node)], Vec::new()));
+        self.set_layouts(node, &[&alone], 3);
+        self.put(node, PutRequest { consistency: Consistency::One, ..request }).await.unwrap();
     }
 
     /// Writes through node 1, whose clock is set ahead, without node 0 noticing.

@@ -286,10 +286,7 @@ fn joining_owner_votes_without_its_old_data_while_another_owner_is_down() {
         let next = Arc::new(cluster.layout.next(3, (1..4).map(member).collect(), Vec::new()));
         cluster.sim.run(async {
             if has_old_data {
-                let alone = Arc::new(cluster.layout.next(3, vec![member(3)], Vec::new()));
-                cluster.set_layouts(3, &[&alone], 3);
-                let old = cluster.mutate("p", [set(1, 1, "deleted")]);
-                cluster.put(3, PutRequest { consistency: Consistency::One, ..old }).await.unwrap();
+                cluster.put_alone(3, cluster.mutate("p", [set(1, 1, "deleted")])).await;
             }
             (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
             cluster.nodes[3].readiness.set_not_ready(NotReadyReason::Joining, "");

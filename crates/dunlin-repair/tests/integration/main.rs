@@ -9,7 +9,7 @@ use cluster::{RepairTestCluster, TABLE, address, host, schema, text_table, view}
 use dunlin_ranges::RangeEvent;
 use dunlin_repair::streaming::resync::ResyncOutcome;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
-use dunlin_repair::{PairOutcome, PairReport, RepairScope};
+use dunlin_repair::{PairOutcome, PairReport, RepairError, RepairScope};
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
@@ -20,6 +20,7 @@ use dunlin_types::runtime::timeout;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{
     Durability, Key, KeyAddress, Micros, Record, RecordBytes, RecordValue, TableId, Token, TokenRange,
+    TokenRanges,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -114,16 +115,18 @@ fn purged(cluster: &RepairTestCluster, node: usize, before: u64) {
     }
 }
 
+fn try_resync(cluster: &RepairTestCluster, node: usize) -> Result<ResyncOutcome, RepairError> {
+    let (node, lost) = (&cluster.nodes[node], TokenRanges::from(TokenRange::ALL));
+    cluster.sim.run(dunlin_repair::streaming::resync::resync(
+        &node.repairer,
+        TABLE,
+        &lost,
+        node.core.runtime.mono(),
+    ))
+}
+
 fn resync(cluster: &RepairTestCluster, node: usize) -> ResyncOutcome {
-    cluster
-        .sim
-        .run(dunlin_repair::streaming::resync::resync(
-            &cluster.nodes[node].repairer,
-            TABLE,
-            &TokenRange::ALL.into(),
-            cluster.nodes[node].core.runtime.mono(),
-        ))
-        .unwrap()
+    try_resync(cluster, node).unwrap()
 }
 
 #[test]
@@ -239,17 +242,7 @@ fn resync_deletes_nothing_if_the_other_owner_loses_data_during_its_last_read() {
     let store = cluster.nodes[1].store.clone();
     let lose_data = Box::new(move || store.needs_resync.store(true, Ordering::Relaxed));
     cluster.sim.after(counted.sim.now() - 50 * MILLISECOND, lose_data);
-    assert!(
-        cluster
-            .sim
-            .run(dunlin_repair::streaming::resync::resync(
-                &cluster.nodes[0].repairer,
-                TABLE,
-                &TokenRange::ALL.into(),
-                cluster.nodes[0].core.runtime.mono()
-            ))
-            .is_err()
-    );
+    assert!(try_resync(&cluster, 0).is_err());
     assert!(cluster.contents(0).values().all(|record| !record.is_tombstone()));
 }
 
@@ -257,17 +250,7 @@ fn resync_deletes_nothing_if_the_other_owner_loses_data_during_its_last_read() {
 fn resync_fails_if_an_owner_is_unreachable() {
     let cluster = RepairTestCluster::new(3, 3);
     cluster.set_down(2);
-    assert!(
-        cluster
-            .sim
-            .run(dunlin_repair::streaming::resync::resync(
-                &cluster.nodes[0].repairer,
-                TABLE,
-                &TokenRange::ALL.into(),
-                cluster.nodes[0].core.runtime.mono()
-            ))
-            .is_err()
-    );
+    assert!(try_resync(&cluster, 0).is_err());
 }
 
 #[test]

@@ -146,21 +146,24 @@ fn corruption_of_the_only_replica_is_reported() {
     });
 }
 
+/// Starts the only node of a cluster, and waits until it may serve all its ranges.
+async fn start_alone(hub: &Arc<Hub>, fs: &MemFs) -> Arc<Node> {
+    let node = start(hub, fs, config(1, 1), 1);
+    until("one node", || is_converged(std::slice::from_ref(&node), 1) && node.ranges.is_all_trusted()).await;
+    node
+}
+
 #[test]
 fn tables_with_a_lost_schema_are_kept_and_reported() {
     run(async {
         let (hub, fs) = (Arc::new(Hub::default()), MemFs::new());
-        let node = start(&hub, &fs, config(1, 1), 1);
-        until("one node", || is_converged(std::slice::from_ref(&node), 1) && node.ranges.is_all_trusted())
-            .await;
+        let node = start_alone(&hub, &fs).await;
         ok(&node, "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'kept')").await;
         stop(node).await;
         let schema = read_file(&fs, "system/schema").expect("a schema");
         fs.remove("system/schema").expect("the schema file exists");
 
-        let node = start(&hub, &fs, config(1, 1), 1);
-        until("one node", || is_converged(std::slice::from_ref(&node), 1) && node.ranges.is_all_trusted())
-            .await;
+        let node = start_alone(&hub, &fs).await;
         let lines = warnings(&node);
         assert!(lines.contains("tables/dunlin/kv contains a table that is not in the schema"), "{lines}");
         // Schema changes made in the meantime must not remove the orphaned table.
@@ -174,16 +177,12 @@ fn tables_with_a_lost_schema_are_kept_and_reported() {
         stop(node).await;
         let without = fs.fork();
         replace_file(&fs, "system/schema", &schema).expect("the old schema");
-        let node = start(&hub, &fs, config(1, 1), 1);
-        until("one node", || is_converged(std::slice::from_ref(&node), 1) && node.ranges.is_all_trusted())
-            .await;
+        let node = start_alone(&hub, &fs).await;
         assert!(ok(&node, "SELECT value FROM dunlin.kv WHERE key = 'k'").await.contains("kept"));
         stop(node).await;
 
         // Without a schema backup, creating the table again recovers its data.
-        let node = start(&hub, &without, config(1, 1), 1);
-        until("one node", || is_converged(std::slice::from_ref(&node), 1) && node.ranges.is_all_trusted())
-            .await;
+        let node = start_alone(&hub, &without).await;
         for statement in [
             "CREATE KEYSPACE dunlin WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
             "CREATE TABLE dunlin.kv (key text PRIMARY KEY, value text)",

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::hub::{Hub, run};
-use crate::support::{address, config, is_converged, ok, start, start_to_replace, stop, until};
+use crate::support::{address, config, is_converged, ok, params, start, start_to_replace, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_admin::{PlanResponse, StatusResponse};
 use dunlin_node::Node;
@@ -50,10 +50,6 @@ async fn stop_last(nodes: &mut Vec<Arc<Node>>) {
         nodes.iter().all(|node| node.view().alive.len() == nodes.len())
     })
     .await;
-}
-
-fn params(named: &[(&str, &str)]) -> Params {
-    named.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
 fn admin(node: &Arc<Node>) -> AdminApi {

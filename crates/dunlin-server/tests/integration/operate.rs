@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::hub::{Hub, run, run_in_real_time};
-use crate::support::{address, config, is_converged, ok, start, until};
+use crate::support::{address, config, is_converged, ok, params, start, until};
 use dunlin_admin::params::Params;
 use dunlin_admin::{
     EndpointsResponse, ExplainResponse, PlanResponse, ProxyHistograms, StagedResponse, StatusResponse,
@@ -30,10 +30,6 @@ async fn cluster_of(count: u16, config: impl Fn(u16) -> Config) -> (Arc<Hub>, Ve
     let nodes: Vec<_> = (1..=count).map(|i| start(&hub, &MemFs::new(), config(i), i)).collect();
     until("every node in one layout", || is_converged(&nodes, count.into())).await;
     (hub, nodes)
-}
-
-fn params(named: &[(&str, &str)]) -> Params {
-    named.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
 async fn query<T: DeserializeOwned>(node: &Arc<Node>, endpoint: &str, named: &[(&str, &str)]) -> T {

@@ -3,11 +3,11 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    address, config, is_converged, now, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until,
+    address, config, fast_purge_config, is_converged, now, ok, sleep, start, start_cluster, stop, stop_all,
+    three_disks, until,
 };
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
-use dunlin_node::config::Config;
 use dunlin_server::AdminApi;
 use dunlin_storage::Engine;
 use dunlin_storage::fs::replace_file;
@@ -19,15 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const KEYS: usize = 40;
-
-/// Returns a configuration that repairs about twice per second and keeps tombstones for one second.
-fn fast_purge_config(i: u16) -> Config {
-    let mut config = config(i, 3);
-    config.cluster.vnodes = 16;
-    config.repair.interval_s = 1;
-    config.repair.purge_margin_s = 1;
-    config
-}
 
 async fn cluster() -> (Arc<Hub>, Vec<Arc<Node>>) {
     let hub = Arc::new(Hub::default());

@@ -2,11 +2,10 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until,
+    config, fast_purge_config, is_converged, ok, params, sleep, start, start_cluster, stop, stop_all,
+    three_disks, until, warns,
 };
-use dunlin_admin::params::Params;
 use dunlin_node::Node;
-use dunlin_node::config::Config;
 use dunlin_node::maintenance::restore::{RestoreParams, TableRestore};
 use dunlin_ranges::RangeEvent;
 use dunlin_server::AdminApi;
@@ -17,13 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const ROWS: usize = 20;
-
-/// Returns the configuration of node `i` of three, which repairs and purges within seconds.
-fn fast_purge_config(i: u16) -> Config {
-    let mut config = config(i, 3);
-    (config.cluster.vnodes, config.repair.interval_s, config.repair.purge_margin_s) = (16, 1, 1);
-    config
-}
 
 fn table_id(node: &Node) -> TableId {
     node.view().schema.table("dunlin", "t").expect("the table").id
@@ -45,10 +37,6 @@ async fn remove(nodes: &[Arc<Node>], verb: &str) -> String {
     ok(&nodes[0], &format!("{verb} dunlin.t")).await;
     until("the snapshots", || nodes.iter().all(|n| !n.store.engine().tables().contains(&table))).await;
     format!("dropped-dunlin.t-{table}")
-}
-
-fn params(pairs: &[(&str, &str)]) -> Params {
-    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
 async fn snapshot(node: &Arc<Node>) {
@@ -196,11 +184,7 @@ fn owners_wait_if_one_was_restored_from_before_a_purge() {
         }
         let nodes: Vec<_> =
             (1..).zip(&disks).map(|(i, disk)| start(&hub, disk, fast_purge_config(i), i)).collect();
-        let waits = |node: &Arc<Node>| {
-            let status = AdminApi::new(node.clone(), None, None).show("status", &Params::new());
-            status.is_ok_and(|status| status["attention"].to_string().contains("n3 has the oldest"))
-        };
-        until("all nodes wait", || nodes.iter().all(waits)).await;
+        until("all nodes wait", || nodes.iter().all(|node| warns(node, "n3 has the oldest"))).await;
         stop_all(&nodes).await;
     });
 }

@@ -2,11 +2,9 @@
 
 use crate::hub::{Hub, run};
 use crate::support::{
-    config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until,
+    config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until, warns,
 };
-use dunlin_admin::params::Params;
 use dunlin_node::Node;
-use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::snapshot;
 use dunlin_testkit::fs::{FsFault, MemFs};
@@ -102,11 +100,7 @@ fn snapshots_far_apart_are_merged_only_on_request() {
         // The first node only knows that it has lost data, as after a scrub.
         replace_file(&disks[0], snapshot::RESTORED, b"").expect("the marker is written");
         let mut nodes = start_all(&hub, &disks);
-        let waits = |node: &Arc<Node>| {
-            let status = AdminApi::new(node.clone(), None, None).show("status", &Params::new());
-            status.is_ok_and(|status| status["attention"].to_string().contains("n3 has the oldest"))
-        };
-        until("all nodes wait", || nodes.iter().all(waits)).await;
+        until("all nodes wait", || nodes.iter().all(|node| warns(node, "n3 has the oldest"))).await;
         stop(nodes.pop().expect("the third")).await;
         replace_file(&disks[2], snapshot::RESTORED, b"").expect("the marker is written");
         nodes.push(start(&hub, &disks[2], config(3, 3), 3));

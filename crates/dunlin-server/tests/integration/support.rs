@@ -1,9 +1,11 @@
 //! Test harness that runs whole nodes in one process, with in-memory disks.
 
 use crate::hub::{Hub, environment};
+use dunlin_admin::params::Params;
 use dunlin_cluster::{JoinMode, NameResolver};
 use dunlin_node::config::{Config, Size};
 use dunlin_node::{Node, NodeParts};
+use dunlin_server::AdminApi;
 use dunlin_storage::fs::Fs;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::MonoTime;
@@ -37,6 +39,15 @@ pub fn config(i: u16, seeds: u16) -> Config {
     // Keep segments small: each node preallocates them, here in memory.
     config.storage.log_segment_size = Size::mib(1);
     config.node.name = format!("n{i}");
+    config
+}
+
+/// Returns a configuration that repairs about twice per second and keeps tombstones for one second.
+pub fn fast_purge_config(i: u16) -> Config {
+    let mut config = config(i, 3);
+    config.cluster.vnodes = 16;
+    config.repair.interval_s = 1;
+    config.repair.purge_margin_s = 1;
     config
 }
 
@@ -182,6 +193,17 @@ pub fn is_converged(nodes: &[Arc<Node>], count: usize) -> bool {
             && view.layouts[0].members.len() == count
             && view.alive.len() == count
     })
+}
+
+/// Returns the parameters of an admin request.
+pub fn params(named: &[(&str, &str)]) -> Params {
+    named.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+}
+
+/// Returns whether the node's status has a warning that contains `text`.
+pub fn warns(node: &Arc<Node>, text: &str) -> bool {
+    let status = AdminApi::new(node.clone(), None, None).show("status", &Params::new());
+    status.is_ok_and(|status| status["attention"].to_string().contains(text))
 }
 
 /// Executes a statement that must succeed, and returns the reply as text.

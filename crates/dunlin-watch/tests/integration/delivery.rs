@@ -197,12 +197,9 @@ fn new_owner_is_read_from_its_first_record() {
 fn new_owner_with_old_data_reports_nothing_until_it_is_read_from() {
     let cluster = WatchCluster::new(RequestTestCluster::with_joiners(3, 4, 3).with_wide_table(LastWriteWins));
     let next = Arc::new(cluster.layout.next(3, (1..4).map(member).collect(), Vec::new()));
-    let alone = Arc::new(cluster.layout.next(3, vec![member(3)], Vec::new()));
     let mut watcher = TestWatcher::new(&cluster, 10);
     cluster.sim.run(async {
-        cluster.set_layouts(3, &[&alone], 3);
-        let old = cluster.mutate("p", [set(0, 1, "withheld")]);
-        cluster.put(3, PutRequest { consistency: Consistency::One, ..old }).await.unwrap();
+        cluster.put_alone(3, cluster.mutate("p", [set(0, 1, "withheld")])).await;
         (0..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
         cluster.nodes[3].store.needs_resync.store(true, Ordering::Relaxed);
         cluster.link(2, LinkState::Unreachable);
@@ -219,13 +216,10 @@ fn new_owner_with_old_data_reports_nothing_until_it_is_read_from() {
 fn joining_node_with_data_of_other_ranges_counts_while_an_owner_is_down() {
     let cluster = WatchCluster::new(RequestTestCluster::with_joiners(4, 5, 3).with_wide_table(LastWriteWins));
     let next = Arc::new(cluster.layout.next(3, (0..5).map(member).collect(), Vec::new()));
-    let alone = Arc::new(cluster.layout.next(3, vec![member(4)], Vec::new()));
     let mut watcher = TestWatcher::new(&cluster, 10);
     cluster.sim.run(async {
-        cluster.set_layouts(4, &[&alone], 3);
         for partition in 0..20 {
-            let old = cluster.mutate(&format!("p{partition}"), [set(0, 1, "v")]);
-            cluster.put(4, PutRequest { consistency: Consistency::One, ..old }).await.unwrap();
+            cluster.put_alone(4, cluster.mutate(&format!("p{partition}"), [set(0, 1, "v")])).await;
         }
         (0..5).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next], 2));
         cluster.nodes[4].readiness.set_not_ready(NotReadyReason::Joining, "");

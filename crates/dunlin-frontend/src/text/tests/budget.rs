@@ -1,6 +1,6 @@
 //! Tests of the limits on the work and the memory of one statement.
 
-use super::session::TestShell;
+use super::session::{TestShell, succeed};
 use super::{TestNode, run};
 use dunlin_cql::{Body, CqlReply};
 use dunlin_query::ClientSettings;
@@ -11,12 +11,6 @@ use std::sync::atomic::Ordering;
 
 const ROWS: usize = 30;
 const VALUE_BYTES: usize = 20_000;
-
-async fn succeed(shell: &mut TestShell, statement: &str) -> CqlReply {
-    let reply = shell.reply(statement).await;
-    assert_eq!(reply.code(), None, "{statement:.200}: {reply:?}");
-    reply
-}
 
 async fn count_polls(shell: &mut TestShell, statement: &str) -> (CqlReply, usize) {
     let (mut reply, mut polls) = (pin!(succeed(shell, statement)), 0);

@@ -35,6 +35,13 @@ impl TestShell {
     }
 }
 
+/// Executes a statement that must succeed.
+pub async fn succeed(shell: &mut TestShell, statement: &str) -> CqlReply {
+    let reply = shell.reply(statement).await;
+    assert_eq!(reply.code(), None, "{statement:.200}: {reply:?}");
+    reply
+}
+
 /// The future is moved in full to where it runs, so its size matters.
 #[test]
 fn statement_future_is_small() {

@@ -1,16 +1,11 @@
 //! Tests of statements that were planned before a `TRUNCATE`, and run after it.
 
-use super::session::TestShell;
+use super::session::{TestShell, succeed};
 use super::{TestNode, run};
 use dunlin_query::{PlannedStatement, QueryError, QueryResult, execute};
 use dunlin_types::ErrorCode;
 
 const MODES: [&str; 2] = ["siblings", "last_write_wins"];
-
-async fn succeed(shell: &mut TestShell, statement: &str) {
-    let reply = shell.reply(statement).await;
-    assert_eq!(reply.code(), None, "{statement}: {reply:?}");
-}
 
 /// Starts a node with a table `t` that has the rows 1 and 2 in partition 1.
 async fn filled(mode: &str) -> (TestNode, TestShell) {

@@ -2,11 +2,11 @@
 
 use super::pipe::TestPipe;
 use super::roles::node_with_roles;
-use super::session::TestShell;
+use super::session::{TestShell, succeed};
 use super::{TestNode, run};
 use crate::receive_budget::ReceiveBudget;
 use crate::text::connection::TextConnection;
-use dunlin_cql::{Body, CqlReply};
+use dunlin_cql::Body;
 use dunlin_query::{ClientSettings, execute};
 use dunlin_types::ErrorCode;
 use futures::future::join;
@@ -76,12 +76,6 @@ impl TestWatcher {
         };
         join(self.poll("60s"), interrupt).await.0.map(|rows| rows.join("; "))
     }
-}
-
-async fn succeed(shell: &mut TestShell, statement: &str) -> CqlReply {
-    let reply = shell.reply(statement).await;
-    assert_eq!(reply.code(), None, "{statement}: {reply:?}");
-    reply
 }
 
 async fn watch_new_table(definition: &str, statement: &str) -> (TestNode, TestWatcher) {
