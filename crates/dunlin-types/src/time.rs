@@ -123,6 +123,13 @@ mod tests {
     }
 
     #[test]
+    fn adding_and_subtracting_a_duration_saturates() {
+        let both = |duration| [Micros(5000).before(duration), Micros(5000).after(duration)];
+        assert_eq!(both(Duration::from_millis(2)), [Micros(3000), Micros(7000)]);
+        assert_eq!(both(Duration::MAX), [Micros(0), Micros(u64::MAX)]);
+    }
+
+    #[test]
     fn ticks_increase_while_the_wall_clock_stands_still() {
         let clock = HlcClock::default();
         let mut last = clock.tick(NOON);

@@ -101,7 +101,7 @@ fn first_flush_needs_no_new_directory_on_the_volume_of_the_commit_log() {
     driver.start().expect("open");
     let existing = driver.fs.list(file_digests::DIR).expect("the digests");
     driver.fs.set_hook(Some(Box::new(move |operation| {
-        let name = operation.path.strip_prefix("commitlog/digests/")?;
+        let name = operation.path.strip_prefix(file_digests::DIR)?.strip_prefix('/')?;
         let is_new =
             operation.kind == FsOperationKind::CreateDir && existing.iter().all(|dir| dir.name != name);
         is_new.then_some(FsFault::Error(ErrorKind::StorageFull))

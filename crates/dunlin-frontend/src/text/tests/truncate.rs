@@ -78,7 +78,7 @@ fn context_from_before_supersedes_no_later_write() {
 fn reads_and_pages_continue_in_the_emptied_table() {
     run(async {
         for mode in MODES {
-            let (node, shell) = filled(mode).await;
+            let (node, mut shell) = filled(mode).await;
             let mut first = shell.session.prepare("SELECT v FROM t WHERE p = 1").await.unwrap();
             let dunlin_cql::Operation::Select(select) = &mut first.operation else { panic!("not a read") };
             select.page_rows = Some(1);
@@ -86,6 +86,9 @@ fn reads_and_pages_continue_in_the_emptied_table() {
             let Ok(QueryResult::Rows(first)) = first else { panic!("{first:?}") };
             let next = format!("SELECT v FROM t WHERE p = 1 USING PAGE '{}'", first.page.unwrap());
             for read in ["SELECT v FROM t WHERE p = 1 AND c = 1", "SELECT v FROM t", &next] {
+                for c in [1, 2] {
+                    succeed(&mut shell, &format!("INSERT INTO t (p, c, v) VALUES (1, {c}, 0)")).await;
+                }
                 let result = run_after(&node, read, &["TRUNCATE t"]).await;
                 assert!(
                     matches!(&result, Ok(QueryResult::Rows(found)) if found.rows.is_empty()),
