@@ -225,9 +225,9 @@ impl ChangeRows<'_> {
             [] | [STATICS] => KeyValues::new(),
             _ => clustering_values(&self.select.table, &key.bytes().slice_ref(suffix))?,
         };
-        // Only the key spells a decimal in the same way for all siblings and deletions of a row.
-        for cells in &mut row.versions {
-            cells.remove(self.select.table.clustering());
+        // Clients recognise the siblings of a row by their equal keys.
+        for column in self.select.table.clustering() {
+            row.unify_key_value(column.id);
         }
         let change = if row.versions.is_empty() { WatchChange::Delete } else { WatchChange::Row };
         let partition = Key::new(key.bytes().slice_ref(prefix)).map_err(corrupt_record)?;

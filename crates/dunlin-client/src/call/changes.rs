@@ -27,7 +27,8 @@ pub struct ChangeBatch {
 
 /// A change to apply to a copy of the watched rows. Applying it again is harmless.
 ///
-/// The static values of a partition are a row of their own, whose key is the partition key alone.
+/// The static values of a partition are a row of their own, whose key is the partition key alone. Compare `decimal`
+/// clustering values by value: a row that was written with `1.50` is deleted with `1.5`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TableChange {
     /// Remove all watched rows. Those that exist follow.

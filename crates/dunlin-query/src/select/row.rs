@@ -21,10 +21,6 @@ impl LiveCells {
         self.0.binary_search_by_key(&column, |cell| cell.0).ok().map(|at| &self.0[at].1)
     }
 
-    pub fn remove(&mut self, columns: &[ColumnDef]) {
-        self.0.retain(|(id, _)| columns.iter().all(|column| column.id != *id));
-    }
-
     /// Returns the size of the values and blocks.
     pub fn bytes(&self) -> usize {
         self.0.iter().map(|(_, value)| value.data.as_ref().map_or(0, Bytes::len)).sum()
@@ -59,6 +55,20 @@ pub(crate) struct DecodedRow {
     pub context: Option<Box<Context>>,
     /// Highest id of a column with a cell, live or not. It may belong to a later definition of the table.
     pub last_column: ColumnId,
+}
+
+impl DecodedRow {
+    /// Gives all siblings the latest written form of a clustering value, such as `1.50` where one has `1.5`.
+    pub fn unify_key_value(&mut self, column: ColumnId) {
+        let forms = self.versions.iter().filter_map(|cells| cells.get(column));
+        let Some(latest) = forms.max_by_key(|form| form.written).cloned() else { return };
+        for LiveCells(cells) in &mut self.versions {
+            match cells.binary_search_by_key(&column, |cell| cell.0) {
+                Ok(at) => cells[at].1 = latest.clone(),
+                Err(at) => cells.insert(at, (column, latest.clone())),
+            }
+        }
+    }
 }
 
 /// Settings with which one statement decodes records.
@@ -229,4 +239,24 @@ pub(crate) fn corrupt_record(error: impl std::fmt::Display) -> QueryError {
         ErrorCode::ReadFailure,
         format!("corrupt record: cannot decode the data stored for a key: {error}"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn siblings_get_the_latest_form_of_a_key_value() {
+        let form = |written: u64, text: &'static str| {
+            let value =
+                RecordValue { written: Micros(written), expires: None, data: Some(Bytes::from(text)) };
+            LiveCells([(2, value)].into_iter().collect())
+        };
+        let versions = [form(1, "1.500"), form(2, "1.50"), LiveCells::default()].into_iter().collect();
+        let mut row = DecodedRow { versions, ..DecodedRow::default() };
+        row.unify_key_value(2);
+        for cells in &row.versions {
+            assert_eq!(cells.get(2).unwrap().data, Some(Bytes::from("1.50")));
+        }
+    }
 }

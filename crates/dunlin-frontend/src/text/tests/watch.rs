@@ -173,12 +173,12 @@ fn first_static_column_keeps_the_token_valid_and_is_not_skipped() {
 }
 
 #[test]
-fn decimal_clustering_value_has_one_spelling() {
+fn decimal_clustering_value_of_a_live_row_keeps_its_scale() {
     run(async {
         for mode in ["siblings", "last_write_wins"] {
             let table = format!("(k int, c decimal, v int, PRIMARY KEY (k, c)) WITH conflicts = '{mode}'");
             let (_, mut watcher) = watch_new_table(&table, "WATCH * FROM t").await;
-            watcher.check("UPDATE t SET v = 3 WHERE k = 1 AND c = 2.50", "row 1 2.5 3").await;
+            watcher.check("UPDATE t SET v = 3 WHERE k = 1 AND c = 2.50", "row 1 2.50 3").await;
             watcher.check("DELETE FROM t WHERE k = 1 AND c = 2.500", "delete 1 2.5").await;
         }
     });
