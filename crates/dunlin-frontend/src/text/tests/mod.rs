@@ -68,6 +68,8 @@ pub struct TestRuntime {
     pub ending: AtomicBool,
     /// Makes reads yield after every row.
     pub always_yields: AtomicBool,
+    /// Whether a majority confirms the wall clock.
+    pub is_confirmed: AtomicBool,
 }
 
 impl TestRuntime {
@@ -78,6 +80,7 @@ impl TestRuntime {
             ahead_us: AtomicU64::new(0),
             ending: AtomicBool::new(false),
             always_yields: AtomicBool::new(false),
+            is_confirmed: AtomicBool::new(true),
         }
     }
 }
@@ -88,6 +91,9 @@ impl Clock for TestRuntime {
     }
     fn wall(&self) -> Micros {
         Micros(EPOCH_US + self.ahead_us.load(Ordering::Relaxed) + self.start.elapsed().as_micros() as u64)
+    }
+    fn confirmed(&self, _tolerance: Duration) -> Option<Micros> {
+        self.is_confirmed.load(Ordering::Relaxed).then(|| self.wall())
     }
 }
 

@@ -11,6 +11,7 @@ use dunlin_query::{ClientSettings, execute};
 use dunlin_types::ErrorCode;
 use futures::future::join;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -169,6 +170,23 @@ fn first_static_column_keeps_the_token_valid_and_is_not_skipped() {
             node.backend.views.set(before);
             assert_eq!(watcher.poll("0s").await, Err(ErrorCode::NotReady));
         }
+    });
+}
+
+#[test]
+fn poll_waits_for_a_confirmed_time_and_keeps_its_position() {
+    run(async {
+        let (node, mut watcher) = watch_new_table("(k int PRIMARY KEY, v int)", "WATCH * FROM t").await;
+        succeed(&mut watcher.shell, "INSERT INTO t (k, v) VALUES (1, 2)").await;
+        let confirm = |is_confirmed: bool| node.runtime.is_confirmed.store(is_confirmed, Ordering::Relaxed);
+        confirm(false);
+        let rejected = watcher.shell.text(&watcher.text("0s AND TIMEOUT 200ms")).await;
+        assert!(rejected.contains("a watch depends on the time"), "{rejected}");
+        let correction = async {
+            tokio::time::sleep(Duration::from_millis(30)).await;
+            confirm(true);
+        };
+        assert_eq!(join(watcher.changes(), correction).await.0, "row 1 2");
     });
 }
 
