@@ -2,7 +2,7 @@
 
 use crate::limits::TIMESTAMP_AHEAD_MAX_US;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -54,8 +54,36 @@ impl MonoTime {
 /// into the low microseconds): never lower than any reading seen before.
 pub type Hlc = Micros;
 
-/// Maximum number of timestamps ahead of the hybrid clock that it remembers.
-const ISSUED_AHEAD_MAX: usize = 1024;
+/// Number of runs of timestamps that an [`IssuedTimestamps`] remembers at least. That is several times the number of
+/// writes that a node has in progress.
+const ISSUED_RUNS_MIN: usize = 1 << 16;
+
+/// The newer and the older half of the timestamps that were issued ahead of the clock. Each maps the first of a run of
+/// consecutive timestamps to the last, so many rows with one timestamp need one entry and one step of a search.
+#[derive(Debug, Default)]
+struct IssuedTimestamps([BTreeMap<u64, u64>; 2]);
+
+impl IssuedTimestamps {
+    /// Issues the first free timestamp after `after`.
+    fn issue(&mut self, mut after: u64) -> u64 {
+        let end_of_next = |runs: &BTreeMap<u64, u64>, after: u64| {
+            let (_, last) = runs.range(..=after.saturating_add(1)).next_back()?;
+            (*last > after).then_some(*last)
+        };
+        while let Some(last) = self.0.iter().find_map(|runs| end_of_next(runs, after)) {
+            after = last;
+        }
+        let next = after.saturating_add(1);
+        let [newer, older] = &mut self.0;
+        if newer.len() >= ISSUED_RUNS_MIN {
+            *older = std::mem::take(newer);
+        }
+        let extended = newer.range(..=after).next_back().filter(|(_, last)| **last == after);
+        let first = extended.map_or(next, |(first, _)| *first);
+        newer.insert(first, next);
+        next
+    }
+}
 
 /// The node's hybrid logical clock. It never runs more than [`TIMESTAMP_AHEAD_MAX_US`] ahead of the wall
 /// clock: it resets when a wrong wall clock is set back by more than that, and it ignores remote timestamps
@@ -65,7 +93,7 @@ const ISSUED_AHEAD_MAX: usize = 1024;
 pub struct HlcClock {
     latest: AtomicU64,
     /// Recent results of [`HlcClock::tick_after`] that were ahead of the clock.
-    issued_ahead: Mutex<BTreeSet<u64>>,
+    issued_ahead: Mutex<IssuedTimestamps>,
 }
 
 impl HlcClock {
@@ -92,10 +120,7 @@ impl HlcClock {
         }
         // Concurrent writes of one row need distinct timestamps, or a merge would mix their cells.
         let mut issued = self.issued_ahead.lock().unwrap_or_else(PoisonError::into_inner);
-        if issued.len() >= ISSUED_AHEAD_MAX {
-            issued.clear();
-        }
-        Micros((other.0.saturating_add(1)..u64::MAX).find(|next| issued.insert(*next)).unwrap_or(u64::MAX))
+        Micros(issued.issue(other.0))
     }
 
     /// Returns whether `other` is later than every timestamp issued or observed so far.
@@ -165,6 +190,23 @@ mod tests {
         let after = [(); 2].map(|()| clock.tick_after(later(30), NOON).0 - later(30).0);
         assert_eq!(after, [1, 2]);
         assert_eq!(clock.tick(later(1)), later(1));
+    }
+
+    #[test]
+    fn timestamps_after_a_later_one_stay_distinct_when_the_memory_of_them_is_full() {
+        let clock = HlcClock::default();
+        let row = |number: u64| later(30 + number);
+        for number in 1..ISSUED_RUNS_MIN as u64 + 3 {
+            assert_eq!(clock.tick_after(row(number), NOON).0, row(number).0 + 1);
+            assert!(number == 1 || clock.tick_after(row(number - 1), NOON).0 == row(number - 1).0 + 2);
+        }
+    }
+
+    #[test]
+    fn runs_of_issued_timestamps_are_skipped() {
+        let mut issued = IssuedTimestamps::default();
+        let found = [12, 10, 10, 10, 11, u64::MAX, u64::MAX].map(|after| issued.issue(after));
+        assert_eq!(found, [13, 11, 12, 14, 15, u64::MAX, u64::MAX]);
     }
 
     #[test]
