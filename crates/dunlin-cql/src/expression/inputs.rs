@@ -53,8 +53,11 @@ impl fmt::Debug for FunctionSources {
     }
 }
 
-/// Maximum number of multi-cell columns of a row whose values are kept for further references.
+/// Maximum number of assembled values of a row that are kept for further references.
 const ASSEMBLED_MAX: usize = 16;
+
+/// The value of a multi-cell column, or one of the times of its cells.
+type AssembledPart = (ColumnId, Option<CellTime>);
 
 /// Bound values, time, randomness and meter for binding a statement, or for one row.
 #[derive(Debug)]
@@ -63,8 +66,8 @@ pub struct Environment<'a> {
     pub(crate) sources: Option<&'a FunctionSources>,
     pub(crate) meter: &'a Meter<'a>,
     pub(super) omitted: OmittedFields,
-    /// Values of the multi-cell columns that were read from the row.
-    assembled: RefCell<SmallVec<[(ColumnId, Option<Bytes>); 4]>>,
+    /// Values and times of the multi-cell columns that were read from the row.
+    assembled: RefCell<SmallVec<[(AssembledPart, Option<Bytes>); 4]>>,
     now: OnceCell<Micros>,
     /// Number of `timeuuid` values generated so far.
     timeuuids: Cell<u64>,
@@ -89,16 +92,21 @@ impl<'a> Environment<'a> {
         }
     }
 
-    /// Returns the value of a multi-cell column. A clause that selects many of its elements assembles it once.
-    fn assemble(&self, row: &(impl RowSource + ?Sized), column: &ColumnDef) -> PlanResult<Option<Bytes>> {
+    /// Returns the result of `build`, which costs `units`. A clause that selects many elements of `part` builds it once.
+    fn assemble(
+        &self,
+        part: AssembledPart,
+        units: u64,
+        build: impl FnOnce() -> Option<Bytes>,
+    ) -> PlanResult<Option<Bytes>> {
         let mut assembled = self.assembled.borrow_mut();
-        if let Some((_, value)) = assembled.iter().find(|(id, _)| *id == column.id) {
+        if let Some((_, value)) = assembled.iter().find(|(known, _)| *known == part) {
             return Ok(value.clone());
         }
-        self.meter.charge(assembly_cost(row, column))?;
-        let value = row.value(column);
+        self.meter.charge(units)?;
+        let value = build();
         if assembled.len() < ASSEMBLED_MAX {
-            assembled.push((column.id, value.clone()));
+            assembled.push((part, value.clone()));
         }
         Ok(value)
     }
@@ -189,7 +197,9 @@ impl RowInput {
     ) -> PlanResult<Option<Bytes>> {
         let meter = environment.meter;
         Ok(match self {
-            RowInput::Value(column, _) if column.is_multi_cell => environment.assemble(row, column)?,
+            RowInput::Value(column, _) if column.is_multi_cell => {
+                environment.assemble((column.id, None), assembly_cost(row, column), || row.value(column))?
+            }
             RowInput::Value(column, position) => column_value(row, column, *position),
             RowInput::WriteTime(column) => {
                 meter.charge(assembly_cost(row, column))?;
@@ -197,8 +207,8 @@ impl RowInput {
             }
             RowInput::Ttl(column) => row.ttl_s(column).map(ttl_bytes),
             RowInput::ElementTimes(column, kind, ty) => {
-                meter.charge(2 * assembly_cost(row, column))?;
-                element_times(row, column, *kind, ty)
+                let build = || element_times(row, column, *kind, ty);
+                environment.assemble((column.id, Some(*kind)), 2 * assembly_cost(row, column), build)?
             }
             RowInput::Context(column) => {
                 meter.charge(8 * cost::CALL)?;

@@ -40,6 +40,9 @@ fn value(ty: &Type, text: &str) -> Bytes {
     }
 }
 
+/// Size of the cells of a [`SingleValueRow`], most of which are tombstones.
+const STORED_BYTES: usize = 1 << 20;
+
 /// Row whose only column has this value.
 struct SingleValueRow(Bytes);
 
@@ -52,6 +55,9 @@ impl RowSource for SingleValueRow {
     }
     fn value(&self, _: &ColumnDef) -> Option<Bytes> {
         Some(self.0.clone())
+    }
+    fn stored_bytes(&self, column: &ColumnDef) -> usize {
+        if column.is_multi_cell { STORED_BYTES } else { 0 }
     }
     fn write_time(&self, _: &ColumnDef) -> Option<Micros> {
         Some(Micros(7))
@@ -269,4 +275,22 @@ fn an_unset_bound_leaves_a_slice_open() {
             .unwrap();
         assert_eq!(cells, [ReplyCell::Value(ty.clone(), value(&ty, expected))]);
     }
+}
+
+#[test]
+fn times_of_elements_are_assembled_once() {
+    let ty = Type::map(Type::Int, Type::Int);
+    let row = SingleValueRow(value(&ty, "{1: 5, 2: 6}"));
+    let columns = [ColumnDef { is_multi_cell: true, ..("c", ty, ColumnKind::Regular).into() }];
+    let selector = |text: &str| Selector { term: term(text).unwrap(), alias: None };
+    let selectors: Vec<_> =
+        ["ttl(c[2])", "writetime(c[2])", "c[2]"].repeat(20).into_iter().map(selector).collect();
+    let projection = Typer::for_columns(&columns).projection(&selectors, false).unwrap();
+    let meter = Meter::unlimited();
+    let cells = projection.row(&row, &meter).unwrap();
+    let expected = [(Type::Int, "60"), (Type::Bigint, "10"), (Type::Int, "6")]
+        .map(|(ty, text)| ReplyCell::Value(ty.clone(), value(&ty, text)));
+    assert_eq!(cells[57..], expected);
+    // One assembly of the value costs 8 units for each byte, and one of the times 16.
+    assert_eq!(meter.used() / STORED_BYTES as u64, 8 + 2 * 16);
 }
