@@ -181,6 +181,11 @@ fn fewer_nodes_than_replicas_is_rejected_and_pending_changes_can_be_aborted() {
         // Without n3, a quorum would need n2.
         let is_withdrawn = || nodes[0].view().layouts.iter().all(|layout| layout.contains(nodes[2].host()));
         until("the decommission is withdrawn", is_withdrawn).await;
+        until("the status reports the withdrawal", || {
+            let shown = AdminApi::new(nodes[0].clone(), None, None).show("status", &Params::new()).unwrap();
+            shown["attention"].to_string().contains("the change was withdrawn")
+        })
+        .await;
         ok(&nodes[0], "SELECT * FROM dunlin.kv WHERE key = 'k'").await;
         assert_eq!(transition().changes[0].describe(), "n3 leaves");
         act(&nodes[0], "abort", &[("host", "n3")]).await.unwrap();

@@ -143,7 +143,9 @@ fn streaming_status(node: String, progress: StreamProgress) -> StreamingStatus {
 /// Formats the pending topology changes and their progress as warning lines for `nodetool status` and the
 /// status page.
 pub(super) fn warnings(node: &Node) -> Vec<String> {
-    let Transition { changes, waits_for, copying } = transition(node);
+    let (topology, view) = (node.membership.status().topology(), node.view());
+    let Transition { changes, waits_for, copying } = transition_in(&topology, &view).unwrap_or_default();
+    let is_active = topology.chain.as_ref().is_some_and(|chain| is_moving(chain, &view));
     let mut lines: Vec<String> = changes
         .iter()
         .map(|change| {
@@ -163,6 +165,11 @@ pub(super) fn warnings(node: &Node) -> Vec<String> {
     if !waits_for.is_empty() {
         let names = waits_for.join(", ");
         lines.push(match changes.is_empty() {
+            false if !is_active => format!(
+                "the change was withdrawn or has not started, so requests use only the current owners. It \
+                 is waiting for {names}, and then starts by itself: start the node again, cancel the change \
+                 (nodetool abort), or remove a member that will not return (nodetool removenode)"
+            ),
             false => format!(
                 "the change is waiting for {names}: start the node again, or remove it (nodetool \
                  removenode)"
