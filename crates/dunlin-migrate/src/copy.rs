@@ -87,6 +87,9 @@ async fn copy_part(
         (clusters.source.table_id(&part.table).await?, clusters.target.table_id(&part.table).await?);
     let start = resume(checkpoint.borrow_mut().part(&name), part, format!("{from} {to} {}", part.select()));
     let collisions = KeyCollisions::new(source);
+    if start.rows > 0 {
+        collisions.resume();
+    }
     let process = async |rows: Vec<TimedRow>| {
         wait_for_list_writes(part, &rows).await?;
         concurrently(rows.iter().map(|row| copy_row(part, &writer, &collisions, row))).await

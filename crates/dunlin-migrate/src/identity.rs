@@ -10,7 +10,8 @@ use anyhow::Result;
 use bytes::Bytes;
 use dunlin_cql::value::key::{encode_clustering, partition_key};
 use dunlin_cql::value::validate;
-use std::cell::RefCell;
+use dunlin_terminal::errln;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 /// Why a row for which [`KeyCollisions::collides`] holds is not written.
@@ -53,17 +54,47 @@ pub(crate) fn is_canonical(part: &TablePart, key: &[Bytes]) -> bool {
 /// Finds the rows of the source that would overwrite another row of the source on the target.
 pub(crate) struct KeyCollisions<'a> {
     source: &'a PartReader<'a>,
-    /// For each identity, the first partition key that was met and is not canonical.
-    first: RefCell<BTreeMap<KeyIdentity, Vec<Vec<u8>>>>,
+    first: RefCell<FirstKeys>,
+    has_warned: Cell<bool>,
+}
+
+/// For each identity, the first partition key that was met and is not canonical.
+#[derive(Default)]
+struct FirstKeys {
+    keys: BTreeMap<KeyIdentity, Vec<Vec<u8>>>,
+    /// Whether keys were met that are not in `keys`.
+    is_incomplete: bool,
+}
+
+impl FirstKeys {
+    /// Returns whether another partition key was met first with this identity; `None` if that is unknown.
+    fn meet(&mut self, identity: KeyIdentity, partition: Vec<Vec<u8>>, keys_max: usize) -> Option<bool> {
+        if let Some(other) = self.keys.get(&identity) {
+            return Some(*other != partition);
+        }
+        let is_first = !self.is_incomplete;
+        if self.keys.len() < keys_max {
+            self.keys.insert(identity, partition);
+        } else {
+            self.is_incomplete = true;
+        }
+        is_first.then_some(false)
+    }
 }
 
 impl<'a> KeyCollisions<'a> {
     pub fn new(source: &'a PartReader<'a>) -> KeyCollisions<'a> {
-        KeyCollisions { source, first: RefCell::default() }
+        KeyCollisions { source, first: RefCell::default(), has_warned: Cell::new(false) }
+    }
+
+    /// Takes note that an earlier process has met some of the keys.
+    pub fn resume(&self) {
+        self.first.borrow_mut().is_incomplete = true;
     }
 
     /// Returns whether another key of the source has this key's identity, and takes precedence. The canonical key does,
-    /// and otherwise the first that was met. Only a partition key that is not canonical costs a request.
+    /// and otherwise the first that was met. Only a partition key that is not canonical costs a request. Prints a
+    /// warning the first time that it cannot tell.
     pub async fn collides(&self, key: &[Bytes]) -> Result<bool> {
         let part = self.source.part;
         let length = part.table.partition_key().len();
@@ -79,14 +110,17 @@ impl<'a> KeyCollisions<'a> {
         let Some(identity) = KeyIdentity::of(part, key) else { return Ok(false) };
         // The values are copied, because they would keep their whole page allocated.
         let partition: Vec<Vec<u8>> = key[..length].iter().map(|value| value.to_vec()).collect();
-        let mut first = self.first.borrow_mut();
-        if let Some(other) = first.get(&identity) {
-            return Ok(*other != partition);
+        let is_second = self.first.borrow_mut().meet(identity, partition, REMEMBERED_KEYS_MAX);
+        if is_second.is_none() && !self.has_warned.replace(true) {
+            errln!(
+                "warning: {part} has partition keys that Dunlin stores in another encoding, such as {}, and not \
+                 all are compared with each other: the copy was resumed, or there are more than \
+                 {REMEMBERED_KEYS_MAX}. A copy merges two rows whose keys are then the same. Keep the source \
+                 until `dunlin migrate verify`, which compares every row, finds no difference.",
+                part.key_text(key)
+            );
         }
-        if first.len() < REMEMBERED_KEYS_MAX {
-            first.insert(identity, partition);
-        }
-        Ok(false)
+        Ok(is_second == Some(true))
     }
 }
 
@@ -126,5 +160,15 @@ mod tests {
     #[test]
     fn an_invalid_key_has_no_identity() {
         assert_eq!(identity(&ColumnType::Varint, &[1; 600], &[1]), None);
+    }
+
+    #[test]
+    fn a_collision_is_not_ruled_out_once_a_key_was_not_remembered() {
+        let mut first = FirstKeys::default();
+        let found = [(1u8, 2), (1, 3), (2, 2), (2, 3), (1, 2), (1, 4)].map(|(value, length)| {
+            let padded = [vec![0; length - 1], vec![value]].concat();
+            first.meet(identity(&ColumnType::Varint, &padded, &[1]).unwrap(), vec![padded], 1)
+        });
+        assert_eq!(found, [Some(false), Some(true), Some(false), None, Some(false), Some(true)]);
     }
 }
