@@ -8,7 +8,7 @@ use dunlin_types::{Micros, TableId, Token, TokenRange};
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// Number of writes that are remembered at least. Earlier ones have long reached the other owners.
+/// Number of writes that are remembered at least. A resynchronisation must wait for earlier ones.
 const WRITES_MIN: usize = 1 << 17;
 
 /// The storage key and the timestamp of a write to one row.
@@ -27,25 +27,31 @@ impl BackdatedWrite {
     }
 }
 
-/// The newer and the older half of the remembered writes.
+/// The remembered writes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) struct BackdatedWrites([BTreeSet<(TableId, BackdatedWrite)>; 2]);
+pub(super) struct BackdatedWrites {
+    /// The newer and the older half.
+    halves: [BTreeSet<(TableId, BackdatedWrite)>; 2],
+    /// Number of times that the newer half has replaced the older.
+    pub(super) rotations: u64,
+}
 
 impl BackdatedWrites {
     pub(super) fn add(&mut self, table: TableId, write: BackdatedWrite) {
-        if self.0[0].len() >= WRITES_MIN {
-            self.0[1] = std::mem::take(&mut self.0[0]);
+        if self.halves[0].len() >= WRITES_MIN {
+            self.halves[1] = std::mem::take(&mut self.halves[0]);
+            self.rotations += 1;
         }
-        self.0[0].insert((table, write));
+        self.halves[0].insert((table, write));
     }
 
     pub(super) fn contains(&self, table: TableId, write: BackdatedWrite) -> bool {
-        self.0.iter().any(|writes| writes.contains(&(table, write)))
+        self.halves.iter().any(|writes| writes.contains(&(table, write)))
     }
 
     /// Forgets the writes to ranges that are trusted again. From now on they may be deleted and purged.
     pub(super) fn keep_only(&mut self, untrusted: &UntrustedRanges) {
-        for writes in &mut self.0 {
+        for writes in &mut self.halves {
             writes.retain(|(table, BackdatedWrite { token, .. })| {
                 !untrusted.may_serve(*table, TokenRange::single(*token))
             });

@@ -424,6 +424,11 @@ impl RangeStates {
         self.backdated.contains(table, write)
     }
 
+    /// Returns how often the memory of backdated writes was full. A write is forgotten the second time after its report.
+    pub fn backdated_rotations(&self) -> u64 {
+        self.backdated.rotations
+    }
+
     /// Returns the highest floor of any vnode. It lies in the future if the clocks were once ahead.
     pub fn highest_floor(&self) -> Micros {
         self.purge.highest_floor

@@ -173,7 +173,7 @@ impl LocalData {
             dots: Arc::default(),
             config: settings::replication(config, parts.store_mode),
         });
-        let repairer = Repairer::new(core.clone(), self.trees.clone());
+        let repairer = Repairer::new(core.clone(), self.trees.clone(), hints.clone());
         // A checkpoint may have restored Merkle trees from before a range was lost.
         for (table, ranges) in core.ranges.untrusted() {
             repairer.invalidate(table, &ranges);

@@ -8,6 +8,7 @@ use crate::merkle::tree_cache::TreeCache;
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::{ReplicationCore, decode_response};
+use dunlin_replication::hints::HintStore;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::paxos_table::check_repair_layout;
@@ -103,7 +104,7 @@ pub struct Repairer {
 impl Repairer {
     /// Creates a repairer with the settings in `core.config.repair`. `trees` must already be the
     /// [`dunlin_storage::TableObserver`] of the replica's storage.
-    pub fn new(core: Arc<ReplicationCore>, trees: Arc<TreeCache>) -> Arc<Repairer> {
+    pub fn new(core: Arc<ReplicationCore>, trees: Arc<TreeCache>, hints: Arc<HintStore>) -> Arc<Repairer> {
         let config = &core.config.repair;
         let reader = RepairReader {
             runtime: core.runtime.clone(),
@@ -116,6 +117,7 @@ impl Repairer {
             chunk_bits: config.chunk_bits,
             unfinished: core.unfinished.clone(),
             ranges: core.ranges.clone(),
+            hints,
             purge_margin: config.purge_margin,
             records_read: Arc::default(),
         };

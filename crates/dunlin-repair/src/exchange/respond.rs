@@ -122,7 +122,7 @@ impl Responder {
                     self.read_as_source(table, purpose, tokens, covering(&self.reader, table, &rows)).await?;
                 Ok(RepairResponse::Covering(found.into_iter().collect()))
             }
-            RepairRequest::Times => Ok(RepairResponse::Times(self.reader.member_times())),
+            RepairRequest::Times => Ok(RepairResponse::Times(self.reader.member_times(from))),
             RepairRequest::Store { table, read_at, entries } => self.store(table, read_at, entries).await,
             RepairRequest::Ended { table, exchange, ranges } => {
                 ensure(ranges.len() <= ROOTS_MAX)?;

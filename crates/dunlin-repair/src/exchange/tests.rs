@@ -13,6 +13,7 @@ use crate::merkle::tree::RecordHasher;
 use crate::merkle::tree_cache::TreeCache;
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::Ranges;
+use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     RangeRoot, RangeSlice, RepairPurpose, RepairRequest, RepairResponse,
@@ -22,6 +23,7 @@ use dunlin_replication::replica::observer::RangeObserver;
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_ring::LayoutStamp;
 use dunlin_testcluster::FaultyStore;
+use dunlin_testkit::fs::MemFs;
 use dunlin_testkit::{InstantRuntime, run};
 use dunlin_transport::codec;
 use dunlin_types::record::LwwRecord;
@@ -95,6 +97,7 @@ impl RepairTestNode {
         let reader = RepairReader {
             unfinished: Arc::default(),
             ranges: ranges.clone(),
+            hints: HintStore::open(Arc::new(MemFs::new()), runtime.clone(), HintConfig::default()).unwrap(),
             purge_margin: Duration::ZERO,
             runtime,
             store: store.clone(),

@@ -5,6 +5,7 @@ use super::leaf::trimmed_digest;
 use super::tree_cache::TreeCache;
 use dunlin_ranges::horizon::PurgeTime;
 use dunlin_ranges::{RangeEvent, Ranges};
+use dunlin_replication::hints::HintStore;
 use dunlin_replication::load::foreground::ForegroundLoad;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
@@ -13,7 +14,9 @@ use dunlin_replication::message::repair::{
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, timeout};
-use dunlin_types::{Key, Micros, Position, Record, RecordPage, ScannedRecord, TableId, Token, TokenRange};
+use dunlin_types::{
+    HostId, Key, Micros, Position, Record, RecordPage, ScannedRecord, TableId, Token, TokenRange,
+};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -69,6 +72,8 @@ pub struct RepairReader {
     pub unfinished: Arc<UnfinishedRegisters>,
     /// State of the local replica's ranges.
     pub ranges: Arc<Ranges>,
+    /// Hints that this node has yet to deliver.
+    pub hints: Arc<HintStore>,
     /// See [`RepairConfig::purge_margin`](dunlin_replication::config::RepairConfig::purge_margin).
     pub purge_margin: Duration,
 }
@@ -87,11 +92,18 @@ impl RepairReader {
         PurgeTime::read(&*self.runtime, self.purge_margin)
     }
 
+    /// Returns the latest time at which a backdated write was on its way from this node to another than `asker`. Any
+    /// hint may be such a write, also from before a restart.
+    pub(crate) fn last_backdated(&self, asker: HostId) -> Micros {
+        let has_hints = self.hints.stats().iter().any(|hints| hints.target != asker && hints.count > 0);
+        if has_hints { self.runtime.wall() } else { self.ranges.last_backdated() }
+    }
+
     /// Returns the response to a request for this node's times.
-    pub(crate) fn member_times(&self) -> MemberTimes {
+    pub(crate) fn member_times(&self, asker: HostId) -> MemberTimes {
         let (corrected, horizon) =
             self.ranges.read(|states| (states.corrected_at(), states.highest_horizon()));
-        MemberTimes { backdated: self.ranges.last_backdated(), corrected, horizon }
+        MemberTimes { backdated: self.last_backdated(asker), corrected, horizon }
     }
 
     /// Invariant R14: adopts the horizon of a repair. The peer does not send the older tombstones for which this replica

@@ -10,7 +10,8 @@
 //!    it lacks now was deleted.
 //!
 //! A write with an old client timestamp that is still on its way to the other owners is not deleted. One that arrived
-//! since the loss is remembered, and an earlier one is waited for.
+//! since the loss is remembered, and an earlier one is waited for. So is one that a restart or a full memory has
+//! made the replica forget.
 //!
 //! Owners that lost data themselves send their records to such a replica, but are not evidence of what was
 //! deleted.
@@ -26,8 +27,8 @@ use crate::exchange::initiator::{
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
 use crate::merkle::read::unconfirmed_time;
-use dunlin_ranges::BackdatedWrite;
 use dunlin_ranges::horizon::Purged;
+use dunlin_ranges::{BackdatedWrite, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
 use dunlin_replication::replica::backdated::write_times;
@@ -76,8 +77,8 @@ struct DeletionEvidence {
 ///
 /// # Errors
 ///
-/// Fails if an owner is down or an exchange or local write fails. The ranges then still need
-/// resynchronisation, and the call may be repeated.
+/// Fails if an owner is down, an exchange or local write fails, or more backdated writes arrive than can be
+/// remembered. The ranges then still need resynchronisation, and the call may be repeated.
 pub async fn resync(
     repairer: &Repairer,
     table: TableId,
@@ -123,11 +124,14 @@ pub async fn resync(
     if view.is_paxos_table(table) || evidence.is_empty() {
         return Ok(result);
     }
-    let settled = backdated_settled(repairer, lost_since).await;
+    let rotations = repairer.core.ranges.read(RangeStates::backdated_rotations);
+    let remembered_since = if rotations == 0 { lost_since } else { repairer.core.runtime.mono() };
+    let settled = backdated_settled(repairer, remembered_since).await;
     for (range, evidence) in evidence.into_values() {
         let purged = evidence.purged;
-        result.deleted +=
-            DeletionCheck { repairer, table, evidence, settled, deleted: 0.into() }.run(range).await?;
+        result.deleted += DeletionCheck { repairer, table, evidence, settled, rotations, deleted: 0.into() }
+            .run(range)
+            .await?;
         // This replica now lacks what the owners purged, and must report that horizon when another
         // replica resynchronises from it.
         repairer.core().ranges.inherit(table, range, purged);
@@ -138,16 +142,16 @@ pub async fn resync(
     Ok(result)
 }
 
-/// Returns the time from which no backdated write from before `lost_since` is still in flight. That is the present,
-/// unless a member has recently coordinated one or does not respond.
-async fn backdated_settled(repairer: &Repairer, lost_since: MonoTime) -> MonoTime {
+/// Returns the time from which no backdated write from before `since` is still in flight. That is the present,
+/// unless a member has recently coordinated one, has hints for the others, or does not respond.
+async fn backdated_settled(repairer: &Repairer, since: MonoTime) -> MonoTime {
     let members = repairer.times_of_members().await;
     let (runtime, lifetime) = (&repairer.core.runtime, repairer.core.config.repair.flight_time_max());
     let now = runtime.wall();
     let last = members.into_iter().map(|times| times.map_or(now, |times| times.backdated));
-    let last = last.fold(repairer.core.ranges.last_backdated(), Micros::max);
+    let last = last.fold(repairer.reader.last_backdated(repairer.core.me()), Micros::max);
     let left = lifetime.saturating_sub(Duration::from_micros(now.0.saturating_sub(last.0)));
-    runtime.mono().after(left).min(lost_since.after(lifetime))
+    runtime.mono().after(left).min(since.after(lifetime))
 }
 
 /// Fails if merging the owners' restored snapshots could bring deleted data back. This precedes any transfer.
@@ -172,8 +176,10 @@ struct DeletionCheck<'a> {
     repairer: &'a Repairer,
     table: TableId,
     evidence: DeletionEvidence,
-    /// Time from which no write that reached this replica before its loss is still on its way to the other owners.
+    /// Time from which no write that this replica does not remember is still on its way to the other owners.
     settled: MonoTime,
+    /// [`RangeStates::backdated_rotations`] when `settled` was determined.
+    rotations: u64,
     /// Number of records of which all or part was deleted.
     deleted: AtomicU64,
 }
@@ -193,9 +199,12 @@ impl LackingHandler for DeletionCheck<'_> {
                     let deletion = self.deletion(mine, theirs.get(at))?;
                     deletions.extend(deletion.map(|record| (at, RecordBytes::from_record(&record))));
                 }
-                if !deletions.is_empty() && !wait.is_zero() {
-                    core.runtime.sleep(core.remaining(self.settled)).await;
-                    continue;
+                if !deletions.is_empty() {
+                    self.check_remembered()?;
+                    if !wait.is_zero() {
+                        core.runtime.sleep(core.remaining(self.settled)).await;
+                        continue;
+                    }
                 }
                 let mut merges = Vec::new();
                 for ((token, key), record) in &deletions {
@@ -233,6 +242,16 @@ impl DeletionCheck<'_> {
             return Err(RepairError::Rejected(ReplicaRejection::Failed("it has lost data too".to_owned())));
         }
         Ok(self.deleted.into_inner())
+    }
+
+    /// Fails if a backdated write was forgotten that `settled` does not allow for. It would look like a deleted value.
+    fn check_remembered(&self) -> Result<(), RepairError> {
+        if self.repairer.core.ranges.read(RangeStates::backdated_rotations) <= self.rotations + 1 {
+            return Ok(());
+        }
+        let reason = "too many writes with an old timestamp arrived during the resynchronisation";
+        tracing::warn!(table = %self.table, "{reason}, so it starts again; if this repeats, pause those writes");
+        Err(RepairError::Rejected(ReplicaRejection::Failed(reason.to_owned())))
     }
 
     /// Fetches as many of the first keys as fit in one response of each intact owner. Returns their number, which

@@ -5,6 +5,7 @@ use dunlin_repair::Repairer;
 use dunlin_repair::Responder;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
 use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::hints::HintStore;
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::view::current::Views;
 use dunlin_replication::view::{View, ViewParts};
@@ -33,6 +34,7 @@ pub struct RepairClusterNode {
     pub repairer: Arc<Repairer>,
     pub core: Arc<ReplicationCore>,
     pub handler: Arc<ReplicaHandler>,
+    pub hints: Arc<HintStore>,
 }
 
 pub struct RepairTestCluster {
@@ -211,7 +213,7 @@ pub fn view(i: usize, layouts: &[Arc<Layout>], schema: &Arc<Schema>, count: usiz
 
 fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
     let node = TestClusterNode::start(net, address(i), view, Arc::default(), Generation(1));
-    let repairer = Repairer::new(Arc::clone(&node.core), Arc::default());
+    let repairer = Repairer::new(Arc::clone(&node.core), Arc::default(), Arc::clone(&node.hints));
     node.store.observe_tables(repairer.trees().clone());
     let (ranges, fs) = (Arc::clone(&node.core.ranges), MemFs::new());
     dunlin_storage::fs::create_dirs(&fs, "system").unwrap();
@@ -228,6 +230,6 @@ fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
         let responder = responder.clone();
         async move { responder.serve(replica.coordinator().core(), (from, fence), request).await }
     });
-    let TestClusterNode { store, views, core, handler, .. } = node;
-    RepairClusterNode { store, views, repairer, core, handler }
+    let TestClusterNode { store, views, core, handler, hints, .. } = node;
+    RepairClusterNode { store, views, repairer, core, handler, hints }
 }

@@ -6,10 +6,11 @@ mod cluster;
 mod partitions;
 
 use cluster::{RepairTestCluster, TABLE, address, host, schema, text_table, view};
-use dunlin_ranges::RangeEvent;
+use dunlin_ranges::{BackdatedWrite, RangeEvent};
 use dunlin_repair::streaming::resync::ResyncOutcome;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
 use dunlin_repair::{PairOutcome, PairReport, RepairError, RepairScope};
+use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
@@ -662,4 +663,50 @@ fn resync_keeps_backdated_writes_that_are_on_their_way_to_the_other_owner() {
     assert_eq!(resync(&cluster, 0).deleted, 1);
     let live = cluster.contents(0).into_iter().filter(|(_, record)| !record.is_tombstone());
     assert_eq!(live.map(|((_, key), _)| key.as_bytes()[3]).collect::<BTreeSet<u8>>(), [2, 3].into());
+}
+
+/// Returns two owners, of which the first has lost data and has a value that the second seems to have purged.
+fn cluster_with_old_value() -> RepairTestCluster {
+    let cluster = RepairTestCluster::new(2, 2);
+    purged(&cluster, 1, 10);
+    cluster.put(0, 1, 5);
+    cluster.nodes[0].core.ranges.apply(TABLE, RangeEvent::Corrupted(&[TokenRange::ALL]));
+    cluster
+}
+
+#[test]
+fn resync_waits_for_the_hint_of_a_backdated_write_that_it_does_not_remember() {
+    let cluster = cluster_with_old_value();
+    let node = &cluster.nodes[0];
+    let ((token, key), record) = cluster.contents(0).into_iter().next().unwrap();
+    let hint =
+        Hint { created: node.core.runtime.wall(), at: KeyAddress { table: TABLE, token, key }, record };
+    assert!(node.hints.add(host(1), hint.clone()));
+    let (store, sleep) = (cluster.nodes[1].store.clone(), node.core.runtime.sleep(Duration::from_secs(20)));
+    let deliver = async move {
+        sleep.await;
+        store.load(hint.at.borrowed(), &hint.record);
+    };
+    drop(node.core.runtime.spawn("delayed hint", Box::pin(deliver)));
+    assert_eq!(resync(&cluster, 0).deleted, 0);
+}
+
+#[test]
+fn resync_deletes_nothing_after_it_has_forgotten_backdated_writes() {
+    let cluster = cluster_with_old_value();
+    let core = &cluster.nodes[0].core;
+    core.ranges.note_backdated(core.runtime.wall());
+    let (ranges, sleep) = (Arc::clone(&core.ranges), core.runtime.sleep(Duration::from_secs(20)));
+    let flood = async move {
+        sleep.await;
+        for number in 0..=1u64 << 18 {
+            ranges.apply(TABLE, RangeEvent::Backdated(BackdatedWrite::new(Token(number), b"k", Micros(5))));
+        }
+    };
+    drop(core.runtime.spawn("backdated writes", Box::pin(flood)));
+    let (repairer, lost) = (&cluster.nodes[0].repairer, TokenRange::ALL.into());
+    let attempt = dunlin_repair::streaming::resync::resync(repairer, TABLE, &lost, core.runtime.mono());
+    assert!(cluster.sim.run(attempt).is_err());
+    assert!(cluster.contents(0).values().all(|record| !record.is_tombstone()));
+    assert_eq!(resync(&cluster, 0).deleted, 1);
 }

@@ -187,7 +187,7 @@ pub struct ChunkSummary {
 /// Times of the latest events in a member's process; zero if there was none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberTimes {
-    /// It coordinated a write with an old timestamp.
+    /// It coordinated a write with an old timestamp, or had hints for another node than the one that asks.
     pub backdated: Micros,
     /// It lowered a purge horizon that lay in the future, so the clocks had been corrected by then.
     pub corrected: Micros,
