@@ -52,10 +52,13 @@ impl HostileBench {
             answered += usize::from(reply.is_some());
             invalid += usize::from(reply.as_deref().is_some_and(is_invalid));
             let reply = reply.as_deref().map_or("no response in time", str::trim_end);
-            println!("seed {seed}: {work_ms:.0} ms in {task}, {growth_mib} MiB, {reply:.100}");
+            let growths = (1..).zip(&growth_mib).map(|(node, mib)| format!("n{node} +{mib} MiB"));
+            let growths = growths.collect::<Vec<_>>().join(", ");
+            println!("seed {seed}: {work_ms:.0} ms in {task}, {growths}, {reply:.100}");
             // A step may take about 130 ms, or 2 s on a large row. The rest is a margin for slower machines.
             let work_max_ms = if case.has_large_values { 4000.0 } else { 500.0 };
-            if work_ms > work_max_ms || growth_mib > if case.has_grants { 1536 } else { 768 } {
+            let growth_max_mib = if case.has_grants { 1536 } else { 768 };
+            if work_ms > work_max_ms || growth_mib.iter().any(|mib| *mib > growth_max_mib) {
                 println!("FAILED; {}", replay());
                 failed.push(seed);
             }
@@ -98,7 +101,7 @@ fn start(work: &Path) -> Result<BenchCluster> {
     Ok(cluster)
 }
 
-/// What a case has cost the node that it affected most.
+/// The cost of a case to the nodes.
 #[derive(Default)]
 struct CaseCost {
     /// The first response, if it came in time.
@@ -106,8 +109,8 @@ struct CaseCost {
     /// CPU time of the longest step on a worker, and its task.
     work_ms: f64,
     task: String,
-    /// Growth of the resident memory at its peak.
-    growth_mib: u64,
+    /// Growth of each node's resident memory at its peak.
+    growth_mib: Vec<u64>,
 }
 
 /// Runs a case. Fails if a node exits, is marked as down, or stays busy.
@@ -124,8 +127,8 @@ fn measure(cluster: &BenchCluster, case: &HostileCase) -> Result<CaseCost> {
     let mut cost = CaseCost { reply: client.flood(case), ..CaseCost::default() };
     wait_until_idle(cluster)?;
     for ((node, pid), before) in (1..).zip(cluster.pids()).zip(before) {
-        cost.growth_mib =
-            cost.growth_mib.max(peak_mib(pid).context("a node has exited")?.saturating_sub(before));
+        let peak = peak_mib(pid).with_context(|| format!("n{node} has exited"))?;
+        cost.growth_mib.push(peak.saturating_sub(before));
         let stats = cluster.nodetool(node, "tpstats").read_json()?;
         for task in stats["tasks"].as_array().context("tpstats lists no tasks")? {
             let ms = number(task, "/longest_work_ms").unwrap_or(0.0);
