@@ -108,7 +108,8 @@ impl<'a> BatchEvaluation<'a> {
         let scope = &submission.request.scope;
         let evaluator = &*self.proposer.evaluator;
         let current = self.state.for_write(write);
-        self.bytes_since_yield += current.as_ref().map_or(0, Record::approximate_size);
+        self.bytes_since_yield +=
+            write.statement.len() + current.as_ref().map_or(0, Record::approximate_size);
         let input = CasInput {
             table: voters.table(),
             partition: &voters.partition,

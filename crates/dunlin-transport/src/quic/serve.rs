@@ -39,6 +39,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECTIONS_MAX: usize = 4096;
 /// Maximum number of calls started before yielding to other tasks: about half a millisecond of work.
 const FRAMES_PER_YIELD: usize = 48;
+/// Time after which no further call starts before a yield. A call that reads a large record takes milliseconds.
+const TIME_PER_YIELD: Duration = Duration::from_millis(5);
+/// Number of calls between two readings of the clock.
+const FRAMES_PER_CLOCK: usize = 4;
 /// Maximum size of the unsent responses on one stream, in bytes.
 const UNSENT_BYTES_MAX: usize = 8 << 20;
 
@@ -196,7 +200,14 @@ impl InboundSession {
         buffer: &mut BytesMut,
         unfinished: &FuturesUnordered<UnfinishedCall>,
     ) -> Result<bool, frame::MalformedFrame> {
-        for _ in 0..FRAMES_PER_YIELD {
+        let mut started = None;
+        for count in 1..=FRAMES_PER_YIELD {
+            if count.is_multiple_of(FRAMES_PER_CLOCK) {
+                let now = Instant::now();
+                if now - *started.get_or_insert(now) > TIME_PER_YIELD {
+                    break;
+                }
+            }
             let Some(content) = frame::split_frame(buffer, LANE_FRAME_MAX)? else { return Ok(true) };
             let request = frame::parse_request(content)?;
             let id = request.id;
