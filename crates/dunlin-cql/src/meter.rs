@@ -22,6 +22,7 @@ pub trait MemoryAccount {
 pub struct Meter<'a> {
     used: Cell<u64>,
     allowed: Cell<u64>,
+    row_bytes: Cell<usize>,
     memory: Option<&'a dyn MemoryAccount>,
 }
 
@@ -29,12 +30,17 @@ impl<'a> Meter<'a> {
     /// Creates a meter that allows [`STEP_UNITS_BASE`] units.
     #[inline]
     pub fn new(memory: &'a dyn MemoryAccount) -> Meter<'a> {
-        Meter { used: Cell::new(0), allowed: Cell::new(STEP_UNITS_BASE), memory: Some(memory) }
+        Meter {
+            used: Cell::new(0),
+            allowed: Cell::new(STEP_UNITS_BASE),
+            row_bytes: Cell::new(0),
+            memory: Some(memory),
+        }
     }
 
     /// Creates a meter that never fails, for tools and for work that is bounded in another way.
     pub fn unlimited() -> Meter<'a> {
-        Meter { used: Cell::new(0), allowed: Cell::new(u64::MAX), memory: None }
+        Meter { used: Cell::new(0), allowed: Cell::new(u64::MAX), row_bytes: Cell::new(0), memory: None }
     }
 
     /// Raises the allowance for an input of `bytes`, up to [`STEP_UNITS_MAX`]. A large input can then be processed a few
@@ -52,6 +58,12 @@ impl<'a> Meter<'a> {
         self.used.get()
     }
 
+    /// Returns the size of the result rows that the step has computed so far.
+    #[inline]
+    pub fn row_bytes(&self) -> usize {
+        self.row_bytes.get()
+    }
+
     /// Counts work, if possible before it is done.
     #[inline]
     pub(crate) fn charge(&self, units: u64) -> Result<(), PlanError> {
@@ -64,6 +76,13 @@ impl<'a> Meter<'a> {
     pub(crate) fn hold(&self, bytes: usize) -> Result<(), PlanError> {
         self.charge(2 * bytes as u64)?;
         self.memory.map_or(Ok(()), |memory| memory.hold(bytes))
+    }
+
+    /// Like [`Meter::hold`], for a result row.
+    #[inline]
+    pub(crate) fn hold_row(&self, bytes: usize) -> Result<(), PlanError> {
+        self.row_bytes.set(self.row_bytes.get() + bytes);
+        self.hold(bytes)
     }
 }
 

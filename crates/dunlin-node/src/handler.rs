@@ -183,7 +183,8 @@ impl Handler for NodeHandler {
             }
             let lane = incoming.lane;
             let started = self.runtime.mono();
-            let response = parts.dispatcher.serve(&incoming).await;
+            let (dispatcher, call) = (&parts.dispatcher, &incoming);
+            let response = dispatcher.replica.respond(call, move || dispatcher.serve(call)).await;
             let now = self.runtime.mono();
             self.metrics.replica_request(lane, now.since(started));
             if lane == Lane::Request {

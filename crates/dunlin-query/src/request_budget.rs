@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Memory that a request may keep without a reservation, and the amount by which a reservation grows.
-const FREE_BYTES: usize = 64 << 10;
+pub(crate) const FREE_BYTES: usize = 64 << 10;
 /// Approximate memory of a parsed and typed term.
 const TERM_BYTES: usize = 128;
 /// Work that binding may do for each byte of the request.
@@ -219,6 +219,22 @@ impl<'a> Metering<'a> {
             return Err(QueryError::client_gone());
         }
         Ok(())
+    }
+
+    /// Like [`Metering::pace`], for a request that keeps fetched records of `bytes` meanwhile (invariant E7). Also fails
+    /// with `OVERLOADED` if the node has no memory for them.
+    pub(crate) async fn pace_keeping(&self, bytes: usize) -> Result<(), QueryError> {
+        // A record of any size stays readable.
+        let counted = bytes.min(self.services.settings.work_bytes / 2);
+        let _reservation =
+            (bytes > FREE_BYTES && self.is_due()).then(|| self.services.reserve_work(counted)).transpose()?;
+        self.pace().await
+    }
+
+    /// Reserves memory for a record that was read ahead, if that leaves half of the node's budget.
+    pub(crate) fn reserve_spare(&self, bytes: usize) -> Option<BudgetReservation> {
+        let ClientServices { work_budget, settings, .. } = self.services;
+        (work_budget.available() >= bytes + settings.work_bytes / 2).then(|| work_budget.reserve(bytes))?
     }
 
     /// Sets the size of the values that the request keeps, in place of all that its steps have reserved.

@@ -15,7 +15,6 @@ use crate::select::{key_too_long, selector_failed, split, token_of};
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::ReplyCell;
-use dunlin_cql::expression::projection::size_of_row;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_cql::operation::authorization::select_permission;
 use dunlin_cql::operation::{Partitions, SelectOperation, SiblingRows, WatchOperation};
@@ -165,8 +164,11 @@ async fn result_of_page(
         reduces: select.siblings == SiblingRows::Latest,
     };
     let mut result = ChangeRows { metering, select, decoder, rows: Vec::new(), bytes: 0 };
+    let size =
+        |event: &WatchEvent| if let WatchEvent::Row { record, .. } = event { record.length() } else { 0 };
+    let fetched: usize = events.iter().map(size).sum();
     for event in &events {
-        metering.pace().await?;
+        metering.pace_keeping(fetched).await?;
         match event {
             WatchEvent::Reset => result.add_without_key(WatchChange::Reset, ReplyCell::Null),
             WatchEvent::Row { key, record } => result.add_record(key, record.bytes())?,
@@ -283,9 +285,9 @@ impl ChangeRows<'_> {
                 let source = VersionSource { partition, suffix, clustering, row, cells };
                 meter.allow(source.bytes(), ROW_UNITS_PER_BYTE);
                 let selected = self.select.projection.row(&source, meter).map_err(selector_failed)?;
-                self.bytes += size_of_row(&selected);
                 self.rows.push(result_row(change, selected, ReplyCell::Null));
             }
+            self.bytes += meter.row_bytes();
             Ok(())
         })
     }

@@ -2,6 +2,7 @@
 
 use crate::config::ReplicationConfig;
 use crate::load::foreground::ForegroundLoad;
+use crate::load::record_memory::{KeptRecords, RecordMemory};
 use crate::message::{MergeRequest, ReplicaResponse};
 use crate::replica::local::LocalReplica;
 use crate::replica::observer::RangeObserver;
@@ -16,7 +17,10 @@ use dunlin_ranges::Ranges;
 use dunlin_transport::{Lane, Transport, TransportError};
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::runtime::SharedRuntime;
-use dunlin_types::{Actor, HlcClock, HostId, Key, Micros, MonoTime, ReplicaOutcome, TableDef, TableId};
+use dunlin_types::{
+    Actor, ClusterError, ErrorCode, HlcClock, HostId, Key, Micros, MonoTime, ReplicaOutcome, TableDef,
+    TableId,
+};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,6 +105,10 @@ pub struct ReplicationCore {
     pub stats: RequestStats,
     /// Client load on this node, used to throttle background work.
     pub foreground: Arc<ForegroundLoad>,
+    /// Memory for the records of coordinated reads that wait for other replicas.
+    pub read_memory: RecordMemory,
+    /// Memory for unsent responses to reads. It is separate, so that two nodes cannot wait for each other.
+    pub response_memory: RecordMemory,
     /// Keys with many or large siblings.
     pub large_siblings: Arc<LargeSiblingSets>,
     pub(crate) folded_rows: Arc<FoldedRows>,
@@ -132,6 +140,8 @@ impl ReplicationCore {
             config: parts.config,
             stats: RequestStats::default(),
             foreground: Arc::default(),
+            read_memory: RecordMemory::default(),
+            response_memory: RecordMemory::default(),
             large_siblings: Arc::default(),
             folded_rows: Arc::default(),
             ranges: parts.ranges,
@@ -161,6 +171,8 @@ impl ReplicationCore {
             config: self.config.clone(),
             stats: RequestStats::default(),
             foreground: Arc::new(self.foreground.for_worker()),
+            read_memory: self.read_memory.clone(),
+            response_memory: self.response_memory.clone(),
             large_siblings: self.large_siblings.clone(),
             folded_rows: self.folded_rows.clone(),
             ranges: self.ranges.clone(),
@@ -179,6 +191,21 @@ impl ReplicationCore {
     #[inline]
     pub fn remaining(&self, deadline: MonoTime) -> Duration {
         deadline.since(self.runtime.mono())
+    }
+
+    /// Waits for the memory that a coordinated read lacked. The read must have dropped its records.
+    pub(crate) async fn wait_for_read_memory(
+        &self,
+        kept: &mut KeptRecords,
+        deadline: MonoTime,
+    ) -> Result<(), Box<ClusterError>> {
+        // The second copy is for a speculative read, or a replica that differs.
+        if self.read_memory.wait(kept, 2, &*self.runtime, self.remaining(deadline)).await {
+            return Ok(());
+        }
+        let message = "node overloaded: reads of large records use all of their memory; retry later";
+        let error = ClusterError::new(ErrorCode::Overloaded, message);
+        Err(Box::new(ClusterError { retry_after_ms: Some(self.config.retry_after_ms()), ..error }))
     }
 
     /// Calls a peer, updates its latency and liveness, and decodes the response.

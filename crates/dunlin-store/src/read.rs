@@ -60,7 +60,7 @@ impl StoreHandle {
             Ok((key, found))
         };
         Box::pin(async move {
-            let (key, found) = core.reads.run(ReadPriority::Client, read).await?;
+            let (key, found) = core.reads.run_sized(ReadPriority::Client, read, length_of).await?;
             core.record_when_durable(KeyRef::new(table, token, &key), found, &queue).await
         })
     }
@@ -82,6 +82,10 @@ impl StoreCore {
         let wait = self.wait(visible_at, Durability::Synced, queue);
         MaybeReady::Pending(Box::pin(async move { wait.await.map(|()| record) }))
     }
+}
+
+fn length_of((_, found): &(Vec<u8>, EngineRead)) -> usize {
+    found.record.as_ref().map_or(0, Bytes::len)
 }
 
 /// Reads a record, or a slice of the partition `at`.

@@ -15,6 +15,10 @@ use tokio::sync::oneshot;
 
 /// Maximum number of queued reads of each priority.
 const QUEUED_MAX: usize = 4096;
+/// Size of the results that their workers have not taken yet, from which no read starts (invariant E7).
+pub(super) const UNDELIVERED_BYTES_MAX: usize = 128 << 20;
+/// Size up to which a result does not count towards [`UNDELIVERED_BYTES_MAX`].
+const SMALL_RESULT_BYTES: usize = 64 << 10;
 /// Number of clients' reads in the pool from which workers no longer try the page cache. Most reads miss it
 /// then, and a miss costs the worker several times as much as handing the read over.
 const PROBE_BELOW: usize = 8;
@@ -87,6 +91,32 @@ struct Pool {
 struct ReadQueues {
     client: Queue,
     background: Queue,
+    undelivered_bytes: usize,
+}
+
+/// Guard that counts a large result until its caller has taken or discarded it.
+struct UndeliveredResult {
+    pool: Arc<Pool>,
+    bytes: usize,
+}
+
+impl UndeliveredResult {
+    fn new(pool: &Arc<Pool>, bytes: usize) -> UndeliveredResult {
+        pool.queues.lock().undelivered_bytes += bytes;
+        UndeliveredResult { pool: Arc::clone(pool), bytes }
+    }
+}
+
+impl Drop for UndeliveredResult {
+    fn drop(&mut self) {
+        let pool = &self.pool;
+        let mut queues = pool.queues.lock();
+        queues.undelivered_bytes -= self.bytes;
+        let next = || queues.start_next(ReadPriority::Background, pool.threads_max);
+        let started: Vec<_> = std::iter::from_fn(next).collect();
+        pool.unlock(queues);
+        started.into_iter().for_each(|(priority, read)| pool.start(priority, read));
+    }
 }
 
 #[derive(Default)]
@@ -97,7 +127,7 @@ struct Queue {
 }
 
 /// A read, which is given the pool, or `None` if the queue is full. Returns whether it ran.
-type Read = Box<dyn FnOnce(Option<&Pool>) -> bool + Send>;
+type Read = Box<dyn FnOnce(Option<&Arc<Pool>>) -> bool + Send>;
 
 impl ReadPool {
     /// Creates a pool that runs up to `threads_max` reads at once, and at least one.
@@ -142,12 +172,27 @@ impl ReadPool {
         T: Send + 'static,
         F: FnOnce(&Engine, ReadMode) -> Result<T, EngineError> + Send + 'static,
     {
+        self.run_sized(priority, read, |_| 0)
+    }
+
+    /// Like [`ReadPool::run`], for a result that may have large records, of `size` bytes. The caller must poll or drop
+    /// the future promptly, because the pool pauses while many such bytes wait.
+    pub(super) fn run_sized<T, F>(
+        &self,
+        priority: ReadPriority,
+        read: F,
+        size: fn(&T) -> usize,
+    ) -> impl Future<Output = Result<T, StoreError>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Engine, ReadMode) -> Result<T, EngineError> + Send + 'static,
+    {
         let mode = match priority {
             ReadPriority::Client => ReadMode::Blocking,
             ReadPriority::Background => ReadMode::Background,
         };
         let (sender, receiver) = oneshot::channel();
-        let read: Read = Box::new(move |pool: Option<&Pool>| {
+        let read: Read = Box::new(move |pool: Option<&Arc<Pool>>| {
             let pool = pool.filter(|_| !sender.is_closed());
             let result = match pool {
                 Some(pool) => {
@@ -162,12 +207,15 @@ impl ReadPool {
                 }
                 None => Err(StoreError::Overloaded),
             };
+            let bytes = result.as_ref().map_or(0, size);
+            let undelivered =
+                pool.filter(|_| bytes > SMALL_RESULT_BYTES).map(|pool| UndeliveredResult::new(pool, bytes));
             // The caller may have stopped waiting for the result.
-            let _ = sender.send(result);
+            let _ = sender.send((result, undelivered));
             pool.is_some()
         });
         self.submit(priority, read);
-        async move { receiver.await.unwrap_or(Err(StoreError::Stopping)) }
+        async move { receiver.await.map_or(Err(StoreError::Stopping), |(result, _)| result) }
     }
 
     /// Returns a function that a long read calls with the size of each record. Now and then it lets a worker that
@@ -198,8 +246,7 @@ impl ReadPool {
         if starts {
             queue.stats.active += 1;
             pool.unlock(queues);
-            let running = Arc::clone(pool);
-            pool.thread_source.execute(Box::new(move || running.work(priority, read)));
+            pool.start(priority, read);
         } else if queue.waiting.len() < QUEUED_MAX {
             queue.waiting.push_back(read);
             pool.unlock(queues);
@@ -219,8 +266,14 @@ impl ReadPool {
 }
 
 impl Pool {
+    /// Gives a thread to a read that counts as active.
+    fn start(self: &Arc<Self>, priority: ReadPriority, read: Read) {
+        let pool = Arc::clone(self);
+        self.thread_source.execute(Box::new(move || pool.work(priority, read)));
+    }
+
     /// Runs a read that counts as active, and then queued reads until none may start.
-    fn work(&self, mut priority: ReadPriority, read: Read) {
+    fn work(self: &Arc<Self>, mut priority: ReadPriority, read: Read) {
         let mut ran = read(Some(self));
         loop {
             let mut queues = self.queues.lock();
@@ -242,7 +295,7 @@ impl Pool {
         {
             debug_assert!(
                 queue.waiting.is_empty() || !queues.may_start(priority, self.threads_max),
-                "a read is queued only while all threads that it may use are busy"
+                "a read is queued only while it may not start"
             );
         }
         debug_assert!(queues.client.stats.active + queues.background.stats.active <= self.threads_max);
@@ -261,6 +314,7 @@ impl ReadQueues {
     fn may_start(&self, priority: ReadPriority, threads_max: usize) -> bool {
         let background = self.background.stats.active;
         self.client.stats.active + background < threads_max
+            && self.undelivered_bytes < UNDELIVERED_BYTES_MAX
             && (priority == ReadPriority::Client || background < threads_max.div_ceil(4))
     }
 

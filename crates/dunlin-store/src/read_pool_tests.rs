@@ -1,6 +1,6 @@
 //! Tests of the read pool's order and limits, on a runtime whose threads run only when the test says so.
 
-use super::read_pool::{ReadPool, ReadPoolStats, ReadPriority};
+use super::read_pool::{ReadPool, ReadPoolStats, ReadPriority, UNDELIVERED_BYTES_MAX};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineOptions, ReadMode};
 use dunlin_testkit::fs::MemFs;
@@ -141,4 +141,15 @@ fn full_queue_rejects_reads_of_its_priority_only() {
     assert_eq!(test.pool.stats(ReadPriority::Background).rejected, 1);
     let _client = test.submit("a");
     assert_eq!(test.run_thread(), format!("Aa{}", "A".repeat(4096)));
+}
+
+#[test]
+fn no_read_starts_while_large_results_wait_for_their_worker() {
+    let test = PoolTest::new(1);
+    let large = test.pool.run_sized(ReadPriority::Client, |_, _| Ok(UNDELIVERED_BYTES_MAX), |bytes| *bytes);
+    let _reads = test.submit("aB");
+    assert_eq!(test.run_thread(), "");
+    assert!(test.runtime.threads.lock().is_empty());
+    assert_eq!(large.now_or_never(), Some(Ok(UNDELIVERED_BYTES_MAX)));
+    assert_eq!(test.run_thread(), "aB");
 }

@@ -11,7 +11,8 @@ use crate::read_pool::ReadPriority;
 use crate::snapshot_ranges::snapshot_ranges;
 use dunlin_admin::SnapshotMetadata;
 use dunlin_replication::message::scan::{
-    CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest,
+    CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanBatch, ScanStepReply,
+    ScanStepRequest,
 };
 use dunlin_replication::replica::store::{
     ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError, StoreFuture, TokenFn,
@@ -82,7 +83,8 @@ impl ReplicaStore for StoreHandle {
         let id = table.id;
         let pace = self.core.reads.pacer();
         let read = move |engine: &Engine, mode| Ok(read::scan_step(engine, &table, &request, mode, pace));
-        let found = self.core.reads.run(ReadPriority::Background, read).map(Result::flatten);
+        let found =
+            self.core.reads.run_sized(ReadPriority::Background, read, scan_step_bytes).map(Result::flatten);
         self.when_durable(found, move |large, reply| {
             reply.batch.iter().for_each(|batch| large.note_reads(id, &batch.entries));
         })
@@ -110,7 +112,11 @@ impl ReplicaStore for StoreHandle {
             None | Some(Err(StoreError::NotInMemory)) => {
                 let priority = if is_short { ReadPriority::Client } else { ReadPriority::Background };
                 let mut pace = reads.pacer();
-                let found = reads.run(priority, move |engine, mode| Ok(read(engine, mode, &mut pace)));
+                let found = reads.run_sized(
+                    priority,
+                    move |engine, mode| Ok(read(engine, mode, &mut pace)),
+                    index_step_bytes,
+                );
                 self.when_durable(found.map(Result::flatten), note)
             }
             Some(found) => self.when_durable(ready(found), note),
@@ -297,6 +303,14 @@ impl ReplicaStore for StoreHandle {
             engine.snapshot(&name, created, &build_metadata).map(drop)
         }))
     }
+}
+
+fn scan_step_bytes(found: &Result<(ScanStepReply, LogPosition), StoreError>) -> usize {
+    found.as_ref().ok().and_then(|(reply, _)| reply.batch.as_ref()).map_or(0, ScanBatch::bytes)
+}
+
+fn index_step_bytes(found: &Result<(IndexStepReply, LogPosition), StoreError>) -> usize {
+    found.as_ref().map_or(0, |(reply, _)| reply.record_bytes())
 }
 
 /// Lets the simulator pretend that the record of an update is not in memory.

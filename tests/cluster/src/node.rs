@@ -17,7 +17,6 @@ use dunlin_testkit::fs::MemFs;
 use dunlin_transport::{Handler, Incoming, Lane, Transport};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Actor, Generation, HlcClock, HostId};
-use futures::FutureExt;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -125,19 +124,24 @@ impl ReplicaHandler {
             receiver(self.replica.clone(), envelope, timeout).await.unwrap_or_else(ReplicaResponse::Rejected)
         })
     }
+
+    async fn execute(&self, call: &Incoming) -> Bytes {
+        let response = match Envelope::decode(&call.body).unwrap() {
+            Envelope { from, fence, request: ReplicaRequest::Scan(request) } if call.lane == Lane::Bulk => {
+                self.replica.transfer_page(from, fence, request, call.timeout).await
+            }
+            envelope => self.dispatch(envelope, call.timeout).await,
+        };
+        response.encode()
+    }
 }
 
 impl Handler for ReplicaHandler {
-    fn handle(self: Arc<Self>, Incoming { lane, timeout, body, .. }: Incoming) -> BoxFuture<'static, Bytes> {
-        let response = async move {
-            match Envelope::decode(&body).unwrap() {
-                Envelope { from, fence, request: ReplicaRequest::Scan(request) } if lane == Lane::Bulk => {
-                    self.replica.transfer_page(from, fence, request, timeout).await
-                }
-                envelope => self.dispatch(envelope, timeout).await,
-            }
-        };
-        Box::pin(response.map(|response| response.encode()))
+    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Bytes> {
+        Box::pin(async move {
+            let (handler, call) = (&*self, &incoming);
+            handler.replica.respond(call, move || handler.execute(call)).await
+        })
     }
 }
 

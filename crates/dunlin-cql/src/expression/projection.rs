@@ -298,7 +298,7 @@ pub fn size_of_row(row: &[ReplyCell]) -> usize {
 /// Reserves memory for a result row. Cells that share a stored value count in full, because the response copies each.
 #[inline]
 fn hold_row(row: Vec<ReplyCell>, meter: &Meter<'_>) -> PlanResult<Vec<ReplyCell>> {
-    meter.hold(size_of_row(&row)).map(|()| row)
+    meter.hold_row(size_of_row(&row)).map(|()| row)
 }
 
 /// Evaluates an item, and adds the size of its value to `row_bytes`.

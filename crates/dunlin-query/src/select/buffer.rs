@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dunlin_cql::expression::projection::size_of_row;
 use dunlin_cql::operation::SelectOperation;
 use dunlin_cql::value::key::encode_clustering;
-use dunlin_cql::{PlanError, ReplyCell};
+use dunlin_cql::{Meter, PlanError, ReplyCell};
 
 type ResultRow = Vec<ReplyCell>;
 
@@ -50,11 +50,13 @@ impl<'a> ResultBuffer<'a> {
         if let BufferedRows::InReadOrder(rows) = &self.rows { Some(rows) } else { None }
     }
 
-    /// Adds the siblings of the row with the given clustering values and, in a vector search, score.
+    /// Adds the siblings of the row with the given clustering values and, in a vector search, score. The iterator
+    /// must compute them under `meter`, which sums their sizes.
     pub fn add(
         &mut self,
         clustering: &[Bytes],
         score: Option<f64>,
+        meter: &Meter<'_>,
         siblings: impl Iterator<Item = Result<ResultRow, PlanError>>,
     ) -> Result<(), PlanError> {
         let SelectOperation { table, ordered_columns, .. } = self.request;
@@ -71,9 +73,11 @@ impl<'a> ResultBuffer<'a> {
                 rows
             }
         };
+        let before = meter.row_bytes();
         for sibling in siblings {
-            self.bytes += size_of_row(rows.push_mut(sibling?));
+            rows.push(sibling?);
         }
+        self.bytes += meter.row_bytes() - before;
         Ok(())
     }
 

@@ -25,6 +25,8 @@ impl PartitionReader<'_> {
             if self.is_partly_read() && is_filtered && boxed(self.fill_filtered(page)).await? {
                 break;
             }
+            // A yield that is due costs no memory before the slice is read.
+            page.metering.pace().await?;
             let Some(timeout) = page.next_timeout()? else { break };
             if rows > 0 {
                 // The local replica may respond without waiting.
@@ -53,8 +55,10 @@ impl PartitionReader<'_> {
             let end = batch.last.as_ref().filter(|_| batch.more);
             let cut = end.map(|(_, key)| Cut::after_row(split(&request.table, key).1, request.reversed));
             page.add_count(batch.counted.into());
-            self.add_scanned(page, &batch.entries, cut).await?;
-            page.rows.end_slice(batch.bytes());
+            let bytes = batch.bytes();
+            self.add_scanned(page, &batch.entries, cut, bytes).await?;
+            page.rows.end_slice(bytes);
+            drop(batch);
             page.yield_unless_full().await;
         }
         Ok(true)
@@ -93,6 +97,7 @@ impl PartitionReader<'_> {
             page.decoder.now = read.now;
             self.add(page, read.record.as_ref()).await?;
             slices.push((get, digest(read.record.as_ref())));
+            drop(read);
             services.runtime().yield_now().await;
         }
         slices.pop();
@@ -104,6 +109,7 @@ impl PartitionReader<'_> {
                     format!("the partition kept changing during a read at {serial}: read fewer rows");
                 return Err(QueryError::not_applied(ErrorCode::Stale, message));
             }
+            drop(read);
             services.runtime().yield_now().await;
         }
         Ok(())

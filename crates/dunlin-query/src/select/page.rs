@@ -46,8 +46,6 @@ pub(super) struct ResultPage<'a> {
     /// Whether the connection yields after every row, in a simulation.
     pub always_yields: bool,
     pub rows: ResultBuffer<'a>,
-    /// Size of the records that were read ahead and wait to be added.
-    pub prefetched: usize,
     /// The group that may still get rows. A page never ends within a group.
     group: Option<Box<RowGroup<'a>>>,
     /// Whether a group has ended after the page's time was up, or the node has no memory for another row.
@@ -122,7 +120,6 @@ impl<'a> ResultPage<'a> {
             is_retry: false,
             always_yields: services.runtime().buggify("select_pauses"),
             rows,
-            prefetched: 0,
             filters: ResolvedFilters::new(&request.table, &request.filters),
             group: request.is_total().then(|| Box::new(RowGroup::of_all_rows(request))),
             is_late: false,
@@ -187,6 +184,20 @@ impl<'a> ResultPage<'a> {
         Ok(self.wanted() > 0 && (!self.metering.is_long() || self.next_timeout()?.is_some()))
     }
 
+    /// Yields between two rows of fetched records of `bytes`, and returns whether more of them should be added. Without
+    /// memory for the records, the page ends if it can.
+    pub async fn resume(&mut self, bytes: usize) -> Result<bool, QueryError> {
+        if !self.takes_more()? {
+            return Ok(false);
+        }
+        let metering = self.metering;
+        match metering.pace_keeping(bytes).await {
+            Err(error) if error.code == ErrorCode::Overloaded && self.may_end_early() => self.is_late = true,
+            paced => paced?,
+        }
+        Ok(!self.is_late)
+    }
+
     /// Returns the result of a request to the replicas, or `None` if it timed out and the page can end instead.
     pub fn unless_timed_out<T>(&self, result: Result<T, QueryError>) -> Result<Option<T>, QueryError> {
         match result {
@@ -242,7 +253,12 @@ impl<'a> ResultPage<'a> {
         match (&mut self.group, &request.grouping) {
             (None, None) => {
                 let score = versions.clone().filter_map(|row| request.score(&row)).reduce(f64::max);
-                self.rows.add(clustering, score, versions.map(|row| request.projection.row(&row, meter)))
+                self.rows.add(
+                    clustering,
+                    score,
+                    meter,
+                    versions.map(|row| request.projection.row(&row, meter)),
+                )
             }
             (Some(group), _) => versions.try_for_each(|row| group.aggregation.add(&row, meter)),
             (None, Some(by)) => {
@@ -255,7 +271,7 @@ impl<'a> ResultPage<'a> {
         let counted = u64::from(request.grouping.is_none());
         self.live += counted;
         let grouped = self.group.as_ref().map_or(0, |group| group.aggregation.held_bytes());
-        self.metering.set_held(self.rows.bytes + grouped + self.prefetched)?;
+        self.metering.set_held(self.rows.bytes + grouped)?;
         self.is_late |= !self.metering.has_room(self.rows.bytes - bytes_before) && self.may_end_early();
         Ok(counted)
     }
@@ -278,11 +294,12 @@ impl<'a> ResultPage<'a> {
     fn add_group(&mut self) -> Result<(), QueryError> {
         let Some(group) = self.group.take() else { return Ok(()) };
         let RowGroup { aggregation, clustering, .. } = *group;
-        let row = self.metering.step(|meter| {
+        let (metering, rows) = (self.metering, &mut self.rows);
+        metering.step(|meter| {
             meter.allow(aggregation.held_bytes(), ROW_UNITS_PER_BYTE);
-            aggregation.finish(meter)
-        });
-        self.rows.add(&clustering, None, std::iter::once(row)).map_err(selector_failed)
+            let row = std::iter::once_with(|| aggregation.finish(meter));
+            rows.add(&clustering, None, meter, row).map_err(selector_failed)
+        })
     }
 
     /// Records for the client's warning that the siblings of `row` were reduced to one, if they were.

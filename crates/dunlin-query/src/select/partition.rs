@@ -181,28 +181,11 @@ impl<'a> PartitionReader<'a> {
         page: &mut ResultPage<'_>,
         record: Option<&RecordBytes>,
     ) -> Result<(), QueryError> {
-        let mut left = usize::MAX;
-        loop {
-            page.metering.pace().await?;
-            self.add_slice(page, record, &mut left)?;
-            if left == 0 || self.is_done() || !page.takes_more()? {
-                page.rows.end_slice(record.map_or(0, |record| record.as_slice().len()));
-                return Ok(());
-            }
-        }
-    }
-
-    fn add_slice(
-        &mut self,
-        page: &mut ResultPage<'_>,
-        record: Option<&RecordBytes>,
-        left: &mut usize,
-    ) -> Result<(), QueryError> {
         let empty = Bytes::new();
         let table = &*self.request.table;
         let buffer = record.map_or(&empty, RecordBytes::bytes);
         let (only_row, bundle);
-        let (rows, static_record, cut): (&[(&[u8], &[u8])], _, _) = match record {
+        let (rows, static_record, cut): (&[(&[u8], &[u8])], _, Option<Cut>) = match record {
             None => (&[], None, None),
             Some(_) if table.is_clustered() => {
                 bundle = RawBundle::parse(buffer).map_err(corrupt_record)?;
@@ -213,18 +196,27 @@ impl<'a> PartitionReader<'a> {
                 (&only_row, None, None)
             }
         };
-        let row = |(suffix, record)| EncodedRow { suffix, key_buffer: buffer, record, buffer };
-        let statics = static_record.map(|record| row((&[STATICS][..], record)));
-        self.add_encoded(page, statics, rows.iter().copied().map(row), cut, left)
+        page.metering.pace_keeping(buffer.len()).await?;
+        let mut left = usize::MAX;
+        loop {
+            let row = |(suffix, record)| EncodedRow { suffix, key_buffer: buffer, record, buffer };
+            let statics = static_record.map(|record| row((&[STATICS][..], record)));
+            self.add_encoded(page, statics, rows.iter().copied().map(row), cut.clone(), &mut left)?;
+            if left == 0 || self.is_done() || !page.resume(buffer.len()).await? {
+                page.rows.end_slice(buffer.len());
+                return Ok(());
+            }
+        }
     }
 
     /// Adds what a scan has returned of the partition up to `cut`, as far as the limits allow. The page must not
-    /// be full, and the caller ends the slice.
+    /// be full, and the caller ends the slice. `step_bytes` is the size of all that the scan's step has returned.
     pub async fn add_scanned(
         &mut self,
         page: &mut ResultPage<'_>,
         records: &[ScannedRecord],
         cut: Option<Cut>,
+        step_bytes: usize,
     ) -> Result<(), QueryError> {
         if records.is_empty() {
             // The static row may have been left out too, so it must not be taken for absent.
@@ -239,11 +231,11 @@ impl<'a> PartitionReader<'a> {
         if request.reversed {
             rows.reverse();
         }
+        page.metering.pace_keeping(step_bytes).await?;
         let mut left = usize::MAX;
         loop {
-            page.metering.pace().await?;
             self.add_encoded(page, statics, rows.iter().copied(), cut.clone(), &mut left)?;
-            if left == 0 || self.is_done() || !page.takes_more()? {
+            if left == 0 || self.is_done() || !page.resume(step_bytes).await? {
                 return Ok(());
             }
         }

@@ -9,6 +9,7 @@ use super::partition::{PartitionReader, split};
 use super::row::corrupt_record;
 use super::step::ScanSteps;
 use crate::error::QueryError;
+use crate::request_budget::FREE_BYTES;
 use crate::yield_budget::KeyYieldBudget;
 use bytes::Bytes;
 use dunlin_cql::operation::TokenBounds;
@@ -29,7 +30,7 @@ pub(super) async fn read_keys(
     keys: &[Key],
     from: Option<ReadPosition>,
 ) -> Result<Option<ReadPosition>, QueryError> {
-    let (services, request, clock) = (page.services, page.request, page.clock);
+    let (services, metering, request, clock) = (page.services, page.metering, page.request, page.clock);
     let filtered = filter_by_token(page, keys)?;
     let mut keys = filtered.as_deref().unwrap_or(keys);
     let mut last = None;
@@ -50,11 +51,14 @@ pub(super) async fn read_keys(
             return Ok((reader, None));
         }
         let record = reader.fetch(services, rows.min(reader.wanted()), clock.remaining(services)).await?;
-        if is_buffer_full() {
+        let bytes = length_of(record.as_ref());
+        let is_large = buffered.load(Ordering::Relaxed) + bytes > FREE_BYTES;
+        let reservation = if is_large { metering.reserve_spare(bytes) } else { None };
+        if is_buffer_full() || is_large && reservation.is_none() {
             return Ok((reader, None));
         }
-        buffered.fetch_add(length_of(record.as_ref()), Ordering::Relaxed);
-        Ok((reader, Some(record)))
+        buffered.fetch_add(bytes, Ordering::Relaxed);
+        Ok((reader, Some((record, reservation))))
     };
     let mut waiting = 0..keys.len();
     let mut running = FuturesOrdered::new();
@@ -67,10 +71,12 @@ pub(super) async fn read_keys(
         let Some((reader, record)) = page.unless_timed_out(fetched.transpose())?.flatten() else { break };
         unread -= 1;
         let reader = last.insert(reader);
-        let bytes = length_of(record.as_ref().and_then(Option::as_ref));
-        page.prefetched = buffered.fetch_sub(bytes, Ordering::Relaxed) - bytes;
         let read = async {
-            if let Some(record) = record {
+            if let Some((record, reservation)) = record {
+                // The record's memory stays reserved during a yield that is due already.
+                metering.pace().await?;
+                drop(reservation);
+                buffered.fetch_sub(length_of(record.as_ref()), Ordering::Relaxed);
                 reader.add(page, record.as_ref()).await?;
             }
             reader.fill(page).await
@@ -145,6 +151,7 @@ pub(super) async fn read_tokens(
         if !step.more {
             return Ok(None);
         }
+        drop(step);
         page.yield_unless_full().await;
     }
     Ok(last.map(|last| last.position()))
@@ -169,7 +176,7 @@ async fn add_batch<'a>(
     let is_complete = |key: &Key| end.is_none_or(|(_, end)| split(table, end).0 != split(table, key).0);
     let (complete, unfinished) =
         batch.entries.split_at(batch.entries.partition_point(|entry| is_complete(&entry.key)));
-    let mut is_first = true;
+    let (bytes, mut is_first) = (batch.bytes(), true);
     for records in complete.chunk_by(|a, b| split(table, &a.key).0 == split(table, &b.key).0) {
         // The page can end only after a partition, which gives its position.
         if page.wanted() == 0 || !is_first && !page.takes_more()? {
@@ -178,7 +185,7 @@ async fn add_batch<'a>(
         is_first = false;
         let reader =
             last.insert(PartitionReader::new(request, records[0].token, prefix_of(table, &records[0].key)?));
-        reader.add_scanned(page, records, None).await?;
+        reader.add_scanned(page, records, None, bytes).await?;
         if !reader.is_done() {
             return Ok(false);
         }
@@ -189,7 +196,8 @@ async fn add_batch<'a>(
         // Before the first row, the range tombstones or the static row may be incomplete.
         if key::is_row(suffix) || suffix == [END] || !table.is_clustered() {
             let may_continue = table.is_clustered() && !batch.ends_partition;
-            reader.add_scanned(page, unfinished, may_continue.then(|| Cut::after_row(suffix, false))).await?;
+            let cut = may_continue.then(|| Cut::after_row(suffix, false));
+            reader.add_scanned(page, unfinished, cut, bytes).await?;
         }
         if reader.is_done() && !batch.ends_partition && unfinished.len() > batch.examined as usize / 2 {
             steps.shrink();

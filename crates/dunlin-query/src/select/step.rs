@@ -20,6 +20,10 @@ const RETURNED_BYTES: u64 = 128 << 10;
 const GROWTH_MAX: u64 = 4;
 /// Least number of records that a step other than the first examines.
 const SMALL_STEP: u64 = 8;
+/// Work that an index step counts for each condition, which the local replica may test on the worker.
+const CONDITION_UNITS: u64 = 50_000;
+/// Number of conditions from which an index step makes its connection yield.
+const CONDITIONS_PER_YIELD: usize = 20;
 
 /// What the steps of one scan for a page have in common.
 pub(super) struct ScanSteps {
@@ -50,6 +54,10 @@ impl ScanSteps {
     ) -> Result<Option<ScanBatch>, QueryError> {
         let coordinator = &page.services.coordinator;
         let request = page.request;
+        if !request.indexes.is_empty() {
+            page.metering.pace().await?;
+            page.metering.spend(CONDITION_UNITS * request.filters.len().min(CONDITIONS_PER_YIELD) as u64);
+        }
         if request.is_vector_search() {
             self.filter = replica_filter(page);
         }

@@ -260,6 +260,15 @@ impl IndexCandidate {
 }
 
 impl IndexStepReply {
+    /// Returns the size of the records that were returned.
+    pub fn record_bytes(&self) -> usize {
+        let size = |candidate: &IndexCandidate| match &candidate.output {
+            CandidateOutput::Record(record) => record.length(),
+            _ => 0,
+        };
+        self.candidates.iter().map(size).sum()
+    }
+
     /// Returns whether the candidates are in order, and their records can be decoded.
     pub(crate) fn is_well_formed(&self) -> bool {
         self.candidates.is_sorted_by(|a, b| a.position() < b.position())

@@ -37,6 +37,11 @@ pub trait Call {
         None
     }
 
+    /// Returns the size of the records in a reply, if the request is a step of a scan or of an index query.
+    fn record_bytes(_reply: &Self::Reply) -> usize {
+        0
+    }
+
     /// Returns the reply of a replica without data, if the request is a read that may count it for a witness: a replica
     /// outside the ring layout that serves reads.
     fn empty_reply() -> Option<Self::Reply> {

@@ -6,6 +6,7 @@ use super::read_repair::ReadRepair;
 use crate::coordinator::{Coordinator, GetRequest, check_read_level};
 use crate::core::{ReplicationCore, count};
 use crate::load::hot_keys::KeyAccess;
+use crate::load::record_memory::KeptRecords;
 use crate::message::{ReplicaReadKind, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::quorum::failure::{Failure, FailureCause};
@@ -167,6 +168,7 @@ pub(crate) struct ReadExecutor<'a> {
     order: SmallVec<[usize; 6]>,
     fanout: Fanout<'a, ReadCall<'a>>,
     tracker: ReadTracker,
+    kept: KeptRecords,
 }
 
 impl<'a> ReadExecutor<'a> {
@@ -189,25 +191,28 @@ impl<'a> ReadExecutor<'a> {
             order: target.read_order(core, started),
             fanout: Fanout::new(core, target, deadline),
             tracker: ReadTracker::default(),
+            kept: KeptRecords::default(),
         }
     }
 
     /// Returns the merged record, once it meets the consistency level and covers `after`.
     pub async fn run(&mut self, after: Option<&Seen>) -> Result<Option<RecordBytes>, Box<Failure>> {
-        // The write that follows reads the local replica under the key's lock. With `after`, it must really be read
-        // now, because it may be the one that covers the context.
-        if self.purpose != ReadPurpose::Client
-            && after.is_none()
-            && let Some(index) = self.target.replicas.index_of(self.core.me())
-        {
-            self.tracker.add_reply(index, ReadReply::Record(None));
-            self.fanout.responses.record(index, ReplicaOutcome::Ok);
-        }
-        self.send_initial_requests();
-        let mut record = self.await_responses().await?;
-        if let Some(after) = after.filter(|seen| !seen.is_empty()) {
-            record = boxed(self.await_context(record, after)).await?;
-        }
+        let covered = after.filter(|seen| !seen.is_empty());
+        let record = loop {
+            self.send_initial_requests(after.is_some());
+            let failure = match (self.await_responses().await, covered) {
+                (Ok(record), None) => break record,
+                (Ok(record), Some(after)) => match boxed(self.await_context(record, after)).await {
+                    Ok(record) => break record,
+                    Err(failure) => failure,
+                },
+                (Err(failure), _) => failure,
+            };
+            if !self.kept.lacks_memory() {
+                return Err(failure);
+            }
+            boxed(self.restart_with_memory()).await?;
+        };
         if let Some(Ok(view)) = record.as_ref().map(RecordBytes::view) {
             // This node's next version is then later than the siblings that it returned.
             self.core.local.observe(&view);
@@ -215,9 +220,37 @@ impl<'a> ReadExecutor<'a> {
         Ok(record)
     }
 
+    /// Invariant E7: drops all replies and calls, and waits for the memory that they needed.
+    async fn restart_with_memory(&mut self) -> Result<(), Box<Failure>> {
+        let (coordinator, deadline) = (self.coordinator, self.fanout.deadline);
+        self.fanout = Fanout::new(&coordinator.core, self.target, deadline);
+        self.tracker = ReadTracker::default();
+        self.core.wait_for_read_memory(&mut self.kept, deadline).await?;
+        self.started = self.core.runtime.mono();
+        Ok(())
+    }
+
+    /// Reserves memory for the replies so far, before they are kept waiting.
+    #[inline]
+    fn keep_replies(&mut self) -> Result<(), Box<Failure>> {
+        match self.core.read_memory.try_reserve(&mut self.kept) {
+            true => Ok(()),
+            false => Err(self.failure(FailureCause::TooFewReplies)),
+        }
+    }
+
     /// Sends the initial requests to as many replicas as the level requires. A client read requests one full
     /// record and digests from the rest.
-    fn send_initial_requests(&mut self) {
+    fn send_initial_requests(&mut self, has_context: bool) {
+        // The write that follows reads the local replica under the key's lock. With a context, it must really be read
+        // now, because it may be the one that covers the context.
+        if self.purpose != ReadPurpose::Client
+            && !has_context
+            && let Some(index) = self.target.replicas.index_of(self.core.me())
+        {
+            self.tracker.add_reply(index, ReadReply::Record(None));
+            self.fanout.responses.record(index, ReplicaOutcome::Ok);
+        }
         let chosen = self.fanout.responses.tally().choose(self.order.iter().copied());
         let mut wanted = self.full_read_kind();
         for at in 0..self.order.len() {
@@ -260,6 +293,7 @@ impl<'a> ReadExecutor<'a> {
                 ReadStep::Impossible => break,
                 ReadStep::Wait => {}
             }
+            self.keep_replies()?;
             match self.fanout.next_or(&mut timer).await {
                 Event::Response(response) => self.handle_response(response),
                 // A replica queried in place of a failed one may own the key in only one layout, so another may
@@ -341,6 +375,7 @@ impl<'a> ReadExecutor<'a> {
                     continue;
                 }
             }
+            self.keep_replies()?;
             let Event::Response(response) = self.fanout.next_or(&mut timer).await else {
                 return Err(self.failure(FailureCause::ContextNotCovered));
             };
@@ -380,6 +415,9 @@ impl<'a> ReadExecutor<'a> {
     fn handle_response(&mut self, Response { index, result, took }: Response<ReadReply>) {
         // Only successful reads feed the percentile: a fast rejection would lower the speculative delay.
         let Ok(reply) = result else { return self.replace(index) };
+        if let ReadReply::Record(Some(record)) = &reply {
+            self.kept.bytes += record.length();
+        }
         self.tracker.add_reply(index, reply);
         // Without samples of local reads, the percentile would learn only from the speculative reads that win, and
         // fall until every read of the local disk is duplicated. A read that still waits for a peer gives none,
@@ -407,6 +445,7 @@ impl<'a> ReadExecutor<'a> {
     }
 
     async fn repair(&mut self, merged: Option<RecordBytes>) -> Result<Option<RecordBytes>, Box<Failure>> {
+        self.keep_replies()?;
         let Fanout { responses, retry, deadline, .. } = &mut self.fanout;
         let repair = ReadRepair::new(self.coordinator, self.target, self.key, self.started..*deadline);
         repair.run(&self.tracker, merged, responses, retry).await

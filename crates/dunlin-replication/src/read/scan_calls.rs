@@ -3,6 +3,7 @@
 //! of which it is only a witness.
 
 use crate::core::ReplicationCore;
+use crate::load::record_memory::KeptRecords;
 use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanBatch, ScanStepReply, ScanStepRequest};
 use crate::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
 use crate::quorum::calls::{Call, CallResult, Measures};
@@ -61,6 +62,31 @@ pub(super) async fn gather<C: Call>(
     deadline: MonoTime,
     request: impl Fn(&ScanAssignment) -> C,
 ) -> Result<Vec<(HostId, TargetPositions, C::Reply)>, Box<Failure>> {
+    let mut kept = KeptRecords::default();
+    let replies = loop {
+        match gather_once(core, targets, deadline, &request, &mut kept).await {
+            Err(_) if kept.lacks_memory() => {}
+            result => break result?,
+        }
+        core.wait_for_read_memory(&mut kept, deadline).await?;
+    };
+    let has_replied =
+        |at, host| replies.iter().any(|(from, targets, _)| *from == host && targets.contains(&at));
+    debug_assert!(
+        targets.iter().enumerate().all(|(at, target)| target.is_met_by(|host| has_replied(at, host))),
+        "invariant F1: the replies that are compared meet the level for every token"
+    );
+    Ok(replies)
+}
+
+/// One attempt of [`gather`]. It also fails if there is no memory for the replies that must wait (invariant E7).
+async fn gather_once<C: Call>(
+    core: &Arc<ReplicationCore>,
+    targets: &[RequestTarget],
+    deadline: MonoTime,
+    request: &impl Fn(&ScanAssignment) -> C,
+    kept: &mut KeptRecords,
+) -> Result<Vec<(HostId, TargetPositions, C::Reply)>, Box<Failure>> {
     let Some(RequestTarget { view, table, .. }) = targets.first() else { return Ok(Vec::new()) };
     targets.iter().try_for_each(|target| target.check_reachable(core))?;
     let orders: Vec<_> = targets.iter().map(|target| target.read_order(core, core.runtime.mono())).collect();
@@ -79,7 +105,8 @@ pub(super) async fn gather<C: Call>(
             && unsent.0.is_empty()
             && all[unmet].next_spare(&orders[unmet]).is_none();
         // The deadline is checked first, because the local replica would respond even after it has passed.
-        if failed.is_some() || is_exhausted || core.remaining(deadline).is_zero() {
+        let is_late = core.remaining(deadline).is_zero();
+        if failed.is_some() || is_exhausted || is_late || !core.read_memory.try_reserve(kept) {
             return Err(fanout.failure(&all[unmet]));
         }
         while let Some(((host, _), assignment)) = unsent.0.pop_first() {
@@ -88,6 +115,7 @@ pub(super) async fn gather<C: Call>(
         }
         let short_of_replicas = match fanout.next_or(&mut timer).await {
             Event::Response(RangeResponse { host, targets, reply: Some(reply) }) => {
+                kept.bytes += C::record_bytes(&reply);
                 replies.push((host, targets, reply));
                 continue;
             }
@@ -115,12 +143,6 @@ pub(super) async fn gather<C: Call>(
             }
         }
     }
-    let has_replied =
-        |at, host| replies.iter().any(|(from, targets, _)| *from == host && targets.contains(&at));
-    debug_assert!(
-        targets.iter().enumerate().all(|(at, target)| target.is_met_by(|host| has_replied(at, host))),
-        "invariant F1: the replies that are compared meet the level for every token"
-    );
     Ok(replies)
 }
 
@@ -143,6 +165,10 @@ impl Call for StepCall<IndexStepRequest> {
     fn decode(response: ReplicaResponse) -> Option<IndexStepReply> {
         let ReplicaResponse::IndexStep(reply) = response else { return None };
         reply.is_well_formed().then_some(*reply)
+    }
+
+    fn record_bytes(reply: &IndexStepReply) -> usize {
+        reply.record_bytes()
     }
 
     fn empty_reply() -> Option<IndexStepReply> {
@@ -172,6 +198,10 @@ impl Call for StepCall<ScanStepRequest> {
         reply.batch.as_ref().is_none_or(is_well_formed).then_some(*reply)
     }
 
+    fn record_bytes(reply: &ScanStepReply) -> usize {
+        reply.batch.as_ref().map_or(0, ScanBatch::bytes)
+    }
+
     fn empty_reply() -> Option<ScanStepReply> {
         Some(ScanStepReply { digest: [0; 16], batch: Some(ScanBatch::default()) })
     }
@@ -197,6 +227,10 @@ impl Call for ScanReplicaRequest {
     fn decode(response: ReplicaResponse) -> Option<RecordPage> {
         let ReplicaResponse::Page(page) = response else { return None };
         all_decodable(&page.entries).then_some(page)
+    }
+
+    fn record_bytes(reply: &RecordPage) -> usize {
+        reply.entries.iter().map(|entry| entry.record.length()).sum()
     }
 
     fn empty_reply() -> Option<RecordPage> {

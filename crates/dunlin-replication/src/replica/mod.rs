@@ -9,6 +9,7 @@ pub mod store;
 
 use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, count};
+use crate::load::record_memory::{KeptRecords, UNIT_BYTES};
 use crate::message::hints::BatchLogRequest;
 use crate::message::rows::added_cells;
 use crate::message::{
@@ -22,7 +23,9 @@ use crate::replica::checks::{check_read, check_write, is_witness, store_rejectio
 use crate::replica::local::later_write;
 use crate::replica::store::{DurabilityFuture, StoreError};
 use crate::write::local_update::CoordinateError;
+use bytes::Bytes;
 use dunlin_ring::{Fence, LayoutStamp};
+use dunlin_transport::{Incoming, Lane};
 use dunlin_types::runtime::{BoxFuture, MaybeReady, boxed};
 use dunlin_types::{
     Hlc, HostId, Key, MonoTime, NotReadyReason, Record, RecordBytes, ReplicaOutcome, TableDef, TableId,
@@ -162,6 +165,33 @@ impl Replica {
             StartedRequest::Rejected(rejection) => Err(rejection.clone()),
         };
         result.unwrap_or_else(|rejection| self.reject(rejection))
+    }
+
+    /// Returns the encoded response that `execute` gives to a call.
+    ///
+    /// Invariant E7: a large response to a client's read keeps its memory reserved until it is sent. If there is too
+    /// little, the response is dropped, and the read is executed again once there is enough.
+    pub async fn respond<F: Future<Output = Bytes>>(
+        &self,
+        call: &Incoming,
+        execute: impl Fn() -> F,
+    ) -> Bytes {
+        let mut kept = KeptRecords::default();
+        loop {
+            let response = execute().await;
+            if response.len() <= UNIT_BYTES || call.lane != Lane::Request || !is_read(&call.body) {
+                return response;
+            }
+            let core = &*self.core;
+            kept.bytes = response.len();
+            if core.response_memory.try_reserve(&mut kept) {
+                return kept.attach_to(response);
+            }
+            drop(response);
+            if !boxed(core.response_memory.wait(&mut kept, 1, &*core.runtime, call.timeout)).await {
+                return self.reject(store_rejection(core, StoreError::Overloaded)).encode();
+            }
+        }
     }
 
     fn reject(&self, rejection: ReplicaRejection) -> ReplicaResponse {
@@ -397,6 +427,15 @@ impl Replica {
         self.finish_read(sender.1.read)?;
         Ok(page)
     }
+}
+
+/// Returns whether an encoded request only reads records, so that it may be executed again.
+fn is_read(body: &Bytes) -> bool {
+    use ReplicaRequest::{IndexStep, Read, Scan, ScanStep, Traced};
+    Envelope::decode(body).is_ok_and(|envelope| match envelope.request {
+        Traced(inner) => is_read(&inner),
+        request => matches!(request, Read(_) | Scan(_) | ScanStep(_) | IndexStep(_)),
+    })
 }
 
 /// Strips the sibling data from a record, for [`ReplicaReadKind::Versions`]. A corrupt record is returned

@@ -13,6 +13,7 @@ mod hints;
 mod index_scan;
 mod layouts;
 mod lists;
+mod memory;
 mod mutations;
 mod overload;
 mod preemption;

@@ -216,3 +216,21 @@ fn keys_beyond_the_limit_on_reading_ahead_are_read_in_their_turn() {
         assert_eq!(row_count(&reply), keys.len());
     });
 }
+
+#[test]
+fn fetched_rows_need_memory_during_a_yield_although_none_matches() {
+    const BUDGET: usize = 4 << 20;
+    run(async {
+        let node = TestNode::with(ClientSettings { work_bytes: BUDGET, ..ClientSettings::default() }).await;
+        let shell = &mut shell_with_rows(&node).await;
+        node.runtime.always_yields.store(true, Ordering::Relaxed);
+        for keys in ["= 0", "IN (0, 1)"] {
+            let select = format!("SELECT count(*) FROM t WHERE k {keys} AND v = '' ALLOW FILTERING");
+            succeed(shell, &select).await;
+            let _others = node.services.reserve_work(BUDGET).unwrap();
+            assert_eq!(shell.reply(&select).await.code(), Some(ErrorCode::Overloaded), "{select}");
+            succeed(shell, &format!("SELECT v FROM t WHERE k {keys} AND c = 0")).await;
+        }
+        assert_eq!(node.services.work_budget.available(), BUDGET);
+    });
+}
