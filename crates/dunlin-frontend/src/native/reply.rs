@@ -97,9 +97,12 @@ impl ResponseFormat {
         let mut payload = context
             .filter(|_| self.context_in_payload)
             .map(|context| (CONTEXT_KEY, context.to_owned().into()));
+        let mut is_write = self.writes;
         let message = match outcome {
             Ok(QueryResult::Rows(rows)) => self.rows(rows),
             Ok(QueryResult::Conditional(result)) => {
+                // A failed condition changed nothing, and returns stored values of any size, like a read.
+                is_write &= result.written.is_some();
                 let written = result.written.filter(|_| self.context_in_payload);
                 payload = written.map(|time| (WRITE_TIME_KEY, time.0.to_be_bytes().to_vec().into()));
                 conditional_rows(*result)
@@ -108,7 +111,7 @@ impl ResponseFormat {
             Err(error) => NativeResponse::Error(self.failure(error)),
         };
         let extras = ResponseExtras { warnings, trace: None, payload: payload.into_iter().collect() };
-        ResponseEnvelope { message, extras, is_write: self.writes }
+        ResponseEnvelope { message, extras, is_write }
     }
 
     fn done(&self, context: Option<&str>) -> NativeResponse {

@@ -20,7 +20,9 @@ fn repeated_timestamp_is_no_retry_and_each_result_has_its_own_columns() {
         for (columns, applied) in [("[applied]", 1), ("[applied] key value", 0)] {
             let with =
                 TestParameters { values: &[Some(b"lock")], timestamp: Some(5), ..TestParameters::default() };
-            let response = client.execute(&insert.id, with).await.message;
+            let envelope = client.execute(&insert.id, with).await;
+            assert_eq!(envelope.is_write, applied == 1, "stored values need memory for unread responses");
+            let response = envelope.message;
             let NativeResponse::Rows(rows) = response else { panic!("{response:?}") };
             assert_eq!(names(&rows.columns), columns);
             assert_eq!(cells(&rows)[0].as_deref(), Some(&[applied][..]));
