@@ -2,9 +2,9 @@
 //! configuration, and saves the chain ([`LayoutChain`]). The schema is saved by [`SchemaAcceptor`].
 
 use crate::error::MembershipError;
-use crate::identity::Identity;
+use crate::identity::{self, Identity};
 use crate::membership::parts::MembershipParts;
-use crate::rollback::runs::RunLog;
+use crate::rollback::runs::{RUNS_FILE, RunLog};
 use crate::schema::acceptor::{self, SchemaAcceptor};
 use dunlin_ranges::{HORIZONS_FILE, RANGE_FILES};
 use dunlin_ring::{LayoutChain, Partitioner};
@@ -13,8 +13,7 @@ use dunlin_storage::snapshot::{RESTORED, mark_restored, restore_times};
 use dunlin_storage::state_file::{self, StateFile};
 use dunlin_storage::{LogPosition, file_digests};
 use dunlin_types::schema::Schema;
-use dunlin_types::{ClusterId, Micros, TableId};
-use std::io;
+use dunlin_types::{ClusterId, Generation, Micros, TableId};
 use std::sync::Arc;
 
 /// The layout chain; missing until the node has joined a cluster.
@@ -26,7 +25,86 @@ pub(crate) const LAYOUTS: StateFile<LayoutChain> = StateFile::new(
 )
 .with_digest();
 
-/// Chain and schema as loaded from the data directory at startup.
+/// The chain and the schema in a data directory. A start reads them once.
+pub struct ClusterFiles {
+    chain: Option<LayoutChain>,
+    acceptor: SchemaAcceptor,
+}
+
+impl ClusterFiles {
+    /// Reads the files, and checks them against the configured ring settings.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file is unreadable or corrupt, or the saved ring has another vnode count or partitioner.
+    pub fn load(
+        fs: &Arc<dyn Fs>,
+        vnodes: u32,
+        partitioner: Partitioner,
+    ) -> Result<ClusterFiles, MembershipError> {
+        let chain = load_chain(&**fs, vnodes, partitioner)?;
+        Ok(ClusterFiles { chain, acceptor: SchemaAcceptor::open(fs.clone())? })
+    }
+
+    /// Returns the committed schema.
+    pub fn schema(&self) -> &Schema {
+        self.acceptor.schema()
+    }
+
+    /// Invariant R15: checks `node.toml` and the files in `system/` against the commit log, which ends at `recovered`.
+    /// If one of them, or the log, was replaced by an older copy, lost or corrupted, marks the data directory as rolled
+    /// back and accepts the files as they are. Returns whether the node must then open the directory again.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read or written, or the saved ring is missing or belongs to another cluster.
+    pub fn mark_partial_rollback(
+        &self,
+        fs: &dyn Fs,
+        identity: &Identity,
+        recovered: LogPosition,
+        now: Micros,
+    ) -> Result<bool, MembershipError> {
+        // The volume of `system/` may only be unmounted, so nothing is marked or written then.
+        match_cluster(identity, self.chain.as_ref().map(LayoutChain::cluster))?;
+        let paths = || RANGE_FILES.into_iter().chain([LAYOUTS.path(), RUNS_FILE]);
+        let mut replaced = Vec::from_iter((!self.acceptor.matches_digest()?).then_some(acceptor::FILE));
+        for path in paths() {
+            replaced.extend((!file_digests::check(fs, path)?).then_some(path));
+        }
+        let (last, is_unmarked) = (RunLog::last_run(fs), !identity.was_rolled_back());
+        // A restore or a scrub shortens the log.
+        let is_log_older = is_unmarked && last.is_some_and(|run| run.position > recovered.0);
+        replaced.extend(is_log_older.then_some("commitlog/"));
+        let forgotten =
+            last.map(|run| run.generation).filter(|used| *used > identity.previous_generation().0);
+        replaced.extend(forgotten.map(|_| identity::FILE));
+        if replaced.is_empty() {
+            return Ok(false);
+        }
+        tracing::warn!(
+            files = replaced.join(", "),
+            "a part of the data directory was replaced by an older copy, or is missing or corrupt: all tables are \
+             resynchronised from the other replicas before this node serves them"
+        );
+        if replaced.contains(&HORIZONS_FILE) {
+            // Invariant R14: the other replicas may have lost their horizons too, and then none can check an earlier
+            // hint.
+            mark_restored(fs, restore_times(fs)?.0, now)?;
+        } else if is_unmarked {
+            replace_file(fs, RESTORED, b"")?;
+        }
+        if let Some(used) = forgotten {
+            identity.skip_generations(Generation(used))?;
+        }
+        create_dirs(fs, state_file::DIR)?;
+        paths().try_for_each(|path| file_digests::accept(fs, path))?;
+        self.acceptor.accept_digest()?;
+        Ok(is_unmarked || forgotten.is_some())
+    }
+}
+
+/// Chain and schema with which membership starts.
 pub(crate) struct StoredState {
     pub(crate) chain: Option<LayoutChain>,
     pub(crate) acceptor: SchemaAcceptor,
@@ -35,21 +113,17 @@ pub(crate) struct StoredState {
 }
 
 impl StoredState {
-    /// Loads and checks the saved chain and schema, and creates the schema's tables in storage.
-    pub(crate) fn open(parts: &MembershipParts) -> Result<StoredState, MembershipError> {
-        let MembershipParts { fs, identity, settings, tables, .. } = parts;
+    /// Checks the saved chain, and creates the schema's tables in storage.
+    pub(crate) fn open(parts: &MembershipParts, files: ClusterFiles) -> Result<StoredState, MembershipError> {
+        let MembershipParts { fs, identity, tables, .. } = parts;
         create_dirs(&**fs, state_file::DIR)?;
-        let chain = LAYOUTS.load(&**fs)?;
-        let mut acceptor = SchemaAcceptor::open(fs.clone())?;
+        let ClusterFiles { chain, mut acceptor } = files;
         if chain.is_none() && identity.cluster().is_none() {
             // Any votes come from an unfinished bootstrap or join, and must not carry over into another
             // cluster.
             acceptor.reset()?;
         }
         match_cluster(identity, chain.as_ref().map(LayoutChain::cluster))?;
-        if let Some(chain) = &chain {
-            check_ring_settings(settings.vnodes, settings.partitioner, chain)?;
-        }
         // Never drop tables for an empty schema: the schema file may have been lost, and peers have a copy.
         let dropped = match **acceptor.schema() == Schema::default() {
             true => Vec::new(),
@@ -69,54 +143,19 @@ pub fn check_data_directory(
     vnodes: u32,
     partitioner: Partitioner,
 ) -> Result<(), MembershipError> {
-    match LAYOUTS.load(fs)? {
-        Some(chain) => check_ring_settings(vnodes, partitioner, &chain),
-        None => Ok(()),
-    }
+    load_chain(fs, vnodes, partitioner).map(drop)
 }
 
-/// Invariant R15: checks the files in `system/` against the commit log, which ends at `recovered`. If one of them, or
-/// the log, was replaced by an older copy, lost or corrupted, marks the data directory as rolled back and accepts the
-/// files as they are. Returns whether that marker is new, in which case the node must open the directory again.
-///
-/// # Errors
-///
-/// Fails if a file cannot be read or written, or the saved ring is missing or belongs to another cluster.
-pub fn mark_partial_rollback(
-    fs: &Arc<dyn Fs>,
-    identity: &Identity,
-    recovered: LogPosition,
-    now: Micros,
-) -> Result<bool, MembershipError> {
-    // The volume of `system/` may only be unmounted, so nothing is marked or written then.
-    match_cluster(identity, LAYOUTS.load(&**fs)?.as_ref().map(LayoutChain::cluster))?;
-    let schema = SchemaAcceptor::open(fs.clone())?;
-    let paths = || RANGE_FILES.into_iter().chain([LAYOUTS.path()]);
-    let mut replaced = Vec::from_iter((!schema.matches_digest()?).then_some(acceptor::FILE));
-    for path in paths() {
-        replaced.extend((!file_digests::check(&**fs, path)?).then_some(path));
+fn load_chain(
+    fs: &dyn Fs,
+    vnodes: u32,
+    partitioner: Partitioner,
+) -> Result<Option<LayoutChain>, MembershipError> {
+    let chain = LAYOUTS.load(fs)?;
+    if let Some(chain) = &chain {
+        check_ring_settings(vnodes, partitioner, chain)?;
     }
-    // A restore or a scrub shortens the log.
-    let is_unmarked = !identity.was_rolled_back();
-    replaced.extend((is_unmarked && RunLog::is_ahead_of(&**fs, recovered)).then_some("commitlog/"));
-    if replaced.is_empty() {
-        return Ok(false);
-    }
-    tracing::warn!(
-        files = replaced.join(", "),
-        "a part of the data directory was replaced by an older copy, or is missing or corrupt: all tables are \
-         resynchronised from the other replicas before this node serves them"
-    );
-    if replaced.contains(&HORIZONS_FILE) {
-        // Invariant R14: the other replicas may have lost their horizons too, and then none can check an earlier hint.
-        mark_restored(&**fs, restore_times(&**fs)?.0, now)?;
-    } else if is_unmarked {
-        replace_file(&**fs, RESTORED, b"")?;
-    }
-    create_dirs(&**fs, state_file::DIR)?;
-    paths().try_for_each(|path| file_digests::accept(&**fs, path))?;
-    schema.accept_digest()?;
-    Ok(is_unmarked)
+    Ok(chain)
 }
 
 /// Checks that `node.toml` names the cluster that the saved ring belongs to (`of_layouts`), and records that
@@ -146,13 +185,4 @@ pub(crate) fn check_ring_settings(
         return Err(MembershipError::Partitioner { configured: partitioner, actual: layout.partitioner });
     }
     Ok(())
-}
-
-/// Reads the committed schema from a data directory.
-///
-/// # Errors
-///
-/// Fails if `system/schema` is unreadable or corrupt.
-pub fn load_schema(fs: &Arc<dyn Fs>) -> io::Result<Arc<Schema>> {
-    Ok(SchemaAcceptor::open(fs.clone())?.schema().clone())
 }

@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const FILE: &str = "node.toml";
+pub(crate) const FILE: &str = "node.toml";
 const LOCK: &str = "LOCK";
 /// Subdirectories that only a node creates. If one exists, a missing `node.toml` means corruption.
 const DATA_SUBDIRS: [&str; 3] = ["commitlog", "tables", "system"];

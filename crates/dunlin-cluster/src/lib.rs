@@ -25,7 +25,7 @@ pub mod message;
 mod rollback;
 pub mod schema;
 
-pub use data_directory::{check_data_directory, load_schema, mark_partial_rollback};
+pub use data_directory::{ClusterFiles, check_data_directory};
 pub use discovery::seeds::NameResolver;
 pub use error::{MembershipError, MetadataError};
 pub use layout::store::OperateError;
@@ -37,6 +37,7 @@ pub use membership::parts::{MembershipParts, MembershipSettings, SchemaSink};
 pub use membership::state::join_request::JoinMode;
 pub use membership::state::loss_check::{BlockedChangeReport, accept_flag};
 pub use membership::status::{ClusterStatus, ObservedNode, TopologySnapshot};
+pub use membership::time_keeper::TIME_FILE;
 pub use rollback::gate::TrafficGate;
 pub use rollback::runs::RunLog;
 pub use schema::changes::SchemaChanges;

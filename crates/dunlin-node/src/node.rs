@@ -69,6 +69,8 @@ pub struct Node {
     pub snapshot_bytes: Arc<AtomicU64>,
     /// Hints stored for other nodes.
     pub hints: Arc<HintStore>,
+    /// Files of hints, logged batches, the steady time or request ids that had lost content when the node started.
+    pub replaced_files: Vec<String>,
     /// Anti-entropy repair service.
     pub repairer: Arc<Repairer>,
     /// The node's workers; the first is the main worker. Never empty.
@@ -107,14 +109,14 @@ impl Node {
         parts.config.validate()?;
         let routes = parts.route_workers();
         let (wall, mono) = (parts.workers[0].runtime.wall(), parts.workers[0].runtime.mono());
-        let (local, runs) = LocalData::open(&parts, wall)?;
+        let (local, runs, files) = LocalData::open(&parts, wall)?;
         let clock = Arc::new(HlcClock::default());
-        let membership = local.open_membership(&parts, clock.clone(), clocks, runs)?;
+        let membership = local.open_membership(&parts, clock.clone(), clocks, runs, files)?;
         let (coordinator, repairer) = local.open_replication(&parts, &membership, clock);
         let responder = Arc::new(Responder::of(&repairer));
         let workers = Worker::build_all(&parts, &local, &membership, &coordinator, &responder);
         let NodeParts { config, fs, certificates, .. } = parts;
-        let LocalData { readiness, identity, started, ranges, store, hints, .. } = local;
+        let LocalData { readiness, identity, started, ranges, store, hints, replaced_files, .. } = local;
         let runtime = coordinator.core().runtime.clone();
         let metrics =
             Arc::new(Metrics::new(store.meters(), workers.iter().map(|w| w.metrics.clone()).collect()));
@@ -128,6 +130,7 @@ impl Node {
             ranges,
             snapshot_bytes: Arc::default(),
             hints,
+            replaced_files,
             repairer,
             workers,
             routes,

@@ -107,20 +107,15 @@ impl SchemaSink for EngineTables {
 pub(crate) fn open_engine(
     fs: &Arc<dyn Fs>,
     options: EngineOptions,
+    schema: &Schema,
     rolled_back: bool,
 ) -> Result<Engine, OpenError> {
-    // An unreadable schema is reported later, when membership loads it.
-    let schema = dunlin_cluster::load_schema(fs).ok();
-    if rolled_back && let Some(schema) = &schema {
+    if rolled_back {
         rebuild_catalog(&**fs, schema.tables().flat_map(stored_tables))?;
     }
     let engine = Engine::open(fs.clone(), options)?;
     // Before the store starts, or its first compactions would write SSTables without indexes.
-    for def in schema
-        .iter()
-        .flat_map(|schema| schema.tables())
-        .filter(|def| engine.table_directory(def.id).is_some())
-    {
+    for def in schema.tables().filter(|def| engine.table_directory(def.id).is_some()) {
         engine.set_indexes(def.id, term_extractors(def))?;
     }
     Ok(engine)

@@ -67,8 +67,7 @@ pub(crate) fn replace(fs: &dyn Fs, path: &str, bytes: &[u8]) -> io::Result<()> {
 ///
 /// Fails if the digests cannot be listed.
 pub fn matches(fs: &dyn Fs, path: &str, content: Option<&[u8]>) -> io::Result<bool> {
-    let names = list(fs, &directory(path))?;
-    Ok(names.contains(&digest(content)) || (names.is_empty() && content.is_none()))
+    Ok(is_listed(&list(fs, &directory(path))?, content))
 }
 
 /// Returns whether a file [`matches()`] its digests. If it does, removes those that an interrupted change has left.
@@ -77,8 +76,9 @@ pub fn matches(fs: &dyn Fs, path: &str, content: Option<&[u8]>) -> io::Result<bo
 ///
 /// Fails if the file cannot be read, or its digests cannot be listed or removed.
 pub fn check(fs: &dyn Fs, path: &str) -> io::Result<bool> {
-    let is_match = matches(fs, path, if_found(read_file(fs, path))?.as_deref())?;
-    if is_match && list(fs, &directory(path))?.len() > 1 {
+    let names = list(fs, &directory(path))?;
+    let is_match = is_listed(&names, if_found(read_file(fs, path))?.as_deref());
+    if is_match && names.len() > 1 {
         accept(fs, path)?;
     }
     Ok(is_match)
@@ -97,6 +97,10 @@ pub fn accept(fs: &dyn Fs, path: &str) -> io::Result<()> {
 /// Removes the digests of a file that is no longer needed. The removal is not synced.
 pub(crate) fn remove(fs: &dyn Fs, path: &str) -> io::Result<()> {
     remove_tree(fs, &directory(path))
+}
+
+fn is_listed(names: &[String], content: Option<&[u8]>) -> bool {
+    names.contains(&digest(content)) || (names.is_empty() && content.is_none())
 }
 
 fn directory(path: &str) -> String {

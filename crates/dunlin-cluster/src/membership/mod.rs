@@ -10,9 +10,9 @@ pub(crate) mod shared;
 mod shared_tests;
 pub(crate) mod state;
 pub(crate) mod status;
-mod time_keeper;
+pub(crate) mod time_keeper;
 
-use crate::data_directory::StoredState;
+use crate::data_directory::{ClusterFiles, StoredState};
 use crate::discovery::bootstrap::Bootstrap;
 use crate::error::MembershipError;
 use crate::layout::streaming::RangeStreamer;
@@ -62,15 +62,14 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Loads the saved chain and schema, and makes them available to requests. Sends no messages until
+    /// Makes the saved chain and schema available to requests. Sends no messages until
     /// [`Membership::start`] is called.
     ///
     /// # Errors
     ///
-    /// Fails if the files in `system/` are unreadable or contradict `node.toml` or the configuration, or if
-    /// `node.toml` or the schema's tables cannot be written.
-    pub fn new(parts: MembershipParts) -> Result<Arc<Membership>, MembershipError> {
-        let stored = StoredState::open(&parts)?;
+    /// Fails if the files contradict `node.toml`, or if that or the schema's tables cannot be written.
+    pub fn new(parts: MembershipParts, files: ClusterFiles) -> Result<Arc<Membership>, MembershipError> {
+        let stored = StoredState::open(&parts, files)?;
         Ok(Arc::new_cyclic(|membership| {
             Membership::assemble(parts, stored, MembershipCallbacks(membership.clone()))
         }))

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-const FILE: StateFile<TimeFile> = StateFile::json("system/time", 1);
+/// Path of the file with the steady time.
+pub const TIME_FILE: &str = "system/time";
+const FILE: StateFile<TimeFile> = StateFile::json(TIME_FILE, 1).with_digest();
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two writes of the file. After a restart, the steady time has lost up to this much.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 
-const FILE: StateFile<RunLogFile> = StateFile::json("system/runs", 1);
+pub(crate) const RUNS_FILE: &str = "system/runs";
+const FILE: StateFile<RunLogFile> = StateFile::json(RUNS_FILE, 1).with_digest();
 /// Maximum number of this node's process runs (starts) that are remembered. A rollback of the data directory
 /// is not detected from older ones.
 const OWN_RUNS_MAX: usize = 256;
@@ -85,8 +86,7 @@ impl RunLog {
     /// (the end of the recovered commit log), and durably adds the current run. `restored` means that the
     /// node already knows it lost data, so earlier runs need no rollback check.
     ///
-    /// A corrupt file is treated as empty, which makes the node refetch its data from other replicas if a
-    /// peer remembers one of its runs.
+    /// A corrupt file is treated as empty. It does not match its digest, so the node is rolled back.
     ///
     /// # Errors
     ///
@@ -122,11 +122,10 @@ impl RunLog {
         Ok(log)
     }
 
-    /// Returns whether the file records a durable position past `recovered`, so that the commit log is older than it.
-    pub(crate) fn is_ahead_of(fs: &dyn Fs, recovered: LogPosition) -> bool {
+    /// Returns the last run in the file. Its generation and its position were durable before it was recorded.
+    pub(crate) fn last_run(fs: &dyn Fs) -> Option<RunProgress> {
         // `RunLog::open` reports an unreadable file.
-        let last = FILE.load(fs).ok().flatten().and_then(|file| file.own.current());
-        last.is_some_and(|run| run.position > recovered.0)
+        FILE.load(fs).ok().flatten().and_then(|file| file.own.current())
     }
 
     /// Returns this node's process runs, against which the storage engine checks the cursors of watchers.
@@ -227,7 +226,7 @@ mod tests {
         let mut log = start(&fs, 1, 0);
         report(&mut log, 200);
         log.save(&fs).unwrap();
-        assert_eq!([199, 200].map(|end| RunLog::is_ahead_of(&fs, LogPosition(end))), [true, false]);
+        assert_eq!(RunLog::last_run(&fs).map(|run| run.position), Some(200));
     }
 
     #[test]

@@ -100,6 +100,17 @@ pub enum StartError {
         /// Underlying I/O error.
         source: io::Error,
     },
+    /// A file cannot be checked against its digest.
+    #[error(
+        "cannot start the node: failed to check hints/ and system/ against commitlog/digests/ in data directory \
+         {dir}: {source}"
+    )]
+    Digests {
+        /// The data directory.
+        dir: String,
+        /// Underlying I/O error.
+        source: io::Error,
+    },
     /// The stored token ring or schema cannot be loaded.
     #[error(transparent)]
     Membership(#[from] MembershipError),

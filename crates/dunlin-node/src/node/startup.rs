@@ -7,7 +7,7 @@ use crate::settings;
 use crate::tables::{self, EngineTables};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
-use dunlin_cluster::{Membership, MembershipParts, RunLog};
+use dunlin_cluster::{ClusterFiles, Membership, MembershipParts, RunLog, TIME_FILE};
 use dunlin_ranges::{LastRun, RangeEvent, RangeFile, RangeStates, Ranges, StoredRanges};
 use dunlin_repair::Repairer;
 use dunlin_repair::merkle::tree_cache::TreeCache;
@@ -15,9 +15,9 @@ use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::readiness::Readiness;
-use dunlin_storage::Engine;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
+use dunlin_storage::{Engine, file_digests, prefix_digests};
 use dunlin_store::{Disk, StoreHandle, StoreMode};
 use dunlin_types::runtime::{SharedRuntime, wait_confirmed};
 use dunlin_types::{HlcClock, Micros, MonoTime};
@@ -34,14 +34,19 @@ pub(super) struct LocalData {
     pub(super) ranges: Arc<Ranges>,
     pub(super) store: Arc<StoreHandle>,
     pub(super) hints: Arc<HintStore>,
+    /// See [`find_replaced_files`].
+    pub(super) replaced_files: Vec<String>,
     /// Merkle trees, which the engine has restored and keeps current.
     trees: Arc<TreeCache>,
 }
 
 impl LocalData {
-    /// Locks the data directory, replays the commit log and starts the store. Also returns the node's start
-    /// history, which membership uses to detect a rolled-back data directory. `now` dates the restores that it finds.
-    pub(super) fn open(parts: &NodeParts, now: Micros) -> Result<(LocalData, RunLog), StartError> {
+    /// Locks the data directory, replays the commit log and starts the store. Also returns what membership
+    /// takes over: the node's start history, the ring and the schema. `now` dates the restores that it finds.
+    pub(super) fn open(
+        parts: &NodeParts,
+        now: Micros,
+    ) -> Result<(LocalData, RunLog, ClusterFiles), StartError> {
         let NodeParts { config, fs, .. } = parts;
         let runtime = &parts.workers[0].runtime;
         let dir = &config.node.data_dir;
@@ -53,17 +58,19 @@ impl LocalData {
         let disk = Disk::open(fs.clone(), readiness.clone(), options.log_segment_bytes);
         let identity = Arc::new(Identity::open(fs.clone(), dir, &config.cluster.name, &**runtime)?);
         identity::check_writable(&**fs, dir)?;
-        dunlin_cluster::check_data_directory(&**fs, config.cluster.vnodes, config.cluster.partitioner)?;
+        let files = ClusterFiles::load(fs, config.cluster.vnodes, config.cluster.partitioner)?;
         let started = runtime.mono();
-        let mut engine = tables::open_engine(fs, options, identity.was_rolled_back())
+        let mut engine = tables::open_engine(fs, options, files.schema(), identity.was_rolled_back())
             .map_err(|source| StartError::Store { dir: dir.display().to_string(), source })?;
-        if dunlin_cluster::mark_partial_rollback(fs, &identity, engine.recovered_end(), now)? {
+        if files.mark_partial_rollback(&**fs, &identity, engine.recovered_end(), now)? {
             // The generation and the engine's recovery depend on the marker. The second attempt finds it.
             drop((engine, identity, disk));
             return LocalData::open(parts, now);
         }
         let failed = |error| lost_error(config, error);
         create_dirs(&**fs, "system").map_err(failed)?;
+        let replaced_files = find_replaced_files(&**fs)
+            .map_err(|source| StartError::Digests { dir: dir.display().to_string(), source })?;
         let run = (identity.generation(), runtime.random());
         let runs = RunLog::open(&**fs, run, engine.recovered_end(), identity.was_rolled_back())
             .map_err(|source| StartError::Runs { dir: dir.display().to_string(), source })?;
@@ -87,7 +94,11 @@ impl LocalData {
         };
         let hints = HintStore::open(fs.clone(), runtime.clone(), settings::hints(config))
             .map_err(StartError::Hints)?;
-        Ok((LocalData { readiness, identity, started, ranges, store, hints, trees }, runs))
+        Ok((
+            LocalData { readiness, identity, started, ranges, store, hints, replaced_files, trees },
+            runs,
+            files,
+        ))
     }
 
     /// Creates the membership component from the stored token ring and schema, and checks the stored tables
@@ -98,11 +109,12 @@ impl LocalData {
         clock: Arc<HlcClock>,
         clocks: Arc<ClusterClock>,
         runs: RunLog,
+        files: ClusterFiles,
     ) -> Result<Arc<Membership>, StartError> {
         let NodeParts { config, fs, certificates, names, entry, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
         let LocalData { readiness, identity, ranges, store, .. } = self;
-        let membership = Membership::new(MembershipParts {
+        let membership_parts = MembershipParts {
             runtime: runtime.clone(),
             transport: transport.clone(),
             fs: fs.clone(),
@@ -128,7 +140,8 @@ impl LocalData {
             runs,
             engine: store.engine().clone(),
             ranges: ranges.clone(),
-        })?;
+        };
+        let membership = Membership::new(membership_parts, files)?;
         for (table, directory) in tables::orphaned(store.engine(), &membership.views().load().schema) {
             tracing::warn!(
                 %table, directory,
@@ -186,6 +199,27 @@ impl LocalData {
     }
 }
 
+/// Invariant R15: returns the replaced files whose content no other node can supply, and accepts them: hints, the batch
+/// log, the steady time and the request ids. The tables are intact without that content.
+fn find_replaced_files(fs: &dyn Fs) -> io::Result<Vec<String>> {
+    let appended = prefix_digests::find_mismatches(fs)?;
+    let mut whole = Vec::new();
+    for path in [TIME_FILE, REQUEST_IDS.path()] {
+        whole.extend((!file_digests::check(fs, path)?).then(|| path.to_owned()));
+    }
+    let all: Vec<String> = appended.iter().chain(&whole).cloned().collect();
+    if !all.is_empty() {
+        tracing::warn!(
+            files = all.join(", "),
+            "a part of the data directory was replaced by an older copy, or is missing or corrupt: the tables are \
+             intact, but what only these files held is lost; see `nodetool status`"
+        );
+    }
+    appended.iter().try_for_each(|path| prefix_digests::remove(fs, path))?;
+    whole.iter().try_for_each(|path| file_digests::accept(fs, path))?;
+    Ok(all)
+}
+
 /// Invariant R15: records the tables whose files were replaced by another copy as lost, and then accepts those files.
 fn lose_replaced_tables(
     parts: &NodeParts,
@@ -229,7 +263,7 @@ fn lost_error(config: &Config, source: io::Error) -> StartError {
 
 /// Request ids of recent writes, kept across a clean shutdown so that a retry is not applied twice.
 const REQUEST_IDS: StateFile<Vec<u8>> =
-    StateFile::new("system/requests", 1, Vec::clone, |bytes| Ok(bytes.to_vec()));
+    StateFile::new("system/requests", 1, Vec::clone, |bytes| Ok(bytes.to_vec())).with_digest();
 
 /// Loads the ids that deduplicate retried writes, as saved at the last shutdown. Call it only if that
 /// shutdown was clean.

@@ -309,7 +309,7 @@ impl HintStore {
         let Some(((mut open, mut pending), closed, added)) = taken else { return true };
         // Encoding and I/O run without the `targets` lock, so that new hints can be added meanwhile.
         let pending = pending.take();
-        let synced = closed.iter().try_for_each(|file| file.sync());
+        let synced = closed.into_iter().try_for_each(|mut segment| segment.sync(&*self.fs, host));
         let written = synced.and_then(|()| queue::append(&*self.fs, host, &mut open, &pending, durability));
         let mut targets = self.targets.lock();
         let Some(target) = targets.get_mut(&host) else { return written.is_ok() };

@@ -5,6 +5,7 @@ use super::{HintsDropped, segment};
 use crate::message::hints::Hint;
 use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
+use dunlin_storage::prefix_digests::{self, PrefixDigest};
 use dunlin_types::{Durability, HostId, Micros};
 use std::collections::VecDeque;
 use std::io;
@@ -38,6 +39,19 @@ pub(super) struct OpenHintSegment {
     file: Option<Arc<dyn FsFile>>,
     /// Whether the file has writes that are not yet fsynced.
     dirty: bool,
+    digest: PrefixDigest,
+}
+
+impl OpenHintSegment {
+    /// Makes the written hints durable. A start then notices if they are gone (invariant R15).
+    pub(super) fn sync(&mut self, fs: &dyn Fs, host: HostId) -> io::Result<()> {
+        if let Some(file) = self.file.as_ref().filter(|_| self.dirty) {
+            file.sync()?;
+            self.dirty = false;
+            self.digest.record(fs, &path(host, self.number));
+        }
+        Ok(())
+    }
 }
 
 #[derive(Default)]
@@ -90,7 +104,7 @@ impl HintQueue {
             target.next_number = target.next_number.max(number + 1);
             let hints = read(fs, host, number)?;
             let Some(oldest) = hints.iter().map(|h| h.created).min() else {
-                fs.remove(&path(host, number))?;
+                remove(fs, host, number)?;
                 continue;
             };
             let segment = HintSegment {
@@ -134,7 +148,13 @@ impl HintQueue {
         self.writing = pending.oldest;
         let open = self.open.take().unwrap_or_else(|| {
             self.next_number += 1;
-            OpenHintSegment { number: self.next_number - 1, length: 0, file: None, dirty: false }
+            OpenHintSegment {
+                number: self.next_number - 1,
+                length: 0,
+                file: None,
+                dirty: false,
+                digest: PrefixDigest::default(),
+            }
         });
         (open, pending)
     }
@@ -176,9 +196,9 @@ impl HintQueue {
         }
     }
 
-    /// Takes the files of closed segments that have not been fsynced yet, so that the caller can fsync them.
-    pub(super) fn take_unsynced(&mut self) -> Vec<Arc<dyn FsFile>> {
-        self.unsynced.drain(..).filter_map(|closed| closed.file).collect()
+    /// Takes the closed segments that have not been fsynced yet, so that the caller can fsync them.
+    pub(super) fn take_unsynced(&mut self) -> Vec<OpenHintSegment> {
+        std::mem::take(&mut self.unsynced)
     }
 
     /// Removes hints whose disk write failed from the queue's count and size, and counts them as dropped.
@@ -238,9 +258,15 @@ impl HintQueue {
 
 /// Deletes a segment file. A failure is only logged: after a restart its hints are delivered again.
 pub(super) fn remove_file(fs: &dyn Fs, host: HostId, number: u64) {
-    if let Err(error) = fs.remove(&path(host, number)) {
+    if let Err(error) = remove(fs, host, number) {
         tracing::warn!(%host, %error, "failed to delete a hint segment file that is no longer needed");
     }
+}
+
+fn remove(fs: &dyn Fs, host: HostId, number: u64) -> io::Result<()> {
+    let path = path(host, number);
+    prefix_digests::remove(fs, &path)?;
+    fs.remove(&path)
 }
 
 /// Appends pending hints to the open segment, creating its file if necessary.
@@ -263,6 +289,7 @@ pub(super) fn append(
             file.write_at(0, &segment::header(host))?;
             // Without this, a crash could lose the new file even after its contents are fsynced.
             fs.sync_dir(&directory)?;
+            open.digest.append(&segment::header(host));
             open.length = segment::HEADER_BYTES as u64;
             open.file = Some(Arc::clone(&file));
             file
@@ -271,9 +298,9 @@ pub(super) fn append(
     file.write_at(open.length, &pending.bytes)?;
     open.length += pending.bytes.len() as u64;
     open.dirty |= !pending.bytes.is_empty();
-    if durability == Durability::Synced && open.dirty {
-        file.sync()?;
-        open.dirty = false;
+    open.digest.append(&pending.bytes);
+    if durability == Durability::Synced {
+        open.sync(fs, host)?;
     }
     Ok(())
 }

@@ -237,6 +237,8 @@ fn older_or_missing_part_of_a_directory_resurrects_nothing() {
             (&none, "system/repaired"),
             (&none, "system/held"),
             (&none, "system/lost"),
+            (&older, "system/runs"),
+            (&older, "node.toml"),
         ];
         for (copy, path) in parts {
             stop(nodes.pop().expect("the third")).await;

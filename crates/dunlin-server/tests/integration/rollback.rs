@@ -90,6 +90,33 @@ fn hints_do_not_undo_a_rollback_of_all_nodes() {
 }
 
 #[test]
+fn older_hints_are_reported_and_a_crash_is_not() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        let older = disks[0].fork();
+        stop(nodes.pop().expect("the third")).await;
+        until("the third is down", || nodes.iter().all(|node| node.view().alive.len() == 2)).await;
+        ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('k', 'v')").await;
+        until("a hint is stored", || nodes[0].hints.count() > 0).await;
+        for node in nodes {
+            stop(node).await;
+        }
+        disks[0].crash(1);
+        let node = start(&hub, &disks[0], config(1, 3), 1);
+        assert!(node.replaced_files.is_empty() && node.hints.count() > 0);
+        stop(node).await;
+        for path in ["hints", "system/requests"] {
+            disks[0].restore_path(&older, path).expect("the copy is put back");
+            let node = start(&hub, &disks[0], config(1, 3), 1);
+            assert!(matches!(&node.replaced_files[..], [file] if file.starts_with(path)), "{path}");
+            assert!(node.ranges.is_all_trusted(), "the tables are intact without {path}");
+            stop(node).await;
+        }
+    });
+}
+
+#[test]
 fn snapshots_far_apart_are_merged_only_on_request() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());

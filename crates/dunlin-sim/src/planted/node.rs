@@ -47,7 +47,8 @@ pub fn before_start(planted: Option<Bug>, fs: &MemFs) -> io::Result<()> {
         // The recorded commit log position would reveal the restore too.
         Some(Bug::RestoreUndetected) => match fs.remove(RESTORED).and_then(|()| fs.remove("system/runs")) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
+            Err(_) => Ok(()),
+            Ok(()) => file_digests::accept(fs, "system/runs"),
         },
         Some(Bug::OlderTableTrusted) => {
             let paths = fs.files().into_iter().map(|(path, _)| path);

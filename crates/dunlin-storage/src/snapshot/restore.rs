@@ -12,6 +12,7 @@ use crate::error::{EngineError, OpenError};
 use crate::file_digests;
 use crate::fs::{Fs, create_dirs, if_found, parent, read_file, remove_tree, replace_file};
 use crate::manifest::{self, CATALOG, LOCK, Manifest, TABLES, join_path};
+use crate::prefix_digests;
 use dunlin_types::Micros;
 use dunlin_types::codec::put_bytes;
 use std::collections::BTreeSet;
@@ -238,6 +239,7 @@ fn remove_live_files(fs: &dyn Fs) -> io::Result<()> {
     let mut paths = live_files(fs)?;
     // Hints are not saved in `replaced/`: they may be on another volume, which allows no hard link.
     walk(fs, HINTS, &mut paths)?;
+    prefix_digests::remove(fs, HINTS)?;
     let mut dirs = BTreeSet::new();
     for path in paths {
         fs.remove(&path)?;

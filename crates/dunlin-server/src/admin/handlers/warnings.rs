@@ -7,6 +7,7 @@ use dunlin_gossip::key;
 use dunlin_node::Node;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_storage::ReadMode;
+use dunlin_storage::snapshot::HINTS;
 use dunlin_store::warnings::{find_corruption, name_of};
 use dunlin_types::{NotReadyReason, TableDef};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         certificates,
         super::changes::warnings,
         corrupt_or_lost_data,
+        replaced_files,
         backlog,
         orphaned_tables,
         archive,
@@ -56,6 +58,27 @@ fn down_nodes(node: &Node) -> Vec<String> {
         format!("{} is down {since}{why}", n.name)
     })
     .collect()
+}
+
+/// Warns, until the next start, about the files whose lost content no other node can supply.
+fn replaced_files(node: &Node) -> Vec<String> {
+    let (hints, others): (Vec<_>, Vec<_>) =
+        node.replaced_files.iter().partition(|path| path.starts_with(HINTS));
+    let hints = hints.first().map(|first| {
+        format!(
+            "{first} was replaced by an older copy, or is missing or corrupt (affected files of hints: {}): writes \
+             at ANY that existed only there are lost, and a logged batch may be incomplete; repeat such writes, and \
+             run `nodetool repair` for the others",
+            hints.len()
+        )
+    });
+    let others = others.into_iter().map(|path| {
+        format!(
+            "{path} was replaced by an older copy, or is missing or corrupt: no data is lost, but deletions by age \
+             may lag, or a write that was retried across this start may be applied twice; a restart clears this warning"
+        )
+    });
+    hints.into_iter().chain(others).collect()
 }
 
 fn blocked_worker_ports(node: &Node) -> Vec<String> {
