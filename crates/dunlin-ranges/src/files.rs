@@ -1,5 +1,6 @@
 //! The files in which the state of the ranges is saved (`docs/formats.md`). Every function blocks on disk I/O.
 
+use super::horizon::CommonRestores;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{RESTORED, restore_times};
 use dunlin_storage::state_file::StateFile;
@@ -36,6 +37,8 @@ pub struct RestoreTimes {
     pub node: Micros,
     /// For each table whose files were replaced, the time of the start that found them.
     pub tables: BTreeMap<TableId, Micros>,
+    /// For each table, the restores of all owners of a range.
+    pub common: BTreeMap<TableId, CommonRestores>,
     /// Time at which the restored snapshot was taken, until its data has been resynchronised.
     pub snapshot: Option<Micros>,
 }

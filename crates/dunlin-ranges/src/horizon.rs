@@ -1,8 +1,9 @@
 //! The values with which a purge horizon is compared and reported (`docs/decisions/purge.md`).
 
 use dunlin_types::runtime::{CLOCK_ERROR_MAX, Clock};
-use dunlin_types::{Micros, Token};
+use dunlin_types::{Micros, Token, TokenRanges};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The confirmed time, with the purge margin.
@@ -76,6 +77,19 @@ pub struct RestoredTableTimes {
     pub taken: Micros,
     /// Time before which the snapshot may lack tombstones, because they were purged; zero if that is not known.
     pub horizon: Micros,
+}
+
+/// Times, each with the ranges of a table whose owners were all restored then or later. None of those owners accepts a
+/// deferred write from before that time, so no later owner may.
+pub type CommonRestores = BTreeMap<Micros, TokenRanges>;
+
+/// The restores of a table, as reported to a peer.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct TableRestores {
+    /// Time of the replica's last restore; zero if there was none.
+    pub own: Micros,
+    /// The restores that every replica inherits.
+    pub common: CommonRestores,
 }
 
 /// A write that has waited for an unbounded time: a hint, or a part of a logged batch.

@@ -5,7 +5,9 @@
 
 use super::backdated::{BackdatedWrite, BackdatedWrites};
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
-use super::horizon::{DeferredWrite, PurgeTime, Purged, RestoredTableTimes, WriteAdmission};
+use super::horizon::{
+    CommonRestores, DeferredWrite, PurgeTime, Purged, RestoredTableTimes, TableRestores, WriteAdmission,
+};
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
 use super::trust::{IncompleteRanges, LostMark, Rollback, Trust, UntrustedRanges};
@@ -42,6 +44,9 @@ pub enum RangeEvent<'a> {
     Backdated(BackdatedWrite),
     /// A start at this time has found that the table's files were replaced by another copy. All of it is lost.
     Replaced(Micros),
+    /// All owners of these ranges were restored, as a resynchronisation has found or a peer has reported. Also
+    /// has the confirmed time, if there is one.
+    AllRestored(&'a CommonRestores, Option<PurgeTime>),
     /// A scrub has started to drop data from lost ranges. Scrubs of one table must not overlap.
     ScrubStarted,
     /// The scrub has ended, whether or not it succeeded.
@@ -173,6 +178,7 @@ impl RangeStates {
                 self.trust.restores.tables.insert(table, now);
                 return self.apply(table, RangeEvent::Corrupted(&[TokenRange::ALL]));
             }
+            RangeEvent::AllRestored(restores, time) => self.trust.add_common_restores(table, restores, time),
             RangeEvent::ScrubStarted => self.trust.start_scrub(table),
             RangeEvent::ScrubEnded => self.trust.end_scrub(table),
             RangeEvent::Resynced(mark) => effects.has_resynced = self.trust.resync(table, mark),
@@ -229,7 +235,9 @@ impl RangeStates {
         let mut have_limits_changed = self.purge.see_time(table, range, time);
         // A write from before a restore would undo it. A time from a clock that was ahead must not discard later ones.
         let restores = &self.trust.restores;
-        let mut restored = restores.tables.get(&table).into_iter().chain([&restores.node]);
+        let common = restores.common.get(&table).into_iter().flatten();
+        let common = common.filter(|(_, ranges)| ranges.overlaps(range)).map(|(at, _)| at);
+        let mut restored = common.chain(restores.tables.get(&table)).chain([&restores.node]);
         let is_undone = restored.any(|at| write.created < *at && !time.is_future(*at));
         let admission = if self.awaits_correction(time) {
             WriteAdmission::Later
@@ -318,6 +326,15 @@ impl RangeStates {
         self.restored_snapshot().map(|taken| RestoredTableTimes { taken, horizon })
     }
 
+    /// Returns the restores of a table.
+    pub fn restores(&self, table: TableId) -> TableRestores {
+        let restores = &self.trust.restores;
+        TableRestores {
+            own: restores.tables.get(&table).copied().unwrap_or_default().max(restores.node),
+            common: restores.common.get(&table).cloned().unwrap_or_default(),
+        }
+    }
+
     /// Returns whether the node, or any of its tables, was ever put back to an older state.
     pub fn has_restore_times(&self) -> bool {
         self.trust.restores.node > Micros(0) || !self.trust.restores.tables.is_empty()
@@ -329,10 +346,14 @@ impl RangeStates {
     pub fn correct_restore_times(&mut self, own: Micros, confirmed: Micros) -> RangeEffects {
         let restores = &mut self.trust.restores;
         for at in restores.tables.values_mut().chain([&mut restores.node]) {
+            let before = *at;
             if *at == own {
                 *at = confirmed;
             } else if at.before(CLOCK_ERROR_MAX) > confirmed {
                 *at = Micros(0);
+            }
+            if *at != before {
+                self.trust.restores_status = SaveStatus::Unsaved;
             }
         }
         RangeEffects::default()

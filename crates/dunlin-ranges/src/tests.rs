@@ -425,3 +425,22 @@ fn restore_that_a_wrong_clock_has_dated_discards_no_later_writes() {
         assert_eq!(admission(70, own, 49), WriteAdmission::Apply, "{own}");
     }
 }
+
+#[test]
+fn inherited_restore_discards_earlier_writes_in_its_ranges() {
+    let day = |n: u64| Micros(n * 86_400_000_000);
+    let time = |n| PurgeTime { now: day(n), steady: day(n), margin: Duration::from_secs(240) };
+    let ranges = TokenRanges::from_bounds(&[(0, 9)]);
+    let restores = BTreeMap::from([(day(40), ranges.clone()), (day(70), ranges)]);
+    let mut states = RangeStates::default();
+    let _ = states.apply(TableId(1), RangeEvent::AllRestored(&restores, Some(time(50))));
+    assert!(states.needs_save(RangeFile::Lost));
+    let mut admission = |token, created| {
+        let (token, created) = (Token(token), day(created));
+        let write = DeferredWrite { token, created, since: created, knows_horizon: true };
+        states.admit(TableId(1), write, time(100)).0
+    };
+    assert_eq!(admission(9, 39), WriteAdmission::Obsolete);
+    assert_eq!(admission(10, 39), WriteAdmission::Apply, "another range");
+    assert_eq!(admission(9, 41), WriteAdmission::Apply, "a time in the future is not inherited");
+}

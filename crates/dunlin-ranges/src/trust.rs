@@ -11,6 +11,7 @@
 //!   range has been repaired with every other owner; until then, a write gets a standalone dot.
 
 use super::files::{LostRanges, RangesByTable, RestoreTimes, SaveStatus};
+use super::horizon::{CommonRestores, PurgeTime};
 use dunlin_types::{TableId, TokenRange, TokenRanges};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +21,8 @@ const INCOMPLETE_RANGES_MAX: usize = 1024;
 /// Maximum number of separate lost ranges per table. Beyond it, the whole table counts as lost. Regained vnodes never
 /// reach it, so they do not affect the ranges that the node has always owned.
 pub(super) const LOST_RANGES_MAX: usize = 1 << 16;
+/// Maximum number of times in the [`CommonRestores`] of a table. The earliest are forgotten.
+const COMMON_RESTORES_MAX: usize = 256;
 
 /// The incomplete ranges of each table.
 pub type IncompleteRanges = BTreeMap<TableId, Arc<TokenRanges>>;
@@ -97,6 +100,8 @@ pub(super) struct Trust {
     pub(super) rollback: Option<Rollback>,
     /// Saved with the loss that each restore causes.
     pub(super) restores: RestoreTimes,
+    /// Whether the changes of `restores` that came without a loss are saved.
+    pub(super) restores_status: SaveStatus,
 }
 
 impl Trust {
@@ -121,6 +126,29 @@ impl Trust {
         let mark = LostMark { ranges: ranges.clone(), number: self.marks };
         self.lost.insert(table, Loss { mark, is_resynced: false, status: SaveStatus::Unsaved });
         ranges
+    }
+
+    /// Adds restores of all owners. One that is dated in the future is forgotten: it would discard later writes.
+    pub(super) fn add_common_restores(
+        &mut self,
+        table: TableId,
+        added: &CommonRestores,
+        time: Option<PurgeTime>,
+    ) {
+        let known = self.restores.common.get(&table).cloned().unwrap_or_default();
+        let mut all = known.clone();
+        for (at, ranges) in added.iter().filter(|(_, ranges)| !ranges.is_empty()) {
+            let merged = all.entry(*at).or_default();
+            *merged = merged.iter().chain(ranges.iter()).copied().collect();
+        }
+        all.retain(|at, _| !time.is_some_and(|time| time.is_future(*at)));
+        while all.len() > COMMON_RESTORES_MAX {
+            all.pop_first();
+        }
+        if all != known {
+            self.restores.common.insert(table, all);
+            self.restores_status = SaveStatus::Unsaved;
+        }
     }
 
     pub(super) fn add_incomplete(&mut self, table: TableId, ranges: &[TokenRange]) {
@@ -180,11 +208,13 @@ impl Trust {
             }
             listed.insert(*table, loss.mark.ranges.clone());
         }
+        self.restores_status.begin();
         let snapshot = self.restores.snapshot.filter(|_| !listed.is_empty());
         LostRanges { ranges: listed, restores: RestoreTimes { snapshot, ..self.restores.clone() } }
     }
 
     pub(super) fn end_save(&mut self) {
+        self.restores_status.end();
         self.lost.values_mut().for_each(|loss| loss.status.end());
         self.lost.retain(|_, loss| !(loss.is_resynced && loss.status == SaveStatus::Saved));
         if self.lost.is_empty() && self.rollback.is_none() {
@@ -193,7 +223,8 @@ impl Trust {
     }
 
     pub(super) fn is_saved(&self) -> bool {
-        self.lost.values().all(|loss| loss.status == SaveStatus::Saved)
+        self.restores_status == SaveStatus::Saved
+            && self.lost.values().all(|loss| loss.status == SaveStatus::Saved)
     }
 
     /// Returns whether the table has ranges that must not be served, although the file may not list them.

@@ -1,9 +1,9 @@
 //! Digests of the files that are appended to, which reveal a file that has lost durable content (invariant R15;
 //! `docs/decisions/rollback.md`).
 //!
-//! A digest is the name of an empty file, `commitlog/digests/prefixes/<path>@<length>@<hash>.digest`. It states that the
-//! file begins with certain bytes. It is written only after those are durable, and is durably removed before the file
-//! is deleted or replaced. Any digest that a crash leaves is therefore true, and writing one needs no fsync.
+//! A digest is the name of an empty file, `commitlog/digests/prefixes/<path>@<length>@<hash>.digest`. It states that
+//! the file begins with certain bytes. It is written only after those are durable, and is durably removed before the
+//! file is deleted or replaced. Any digest that a crash leaves is therefore true, and writing one needs no fsync.
 //!
 //! Every function that takes a file system blocks on disk I/O. Calls for one file must not overlap.
 

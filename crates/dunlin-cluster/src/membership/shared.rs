@@ -25,8 +25,8 @@ use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_ring::{Layout, LayoutChain, Member};
-use dunlin_storage::fs::{Fs, replace_file};
-use dunlin_storage::snapshot::RESTORED;
+use dunlin_storage::fs::Fs;
+use dunlin_storage::snapshot::{RESTORED, mark_restored, mark_stale};
 use dunlin_transport::{Lane, Transport};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::schema::Schema;
@@ -362,9 +362,16 @@ impl MembershipCore {
         // If a write fails, the peers still have their reports, and the next start detects the rollback
         // again.
         let raised = self.identity.skip_generations(known).map_err(MetadataError::from);
-        let marked = raised.and_then(|()| Ok(replace_file(&*self.fs, RESTORED, b"")?));
-        // Last, because a snapshot that another thread begins after this must find the marker.
-        let marked = marked.and_then(|()| Ok(dunlin_storage::snapshot::mark_stale(&*self.fs)?));
+        let marked = raised.and_then(|()| {
+            let fs = &*self.fs;
+            // Once the marker exists, no later start detects the rollback and marks the snapshots.
+            let stale = mark_stale(fs);
+            // Invariant R14: the time of the rollback is unknown, but no hint has reached this node from the peer
+            // that proves it.
+            mark_restored(fs, None, self.runtime.wall())?;
+            // Again, for the snapshots that began before the marker was written. Later ones mark themselves.
+            Ok(mark_stale(fs).and(stale)?)
+        });
         if let Err(error) = marked {
             tracing::error!(
                 error = error.to_string(),

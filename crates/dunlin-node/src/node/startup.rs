@@ -25,6 +25,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Interval at which a restored node checks whether the time of a restore lies in the future.
+const RESTORE_TIMES_INTERVAL: Duration = Duration::from_secs(30);
+
 /// The node's open data directory.
 pub(super) struct LocalData {
     pub(super) readiness: Arc<Readiness>,
@@ -255,6 +258,13 @@ pub(super) async fn correct_restore_times(
     let Some(now) = wait_confirmed(&*runtime, Duration::MAX).await else { return };
     let confirmed = now.before(runtime.mono().since(started));
     ranges.update(|states| states.correct_restore_times(own, confirmed));
+    // All clocks may have been ahead, and may be corrected without a restart.
+    loop {
+        ranges.request_save();
+        runtime.sleep(RESTORE_TIMES_INTERVAL).await;
+        let Some(now) = wait_confirmed(&*runtime, Duration::MAX).await else { return };
+        ranges.update(|states| states.correct_restore_times(now, now));
+    }
 }
 
 fn lost_error(config: &Config, source: io::Error) -> StartError {

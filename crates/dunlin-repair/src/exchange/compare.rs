@@ -16,7 +16,7 @@ use dunlin_replication::message::repair::{
     DifferingRange, LISTED_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RepairPurpose, RepairRequest,
     RepairResponse,
 };
-use dunlin_types::TokenRange;
+use dunlin_types::{Micros, TokenRange};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -29,6 +29,8 @@ pub(super) struct RootsComparison {
     pub(super) differing: Vec<DifferingRange>,
     pub(super) needs_resync: Vec<u32>,
     pub(super) snapshot: Option<RestoredTableTimes>,
+    /// Time of the peer's last restore of the table; zero if there was none.
+    pub(super) restored: Micros,
 }
 
 impl Repairer {
@@ -195,16 +197,22 @@ impl Repairer {
         for attempt in 1.. {
             let request = RepairRequest::Roots { layout, table, purpose, exchange, ranges: roots.clone() };
             match peer.request(request).await {
-                Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot })
+                Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot, restores })
                     if (1..=roots.len()).contains(&(compared as usize)) =>
                 {
                     let horizon = differing.iter().map(|theirs| theirs.horizon).max().unwrap_or_default();
                     self.reader.check_horizon(horizon).map_err(RepairError::Rejected)?;
+                    let inherited = RangeEvent::AllRestored(&restores.common, self.reader.time());
+                    self.core.ranges.apply(table, inherited);
+                    if !restores.common.is_empty() {
+                        self.core.ranges.request_save();
+                    }
                     return Ok(RootsComparison {
                         compared: compared as usize,
                         differing,
                         needs_resync,
                         snapshot,
+                        restored: restores.own,
                     });
                 }
                 Ok(_) => return Err(RepairError::Protocol("invalid response to Roots")),

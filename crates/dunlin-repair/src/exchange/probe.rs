@@ -3,7 +3,7 @@
 use super::compare::RootsComparison;
 use super::initiator::{ExchangePeer, RepairError};
 use super::repairer::{ExchangeParams, Repairer};
-use dunlin_ranges::horizon::{PurgeTime, RestoredTableTimes};
+use dunlin_ranges::horizon::{CommonRestores, PurgeTime, RestoredTableTimes};
 use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
@@ -11,7 +11,7 @@ use dunlin_replication::message::repair::{
 };
 use dunlin_replication::view::View;
 use dunlin_types::runtime::timeout;
-use dunlin_types::{HostId, Micros, TableId, TokenRange};
+use dunlin_types::{HostId, Micros, TableId, TokenRange, TokenRanges};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -109,6 +109,38 @@ impl Repairer {
             .iter()
             .filter(|(first, _)| !intact.contains(*first))
             .find_map(|(_, taken)| outdated(taken)))
+    }
+
+    /// Invariant R14: records, for the `lost` ranges whose owners were all restored, the earliest of their restore
+    /// times. `shared` has those ranges by peer, at least one for each.
+    pub(crate) async fn record_common_restores(
+        &self,
+        table: TableId,
+        lost: &TokenRanges,
+        shared: &BTreeMap<HostId, Vec<TokenRange>>,
+    ) -> Result<(), RepairError> {
+        let ranges = &self.core.ranges;
+        let own = ranges.read(|states| states.restores(table)).own;
+        let held = ranges.read(RangeStates::held).remove(&table);
+        let Some(held) = held.filter(|_| own > Micros(0)) else { return Ok(()) };
+        let mut rest = held.without(&lost.complement());
+        // Each range takes the time of the first entry that has it.
+        let mut owners = vec![(own, TokenRanges::from(TokenRange::ALL))];
+        for (&host, theirs) in shared {
+            let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
+            let restored = self.probe(params, &theirs[..1]).await?.restored;
+            owners.push((restored, TokenRanges::from(theirs.clone())));
+        }
+        owners.sort_by_key(|(at, _)| *at);
+        for (at, owned) in owners {
+            let later = rest.without(&owned);
+            if at > Micros(0) {
+                let found = CommonRestores::from([(at, rest.without(&later))]);
+                ranges.apply(table, RangeEvent::AllRestored(&found, self.reader.time()));
+            }
+            rest = later;
+        }
+        Ok(())
     }
 
     /// Returns the ranges in which the peer reports that it has lost data.

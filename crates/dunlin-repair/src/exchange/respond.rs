@@ -228,8 +228,11 @@ impl Responder {
                 break;
             }
         }
-        let snapshot = self.reader.ranges.read(|states| states.restored_table(table));
-        Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot })
+        let (snapshot, restores) = self
+            .reader
+            .ranges
+            .read(|states| (states.restored_table(table), Box::new(states.restores(table))));
+        Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot, restores })
     }
 
     /// Admits a request that may have to hash a whole range.

@@ -94,6 +94,7 @@ pub async fn resync(
     let removed = |host: &HostId| view.layouts.iter().any(|layout| layout.removed.contains(host));
     shared.retain(|host, ranges| !ranges.is_empty() && !removed(host) && !view.excused.contains(host));
     check_snapshots(repairer, &view, table, &shared).await?;
+    repairer.record_common_restores(table, lost, &shared).await?;
     let mut result = ResyncOutcome { peers: shared.len() as u64, ..ResyncOutcome::default() };
     let mut evidence: BTreeMap<Token, (TokenRange, DeletionEvidence)> = BTreeMap::new();
     // Repeat, because records fetched from the last owner have not been compared with the first.

@@ -1,7 +1,7 @@
 //! Anti-entropy messages with which two replicas find and repair their differences. Sent on the `Bulk` lane.
 
 use super::rejection::ReplicaRejection;
-use dunlin_ranges::horizon::{Purged, RestoredTableTimes};
+use dunlin_ranges::horizon::{Purged, RestoredTableTimes, TableRestores};
 use dunlin_types::{Hlc, Key, Micros, Position, ScannedRecord, TableId, Token, TokenRange};
 use serde::{Deserialize, Serialize};
 
@@ -332,6 +332,8 @@ pub enum RepairResponse {
         needs_resync: Vec<u32>,
         /// Times of the snapshot from which the responder was restored, if it has not been resynchronised since.
         snapshot: Option<RestoredTableTimes>,
+        /// The restores of the table that the responder knows of.
+        restores: Box<TableRestores>,
     },
     /// Digests of the requested tree nodes, in request order.
     Nodes(Vec<RepairDigest>),

@@ -90,6 +90,26 @@ fn hints_do_not_undo_a_rollback_of_all_nodes() {
 }
 
 #[test]
+fn restore_of_all_owners_is_inherited() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
+        nodes.iter().for_each(|node| take_snapshot(node, node.runtime.wall()));
+        restore_all(nodes, &disks).await;
+        let mut nodes = start_all(&hub, &disks);
+        wait_until_resynced(&nodes).await;
+        stop(nodes.pop().expect("the third")).await;
+        disks[2].remove("system/lost").expect("the file exists");
+        nodes.push(start(&hub, &disks[2], config(3, 3), 3));
+        wait_until_resynced(&nodes).await;
+        let restores = nodes[2].ranges.read(|states| states.restores(table));
+        assert!(restores.own == Micros(0) && !restores.common.is_empty(), "{restores:?}");
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
 fn older_hints_are_reported_and_a_crash_is_not() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
@@ -102,8 +122,9 @@ fn older_hints_are_reported_and_a_crash_is_not() {
         for node in nodes {
             stop(node).await;
         }
-        disks[0].crash(1);
-        let node = start(&hub, &disks[0], config(1, 3), 1);
+        let crashed = disks[0].fork();
+        crashed.crash(1);
+        let node = start(&hub, &crashed, config(1, 3), 1);
         assert!(node.replaced_files.is_empty() && node.hints.count() > 0);
         stop(node).await;
         for path in ["hints", "system/requests"] {

@@ -182,6 +182,7 @@ fn fake_response(bug: Bug, request: &ReplicaRequest) -> Option<ReplicaResponse> 
                     differing: Vec::new(),
                     needs_resync: Vec::new(),
                     snapshot: None,
+                    restores: Box::default(),
                 }))
             }
             _ => None,

@@ -234,6 +234,9 @@ async fn create_table(
 /// Returns the definitions of the table with the id and lineage `origin`, in the schema and in this node's snapshots.
 /// The automatic snapshot has the names that the table had when it was dropped.
 async fn known_definitions(node: &Arc<Node>, origin: &[TableId]) -> Result<Vec<TableDef>, AdminError> {
+    if origin.is_empty() {
+        return Ok(Vec::new());
+    }
     let ids = origin.to_vec();
     let stored = run_job(&node.store, move |engine| stored_definitions(engine, &ids)).await;
     let stored = stored.map_err(failed)?.map_err(|error| failed(error.into()))?;
