@@ -41,6 +41,8 @@ pub struct RestoreTimes {
     pub common: BTreeMap<TableId, CommonRestores>,
     /// Time at which the restored snapshot was taken, until its data has been resynchronised.
     pub snapshot: Option<Micros>,
+    /// For each table in that snapshot, the time before which it may lack tombstones.
+    pub snapshot_horizons: BTreeMap<TableId, Micros>,
 }
 
 /// The ranges that the node has owned without interruption, as they are saved.
@@ -154,6 +156,9 @@ impl StoredRanges {
         let mut lost = load_or_default(fs, &LOST)?;
         if last_run == LastRun::RolledBack {
             let (taken, restored) = restore_times(fs)?;
+            if lost.restores.snapshot != taken {
+                lost.restores.snapshot_horizons.clear();
+            }
             lost.restores.snapshot = taken;
             lost.restores.node = restored.unwrap_or(lost.restores.node);
         }

@@ -97,8 +97,6 @@ pub struct RangeStates {
     purge: PurgeState,
     ownership: Ownership,
     backdated: BackdatedWrites,
-    /// For each table in the restored snapshot, [`RestoredTableTimes::horizon`].
-    restored_horizons: BTreeMap<TableId, Micros>,
 }
 
 impl RangeStates {
@@ -113,7 +111,6 @@ impl RangeStates {
             purge,
             ownership: Ownership::new(held),
             backdated: BackdatedWrites::default(),
-            restored_horizons: BTreeMap::new(),
         }
     }
 
@@ -315,14 +312,15 @@ impl RangeStates {
         self.trust.restores.snapshot
     }
 
-    /// Records, for each table, the time before which the restored snapshot may lack tombstones.
+    /// Records, for each table, the time before which the restored snapshot may lack tombstones. That is saved with the
+    /// lost ranges, because the snapshot may be deleted before they are resynchronised.
     pub fn set_restored_horizons(&mut self, horizons: BTreeMap<TableId, Micros>) {
-        self.restored_horizons = horizons;
+        self.trust.restores.snapshot_horizons = horizons;
     }
 
     /// Returns the times of a table in the [`RangeStates::restored_snapshot`].
     pub fn restored_table(&self, table: TableId) -> Option<RestoredTableTimes> {
-        let horizon = self.restored_horizons.get(&table).copied().unwrap_or_default();
+        let horizon = self.trust.restores.snapshot_horizons.get(&table).copied().unwrap_or_default();
         self.restored_snapshot().map(|taken| RestoredTableTimes { taken, horizon })
     }
 

@@ -84,8 +84,9 @@ impl LocalData {
             None => LastRun::Unclean,
         };
         let mut states = RangeStates::new(StoredRanges::load(&**fs, last_run).map_err(failed)?);
-        let horizons = states.restored_snapshot().and_then(|taken| purge_horizons(&engine, taken));
-        states.set_restored_horizons(horizons.unwrap_or_default());
+        if let Some(horizons) = states.restored_snapshot().and_then(|taken| purge_horizons(&engine, taken)) {
+            states.set_restored_horizons(horizons);
+        }
         let ranges = Arc::new(Ranges::new(states));
         lose_replaced_tables(parts, &engine, &ranges, now)?;
         let store = match parts.store_mode {

@@ -182,10 +182,18 @@ fn owners_wait_if_one_was_restored_from_before_a_purge() {
         for disk in &disks {
             dunlin_storage::snapshot::restore(disk, "by-hand", now).expect("the restore succeeds");
         }
-        let nodes: Vec<_> =
-            (1..).zip(&disks).map(|(i, disk)| start(&hub, disk, fast_purge_config(i), i)).collect();
-        until("all nodes wait", || nodes.iter().all(|node| warns(node, "n3 has the oldest"))).await;
-        stop_all(&nodes).await;
+        // The second start finds no snapshot.
+        for _ in 0..2 {
+            let nodes: Vec<_> =
+                (1..).zip(&disks).map(|(i, disk)| start(&hub, disk, fast_purge_config(i), i)).collect();
+            until("all nodes wait", || nodes.iter().all(|node| warns(node, "n3 has the oldest"))).await;
+            for node in nodes {
+                stop(node).await;
+            }
+            for disk in &disks {
+                disk.restore_path(&MemFs::new(), "snapshots").expect("the snapshots are deleted");
+            }
+        }
     });
 }
 

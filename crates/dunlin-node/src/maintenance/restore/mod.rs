@@ -181,6 +181,15 @@ impl TableRestore {
             }
         }
         self.calls.write(into, from, batch, &mut check).await?;
+        // A member may have purged between a check and the next write. Its horizon still shows that.
+        if let Some(RestorePurgeCheck { name, table, taken, .. }) = &self.purge_check
+            && self.calls.find_parts(name, table).await?.horizon > *taken
+        {
+            return Err(format!(
+                "all rows of snapshot {name} were written, but {table} may meanwhile have purged the tombstones of \
+                 rows that were deleted after it: these rows may be back, so delete them again"
+            ));
+        }
         Ok(written)
     }
 
