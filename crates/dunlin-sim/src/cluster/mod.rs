@@ -160,6 +160,11 @@ impl SimCluster {
         self.running(number).is_some_and(|running| running.node.readiness.summary().is_none())
     }
 
+    /// Returns the machines that serve clients, except those that are `avoided`.
+    pub(crate) fn ready_machines(&self, avoided: &[u32]) -> Vec<u32> {
+        (0..self.len()).filter(|number| self.is_ready(*number) && !avoided.contains(number)).collect()
+    }
+
     /// Returns the client port of a random worker of a node.
     pub(crate) fn pick_port(&self, running: &RunningNode) -> Arc<SimClientPort> {
         running.ports[self.connection_rng.lock().below(running.ports.len() as u64) as usize].clone()

@@ -27,7 +27,7 @@ impl SimClient {
             statements.push(format!("DELETE FROM {KEYSPACE}.ahead {USING} WHERE k = {row};"));
         }
         for text in statements {
-            if self.must(&text).await.is_err() {
+            if self.query(&text).await.is_err() {
                 return false;
             }
         }
@@ -46,7 +46,7 @@ impl SimClient {
             return Ok(());
         }
         let select = format!("SELECT k FROM {KEYSPACE}.ahead {USING};");
-        let Ok(found) = self.must(&select).await else { return Ok(()) };
+        let Ok(found) = self.query_numbers(&select).await else { return Ok(()) };
         self.cluster.world.trace_event("rows from the future checked", &[]);
         let kept: BTreeSet<u64> = (0..ROWS).step_by(2).collect();
         if found == kept {

@@ -32,8 +32,8 @@ struct QuorumClient {
     client: SimClient,
     /// Number of times that each key was written.
     writes: [u64; KEYS],
-    /// Machine that may stop serving clients at any time.
-    leaver: Option<u32>,
+    /// Machines that may not serve clients, although they seem ready.
+    avoided: Vec<u32>,
 }
 
 /// The increments at a local level, as sums of distinct powers of four.
@@ -56,7 +56,7 @@ impl SimClient {
         }
         cluster.world.trace_event("fault topology", &[]);
         cluster.world.trace_event("availability checked", &[]);
-        let mut client = QuorumClient { client: self, writes: [0; KEYS], leaver: None };
+        let mut client = QuorumClient { client: self, writes: [0; KEYS], avoided: Vec::new() };
         client.execute(&format!("DROP KEYSPACE IF EXISTS {KEYSPACE};")).await?;
         client.execute(&format!("CREATE KEYSPACE up WITH replication = {};", simple(3))).await?;
         for definition in SCHEMA {
@@ -81,30 +81,13 @@ impl SimClient {
 
 impl QuorumClient {
     fn ready_machines(&self) -> Vec<u32> {
-        let cluster = &self.client.cluster;
-        (0..cluster.len())
-            .filter(|machine| cluster.is_ready(*machine) && Some(*machine) != self.leaver)
-            .collect()
+        self.client.cluster.ready_machines(&self.avoided)
     }
 
-    /// Returns the first cell of each row of the reply, or a description of the failure.
-    async fn try_execute(&mut self, text: &str) -> Result<Vec<String>, String> {
-        let machines = self.ready_machines();
-        let machine = machines.get(self.client.rng.below(machines.len().max(1) as u64) as usize);
-        let running =
-            machine.and_then(|machine| self.client.cluster.running(*machine)).ok_or("no node is ready")?;
-        let reply = self.client.execute(running, text).await.ok_or("no response")?;
-        let lines = String::from_utf8_lossy(&reply.to_bytes()).into_owned();
-        if reply.code().is_some() {
-            return Err(lines);
-        }
-        let cells = lines.lines().filter_map(|line| line.strip_prefix("ROW\t")?.split('\t').next());
-        Ok(cells.map(str::to_owned).collect())
-    }
-
+    /// Executes a statement that must succeed, and returns the first cell of each row.
     async fn execute(&mut self, text: &str) -> Result<Vec<String>, Violation> {
-        let result = self.try_execute(text).await;
-        result.map_err(|why| Violation { rule: Rule::FailedWithQuorumUp, message: format!("{text}: {why}") })
+        let machine = self.client.ready_machine(&self.avoided);
+        self.client.query_on(machine, text).await
     }
 
     /// Writes and reads the given number of random keys with every kind of request.
@@ -188,7 +171,7 @@ impl QuorumClient {
             1 => cluster.replace_by_spare(victim, &accepted).await,
             2..=4 => self.replicate([1, 2, 4][change as usize - 2]).await?,
             5 => {
-                self.leaver = Some(subject);
+                self.avoided.push(subject);
                 cluster.decommission_at_once(&[subject], &accepted).await;
             }
             6 => {
@@ -261,7 +244,7 @@ impl QuorumClient {
         for key in 0..MOVED_KEYS {
             let using = "USING CONSISTENCY LOCAL_QUORUM AND TIMEOUT 500ms";
             let update = format!("UPDATE moved.n {using} SET n = n + {amount} WHERE k = {key};");
-            if self.try_execute(&update).await.is_ok() {
+            if self.execute(&update).await.is_ok() {
                 counts.acknowledged[key] |= amount;
             }
         }
@@ -278,7 +261,7 @@ impl QuorumClient {
             format!("SELECT n FROM moved.n WHERE k = {key} USING CONSISTENCY ALL AND TIMEOUT 10s;")
         };
         // Earlier faults may have left a data center with too few nodes.
-        if self.try_execute(&select(0)).await.is_err() {
+        if self.execute(&select(0)).await.is_err() {
             return Ok(());
         }
         let machines = self.ready_machines();

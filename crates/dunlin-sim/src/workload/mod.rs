@@ -14,6 +14,7 @@ mod grace;
 mod index_text;
 mod indexes;
 mod pipeline;
+mod query;
 mod ranges;
 mod recreate;
 mod reinsert;

@@ -43,12 +43,12 @@ impl SimClient {
         self.cluster.world.trace_event("fault topology", &[]);
         let conflicts = self.rng.pick(&["siblings", "last_write_wins"]);
         let columns = "(k int, c int, v int, PRIMARY KEY (k, c))";
-        self.must(&format!("CREATE KEYSPACE emptied WITH replication = {};", simple(3))).await?;
-        self.must(&format!("CREATE TABLE emptied.t {columns} WITH conflicts = '{conflicts}';")).await?;
+        self.query(&format!("CREATE KEYSPACE emptied WITH replication = {};", simple(3))).await?;
+        self.query(&format!("CREATE TABLE emptied.t {columns} WITH conflicts = '{conflicts}';")).await?;
         self.truncate_under_load().await?;
         self.undo_with_a_late_node().await?;
         self.cluster.world.trace_event("truncation undone", &[]);
-        self.must("DROP KEYSPACE emptied;").await.map(drop)
+        self.query("DROP KEYSPACE emptied;").await.map(drop)
     }
 
     /// Waits until the cluster is healthy, and returns its size.
@@ -57,33 +57,9 @@ impl SimClient {
         nodes.map(|nodes| nodes.len()).map_err(|why| violation(why.rule, why.message))
     }
 
-    fn ready_machine(&mut self) -> u32 {
-        let ready: Vec<u32> =
-            (0..self.cluster.len()).filter(|machine| self.cluster.is_ready(*machine)).collect();
-        ready.get(self.rng.below(ready.len().max(1) as u64) as usize).copied().unwrap_or_default()
-    }
-
-    /// Executes a statement that must succeed, and returns the numbers in its only column.
-    async fn must_on(&self, machine: u32, text: &str) -> Result<BTreeSet<u64>, Violation> {
-        let failed = |why: &str| violation(Rule::FailedWithQuorumUp, format!("{text}: {why}"));
-        let running = self.cluster.running(machine).ok_or_else(|| failed("no node is ready"))?;
-        let reply = self.execute(running, text).await.ok_or_else(|| failed("no response"))?;
-        let lines = String::from_utf8_lossy(&reply.to_bytes()).into_owned();
-        if reply.code().is_some() {
-            return Err(failed(&lines));
-        }
-        Ok(lines.lines().filter_map(|line| line.strip_prefix("ROW\t")?.parse().ok()).collect())
-    }
-
-    /// Like `must_on`, on a random machine that is ready.
-    pub(super) async fn must(&mut self, text: &str) -> Result<BTreeSet<u64>, Violation> {
-        let machine = self.ready_machine();
-        self.must_on(machine, text).await
-    }
-
     async fn insert_rows(&mut self, rows: Range<u64>) -> Result<(), Violation> {
         for row in rows {
-            self.must(&format!("{} {USING};", insert(row))).await?;
+            self.query(&format!("{} {USING};", insert(row))).await?;
         }
         Ok(())
     }
@@ -94,7 +70,7 @@ impl SimClient {
         required: &BTreeSet<u64>,
         allowed: &BTreeSet<u64>,
     ) -> Result<(), Violation> {
-        let found = self.must(&format!("SELECT c FROM emptied.t {USING};")).await?;
+        let found = self.query_numbers(&format!("SELECT c FROM emptied.t {USING};")).await?;
         let rule = match (found.is_subset(allowed), found.is_superset(required)) {
             (true, true) => return Ok(()),
             (false, _) => Rule::Resurrection,
@@ -108,9 +84,9 @@ impl SimClient {
 
     async fn truncate_under_load(&mut self) -> Result<(), Violation> {
         self.insert_rows(0..3).await?;
-        let (truncator, delay) = (self.ready_machine(), self.rng.below(20 * MILLISECOND));
+        let (truncator, delay) = (self.ready_machine(&[]), self.rng.below(20 * MILLISECOND));
         let plans: Vec<_> =
-            (1..=RACERS).map(|racer| (racer, self.ready_machine(), self.rng.below(3))).collect();
+            (1..=RACERS).map(|racer| (racer, self.ready_machine(&[]), self.rng.below(3))).collect();
         let (this, has_returned) = (&*self, &AtomicBool::new(false));
         let race = |(racer, machine, kind): (u64, u32, u64)| async move {
             let mut later = Vec::new();
@@ -121,14 +97,14 @@ impl SimClient {
                     1 => format!("{} IF NOT EXISTS {USING};", insert(row)),
                     _ => format!("BEGIN BATCH {USING} {}; {}; APPLY BATCH;", insert(row), insert(row + 50)),
                 };
-                this.must_on(machine, &write).await?;
-                this.must_on(machine, &format!("SELECT c FROM emptied.t WHERE k = 0 {USING};")).await?;
+                this.query_on(machine, &write).await?;
+                this.query_on(machine, &format!("SELECT c FROM emptied.t WHERE k = 0 {USING};")).await?;
             }
             Ok::<_, Violation>(later)
         };
         let truncate = async {
             this.cluster.world.sleep(delay).await;
-            let done = this.must_on(truncator, "TRUNCATE emptied.t;").await;
+            let done = this.query_on(truncator, "TRUNCATE emptied.t;").await;
             has_returned.store(true, Ordering::Relaxed);
             done
         };
@@ -140,20 +116,20 @@ impl SimClient {
     }
 
     async fn undo_with_a_late_node(&mut self) -> Result<(), Violation> {
-        self.must("TRUNCATE emptied.t;").await?;
+        self.query("TRUNCATE emptied.t;").await?;
         self.insert_rows(0..12).await?;
-        let (cluster, late) = (self.cluster.clone(), self.ready_machine());
+        let (cluster, late) = (self.cluster.clone(), self.ready_machine(&[]));
         cluster.kill_and_wait(&[late]).await;
         for deleted in ["k = 0", "k = 1 AND c < 5", "k = 2 AND c = 6"] {
-            self.must(&format!("DELETE FROM emptied.t {USING} WHERE {deleted};")).await?;
+            self.query(&format!("DELETE FROM emptied.t {USING} WHERE {deleted};")).await?;
         }
         self.insert_rows(12..15).await?;
         let rows: BTreeSet<u64> = (5..15).filter(|row| *row != 6).collect();
-        let (machine, is_early) = (self.ready_machine(), self.rng.chance(0.5));
+        let (machine, is_early) = (self.ready_machine(&[]), self.rng.chance(0.5));
         let id =
             cluster.running(machine).and_then(|on| Some(on.node.view().schema.table("emptied", "t")?.id));
         let Some(id) = id else { return Ok(()) };
-        self.must("TRUNCATE emptied.t;").await?;
+        self.query("TRUNCATE emptied.t;").await?;
         // This is rejected if the node that is down has the only replica of some token in its data center.
         if is_early && self.undo(machine, id).await.is_ok() {
             self.expect_rows(&rows, &rows).await?;
