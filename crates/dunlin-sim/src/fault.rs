@@ -198,9 +198,18 @@ pub fn plan(options: &SimOptions) -> Vec<PlannedFault> {
             }
         }
     }
+    planned.iter_mut().for_each(|planned| fit_partial_rollback(planned, options.duration));
     planned.extend(plan_worker_ports(options));
     planned.sort_by_key(|planned| planned.at);
     planned
+}
+
+/// Moves a partial rollback, so that its part is put back within `duration`.
+fn fit_partial_rollback(planned: &mut PlannedFault, duration: Nanos) {
+    if let SimFault::RollbackPart { after, .. } = &mut planned.fault {
+        *after = (*after).min(duration * 2 / 3);
+        planned.at %= duration - *after;
+    }
 }
 
 /// Generates up to three faults that block worker ports, if the run has this kind of fault.

@@ -15,6 +15,10 @@ pub(crate) const SERVED_ROLLED_BACK: &str = "ready on a rolled-back disk";
 const CHECK_EVERY: Nanos = 20 * MILLISECOND;
 /// Time allowed for a clean stop before the disk is copied or replaced.
 const STOP_TIME: Nanos = 700 * MILLISECOND;
+/// Time from a flush until a part of the disk is put back, in which the commit log releases its segments.
+const FLUSH_BEFORE: Nanos = 500 * MILLISECOND;
+/// Delay before a partial rollback is tried again on a machine whose node was down.
+const RETRY_AFTER: Nanos = 500 * MILLISECOND;
 
 /// Point-in-time copy of a machine's disk.
 struct DiskImage {
@@ -84,32 +88,50 @@ impl SimCluster {
     /// for `times[1]`. It must notice that before it serves, so no read is exempt from the checks.
     pub(super) fn roll_back_part(self: &Arc<Self>, machine: u32, number: u64, [after, lasts]: [Nanos; 2]) {
         if self.running(machine).is_none() || !self.can_roll_back(machine) {
-            return;
+            return self.schedule_unless_healed(RETRY_AFTER, move |cluster| {
+                cluster.roll_back_part(
+                    machine,
+                    number,
+                    [after.saturating_sub(RETRY_AFTER).max(2 * FLUSH_BEFORE), lasts],
+                )
+            });
         }
         // A table has files only after a flush.
         self.compact(machine, None);
-        let (copy, wipes) = (self.disk(machine).fs().fork(), *self.machine(machine).wipes.lock());
-        let Some(path) = choose_part(&copy, number) else { return };
-        self.schedule_unless_healed(after, move |cluster| {
-            let is_same_node = *cluster.machine(machine).wipes.lock() == wipes;
-            if !is_same_node || !cluster.can_roll_back(machine) || !cluster.crash(machine, true) {
-                return;
-            }
-            cluster.mark_data_lost(machine);
-            let fs = cluster.disk(machine).fs();
-            fs.restore_path(&copy, &path).expect("a copy of a disk has no faults");
-            cluster.world.trace_event("part of a disk rolled back", &[u64::from(machine)]);
-            // The operator scrubs the directory if the node's error asks for that.
-            let trial = fs.fork();
-            trial.set_capacity(None);
-            if Engine::open(Arc::new(trial), EngineOptions::small()).is_err() {
-                *cluster.machine(machine).needs_offline_scrub.lock() = true;
-                if *cluster.machine(machine).had_corrupt_sstable.lock() {
-                    cluster.scrub_tables_later(machine, lasts);
-                }
-            }
-            cluster.start_later(machine, lasts);
+        let (disk, wipes) = (self.disk(machine).fs().fork(), *self.machine(machine).wipes.lock());
+        let Some(path) = choose_part(&disk, number) else { return };
+        // Without a second flush, the files may not have changed, and the commit log still has the later writes.
+        self.schedule_unless_healed(after.saturating_sub(FLUSH_BEFORE), move |cluster| {
+            cluster.compact(machine, None)
         });
+        let image = DiskImage { machine, wipes, disk };
+        self.schedule_unless_healed(after, move |cluster| cluster.restore_part(image, path, lasts));
+    }
+
+    fn restore_part(self: &Arc<Self>, image: DiskImage, path: String, lasts: Nanos) {
+        let machine = image.machine;
+        if *self.machine(machine).wipes.lock() != image.wipes {
+            return;
+        }
+        if !self.can_roll_back(machine) || !self.crash(machine, true) {
+            return self.schedule_unless_healed(RETRY_AFTER, move |cluster| {
+                cluster.restore_part(image, path, lasts)
+            });
+        }
+        self.mark_data_lost(machine);
+        let fs = self.disk(machine).fs();
+        fs.restore_path(&image.disk, &path).expect("a copy of a disk has no faults");
+        self.world.trace_event("part of a disk rolled back", &[u64::from(machine)]);
+        // The operator scrubs the directory if the node's error asks for that.
+        let trial = fs.fork();
+        trial.set_capacity(None);
+        if Engine::open(Arc::new(trial), EngineOptions::small()).is_err() {
+            *self.machine(machine).needs_offline_scrub.lock() = true;
+            if *self.machine(machine).had_corrupt_sstable.lock() {
+                self.scrub_tables_later(machine, lasts);
+            }
+        }
+        self.start_later(machine, lasts);
     }
 
     /// Returns whether a machine can be rolled back without undoing an operator action in progress.

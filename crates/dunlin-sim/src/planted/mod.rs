@@ -116,10 +116,26 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             ..under(&["isolate", "split", "compact"])
         },
         Bug::RollbackUndetected => with_fast_purge(under(&["rollback", "compact"])),
-        // Large values make the commit log release the segments from which a start would replay the deletions.
-        Bug::OlderTableTrusted => {
-            SimOptions { padding_max: 3000, ..with_fast_purge(under(&["rollback-part", "compact"])) }
-        }
+        // Large values make the commit log release the segments from which a start would replay the later writes. A
+        // read at ONE then shows a superseded value, before repair has replaced it.
+        Bug::OlderTableTrusted => SimOptions {
+            mode: TableMode::Siblings,
+            nodes: 3,
+            replicas: [3, 0],
+            sloppy: false,
+            write_levels: vec![(Consistency::All, 1)],
+            read_levels: vec![(Consistency::One, 1)],
+            padding_max: 3000,
+            buffered: 0.0,
+            repair_interval_s: 20,
+            clients: 6,
+            think_time: 50 * MILLISECOND,
+            keys: 30,
+            keys_change_every: 60 * SECOND,
+            duration: 20 * SECOND,
+            faults: 5,
+            ..under(&["rollback-part"])
+        },
         Bug::CheckpointBeforeSync => SimOptions {
             replicas: [3, 0],
             buffered: 1.0,
