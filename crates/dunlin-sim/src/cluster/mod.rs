@@ -9,6 +9,7 @@ mod duplicate_node;
 mod inject;
 mod inspect;
 mod machine;
+mod outage;
 mod paxos_state;
 mod request_faults;
 mod restart;
@@ -20,6 +21,7 @@ mod stored_indexes;
 mod topology;
 
 pub use convergence::{ConvergedRecords, NotConverged};
+pub(crate) use outage::Outage;
 pub(crate) use rollback::SERVED_ROLLED_BACK;
 pub use site::Site;
 
@@ -184,6 +186,17 @@ impl SimCluster {
     /// Returns the numbers of the machines that are supposed to run a node.
     pub fn active_machines(&self) -> Vec<u32> {
         (0..self.len()).filter(|number| *self.machine(*number).active.lock()).collect()
+    }
+
+    /// Returns whether every active machine runs a node, and every member of a layout sees all members as up.
+    pub(crate) fn are_members_up(&self) -> bool {
+        let sees_all = |running: RunningNode| {
+            let view = running.node.view();
+            let mut members = view.layouts.iter().flat_map(|layout| layout.members.iter());
+            !view.layouts.iter().any(|layout| layout.contains(view.me))
+                || members.all(|member| view.is_alive(member.host))
+        };
+        self.active_machines().into_iter().all(|machine| self.running(machine).is_some_and(sees_all))
     }
 
     /// Takes a machine out of service, so that no node is started on it.

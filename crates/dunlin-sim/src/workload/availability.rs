@@ -1,4 +1,4 @@
-//! Requests during topology changes on a cluster without other faults.
+//! Requests during topology changes while one node after another is down.
 //!
 //! Invariant: no QUORUM request fails while all nodes are up, or while one of three replicas is known to be down. No
 //! increment is lost when nodes move to another data center.
@@ -6,7 +6,7 @@
 use super::KEYSPACE;
 use super::client::SimClient;
 use super::topology::simple;
-use crate::cluster::{NotConverged, RunningNode, SimCluster, Site};
+use crate::cluster::{NotConverged, Outage, RunningNode, SimCluster, Site};
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_types::Token;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
@@ -14,6 +14,11 @@ use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 const USING: &str = "USING CONSISTENCY QUORUM AND TIMEOUT 10s";
 /// Time limit for a change while all nodes are up.
 const COMPLETE_WITHIN: Nanos = 120 * SECOND;
+/// Time for which a node's outage or return may go unnoticed.
+const NOTICED_WITHIN: Nanos = 20 * SECOND;
+/// Maximum number of outages during one change.
+const OUTAGES_MAX: usize = 3;
+const OUTAGES: [Outage; 4] = [Outage::Kill, Outage::PowerLoss, Outage::Pause, Outage::Isolation];
 /// Number of keys in each table.
 const KEYS: usize = 16;
 /// Number of counters that are incremented while a node moves.
@@ -72,9 +77,7 @@ impl SimClient {
         if client.client.rng.chance(if cluster.options.replicas[1] > 0 { 0.6 } else { 0.3 }) {
             return client.move_node().await;
         }
-        if client.change_with_a_node_down().await? {
-            client.use_keys(KEYS).await?;
-        }
+        client.change_during_outages().await?;
         cluster.abort_all_changes().await.map(drop).map_err(violation)
     }
 }
@@ -158,17 +161,16 @@ impl QuorumClient {
         Ok(())
     }
 
-    /// Starts a change and kills a node. Returns once the others know that it is down (invariant V13), and tells
-    /// whether requests must succeed: not if a change to fewer than three replicas was made before the death.
-    async fn change_with_a_node_down(&mut self) -> Result<bool, Violation> {
+    /// Starts a change, and takes one node after another down while it lasts.
+    async fn change_during_outages(&mut self) -> Result<(), Violation> {
         let cluster = self.client.cluster.clone();
         let machines = self.ready_machines();
-        let (victim, subject) = (self.client.rng.pick(&machines), self.client.rng.pick(&machines));
+        let subject = self.client.rng.pick(&machines);
         let accepted = ["dunlin".to_owned()];
         let change = self.client.rng.below(9);
         match change {
-            0 => cluster.remove_at_once(&[victim], &accepted).await,
-            1 => cluster.replace_by_spare(victim, &accepted).await,
+            0 => cluster.remove_at_once(&[subject], &accepted).await,
+            1 => cluster.replace_by_spare(subject, &accepted).await,
             2..=4 => self.replicate([1, 2, 4][change as usize - 2]).await?,
             5 => {
                 self.avoided.push(subject);
@@ -180,13 +182,68 @@ impl QuorumClient {
             }
             _ => cluster.join_spare(),
         }
+        // The node that is removed or replaced is the one that is down.
         if change < 2 {
-            return Ok(true);
+            return self.use_keys(KEYS / 2).await;
         }
         let has_begun = |running: &RunningNode| running.node.view().layouts.len() > 1;
-        self.wait_until(5 * SECOND, || cluster.running_all().iter().any(has_begun)).await;
-        cluster.world.sleep(self.client.rng.heavy_tail(0, SECOND)).await;
-        cluster.kill_and_wait(&[victim]).await;
+        let mut last = None;
+        for _ in 0..OUTAGES_MAX {
+            let within = if last.is_none() { 5 * SECOND } else { SECOND };
+            let is_changing = self.wait_until(within, || cluster.running_all().iter().any(has_begun)).await;
+            if last.is_some() && !is_changing {
+                break;
+            }
+            cluster.world.sleep(self.client.rng.heavy_tail(0, SECOND)).await;
+            let mut victims = cluster.active_machines();
+            victims.retain(|machine| Some(*machine) != last);
+            let victim = self.client.rng.pick(&victims);
+            last = Some(victim);
+            if !self.survive_outage(victim, change >= 4).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a node down, sends requests once the others know that (invariant V13), and brings it back. `keeps_three`
+    /// tells whether the change leaves three or more replicas. Returns whether another node may go down next.
+    async fn survive_outage(&mut self, victim: u32, keeps_three: bool) -> Result<bool, Violation> {
+        let (cluster, outage) = (self.client.cluster.clone(), self.client.rng.pick(&OUTAGES));
+        let Some(host) = cluster.begin_outage(victim, outage) else { return Ok(false) };
+        let is_known =
+            || cluster.running_except(victim).iter().all(|other| !other.node.view().is_alive(host));
+        let is_available =
+            self.wait_until(NOTICED_WITHIN, is_known).await && self.has_three_replicas(victim).await;
+        let is_leaving = self.avoided.contains(&victim);
+        self.avoided.push(victim);
+        if is_available {
+            cluster.world.trace_event("requests sent during an outage", &[u64::from(victim), outage as u64]);
+            self.use_keys(KEYS / 4).await?;
+        }
+        cluster.end_outage(victim, outage);
+        // A restarted node rejects requests until it can serve them. Others at first consider their peers down.
+        let restarts = matches!(outage, Outage::Kill | Outage::PowerLoss);
+        if is_available && keeps_three && restarts && self.client.rng.chance(0.5) {
+            self.use_keys(2).await?;
+        }
+        self.avoided.pop();
+        if !is_available || is_leaving {
+            return Ok(false);
+        }
+        let is_back = || {
+            let is_serving = |other: &RunningNode| !other.node.view().not_serving.contains_key(&host);
+            cluster.is_ready(victim)
+                && cluster.are_members_up()
+                && cluster.running_all().iter().all(is_serving)
+        };
+        Ok(self.wait_until(NOTICED_WITHIN, is_back).await)
+    }
+
+    /// Returns whether requests must succeed without a node: not if a change to fewer than three replicas was made
+    /// before it went down.
+    async fn has_three_replicas(&mut self, down: u32) -> bool {
+        let cluster = self.client.cluster.clone();
         let has_three = |running: &RunningNode| {
             let view = running.node.view();
             let placed = view.keyspace("up").map_or(&[][..], |keyspace| &keyspace.placements[..]);
@@ -198,8 +255,9 @@ impl QuorumClient {
             !chain.in_transition()
                 || chain.watermarks(running.node.host()).sync_ack_max > chain.completed().version
         };
-        let is_withdrawn = self.wait_until(5 * SECOND, || cluster.running_all().iter().all(has_three)).await;
-        Ok(is_withdrawn || !cluster.running_all().iter().any(is_made))
+        let is_withdrawn =
+            self.wait_until(5 * SECOND, || cluster.running_except(down).iter().all(has_three)).await;
+        is_withdrawn || !cluster.running_except(down).iter().any(is_made)
     }
 
     /// Returns whether a condition holds within the given time.

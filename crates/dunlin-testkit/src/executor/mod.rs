@@ -351,6 +351,14 @@ impl SimWorld {
         core.trace.mix(&[0x5709, u64::from(host.0), until]);
     }
 
+    /// Ends a machine's [pause](SimWorld::pause) early.
+    pub fn unpause(&self, host: MachineId) {
+        let mut core = self.core.lock();
+        let now = core.now;
+        core.hosts[host.0 as usize].blocked_until = now;
+        core.schedule_event(now, SimEvent::Release(host));
+    }
+
     /// Keeps a machine's tasks from running for a further `cost` of virtual time, to simulate a slow blocking
     /// operation.
     pub fn charge(&self, host: MachineId, cost: Nanos) {

@@ -1,0 +1,50 @@
+//! Outages of one node on a cluster without other faults. They last until their caller ends them.
+
+use super::{RunningNode, SimCluster};
+use dunlin_types::HostId;
+use dunlin_types::time::{Nanos, SECOND};
+use std::sync::Arc;
+
+/// Duration of a pause that is not ended.
+const PAUSE_MAX: Nanos = 600 * SECOND;
+
+/// Way in which a node goes down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outage {
+    Kill,
+    PowerLoss,
+    Pause,
+    Isolation,
+}
+
+impl SimCluster {
+    /// Takes a machine's node down, and returns its host id; `None` if it was not running.
+    pub(crate) fn begin_outage(&self, machine: u32, outage: Outage) -> Option<HostId> {
+        let (id, host) = (self.running(machine)?.node.host(), self.host(machine));
+        match outage {
+            Outage::Kill | Outage::PowerLoss => _ = self.crash(machine, outage == Outage::PowerLoss),
+            Outage::Pause => self.world.pause(host, PAUSE_MAX),
+            Outage::Isolation => {
+                for other in (0..self.len()).filter(|other| *other != machine) {
+                    self.network.block(host, self.host(other));
+                    self.network.block(self.host(other), host);
+                }
+            }
+        }
+        Some(id)
+    }
+
+    /// Reverts [`SimCluster::begin_outage`].
+    pub(crate) fn end_outage(self: &Arc<Self>, machine: u32, outage: Outage) {
+        match outage {
+            Outage::Kill | Outage::PowerLoss => self.start(machine),
+            Outage::Pause => self.world.unpause(self.host(machine)),
+            Outage::Isolation => self.network.heal(),
+        }
+    }
+
+    /// Returns the running nodes, except that of a machine.
+    pub(crate) fn running_except(&self, machine: u32) -> Vec<RunningNode> {
+        (0..self.len()).filter(|other| *other != machine).filter_map(|other| self.running(other)).collect()
+    }
+}
