@@ -12,7 +12,9 @@ use crate::random::RandomPurpose;
 use crate::repair_cost;
 use crate::table_options::{SimCollections, TablePreset};
 use crate::workload::{COLLECTIONS_TABLE, KEYSPACE, SimClient, TABLE, Workload, unpadded};
-use dunlin_check::oracle::{CheckAssumptions, CheckCounts, FinalValues, KeyId, Rule, Violation, check};
+use dunlin_check::oracle::{
+    CheckAssumptions, CheckCounts, FinalValues, KeyId, Rule, Violation, check, check_around,
+};
 use dunlin_linearizability::check_serial;
 use dunlin_testkit::executor::UPDATE_REORDERED;
 use dunlin_testkit::executor::{PreemptionCounts, SimStopReason, SimWorld};
@@ -84,17 +86,18 @@ impl SimPlan {
 }
 
 impl SimPlan {
-    /// Returns what the checkers may assume of the main table, after the plan has run on `cluster`.
-    fn assumptions(&self, cluster: &SimCluster) -> CheckAssumptions {
+    /// Returns what the checkers may assume of the main table, after the plan has run on `cluster` with the given
+    /// maximum skew.
+    fn assumptions(&self, cluster: &SimCluster, clocks_apart: Nanos) -> CheckAssumptions {
         CheckAssumptions {
             mode: self.options.mode,
             copies: self.options.replicas,
             disks_lost: cluster.disks_lost(),
             sloppy: self.options.sloppy,
-            clocks_apart: self.clock_skew_max(),
+            clocks_apart,
             in_real_time: cluster.disks_lost() == 0
                 && !self.options.sloppy
-                && !(self.clock_skew_max() > HEALTHY_CLOCK_SKEW_MAX && self.options.purges_tombstones()),
+                && !(clocks_apart > HEALTHY_CLOCK_SKEW_MAX && self.options.purges_tombstones()),
             fixed_replicas: !cluster.replicas_may_have_moved(),
         }
     }
@@ -208,8 +211,12 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
             reads.retain(|read| read.completed < window.start || read.invoked > window.end);
         }
     }
-    let terms = plan.assumptions(&cluster);
-    let (found, checked) = check(&history, terms, end.as_ref());
+    let [exact, terms] =
+        [HEALTHY_CLOCK_SKEW_MAX, plan.clock_skew_max()].map(|skew| plan.assumptions(&cluster, skew));
+    let (found, checked) = match cluster.wrong_time() {
+        Some(wrong) => check_around(&history, wrong, [exact, terms], end.as_ref()),
+        None => check(&history, terms, end.as_ref()),
+    };
     if found.is_empty() {
         violations.extend(check_watchers(&history, &watchers, terms, end.as_ref()));
     }

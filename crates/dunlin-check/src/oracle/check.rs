@@ -10,6 +10,7 @@ use dunlin_types::Consistency;
 use dunlin_types::consistency::majority;
 use dunlin_types::time::Nanos;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// The values of each key after all injected faults have ended and the replicas have converged.
 pub type FinalValues = BTreeMap<KeyId, Vec<String>>;
@@ -26,6 +27,33 @@ pub struct CheckCounts {
 pub fn check(
     history: &RunHistory,
     terms: CheckAssumptions,
+    end: Option<&FinalValues>,
+) -> (Vec<Violation>, CheckCounts) {
+    check_keys(history, |_| terms, end)
+}
+
+/// Like [`check`], for a run in which clocks were wrong only during the period `wrong`. `exact` applies to the reads
+/// that ended before it and to the keys that were first written after it, and `relaxed` to all others.
+pub fn check_around(
+    history: &RunHistory,
+    wrong: Range<Nanos>,
+    [exact, relaxed]: [CheckAssumptions; 2],
+    end: Option<&FinalValues>,
+) -> (Vec<Violation>, CheckCounts) {
+    let terms_from = |first_write: Nanos| if first_write > wrong.end { exact } else { relaxed };
+    let (mut violations, checked) = check_keys(history, terms_from, end);
+    if violations.is_empty() {
+        let reads = history.reads.iter().filter(|read| read.completed < wrong.start).cloned().collect();
+        let writes = history.writes.iter().take_while(|write| write.invoked < wrong.start).cloned().collect();
+        violations = check(&RunHistory { writes, reads, reads_failed: 0 }, exact, None).0;
+    }
+    (violations, checked)
+}
+
+/// Checks each key under the assumptions that `terms_from` gives for the time of its first write.
+fn check_keys(
+    history: &RunHistory,
+    terms_from: impl Fn(Nanos) -> CheckAssumptions,
     end: Option<&FinalValues>,
 ) -> (Vec<Violation>, CheckCounts) {
     let mut keys: BTreeMap<KeyId, (Vec<usize>, Vec<HistoryRead>)> = BTreeMap::new();
@@ -48,6 +76,7 @@ pub fn check(
     let mut violations = Vec::new();
     let mut checked = CheckCounts::default();
     for (key, (ids, reads)) in keys {
+        let terms = terms_from(ids.first().map_or(0, |id| history.writes[*id].invoked));
         let sweep = Sweep::new(history, key, ids, terms);
         sweep.run(reads, &mut violations, &mut checked);
     }

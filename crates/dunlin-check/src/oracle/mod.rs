@@ -16,7 +16,7 @@ mod past;
 mod rule;
 
 pub use assumptions::{CheckAssumptions, ReplicationFactors};
-pub use check::{CheckCounts, FinalValues, check};
+pub use check::{CheckCounts, FinalValues, check, check_around};
 pub use history::{
     Basis, HistoryRead, HistoryWrite, KeyId, ObservedContext, RunHistory, TableMode, WriteId, WriteOutcome,
     value_of, write_of,

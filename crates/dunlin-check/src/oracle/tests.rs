@@ -458,3 +458,14 @@ fn filtered_read_omits_only_values_that_do_not_match() {
     assert_eq!(check(1, &[], WriteOutcome::Acknowledged), [Rule::FilteredRowMissed]);
     assert!(check(0, &[0], WriteOutcome::Acknowledged).contains(&Rule::FilteredRowStale));
 }
+
+#[test]
+fn wrong_clocks_excuse_an_early_expiry_only_around_their_time() {
+    let mut builder = HistoryBuilder { now: 100, ..HistoryBuilder::default() };
+    let write = builder.put(Quorum, Basis::Upsert, WriteOutcome::Acknowledged);
+    builder.history.writes[write].ttl = Some(1_000_000_000);
+    builder.read(Quorum, &[]);
+    let terms = [TERMS, CheckAssumptions { clocks_apart: u64::MAX, ..TERMS }];
+    let is_excused = |wrong| check_around(&builder.history, wrong, terms, None).0.is_empty();
+    assert_eq!([0..100, 0..115, 135..200, 150..200].map(is_excused), [false, true, true, false]);
+}

@@ -1,16 +1,20 @@
 //! Faults of the wall clocks, and the check that no wrong clock lets a node purge early.
 
-use super::SimCluster;
+use super::{RunningNode, SimCluster};
 use crate::fault::SimFault;
 use dunlin_check::oracle::Rule;
 use dunlin_testkit::executor::WALL_START_MICROS;
+use dunlin_types::Micros;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Offset of all clocks in a cluster that is formed ahead: more than the longest grace period.
 const FORMED_AHEAD_US: i64 = 30 * 86_400_000_000;
 /// Time after the correction of all clocks from which every guarantee applies again.
 const RECOVERY: Nanos = 5 * SECOND;
+/// Largest error of a clock that counts as right, in microseconds.
+const RIGHT_WITHIN_US: u64 = 500;
 /// The forward step that the steady time follows at once, plus what a clock can drift in a run.
 const HORIZON_AHEAD_MAX_US: u64 = 130_000_000;
 
@@ -28,6 +32,7 @@ impl SimCluster {
     }
 
     pub(super) fn inject_clock_fault(self: &Arc<Self>, fault: &SimFault) {
+        self.note_wrong_time();
         match *fault {
             SimFault::ClockJump { machine, micros } => self.world.set_wall_offset(self.host(machine), micros),
             SimFault::ClockAll { micros, lasts } => self.step_all_clocks(micros, lasts),
@@ -37,6 +42,33 @@ impl SimCluster {
             }
             SimFault::ClockDrift { machine, ppm } => self.world.set_drift(self.host(machine), ppm),
             _ => {}
+        }
+    }
+
+    fn note_wrong_time(&self) {
+        let now = self.world.now();
+        self.wrong_time.lock().get_or_insert(now..now).end = now + RECOVERY;
+    }
+
+    /// Returns the period from the first clock fault until the cluster had recovered from the last, if there was any.
+    pub(crate) fn wrong_time(&self) -> Option<Range<Nanos>> {
+        self.wrong_time.lock().clone()
+    }
+
+    /// Extends the [period of wrong time](SimCluster::wrong_time) while a clock is wrong. It ends only after all members
+    /// have been up and have used the right time for a while, because they remember each other's readings.
+    pub(super) fn inspect_clocks(&self, nodes: &[RunningNode]) {
+        let Some(period) = self.wrong_time() else { return };
+        let is_right = |micros: u64| micros.abs_diff(self.true_micros()) <= RIGHT_WITHIN_US;
+        let soon = Micros(self.true_micros() + RIGHT_WITHIN_US);
+        let uses_right_time = |running: &RunningNode| {
+            is_right(running.node.runtime.wall().0) && running.node.coordinator().core().clock.is_behind(soon)
+        };
+        let has_recovered =
+            || self.world.now() > period.end || (self.are_members_up() && nodes.iter().all(uses_right_time));
+        let are_right = (0..self.len()).all(|machine| is_right(self.world.wall_micros(self.host(machine))));
+        if !(are_right && has_recovered()) {
+            self.note_wrong_time();
         }
     }
 

@@ -62,6 +62,8 @@ pub struct SimCluster {
     /// Periods during which a node ran on a rolled-back disk without knowing it; see
     /// [`SimCluster::undetected_rollbacks`].
     undetected_rollbacks: Mutex<Vec<std::ops::Range<Nanos>>>,
+    /// See [`SimCluster::wrong_time`].
+    wrong_time: Mutex<Option<std::ops::Range<Nanos>>>,
     /// Callback that injects the faults that consist of CQL statements, such as schema changes and request
     /// bursts.
     statement_fault_handler: Mutex<Option<StatementFaultHandler>>,
@@ -105,6 +107,7 @@ impl SimCluster {
             layouts: Mutex::default(),
             healed: Mutex::new(None),
             undetected_rollbacks: Mutex::default(),
+            wrong_time: Mutex::default(),
             statement_fault_handler: Mutex::default(),
         })
     }

@@ -31,6 +31,7 @@ impl SimCluster {
             self.inspect_layouts(&nodes);
             self.inspect_members(&nodes, table);
             self.inspect_restored_trees();
+            self.inspect_clocks(&nodes);
             if round % INSPECTIONS_PER_SAMPLE == 0 {
                 self.sample_stored_records(&nodes, table, &keys);
                 self.inspect_horizons();
