@@ -327,6 +327,7 @@ impl Scenario {
         if cluster.options.is_born_ahead {
             cluster.correct_clocks_after_purging(KEYSPACE).await;
         }
+        let has_rows_ahead = has_rows_ahead && operator().rewrite_rows_ahead().await?;
         world.set_buggify(cluster.options.buggify);
         self.start_clients(&workload);
         cluster.set_statement_fault_handler(self.statement_fault_handler(&workload));
