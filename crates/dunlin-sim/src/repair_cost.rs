@@ -2,14 +2,16 @@
 //! record.
 //!
 //! After the replicas have converged, one replica is changed directly, bypassing all coordinators. The check
-//! then counts the records that anti-entropy transfers until the replicas converge again.
+//! then counts the records that repair transfers until the replicas converge again.
 
-use crate::cluster::SimCluster;
+use crate::cluster::{RunningNode, SimCluster};
 use crate::final_state::ConvergedTable;
 use dunlin_check::oracle::{Rule, Violation};
+use dunlin_repair::{RepairProgress, RepairScope};
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_types::record::row::Row;
 use dunlin_types::schema::MARKER;
+use dunlin_types::time::MILLISECOND;
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, Key, KeyRef, Record, RecordBytes, RecordValue, Token,
 };
@@ -48,6 +50,10 @@ pub async fn check(cluster: &Arc<SimCluster>, table: &ConvergedTable) -> Result<
             rule: Rule::NotHealed,
             message: format!("failed to write directly to a replica: {error}"),
         })?;
+        // Scheduled repair makes the same exchange, but the wait for it is a sixth of a run.
+        if cluster.options.seed % 4 != 1 {
+            repair_now(cluster, diverging, table).await;
+        }
         ConvergedTable::wait_for(cluster, &table.def.name).await?;
         let exchanges = cluster.world.take_recorded();
         wasted = exchanges.into_iter().find(|(_, of, moved)| *of == id.0 && *moved > 1);
@@ -59,6 +65,21 @@ pub async fn check(cluster: &Arc<SimCluster>, table: &ConvergedTable) -> Result<
     let message =
         format!("{what} transferred {moved} records in one direction although only {key:?} differed");
     Err(Violation { rule: Rule::RepairWaste, message })
+}
+
+/// Repairs a node's replica of a table, like `nodetool repair`.
+async fn repair_now(cluster: &SimCluster, running: &RunningNode, table: &ConvergedTable) {
+    let (keyspace, name) = (table.def.keyspace.clone(), table.def.name.clone());
+    let scope = RepairScope { keyspace: Some(keyspace), table: Some(name), ..RepairScope::default() };
+    let repairer = running.node.repairer.clone();
+    let repair = async move {
+        let progress = |_: RepairProgress<'_>| {};
+        repairer.run_once(&scope, &progress).await;
+    };
+    let task = cluster.world.spawn(running.host, "requested repair", Box::pin(repair));
+    while !cluster.world.is_finished(task) {
+        cluster.world.sleep(20 * MILLISECOND).await;
+    }
 }
 
 /// Returns a key, with its token and record, from the vnode that has the most records.
