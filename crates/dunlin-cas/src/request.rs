@@ -23,7 +23,7 @@ pub struct CasRequest {
     pub reads: CasReads,
     /// The statement, in the encoding of the [`CasEvaluator`].
     pub statement: Bytes,
-    /// The statement's deletions of counters alone, if every local shard must decide them first.
+    /// The statement's deletions of counters alone, which every local shard decides first.
     pub shard_deletions: Option<Bytes>,
     /// Hash of the statement that is equal for all its retries.
     pub fingerprint: [u8; 16],

@@ -50,11 +50,11 @@ impl CounterCheck {
             let mut deletions = self.deletions.iter().filter(|deletion| !precedes(read, deletion));
             if amount(read) & amount(increment) == 0 {
                 let is_required = self.must_read(read, increment) || read_before & amount(increment) != 0;
-                if is_required && deletions.all(|deletion| self.has_seen(increment, deletion)) {
+                if is_required && deletions.all(|deletion| precedes(deletion, increment)) {
                     return Err(format!("lacks {increment:?}"));
                 }
             } else if deletions
-                .any(|deletion| self.must_read(read, deletion) && self.removes(deletion, increment))
+                .any(|deletion| self.must_read(read, deletion) && precedes(increment, deletion))
             {
                 return Err(format!("includes the deleted {increment:?}"));
             }
@@ -69,17 +69,6 @@ impl CounterCheck {
             && self.assumptions.read_overlaps_write(quorum, quorum)
     }
 
-    /// Returns the data centre of a write's shard; `None` for the global shard.
-    fn shard(&self, write: &CounterOperation) -> Option<usize> {
-        (write.level.is_local() && !self.assumptions.copies.contains(&0)).then_some(write.center)
-    }
-
-    /// Returns whether a deletion takes effect several times: in each local shard, and then in the global one.
-    fn is_in_every_shard(&self, deletion: &CounterOperation) -> bool {
-        matches!(deletion.level, Consistency::All | Consistency::EachQuorum)
-            && !self.assumptions.copies.contains(&0)
-    }
-
     fn must_read(&self, read: &CounterOperation, write: &CounterOperation) -> bool {
         precedes(write, read)
             && (matches!(read.action, CounterAction::FinalRead(_))
@@ -88,28 +77,11 @@ impl CounterCheck {
                     .read_overlaps_write((read.level, read.center), (write.level, write.center)))
     }
 
-    /// Returns whether the proposer of the write `later` must have read the write `earlier`.
-    fn has_seen(&self, later: &CounterOperation, earlier: &CounterOperation) -> bool {
-        let level = if self.shard(later).is_some() { Consistency::LocalQuorum } else { Consistency::Quorum };
-        (self.shard(later) == self.shard(earlier) && precedes(earlier, later))
-            || self.must_read(&CounterOperation { level, ..*later }, earlier)
-    }
-
-    /// Returns whether a deletion removes an increment for good. An increment of another shard that is
-    /// concurrent with the deletion restores that shard's total, unless every shard decides the deletion.
-    fn removes(&self, deletion: &CounterOperation, increment: &CounterOperation) -> bool {
-        let mut same_shard =
-            self.increments.iter().filter(|other| self.shard(other) == self.shard(increment));
-        self.has_seen(deletion, increment)
-            && (self.is_in_every_shard(deletion)
-                || self.shard(deletion) == self.shard(increment)
-                || same_shard.all(|other| self.has_seen(deletion, other) || self.has_seen(other, deletion)))
-    }
-
     fn check_linearizable(&self) -> Result<(), Violation> {
-        if self.increments.iter().chain(&self.deletions).any(|write| self.shard(write).is_some())
-            || self.deletions.iter().any(|deletion| self.is_in_every_shard(deletion))
-        {
+        // With several data centres, a deletion takes effect in each local shard, and then in the global one.
+        let uses_local_shards =
+            !self.deletions.is_empty() || self.increments.iter().any(|write| write.level.is_local());
+        if uses_local_shards && !self.assumptions.copies.contains(&0) {
             return Ok(());
         }
         let mut operations: Vec<_> = self.reads.iter().copied().filter(|read| self.is_quorum(read)).collect();

@@ -60,8 +60,9 @@ impl Proposer {
         result
     }
 
-    /// Has each local shard of a counter decide the statement's deletions, and then decides the statement. A shard that
-    /// has ordered a deletion never writes its earlier total again.
+    /// Has each local shard of a counter decide the statement's deletions, and then the global shard the statement.
+    /// A shard that has ordered a deletion never writes its earlier total again. Each tombstone must also reach a
+    /// majority in every data centre, so that later increments supersede it. A lower level is therefore raised.
     async fn decide_in_every_shard(
         self: &Arc<Self>,
         mut request: CasRequest,
@@ -72,9 +73,16 @@ impl Proposer {
         if let Some(table) = self.core.views.peek().table(request.table.id) {
             scopes.extend(table.keyspace.local_shards().map(|name| PaxosScope::Local(name.into())));
         }
-        let failed_after =
-            |steps: usize, error: Box<ClusterError>| if steps > 0 { outcome_unknown(*error) } else { error };
         let steps = scopes.len();
+        if steps > 0 && request.consistency != Consistency::All {
+            (request.serial, request.consistency) = (SerialConsistency::Serial, Consistency::EachQuorum);
+        }
+        let failed_after = |done: usize, mut error: Box<ClusterError>| {
+            if steps > 0 && error.code == ErrorCode::Unavailable {
+                error.message.push_str("; deleting a counter needs a majority in every data centre");
+            }
+            if done > 0 { outcome_unknown(*error) } else { error }
+        };
         for (step, scope) in scopes.into_iter().enumerate() {
             // The shards share their receipts, so each needs an id of its own.
             let request_id = request.request_id.map(|id| scope.part_id(id));

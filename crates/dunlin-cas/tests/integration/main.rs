@@ -6,4 +6,5 @@ mod acceptor;
 mod decisions;
 mod faults;
 mod obsolete_tombstones;
+mod shards;
 mod statement;

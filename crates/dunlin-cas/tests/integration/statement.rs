@@ -12,6 +12,7 @@ use dunlin_types::partition::key::prefix;
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::paxos::{Ballot, PaxosScope, register_key};
 use dunlin_types::record::PaxosRecord;
+use dunlin_types::schema::{ColumnKind, ColumnType, Columns, SortOrder};
 use dunlin_types::{
     ClusterError, ConflictMode, Consistency, Durability, ErrorCode, HostId, KeyRef, Micros, Record,
     RecordBytes, SerialConsistency, TableDef, TableId,
@@ -119,6 +120,20 @@ impl CasCluster {
         };
         cluster.publish_rows_table(table, 0..cluster.nodes.len());
         CasCluster { proposers: cluster.nodes.iter().map(add_proposer).collect(), inner: cluster }
+    }
+
+    /// Like [`CasCluster::new`], with a table of counters. Its shards have their own registers, but write one cell.
+    pub fn with_counters(cluster: RequestTestCluster) -> CasCluster {
+        let mut cluster = CasCluster::new(cluster, ConflictMode::LastWriteWins);
+        let columns = Columns::new([
+            ("p", ColumnType::Text, ColumnKind::PartitionKey),
+            ("c", ColumnType::Text, ColumnKind::Clustering(SortOrder::Ascending)),
+            ("n", ColumnType::Counter, ColumnKind::Regular),
+        ]);
+        let table = TableDef::new(TableId(11), "ks", "counts", columns.unwrap(), ConflictMode::LastWriteWins);
+        let nodes = 0..cluster.nodes.len();
+        cluster.publish_rows_table(TableDef { has_paxos_table: true, ..table }, nodes);
+        cluster
     }
 
     /// Returns the replicas of the partition in the order in which they are asked to propose.

@@ -192,13 +192,13 @@ fn local_increment_is_required_by_overlapping_repeated_and_final_reads() {
 }
 
 #[test]
-fn deleted_count_returns_only_with_a_concurrent_increment_of_another_shard() {
+fn deletion_is_ordered_with_the_increments_of_every_shard() {
     let accepted = |deletion| {
         let history = |n| [local(1, Increment(0)), deletion, local(3, Increment(1)), count(4, FinalRead(n))];
         [0, 2, 3].map(|n| counter(&history(n)).is_none())
     };
     assert_eq!(accepted(local(2, Delete)), [false, true, false]);
-    assert_eq!(accepted(CounterOperation { center: 1, ..local(2, Delete) }), [true; 3]);
+    assert_eq!(accepted(CounterOperation { center: 1, ..local(2, Delete) }), [false, true, false]);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use crate::result::QueryResult;
 use crate::services::ClientServices;
 use dunlin_cas::{CasOutcome, CasRequest};
 use dunlin_cql::operation::WriteOperation;
-use dunlin_types::{Consistency, MonoTime};
+use dunlin_types::MonoTime;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,15 +34,12 @@ pub(crate) async fn execute(
     let cas = write.cas.take().unwrap_or_default();
     let mut statement = CasStatement::take_from(write, &cas);
     let partition = &write.mutation.partition;
-    // These levels need every data centre anyway.
-    let reaches_all = matches!(write.consistency, Consistency::All | Consistency::EachQuorum);
     let timeout = write.timeout.unwrap_or(services.settings.write_timeout.get());
     let mut elapsed = Duration::ZERO;
     let outcome = loop {
         let table = &write.table;
         let reads = statement.reads(table);
-        let shard_deletions =
-            if reaches_all && table.has_counters() { statement.encode_deletions() } else { None };
+        let shard_deletions = if table.has_counters() { statement.encode_deletions() } else { None };
         let (encoded, fingerprint) = statement.encode(&cas.generated);
         let request = CasRequest {
             table: Arc::clone(table),

@@ -178,7 +178,9 @@ fn choose_fallbacks(
     token: Token,
 ) -> Vec<(usize, HostId)> {
     let mut chosen = Vec::new();
-    let Some(layout) = view.newest_layout().filter(|_| table.keyspace.def.sloppy_quorum) else {
+    // A hint cannot stand for the tombstone of a counter, which the next increment must read.
+    let is_sloppy = table.keyspace.def.sloppy_quorum && !table.def.has_counters();
+    let Some(layout) = view.newest_layout().filter(|_| is_sloppy) else {
         return chosen;
     };
     let mut down: SmallVec<[usize; 2]> = indexes(replicas.all() & !replicas.alive).collect();
