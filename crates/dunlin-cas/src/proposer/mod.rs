@@ -17,6 +17,8 @@ use crate::request::CasEvaluator;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::peer::Latency;
+use dunlin_types::MonoTime;
+use parking_lot::Mutex;
 use queue::ProposalQueues;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -31,6 +33,8 @@ pub struct Proposer {
     queues: Arc<ProposalQueues>,
     /// Time that proposers take for this worker's operations: in the global scope, and in a local one.
     latency: [Latency; 2],
+    /// Version of the last ring layout under which this worker has used a new local shard, and when it first did.
+    new_shards: Mutex<(u64, MonoTime)>,
     /// Counters of this worker.
     pub stats: PaxosStats,
 }
@@ -57,6 +61,7 @@ impl Proposer {
             evaluator,
             queues,
             latency: Default::default(),
+            new_shards: Mutex::default(),
             stats: PaxosStats::default(),
         })
     }

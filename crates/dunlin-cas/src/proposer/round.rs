@@ -24,7 +24,7 @@ use dunlin_replication::replica::checks::store_rejection;
 use dunlin_replication::write::stragglers::BackgroundCalls;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{
-    ClusterError, ErrorCode, HostId, KeyAddress, Micros, MonoTime, RecordBytes, ReplicaOutcome,
+    ClusterError, ErrorCode, HostId, Key, KeyAddress, Micros, MonoTime, RecordBytes, ReplicaOutcome,
 };
 use futures::FutureExt;
 use smallvec::SmallVec;
@@ -283,11 +283,31 @@ impl<'a> PaxosRound<'a> {
             let write = MergeRequest::repair(commit.at.clone(), rows.clone(), self.started);
             writes.send(non_voters, &write, self.proposer.core.runtime.mono());
             worker.finish(&mut writes, commit.clone().into_hint_on_failure());
+            if self.voters.table().has_counters() {
+                self.share_receipts(non_voters);
+            }
         }
         for index in indexes(self.fanout.responses.tally().failed() & !(1 << self.own)) {
             commit.store_hint(&worker.hints, index);
         }
         worker.finish(&mut self.fanout, commit.into_hint_on_failure());
+    }
+
+    /// Sends the committed receipts to replicas outside the scope, so that their shards recognise a retry. Those that
+    /// miss them get them by repair.
+    fn share_receipts(&self, replicas: Mask) {
+        let PaxosRequest { at, receipts, action, .. } = self.request;
+        let PaxosAction::Accept { proposal, .. } = action else { return };
+        let committed = proposal.summary().accepted.committed.receipts;
+        if !committed.is_empty()
+            && let Ok(key) = Key::new(receipts.prefix().to_vec())
+        {
+            let at = KeyAddress { table: at.table.paxos(), token: at.token, key };
+            let write = MergeRequest::repair(at, RecordBytes::new(committed.to_vec().into()), self.started);
+            let mut writes = Fanout::new(&self.proposer.core, &self.voters.target, self.fanout.deadline);
+            writes.send(replicas, &write, self.proposer.core.runtime.mono());
+            self.proposer.coordinator.background_calls.finish(&mut writes, |_, _, _| {});
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use dunlin_replication::message::paxos::{
     PaxosAction, PaxosReads, PaxosResponse, PaxosVote, ProposeOutcome, ProposeRequest, ProposedOperation,
     ProposedWrite,
 };
-use dunlin_replication::quorum::errors::outcome_unknown;
+use dunlin_replication::quorum::errors::{outcome_unknown, with_applied};
 use dunlin_replication::quorum::fanout::Fanout;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::view::View;
@@ -29,6 +29,9 @@ use dunlin_types::{
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Time after a change of shards in which a retry may follow an attempt in the earlier one: two minutes and a margin.
+const SHARD_CHANGE_WINDOW: Duration = Duration::from_secs(180);
 
 impl Proposer {
     /// Executes a conditional statement or counter update, linearizably and at most once for its request id. Not
@@ -106,6 +109,9 @@ impl Proposer {
         if returns_rows {
             self.coordinator.target(core.views.load(), &table, &voters.key, consistency)?;
         }
+        if request.request_id.is_some() && self.is_new_shard(&voters) {
+            boxed(self.finish_global_shard(&voters, deadline)).await?;
+        }
         let generated = || ReceiptId::Server { issued: core.runtime.wall(), nonce: core.runtime.random() };
         let id = request.request_id.map_or_else(generated, ReceiptId::Client);
         let write = ProposedWrite { id, fingerprint, statement, rows, any_row, deleted, returns_rows };
@@ -123,6 +129,36 @@ impl Proposer {
                 Err(outcome_unknown(unexpected_outcome()))
             }
         }
+    }
+
+    /// Returns whether `voters` are those of a local shard that has only just taken over from the global one.
+    fn is_new_shard(&self, PartitionVoters { scope, target, .. }: &PartitionVoters) -> bool {
+        let table = &target.table;
+        if *scope == PaxosScope::Global || !table.def.has_counters() || !table.keyspace.is_gaining_shards() {
+            return false;
+        }
+        let (version, now) = (target.view.fence.newest.version, self.core.runtime.mono());
+        let mut first_use = self.new_shards.lock();
+        if first_use.0 < version {
+            *first_use = (version, now);
+        }
+        now.since(first_use.1) < SHARD_CHANGE_WINDOW
+    }
+
+    /// Runs a ballot in the global shard. An earlier attempt there then has a receipt, or will never be decided.
+    async fn finish_global_shard(
+        self: &Arc<Self>,
+        voters: &PartitionVoters,
+        deadline: MonoTime,
+    ) -> Result<(), Box<ClusterError>> {
+        let (table, partition) = (voters.table().id, voters.partition.clone());
+        let timeout = self.core.remaining(deadline);
+        self.finish_register(table, partition, PaxosScope::Global, timeout).await.map_err(|mut error| {
+            error
+                .message
+                .push_str("; just after a second data centre is added, counters need a global majority");
+            with_applied(error, WriteApplied::No)
+        })
     }
 
     /// Writes decided rows at a level that a majority of the voters does not meet.

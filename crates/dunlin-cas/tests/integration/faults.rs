@@ -30,7 +30,7 @@ fn with_replicas(test: impl AsyncFn(&CasCluster, [usize; 3])) {
 }
 
 /// Executes a statement on the first replica, whose messages are lost from `after_ms` until it has failed.
-async fn interrupted(cluster: &CasCluster, request: CasRequest, after_ms: u64) -> Box<ClusterError> {
+pub async fn interrupted(cluster: &CasCluster, request: CasRequest, after_ms: u64) -> Box<ClusterError> {
     let [first, others @ ..] = cluster.proposer_order::<3>();
     let cut = async {
         cluster.pause(after_ms).await;

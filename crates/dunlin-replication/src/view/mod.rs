@@ -440,6 +440,16 @@ impl KeyspaceView {
         })
     }
 
+    /// Returns whether the current topology change has given a keyspace with one data centre its
+    /// [local shards](Self::local_shards).
+    pub fn is_gaining_shards(&self) -> bool {
+        let Replication::NetworkTopology(factors) = replication_under(self.placements.first(), &self.def)
+        else {
+            return false;
+        };
+        factors.values().filter(|factor| **factor > 0).count() == 1 && self.local_shards().next().is_some()
+    }
+
     /// Divides the ring into non-empty sets of tokens that have the same replicas in each active ring layout.
     pub fn replica_groups(&self) -> &[TokenRanges] {
         self.groups.get_or_init(|| {
