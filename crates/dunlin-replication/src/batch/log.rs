@@ -4,8 +4,9 @@
 //! it unless it is removed first. See `docs/decisions/batch-log.md`.
 
 use crate::core::ReplicationCore;
-use crate::message::hints::{BatchId, BatchLogRequest, LoggedBatch};
+use crate::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
 use crate::message::{ReplicaRejection, ReplicaResponse};
+use crate::replica::floor::AddedElements;
 use crate::replica::store::ClientWrite;
 use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
@@ -13,7 +14,7 @@ use dunlin_storage::prefix_digests::{self, PrefixDigest};
 use dunlin_transport::codec;
 use dunlin_types::codec::{ByteReader, put_bytes};
 use dunlin_types::runtime::{SharedRuntime, blocking};
-use dunlin_types::{Actor, Backoff, MonoTime};
+use dunlin_types::{Actor, Backoff, MonoTime, TableId, Token};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -70,6 +71,8 @@ struct LogState {
     last_counter: u64,
     /// Ids that this node has assigned and whose records may yet reach their first replica.
     unfinished: BTreeSet<BatchId>,
+    /// Partitions whose fold floors a batch that this node is coordinating has read, or is about to read.
+    floors_read: BTreeMap<BatchId, Vec<(TableId, Token)>>,
     is_closed: bool,
 }
 
@@ -90,9 +93,17 @@ pub(crate) struct OpenBatch {
     pub finished: u64,
 }
 
+impl OpenBatch {
+    /// Keeps a partition from being folded until the batch is in the log, which then does so, or has failed.
+    pub fn prevent_fold(&self, table: TableId, token: Token) {
+        self.log.state.lock().floors_read.entry(self.id).or_default().push((table, token));
+    }
+}
+
 impl Drop for OpenBatch {
     fn drop(&mut self) {
         let mut state = self.log.state.lock();
+        state.floors_read.remove(&self.id);
         match state.entries.get_mut(&self.id) {
             Some(entry) => entry.due = Some(MonoTime::default()),
             None => drop(state.unfinished.remove(&self.id)),
@@ -233,6 +244,17 @@ impl BatchLog {
         );
     }
 
+    /// Returns whether an unfinished batch may add an element that a fold could hide. Its replay would not notice that.
+    pub(crate) fn prevents_fold(&self, FoldScope { table, token, before }: FoldScope) -> bool {
+        let state = self.state.lock();
+        let writes = state.entries.values().flat_map(|entry| &entry.batch.writes);
+        let mut added = writes
+            .filter(|write| (write.at.table, write.at.token) == (table, token))
+            .flat_map(|write| AddedElements::of(&write.record));
+        state.floors_read.values().any(|partitions| partitions.contains(&(table, token)))
+            || added.any(|elements| elements.is_any_up_to(before))
+    }
+
     /// Executes a request from another node.
     pub(crate) async fn receive(
         self: &Arc<Self>,
@@ -241,6 +263,11 @@ impl BatchLog {
     ) -> Result<ReplicaResponse, ReplicaRejection> {
         match request {
             BatchLogRequest::Remove(id) => self.remove(id),
+            BatchLogRequest::CheckFold(scope) => {
+                if self.prevents_fold(scope) {
+                    return Err(ReplicaRejection::Failed("a logged batch adds an old element".to_owned()));
+                }
+            }
             BatchLogRequest::Store(batch) => {
                 let id = batch.id;
                 let is_early = core.runtime.buggify("batch_replayed_early");

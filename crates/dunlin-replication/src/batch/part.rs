@@ -95,6 +95,8 @@ impl Coordinator {
             latest = self.written_locally_since(&target, &key, batch.time.written, deadline).await?;
         }
         if siblings.is_none() && request.adds_element_before(self.core.backdated_before(batch.time.wall)) {
+            // Invariant R12: a fold that raises the floor after this check must wait for the batch.
+            batch.open.prevent_fold(target.table_id(), target.token);
             self.check_floors(batch, request, &key).await?;
         }
         let known = match request.request_id {

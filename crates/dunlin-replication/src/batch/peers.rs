@@ -1,7 +1,7 @@
 //! The copies of a logged batch on other nodes.
 
 use crate::core::{ReplicationCore, decode_response};
-use crate::message::hints::{BatchId, BatchLogRequest, LoggedBatch};
+use crate::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
 use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use crate::view::peer::PeerNode;
@@ -21,7 +21,7 @@ pub(crate) fn has_enough_copies(stored: usize, alive: usize) -> bool {
     stored >= alive.clamp(1, 2)
 }
 
-/// The other nodes on which a batch is logged.
+/// The other nodes on which a batch is, or may be, logged.
 pub(crate) struct BatchPeers(Vec<Arc<PeerNode>>);
 
 impl BatchPeers {
@@ -45,6 +45,19 @@ impl BatchPeers {
             )
         });
         BatchPeers(peers.into_iter().take(PEERS).cloned().collect())
+    }
+
+    /// Returns all other members, any of which may hold a batch. `None` if one is down.
+    pub fn of_all_members(view: &View) -> Option<BatchPeers> {
+        let others = view.newest_layout()?.members.iter().filter(|member| member.host != view.me);
+        let peers = others
+            .map(|member| view.peers.get(&member.host).filter(|peer| view.is_alive(peer.host)).cloned());
+        peers.collect::<Option<_>>().map(BatchPeers)
+    }
+
+    /// Returns whether all nodes confirm that none of their batches prevents a fold.
+    pub async fn allow_fold(&self, core: &ReplicationCore, scope: FoldScope, timeout: Duration) -> bool {
+        self.call(core, BatchLogRequest::CheckFold(scope), timeout).all(std::future::ready).await
     }
 
     pub fn is_empty(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Internode messages for hinted handoff, and for the batch log, which holds the records of a batch as hints.
 
-use dunlin_types::{Dot, HostId, KeyAddress, Micros, Record};
+use dunlin_types::{Dot, HostId, KeyAddress, Micros, Record, TableId, Token};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of hints per message.
@@ -101,13 +101,26 @@ pub struct LoggedBatch {
     pub writes: Vec<Hint>,
 }
 
-/// Change to the receiver's batch log. Idempotent.
+/// The elements that a fold could hide.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FoldScope {
+    /// Table of the folded row.
+    pub table: TableId,
+    /// Token of that row.
+    pub token: Token,
+    /// Time after which no element is affected.
+    pub before: Micros,
+}
+
+/// Request to the receiver's batch log. Idempotent.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum BatchLogRequest {
     /// Stores a batch durably, to be replayed unless it is removed soon.
     Store(LoggedBatch),
     /// Removes a batch whose records have reached their replicas.
     Remove(BatchId),
+    /// Fails if an unfinished batch may add one of these elements.
+    CheckFold(FoldScope),
 }
 
 impl LoggedBatch {

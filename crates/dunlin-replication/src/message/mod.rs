@@ -303,7 +303,7 @@ pub enum ReplicaResponse {
     Traced(Bytes, Vec<trace::Span>),
     /// Response to `TraceSession`; `None` if the trace is no longer stored.
     TraceSession(Option<Arc<trace::TraceSession>>),
-    /// Response to `BatchLog`: the batch is stored durably, or removed.
+    /// Response to `BatchLog`: the batch is stored durably or removed, or no batch prevents the fold.
     BatchLogged,
     /// Response to `ScanStep`.
     ScanStep(Box<scan::ScanStepReply>),

@@ -32,6 +32,11 @@ impl AddedElements {
         }
     }
 
+    /// Returns whether a floor at `floor` would reject one of the elements.
+    pub fn is_any_up_to(&self, floor: Hlc) -> bool {
+        self.elements.cells().iter().any(|cell| cell.value.written <= floor)
+    }
+
     /// Returns the highest floor of the stored row that rejects one of the elements.
     pub fn rejecting_floor(&self, stored: Option<&Record>) -> Option<Hlc> {
         let stored = latest_row(stored?)?;

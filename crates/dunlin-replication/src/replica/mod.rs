@@ -463,7 +463,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         ReplicaRequest::Hints(request) => (None, Some(&request.hints)),
         ReplicaRequest::BatchLog(BatchLogRequest::Store(batch)) => (None, Some(&batch.writes)),
         ReplicaRequest::LookupRequestId(_)
-        | ReplicaRequest::BatchLog(BatchLogRequest::Remove(_))
+        | ReplicaRequest::BatchLog(BatchLogRequest::Remove(_) | BatchLogRequest::CheckFold(_))
         | ReplicaRequest::Repair(_)
         | ReplicaRequest::Propose(_)
         | ReplicaRequest::Ping

@@ -1,8 +1,10 @@
 //! Folding of collections: finds the rows with many dead elements in the local replica, and replaces them on all
 //! replicas (`docs/decisions/folding.md`).
 
+use crate::batch::peers::BatchPeers;
 use crate::coordinator::{Coordinator, GetRequest};
 use crate::core::count;
+use crate::message::hints::FoldScope;
 use dunlin_types::record::fold::{FoldRule, latest_row};
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::record::row::{Row, RowCell};
@@ -133,11 +135,21 @@ impl Coordinator {
         Ok(found.and_then(|found| latest_row(&found.decode().ok()?)).unwrap_or_default())
     }
 
-    /// Returns `None` unless the layout is stable and all replicas of the vnode are up.
+    /// Returns `None` unless the layout is stable and all nodes that a fold asks are up.
     fn check_foldable(&self, table: &TableDef, range: TokenRange) -> Option<()> {
         let view = self.core.views.load();
         let replicas = view.replicas(view.table(table.id)?, range.first);
-        (view.layouts.len() == 1 && replicas.alive == replicas.all()).then_some(())
+        let is_up = replicas.alive == replicas.all()
+            && (table.conflicts == ConflictMode::Siblings || BatchPeers::of_all_members(&view).is_some());
+        (view.layouts.len() == 1 && is_up).then_some(())
+    }
+
+    /// Returns `None` unless all members confirm that no logged batch may still add an element in `scope`.
+    async fn check_batches(&self, scope: FoldScope) -> Option<()> {
+        let peers = BatchPeers::of_all_members(&self.core.views.load())?;
+        let is_free =
+            !self.hints.batches.prevents_fold(scope) && peers.allow_fold(&self.core, scope, TIMEOUT).await;
+        is_free.then_some(())
     }
 
     async fn fold_row(&self, rule: FoldRule<'_>, at: KeyAddress) -> Option<()> {
@@ -147,20 +159,22 @@ impl Coordinator {
             |record| self.restore_record(rule.table, at.key.clone(), record, Consistency::All, TIMEOUT);
         // In a siblings table, the first round gives every replica the tombstones. The second finds the versions
         // that a replica created while it lacked them. Otherwise the first gives every replica the floor, and the
-        // second finds the elements that a replica acknowledged before it had that (invariant R12).
+        // second finds the elements that a replica acknowledged before it had that (invariant R12), and those of
+        // the logged batches that were checked before.
         for is_last in [false, true] {
+            if is_last && !has_siblings {
+                self.check_batches(FoldScope { table: at.table, token: at.token, before: rule.before })
+                    .await?;
+            }
             let copies = self.read_all_copies(&at).await?;
             let Some(mut merged) = copies.iter().flatten().next().cloned() else { return Some(()) };
             copies.iter().flatten().skip(1).for_each(|copy| merged.merge(copy));
             if let Some(announcement) = rule.announcement(&merged, &copies) {
                 write(announcement).await.ok()?;
-            } else if (is_last || !has_siblings)
-                && let Some(folded) = rule.fold(&merged)
-            {
+            } else if is_last && let Some(folded) = rule.fold(&merged) {
                 write(folded).await.ok()?;
                 count(&core.stats.rows_folded);
                 core.runtime.event("row_folded", at.token.0, rule.before.0);
-                break;
             } else if copies.iter().any(|copy| copy.as_ref() != Some(&merged)) {
                 write(merged).await.ok()?;
             }

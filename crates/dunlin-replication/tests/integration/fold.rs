@@ -1,13 +1,15 @@
 //! Tests of the search for collections to fold.
 
+use crate::hints::start_delivery;
 use dunlin_ranges::RangeEvent;
 use dunlin_testcluster::wide_table::suffix;
 use dunlin_testcluster::{RequestTestCluster, key};
-use dunlin_types::mutation::{Cells, ChangeKind, ElementChange, ElementOperation};
-use dunlin_types::record::fold::FoldRule;
+use dunlin_types::mutation::{Cells, Change, ChangeKind, ElementChange, ElementOperation};
+use dunlin_types::record::fold::{FoldRule, latest_row};
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, Origin};
-use dunlin_types::{ConflictMode, Consistency, Micros, Record, RecordValue, TableDef, TokenRange};
+use dunlin_types::runtime::timeout;
+use dunlin_types::{ConflictMode, Consistency, KeyRef, Micros, Record, RecordValue, TableDef, TokenRange};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -37,6 +39,47 @@ fn row_that_cannot_be_folded_neither_ends_the_search_nor_repeats_it_at_once() {
             search(after).await.unwrap();
             assert_eq!(node.core.stats.rows_folded.load(Relaxed), folded);
         }
+    });
+}
+
+#[test]
+fn fold_waits_for_a_logged_batch_that_adds_an_old_element() {
+    let cluster = RequestTestCluster::wide(ConflictMode::LastWriteWins);
+    let (node, table) = (&cluster.nodes[1], &*cluster.rows);
+    let element = |path: Vec<u8>, is_live: bool| ElementChange {
+        column: 1,
+        operation: ElementOperation::Set { path: path.into(), data: is_live.then(|| "live".into()) },
+    };
+    let write = |elements: Vec<ElementChange>| {
+        let elements = elements.into_iter().collect();
+        Change::from(ChangeKind::Write { row: suffix(1), cells: Cells::new(), elements })
+    };
+    cluster.sim.run(async {
+        let (began, removals) = (cluster.wall(), (0..100).map(|n| element(vec![n], n == 0)).collect());
+        cluster.put(0, cluster.mutate("p", [write(removals)])).await.unwrap();
+        cluster.pause(61_000 + node.core.config.repair.purge_margin.as_secs() * 1000).await;
+        let horizon = Micros(began.0 + 500_000);
+        node.core.ranges.apply(table.id, RangeEvent::HorizonInherited(TokenRange::ALL, horizon));
+        let old =
+            Change { timestamp: Some(Micros(began.0 - 1000)), ..write(vec![element(vec![50, 1], true)]) };
+        let requests = [cluster.mutate("p", [old])];
+        let mut batch = Box::pin(cluster.nodes[0].coordinator.put_logged(&requests));
+        while cluster.nodes.iter().any(|node| node.hints.batches.count() == 0) {
+            assert!(timeout(&*node.core.runtime, Duration::from_micros(500), &mut batch).await.is_none());
+        }
+        drop(batch);
+        for folded in [0, 1] {
+            node.coordinator.fold_vnode(table, TokenRange::ALL, Micros(0), 0).await.unwrap();
+            assert_eq!(node.core.stats.rows_folded.load(Relaxed), folded);
+            if folded == 0 {
+                start_delivery(&cluster, 1);
+                cluster.pause(12_000).await;
+            }
+        }
+        let key = table.storage_key(&key("p"), &suffix(1)).unwrap();
+        let at = KeyRef::new(table.id, cluster.layout.token(table, &key), key.as_bytes());
+        let stored = node.core.local.read(at, None).await.unwrap().unwrap().decode().unwrap();
+        assert!(latest_row(&stored).unwrap().cells().iter().any(|cell| cell.path[..] == [50, 1]));
     });
 }
 
