@@ -245,7 +245,8 @@ fn clocks_were_ahead(node: &Node) -> Vec<String> {
     let ahead_s = floor.0.saturating_sub(node.runtime.wall().0) / 1_000_000;
     let line = format!(
         "the clocks were once ahead, and showed a time that is still {ahead_s} s in the future: tombstones and \
-         values with a TTL may have been purged early; later writes are not affected, and no action is needed"
+         values with a TTL may have been purged early, and a lease whose row was purged may get a lower fencing \
+         token than its last holder had; other writes are not affected, and no action is needed"
     );
     Vec::from_iter((ahead_s > 0).then_some(line))
 }
