@@ -7,6 +7,7 @@ use dunlin_gossip::{Ack, Delta, Syn, SynAck};
 use dunlin_paxos::Ballot;
 use dunlin_ring::LayoutChain;
 use dunlin_transport::codec;
+use dunlin_types::runtime::ClockEpoch;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{ClusterId, HostId, Micros};
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,8 @@ pub struct ClockSample {
     pub wall: Micros,
     /// Its confirmed time without any recent forward step; `None` if it has none yet, or holds no step.
     pub lowest: Option<Micros>,
+    /// The latest epoch that it knows.
+    pub epoch: ClockEpoch,
 }
 
 /// Payload of [`MembershipMessage::History`], the handshake that detects a rollback.

@@ -191,7 +191,6 @@ impl Node {
             metrics: self.metrics.clone(),
             cores: self.workers.iter().map(|worker| worker.coordinator.core().clone()).collect(),
             keep_dropped: settings::auto_snapshot(&self.config).retention,
-            holds_steps: self.config.repair.clock_step_hold_s > 0,
         };
         self.spawn_background("report", reporter.run());
         if let Some(archiver) = self.archiver() {
@@ -381,8 +380,6 @@ struct StatusReporter {
     cores: Vec<Arc<ReplicationCore>>,
     /// Retention period of the automatic snapshots of dropped tables.
     keep_dropped: Duration,
-    /// Whether forward steps of the clocks are disregarded for a while.
-    holds_steps: bool,
 }
 
 impl StatusReporter {
@@ -390,8 +387,6 @@ impl StatusReporter {
         // Number of corrupt SSTables already logged, by table.
         let mut logged: BTreeMap<TableId, usize> = BTreeMap::new();
         let mut was_behind = false;
-        let delay = if self.holds_steps { self.keep_dropped } else { Duration::ZERO };
-        let mut expiry = auto_snapshot::ExpiryClock::new(delay);
         let core = &self.cores[0];
         loop {
             self.metrics.checkpoint(core.runtime.mono());
@@ -400,9 +395,8 @@ impl StatusReporter {
             // thread.
             let snapshots = self.snapshot_bytes.clone();
             let view = self.membership.views().load();
-            let now =
-                core.runtime.steady().map(|now| expiry.read(now, core.runtime.mono())).unwrap_or_default();
             let keep = self.keep_dropped;
+            let now = core.runtime.steady_for(keep).unwrap_or_default();
             let is_full =
                 matches!(self.store.check_client_write(ClientWrite::Value), Err(StoreError::DiskFull(_)));
             let behind = self.store.backlog().warnings(self.store.engine(), &view, core.runtime.mono());

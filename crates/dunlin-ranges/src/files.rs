@@ -68,6 +68,19 @@ pub struct VnodeRepairRecord {
     pub horizon: Micros,
     /// Highest horizon that was lowered because it lay in the future; normally zero.
     pub ahead: Micros,
+    /// The epochs of the clocks to which these times belong.
+    pub epochs: VnodeEpochs,
+}
+
+/// Relation of a vnode's times to the steps back of the clocks, which begin the numbered epochs.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct VnodeEpochs {
+    /// Epoch for which the horizon was last corrected.
+    pub current: u64,
+    /// First epoch whose writes came after all that was purged under a horizon that has since been lowered.
+    pub after_floor: u64,
+    /// Whether that epoch has lowered the horizon, and no repair has followed. The replica may lack all its writes.
+    pub is_unrepaired: bool,
 }
 
 /// One of the files. They may be written in any order, but only one at a time.

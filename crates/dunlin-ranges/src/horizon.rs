@@ -1,6 +1,6 @@
 //! The values with which a purge horizon is compared and reported (`docs/decisions/purge.md`).
 
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, Clock};
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, Clock, ClockEpoch};
 use dunlin_types::{Micros, Token, TokenRanges};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -11,8 +11,8 @@ use std::time::Duration;
 pub struct PurgeTime {
     /// [`Clock::confirmed`].
     pub now: Micros,
-    /// [`Clock::steady`].
-    pub steady: Micros,
+    /// [`Clock::epoch`].
+    pub epoch: ClockEpoch,
     /// The `repair.purge_margin_s` setting.
     pub margin: Duration,
 }
@@ -21,7 +21,8 @@ impl PurgeTime {
     /// Reads the clock. Returns `None` if no majority confirms it.
     pub fn read(clock: &(impl Clock + ?Sized), margin: Duration) -> Option<PurgeTime> {
         let now = clock.confirmed(CLOCK_ERROR_MAX)?;
-        Some(PurgeTime { now, steady: clock.steady().unwrap_or(now), margin })
+        // Read second, so that it is not older than the time.
+        Some(PurgeTime { now, epoch: clock.epoch(), margin })
     }
 
     /// Returns the latest horizon that a correct clock can have set.
@@ -101,6 +102,8 @@ pub struct DeferredWrite {
     pub created: Micros,
     /// Time at which its oldest part was written.
     pub since: Micros,
+    /// Number of the [`ClockEpoch`] in which it was written.
+    pub epoch: u64,
     /// Whether this replica has the horizons of the other owners: it is not streaming or resynchronising the token.
     pub knows_horizon: bool,
 }

@@ -26,7 +26,7 @@ pub mod trust;
 pub use backdated::BackdatedWrite;
 pub use files::{
     FileContent, HORIZONS_FILE, HeldRanges, LastRun, LostRanges, RANGE_FILES, RangeFile, RangesByTable,
-    RepairRecords, RestoreTimes, StoredRanges, VnodeRepairRecord,
+    RepairRecords, RestoreTimes, StoredRanges, VnodeEpochs, VnodeRepairRecord,
 };
 pub use shared::{OnPurgeLimits, Ranges};
 pub use states::{RangeEffects, RangeEvent, RangeStates};

@@ -22,11 +22,11 @@
 //! ever had. Exchanges ignore records deleted before it, and a replica that lost data uses the horizons of the
 //! others to work out what has been deleted.
 //!
-//! A horizon that was set while the clocks were ahead would cover later writes, so it is lowered once they are right
-//! again. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
+//! A horizon that was set before the clocks stepped back would cover later writes, so it is lowered to the time of the
+//! step. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
 
-use super::files::{RepairRecords, SaveStatus, VnodeRepairRecord};
-use super::horizon::{PurgeTime, Purged};
+use super::files::{RepairRecords, SaveStatus, VnodeEpochs, VnodeRepairRecord};
+use super::horizon::{DeferredWrite, PurgeTime, Purged};
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,10 +103,11 @@ struct VnodeState {
     /// Highest horizon that was lowered, here or on a replica from which the data came.
     ahead: Micros,
     ahead_status: SaveStatus,
+    epochs: VnodeEpochs,
 }
 
 impl VnodeState {
-    fn new(range: TokenRange) -> VnodeState {
+    fn new(range: TokenRange, epoch: u64) -> VnodeState {
         VnodeState {
             range,
             repair_times: BTreeMap::new(),
@@ -117,6 +118,7 @@ impl VnodeState {
             saved: Micros(0),
             ahead: Micros(0),
             ahead_status: SaveStatus::Saved,
+            epochs: VnodeEpochs { current: epoch, ..VnodeEpochs::default() },
         }
     }
 
@@ -155,24 +157,34 @@ impl VnodeState {
 
     /// Corrects the times that a wrong clock has set, and returns whether the horizon has changed.
     fn see_time(&mut self, time: PurgeTime) -> bool {
+        let epoch = time.epoch.number;
+        // Invariant T3: the horizon stays before all writes since the step, however long this node has been away.
+        let is_lowered =
+            self.epochs.current < epoch && self.step_back(PurgeTime { now: time.epoch.start, ..time });
+        self.epochs.current = self.epochs.current.max(epoch);
+        if is_lowered {
+            self.epochs.after_floor = epoch;
+            self.epochs.is_unrepaired = true;
+        }
+        // A small step begins no epoch.
+        let is_lowered_again = self.step_back(time);
+        is_lowered || is_lowered_again
+    }
+
+    /// Discards or lowers the times that are too late for `time`, and returns whether the horizon was among them.
+    fn step_back(&mut self, time: PurgeTime) -> bool {
         self.repair_times.retain(|_, at| !time.is_future(*at));
         self.running.retain(|(_, at)| !time.is_future(*at));
-        let settled = time.settled();
-        if time.is_too_late(self.horizon_to_save()) {
+        let (is_too_late, settled) = (time.is_too_late(self.horizon_to_save()), time.settled());
+        if is_too_late {
             self.raise_floor(self.horizon_to_save());
             // No lower, because what was written before the clocks went ahead may have been deleted and purged.
             self.horizon = settled;
             self.saving = self.saving.min(settled);
             self.saved = self.saved.min(settled);
             self.invalidate();
-            return true;
         }
-        // If a forward step has passed the floor, the horizon may have been lowered by clocks that were behind.
-        let is_restored = self.horizon.max(time.steady) < self.ahead && self.ahead <= settled;
-        if is_restored {
-            self.horizon = self.ahead;
-        }
-        is_restored
+        is_too_late
     }
 }
 
@@ -189,8 +201,8 @@ pub(super) struct PurgeState {
     pub(super) highest: Micros,
     /// Highest floor of any vnode.
     pub(super) highest_floor: Micros,
-    /// Last time at which a horizon in the future was lowered.
-    pub(super) corrected_at: Micros,
+    /// Number of the latest epoch of the clocks that is known, in which new vnodes start.
+    epoch: u64,
     pub(super) status: SaveStatus,
 }
 
@@ -198,13 +210,15 @@ impl PurgeState {
     pub(super) fn new(records: RepairRecords) -> PurgeState {
         let mut state = PurgeState::default();
         for (table, records) in records {
-            for VnodeRepairRecord { range, with, horizon, ahead } in records {
+            for VnodeRepairRecord { range, with, horizon, ahead, epochs } in records {
+                state.epoch = state.epoch.max(epochs.current);
                 state.latest = with.iter().map(|(_, time)| *time).fold(state.latest, Micros::max);
                 state.highest = state.highest.max(horizon);
                 let Some(vnode) = state.entry(table, range) else { continue };
                 vnode.repair_times = with.into_iter().collect();
                 [vnode.horizon, vnode.saving, vnode.saved] = [vnode.horizon.max(horizon); 3];
                 vnode.ahead = vnode.ahead.max(ahead);
+                vnode.epochs = epochs;
             }
         }
         state.highest_floor = state.max_of(VnodeState::floor);
@@ -253,6 +267,7 @@ impl PurgeState {
         let Some(at) = vnode.running.iter().position(|(running, _)| *running == exchange) else { return };
         // The stored start time is used because a late tombstone may have lowered it during the exchange.
         let (_, since) = vnode.running.swap_remove(at);
+        vnode.epochs.is_unrepaired = false;
         let repair_time = vnode.repair_times.entry(exchange.peer).or_default();
         // Exchanges in the two roles may overlap, and the one that started earlier may end later.
         *repair_time = since.max(*repair_time);
@@ -303,6 +318,7 @@ impl PurgeState {
             && let Some(vnode) = self.entry(table, range)
         {
             vnode.raise_floor(floor);
+            vnode.epochs.after_floor = vnode.epochs.current;
             self.highest_floor = self.highest_floor.max(floor);
             self.status = SaveStatus::Unsaved;
         }
@@ -311,6 +327,7 @@ impl PurgeState {
     /// Corrects the horizons and repair times of the vnodes that overlap `range`, if a wrong clock has set them. Does
     /// nothing while a horizon lies in the future, which needs [`PurgeState::correct`].
     pub(super) fn see_time(&mut self, table: TableId, range: TokenRange, time: PurgeTime) -> bool {
+        self.epoch = self.epoch.max(time.epoch.number);
         if time.is_future(self.highest) {
             return false;
         }
@@ -322,12 +339,12 @@ impl PurgeState {
         has_changed
     }
 
-    /// Lowers all horizons that are too late for `time`, at which the clocks were right again.
+    /// Lowers all horizons that are too late for `time` or for the start of its epoch.
     pub(super) fn correct(&mut self, time: PurgeTime) {
         for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
             vnode.see_time(time);
         }
-        self.corrected_at = time.now;
+        self.epoch = self.epoch.max(time.epoch.number);
         self.note_changed_horizons();
     }
 
@@ -400,6 +417,7 @@ impl PurgeState {
             with: vnode.repair_times.iter().filter(|_| with_times).map(|(peer, at)| (*peer, *at)).collect(),
             horizon: vnode.horizon_to_save(),
             ahead: vnode.ahead,
+            epochs: vnode.epochs,
         };
         self.tables().map(|table| (table, self.vnodes(table).map(record).collect())).collect()
     }
@@ -458,16 +476,12 @@ impl PurgeState {
         self.get(table, range).map_or(Micros(0), VnodeState::floor)
     }
 
-    /// Returns whether a tombstone of the token that counts from `deleted` may have been purged, or may be soon.
-    pub(super) fn may_have_purged(
-        &self,
-        table: TableId,
-        token: Token,
-        deleted: Micros,
-        time: PurgeTime,
-    ) -> bool {
-        self.containing(table, token).is_some_and(|vnode| {
-            deleted < vnode.horizon_to_save() || (time.is_future(deleted) && deleted < vnode.ahead)
+    /// Returns whether a tombstone that deletes the write may have been purged, or may be soon.
+    pub(super) fn may_have_purged(&self, table: TableId, write: DeferredWrite, time: PurgeTime) -> bool {
+        let deleted = write.deleted_from(time);
+        self.containing(table, write.token).is_some_and(|vnode| {
+            let is_before_step = write.epoch < vnode.epochs.after_floor || time.is_future(deleted);
+            deleted < vnode.horizon_to_save() || (is_before_step && deleted < vnode.ahead)
         })
     }
 
@@ -485,7 +499,8 @@ impl PurgeState {
         let (horizon, floor) = (vnode.horizon, vnode.floor());
         // Below a floor in the future there are new writes too. Only those that a repair has covered must be here.
         let repaired = vnode.repair_times.get(&peer).map_or(Micros(0), |at| at.before(time.margin));
-        let deleted_before = if floor <= time.settled() { floor } else { horizon.max(repaired).min(floor) };
+        let is_passed = floor <= time.settled() && !vnode.epochs.is_unrepaired;
+        let deleted_before = if is_passed { floor } else { horizon.max(repaired).min(floor) };
         Purged { horizon, deleted_before, floor }
     }
 
@@ -519,7 +534,7 @@ impl PurgeState {
         }
         let vnode = self.tables.entry(table).or_default().entry(range.first).or_insert_with(|| {
             self.vnode_count += 1;
-            VnodeState::new(range)
+            VnodeState::new(range, self.epoch)
         });
         // An entry with the same start but a different end describes another range and must not be reused.
         Some(vnode).filter(|vnode| vnode.range == range)

@@ -201,22 +201,16 @@ impl RangeStates {
         effects
     }
 
-    /// Returns whether a horizon lies in the future. The clocks may have been corrected while this node was away, and the
-    /// horizon must not cover what was written since, so it stays until [`RangeStates::correct_horizons`].
+    /// Returns whether a horizon lies in the future. It stays there until [`RangeStates::correct_horizons`].
     pub fn awaits_correction(&self, time: PurgeTime) -> bool {
         time.is_future(self.purge.highest)
     }
 
-    /// Lowers the horizons that are too late for `time`, the earliest known time at which the clocks were right again.
+    /// Lowers the horizons that are too late for `time`, or that are from an earlier epoch and too late for its start.
     pub fn correct_horizons(&mut self, time: PurgeTime) -> RangeEffects {
         self.purge.correct(time);
         let limits = self.purge.tables().map(|table| self.limits(table)).collect();
         RangeEffects { limits, ..RangeEffects::default() }
-    }
-
-    /// Returns the last time at which a horizon in the future was lowered; zero if none was since the start.
-    pub fn corrected_at(&self) -> Micros {
-        self.purge.corrected_at
     }
 
     /// Invariant R14: decides whether a deferred write may be merged. If so, its deletion is not purged before the next
@@ -238,7 +232,7 @@ impl RangeStates {
         let is_undone = restored.any(|at| write.created < *at && !time.is_future(*at));
         let admission = if self.awaits_correction(time) {
             WriteAdmission::Later
-        } else if is_undone || self.purge.may_have_purged(table, token, deleted, time) {
+        } else if is_undone || self.purge.may_have_purged(table, write, time) {
             WriteAdmission::Obsolete
         } else if !write.knows_horizon && deleted < time.settled() {
             WriteAdmission::Later

@@ -6,6 +6,7 @@ use super::trust::{LOST_RANGES_MAX, LostMark};
 use super::*;
 use dunlin_storage::fs::create_dirs;
 use dunlin_testkit::fs::MemFs;
+use dunlin_types::runtime::ClockEpoch;
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use futures::FutureExt;
 use std::collections::BTreeMap;
@@ -172,7 +173,7 @@ const SECOND: u64 = 1_000_000;
 /// Returns a time in seconds, with a margin of 10 s.
 fn time(now: u64) -> PurgeTime {
     let now = Micros(now * SECOND);
-    PurgeTime { now, steady: now, margin: Duration::from_secs(10) }
+    PurgeTime { now, epoch: ClockEpoch::default(), margin: Duration::from_secs(10) }
 }
 
 /// Returns the three times of [`Purged`] in seconds.
@@ -193,7 +194,6 @@ fn horizon_in_the_future_is_lowered_and_the_floor_stays() {
     node.ranges.update(|states| states.correct_horizons(time(1000)));
     assert_eq!(purged(&node, time(1000)), [990, 990, 8000]);
     assert!(node.repaired_at(&[1]).is_err() && node.told.lock().pop() == Some(Vec::new()));
-    assert_eq!(node.ranges.read(RangeStates::corrected_at), time(1000).now);
     let late = node.reopen(LastRun::Unclean);
     assert_eq!(late.ranges.purged(TABLE, RANGE, host(1), Some(time(1500))), None, "before the write");
     late.ranges.update(|states| states.correct_horizons(time(1000)));
@@ -202,8 +202,44 @@ fn horizon_in_the_future_is_lowered_and_the_floor_stays() {
     assert_eq!(purged(&node, time(2000)), [990, 1990, 8000]);
     let next = node.reopen(LastRun::Unclean);
     assert_eq!(purged(&next, time(9000)), [990, 8000, 8000], "the floor was passed in the course of time");
-    let stepped = PurgeTime { steady: Micros(2000 * SECOND), ..time(9000) };
-    assert_eq!(purged(&next, stepped), [8000; 3], "the clocks were behind");
+}
+
+/// Returns a time in seconds after the clocks have stepped back to 1000 s.
+fn after_step(now: u64) -> PurgeTime {
+    PurgeTime { epoch: ClockEpoch { number: 1, start: Micros(1000 * SECOND) }, ..time(now) }
+}
+
+#[test]
+fn node_that_missed_a_step_back_lowers_its_horizon_to_that_step() {
+    // It returns before or after the clocks have passed its horizon.
+    for now in [5000, 9000] {
+        let node = TestNode::new();
+        node.allow(&[], 8000 * SECOND);
+        let late = node.reopen(LastRun::Unclean);
+        late.ranges.update(|states| states.correct_horizons(after_step(now)));
+        assert_eq!(purged(&late, after_step(now)), [990, 990, 8000], "what it missed is not deleted");
+        late.repair(1, now * SECOND);
+        assert_eq!(purged(&late, after_step(9000)), [990, 8000, 8000]);
+        late.allow(&[1], 3000 * SECOND);
+        assert_eq!(purged(&late.reopen(LastRun::Unclean), after_step(now))[0], 3000, "it is lowered once");
+    }
+}
+
+#[test]
+fn deferred_write_below_the_floor_is_admitted_only_if_it_followed_the_step_back() {
+    let node = TestNode::new();
+    node.allow(&[], 8000 * SECOND);
+    let admit = |node: &TestNode, created: u64, epoch: u64| {
+        let created = Micros(created * SECOND);
+        let write = DeferredWrite { token: RANGE.first, created, since: created, epoch, knows_horizon: true };
+        node.ranges.admit(TABLE, write, after_step(9000))
+    };
+    assert_eq!(admit(&node, 2000, 1), WriteAdmission::Apply);
+    node.ranges.save(&node.fs).unwrap();
+    let next = node.reopen(LastRun::Unclean);
+    assert_eq!(admit(&next, 2000, 1), WriteAdmission::Apply);
+    assert_eq!(admit(&next, 2000, 0), WriteAdmission::Obsolete);
+    assert_eq!(admit(&next, 8500, 0), WriteAdmission::Apply);
 }
 
 #[test]
@@ -248,6 +284,7 @@ fn former_members_are_discarded_and_the_purge_limit_stays() {
         with: vec![(host(1), Micros(100))],
         horizon: Micros(40),
         ahead: Micros(0),
+        epochs: VnodeEpochs::default(),
     };
     assert_eq!(node.ranges.read(RangeStates::records)[&TABLE], [record]);
     assert_eq!(node.limit(), 40);
@@ -290,6 +327,7 @@ fn a_record_that_cannot_be_restored_does_not_hide_later_ones() {
         with: Vec::new(),
         horizon: Micros(7),
         ahead: Micros(0),
+        epochs: VnodeEpochs::default(),
     };
     let horizons = [(TABLE, vec![record(0, 4), record(0, 9), record(10, 19)])].into();
     let states = RangeStates::new(StoredRanges { horizons, ..StoredRanges::default() });
@@ -412,8 +450,9 @@ fn restore_that_a_wrong_clock_has_dated_discards_no_later_writes() {
         let _ = states.apply(TableId(1), RangeEvent::Replaced(day(replaced)));
         let _ = states.correct_restore_times(day(own), day(50));
         let created = day(created);
-        let write = DeferredWrite { token: Token(1), created, since: created, knows_horizon: true };
-        let time = PurgeTime { now: day(100), steady: day(100), margin: Duration::from_secs(240) };
+        let write = DeferredWrite { token: Token(1), created, since: created, epoch: 0, knows_horizon: true };
+        let time =
+            PurgeTime { now: day(100), epoch: ClockEpoch::default(), margin: Duration::from_secs(240) };
         states.admit(TableId(1), write, time).0
     };
     for own in [20, 50, 80] {
@@ -429,7 +468,7 @@ fn restore_that_a_wrong_clock_has_dated_discards_no_later_writes() {
 #[test]
 fn inherited_restore_discards_earlier_writes_in_its_ranges() {
     let day = |n: u64| Micros(n * 86_400_000_000);
-    let time = |n| PurgeTime { now: day(n), steady: day(n), margin: Duration::from_secs(240) };
+    let time = |n| PurgeTime { now: day(n), epoch: ClockEpoch::default(), margin: Duration::from_secs(240) };
     let ranges = TokenRanges::from_bounds(&[(0, 9)]);
     let restores = BTreeMap::from([(day(40), ranges.clone()), (day(70), ranges)]);
     let mut states = RangeStates::default();
@@ -437,7 +476,7 @@ fn inherited_restore_discards_earlier_writes_in_its_ranges() {
     assert!(states.needs_save(RangeFile::Lost));
     let mut admission = |token, created| {
         let (token, created) = (Token(token), day(created));
-        let write = DeferredWrite { token, created, since: created, knows_horizon: true };
+        let write = DeferredWrite { token, created, since: created, epoch: 0, knows_horizon: true };
         states.admit(TableId(1), write, time(100)).0
     };
     assert_eq!(admission(9, 39), WriteAdmission::Obsolete);

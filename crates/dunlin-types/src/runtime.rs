@@ -5,6 +5,7 @@
 //! its own timers, tasks, clocks, threads or randomness.
 
 use crate::time::{Micros, MonoTime};
+use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,6 +38,16 @@ pub const CLOCK_ERROR_MAX: Duration = Duration::from_secs(60);
 /// Largest error of the time by which a Paxos proposer decides whether a lease has ended.
 pub const LEASE_ERROR_MAX: Duration = Duration::from_secs(2);
 
+/// A period in which the confirmed time of the cluster has not stepped back. Only dates of one epoch tell which event
+/// came first.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ClockEpoch {
+    /// Number of the steps back before it.
+    pub number: u64,
+    /// Time to which the last one went.
+    pub start: Micros,
+}
+
 /// Source of monotonic and wall-clock time.
 pub trait Clock: Send + Sync {
     /// Returns this node's monotonic time.
@@ -55,6 +66,22 @@ pub trait Clock: Send + Sync {
     /// time. It may lag, so it never proves that something is still young.
     fn steady(&self) -> Option<Micros> {
         self.confirmed(CLOCK_ERROR_MAX)
+    }
+
+    /// Returns [`Self::steady`], also without the forward steps of the last `lifetime` of uptime. Something that this
+    /// node has kept is at least that old if its date is `lifetime` before the result.
+    fn steady_for(&self, _lifetime: Duration) -> Option<Micros> {
+        self.steady()
+    }
+
+    /// Returns the epoch of the confirmed time.
+    fn epoch(&self) -> ClockEpoch {
+        ClockEpoch::default()
+    }
+
+    /// Returns the number of the epoch of [`Self::wall`], which may have stepped back before a majority confirms it.
+    fn wall_epoch(&self) -> u64 {
+        self.epoch().number
     }
 
     /// Returns a time after every start of this node at which its own clock may have been behind; zero if there was

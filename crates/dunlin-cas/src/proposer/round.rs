@@ -336,7 +336,7 @@ impl CommittedRows {
         // A hint that is older than the window would keep all later ones from being stored.
         let is_recent = u128::from(self.started.0 - created.0) <= hints.config.window.get().as_micros() / 2;
         if is_recent && let Ok(record) = self.rows.decode() {
-            hints.add(self.hosts[index], Hint { created, at: self.at.clone(), record });
+            hints.add(self.hosts[index], Hint { created, epoch: hints.epoch(), at: self.at.clone(), record });
         }
     }
 }

@@ -7,17 +7,20 @@
 //! the bare runtime, so write timestamps, expiry and ages all use cluster time.
 //!
 //! Cluster time is a best guess. Whatever cannot be undone uses it only when a majority of the members confirms it
-//! (`votes`), and whatever deletes by age also disregards its recent forward steps (`steady`).
+//! (`votes`), and whatever deletes by age also disregards its recent forward steps (`steady`). Its steps
+//! are recorded in `history`.
 
+pub(crate) mod history;
 pub(crate) mod steady;
 pub(crate) mod votes;
 
 use crate::message::ClockSample;
 use dunlin_types::runtime::{
-    BoxFuture, CLOCK_ERROR_MAX, Clock, LEASE_ERROR_MAX, Rng, Runtime, SharedRuntime, TaskHandle,
+    BoxFuture, CLOCK_ERROR_MAX, Clock, ClockEpoch, LEASE_ERROR_MAX, Rng, Runtime, SharedRuntime, TaskHandle,
 };
 use dunlin_types::{HostId, Micros, MonoTime};
-use parking_lot::Mutex;
+use history::ClockHistory;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -49,6 +52,8 @@ pub struct ClusterClock {
 /// What a node knows about the clocks of its peers.
 struct Readings {
     peers: Mutex<PeerClocks>,
+    /// Lock order: before `peers`.
+    history: Mutex<ClockHistory>,
     /// Lower bound (`latest` is the upper) to which the local wall clock is clamped to get the median of all
     /// nodes' clocks, as an offset from the monotonic clock in microseconds.
     earliest: AtomicI64,
@@ -101,6 +106,7 @@ impl ClusterClock {
         let (earliest, latest) = median_bounds(&[]);
         let shared = Arc::new(Readings {
             peers: Mutex::default(),
+            history: Mutex::default(),
             earliest: earliest.into(),
             latest: latest.into(),
             majority: (UNCONFIRMED.0.into(), UNCONFIRMED.1.into()),
@@ -127,6 +133,7 @@ impl ClusterClock {
         ClockSample {
             wall: self.inner.wall(),
             lowest: lowest.map(|offset| time_at(micros(self.mono()), offset)),
+            epoch: self.epoch(),
         }
     }
 
@@ -139,6 +146,7 @@ impl ClusterClock {
         sent: MonoTime,
         received: MonoTime,
     ) {
+        self.shared.history.lock().adopt(micros(received), sample.epoch);
         let took = received.since(sent);
         let Ok(wall) = i64::try_from(sample.wall.0) else { return };
         if took > VOTE_ROUND_TRIP_MAX {
@@ -170,6 +178,22 @@ impl ClusterClock {
     /// Sets the offset from the monotonic clock that [`Clock::steady`] follows.
     pub(crate) fn set_lowest(&self, offset: i64) {
         self.shared.lowest.store(offset, Ordering::Relaxed);
+    }
+
+    /// Returns the history, brought up to the present.
+    pub(crate) fn history(&self) -> MutexGuard<'_, ClockHistory> {
+        // The time is read under the lock, so that no reading from before a step is recorded after it.
+        let mut history = self.shared.history.lock();
+        if let Some(time) = self.confirmed(CLOCK_ERROR_MAX) {
+            let mono = micros(self.mono());
+            history.observe(mono, time, offset_of(time, mono));
+        }
+        history
+    }
+
+    /// Sets the history that an earlier process has saved.
+    pub(crate) fn set_history(&self, history: ClockHistory) {
+        *self.shared.history.lock() = history;
     }
 
     pub(crate) fn set_late_start(&self, time: Micros) {
@@ -307,6 +331,23 @@ impl Clock for ClusterClock {
         Some(self.confirmed(CLOCK_ERROR_MAX)?.min(latest))
     }
 
+    fn steady_for(&self, lifetime: Duration) -> Option<Micros> {
+        let (steady, mono) = (self.steady()?, micros(self.mono()));
+        let holds_steps = self.shared.lowest.load(Ordering::Relaxed) < i64::MAX;
+        let lowest = self.shared.history.lock().lowest_within(mono, lifetime).filter(|_| holds_steps);
+        Some(lowest.map_or(steady, |at| steady.min(time_at(mono, at.saturating_add(STEP_FOLLOWED_US)))))
+    }
+
+    /// Implements invariant T3.
+    fn epoch(&self) -> ClockEpoch {
+        self.history().epoch
+    }
+
+    fn wall_epoch(&self) -> u64 {
+        let history = self.history();
+        history.epoch.number.saturating_add(u64::from(history.is_step_back(self.wall())))
+    }
+
     fn late_start(&self) -> Micros {
         Micros(self.shared.late_start_us.load(Ordering::Relaxed))
     }
@@ -410,6 +451,10 @@ mod tests {
         }
     }
 
+    fn sample(wall: Micros, lowest: Option<Micros>) -> ClockSample {
+        ClockSample { wall, lowest, epoch: ClockEpoch::default() }
+    }
+
     fn host(n: u64) -> HostId {
         HostId::from_words(n, n)
     }
@@ -425,7 +470,7 @@ mod tests {
             runtime.mono.fetch_add(20_000, Ordering::Relaxed);
             let wall = Micros((NOON + runtime.mono.load(Ordering::Relaxed)).saturating_add_signed(*ahead));
             runtime.mono.fetch_add(20_000, Ordering::Relaxed);
-            clocks.record_sample(host(n), ClockSample { wall, lowest: None }, asked, clocks.mono());
+            clocks.record_sample(host(n), sample(wall, None), asked, clocks.mono());
         }
         clocks.set_voters(voters(others.len() as u64, ClockVoter::Peer));
         (runtime, clocks)
@@ -474,7 +519,7 @@ mod tests {
             let (_, clocks) = node(0, &[]);
             clocks.set_voters(voters(peers, ClockVoter::Peer));
             for (n, lowest) in (1..).zip(reports) {
-                let sample = ClockSample { wall: Micros(NOON), lowest: Some(Micros(*lowest)) };
+                let sample = sample(Micros(NOON), Some(Micros(*lowest)));
                 clocks.record_sample(host(n), sample, MonoTime(0), MonoTime(0));
             }
             assert_eq!(clocks.lasting_offset(), expected, "{reports:?} of {peers}");
@@ -538,7 +583,7 @@ mod tests {
         let (runtime, clocks) = node(HOUR, &[0]);
         let asked = clocks.mono();
         runtime.mono.fetch_add(10_000_000, Ordering::Relaxed);
-        clocks.record_sample(host(2), ClockSample { wall: Micros(NOON), lowest: None }, asked, clocks.mono());
+        clocks.record_sample(host(2), sample(Micros(NOON), None), asked, clocks.mono());
         assert_eq!(error(&(runtime, clocks)), HOUR, "a single peer is not a majority");
     }
 

@@ -1,11 +1,13 @@
-//! The task that maintains the node's steady time and the time of its last late start, and their file `system/time`.
+//! The task that maintains the node's steady time and the time of its last late start, and saves them in
+//! `system/time` with the history of the clocks.
 
+use crate::clocks::history::ClockHistory;
 use crate::clocks::steady::SteadyTime;
 use crate::clocks::{micros, offset_of};
 use crate::membership::parts::MembershipParts;
 use crate::membership::shared::MembershipCore;
 use dunlin_storage::state_file::StateFile;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, wait_confirmed};
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, ClockEpoch, wait_confirmed};
 use dunlin_types::{Micros, MonoTime};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -20,9 +22,16 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Step that is saved without waiting for the interval, in microseconds.
 const STEP_SAVED_US: u64 = 10_000_000;
 
-/// JSON content of `system/time`. An older copy only delays deletions.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+/// JSON content of `system/time`. An older copy only delays deletions, and peers know the epoch.
+#[derive(Serialize, Deserialize)]
 struct TimeFile {
+    times: StoredTimes,
+    /// The history for a monotonic clock that is zero when the file is written.
+    history: ClockHistory,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct StoredTimes {
     /// Generation of the process that wrote the file.
     generation: u64,
     /// See [`dunlin_types::runtime::Clock::late_start`].
@@ -34,25 +43,31 @@ struct TimeFile {
 /// The state from which the task starts.
 #[derive(Clone, Copy)]
 pub(super) struct TimeKeeper {
-    stored: Option<TimeFile>,
+    stored: Option<StoredTimes>,
+    /// Epoch in the file.
+    epoch: ClockEpoch,
     /// Monotonic time at which the file was read.
     started: i64,
 }
 
 impl TimeKeeper {
-    /// Reads the file and publishes its steady time, so that no peer gets a response without it. Blocks on disk I/O.
+    /// Reads the file and publishes its content, so that no peer gets a response without it. Blocks on disk I/O.
     pub(super) fn open(parts: &MembershipParts) -> TimeKeeper {
-        let stored = FILE.load(&*parts.fs).unwrap_or_else(|error| {
+        let file = FILE.load(&*parts.fs).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read {FILE}: this node takes the steady time of its peers");
             None
         });
         let started = micros(parts.runtime.mono());
+        let (stored, history) = file.map(|file| (file.times, file.history)).unzip();
+        let history = history.unwrap_or_default();
+        let epoch = history.epoch;
+        parts.clocks.set_history(history.rebased(-started));
         if parts.settings.clock_step_hold.is_zero() {
             parts.clocks.set_lowest(i64::MAX);
         } else if let Some(file) = stored {
             parts.clocks.set_lowest(file.steady.rebased(-started).lowest());
         }
-        TimeKeeper { stored, started }
+        TimeKeeper { stored, epoch, started }
     }
 
     /// Maintains the steady time from the first confirmed time on, until the future is dropped.
@@ -70,25 +85,38 @@ impl TimeKeeper {
                 offset_of(first, mono).min(clocks.lowest_of_peers().unwrap_or(i64::MAX)),
             ),
         };
-        let mut saved: Option<(MonoTime, i64)> = None;
+        let (mut epoch, mut offset) = (self.epoch, offset_of(first, mono));
+        let mut saved: Option<(MonoTime, ClockEpoch, [i64; 2])> = None;
         loop {
             let now = runtime.mono();
             let mono = micros(now);
+            let history = clocks.history().clone();
             if let Some(time) = runtime.confirmed(CLOCK_ERROR_MAX) {
+                offset = offset_of(time, mono);
                 steady.raise(clocks.lasting_offset().unwrap_or(i64::MIN));
-                steady.observe(mono, offset_of(time, mono), hold);
+                steady.observe(mono, offset, hold);
+                if epoch.number < history.epoch.number {
+                    // This node may have been down from a step back until the clocks went forward again.
+                    steady.observe(mono, offset.min(clocks.lowest_of_peers().unwrap_or(i64::MAX)), hold);
+                }
+                epoch = history.epoch;
             }
             let lowest = if hold.is_zero() { i64::MAX } else { steady.lowest() };
             clocks.set_lowest(lowest);
-            let is_due = saved.is_none_or(|(at, before)| {
-                !hold.is_zero() && (now.since(at) >= SAVE_INTERVAL || lowest.abs_diff(before) > STEP_SAVED_US)
+            let offsets = [lowest, offset];
+            let is_due = saved.is_none_or(|(at, saved_epoch, before)| {
+                let has_stepped =
+                    before.iter().zip(offsets).any(|(old, new)| old.abs_diff(new) > STEP_SAVED_US);
+                now.since(at) >= SAVE_INTERVAL || has_stepped || saved_epoch != epoch
             });
             if is_due {
                 let (fs, generation) = (core.fs.clone(), core.identity.generation().0);
-                let file = TimeFile { generation, late_start_us: late_start.0, steady: steady.rebased(mono) };
+                let times =
+                    StoredTimes { generation, late_start_us: late_start.0, steady: steady.rebased(mono) };
+                let file = TimeFile { times, history: history.rebased(mono) };
                 // The store reports a failing disk, and the next check tries again.
                 if let Ok(Ok(())) = core.run_blocking(move || Ok(FILE.save(&*fs, &file))).await {
-                    saved = Some((now, lowest));
+                    saved = Some((now, epoch, offsets));
                 }
             }
             runtime.sleep(CHECK_INTERVAL).await;

@@ -7,8 +7,7 @@
 pub use dunlin_storage::snapshot::AUTO_SNAPSHOT_PREFIX as PREFIX;
 use dunlin_storage::{Engine, EngineError, EngineSnapshot};
 use dunlin_store::table_of_directory;
-use dunlin_types::runtime::CLOCK_ERROR_MAX;
-use dunlin_types::{Micros, MonoTime, TableId};
+use dunlin_types::{Micros, TableId};
 use std::time::Duration;
 
 /// Maximum number of automatic snapshots, and again of placeholders; each costs a directory of hard links.
@@ -21,34 +20,6 @@ pub struct AutoSnapshotPolicy {
     pub enabled: bool,
     /// Maximum age of an automatic snapshot.
     pub retention: Duration,
-}
-
-/// The time by which snapshots expire. It follows a forward step of the steady time only after a delay, because a
-/// snapshot from before the step may have been dated by clocks that were behind.
-pub(crate) struct ExpiryClock {
-    delay: Duration,
-    /// The last steady time that was followed, and its monotonic time.
-    followed: Option<(Micros, MonoTime)>,
-}
-
-impl ExpiryClock {
-    pub(crate) fn new(delay: Duration) -> ExpiryClock {
-        ExpiryClock { delay, followed: None }
-    }
-
-    /// Returns the time, given the steady time and the monotonic time.
-    pub(crate) fn read(&mut self, steady: Micros, mono: MonoTime) -> Micros {
-        if let Some((time, at)) = self.followed {
-            let elapsed = mono.since(at);
-            let expected = time.after(elapsed);
-            let step = Duration::from_micros(steady.0.saturating_sub(expected.0));
-            if step > CLOCK_ERROR_MAX * 5 && elapsed < self.delay {
-                return expected;
-            }
-        }
-        self.followed = Some((steady, mono));
-        steady
-    }
 }
 
 /// Drops a table. If `metadata` is given, first takes a snapshot of the table with
@@ -106,7 +77,7 @@ fn snapshot_table(
 
 /// Deletes automatic snapshots older than `retention`, and the oldest ones beyond the maximum count, and
 /// removes them from `all`. If `is_full` (the disk is full), deletes at least one to free space for client
-/// writes. `now` is at most the steady time, and zero while there is none.
+/// writes. `now` is the steady time for `retention`, and zero while there is none.
 pub fn expire(
     engine: &Engine,
     all: &mut Vec<EngineSnapshot>,
@@ -147,18 +118,6 @@ mod tests {
     use dunlin_types::record::LwwRecord;
     use dunlin_types::{Durability, HostId, KeyRef, Record, RecordValue, Token};
     use std::sync::Arc;
-
-    #[test]
-    fn forward_step_expires_snapshots_only_after_the_delay() {
-        const DAY_US: u64 = 86_400_000_000;
-        let mut clock = ExpiryClock::new(Duration::from_micros(7 * DAY_US));
-        for (mono, steady, expected) in
-            [(0, 50, 50), (1, 51, 51), (2, 82, 52), (7, 87, 57), (8, 88, 88), (9, 20, 20)]
-        {
-            let now = clock.read(Micros(steady * DAY_US), MonoTime(mono * DAY_US * 1000));
-            assert_eq!(now, Micros(expected * DAY_US), "day {mono}");
-        }
-    }
 
     #[test]
     fn dropped_table_is_snapshotted_until_expiry() {

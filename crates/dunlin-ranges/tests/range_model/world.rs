@@ -6,6 +6,7 @@ use dunlin_ranges::trust::LostMark;
 use dunlin_ranges::{
     FileContent, HeldRanges, RangeEffects, RangeEvent, RangeFile, RangeStates, StoredRanges,
 };
+use dunlin_types::runtime::ClockEpoch;
 use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::sync::Arc;
 use std::time::Duration;
@@ -355,7 +356,7 @@ impl World {
     fn admit_hint(&mut self, created: Micros) {
         let knows_horizon = self.serves() || !self.has(Rule::HintWaitsForResync);
         let (write, time) =
-            (DeferredWrite { token: TOKEN, created, since: created, knows_horizon }, self.time());
+            (DeferredWrite { token: TOKEN, created, since: created, epoch: 0, knows_horizon }, self.time());
         let mut admission = WriteAdmission::Apply;
         if self.has(Rule::HintIsAdmitted) {
             self.update(|states| {
@@ -378,7 +379,7 @@ impl World {
     }
 
     fn time(&self) -> PurgeTime {
-        PurgeTime { now: self.now, steady: self.now, margin: Duration::from_micros(MARGIN_US) }
+        PurgeTime { now: self.now, epoch: ClockEpoch::default(), margin: Duration::from_micros(MARGIN_US) }
     }
 
     fn spend(&mut self, step: Step) {

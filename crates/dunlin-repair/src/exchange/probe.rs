@@ -3,7 +3,7 @@
 use super::compare::RootsComparison;
 use super::initiator::{ExchangePeer, RepairError};
 use super::repairer::{ExchangeParams, Repairer};
-use dunlin_ranges::horizon::{CommonRestores, PurgeTime, RestoredTableTimes};
+use dunlin_ranges::horizon::{CommonRestores, RestoredTableTimes};
 use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
@@ -188,27 +188,14 @@ impl Repairer {
         Ok(self.core.local.store.sync().await?)
     }
 
-    /// Lowers this node's purge horizons if one lies in the future: to the time at which the other members lowered
-    /// theirs, or else to the present.
-    pub async fn correct_future_horizons(&self) {
+    /// Lowers this node's purge horizons if one lies in the future.
+    pub fn correct_future_horizons(&self) {
         let ranges = &self.core.ranges;
-        let awaited =
-            || self.reader.time().filter(|time| ranges.read(|states| states.awaits_correction(*time)));
-        if awaited().is_none() {
-            return;
+        if let Some(time) = self.reader.time()
+            && ranges.read(|states| states.awaits_correction(time))
+        {
+            ranges.update(|states| states.correct_horizons(time));
         }
-        // Compaction must stop purging at once.
-        for table in ranges.read(RangeStates::repaired_tables) {
-            ranges.apply(table, RangeEvent::Invalidated(&[TokenRange::ALL]));
-        }
-        let members = self.times_of_members().await;
-        // Until another member is up, nothing needs the horizons.
-        let is_cut_off = !members.is_empty() && members.iter().all(Option::is_none);
-        let Some(time) = awaited().filter(|_| !is_cut_off) else { return };
-        let corrected = members.into_iter().flatten().filter(|times| !time.is_future(times.horizon));
-        let corrected = corrected.map(|times| times.corrected).max().filter(|at| *at > Micros(0));
-        let now = corrected.map_or(time.now, |at| at.min(time.now));
-        ranges.update(|states| states.correct_horizons(PurgeTime { now, ..time }));
     }
 
     /// Returns the times of each other member; `None` for one that does not respond.

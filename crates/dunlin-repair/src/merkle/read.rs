@@ -101,9 +101,7 @@ impl RepairReader {
 
     /// Returns the response to a request for this node's times.
     pub(crate) fn member_times(&self, asker: HostId) -> MemberTimes {
-        let (corrected, horizon) =
-            self.ranges.read(|states| (states.corrected_at(), states.highest_horizon()));
-        MemberTimes { backdated: self.last_backdated(asker), corrected, horizon }
+        MemberTimes { backdated: self.last_backdated(asker) }
     }
 
     /// Invariant R14: adopts the horizon of a repair. The peer does not send the older tombstones for which this replica

@@ -155,7 +155,7 @@ impl TombstonePurger {
     /// Lowers the horizons and discards the repair times that lie in the future.
     async fn correct_horizons(&self) {
         let ReplicationCore { runtime, ranges, .. } = self.node.core();
-        self.node.repairer.correct_future_horizons().await;
+        self.node.repairer.correct_future_horizons();
         for tables in ranges.read(RangeStates::repaired_tables).chunks(TABLES_PER_YIELD) {
             for table in tables {
                 let Some(time) = self.node.repairer.reader.time() else { return };

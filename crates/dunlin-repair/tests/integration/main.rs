@@ -584,7 +584,7 @@ fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
             cluster.nodes[node].store.load(dunlin_types::KeyRef::new(TABLE, token, &key), &record);
         }
     }
-    (0..3).for_each(|node| cluster.sim.run(cluster.nodes[node].repairer.correct_future_horizons()));
+    (0..3).for_each(|node| cluster.nodes[node].repairer.correct_future_horizons());
     cluster.grow(&[0, 1, 2, 3]);
     cluster.sync(3).unwrap();
     cluster.assert_complete(3, 50);
@@ -594,24 +594,11 @@ fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
 }
 
 #[test]
-fn node_that_missed_the_correction_of_the_clocks_takes_its_time_from_the_others() {
-    let cluster = RepairTestCluster::new(2, 2);
-    let runtime = &cluster.nodes[0].core.runtime;
-    let corrected = runtime.wall();
-    (0..2).for_each(|node| purged(&cluster, node, corrected.0 + 8 * HOUR_US));
-    for node in &cluster.nodes {
-        cluster.sim.run(node.repairer.correct_future_horizons());
-        assert!(node.core.ranges.read(|states| states.highest_horizon()) < corrected);
-        cluster.sim.run(runtime.sleep(Duration::from_secs(3600)));
-    }
-}
-
-#[test]
 fn resync_under_a_floor_in_the_future_deletes_only_what_can_have_been_purged() {
     let cluster = RepairTestCluster::new(2, 2);
     let now = cluster.nodes[0].core.runtime.wall().0;
     purged(&cluster, 1, now + 8 * HOUR_US);
-    cluster.sim.run(cluster.nodes[1].repairer.correct_future_horizons());
+    cluster.nodes[1].repairer.correct_future_horizons();
     for (key, written) in [(1, now - HOUR_US), (2, now), (3, now + 7 * HOUR_US), (4, now + 9 * HOUR_US)] {
         cluster.put(0, key, written);
     }
@@ -679,8 +666,12 @@ fn resync_waits_for_the_hint_of_a_backdated_write_that_it_does_not_remember() {
     let cluster = cluster_with_old_value();
     let node = &cluster.nodes[0];
     let ((token, key), record) = cluster.contents(0).into_iter().next().unwrap();
-    let hint =
-        Hint { created: node.core.runtime.wall(), at: KeyAddress { table: TABLE, token, key }, record };
+    let hint = Hint {
+        created: node.core.runtime.wall(),
+        epoch: 0,
+        at: KeyAddress { table: TABLE, token, key },
+        record,
+    };
     assert!(node.hints.add(host(1), hint.clone()));
     let (store, sleep) = (cluster.nodes[1].store.clone(), node.core.runtime.sleep(Duration::from_secs(20)));
     let deliver = async move {

@@ -144,6 +144,7 @@ impl Coordinator {
             }
             logged.writes.push(Hint {
                 created: batch.time.wall,
+                epoch: self.hints.epoch(),
                 at: part.target.address(part.key.clone()),
                 record: write.record.clone(),
             });

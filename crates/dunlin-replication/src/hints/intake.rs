@@ -12,6 +12,7 @@ use dunlin_ring::Fence;
 use dunlin_types::{Durability, HostId, RecordBytes, TokenRange};
 use futures::future::join_all;
 use std::sync::Arc;
+use std::time::Duration;
 
 impl HintStore {
     /// Applies a batch of hints from another node to the local replica, or stores them for later delivery to
@@ -49,9 +50,9 @@ impl HintStore {
 /// Returns whether a hint is older than the table's `gc_grace` by the steady time, and so may be dropped
 /// (invariant T2). That proves nothing about a younger one, because the grace period may have been raised.
 pub(super) fn is_too_old(core: &ReplicationCore, view: &View, hint: &Hint) -> bool {
-    let Some(now) = core.runtime.steady() else { return false };
     let grace_s = view.table(hint.at.table).map_or(0, |table| table.def.gc_grace_s);
-    now.0.saturating_sub(hint.since().0) > u64::from(grace_s).saturating_mul(1_000_000)
+    let grace = Duration::from_secs(grace_s.into());
+    core.runtime.steady_for(grace).is_some_and(|now| hint.since() < now.before(grace))
 }
 
 /// Merges hints into the local replica. As with writes, hints sent under an outdated ring layout are not
@@ -81,8 +82,9 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
     match view.table(table) {
         None => return HintOutcome::UnknownTable,
         Some(placed) if !view.owns(placed, token, core.me()) => return HintOutcome::NotOwner,
-        // The sender checks this too, but a sender that was rolled back may use an outdated grace period.
-        Some(_) if is_too_old(core, view, &hint) => return HintOutcome::Obsolete,
+        // The sender checks this too, but a sender that was rolled back may use an outdated grace period. After a
+        // step back only the sender knows the age, because this node may have been down while the clocks were behind.
+        Some(_) if hint.epoch == 0 && is_too_old(core, view, &hint) => return HintOutcome::Obsolete,
         Some(_) => {}
     }
     let Some(time) = PurgeTime::read(&*core.runtime, core.config.repair.purge_margin) else {
@@ -90,7 +92,8 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
     };
     let knows_horizon =
         view.is_read_from(table, token, core.me()) && core.ranges.may_serve(table, TokenRange::single(token));
-    let write = DeferredWrite { token, created: hint.created, since: hint.since(), knows_horizon };
+    let write =
+        DeferredWrite { token, created: hint.created, since: hint.since(), epoch: hint.epoch, knows_horizon };
     match core.ranges.admit(table, write, time) {
         WriteAdmission::Apply => {}
         WriteAdmission::Obsolete => return HintOutcome::Obsolete,

@@ -149,6 +149,11 @@ impl HintStore {
         Ok(Arc::new(hints))
     }
 
+    /// Returns the [`Hint::epoch`] of a write that is in progress.
+    pub fn epoch(&self) -> u64 {
+        self.runtime.wall_epoch()
+    }
+
     /// Stores a hint for `target`. It is written to a file at the next tick, and from then on survives a restart.
     /// Returns `false` if it was dropped; the counters record the reason.
     pub fn add(&self, target: HostId, hint: Hint) -> bool {

@@ -31,11 +31,12 @@ pub fn check_header(bytes: &[u8], target: HostId) -> bool {
 }
 
 /// Encodes a hint, with its length and checksum, and appends it to `out`.
-pub fn put_hint(out: &mut Vec<u8>, Hint { created, at, record }: &Hint) {
+pub fn put_hint(out: &mut Vec<u8>, Hint { created, epoch, at, record }: &Hint) {
     let start = out.len();
     // The length and checksum are filled in afterwards, so that the body needs no buffer of its own.
     out.extend_from_slice(&[0; FRAME_BYTES]);
     put_varint(out, created.0);
+    put_varint(out, *epoch);
     out.extend_from_slice(&at.table.0.to_le_bytes());
     out.extend_from_slice(&at.token.0.to_le_bytes());
     put_bytes(out, at.key.as_bytes());
@@ -83,12 +84,13 @@ impl Iterator for HintSegmentReader {
 fn decode(body: &Bytes) -> Result<Hint, DecodeError> {
     let mut reader = ByteReader::new(body);
     let created = Micros(reader.varint("hint time")?);
+    let epoch = reader.varint("hint epoch")?;
     let table = TableId(u64::from_le_bytes(reader.array("hint table")?));
     let token = Token(u64::from_le_bytes(reader.array("hint token")?));
     let bad = reader.error("hint key");
     let key = Key::new(reader.bytes("hint key")?).map_err(|_| bad)?;
     let record = Record::decode(&body.slice(body.len() - reader.remaining()..))?;
-    Ok(Hint { created, at: KeyAddress { table, token, key }, record })
+    Ok(Hint { created, epoch, at: KeyAddress { table, token, key }, record })
 }
 
 #[cfg(test)]
@@ -105,7 +107,7 @@ mod tests {
 
     fn hint(created: u64, data: Vec<u8>) -> Hint {
         let at = KeyAddress { table: TableId(3), token: Token(9), key: Key::new("k").unwrap() };
-        Hint { created: Micros(created), at, record: record(data) }
+        Hint { created: Micros(created), epoch: 0, at, record: record(data) }
     }
 
     fn segment(values: &[Vec<u8>]) -> Vec<u8> {
@@ -125,8 +127,8 @@ mod tests {
     }
 
     const GOLDEN: &str = concat!(
-        "444e4c484e54303101010101010101010101010101010101598295122a000000951a2d8bac0203000000000000000900000000000000",
-        "016b02070707070707070707070707070707070105020176",
+        "444e4c484e54303101010101010101010101010101010101598295122b0000004d554b17ac0200030000000000000009000000000000",
+        "00016b02070707070707070707070707070707070105020176",
     );
 
     proptest! {

@@ -14,6 +14,8 @@ pub struct Hint {
     /// When the write began, by its coordinator's wall clock. The hint may be stored much later, after a pause, when
     /// the record has already been deleted and the tombstone purged.
     pub created: Micros,
+    /// Number of the [epoch](dunlin_types::runtime::ClockEpoch) of that clock.
+    pub epoch: u64,
     /// Table, token and key of the record.
     pub at: KeyAddress,
     /// Record to merge into the target replica.

@@ -454,6 +454,7 @@ mod tests {
                 purpose: HintsPurpose::Fallback(HostId([4; 16])),
                 hints: vec![Hint {
                     created: Micros(4),
+                    epoch: 0,
                     at: KeyAddress { table: TableId(1), token: Token(2), key: key.clone() },
                     record: record(vec![1]),
                 }],

@@ -189,10 +189,6 @@ pub struct ChunkSummary {
 pub struct MemberTimes {
     /// It coordinated a write with an old timestamp, or had hints for another node than the one that asks.
     pub backdated: Micros,
-    /// It lowered a purge horizon that lay in the future, so the clocks had been corrected by then.
-    pub corrected: Micros,
-    /// Its highest purge horizon. If that is in the future, `corrected` belongs to an earlier fault.
-    pub horizon: Micros,
 }
 
 /// Request sent by the initiator of a repair exchange.

@@ -89,7 +89,12 @@ impl Coordinator {
         if level == Consistency::Any {
             let others: SmallVec<[HostId; 6]> =
                 target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();
-            let hint = Hint { created: core.runtime.wall(), at: target.address(key.clone()), record };
+            let hint = Hint {
+                created: core.runtime.wall(),
+                epoch: self.hints.epoch(),
+                at: target.address(key.clone()),
+                record,
+            };
             let stored = self.hints.add_synced(&others, &hint).await;
             require_durable_hint(stored, level)?;
         } else {

@@ -191,7 +191,7 @@ impl<'a> WriteFanout<'a> {
             let host = replicas.hosts[index];
             if !self.needs_replicas
                 && !acked.contains(&host)
-                && let Some(hint) = self.hint_source().to_hint()
+                && let Some(hint) = self.hint_source().to_hint(&self.coordinator.hints)
             {
                 let timeout = self.deadline.since(now);
                 fanout.add(
@@ -273,7 +273,7 @@ impl<'a> WriteFanout<'a> {
         let error = round.fanout.failure(FailureCause::TooFewReplies).into_write_error(WriteApplied::Maybe);
         let missing: Vec<_> =
             self.target.hosts(replicas.all() & !round.fanout.responses.tally().done()).collect();
-        let hint = self.hint_source().to_hint();
+        let hint = self.hint_source().to_hint(&coordinator.hints);
         boxed(async move {
             match hint {
                 Some(hint)
@@ -378,17 +378,17 @@ struct HintSource {
 impl HintSource {
     /// Builds the hint. Returns `None` if the record is invalid (another node forwarded a malformed context),
     /// in which case no replica would accept it either.
-    fn to_hint(&self) -> Option<Hint> {
+    fn to_hint(&self, hints: &HintStore) -> Option<Hint> {
         let at = self.target.address(self.key.clone());
         let record = self.record.decode().ok()?;
-        Some(Hint { created: self.created, at, record })
+        Some(Hint { created: self.created, epoch: hints.epoch(), at, record })
     }
 
     /// Stores a hint for replica `index`, unless that is this node.
     fn store(&self, hints: &HintStore, index: usize) {
         let host = self.target.replicas.hosts[index];
         if host != self.target.view.me
-            && let Some(hint) = self.to_hint()
+            && let Some(hint) = self.to_hint(hints)
         {
             hints.add(host, hint);
         }

@@ -57,7 +57,7 @@ fn hint_builder(cluster: &RequestTestCluster) -> impl Fn(&str) -> Hint {
     let token = cluster.layout.token(&text_table(), &key("k"));
     move |name: &str| {
         let at = KeyAddress { table: cluster.siblings.id, token, key: key(name) };
-        Hint { created: cluster.wall(), at, record: record.clone() }
+        Hint { created: cluster.wall(), epoch: 0, at, record: record.clone() }
     }
 }
 
@@ -195,7 +195,7 @@ fn hints_are_dropped_while_the_write_buffer_is_full() {
     let add = |k: usize| {
         let (table, key) = (cluster.siblings.id, key(&format!("k{k}")));
         let at = KeyAddress { table, token: dunlin_types::Token(1), key };
-        hints.add(host(1 + k % 2), Hint { created: cluster.wall(), at, record: record.clone() })
+        hints.add(host(1 + k % 2), Hint { created: cluster.wall(), epoch: 0, at, record: record.clone() })
     };
     assert_eq!((0..100).filter(|k| add(*k)).count(), 64);
     assert!(fs.files().is_empty(), "adding a hint must not touch the disk");
@@ -220,14 +220,18 @@ fn hints_for_a_former_owner_go_to_the_current_owners() {
         let token = cluster.layout.token(&text_table(), &key("k"));
         cluster.mark_down(0, &[]);
         let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
-        cluster.nodes[0].hints.add(host(12), Hint { created: cluster.wall(), at, record: record.clone() });
+        cluster.nodes[0]
+            .hints
+            .add(host(12), Hint { created: cluster.wall(), epoch: 0, at, record: record.clone() });
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.stored_values(1, &key("k")), ["v"]);
         assert_eq!(cluster.stored_values(2, &key("k")), ["v"]);
         // A hint for a dropped table is discarded.
         let gone = dunlin_testcluster::table(77, ConflictMode::Siblings);
         let at = KeyAddress { table: gone.id, token, key: key("k") };
-        cluster.nodes[0].hints.add(host(1), Hint { created: cluster.wall(), at, record: record.clone() });
+        cluster.nodes[0]
+            .hints
+            .add(host(1), Hint { created: cluster.wall(), epoch: 0, at, record: record.clone() });
         assert!(wait_delivered(&cluster.nodes[0], None, Duration::from_secs(10)).await);
         assert_eq!(cluster.nodes[0].hints.stats()[0].dropped.table, 1);
     });
@@ -278,7 +282,7 @@ fn old_hint(cluster: &RequestTestCluster, value: &'static str, age_s: u64) -> Hi
     let value = RecordValue { written, expires: None, data: Some(value.into()) };
     let token = cluster.layout.token(&text_table(), &key("k"));
     let at = KeyAddress { table: cluster.latest.id, token, key: key("k") };
-    Hint { created: written, at, record: Record::Latest(LwwRecord::new(host(0), value)) }
+    Hint { created: written, epoch: 0, at, record: Record::Latest(LwwRecord::new(host(0), value)) }
 }
 
 #[test]

@@ -123,7 +123,12 @@ fn a_hint_that_reached_only_a_former_owner_is_kept() {
     let (cluster, hints) = (&join.cluster, &join.cluster.nodes[join.loser].hints);
     (0..4).for_each(|node| cluster.link(node, LinkState::RequestLost));
     // The target is no member, so the hint goes to the owners, of which only this node is reachable.
-    assert!(hints.add(host(9), Hint { created: cluster.wall(), at: join.address(), record: join.record() }));
+    assert!(
+        hints.add(
+            host(9),
+            Hint { created: cluster.wall(), epoch: 0, at: join.address(), record: join.record() }
+        )
+    );
     join.complete_at("local_merge");
     start_delivery(cluster, join.loser);
     assert!(!cluster.sim.run(wait_delivered(&cluster.nodes[join.loser], None, Duration::from_secs(30))));

@@ -196,6 +196,26 @@ fn node_that_was_down_catches_up_with_the_steady_time_of_the_others() {
 }
 
 #[test]
+fn node_that_was_down_while_all_clocks_were_behind_takes_the_hints_of_that_time() {
+    let options = SimOptions { clock_step_hold_s: 86_400, repair_interval_s: 0, ..script::options(3) };
+    script::run(options, "'dc1': 3", |script| async move {
+        script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 86400").await;
+        script.sleep(2).await;
+        script.cluster.crash(1, false);
+        script.sleep(15).await;
+        script.set_clocks(&script.machines(), -MONTH);
+        script.sleep(10).await;
+        script.execute(0, "INSERT INTO ks.t (k, v) VALUES ('a', 'hinted')").await;
+        script.set_clocks(&script.machines(), 0);
+        script.sleep(5).await;
+        script.start(1).await;
+        let table = script.at().table;
+        script.until("the hint is delivered", || script.records(1, table) == 1).await;
+        assert_eq!(script.node(1).runtime.epoch().number, 1);
+    });
+}
+
+#[test]
 fn hint_from_a_time_when_all_clocks_were_behind_is_delivered() {
     let options = SimOptions { clock_step_hold_s: 86_400, repair_interval_s: 0, ..script::options(3) };
     script::run(options, "'dc1': 3", |script| async move {
