@@ -148,7 +148,7 @@ impl Ranges {
 
     /// Returns [`RangeStates::highest_floor`]. Costs one atomic load.
     #[inline]
-    pub fn highest_floor(&self) -> Micros {
+    pub fn highest_purge_floor(&self) -> Micros {
         Micros(self.published.highest_floor.load(Ordering::Relaxed))
     }
 

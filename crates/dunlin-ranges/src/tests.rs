@@ -246,14 +246,14 @@ fn deferred_write_below_the_floor_is_admitted_only_if_it_followed_the_step_back(
 fn highest_floor_follows_the_vnodes() {
     let node = TestNode::new();
     node.allow(&[], 50);
-    assert_eq!(node.ranges.highest_floor(), Micros(50));
+    assert_eq!(node.ranges.highest_purge_floor(), Micros(50));
     node.apply(RangeEvent::HorizonInherited(range(20, 29), Micros(60)));
-    assert_eq!(node.ranges.highest_floor(), Micros(60));
+    assert_eq!(node.ranges.highest_purge_floor(), Micros(60));
     node.apply(RangeEvent::FloorInherited(range(20, 29), Micros(70)));
-    assert_eq!(node.ranges.highest_floor(), Micros(70));
-    assert_eq!(node.reopen(LastRun::Unclean).ranges.highest_floor(), Micros(70));
+    assert_eq!(node.ranges.highest_purge_floor(), Micros(70));
+    assert_eq!(node.reopen(LastRun::Unclean).ranges.highest_purge_floor(), Micros(70));
     node.apply(RangeEvent::Pruned(&|owned| owned == RANGE, &|_| true));
-    assert_eq!(node.ranges.highest_floor(), Micros(50));
+    assert_eq!(node.ranges.highest_purge_floor(), Micros(50));
 }
 
 #[test]

@@ -106,7 +106,7 @@ impl Coordinator {
         let counts_hints = target.level == Consistency::Any || !target.fallbacks.is_empty();
         if counts_hints && request.table.conflicts == ConflictMode::LastWriteWins && request.adds_element() {
             // If the clocks were once ahead, a fold may have reached beyond the present.
-            fanout.needs_replicas |= self.core.ranges.highest_floor() > before;
+            fanout.needs_replicas |= self.core.ranges.highest_purge_floor() > before;
         }
         fanout
     }

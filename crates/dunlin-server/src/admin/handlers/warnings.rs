@@ -241,7 +241,7 @@ fn schema(node: &Node) -> Vec<String> {
 }
 
 fn clocks_were_ahead(node: &Node) -> Vec<String> {
-    let floor = node.ranges.highest_floor();
+    let floor = node.ranges.highest_purge_floor();
     let ahead_s = floor.0.saturating_sub(node.runtime.wall().0) / 1_000_000;
     let line = format!(
         "the clocks were once ahead, and showed a time that is still {ahead_s} s in the future: tombstones and \
