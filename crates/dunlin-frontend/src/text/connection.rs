@@ -22,7 +22,9 @@ use dunlin_query::connected::ConnectedClient;
 use dunlin_query::{ClientServices, PlannedStatement, QueryError};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{boxed, boxed_in_place, reschedule};
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -220,7 +222,7 @@ impl TextCodec {
                 let prepared = match self.input.text(length) {
                     Ok(text) => match self.session.shed(text) {
                         Some(rejected) => Err(rejected),
-                        None => self.session.prepare(text).await,
+                        None => prepare(&self.session, text, &mut self.pipeline, state).await,
                     },
                     Err(error) => Err(error.into()),
                 };
@@ -279,6 +281,26 @@ impl TextCodec {
             self.pipeline.push_done(reply);
         }
     }
+}
+
+/// Parses and plans a statement. Earlier statements go on while a large one is planned on another thread, because other
+/// connections may be waiting for the memory of their records (invariant E7).
+async fn prepare(
+    session: &TextSession,
+    text: &str,
+    pipeline: &mut Pipeline,
+    state: &mut ConnectionState,
+) -> Result<PlannedStatement, QueryError> {
+    let mut planning = pin!(session.prepare(text));
+    poll_fn(|context| {
+        let planned = planning.as_mut().poll(context);
+        if planned.is_pending() {
+            // The replies stay in the pipeline until the driver polls it.
+            let _ = pipeline.poll(context, |reply, waiting| admit(state, reply, waiting));
+        }
+        planned
+    })
+    .await
 }
 
 /// Reserves memory for a reply that is queued behind `waiting` bytes of other unsent replies. Returns the
