@@ -36,9 +36,9 @@ pub async fn check(cluster: &Arc<SimCluster>, table: &ConvergedTable) -> Result<
         return Ok(());
     };
     let mut wasted = None;
-    // Converged replicas may still differ in expired data. It is transferred with the first change, so only a
-    // second excess counts.
-    for change in 1..=2 {
+    // Converged replicas may still differ in expired data. The changed replica may receive it with the first
+    // change and pass it on with the second, so only a third excess counts.
+    for change in 1..=3 {
         cluster.world.take_recorded();
         let changed_record = RecordBytes::from_record(&changed(record, change));
         let merged = diverging
