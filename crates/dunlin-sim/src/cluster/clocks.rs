@@ -61,13 +61,13 @@ impl SimCluster {
         let Some(period) = self.wrong_time() else { return };
         let is_right = |micros: u64| micros.abs_diff(self.true_micros()) <= RIGHT_WITHIN_US;
         let soon = Micros(self.true_micros() + RIGHT_WITHIN_US);
-        let uses_right_time = |running: &RunningNode| {
-            is_right(running.node.runtime.wall().0) && running.node.coordinator().core().clock.is_behind(soon)
-        };
+        let has_right_hlc = |running: &RunningNode| running.node.coordinator().core().clock.is_behind(soon);
         let has_recovered =
-            || self.world.now() > period.end || (self.are_members_up() && nodes.iter().all(uses_right_time));
+            || self.world.now() > period.end || (self.are_members_up() && nodes.iter().all(has_right_hlc));
         let are_right = (0..self.len()).all(|machine| is_right(self.world.wall_micros(self.host(machine))));
-        if !(are_right && has_recovered()) {
+        // A node may start from an older copy of its saved time long after the clocks were corrected.
+        let are_in_use = nodes.iter().all(|running| is_right(running.node.runtime.wall().0));
+        if !(are_right && are_in_use && has_recovered()) {
             self.note_wrong_time();
         }
     }
