@@ -79,7 +79,7 @@ pub struct VnodeEpochs {
     pub current: u64,
     /// First epoch whose writes came after all that was purged under a horizon that has since been lowered.
     pub after_floor: u64,
-    /// Whether that epoch has lowered the horizon, and no repair has followed. The replica may lack all its writes.
+    /// Whether the replica missed the start of that epoch, and no repair has followed. It may lack all its writes.
     pub is_unrepaired: bool,
 }
 

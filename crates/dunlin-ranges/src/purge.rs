@@ -27,6 +27,7 @@
 
 use super::files::{RepairRecords, SaveStatus, VnodeEpochs, VnodeRepairRecord};
 use super::horizon::{DeferredWrite, PurgeTime, Purged};
+use dunlin_types::runtime::CLOCK_ERROR_MAX;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -164,7 +165,7 @@ impl VnodeState {
         self.epochs.current = self.epochs.current.max(epoch);
         if is_lowered {
             self.epochs.after_floor = epoch;
-            self.epochs.is_unrepaired = true;
+            self.epochs.is_unrepaired |= time.epoch.start < time.now.before(CLOCK_ERROR_MAX);
         }
         // A small step begins no epoch.
         let is_lowered_again = self.step_back(time);

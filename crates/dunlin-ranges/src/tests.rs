@@ -226,6 +226,14 @@ fn node_that_missed_a_step_back_lowers_its_horizon_to_that_step() {
 }
 
 #[test]
+fn node_that_saw_a_step_back_reports_by_its_floor_once_the_clocks_have_passed_it() {
+    let node = TestNode::new();
+    node.allow(&[], 8000 * SECOND);
+    node.ranges.update(|states| states.correct_horizons(after_step(1000)));
+    assert_eq!(purged(&node, after_step(9000)), [990, 8000, 8000]);
+}
+
+#[test]
 fn deferred_write_below_the_floor_is_admitted_only_if_it_followed_the_step_back() {
     let node = TestNode::new();
     node.allow(&[], 8000 * SECOND);
