@@ -481,7 +481,9 @@ impl PurgeState {
     pub(super) fn may_have_purged(&self, table: TableId, write: DeferredWrite, time: PurgeTime) -> bool {
         let deleted = write.deleted_from(time);
         self.containing(table, write.token).is_some_and(|vnode| {
-            let is_before_step = write.epoch < vnode.epochs.after_floor || time.is_future(deleted);
+            // The epochs start again from zero if every node has lost its record of them.
+            let after_floor = vnode.epochs.after_floor.min(time.epoch.number);
+            let is_before_step = write.epoch < after_floor || time.is_future(deleted);
             deleted < vnode.horizon_to_save() || (is_before_step && deleted < vnode.ahead)
         })
     }

@@ -248,6 +248,10 @@ fn deferred_write_below_the_floor_is_admitted_only_if_it_followed_the_step_back(
     assert_eq!(admit(&next, 2000, 1), WriteAdmission::Apply);
     assert_eq!(admit(&next, 2000, 0), WriteAdmission::Obsolete);
     assert_eq!(admit(&next, 8500, 0), WriteAdmission::Apply);
+
+    let created = time(2000).now;
+    let write = DeferredWrite { token: RANGE.first, created, since: created, epoch: 0, knows_horizon: true };
+    assert_eq!(next.ranges.admit(TABLE, write, time(2000)), WriteAdmission::Apply, "the epoch was forgotten");
 }
 
 #[test]
