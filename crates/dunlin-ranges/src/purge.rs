@@ -30,6 +30,7 @@ use super::horizon::{DeferredWrite, PurgeTime, Purged};
 use dunlin_types::runtime::CLOCK_ERROR_MAX;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// Maximum number of (table, vnode) pairs tracked. Further vnodes are not tracked, so their tombstones are
 /// not purged.
@@ -471,6 +472,11 @@ impl PurgeState {
 
     pub(super) fn latest_horizon(&self, table: TableId) -> Micros {
         self.vnodes(table).map(|vnode| vnode.horizon).max().unwrap_or_default()
+    }
+
+    pub(super) fn latest_floor_in(&self, table: TableId, period: Range<Micros>) -> Micros {
+        let floors = self.vnodes(table).map(VnodeState::floor);
+        floors.filter(|floor| period.contains(floor)).max().unwrap_or_default()
     }
 
     pub(super) fn floor(&self, table: TableId, range: TokenRange) -> Micros {

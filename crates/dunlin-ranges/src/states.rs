@@ -411,6 +411,11 @@ impl RangeStates {
         self.purge.latest_horizon(table)
     }
 
+    /// Returns the latest purge floor of a table that is at least `from` and before `until`; zero if there is none.
+    pub fn latest_floor_in(&self, table: TableId, from: Micros, until: Micros) -> Micros {
+        self.purge.latest_floor_in(table, from..until)
+    }
+
     /// Returns the highest purge horizon that a vnode has ever had. It never decreases.
     pub fn floor(&self, table: TableId, range: TokenRange) -> Micros {
         self.purge.floor(table, range)

@@ -231,6 +231,10 @@ fn node_that_saw_a_step_back_reports_by_its_floor_once_the_clocks_have_passed_it
     node.allow(&[], 8000 * SECOND);
     node.ranges.update(|states| states.correct_horizons(after_step(1000)));
     assert_eq!(purged(&node, after_step(9000)), [990, 8000, 8000]);
+    for (from, until, expected) in [(2000, 9000, 8000), (2000, 7000, 0), (8500, 9000, 0)] {
+        let floor = node.ranges.read(|states| states.latest_floor_in(TABLE, time(from).now, time(until).now));
+        assert_eq!(floor, time(expected).now);
+    }
 }
 
 #[test]
