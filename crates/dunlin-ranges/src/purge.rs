@@ -326,10 +326,14 @@ impl PurgeState {
         }
     }
 
+    pub(super) fn see_epoch(&mut self, epoch: u64) {
+        self.epoch = self.epoch.max(epoch);
+    }
+
     /// Corrects the horizons and repair times of the vnodes that overlap `range`, if a wrong clock has set them. Does
     /// nothing while a horizon lies in the future, which needs [`PurgeState::correct`].
     pub(super) fn see_time(&mut self, table: TableId, range: TokenRange, time: PurgeTime) -> bool {
-        self.epoch = self.epoch.max(time.epoch.number);
+        self.see_epoch(time.epoch.number);
         if time.is_future(self.highest) {
             return false;
         }
@@ -346,7 +350,7 @@ impl PurgeState {
         for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
             vnode.see_time(time);
         }
-        self.epoch = self.epoch.max(time.epoch.number);
+        self.see_epoch(time.epoch.number);
         self.note_changed_horizons();
     }
 

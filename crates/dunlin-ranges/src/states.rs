@@ -71,6 +71,8 @@ pub enum RangeEvent<'a> {
     FloorInherited(TokenRange, Micros),
     /// A majority confirms this time. Horizons in the range that are a little too late for it are lowered.
     TimeSeen(TokenRange, PurgeTime),
+    /// This epoch of the clocks has begun. New vnodes start in it, even without a confirmed time.
+    EpochSeen(u64),
     /// Repair times and horizons are needed only for the vnodes and the peers that these functions accept.
     Pruned(&'a dyn Fn(TokenRange) -> bool, &'a dyn Fn(&HostId) -> bool),
 }
@@ -195,6 +197,7 @@ impl RangeStates {
             RangeEvent::TimeSeen(range, time) => {
                 have_limits_changed = self.purge.see_time(table, range, time)
             }
+            RangeEvent::EpochSeen(epoch) => self.purge.see_epoch(epoch),
             RangeEvent::Pruned(vnodes, peers) => have_limits_changed = self.purge.prune(table, vnodes, peers),
         }
         effects.limits.extend(have_limits_changed.then(|| self.limits(table)));

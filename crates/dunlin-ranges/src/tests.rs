@@ -238,6 +238,14 @@ fn node_that_saw_a_step_back_reports_by_its_floor_once_the_clocks_have_passed_it
 }
 
 #[test]
+fn horizon_that_a_new_node_inherits_is_not_lowered_to_an_earlier_step() {
+    let node = TestNode::new();
+    node.apply(RangeEvent::EpochSeen(1));
+    node.apply(RangeEvent::HorizonInherited(RANGE, Micros(8000 * SECOND)));
+    assert_eq!(purged(&node, after_step(9000)), [8000; 3]);
+}
+
+#[test]
 fn deferred_write_below_the_floor_is_admitted_only_if_it_followed_the_step_back() {
     let node = TestNode::new();
     node.allow(&[], 8000 * SECOND);

@@ -29,6 +29,7 @@ use super::handover::{Handover, losses};
 use super::{OwnershipChange, ownership_changes};
 use crate::exchange::initiator::{ExchangePeer, RangeRepairResult, RepairError, RepairOutcome};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
+use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::view::View;
@@ -272,7 +273,9 @@ impl Transfer<'_> {
         let mut finished = |range: RangeRepairResult| {
             done.push(range.range);
             // The streamed data lacks the tombstones that the source purged, so its horizon applies here too.
-            self.repairer.core().ranges.inherit(table, range.range, range.purged);
+            let core = self.repairer.core();
+            core.ranges.apply(table, RangeEvent::EpochSeen(core.runtime.epoch().number));
+            core.ranges.inherit(table, range.range, range.purged);
             let first = self.copied.lock().insert((table, range.range.first));
             self.update(|progress| {
                 progress.outcome.add(range.outcome);
