@@ -30,7 +30,7 @@ use dunlin_storage::snapshot::{RESTORED, mark_restored, mark_stale};
 use dunlin_transport::{Lane, Transport};
 use dunlin_types::runtime::SharedRuntime;
 use dunlin_types::schema::Schema;
-use dunlin_types::{ClusterId, Generation, HlcClock, HostId, NotReadyReason};
+use dunlin_types::{ClusterId, Generation, HlcClock, HostId, Micros, MonoTime, NotReadyReason};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -94,6 +94,8 @@ pub(crate) struct MembershipCore {
     /// Component that streams data during a topology change.
     streamer: Arc<dyn SyncControl>,
     view_observer: OnceLock<ViewObserver>,
+    /// A time at which this process had opened its data directory.
+    started: MonoTime,
 }
 
 impl MembershipCore {
@@ -143,8 +145,8 @@ impl MembershipCore {
         };
         state.update_readiness(&*runtime);
         parts.clocks.set_voters(state.clock_voters());
-        let first = state.view(None);
         Arc::new(MembershipCore {
+            started: runtime.mono(),
             runtime,
             transport,
             fs: parts.fs,
@@ -156,7 +158,7 @@ impl MembershipCore {
             readiness,
             seeds,
             contacts,
-            views: Arc::new(Views::with_peer_sync(first, peer_sync)),
+            views: Arc::new(Views::with_peer_sync(state.view(None), peer_sync)),
             state: Mutex::new(state),
             discovery: Mutex::default(),
             verified: Arc::default(),
@@ -366,9 +368,8 @@ impl MembershipCore {
             let fs = &*self.fs;
             // Once the marker exists, no later start detects the rollback and marks the snapshots.
             let stale = mark_stale(fs);
-            // Invariant R14: the time of the rollback is unknown, but no hint has reached this node from the peer
-            // that proves it.
-            mark_restored(fs, None, self.runtime.wall())?;
+            let (own, uptime) = (self.identity.generation(), self.runtime.mono().since(self.started));
+            mark_restored(fs, None, rollback_time(known, own, self.runtime.wall(), uptime))?;
             // Again, for the snapshots that began before the marker was written. Later ones mark themselves.
             Ok(mark_stale(fs).and(stale)?)
         });
@@ -379,6 +380,13 @@ impl MembershipCore {
             );
         }
     }
+}
+
+/// Invariant R14: returns the earliest time by which the directory had certainly been put back, given a lost generation
+/// that a peer knows. Earlier hints are discarded, so a later time would lose writes from after the rollback.
+pub(super) fn rollback_time(known: Generation, own: Generation, now: Micros, uptime: Duration) -> Micros {
+    // A process that was resumed from a VM image is older than its rollback.
+    if known < own { now.before(uptime) } else { now }
 }
 
 /// Publishes this node's name, addresses, placement and version through gossip.

@@ -1,10 +1,10 @@
-//! Tests of the order in which a change of the membership state becomes visible to other workers, and
-//! of the end of an upgrade.
+//! Tests of the order in which a change of the membership state becomes visible to other workers, of the
+//! end of an upgrade, and of the time of a rollback.
 
 use crate::clocks::ClusterClock;
 use crate::error::MetadataError;
 use crate::identity::Identity;
-use crate::membership::shared::MembershipCore;
+use crate::membership::shared::{MembershipCore, rollback_time};
 use crate::schema::acceptor::SchemaAcceptor;
 use crate::{JoinMode, MembershipParts, MembershipSettings, NameResolver, RunLog, SchemaSink};
 use bytes::Bytes;
@@ -18,7 +18,9 @@ use dunlin_testkit::fs::MemFs;
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Schema;
-use dunlin_types::{ClusterId, HostId, NotReadyReason, PartitionerKey, TableDef, TableId};
+use dunlin_types::{
+    ClusterId, Generation, HostId, Micros, NotReadyReason, PartitionerKey, TableDef, TableId,
+};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -182,4 +184,11 @@ fn sole_member_is_not_ready_while_it_would_reject_reads() {
     assert_eq!(reasons(&core), [NotReadyReason::Starting]);
     core.update_state(|state| state.ranges = Arc::default());
     assert_eq!(reasons(&core), []);
+}
+
+#[test]
+fn rollback_is_dated_by_the_start_unless_the_process_may_be_older() {
+    let time =
+        |known| rollback_time(Generation(known), Generation(5), Micros(900), Duration::from_micros(200));
+    assert_eq!([4, 5, 6].map(time), [Micros(700), Micros(900), Micros(900)]);
 }
