@@ -161,23 +161,30 @@ impl Coordinator {
         // that a replica created while it lacked them. Otherwise the first gives every replica the floor, and the
         // second finds the elements that a replica acknowledged before it had that (invariant R12), and those of
         // the logged batches that were checked before.
+        let mut checked = None;
         for is_last in [false, true] {
-            if is_last && !has_siblings {
-                self.check_batches(FoldScope { table: at.table, token: at.token, before: rule.before })
-                    .await?;
-            }
-            let copies = self.read_all_copies(&at).await?;
+            let mut copies = self.read_all_copies(&at).await?;
             let Some(mut merged) = copies.iter().flatten().next().cloned() else { return Some(()) };
             copies.iter().flatten().skip(1).for_each(|copy| merged.merge(copy));
+            let mut is_missing = copies.iter().any(|copy| copy.as_ref() != Some(&merged));
+            // A floor that has risen since the batches were checked postpones the fold.
+            copies.extend(checked.take().map(Some));
             if let Some(announcement) = rule.announcement(&merged, &copies) {
-                write(announcement).await.ok()?;
+                (merged, is_missing) = (announcement, true);
             } else if is_last && let Some(folded) = rule.fold(&merged) {
                 write(folded).await.ok()?;
                 count(&core.stats.rows_folded);
                 core.runtime.event("row_folded", at.token.0, rule.before.0);
-            } else if copies.iter().any(|copy| copy.as_ref() != Some(&merged)) {
-                write(merged).await.ok()?;
+                break;
             }
+            if is_missing {
+                write(merged.clone()).await.ok()?;
+            }
+            // The floor may be that of a node with a later purge horizon.
+            if !is_last && let Some(before) = merged.with_bytes(floor_max) {
+                self.check_batches(FoldScope { table: at.table, token: at.token, before }).await?;
+            }
+            checked = Some(merged);
         }
         if has_siblings {
             core.folded_rows.insert(at.table, &at.key, rule.before);

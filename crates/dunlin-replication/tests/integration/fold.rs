@@ -57,25 +57,28 @@ fn fold_waits_for_a_logged_batch_that_adds_an_old_element() {
     cluster.sim.run(async {
         let (began, removals) = (cluster.wall(), (0..100).map(|n| element(vec![n], n == 0)).collect());
         cluster.put(0, cluster.mutate("p", [write(removals)])).await.unwrap();
-        cluster.pause(61_000 + node.core.config.repair.purge_margin.as_secs() * 1000).await;
-        let horizon = Micros(began.0 + 500_000);
-        node.core.ranges.apply(table.id, RangeEvent::HorizonInherited(TokenRange::ALL, horizon));
+        cluster.pause(1000).await;
+        cluster.put(0, cluster.mutate("p", [write(vec![element(vec![200], false)])])).await.unwrap();
+        cluster.pause(64_000 + node.core.config.repair.purge_margin.as_secs() * 1000).await;
         let old =
-            Change { timestamp: Some(Micros(began.0 - 1000)), ..write(vec![element(vec![50, 1], true)]) };
+            Change { timestamp: Some(Micros(began.0 + 800_000)), ..write(vec![element(vec![50, 1], true)]) };
         let requests = [cluster.mutate("p", [old])];
         let mut batch = Box::pin(cluster.nodes[0].coordinator.put_logged(&requests));
         while cluster.nodes.iter().any(|node| node.hints.batches.count() == 0) {
             assert!(timeout(&*node.core.runtime, Duration::from_micros(500), &mut batch).await.is_none());
         }
         drop(batch);
-        for folded in [0, 1] {
+        // The second node's horizon is before the element, but it would fold up to the floor of the first.
+        for (node, horizon_us) in [(node, 3_000_000), (&cluster.nodes[0], 500_000)] {
+            let horizon = Micros(began.0 + horizon_us);
+            node.core.ranges.apply(table.id, RangeEvent::HorizonInherited(TokenRange::ALL, horizon));
             node.coordinator.fold_vnode(table, TokenRange::ALL, Micros(0), 0).await.unwrap();
-            assert_eq!(node.core.stats.rows_folded.load(Relaxed), folded);
-            if folded == 0 {
-                start_delivery(&cluster, 1);
-                cluster.pause(12_000).await;
-            }
+            assert_eq!(node.core.stats.rows_folded.load(Relaxed), 0);
         }
+        start_delivery(&cluster, 1);
+        cluster.pause(12_000).await;
+        node.coordinator.fold_vnode(table, TokenRange::ALL, Micros(0), 0).await.unwrap();
+        assert_eq!(node.core.stats.rows_folded.load(Relaxed), 1);
         let key = table.storage_key(&key("p"), &suffix(1)).unwrap();
         let at = KeyRef::new(table.id, cluster.layout.token(table, &key), key.as_bytes());
         let stored = node.core.local.read(at, None).await.unwrap().unwrap().decode().unwrap();
