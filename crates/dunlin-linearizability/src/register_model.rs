@@ -2,6 +2,9 @@
 //!
 //! A value may expire within an interval. The model lets it expire only when an operation requires that, which
 //! keeps it deterministic.
+//!
+//! An `INSERT` also writes a row marker with its TTL, which an `UPDATE` does not renew. If the time goes back between
+//! the two, the updated value expires first, and the row exists without a value until the marker expires.
 
 use crate::history::{RegisterCondition, RegisterOperation, RegisterResponse, RegisterRow};
 use crate::search::SequentialOperation;
@@ -14,6 +17,8 @@ use std::fmt;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct RegisterModel {
     rows: BTreeMap<u8, ModelValue>,
+    /// The row markers that may outlive their row's value, with their latest time of expiry.
+    markers: BTreeMap<u8, Nanos>,
     /// The last write time that a response showed.
     written: u64,
     /// The latest invocation so far.
@@ -27,6 +32,8 @@ struct ModelValue {
     value: u64,
     /// Earliest and latest time of expiry.
     expires: Option<(Nanos, Nanos)>,
+    /// Whether it was written together with the row marker.
+    is_inserted: bool,
 }
 
 /// An operation that took effect or may have.
@@ -51,15 +58,19 @@ impl RegisterModel {
         self.rows.get(&row).map(|stored| stored.value)
     }
 
+    fn exists(&self, row: u8) -> bool {
+        self.rows.contains_key(&row) || self.markers.contains_key(&row)
+    }
+
     fn satisfies(&self, conditions: &[(u8, RegisterCondition)]) -> bool {
         conditions.iter().all(|&(row, condition)| match condition {
-            RegisterCondition::Absent => self.value(row).is_none(),
-            RegisterCondition::Exists => self.value(row).is_some(),
+            RegisterCondition::Absent => !self.exists(row),
+            RegisterCondition::Exists => self.exists(row),
             RegisterCondition::Equals(value) => self.value(row) == Some(value),
         })
     }
 
-    /// Lets a row expire, if it has a TTL.
+    /// Lets the value of a row expire, if it has a TTL.
     fn expire(&mut self, row: u8) {
         if let Some((earliest, _)) = self.rows.get(&row).and_then(|stored| stored.expires) {
             self.expired = self.expired.max(earliest);
@@ -105,6 +116,7 @@ impl RegisterStep<'_> {
     fn expire_rows(&self, state: &mut RegisterModel) {
         let RegisterOperation { invoked, conditions, .. } = self.operation;
         state.rows.retain(|_, stored| stored.expires.is_none_or(|(_, latest)| *invoked <= latest));
+        state.markers.retain(|_, latest| *invoked <= *latest);
         self.shown().iter().filter(|(_, value)| value.is_none()).for_each(|(row, _)| state.expire(*row));
         for &(row, condition) in conditions {
             let must_be_absent = match self.condition_failed() {
@@ -113,8 +125,28 @@ impl RegisterStep<'_> {
             };
             if must_be_absent {
                 state.expire(row);
+                // A failed `IF v = ?` says nothing about the marker.
+                if condition == RegisterCondition::Exists || !self.condition_failed() {
+                    state.markers.remove(&row);
+                }
             }
         }
+    }
+
+    /// Writes the value of a row, or deletes the row.
+    fn write(&self, state: &mut RegisterModel, (row, value): RegisterRow) {
+        let RegisterOperation { invoked, conditions, ttl, .. } = self.operation;
+        let replaced = state.rows.remove(&row);
+        let Some(value) = value else {
+            state.markers.remove(&row);
+            return;
+        };
+        let is_inserted = conditions.contains(&(row, RegisterCondition::Absent));
+        state.rows.insert(row, ModelValue { value, expires: self.expiry(), is_inserted });
+        let marker = replaced.filter(|old| old.is_inserted && !is_inserted).and_then(|old| old.expires);
+        // Both expiry times are rounded alike, so the second that `latest` has for rounding does not count.
+        let expires = ttl.map_or(Nanos::MAX, |ttl| invoked.saturating_add(ttl).saturating_add(SECOND));
+        state.markers.extend(marker.filter(|(_, latest)| expires < *latest).map(|(_, latest)| (row, latest)));
     }
 }
 
@@ -145,11 +177,8 @@ impl SequentialOperation for RegisterStep<'_> {
             }
             state.written = written;
         }
-        for &(row, value) in operation.writes.iter().filter(|_| !self.condition_failed()) {
-            match value {
-                Some(value) => state.rows.insert(row, ModelValue { value, expires: self.expiry() }),
-                None => state.rows.remove(&row),
-            };
+        for &write in operation.writes.iter().filter(|_| !self.condition_failed()) {
+            self.write(&mut state, write);
         }
         state.invoked = state.invoked.max(operation.invoked);
         Some(state)

@@ -10,17 +10,17 @@ use dunlin_linearizability::history::{
     SerialHistory,
 };
 use dunlin_types::Consistency;
-use dunlin_types::time::SECOND;
+use dunlin_types::time::{Nanos, SECOND};
 
 const APPLIED: RegisterResponse = Applied(None);
 
-fn violated(history: &SerialHistory) -> Option<Rule> {
+fn violated(history: &SerialHistory, clocks_apart: Nanos) -> Option<Rule> {
     let assumptions = CheckAssumptions {
         mode: TableMode::LastWriteWins,
         copies: [3, 3],
         disks_lost: 0,
         sloppy: false,
-        clocks_apart: 0,
+        clocks_apart,
         in_real_time: true,
         fixed_replicas: true,
     };
@@ -28,11 +28,11 @@ fn violated(history: &SerialHistory) -> Option<Rule> {
 }
 
 fn register(operations: &[RegisterOperation]) -> Option<Rule> {
-    violated(&SerialHistory { registers: operations.to_vec(), counters: Vec::new() })
+    violated(&SerialHistory { registers: operations.to_vec(), counters: Vec::new() }, 0)
 }
 
 fn counter(operations: &[CounterOperation]) -> Option<Rule> {
-    violated(&SerialHistory { registers: Vec::new(), counters: operations.to_vec() })
+    violated(&SerialHistory { registers: Vec::new(), counters: operations.to_vec() }, 0)
 }
 
 fn operation(at: u64, response: RegisterResponse) -> RegisterOperation {
@@ -159,6 +159,24 @@ fn lease_lasts_for_its_ttl_and_stays_expired() {
     assert_eq!(then(&[lease(4, Absent, 2, Unknown), read(5, Some(2))]), Some(Rule::LeaseDuration));
     assert_eq!(then(&[read(15, Some(1))]), Some(Rule::LeaseDuration));
     assert_eq!(then(&[read(10, None), read(11, Some(1))]), Some(Rule::LeaseRevived));
+}
+
+#[test]
+fn row_outlives_its_renewed_value_only_if_the_time_may_go_back() {
+    let accepted = |clocks_apart, later: &[RegisterOperation]| {
+        let registers = [&[lease(1, Absent, 1, APPLIED)], later].concat();
+        violated(&SerialHistory { registers, counters: Vec::new() }, clocks_apart).is_none()
+    };
+    let fails = |at, condition| lease(at, condition, 9, NotApplied(vec![(0, None)]));
+    let renewed = |clocks_apart, later: &[RegisterOperation]| {
+        accepted(clocks_apart, &[&[lease(2, Equals(1), 2, APPLIED)], later].concat())
+    };
+    assert!(renewed(Nanos::MAX, &[fails(12, Equals(2)), fails(13, Absent), lease(14, Absent, 3, APPLIED)]));
+    assert!(renewed(Nanos::MAX, &[read(12, None), lease(13, Exists, 3, APPLIED), fails(30, Absent)]));
+    assert!(!renewed(Nanos::MAX, &[fails(12, Exists), fails(13, Absent)]));
+    assert!(!renewed(Nanos::MAX, &[lease(13, Absent, 3, APPLIED), fails(30, Absent)]));
+    assert!(!renewed(0, &[fails(12, Absent)]));
+    assert!(!accepted(Nanos::MAX, &[fails(12, Absent)]));
 }
 
 #[test]
