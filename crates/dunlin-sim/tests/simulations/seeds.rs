@@ -106,9 +106,10 @@ fn authenticated_native_drivers_are_checked_and_deterministic() {
         clients: 2,
         // They share a connection only if they use the same worker.
         workers: 1..=1,
-        keys: 12,
+        keys: 24,
         scans: 0.1,
         batches: 0.1,
+        faults: 12,
         ..SimOptions::draw(5000, None)
     };
     let plan = SimPlan::from_options(options);
