@@ -31,6 +31,8 @@ pub(super) struct RootsComparison {
     pub(super) snapshot: Option<RestoredTableTimes>,
     /// Time of the peer's last restore of the table; zero if there was none.
     pub(super) restored: Micros,
+    /// Identifies the peer's process.
+    run: u64,
 }
 
 impl Repairer {
@@ -55,7 +57,7 @@ impl Repairer {
         let mut rest = &usable[..];
         while !rest.is_empty() {
             let (roots, sizes) = self.read_roots(&hasher, params, exchange, rest).await?;
-            let RootsComparison { compared, differing, needs_resync, .. } =
+            let RootsComparison { compared, differing, needs_resync, run, .. } =
                 self.compare_roots(params, exchange.number, roots).await?;
             let (compared, later) = rest.split_at(compared);
             let (mut ended, mut differ) = (Vec::new(), Vec::new());
@@ -90,7 +92,7 @@ impl Repairer {
                 }
             }
             // Record the ranges that did complete, even if a later batch failed.
-            self.end(params, exchange, ended).await?;
+            self.end(params, exchange, run, ended).await?;
             result?;
             rest = later;
         }
@@ -151,29 +153,37 @@ impl Repairer {
         Ok((roots, sizes))
     }
 
-    /// Records on both sides that the exchange of `ranges` is complete. Both sides fsync before the repair
-    /// time advances.
+    /// Completes the exchange of `ranges` with the peer's `run`, and records the repair time of a repair on both sides.
+    /// Each receiving side fsyncs first, because a record is not sent to a replica that has it only in memory.
     async fn end(
         &self,
         params: ExchangeParams,
         exchange: ExchangeId,
+        run: u64,
         ranges: Vec<TokenRange>,
     ) -> Result<(), RepairError> {
-        if params.purpose != RepairPurpose::Repair || ranges.is_empty() {
+        let ExchangeParams { table, purpose, .. } = params;
+        if ranges.is_empty() {
             return Ok(());
         }
-        // Invariant S5: this also waits for the writes that were in progress during the exchange.
-        let table = params.table;
-        self.core.local.store.sync().await?;
-        self.reader.save_horizons(table).await.map_err(RepairError::Rejected)?;
-        // Invariant R1: tombstones are purged on the basis of this repair, so a later rollback of either side to before it
-        // must be detectable.
-        if !self.core.views.peer_sync().exchange_progress(params.host).await {
-            return Err(RepairError::Unreachable(
-                "the peer did not report its commit log position".to_owned(),
-            ));
+        if purpose.pulls() {
+            // Invariant S5: this also waits for the writes that were in progress during the exchange.
+            self.core.local.store.sync().await?;
         }
-        let request = RepairRequest::Ended { table, exchange: exchange.number, ranges: ranges.clone() };
+        if !purpose.pushes() {
+            return Ok(());
+        }
+        if purpose == RepairPurpose::Repair {
+            self.reader.save_horizons(table).await.map_err(RepairError::Rejected)?;
+            // Invariant R1: tombstones are purged on the basis of this repair, so a later rollback of either side to
+            // before it must be detectable.
+            if !self.core.views.peer_sync().exchange_progress(params.host).await {
+                return Err(RepairError::Unreachable(
+                    "the peer did not report its commit log position".to_owned(),
+                ));
+            }
+        }
+        let request = RepairRequest::Ended { table, exchange: exchange.number, run, ranges: ranges.clone() };
         match self.peer(params.host).request(request).await? {
             RepairResponse::Acknowledged => {
                 ranges.iter().for_each(|range| {
@@ -197,7 +207,7 @@ impl Repairer {
         for attempt in 1.. {
             let request = RepairRequest::Roots { layout, table, purpose, exchange, ranges: roots.clone() };
             match peer.request(request).await {
-                Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot, restores })
+                Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot, restores, run })
                     if (1..=roots.len()).contains(&(compared as usize)) =>
                 {
                     let horizon = differing.iter().map(|theirs| theirs.horizon).max().unwrap_or_default();
@@ -213,6 +223,7 @@ impl Repairer {
                         needs_resync,
                         snapshot,
                         restored: restores.own,
+                        run,
                     });
                 }
                 Ok(_) => return Err(RepairError::Protocol("invalid response to Roots")),

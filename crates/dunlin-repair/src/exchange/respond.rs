@@ -54,12 +54,15 @@ pub struct Responder {
     local: LocalReplica,
     cluster: Arc<dyn RepairClusterInfo>,
     reads: Semaphore,
+    /// Random number that differs after a restart.
+    run: u64,
 }
 
 impl Responder {
     /// Creates a responder over the local replica.
     pub fn new(reader: RepairReader, local: LocalReplica, cluster: Arc<dyn RepairClusterInfo>) -> Responder {
-        Responder { reader, local, cluster, reads: Semaphore::new(READS_MAX) }
+        let run = reader.runtime.random();
+        Responder { reader, local, cluster, reads: Semaphore::new(READS_MAX), run }
     }
 
     /// Handles one repair request from `from`. A request that exceeds a size limit is rejected.
@@ -124,18 +127,34 @@ impl Responder {
             }
             RepairRequest::Times => Ok(RepairResponse::Times(self.reader.member_times(from))),
             RepairRequest::Store { table, read_at, entries } => self.store(table, read_at, entries).await,
-            RepairRequest::Ended { table, exchange, ranges } => {
-                ensure(ranges.len() <= ROOTS_MAX)?;
-                // Invariant S5: the repair time may advance only once everything received in the exchange is durable.
-                self.local.store.sync().await.map_err(store_rejection)?;
-                self.reader.save_horizons(table).await?;
+            RepairRequest::Ended { table, exchange, run, ranges } => {
                 let exchange = ExchangeId { peer: from, side: ExchangeRole::Responder, number: exchange };
-                ranges.iter().for_each(|range| {
-                    self.reader.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange))
-                });
-                Ok(RepairResponse::Acknowledged)
+                self.end(table, exchange, run, &ranges).await.map(|()| RepairResponse::Acknowledged)
             }
         }
+    }
+
+    /// Makes the data durable that an exchange with the given `run` has seen here, and records the repair time.
+    async fn end(
+        &self,
+        table: TableId,
+        exchange: ExchangeId,
+        run: u64,
+        ranges: &[TokenRange],
+    ) -> Result<(), ReplicaRejection> {
+        ensure(ranges.len() <= ROOTS_MAX)?;
+        // Invariant R8: a crash may have lost writes that the exchange saw here before they were fsynced.
+        if run != self.run {
+            let reason = "it restarted during the exchange, which must be repeated";
+            return Err(ReplicaRejection::Failed(reason.to_owned()));
+        }
+        // Invariant S5: the repair time may advance only once everything received in the exchange is durable.
+        self.local.store.sync().await.map_err(store_rejection)?;
+        self.reader.save_horizons(table).await?;
+        ranges
+            .iter()
+            .for_each(|range| self.reader.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange)));
+        Ok(())
     }
 
     /// Invariant R2: rejects reads of a range in which this replica lost data, unless the exchange's purpose allows them.
@@ -232,7 +251,7 @@ impl Responder {
             .reader
             .ranges
             .read(|states| (states.restored_table(table), Box::new(states.restores(table))));
-        Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot, restores })
+        Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot, restores, run: self.run })
     }
 
     /// Admits a request that may have to hash a whole range.

@@ -99,15 +99,20 @@ impl Handover {
             }
         }
         for ((owner, table), ranges) in work {
+            let mut sent = Vec::new();
             let mut finished = |done: RangeRepairResult| {
                 // An owner rejects records while its ring or schema differs from this node's.
                 if done.outcome.records_rejected == 0 {
-                    self.done.insert((table, done.range.first, owner));
+                    sent.push((table, done.range.first, owner));
                 }
             };
             let params =
                 ExchangeParams { table, host: owner, layout: version, purpose: RepairPurpose::Handover };
             let result = repairer.compare(params, &ranges, None, &mut finished).await;
+            // After an error, the owner may not have fsynced these ranges.
+            if result.is_ok() {
+                self.done.extend(sent);
+            }
             if !result.as_ref().is_ok_and(|sent| sent.outcome.records_rejected == 0) {
                 *self.failures.entry(owner).or_default() += 1;
             }

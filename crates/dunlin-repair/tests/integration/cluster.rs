@@ -6,6 +6,7 @@ use dunlin_repair::Responder;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::hints::HintStore;
+use dunlin_replication::message::repair::RepairRequest;
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::view::current::Views;
 use dunlin_replication::view::{View, ViewParts};
@@ -23,6 +24,7 @@ use dunlin_types::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub const TABLE: TableId = TableId(7);
 
@@ -35,6 +37,8 @@ pub struct RepairClusterNode {
     pub core: Arc<ReplicationCore>,
     pub handler: Arc<ReplicaHandler>,
     pub hints: Arc<HintStore>,
+    /// If set, the request that ends an exchange reaches another responder than the earlier ones, as after a restart.
+    pub restarts: Arc<AtomicBool>,
 }
 
 pub struct RepairTestCluster {
@@ -224,12 +228,16 @@ fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
         }
     };
     drop(node.core.runtime.spawn("save-ranges", Box::pin(save)));
-    let responder = Arc::new(Responder::of(&repairer));
+    let responders = [(); 2].map(|()| Arc::new(Responder::of(&repairer)));
+    let restarts = Arc::new(AtomicBool::new(false));
+    let is_restarting = Arc::clone(&restarts);
     node.serve(move |replica, Envelope { from, fence, request }, _| {
         let ReplicaRequest::Repair(request) = request else { panic!("{request:?}") };
-        let responder = responder.clone();
+        let has_restarted =
+            is_restarting.load(Ordering::Relaxed) && matches!(request, RepairRequest::Ended { .. });
+        let responder = Arc::clone(&responders[usize::from(has_restarted)]);
         async move { responder.serve(replica.coordinator().core(), (from, fence), request).await }
     });
     let TestClusterNode { store, views, core, handler, hints, .. } = node;
-    RepairClusterNode { store, views, repairer, core, handler, hints }
+    RepairClusterNode { store, views, repairer, core, handler, hints, restarts }
 }

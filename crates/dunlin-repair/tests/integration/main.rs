@@ -104,6 +104,33 @@ fn failed_exchange_records_no_repair_time() {
     assert!(ranges.repaired_at(TABLE, range, &[host(2)].into()).is_ok());
 }
 
+#[test]
+fn exchange_with_a_peer_that_restarts_records_no_repair_time() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.nodes[1].restarts.store(true, Ordering::Relaxed);
+    let report = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
+    assert!(!report.is_complete());
+    let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
+    let ranges = &cluster.nodes[0].core.ranges;
+    assert_eq!(ranges.repaired_at(TABLE, range, &[host(1)].into()), Err(host(1)));
+    assert!(ranges.repaired_at(TABLE, range, &[host(2)].into()).is_ok());
+}
+
+#[test]
+fn handover_to_an_owner_that_restarts_does_not_count() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    cluster.grow(&[0, 1, 2, 3]);
+    cluster.nodes.iter().for_each(|node| node.restarts.store(true, Ordering::Relaxed));
+    let (node, lost) = (&cluster.nodes[0], BTreeSet::new());
+    let layout = LayoutStamp::of(&cluster.layouts[1]);
+    let ignore = |_: &TransferProgress| {};
+    let sync = transfer::sync_layout(&node.repairer, layout, &lost, &ignore);
+    let synced = cluster.sim.run(timeout(&*node.core.runtime, Duration::from_secs(5), sync));
+    assert!(synced.is_none());
+    cluster.nodes.iter().for_each(|node| node.restarts.store(false, Ordering::Relaxed));
+    cluster.sync(0).unwrap();
+}
+
 /// Sets a node's purge horizon, as if tombstones written before `before` had been purged.
 fn purged(cluster: &RepairTestCluster, node: usize, before: u64) {
     let layout = &cluster.layouts[0];

@@ -262,12 +262,14 @@ pub enum RepairRequest {
         entries: Vec<ScannedRecord>,
     },
     /// Reports that the exchange is complete for some ranges: each side has everything that the other had at
-    /// its start. Response: `Acknowledged`.
+    /// its start, or in a handover, the responder has. Response: `Acknowledged`, once the responder has fsynced.
     Ended {
         /// Table that was repaired.
         table: TableId,
         /// Exchange id, as sent in `Roots`.
         exchange: u64,
+        /// The responder's run, as returned in [`RepairResponse::Differ`]. Any other run rejects the request.
+        run: u64,
         /// Completed ranges; at most [`ROOTS_MAX`].
         ranges: Vec<TokenRange>,
     },
@@ -330,6 +332,8 @@ pub enum RepairResponse {
         snapshot: Option<RestoredTableTimes>,
         /// The restores of the table that the responder knows of.
         restores: Box<TableRestores>,
+        /// Random number that identifies the responder's process, to be repeated in `Ended`.
+        run: u64,
     },
     /// Digests of the requested tree nodes, in request order.
     Nodes(Vec<RepairDigest>),

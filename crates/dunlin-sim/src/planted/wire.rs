@@ -183,10 +183,15 @@ fn fake_response(bug: Bug, request: &ReplicaRequest) -> Option<ReplicaResponse> 
                     needs_resync: Vec::new(),
                     snapshot: None,
                     restores: Box::default(),
+                    run: 0,
                 }))
             }
             _ => None,
         },
+        // The peer would reject the run of the fake response above.
+        (_, ReplicaRequest::Repair(RepairRequest::Ended { run: 0, .. })) => {
+            Some(ReplicaResponse::Repair(RepairResponse::Acknowledged))
+        }
         _ => None,
     }
 }
