@@ -9,6 +9,7 @@ use crate::stream::{self, ClientStream, LINGER};
 use crate::timeouts::PeerAction;
 use dunlin_query::ClientServices;
 use dunlin_query::connected::ConnectedClient;
+use dunlin_types::MonoTime;
 use dunlin_types::runtime::{boxed, timeout};
 use std::future::poll_fn;
 use std::io;
@@ -19,6 +20,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
+/// Minimum time between two checks for a reset of a connection that is not being read.
+const RESET_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 /// A client connection that speaks the protocol of codec `C`.
 pub(crate) struct ConnectionDriver<S, C> {
     stream: S,
@@ -28,13 +32,22 @@ pub(crate) struct ConnectionDriver<S, C> {
     starts_left: u32,
     /// Bytes were read since the last check for whether to send an immediate TCP ACK.
     unacknowledged: bool,
+    /// Earliest time of the next check for a reset.
+    reset_check_at: MonoTime,
 }
 
 impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
     /// Creates the driver for a newly accepted connection.
     pub fn with_codec(stream: S, services: Arc<ClientServices>, codec: C) -> ConnectionDriver<S, C> {
         let state = ConnectionState::new(services);
-        ConnectionDriver { stream, codec, state, starts_left: C::STARTS_PER_YIELD, unacknowledged: false }
+        ConnectionDriver {
+            stream,
+            codec,
+            state,
+            starts_left: C::STARTS_PER_YIELD,
+            unacknowledged: false,
+            reset_check_at: MonoTime(0),
+        }
     }
 
     /// Returns the identity and statistics of the connected client.
@@ -144,6 +157,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         progress |= self.codec.poll_requests(&mut self.state, context).is_ready();
         self.state.must_yield |= self.codec.client().pacer.is_due();
         progress |= self.send(context)?;
+        self.check_for_reset()?;
         if self.awaits_input()
             && (self.codec.poll_eviction(context).is_ready() || self.poll_read(context)?.is_ready())
         {
@@ -159,6 +173,21 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
             return Poll::Ready(Ok(()));
         }
         self.poll_timeouts(context)
+    }
+
+    /// Fails if the connection was reset while requests run and the stream is not being read. Otherwise only the write
+    /// of a response would reveal that, and a long read may have none for any length of time. Such a read wakes the
+    /// task regularly, so no timer is needed.
+    fn check_for_reset(&mut self) -> io::Result<()> {
+        if self.awaits_input() || self.codec.is_idle() {
+            return Ok(());
+        }
+        let now = self.state.services.runtime().mono();
+        if now < self.reset_check_at {
+            return Ok(());
+        }
+        self.reset_check_at = now.after(RESET_CHECK_INTERVAL);
+        if self.stream.is_reset() { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(()) }
     }
 
     fn set_client_gone(&self, delay: Duration) {

@@ -20,6 +20,10 @@ pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin + Send {
     /// peer that sends small segments waits for it before sending more. Call this when a read produces no
     /// response, such as the newline after a statement or a partial statement.
     fn acknowledge(&self);
+
+    /// Returns whether the connection was reset or lost, even if there is unread input. A peer that has only closed
+    /// its sending side does not count. This may be a system call.
+    fn is_reset(&self) -> bool;
 }
 
 impl ClientStream for TcpStream {
@@ -28,16 +32,28 @@ impl ClientStream for TcpStream {
         // Only an optimisation, so errors are ignored.
         let _ = self.set_quickack(true);
     }
+
+    fn is_reset(&self) -> bool {
+        self.peer_addr().is_err()
+    }
 }
 
 impl ClientStream for DuplexStream {
     fn acknowledge(&self) {}
+
+    fn is_reset(&self) -> bool {
+        false
+    }
 }
 
 /// Boxed, because otherwise every future that the stream passes through would embed the large TLS state.
 impl ClientStream for Box<TlsStream<TcpStream>> {
     fn acknowledge(&self) {
         self.get_ref().0.acknowledge();
+    }
+
+    fn is_reset(&self) -> bool {
+        self.get_ref().0.is_reset()
     }
 }
 

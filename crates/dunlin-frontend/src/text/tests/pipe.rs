@@ -3,7 +3,7 @@
 use crate::stream::ClientStream;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 
@@ -13,19 +13,28 @@ pub(crate) struct TestPipe {
     pub acknowledged: Arc<AtomicUsize>,
     /// Makes flushes stay pending, as they do with TLS while the peer is not reading.
     pub stalls_flush: bool,
+    /// Whether the peer has reset the connection.
+    pub is_reset: Arc<AtomicBool>,
 }
 
 impl TestPipe {
     /// Returns the client and server ends of a new connection.
     pub fn open() -> (DuplexStream, TestPipe) {
         let (ours, stream) = tokio::io::duplex(4096);
-        (ours, TestPipe { stream, acknowledged: Arc::default(), stalls_flush: false })
+        (
+            ours,
+            TestPipe { stream, acknowledged: Arc::default(), stalls_flush: false, is_reset: Arc::default() },
+        )
     }
 }
 
 impl ClientStream for TestPipe {
     fn acknowledge(&self) {
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn is_reset(&self) -> bool {
+        self.is_reset.load(Ordering::Relaxed)
     }
 }
 

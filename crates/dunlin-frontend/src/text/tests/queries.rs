@@ -1,9 +1,10 @@
 //! Tests of filters, aggregates and `GROUP BY`.
 
+use super::pipe::TestPipe;
 use super::{TestNode, run};
 use crate::receive_budget::ReceiveBudget;
 use crate::text::TextSession;
-use crate::text::connection::serve_in_memory;
+use crate::text::connection::{TextConnection, serve_in_memory};
 use dunlin_cql::Body;
 use dunlin_query::ClientSettings;
 use std::sync::Arc;
@@ -200,6 +201,27 @@ fn long_aggregate_frees_its_permit_and_ends_with_its_connection() {
         let mut reply = String::new();
         client.read_to_string(&mut reply).await.unwrap();
         assert!(reply.contains("the read was cancelled"), "{reply}");
+        assert_eq!(services.long_reads.available_permits(), free);
+    });
+}
+
+#[test]
+fn reset_ends_a_long_aggregate_although_statements_wait_behind_it() {
+    run(async {
+        let node = TestNode::start().await;
+        node.store.scan_ms.store(60_000, Ordering::Relaxed);
+        let (services, (mut client, server)) = (&node.services, TestPipe::open());
+        let (free, is_reset) = (services.long_reads.available_permits(), Arc::clone(&server.is_reset));
+        let receiving = ReceiveBudget::new(1 << 20, Arc::clone(services.runtime()));
+        let connection = TextConnection::new(server, Arc::clone(services), receiving);
+        let served = tokio::spawn(connection.run(std::future::pending()));
+        client.write_all("SELECT count(*) FROM kv USING TIMEOUT 60s;".repeat(2).as_bytes()).await.unwrap();
+        for _ in (0..3000).take_while(|_| services.long_reads.available_permits() == free) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        is_reset.store(true, Ordering::Relaxed);
+        let outcome = tokio::time::timeout(Duration::from_secs(30), served).await.unwrap().unwrap();
+        assert_eq!(outcome.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
         assert_eq!(services.long_reads.available_permits(), free);
     });
 }
