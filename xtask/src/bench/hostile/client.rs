@@ -2,6 +2,7 @@
 
 use super::generator::HostileCase;
 use anyhow::{Result, ensure};
+use socket2::SockRef;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
@@ -72,6 +73,11 @@ impl HostileClient {
             if self.is_native { request(case, &statement) } else { format!("{};\n", case.text).into_bytes() };
         let mut output = self.input.get_ref().try_clone().ok()?;
         output.set_read_timeout(Some(FLOOD_TIME)).ok()?;
+        if copies > 1 {
+            // Disconnect with a reset. An orderly close arrives behind the waiting statements, and looks like a client
+            // that still reads, so the node must go on until its next response.
+            SockRef::from(&output).set_linger(Some(Duration::ZERO)).ok()?;
+        }
         let (started, mut first) = (Instant::now(), None);
         std::thread::scope(|scope| {
             scope.spawn(move || (0..copies).all(|_| output.write_all(&request).is_ok()));

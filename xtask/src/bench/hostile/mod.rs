@@ -36,17 +36,29 @@ pub struct HostileBench {
 impl HostileBench {
     /// Runs the fuzzer.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
-        let cluster = start(work)?;
+        let mut cluster = start(work)?;
         let first = self.seed.unwrap_or(UNIX_EPOCH.elapsed()?.as_secs() * 1000);
         let (started, mut answered, mut invalid, mut failed) = (Instant::now(), 0, 0, Vec::new());
         for seed in first.. {
+            if seed > first && started.elapsed().as_secs() >= self.seconds {
+                break;
+            }
             let case = StatementGenerator(seed).case();
             let replay = || format!("replay with --seed {seed} --seconds 0: {case}");
-            // A node whose worker is blocked would not handle SIGTERM.
-            let kill =
-                |_: &anyhow::Error| (1..=NODES).for_each(|node| _ = cluster.signal(node, Signal::KILL));
-            let cost = measure(&cluster, &case).inspect_err(kill).with_context(replay)?;
-            let CaseCost { reply, work_ms, task, growth_mib } = cost;
+            let CaseCost { reply, work_ms, task, growth_mib } = match measure(&cluster, &case) {
+                Ok(cost) => cost,
+                Err(error) => {
+                    println!("seed {seed}: {error:#}; see {}\nFAILED; {}", cluster.dir.display(), replay());
+                    failed.push(seed);
+                    for node in 1..=NODES {
+                        // A node whose worker is blocked would not handle SIGTERM.
+                        let _ = cluster.signal(node, Signal::KILL);
+                    }
+                    drop(cluster);
+                    cluster = start(work)?;
+                    continue;
+                }
+            };
             let is_invalid =
                 |reply: &str| reply.starts_with("ERROR\tINVALID") || reply.starts_with("ERROR\tSYNTAX");
             answered += usize::from(reply.is_some());
@@ -62,11 +74,8 @@ impl HostileBench {
                 println!("FAILED; {}", replay());
                 failed.push(seed);
             }
-            if started.elapsed().as_secs() >= self.seconds {
-                break;
-            }
         }
-        ensure!(failed.is_empty(), "seeds {failed:?} blocked a worker or took much memory");
+        ensure!(failed.is_empty(), "seeds {failed:?} failed: see the lines marked FAILED");
         ensure!(answered < 20 || invalid * 5 <= answered, "{invalid} of {answered} statements were invalid");
         cluster.remove()
     }
