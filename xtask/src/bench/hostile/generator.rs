@@ -174,10 +174,13 @@ impl StatementGenerator {
         let batched = is_batched.then(|| self.count(bytes, 10_000));
         bytes *= batched.unwrap_or(1);
         let reads_large_values = kind == 'c' || kind == 'r' && partitions != "k = 0";
+        // A list element takes two bytes of text, and at least ten times as many with its position and timestamp.
+        let expansion = if text.contains("[0,0") { 10 } else { 1 };
+        let rows = if text.contains("c IN (") { 4 } else { 1 };
         HostileCase {
             copies: self.pick(&[1, 8, 128]).min(REPEATED_BYTES_MAX / bytes).max(1),
             is_prepared: is_native && text.len() < 1 << 20 && self.pick(&[false, true]),
-            has_large_values: reads_large_values || has_grants && bytes >= 1 << 20,
+            has_large_values: reads_large_values || has_grants && bytes * expansion * rows >= 1 << 20,
             text,
             values,
             batched,
