@@ -4,7 +4,7 @@ use crate::support::{EngineDriver, EngineTestRng, TABLES, all, key, latest, tiny
 use dunlin_storage::{MaintenanceLane, PurgeRule};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_types::record::row::Row;
-use dunlin_types::record::{LwwRecord, SiblingSet};
+use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordValue, TokenRange,
@@ -117,7 +117,12 @@ fn expired_cells_of_live_rows_are_freed() {
         allow_purge(&driver, 51);
         idle(&driver);
         assert!(disk_bytes(&driver) < full / 5, "{strategy:?}, siblings: {in_siblings}");
-        let expected = row(value(11, None, None));
+        let mut expected = row(value(11, None, None));
+        if !in_siblings {
+            let data = Some(Row::encode_write([(2, None)].into_iter()));
+            expected = Record::Latest(LwwRecord::row(Origin::Client, &value(11, None, data)));
+            expected.merge(&cell(1, value(10, None, Some("name".into()))));
+        }
         assert_eq!(all(driver.engine()).values().filter(|row| **row == expected).count() as u64, KEYS);
     }
 }

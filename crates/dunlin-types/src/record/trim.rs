@@ -1,9 +1,11 @@
 //! Removal of expired data from records that are still live: expired cells of a row, and expired siblings.
 //!
-//! Expired data becomes a tombstone with the same write time (and the same dot). That has three consequences:
+//! Expired data becomes a tombstone with the same write time (and the same dot). That has these consequences:
 //!
 //! - The tombstone shadows everything that the expired value did, so nothing older can reappear.
 //! - A trimmed record wins a merge with its untrimmed copy, so replicas that trim at different times converge.
+//! - In a last_write_wins row it gets the least origin, and so loses to any other tombstone with its write time, as
+//!   the value did. Trimming one SSTable therefore does not replace a tombstone in another.
 //! - Trimming at one time and then at a later one equals trimming at the later one. Repair therefore compares
 //!   records as trimmed at a common time, whatever each replica has compacted so far.
 //!
@@ -49,7 +51,7 @@ pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Trimmed, DecodeError
     match &mut record {
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {}
         Record::Latest(latest) => {
-            if let Some(row) = trimmed.trim_row(latest.origin, &latest.value, before) {
+            if let Some(row) = trimmed.trim_row(latest.origin, &latest.value, before, Some(Origin::Client)) {
                 *latest = LwwRecord::from_row(&row);
             }
         }
@@ -57,7 +59,7 @@ pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Trimmed, DecodeError
             for (dot, value) in set.values_mut() {
                 let origin = Origin::Node(dot.actor.host);
                 // Invariant V6: the sibling keeps its time and origin, so its encoding only shrinks, and it wins a merge.
-                if let Some(row) = trimmed.trim_row(origin, value, before) {
+                if let Some(row) = trimmed.trim_row(origin, value, before, None) {
                     *value = row.to_value(value.written, origin);
                 }
             }
@@ -114,12 +116,21 @@ impl Trimmed {
     }
 
     /// Returns the row without its expired cells; `None` if it has none. A corrupt row is left for reads to
-    /// report.
-    fn trim_row(&mut self, origin: Origin, value: &RecordValue, before: Micros) -> Option<Row> {
+    /// report. The new tombstones get `new_origin`, if there is one.
+    fn trim_row(
+        &mut self,
+        origin: Origin,
+        value: &RecordValue,
+        before: Micros,
+        new_origin: Option<Origin>,
+    ) -> Option<Row> {
         let mut row = Row::decode(origin, value).ok()?;
         let mut changed = false;
-        for cell in row.values_mut() {
-            changed |= self.trim_value(cell, before);
+        for (cell_origin, cell) in row.values_mut() {
+            if self.trim_value(cell, before) {
+                *cell_origin = new_origin.unwrap_or(*cell_origin);
+                changed = true;
+            }
         }
         changed.then_some(row)
     }
@@ -229,6 +240,20 @@ mod tests {
                     prop_assert_eq!(trim(&record, other) == trim(&record, before), within);
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_trimmed_cell_does_not_replace_a_tombstone_with_its_write_time() {
+        let record = Record::Latest(row(&[(1, 1, None), (3, 5, Some(6))]));
+        for origin in [Origin::Client, Origin::Backdated(Micros(6)), Origin::Node(HostId([1; 16]))] {
+            let value = RecordValue::tombstone(Micros(5));
+            let deletion = Row::from_iter([RowCell { column: 3, path: Bytes::new(), origin, value }]);
+            let deletion = Record::Latest(LwwRecord::from_row(&deletion));
+            let (mut untrimmed, mut trimmed) = (record.clone(), trim(&record, 7));
+            untrimmed.merge(&deletion);
+            trimmed.merge(&deletion);
+            assert_eq!(trimmed, untrimmed, "{origin:?}");
         }
     }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Origin {
     /// The client chose the timestamp. The order of such writes does not depend on which node coordinated them.
+    /// Also the origin of a [trimmed](super::trim) cell, because it is the least.
     Client,
     /// The client chose a timestamp far in the past for a row or cell tombstone. Holds the *local deletion time*:
     /// the coordinator's wall clock time, from which `gc_grace_seconds` count.
