@@ -3,7 +3,7 @@
 use crate::support::{EngineDriver, EngineTestRng, TABLES, all, key, latest, tiny};
 use dunlin_storage::{MaintenanceLane, PurgeRule};
 use dunlin_testkit::engine::EngineExt;
-use dunlin_types::record::row::Row;
+use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
 use dunlin_types::schema::Compaction;
 use dunlin_types::{
@@ -119,8 +119,9 @@ fn expired_cells_of_live_rows_are_freed() {
         assert!(disk_bytes(&driver) < full / 5, "{strategy:?}, siblings: {in_siblings}");
         let mut expected = row(value(11, None, None));
         if !in_siblings {
-            let data = Some(Row::encode_write([(2, None)].into_iter()));
-            expected = Record::Latest(LwwRecord::row(Origin::Client, &value(11, None, data)));
+            let (path, origin) = (bytes::Bytes::new(), Origin::Node(HOST));
+            let trimmed = RowCell { column: 2, path, origin, value: value(11, Some(50), None) };
+            expected = Record::Latest(LwwRecord::from_row(&Row::from_iter([trimmed])));
             expected.merge(&cell(1, value(10, None, Some("name".into()))));
         }
         assert_eq!(all(driver.engine()).values().filter(|row| **row == expected).count() as u64, KEYS);

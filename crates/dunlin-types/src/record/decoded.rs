@@ -294,7 +294,8 @@ impl<T> Visitor<'_> for RecordVisitor<T> {
 }
 
 /// The record of a `conflicts = 'last_write_wins'` table. Two versions of a cell are compared by write time, then
-/// tombstone over value, then origin, then expiry, then value bytes; the largest wins.
+/// tombstone over value, then origin, then expiry, then value bytes; the largest wins. A [trimmed](super::trim) cell
+/// counts as a value with the largest bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LwwRecord {
     /// Origin of the latest write.

@@ -4,12 +4,12 @@
 //!
 //! - The tombstone shadows everything that the expired value did, so nothing older can reappear.
 //! - A trimmed record wins a merge with its untrimmed copy, so replicas that trim at different times converge.
-//! - In a last_write_wins row it gets the least origin, and so loses to any other tombstone with its write time, as
-//!   the value did. Trimming one SSTable therefore does not replace a tombstone in another.
+//! - In a last_write_wins row it keeps the origin and the expiry, and so loses to the tombstones and the later
+//!   expiring values that the value lost to. Trimming one SSTable or replica therefore deletes nothing in another.
 //! - Trimming at one time and then at a later one equals trimming at the later one. Repair therefore compares
 //!   records as trimmed at a common time, whatever each replica has compacted so far.
 //!
-//! A cell tombstone stays until its column is written or its row is purged: at most about 30 bytes per
+//! A cell tombstone stays until its column is written or its row is purged: at most about 40 bytes per
 //! column. The tombstones of elements are [folded](super::fold).
 
 use super::decoded::{LwwRecord, Record};
@@ -51,7 +51,7 @@ pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Trimmed, DecodeError
     match &mut record {
         Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {}
         Record::Latest(latest) => {
-            if let Some(row) = trimmed.trim_row(latest.origin, &latest.value, before, Some(Origin::Client)) {
+            if let Some(row) = trimmed.trim_row(latest.origin, &latest.value, before, true) {
                 *latest = LwwRecord::from_row(&row);
             }
         }
@@ -59,7 +59,7 @@ pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Trimmed, DecodeError
             for (dot, value) in set.values_mut() {
                 let origin = Origin::Node(dot.actor.host);
                 // Invariant V6: the sibling keeps its time and origin, so its encoding only shrinks, and it wins a merge.
-                if let Some(row) = trimmed.trim_row(origin, value, before, None) {
+                if let Some(row) = trimmed.trim_row(origin, value, before, false) {
                     *value = row.to_value(value.written, origin);
                 }
             }
@@ -104,33 +104,30 @@ fn earliest_expiry(bytes: &[u8]) -> Result<Option<Micros>, DecodeError> {
 
 impl Trimmed {
     /// Turns an expired value into a tombstone and returns whether it did.
-    fn trim_value(&mut self, value: &mut RecordValue, before: Micros) -> bool {
+    fn trim_value(&mut self, value: &mut RecordValue, before: Micros, keeps_expiry: bool) -> bool {
         let Some(expires) = value.expires.filter(|_| value.data.is_some()) else { return false };
         if expires >= before {
             self.next_expiry = Some(self.next_expiry.map_or(expires, |next| next.min(expires)));
             return false;
         }
         self.last_expiry = self.last_expiry.max(Some(expires));
-        (value.expires, value.data) = (None, None);
+        (value.expires, value.data) = (keeps_expiry.then_some(expires), None);
         true
     }
 
     /// Returns the row without its expired cells; `None` if it has none. A corrupt row is left for reads to
-    /// report. The new tombstones get `new_origin`, if there is one.
+    /// report. With `keeps_expiry`, the new tombstones have the expiry of their values.
     fn trim_row(
         &mut self,
         origin: Origin,
         value: &RecordValue,
         before: Micros,
-        new_origin: Option<Origin>,
+        keeps_expiry: bool,
     ) -> Option<Row> {
         let mut row = Row::decode(origin, value).ok()?;
         let mut changed = false;
-        for (cell_origin, cell) in row.values_mut() {
-            if self.trim_value(cell, before) {
-                *cell_origin = new_origin.unwrap_or(*cell_origin);
-                changed = true;
-            }
+        for cell in row.values_mut() {
+            changed |= self.trim_value(cell, before, keeps_expiry);
         }
         changed.then_some(row)
     }
@@ -213,6 +210,17 @@ mod tests {
         }
 
         #[test]
+        fn trimming_commutes_with_merging(mut a in writes(), b in writes(), before in 5u64..13) {
+            // Another column, because a row with a single cell is not trimmed.
+            a.push((4, 1, None));
+            let (a, b) = (Record::Latest(row(&a)), Record::Latest(row(&b)));
+            let (mut untrimmed, mut trimmed) = (a.clone(), trim(&a, before));
+            untrimmed.merge(&b);
+            trimmed.merge(&b);
+            prop_assert_eq!(trim(&trimmed, before), trim(&untrimmed, before));
+        }
+
+        #[test]
         fn expiry_as_deletion_hides_the_same_cells_at_any_earlier_time(a in writes(), b in writes(), now in 5u64..13) {
             for record in records(&a, &b) {
                 let (now, mut merged) = (Micros(now), record.clone());
@@ -255,6 +263,14 @@ mod tests {
             trimmed.merge(&deletion);
             assert_eq!(trimmed, untrimmed, "{origin:?}");
         }
+    }
+
+    #[test]
+    fn a_trimmed_cell_does_not_delete_a_value_with_its_write_time_that_expires_later() {
+        let extended = Record::Latest(row(&[(3, 5, Some(9))]));
+        let mut record = trim(&Record::Latest(row(&[(3, 5, Some(6))])), 7);
+        record.merge(&extended);
+        assert_eq!(record, extended);
     }
 
     #[test]

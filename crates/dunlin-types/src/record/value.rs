@@ -9,7 +9,6 @@ use bytes::Bytes;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Origin {
     /// The client chose the timestamp. The order of such writes does not depend on which node coordinated them.
-    /// Also the origin of a [trimmed](super::trim) cell, because it is the least.
     Client,
     /// The client chose a timestamp far in the past for a row or cell tombstone. Holds the *local deletion time*:
     /// the coordinator's wall clock time, from which `gc_grace_seconds` count.
@@ -132,9 +131,13 @@ impl<'a> RawValue<'a> {
     /// At equal timestamps a tombstone beats every value, regardless of origin, so `DELETE USING TIMESTAMP t`
     /// deletes data written at `t`. Between clients' timestamps the origin is equal, which leaves Cassandra's rule:
     /// a value with a TTL, then the later expiry, then the greater unsigned bytes.
+    ///
+    /// A tombstone with an expiry is a [trimmed](super::trim) value. It ranks just above the values with its origin
+    /// and expiry, so it loses to a value that expires later, as it did before it was trimmed.
     #[inline]
     pub(super) fn rank(self) -> impl Ord + 'a {
-        (self.written, self.data.is_none(), self.origin, self.expires, self.data)
+        let is_deletion = self.data.is_none() && self.expires.is_none();
+        (self.written, is_deletion, self.origin, self.expires, self.data.is_none(), self.data)
     }
 
     /// Appends the write time, expiry and payload.

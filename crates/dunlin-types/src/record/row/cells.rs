@@ -178,9 +178,9 @@ impl Row {
         self.cells.iter().any(|cell| cell.value.visible(now).is_some())
     }
 
-    /// Returns mutable references to the origins and values of the cells; their column numbers cannot be changed.
-    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = (&mut Origin, &mut RecordValue)> {
-        self.cells.iter_mut().map(|cell| (&mut cell.origin, &mut cell.value))
+    /// Returns mutable references to the cell values; their column numbers cannot be changed.
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut RecordValue> {
+        self.cells.iter_mut().map(|cell| &mut cell.value)
     }
 
     /// Removes the cells and the row tombstone that are not later than `deleted`. Returns whether any remain.
