@@ -32,7 +32,7 @@ use dunlin_types::{Record, Token};
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum FilterDecision {
     Unchanged,
-    /// Write this shorter record instead. If it includes the versions in other SSTables, it takes over the log
+    /// Write this trimmed record instead. If it includes the versions in other SSTables, it takes over the log
     /// position of their last change, because a later garbage collection may drop them.
     Replaced(Bytes, LogPosition),
     /// Drop the entry, because other SSTables already contain or supersede it. Holds the size in bytes that
