@@ -127,9 +127,11 @@ impl SimCluster {
         trial.set_capacity(None);
         if Engine::open(Arc::new(trial), EngineOptions::small()).is_err() {
             *self.machine(machine).needs_offline_scrub.lock() = true;
-            if *self.machine(machine).had_corrupt_sstable.lock() {
-                self.scrub_tables_later(machine, lasts);
-            }
+        }
+        // An older or rebuilt manifest may list a corrupt SSTable that a scrub replaced but whose deletion was not yet
+        // durable.
+        if *self.machine(machine).had_corrupt_sstable.lock() {
+            self.scrub_tables_later(machine, lasts);
         }
         self.start_later(machine, lasts);
     }
