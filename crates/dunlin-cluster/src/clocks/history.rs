@@ -22,7 +22,7 @@ const OFFSETS_MAX: usize = 32;
 pub(crate) struct ClockHistory {
     pub(crate) epoch: ClockEpoch,
     /// Highest confirmed time of the epoch.
-    highest: Micros,
+    pub(super) highest: Micros,
     /// Offsets from the monotonic clock, each with the monotonic time until which it lasted. Both are ascending.
     offsets: Vec<(i64, i64)>,
     /// Monotonic time until which a step back counts as the one with which the epoch began.

@@ -39,6 +39,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 const VOTE_ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// Change of this node's clock, in microseconds, from which the votes are counted again.
 const STEP_MIN_US: u64 = 250_000;
+/// Distance from the highest time in the history, in microseconds, within which a time adds nothing to it.
+const RECORDED_WITHIN_US: u64 = 1_000_000;
 /// Span of clocks that confirms no time.
 const UNCONFIRMED: (i64, i64) = (i64::MIN, i64::MAX);
 
@@ -54,6 +56,9 @@ struct Readings {
     peers: Mutex<PeerClocks>,
     /// Lock order: before `peers`.
     history: Mutex<ClockHistory>,
+    /// Copies of the epoch's number and highest time. Call [`ClusterClock::publish`] after each change of `history`.
+    epoch_number: AtomicU64,
+    highest_us: AtomicU64,
     /// Lower bound (`latest` is the upper) to which the local wall clock is clamped to get the median of all
     /// nodes' clocks, as an offset from the monotonic clock in microseconds.
     earliest: AtomicI64,
@@ -107,6 +112,8 @@ impl ClusterClock {
         let shared = Arc::new(Readings {
             peers: Mutex::default(),
             history: Mutex::default(),
+            epoch_number: AtomicU64::new(0),
+            highest_us: AtomicU64::new(0),
             earliest: earliest.into(),
             latest: latest.into(),
             majority: (UNCONFIRMED.0.into(), UNCONFIRMED.1.into()),
@@ -146,7 +153,7 @@ impl ClusterClock {
         sent: MonoTime,
         received: MonoTime,
     ) {
-        self.shared.history.lock().adopt(micros(received), sample.epoch);
+        self.change_history(|history| history.adopt(micros(received), sample.epoch));
         let took = received.since(sent);
         let Ok(wall) = i64::try_from(sample.wall.0) else { return };
         if took > VOTE_ROUND_TRIP_MAX {
@@ -188,12 +195,25 @@ impl ClusterClock {
             let mono = micros(self.mono());
             history.observe(mono, time, offset_of(time, mono));
         }
+        self.publish(&history);
         history
     }
 
     /// Sets the history that an earlier process has saved.
     pub(crate) fn set_history(&self, history: ClockHistory) {
-        *self.shared.history.lock() = history;
+        self.change_history(|present| *present = history);
+    }
+
+    fn change_history(&self, change: impl FnOnce(&mut ClockHistory)) {
+        let mut history = self.shared.history.lock();
+        change(&mut history);
+        self.publish(&history);
+    }
+
+    /// Copies from the locked history what is read without the lock. Whoever sees the time also sees its epoch.
+    fn publish(&self, history: &ClockHistory) {
+        self.shared.epoch_number.store(history.epoch.number, Ordering::Relaxed);
+        self.shared.highest_us.store(history.highest.0, Ordering::Release);
     }
 
     pub(crate) fn set_late_start(&self, time: Micros) {
@@ -343,7 +363,11 @@ impl Clock for ClusterClock {
         self.history().epoch
     }
 
+    /// Takes no lock while the time is close to the highest recorded one, and so has not stepped.
     fn wall_epoch(&self) -> u64 {
+        if self.wall().0.abs_diff(self.shared.highest_us.load(Ordering::Acquire)) <= RECORDED_WITHIN_US {
+            return self.shared.epoch_number.load(Ordering::Relaxed);
+        }
         let history = self.history();
         history.epoch.number.saturating_add(u64::from(history.is_step_back(self.wall())))
     }
@@ -576,6 +600,18 @@ mod tests {
             node.0.mono.fetch_add(1_000_000, Ordering::Relaxed);
             assert_eq!(error(&node), 0);
         }
+    }
+
+    #[test]
+    fn wall_epoch_follows_a_step_back_and_a_peer_at_once() {
+        let (runtime, clocks) = node(0, &[]);
+        assert_eq!([clocks.wall_epoch(), clocks.wall_epoch()], [0, 0]);
+        runtime.ahead.store(-HOUR, Ordering::Relaxed);
+        assert_eq!([clocks.wall_epoch(), clocks.wall_epoch()], [1, 1]);
+        let epoch = ClockEpoch { number: 5, start: clocks.wall() };
+        let sample = ClockSample { epoch, ..sample(clocks.wall(), None) };
+        clocks.record_sample(host(1), sample, clocks.mono(), clocks.mono());
+        assert_eq!([clocks.wall_epoch(), clocks.wall_epoch()], [5, 5]);
     }
 
     #[test]

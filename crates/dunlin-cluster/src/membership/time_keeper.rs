@@ -44,7 +44,7 @@ struct StoredTimes {
 #[derive(Clone, Copy)]
 pub(super) struct TimeKeeper {
     stored: Option<StoredTimes>,
-    /// Epoch in the file.
+    /// Epoch in the file. The history may adopt a later one from a peer before the task runs.
     epoch: ClockEpoch,
     /// Monotonic time at which the file was read.
     started: i64,
