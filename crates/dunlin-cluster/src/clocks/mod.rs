@@ -210,7 +210,7 @@ impl ClusterClock {
         self.publish(&history);
     }
 
-    /// Copies from the locked history what is read without the lock. Whoever sees the time also sees its epoch.
+    /// Copies from the locked history what is read without the lock. A reader of the time also sees its epoch.
     fn publish(&self, history: &ClockHistory) {
         self.shared.epoch_number.store(history.epoch.number, Ordering::Relaxed);
         self.shared.highest_us.store(history.highest.0, Ordering::Release);
