@@ -39,6 +39,8 @@ impl Coordinator {
     ) -> Result<Context, CoordinateError> {
         let core = &self.core;
         if core.runtime.confirmed(CLOCK_ERROR_MAX).is_none() {
+            // A sender with another layout must learn of that at once, and also if no time is confirmed.
+            core.views.check(&core.views.load(), sender, Fence::check_forwarded_write)?;
             // The shorter wait leaves the sender time for another replica.
             boxed(confirmed_time(core, request.consistency, core.remaining(deadline) / 2)).await?;
         }

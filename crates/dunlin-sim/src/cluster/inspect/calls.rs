@@ -6,8 +6,6 @@ use bytes::Bytes;
 use dunlin_check::oracle::Rule;
 use dunlin_replication::message::{Envelope, MergeReason, ReplicaRequest, ReplicaResponse};
 use dunlin_transport::{Handler, Incoming, Lane};
-use dunlin_types::ErrorCode;
-use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::BoxFuture;
 use futures::future::poll_immediate;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -70,7 +68,7 @@ impl CheckedHandler {
         };
         if let Some(version) = retired {
             cluster.world.trace_event("request with a retired layout", &[]);
-            if !is_refusal(&response) {
+            if !matches!(ReplicaResponse::decode(&response), Ok(ReplicaResponse::Rejected(_))) {
                 let name = &running.node.config.node.name;
                 cluster.report_violation(
                     Rule::ServedRetired,
@@ -79,19 +77,6 @@ impl CheckedHandler {
             }
         }
         response
-    }
-}
-
-/// Returns whether an encoded response says that the request was not served.
-fn is_refusal(response: &Bytes) -> bool {
-    match ReplicaResponse::decode(response) {
-        Ok(ReplicaResponse::Rejected(_)) => true,
-        // A forwarded write waits for a confirmed time before its ring layout is checked, and fails in this way
-        // if there is none (invariant T1).
-        Ok(ReplicaResponse::Coordinated(Err(error))) => {
-            error.code == ErrorCode::Unavailable && error.applied == Some(WriteApplied::No)
-        }
-        _ => false,
     }
 }
 
