@@ -32,21 +32,21 @@ pub(crate) async fn execute(
 ) -> Result<QueryResult, QueryError> {
     let is_conditional = write.is_conditional();
     let cas = write.cas.take().unwrap_or_default();
-    let mut statement = CasStatement::take_from(write, &cas);
+    let statement = CasStatement::take_from(write, &cas);
+    // A `TRUNCATE` changes none of these.
+    let reads = statement.reads(&write.table);
+    let shard_deletions = if write.table.has_counters() { statement.encode_deletions() } else { None };
+    let (encoded, fingerprint) = statement.encode(&cas.generated);
     let partition = &write.mutation.partition;
     let timeout = write.timeout.unwrap_or(services.settings.write_timeout.get());
     let mut elapsed = Duration::ZERO;
     let outcome = loop {
-        let table = &write.table;
-        let reads = statement.reads(table);
-        let shard_deletions = if table.has_counters() { statement.encode_deletions() } else { None };
-        let (encoded, fingerprint) = statement.encode(&cas.generated);
         let request = CasRequest {
-            table: Arc::clone(table),
+            table: Arc::clone(&write.table),
             partition: partition.clone(),
-            reads,
+            reads: reads.clone(),
             statement: encoded.clone(),
-            shard_deletions,
+            shard_deletions: shard_deletions.clone(),
             fingerprint,
             request_id: write.request.map(|id| id.into_bytes()),
             serial: cas.serial,
@@ -57,9 +57,7 @@ pub(crate) async fn execute(
         if outcome.is_ok() || !follow_truncation(services, &mut write.table) {
             break outcome;
         }
-        // A repetition is rare, so it decodes the statement instead of every write keeping a copy of its request.
-        let Ok(decoded) = CasStatement::decode(&encoded) else { break outcome };
-        (statement, elapsed) = (decoded, services.runtime().mono().since(started));
+        elapsed = services.runtime().mono().since(started);
     };
     let table = &write.table;
     let result = match outcome
