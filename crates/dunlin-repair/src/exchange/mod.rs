@@ -7,7 +7,7 @@ mod compare;
 pub(crate) mod diff;
 pub(crate) mod initiator;
 mod narrow;
-mod probe;
+pub(crate) mod probe;
 pub(crate) mod repairer;
 pub(crate) mod respond;
 pub(crate) mod schedule;

@@ -19,6 +19,10 @@ use std::time::Duration;
 /// Time for which a member is asked for its times.
 const TIMES_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What the peers that were asked so far have reported about a table: the times of its restored snapshot, and the
+/// time of its last restore (zero if there was none).
+pub(crate) type PeerRestores = BTreeMap<HostId, (Option<RestoredTableTimes>, Micros)>;
+
 impl Repairer {
     /// Asks the current owners of `vnodes` whether they have the data, and returns the ranges that not every
     /// owner confirms, in input order.
@@ -73,6 +77,7 @@ impl Repairer {
         view: &View,
         table: TableId,
         shared: &BTreeMap<HostId, Vec<TokenRange>>,
+        known: &mut PeerRestores,
     ) -> Result<Option<HostId>, RepairError> {
         let own = self.core.ranges.read(|states| states.restored_table(table)).map(|at| (at, view.me));
         // A node that has lost data in another way would merge the snapshots of two peers too.
@@ -90,7 +95,8 @@ impl Repairer {
         let params = |host| ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
         let mut restored = Vec::from_iter(own);
         for (&host, ranges) in shared {
-            restored.extend(self.probe(params(host), &ranges[..1]).await?.snapshot.map(|at| (at, host)));
+            let (snapshot, _) = self.restore_of_peer(table, host, ranges, known).await?;
+            restored.extend(snapshot.map(|at| (at, host)));
         }
         if outdated(&restored).is_none() {
             return Ok(None);
@@ -118,6 +124,7 @@ impl Repairer {
         table: TableId,
         lost: &TokenRanges,
         shared: &BTreeMap<HostId, Vec<TokenRange>>,
+        known: &mut PeerRestores,
     ) -> Result<(), RepairError> {
         let ranges = &self.core.ranges;
         let own = ranges.read(|states| states.restores(table)).own;
@@ -127,8 +134,7 @@ impl Repairer {
         // Each range takes the time of the first entry that has it.
         let mut owners = vec![(own, TokenRanges::from(TokenRange::ALL))];
         for (&host, theirs) in shared {
-            let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
-            let restored = self.probe(params, &theirs[..1]).await?.restored;
+            let (_, restored) = self.restore_of_peer(table, host, theirs, known).await?;
             owners.push((restored, TokenRanges::from(theirs.clone())));
         }
         owners.sort_by_key(|(at, _)| *at);
@@ -141,6 +147,23 @@ impl Repairer {
             rest = later;
         }
         Ok(())
+    }
+
+    /// Returns a peer's entry in `known`, and asks the peer if there is none. `ranges` must not be empty.
+    async fn restore_of_peer(
+        &self,
+        table: TableId,
+        host: HostId,
+        ranges: &[TokenRange],
+        known: &mut PeerRestores,
+    ) -> Result<(Option<RestoredTableTimes>, Micros), RepairError> {
+        if let Some(times) = known.get(&host) {
+            return Ok(*times);
+        }
+        let params = ExchangeParams { table, host, layout: 0, purpose: RepairPurpose::Preview };
+        let RootsComparison { snapshot, restored, .. } = self.probe(params, &ranges[..1]).await?;
+        known.insert(host, (snapshot, restored));
+        Ok((snapshot, restored))
     }
 
     /// Returns the ranges in which the peer reports that it has lost data.

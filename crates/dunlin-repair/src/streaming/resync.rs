@@ -24,6 +24,7 @@ use crate::exchange::diff::fetch_request;
 use crate::exchange::initiator::{
     ExchangePeer, LackingHandler, RangeRepairResult, RepairError, RepairOutcome,
 };
+use crate::exchange::probe::PeerRestores;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
 use crate::merkle::read::unconfirmed_time;
@@ -93,8 +94,9 @@ pub async fn resync(
     // may be waiting for this replica.
     let removed = |host: &HostId| view.layouts.iter().any(|layout| layout.removed.contains(host));
     shared.retain(|host, ranges| !ranges.is_empty() && !removed(host) && !view.excused.contains(host));
-    check_snapshots(repairer, &view, table, &shared).await?;
-    repairer.record_common_restores(table, lost, &shared).await?;
+    let mut restores = PeerRestores::new();
+    check_snapshots(repairer, &view, table, &shared, &mut restores).await?;
+    repairer.record_common_restores(table, lost, &shared, &mut restores).await?;
     let mut result = ResyncOutcome { peers: shared.len() as u64, ..ResyncOutcome::default() };
     let mut evidence: BTreeMap<Token, (TokenRange, DeletionEvidence)> = BTreeMap::new();
     // Repeat, because records fetched from the last owner have not been compared with the first.
@@ -161,8 +163,9 @@ async fn check_snapshots(
     view: &View,
     table: TableId,
     shared: &BTreeMap<HostId, Vec<TokenRange>>,
+    restores: &mut PeerRestores,
 ) -> Result<(), RepairError> {
-    let outdated = repairer.find_outdated_snapshot(view, table, shared).await;
+    let outdated = repairer.find_outdated_snapshot(view, table, shared, restores).await;
     let mut reported = repairer.outdated_snapshots.lock();
     reported.remove(&table);
     let Some(host) = outdated? else { return Ok(()) };
