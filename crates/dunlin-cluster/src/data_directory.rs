@@ -11,9 +11,10 @@ use dunlin_ring::{LayoutChain, Partitioner};
 use dunlin_storage::fs::{Fs, create_dirs, replace_file};
 use dunlin_storage::snapshot::{RESTORED, mark_restored, restore_times};
 use dunlin_storage::state_file::{self, StateFile};
-use dunlin_storage::{LogPosition, file_digests};
+use dunlin_storage::{LogPosition, file_digests, prefix_digests};
 use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, Generation, Micros, TableId};
+use std::io;
 use std::sync::Arc;
 
 /// The layout chain; missing until the node has joined a cluster.
@@ -69,9 +70,7 @@ impl ClusterFiles {
         match_cluster(identity, self.chain.as_ref().map(LayoutChain::cluster))?;
         let paths = || RANGE_FILES.into_iter().chain([LAYOUTS.path(), RUNS_FILE]);
         let mut replaced = Vec::from_iter((!self.acceptor.matches_digest()?).then_some(acceptor::FILE));
-        for path in paths() {
-            replaced.extend((!file_digests::check(fs, path)?).then_some(path));
-        }
+        replaced.extend(find_mismatches(fs, paths())?);
         let (last, is_unmarked) = (RunLog::last_run(fs), !identity.was_rolled_back());
         // A restore or a scrub shortens the log.
         let is_log_older = is_unmarked && last.is_some_and(|run| run.position > recovered.0);
@@ -82,10 +81,9 @@ impl ClusterFiles {
         if replaced.is_empty() {
             return Ok(false);
         }
-        tracing::warn!(
-            files = replaced.join(", "),
-            "a part of the data directory was replaced by an older copy, or is missing or corrupt: all tables are \
-             resynchronised from the other replicas before this node serves them"
+        warn_replaced(
+            &replaced.join(", "),
+            "all tables are resynchronised from the other replicas before this node serves them",
         );
         if replaced.contains(&HORIZONS_FILE) {
             // Invariant R14: the other replicas may have lost their horizons too, and then none can check an earlier
@@ -102,6 +100,43 @@ impl ClusterFiles {
         self.acceptor.accept_digest()?;
         Ok(is_unmarked || forgotten.is_some())
     }
+}
+
+/// Returns the replaced files whose content no other node can supply, and accepts them (invariant R15). It checks the
+/// hints, the batch log, and the state files at `paths`. The tables must be intact without the content of those.
+///
+/// # Errors
+///
+/// Fails if a file cannot be read, or its digests cannot be changed.
+pub fn find_replaced_files(fs: &dyn Fs, paths: &[&str]) -> io::Result<Vec<String>> {
+    let appended = prefix_digests::find_mismatches(fs)?;
+    let whole = find_mismatches(fs, paths.iter().copied())?;
+    let all: Vec<String> = appended.iter().cloned().chain(whole.iter().copied().map(str::to_owned)).collect();
+    if !all.is_empty() {
+        warn_replaced(
+            &all.join(", "),
+            "the tables are intact, but what only these files held is lost; see `nodetool status`",
+        );
+    }
+    appended.iter().try_for_each(|path| prefix_digests::remove(fs, path))?;
+    whole.iter().try_for_each(|path| file_digests::accept(fs, path))?;
+    Ok(all)
+}
+
+/// Returns the `paths` whose files do not match their digests.
+fn find_mismatches<'a>(fs: &dyn Fs, paths: impl Iterator<Item = &'a str>) -> io::Result<Vec<&'a str>> {
+    let mut found = Vec::new();
+    for path in paths {
+        found.extend((!file_digests::check(fs, path)?).then_some(path));
+    }
+    Ok(found)
+}
+
+fn warn_replaced(files: &str, consequence: &str) {
+    tracing::warn!(
+        files,
+        "a part of the data directory was replaced by an older copy, or is missing or corrupt: {consequence}"
+    );
 }
 
 /// Chain and schema with which membership starts.

@@ -7,7 +7,7 @@ use crate::settings;
 use crate::tables::{self, EngineTables};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
-use dunlin_cluster::{ClusterFiles, Membership, MembershipParts, RunLog, TIME_FILE};
+use dunlin_cluster::{ClusterFiles, Membership, MembershipParts, RunLog, TIME_FILE, find_replaced_files};
 use dunlin_ranges::{LastRun, RangeEvent, RangeFile, RangeStates, Ranges, StoredRanges};
 use dunlin_repair::Repairer;
 use dunlin_repair::merkle::tree_cache::TreeCache;
@@ -15,9 +15,9 @@ use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::readiness::Readiness;
+use dunlin_storage::Engine;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
-use dunlin_storage::{Engine, file_digests, prefix_digests};
 use dunlin_store::{Disk, StoreHandle, StoreMode};
 use dunlin_types::runtime::{SharedRuntime, wait_confirmed};
 use dunlin_types::{HlcClock, Micros, MonoTime};
@@ -72,7 +72,7 @@ impl LocalData {
         }
         let failed = |error| lost_error(config, error);
         create_dirs(&**fs, "system").map_err(failed)?;
-        let replaced_files = find_replaced_files(&**fs)
+        let replaced_files = find_replaced_files(&**fs, &[TIME_FILE, REQUEST_IDS.path()])
             .map_err(|source| StartError::Digests { dir: dir.display().to_string(), source })?;
         let run = (identity.generation(), runtime.random());
         let runs = RunLog::open(&**fs, run, engine.recovered_end(), identity.was_rolled_back())
@@ -201,27 +201,6 @@ impl LocalData {
         }
         (coordinator, repairer)
     }
-}
-
-/// Invariant R15: returns the replaced files whose content no other node can supply, and accepts them: hints, the batch
-/// log, the steady time and the request ids. The tables are intact without that content.
-fn find_replaced_files(fs: &dyn Fs) -> io::Result<Vec<String>> {
-    let appended = prefix_digests::find_mismatches(fs)?;
-    let mut whole = Vec::new();
-    for path in [TIME_FILE, REQUEST_IDS.path()] {
-        whole.extend((!file_digests::check(fs, path)?).then(|| path.to_owned()));
-    }
-    let all: Vec<String> = appended.iter().chain(&whole).cloned().collect();
-    if !all.is_empty() {
-        tracing::warn!(
-            files = all.join(", "),
-            "a part of the data directory was replaced by an older copy, or is missing or corrupt: the tables are \
-             intact, but what only these files held is lost; see `nodetool status`"
-        );
-    }
-    appended.iter().try_for_each(|path| prefix_digests::remove(fs, path))?;
-    whole.iter().try_for_each(|path| file_digests::accept(fs, path))?;
-    Ok(all)
 }
 
 /// Invariant R15: records the tables whose files were replaced by another copy as lost, and then accepts those files.
