@@ -69,6 +69,37 @@ impl Purged {
     pub fn was_deleted(self, written: Micros, time: PurgeTime) -> bool {
         written < self.deleted_before || (time.is_future(written) && written < self.floor)
     }
+
+    /// Returns whether the clocks have shown this write time both before and after a step back, so that a value which
+    /// the replica lacks may be a deleted one or a new one.
+    pub fn is_ambiguous(self, written: Micros, time: PurgeTime) -> bool {
+        (self.horizon..self.floor).contains(&written) && !time.is_future(written)
+    }
+}
+
+/// A decision by date that may have been wrong, because the clocks have stepped back.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum AmbiguousDecision {
+    /// A [`DeferredWrite`] from after a step back was discarded.
+    WriteDiscarded,
+    /// A resynchronisation kept or deleted a value that [`Purged::is_ambiguous`].
+    Resynchronised,
+}
+
+impl AmbiguousDecision {
+    /// Returns a warning for the operator, which does not name the table.
+    pub fn warning(self) -> &'static str {
+        match self {
+            AmbiguousDecision::WriteDiscarded => {
+                "hints or logged batches from after a step back of the clocks were discarded, because they are dated \
+                 before a purge or a restore: run `nodetool repair`, and repeat the writes that no replica had received"
+            }
+            AmbiguousDecision::Resynchronised => {
+                "a resynchronisation found rows that only this node had, with dates that the clocks have shown twice, \
+                 so it may have kept deleted rows or deleted new ones: check the rows from the time of the wrong clocks"
+            }
+        }
+    }
 }
 
 /// The snapshot from which a replica's table was restored, as reported to a peer.

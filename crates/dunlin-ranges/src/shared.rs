@@ -2,7 +2,7 @@
 
 use super::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use super::files::{FileContent, RangeFile, RangesByTable};
-use super::horizon::{DeferredWrite, PurgeTime, Purged, WriteAdmission};
+use super::horizon::{AmbiguousDecision, DeferredWrite, PurgeTime, Purged, WriteAdmission};
 use super::purge::PurgeLimits;
 use super::states::{RangeEffects, RangeEvent, RangeStates};
 use super::trust::{IncompleteRanges, UntrustedRanges};
@@ -38,6 +38,7 @@ pub struct Ranges {
     states: Mutex<RangeStates>,
     receiver: OnceLock<OnPurgeLimits>,
     last_backdated: AtomicU64,
+    ambiguous: Mutex<BTreeSet<(TableId, AmbiguousDecision)>>,
     /// Held while a file is written. Lock order: before `states`.
     writing: Mutex<()>,
     /// Number of calls of [`Ranges::save`], and the highest of those numbers whose call has succeeded.
@@ -70,6 +71,7 @@ impl Ranges {
             states: Mutex::new(states),
             receiver: OnceLock::new(),
             last_backdated: AtomicU64::new(0),
+            ambiguous: Mutex::new(BTreeSet::new()),
             writing: Mutex::new(()),
             saves_begun: AtomicU64::new(0),
             saves_ended: AtomicU64::new(0),
@@ -205,7 +207,20 @@ impl Ranges {
             (admission, effects) = states.admit(table, write, time);
             effects
         });
+        if admission == WriteAdmission::Obsolete && write.epoch > 0 {
+            self.note_ambiguous(table, AmbiguousDecision::WriteDiscarded);
+        }
         admission
+    }
+
+    /// Records a decision for [`Ranges::ambiguous_decisions`], and returns whether it is the table's first of its kind.
+    pub fn note_ambiguous(&self, table: TableId, decision: AmbiguousDecision) -> bool {
+        self.ambiguous.lock().insert((table, decision))
+    }
+
+    /// Returns the kinds of ambiguous decision in each table since the node started.
+    pub fn ambiguous_decisions(&self) -> Vec<(TableId, AmbiguousDecision)> {
+        self.ambiguous.lock().iter().copied().collect()
     }
 
     /// Records that a vnode's data came from a replica that has purged this much.

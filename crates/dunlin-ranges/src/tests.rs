@@ -1,6 +1,6 @@
 //! Tests of the state of ranges with its files. `tests/range_model` checks every order of events.
 
-use super::horizon::{DeferredWrite, PurgeTime, Purged, WriteAdmission};
+use super::horizon::{AmbiguousDecision, DeferredWrite, PurgeTime, Purged, WriteAdmission};
 use super::purge::{ExchangeId, ExchangeRole, OwnedVnode, PurgeLimits, VnodeRepairStatus};
 use super::trust::{LOST_RANGES_MAX, LostMark};
 use super::*;
@@ -264,6 +264,20 @@ fn deferred_write_below_the_floor_is_admitted_only_if_it_followed_the_step_back(
     let created = time(2000).now;
     let write = DeferredWrite { token: RANGE.first, created, since: created, epoch: 0, knows_horizon: true };
     assert_eq!(next.ranges.admit(TABLE, write, time(2000)), WriteAdmission::Apply, "the epoch was forgotten");
+}
+
+#[test]
+fn discarded_write_is_reported_if_it_followed_a_step_back() {
+    let node = TestNode::new();
+    node.allow(&[], 8000 * SECOND);
+    // The node has missed two steps, and the second write was made between them.
+    let now = PurgeTime { epoch: ClockEpoch { number: 2, start: time(3000).now }, ..time(9000) };
+    for (epoch, reported) in [(0, None), (1, Some((TABLE, AmbiguousDecision::WriteDiscarded)))] {
+        let created = time(2000).now;
+        let write = DeferredWrite { token: RANGE.first, created, since: created, epoch, knows_horizon: true };
+        assert_eq!(node.ranges.admit(TABLE, write, now), WriteAdmission::Obsolete);
+        assert_eq!(node.ranges.ambiguous_decisions(), Vec::from_iter(reported));
+    }
 }
 
 #[test]

@@ -28,7 +28,7 @@ use crate::exchange::probe::PeerRestores;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
 use crate::merkle::read::unconfirmed_time;
-use dunlin_ranges::horizon::Purged;
+use dunlin_ranges::horizon::{AmbiguousDecision, PurgeTime, Purged};
 use dunlin_ranges::{BackdatedWrite, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
@@ -301,8 +301,27 @@ impl DeletionCheck<'_> {
         };
         let is_old = |written| self.evidence.purged.was_deleted(written, time) && !is_new(written);
         let record = mine.record.decode().map_err(StoreError::from)?;
+        if lacks_ambiguous_value(&record, theirs, self.evidence.purged, time, &is_new, new_dot)
+            && core.ranges.note_ambiguous(self.table, AmbiguousDecision::Resynchronised)
+        {
+            tracing::warn!(table = %self.table, "{}", AmbiguousDecision::Resynchronised.warning());
+        }
         Ok(redelete(record, theirs, &is_old, &|written| time.is_future(written), new_dot))
     }
+}
+
+/// Returns whether `theirs` lacks a value of `mine` that may be deleted or new, and of which `is_new` does not tell.
+fn lacks_ambiguous_value(
+    mine: &Record,
+    theirs: Option<&Record>,
+    purged: Purged,
+    time: PurgeTime,
+    is_new: &dyn Fn(Micros) -> bool,
+    new_dot: impl FnOnce() -> Dot,
+) -> bool {
+    let is_ambiguous = |written: Micros| purged.is_ambiguous(written, time) && !is_new(written);
+    purged.horizon < purged.floor
+        && redelete(mine.clone(), theirs, &is_ambiguous, &|_| false, new_dot).is_some()
 }
 
 /// Returns a record that deletes the parts of `mine` that are missing from `theirs` and whose write time
@@ -388,6 +407,7 @@ fn cell_tombstones(
 mod tests {
     use super::*;
     use dunlin_types::record::Origin;
+    use dunlin_types::runtime::ClockEpoch;
     use dunlin_types::{Actor, Context, Generation, HostId};
 
     const HORIZON: Micros = Micros(100);
@@ -459,6 +479,22 @@ mod tests {
         let after = resynced(&[single(AHEAD, "deleted")], &[single(Micros(200), "new")]);
         let Record::Latest(after) = after else { panic!("not a row") };
         assert_eq!(after.to_row().unwrap().find(1, &[]).unwrap().data, Some("new".into()));
+    }
+
+    #[test]
+    fn missing_value_between_the_horizon_and_the_floor_is_ambiguous() {
+        let purged = Purged { horizon: HORIZON, deleted_before: HORIZON, floor: Micros(900_000_000) };
+        let time = PurgeTime { now: Micros(500), epoch: ClockEpoch::default(), margin: Duration::ZERO };
+        let is_ambiguous = |mine: &Record, theirs: Option<&Record>, is_new: bool| {
+            lacks_ambiguous_value(mine, theirs, purged, time, &|_| is_new, || dot(9))
+        };
+        for mine in [cell(1, 200), sibling(1, 200)] {
+            assert!(is_ambiguous(&mine, None, false));
+            assert!(!is_ambiguous(&mine, None, true) && !is_ambiguous(&mine, Some(&mine), false));
+        }
+        for written in [5, 800_000_000] {
+            assert!(!is_ambiguous(&cell(1, written), None, false), "{written}");
+        }
     }
 
     #[test]

@@ -39,6 +39,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         schema,
         clocks,
         clocks_were_ahead,
+        ambiguous_decisions,
         siblings,
         large_partitions,
     ];
@@ -249,6 +250,16 @@ fn clocks_were_ahead(node: &Node) -> Vec<String> {
          token than its last holder had; other writes are not affected, and no action is needed"
     );
     Vec::from_iter((ahead_s > 0).then_some(line))
+}
+
+fn ambiguous_decisions(node: &Node) -> Vec<String> {
+    let view = node.view();
+    let current = node.ranges.ambiguous_decisions().into_iter().filter(|(id, _)| view.table(*id).is_some());
+    let lines = current.map(|(id, decision)| {
+        let (keyspace, table) = name_of(&view, id);
+        format!("in {keyspace}.{table}, {}; a restart of this node ends this warning", decision.warning())
+    });
+    lines.collect()
 }
 
 fn clocks(node: &Node) -> Vec<String> {
