@@ -8,9 +8,11 @@ use crate::message::hints::FoldScope;
 use dunlin_types::record::fold::{FoldRule, latest_row};
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::record::row::{Row, RowCell};
+use dunlin_types::record::{LwwRecord, Origin};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{
-    ClusterError, Consistency, Key, KeyAddress, Micros, Record, ScannedRecord, TableDef, TokenRange,
+    ClusterError, Consistency, Key, KeyAddress, Micros, Record, RecordValue, ScannedRecord, TableDef,
+    TokenRange,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +83,7 @@ impl Coordinator {
 
     /// Like [`Coordinator::restore_record`], for a record of another table, whose folds know nothing of this one's
     /// elements. Returns `false` if a fold of either row could hide an element of the other. Nothing is then written,
-    /// unless that fold began during the call.
+    /// unless that fold began or that element was added during the call.
     ///
     /// # Errors
     ///
@@ -110,8 +112,18 @@ impl Coordinator {
             after: None,
         };
         let (stored, now) = (self.read_stored_row(&read).await?, self.core.runtime.wall());
-        if row.loses_elements_to(&stored, now) || stored.loses_elements_to(&row, now) {
+        let conflicts_with =
+            |other: &Row| row.loses_elements_to(other, now) || other.loses_elements_to(&row, now);
+        if conflicts_with(&stored) {
             return Ok(false);
+        }
+        // As in a fold, the floors precede the ranges, and a second read finds the elements that were acknowledged
+        // before them (invariant R12). The cells go with the floors, so that a fold up to those keeps them.
+        if let Some(announcement) = cells_and_floors(table, &row) {
+            self.restore_record(table, key.clone(), announcement, level, timeout).await?;
+            if conflicts_with(&self.read_stored_row(&read).await?) {
+                return Ok(false);
+            }
         }
         self.restore_record(table, key, record, level, timeout).await?;
         if stored.cells().is_empty() {
@@ -203,4 +215,23 @@ impl Coordinator {
         let is_recent = self.core.runtime.mono().since(started) <= self.core.config.repair.flight_time_max();
         copies.into_iter().map(Result::ok).collect::<Option<_>>().filter(|_| is_stable && is_recent)
     }
+}
+
+/// Returns the cells and floors of a row without its folded ranges, or `None` if it has no floor.
+fn cells_and_floors(table: &TableDef, row: &Row) -> Option<Record> {
+    // A fold of one removed element at the time of each floor announces exactly these floors.
+    let removed = table.value_columns().filter_map(|column| {
+        let value = RecordValue { written: row.floor(column.id)?, expires: None, data: None };
+        Some(RowCell { column: column.id, path: vec![0u8].into(), origin: Origin::Client, value })
+    });
+    let removed: Row = removed.collect();
+    if removed.cells().is_empty() {
+        return None;
+    }
+    let rule = FoldRule { table, before: Micros(u64::MAX), elements_min: 1, retention_us: u64::MAX };
+    let announced = rule.announcement(&Record::Latest(LwwRecord::from_row(&removed)), &[None])?;
+    let mut announced = latest_row(&announced)?;
+    announced.retain(|_| false);
+    announced.merge(row.cells().iter().cloned().collect());
+    Some(Record::Latest(LwwRecord::from_row(&announced)))
 }

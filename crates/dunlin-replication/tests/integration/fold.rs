@@ -86,21 +86,62 @@ fn fold_waits_for_a_logged_batch_that_adds_an_old_element() {
     });
 }
 
+fn long_ago(time: u64) -> Micros {
+    Micros(1_000_000_000_000_000 + time)
+}
+
+/// Returns a row with these elements: their paths, their times, and whether they are live.
+fn row(elements: &[(u8, u64, bool)]) -> Record {
+    let cells = elements.iter().map(|&(path, time, is_live)| {
+        let value =
+            RecordValue { written: long_ago(time), expires: None, data: is_live.then(|| "live".into()) };
+        RowCell { column: 1, path: vec![path].into(), origin: Origin::Client, value }
+    });
+    Record::Latest(LwwRecord::from_row(&cells.collect::<Row>()))
+}
+
+/// Returns a row that is folded up to time 5.
+fn folded_row(table: &TableDef) -> Record {
+    let rule = FoldRule { table, before: long_ago(9), elements_min: 1, retention_us: 100 };
+    rule.fold(&row(&[(1, 1, true), (2, 5, false)])).unwrap()
+}
+
+#[test]
+fn restore_from_another_table_hides_no_element_that_is_acknowledged_meanwhile() {
+    let cluster = RequestTestCluster::wide(ConflictMode::LastWriteWins);
+    let (first, table) = (&cluster.nodes[0], &*cluster.rows);
+    cluster.sim.run(async {
+        for delay_us in (0..8000).step_by(200) {
+            let partition = format!("p{delay_us}");
+            let key = table.storage_key(&key(&partition), &suffix(1)).unwrap();
+            let (record, timeout) = (folded_row(table), Duration::from_secs(5));
+            let restore = first.coordinator.restore_foreign_record(
+                table,
+                key.clone(),
+                record,
+                Consistency::All,
+                timeout,
+            );
+            let operation = ElementOperation::Set { path: vec![3u8].into(), data: Some("live".into()) };
+            let elements = std::iter::once(ElementChange { column: 1, operation }).collect();
+            let write = ChangeKind::Write { row: suffix(1), cells: Cells::new(), elements };
+            let request =
+                cluster.mutate(&partition, [Change { timestamp: Some(long_ago(4)), ..write.into() }]);
+            let add = async {
+                first.core.runtime.sleep(Duration::from_micros(delay_us)).await;
+                cluster.put(1, request).await.is_ok()
+            };
+            let (restored, is_added) = futures::join!(restore, add);
+            assert!(!(restored.unwrap() && is_added), "the element was hidden after {delay_us} microseconds");
+        }
+    });
+}
+
 #[test]
 fn restore_from_another_table_fails_if_a_fold_would_hide_an_element() {
     let cluster = RequestTestCluster::wide(ConflictMode::LastWriteWins);
     let table = &*cluster.rows;
-    let at = |time: u64| Micros(1_500_000_000_000_000 + time);
-    let row = |elements: &[(u8, u64, bool)]| {
-        let cells = elements.iter().map(|&(path, time, is_live)| {
-            let value =
-                RecordValue { written: at(time), expires: None, data: is_live.then(|| "live".into()) };
-            RowCell { column: 1, path: vec![path].into(), origin: Origin::Client, value }
-        });
-        Record::Latest(LwwRecord::from_row(&cells.collect::<Row>()))
-    };
-    let rule = FoldRule { table, before: at(9), elements_min: 1, retention_us: 100 };
-    let folded = rule.fold(&row(&[(1, 1, true), (2, 5, false)])).unwrap();
+    let folded = folded_row(table);
     let (older, later) = (row(&[(3, 4, true)]), row(&[(3, 6, true)]));
     let cases = [
         (&folded, &older, false),
