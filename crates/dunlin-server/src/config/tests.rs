@@ -122,6 +122,7 @@ fn plaintext_on_a_public_address_requires_opt_in() {
 #[test]
 fn possibly_unintended_settings_produce_warnings() {
     let notes = |text: &str| parse(text).unwrap().warnings().join("\n");
+    assert!(notes("[repair]\nclock_step_hold_s = 299").contains("can be applied twice"));
     let empty = notes("");
     assert!(empty.contains("a cluster of its own") && empty.contains("dunlin-data"), "{empty}");
     let usual = "[cluster]\nseeds = ['n1:7000']\n[node]\ndata_dir = '/var/lib/dunlin'\n";
