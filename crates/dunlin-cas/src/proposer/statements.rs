@@ -82,7 +82,10 @@ impl Proposer {
         }
         let failed_after = |done: usize, mut error: Box<ClusterError>| {
             if steps > 0 && error.code == ErrorCode::Unavailable {
-                error.message.push_str("; deleting a counter needs a majority in every data centre");
+                error.message.push_str(
+                    "; deleting a counter needs a majority in every data centre: start the replicas that are \
+                     down, or reset the counter by subtracting its value",
+                );
             }
             if done > 0 { outcome_unknown(*error) } else { error }
         };
