@@ -117,6 +117,29 @@ fn restore_stops_if_a_later_deletion_is_purged_after_its_start() {
 }
 
 #[test]
+fn restore_writes_nothing_while_most_owners_do_not_report_their_horizons() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        fill(&nodes[0], "").await;
+        snapshot(&nodes[0]).await;
+        for node in nodes.split_off(1) {
+            stop(node).await;
+        }
+        until("two are down", || nodes[0].view().alive.len() == 1).await;
+        let (name, table) = ("by-hand".to_owned(), "dunlin.t".to_owned());
+        let request = RestoreParams { name, table, allow_missing_nodes: true, ..RestoreParams::default() };
+        let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());
+        let prepared =
+            TableRestore::prepare(coordinator, store, &request).await.expect("one part is accepted");
+        let into = nodes[0].view().schema.shared_table("dunlin", "t").cloned().expect("the table");
+        let rejected = prepared.run(&into, |_| {}).await.expect_err("one of three");
+        assert!(rejected.contains("cannot check whether") && rejected.contains("is down"), "{rejected}");
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
 fn stale_snapshots_are_not_used() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());

@@ -16,17 +16,18 @@ use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::decode_response;
 use dunlin_replication::message::restore::{RestorePageRequest, RestoreReply, RestoreRequest};
 use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
+use dunlin_replication::view::View;
 use dunlin_storage::RangeFilter;
 use dunlin_store::StoreHandle;
 use dunlin_transport::Lane;
 use dunlin_types::runtime::timeout;
 use dunlin_types::{
-    ConflictMode, Consistency, HostId, Key, Micros, MonoTime, Record, ScannedRecord, TableDef, TableId,
+    ConflictMode, Consistency, HostId, Key, Micros, MonoTime, Record, ScannedRecord, TableDef, TableId, Token,
 };
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use parts::{RestorePart, RestoreParts};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,6 +70,32 @@ struct RestorePurgeCheck {
     taken: Micros,
     /// Time from which it must be repeated before a write.
     due: MonoTime,
+    /// The replica sets of the rows so far.
+    owners: BTreeSet<Vec<HostId>>,
+    /// The members that did not respond to the last check, with the reasons.
+    silent: BTreeMap<HostId, String>,
+}
+
+impl RestorePurgeCheck {
+    /// Takes note of the owners of a row that is about to be written.
+    fn add_owners(&mut self, view: &View, table: TableId, token: Token) {
+        let Some(table) = view.table(table) else { return };
+        for placed in &table.keyspace.placements {
+            let owners: &[HostId] = placed.replicas(token);
+            if !self.owners.contains(owners) {
+                self.owners.insert(owners.to_vec());
+            }
+        }
+    }
+
+    /// Returns why a member did not respond to the last check, if most owners of some row did not. A minority does no
+    /// harm: it has purged only tombstones that it has repaired with the others, which still have them.
+    fn missing_response(&self) -> Option<&String> {
+        self.owners.iter().find_map(|owners| {
+            let silent = || owners.iter().filter_map(|host| self.silent.get(host));
+            silent().next().filter(|_| 2 * silent().count() > owners.len())
+        })
+    }
 }
 
 /// The members' descriptions of their snapshots.
@@ -79,6 +106,8 @@ struct FoundRestoreParts {
     horizon: Micros,
     /// For each member's host id, the reason to report if it has no part.
     absences: BTreeMap<String, String>,
+    /// The members that did not respond, with the reasons.
+    silent: BTreeMap<HostId, String>,
 }
 
 /// The unread records of one part.
@@ -103,7 +132,7 @@ impl TableRestore {
     ) -> Result<TableRestore, String> {
         let RestoreParams { name, table, allow_missing_nodes, include_stale, merge } = params;
         let calls = RestoreCalls { coordinator, store };
-        let FoundRestoreParts { parts, horizon, absences } = calls.find_parts(name, table).await?;
+        let FoundRestoreParts { parts, horizon, absences, silent } = calls.find_parts(name, table).await?;
         let mut parts = RestoreParts::select(parts).ok_or_else(|| {
             format!(
                 "no node that responded has a snapshot {name} with the table {table}: `nodetool listsnapshots` \
@@ -137,7 +166,14 @@ impl TableRestore {
             parts.include_stale();
         }
         let due = calls.coordinator.core().runtime.mono().after(PURGE_CHECK_INTERVAL);
-        let check = RestorePurgeCheck { name: name.clone(), table: table.clone(), taken: parts.taken, due };
+        let check = RestorePurgeCheck {
+            name: name.clone(),
+            table: table.clone(),
+            taken: parts.taken,
+            due,
+            owners: BTreeSet::new(),
+            silent,
+        };
         Ok(TableRestore { calls, parts, purge_check: (!merge).then_some(check), warning })
     }
 
@@ -158,7 +194,8 @@ impl TableRestore {
     /// # Errors
     ///
     /// Fails if a snapshot cannot be read, too few replicas accept a record, or the table has meanwhile purged
-    /// tombstones that are newer than the snapshots. Some records may have been written.
+    /// tombstones that are newer than the snapshots, or too few owners respond to rule that out. Some records may have
+    /// been written.
     pub async fn run(&self, into: &TableDef, report: impl Fn(f64) + Send) -> Result<u64, String> {
         let from = self.parts.all[0].stored.table;
         let mut readers = self.readers(into.id);
@@ -171,6 +208,9 @@ impl TableRestore {
             let left = filter.apply(key.as_bytes(), record.as_slice()).map_err(|error| error.to_string())?;
             let Some(left) = left else { continue };
             let record = Record::decode_slice(left).map_err(|error| error.to_string())?;
+            if let Some(check) = &mut check {
+                check.add_owners(&self.calls.coordinator.core().views.load(), into.id, token);
+            }
             bytes += left.len();
             written += u64::from(!record.visible(now).is_empty());
             batch.push((key, convert_record(into, from, record)?));
@@ -182,9 +222,10 @@ impl TableRestore {
         }
         self.calls.write(into, from, batch, &mut check).await?;
         // A member may have purged between a check and the next write. Its horizon still shows that.
-        if let Some(RestorePurgeCheck { name, table, taken, .. }) = &self.purge_check
-            && self.calls.find_parts(name, table).await?.horizon > *taken
+        if let Some(check) = &mut check
+            && self.calls.has_purged(check).await?
         {
+            let (name, table) = (&check.name, &check.table);
             return Err(format!(
                 "all rows of snapshot {name} were written, but {table} may meanwhile have purged the tombstones of \
                  rows that were deleted after it: these rows may be back, so delete them again"
@@ -240,6 +281,7 @@ impl RestoreCalls {
         for (host, reply) in hosts.into_iter().zip(replies) {
             let node = view.name_of(host);
             let absence = reply.as_ref().err().cloned();
+            found.silent.extend(absence.clone().map(|reason| (host, reason)));
             found
                 .absences
                 .insert(host.to_string(), absence.unwrap_or_else(|| format!("{node} does not have it")));
@@ -305,14 +347,34 @@ impl RestoreCalls {
         ))
     }
 
-    /// Repeats the check if it is due, which also makes the members hold back purging again.
+    /// Returns whether a member has a purge horizon after the snapshots. Fails if too few owners respond.
+    async fn has_purged(&self, check: &mut RestorePurgeCheck) -> Result<bool, String> {
+        let mut reason = String::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let FoundRestoreParts { horizon, silent, .. } =
+                self.find_parts(&check.name, &check.table).await?;
+            if horizon > check.taken {
+                return Ok(true);
+            }
+            check.silent = silent;
+            let Some(missing) = check.missing_response() else { return Ok(false) };
+            reason.clone_from(missing);
+            self.coordinator.core().runtime.sleep(RETRY_DELAY).await;
+        }
+        Err(format!(
+            "cannot check whether {} has purged the tombstones of rows that were deleted after snapshot {}: {reason}. \
+             Some rows may have been written: repeat the restore when all nodes are up",
+            check.table, check.name
+        ))
+    }
+
+    /// Repeats the check if it is due or lacks responses, which also makes the members hold back purging again.
     async fn repeat_check(&self, check: &mut RestorePurgeCheck) -> Result<(), String> {
         let runtime = &self.coordinator.core().runtime;
-        if runtime.mono() < check.due {
+        if runtime.mono() < check.due && check.missing_response().is_none() {
             return Ok(());
         }
-        let horizon = self.find_parts(&check.name, &check.table).await?.horizon;
-        if horizon > check.taken {
+        if self.has_purged(check).await? {
             return Err(format!(
                 "{} may by now have purged the tombstones of rows that were deleted after snapshot {}, so the \
                  restore was stopped: these rows would come back. Repeat it with --merge to accept that",
