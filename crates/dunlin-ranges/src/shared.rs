@@ -10,7 +10,7 @@ use super::{Mutex, RwLock};
 use arc_swap::ArcSwap;
 use dunlin_storage::fs::Fs;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -39,6 +39,8 @@ pub struct Ranges {
     receiver: OnceLock<OnPurgeLimits>,
     last_backdated: AtomicU64,
     ambiguous: Mutex<BTreeSet<(TableId, AmbiguousDecision)>>,
+    /// For each table, the number of deferred writes that were discarded because they precede a restore.
+    undone: Mutex<BTreeMap<TableId, u64>>,
     /// Held while a file is written. Lock order: before `states`.
     writing: Mutex<()>,
     /// Number of calls of [`Ranges::save`], and the highest of those numbers whose call has succeeded.
@@ -72,6 +74,7 @@ impl Ranges {
             receiver: OnceLock::new(),
             last_backdated: AtomicU64::new(0),
             ambiguous: Mutex::new(BTreeSet::new()),
+            undone: Mutex::new(BTreeMap::new()),
             writing: Mutex::new(()),
             saves_begun: AtomicU64::new(0),
             saves_ended: AtomicU64::new(0),
@@ -221,6 +224,25 @@ impl Ranges {
     /// Returns the kinds of ambiguous decision in each table since the node started.
     pub fn ambiguous_decisions(&self) -> Vec<(TableId, AmbiguousDecision)> {
         self.ambiguous.lock().iter().copied().collect()
+    }
+
+    /// Counts an obsolete write if it precedes a restore. Returns whether it is the first such write of its table.
+    pub fn count_undone(&self, table: TableId, write: DeferredWrite, time: PurgeTime) -> bool {
+        if !self.read(|states| states.precedes_restore(table, write, time)) {
+            return false;
+        }
+        let mut undone = self.undone.lock();
+        let count = undone.entry(table).or_default();
+        *count += 1;
+        *count == 1
+    }
+
+    /// Returns the counts of [`Ranges::count_undone`] since the start, for the tables with a range of which all owners
+    /// were restored. Elsewhere another replica accepts those writes.
+    pub fn undone_on_all_owners(&self) -> BTreeMap<TableId, u64> {
+        let mut undone = self.undone.lock().clone();
+        undone.retain(|table, _| self.read(|states| !states.restores(*table).common.is_empty()));
+        undone
     }
 
     /// Records that a vnode's data came from a replica that has purged this much.

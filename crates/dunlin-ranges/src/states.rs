@@ -227,15 +227,10 @@ impl RangeStates {
         let (token, deleted) = (write.token, write.deleted_from(time));
         let range = TokenRange::single(token);
         let mut have_limits_changed = self.purge.see_time(table, range, time);
-        // A write from before a restore would undo it. A time from a clock that was ahead must not discard later ones.
-        let restores = &self.trust.restores;
-        let common = restores.common.get(&table).into_iter().flatten();
-        let common = common.filter(|(_, ranges)| ranges.overlaps(range)).map(|(at, _)| at);
-        let mut restored = common.chain(restores.tables.get(&table)).chain([&restores.node]);
-        let is_undone = restored.any(|at| write.created < *at && !time.is_future(*at));
         let admission = if self.awaits_correction(time) {
             WriteAdmission::Later
-        } else if is_undone || self.purge.may_have_purged(table, write, time) {
+        } else if self.precedes_restore(table, write, time) || self.purge.may_have_purged(table, write, time)
+        {
             WriteAdmission::Obsolete
         } else if !write.knows_horizon && deleted < time.settled() {
             WriteAdmission::Later
@@ -245,6 +240,16 @@ impl RangeStates {
         };
         let limits = Vec::from_iter(have_limits_changed.then(|| self.limits(table)));
         (admission, RangeEffects { limits, ..RangeEffects::default() })
+    }
+
+    /// Returns whether a write is from before a restore, and would undo it. A time from a clock that was ahead does not
+    /// count, because it would discard later writes.
+    pub fn precedes_restore(&self, table: TableId, write: DeferredWrite, time: PurgeTime) -> bool {
+        let (restores, range) = (&self.trust.restores, TokenRange::single(write.token));
+        let common = restores.common.get(&table).into_iter().flatten();
+        let common = common.filter(|(_, ranges)| ranges.overlaps(range)).map(|(at, _)| at);
+        let mut restored = common.chain(restores.tables.get(&table)).chain([&restores.node]);
+        restored.any(|at| write.created < *at && !time.is_future(*at))
     }
 
     /// Returns the new content of `file`, or `None` if it needs no write. Once that content is durable, call

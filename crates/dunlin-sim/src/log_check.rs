@@ -61,6 +61,8 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("failed to save request ids", DISK),
     ("failed to save the Merkle trees", DISK),
     ("this node's data was restored", &["restore", "rollback", "rollback-part", "flip-log"]),
+    // A hint may be delivered long after the faults have ended.
+    ("discarding hints from before a restore", &[]),
     // Crashes, power losses and restarts must not cause this message.
     ("replaced by an older copy", &["rollback", "rollback-part", "flip-log"]),
     // After a rollback or restore, a part that is put back can be newer than the commit log and the schema.

@@ -96,7 +96,16 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
         DeferredWrite { token, created: hint.created, since: hint.since(), epoch: hint.epoch, knows_horizon };
     match core.ranges.admit(table, write, time) {
         WriteAdmission::Apply => {}
-        WriteAdmission::Obsolete => return HintOutcome::Obsolete,
+        WriteAdmission::Obsolete => {
+            if core.ranges.count_undone(table, write, time) {
+                tracing::warn!(
+                    %table,
+                    "discarding hints from before a restore or rollback; if no other replica accepts them, the \
+                     writes at ANY among them are lost, and `nodetool status` says so"
+                );
+            }
+            return HintOutcome::Obsolete;
+        }
         WriteAdmission::Later => return HintOutcome::Failed,
     }
     let record = RecordBytes::from_record(&hint.record);

@@ -5,10 +5,11 @@ use crate::support::{
     config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until, warns,
 };
 use dunlin_node::Node;
+use dunlin_ranges::horizon::{DeferredWrite, PurgeTime};
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::snapshot;
 use dunlin_testkit::fs::{FsFault, MemFs};
-use dunlin_types::Micros;
+use dunlin_types::{Micros, Token};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,6 +106,29 @@ fn restore_of_all_owners_is_inherited() {
         wait_until_resynced(&nodes).await;
         let restores = nodes[2].ranges.read(|states| states.restores(table));
         assert!(restores.own == Micros(0) && !restores.common.is_empty(), "{restores:?}");
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn hints_that_a_restore_of_all_owners_discards_are_reported() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        let table = nodes[0].view().schema.table("dunlin", "kv").expect("the default table").id;
+        nodes.iter().for_each(|node| take_snapshot(node, node.runtime.wall()));
+        restore_all(nodes, &disks).await;
+        let nodes = start_all(&hub, &disks);
+        wait_until_resynced(&nodes).await;
+        let time = || PurgeTime::read(&*nodes[0].runtime, Duration::from_secs(240));
+        until("the time is confirmed", || time().is_some()).await;
+        let time = time().expect("a confirmed time");
+        for (created, is_undone) in [(time.now, false), (Micros(1), true)] {
+            let write =
+                DeferredWrite { token: Token(1), created, since: created, epoch: 0, knows_horizon: true };
+            assert_eq!(nodes[0].ranges.count_undone(table, write, time), is_undone);
+            assert_eq!(warns(&nodes[0], "hints for dunlin.kv from before a restore"), is_undone);
+        }
         stop_all(&nodes).await;
     });
 }

@@ -32,6 +32,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         super::changes::warnings,
         corrupt_or_lost_data,
         replaced_files,
+        undone_writes,
         backlog,
         orphaned_tables,
         archive,
@@ -80,6 +81,20 @@ fn replaced_files(node: &Node) -> Vec<String> {
         )
     });
     hints.into_iter().chain(others).collect()
+}
+
+/// Warns, until the next start, about discarded hints that no replica accepts because all were restored.
+fn undone_writes(node: &Node) -> Vec<String> {
+    let view = node.view();
+    let undone = node.ranges.undone_on_all_owners().into_iter().filter(|(id, _)| view.table(*id).is_some());
+    undone.map(|(id, count)| {
+        let (keyspace, table) = name_of(&view, id);
+        format!(
+            "hints for {keyspace}.{table} from before a restore or rollback of all replicas were discarded \
+             ({count}): writes at ANY from before the replicas started again are lost; repeat those that the \
+             rollback was not meant to undo; a restart clears this warning"
+        )
+    }).collect()
 }
 
 fn blocked_worker_ports(node: &Node) -> Vec<String> {
