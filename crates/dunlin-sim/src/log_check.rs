@@ -26,6 +26,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("this node was paused", &[]),
     ("worker ports are blocked", &[]),
     ("streaming failed; retrying", &[]),
+    ("the resynchronisation deleted old data", &[]),
     ("key has many or large siblings", &[]),
     ("clock is skewed", &["clock-jump", "clock-drift", "clock-all", "clock-at-start", "clock-born-ahead"]),
     ("this node is no longer a member", &["leave", "remove", "wipe", "topology"]),

@@ -139,10 +139,21 @@ pub async fn resync(
         // replica resynchronises from it.
         repairer.core().ranges.inherit(table, range, purged);
     }
-    if result.deleted > 0 {
-        repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
-    }
+    report_deleted(repairer, table, result.deleted);
     Ok(result)
+}
+
+/// Warns about deleted records, because a backdated write that this replica has forgotten looks like one.
+fn report_deleted(repairer: &Repairer, table: TableId, records: u64) {
+    if records > 0 {
+        repairer.core.runtime.event("resync_deleted", table.0, records);
+        tracing::warn!(
+            %table,
+            records,
+            "the resynchronisation deleted old data that no other replica has; if a write at ONE with an old USING \
+             TIMESTAMP reached only this node before its last start, repeat that write"
+        );
+    }
 }
 
 /// Returns the time from which no backdated write from before `since` is still in flight. That is the present,
