@@ -5,14 +5,13 @@ use crate::batch::peers::BatchPeers;
 use crate::coordinator::{Coordinator, GetRequest};
 use crate::core::count;
 use crate::message::hints::FoldScope;
+use dunlin_types::record::LwwRecord;
 use dunlin_types::record::fold::{FoldRule, latest_row};
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::record::row::{Row, RowCell};
-use dunlin_types::record::{LwwRecord, Origin};
 use dunlin_types::schema::ConflictMode;
 use dunlin_types::{
-    ClusterError, Consistency, Key, KeyAddress, Micros, Record, RecordValue, ScannedRecord, TableDef,
-    TokenRange,
+    ClusterError, Consistency, Key, KeyAddress, Micros, Record, ScannedRecord, TableDef, TokenRange,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -219,19 +218,13 @@ impl Coordinator {
 
 /// Returns the cells and floors of a row without its folded ranges, or `None` if it has no floor.
 fn cells_and_floors(table: &TableDef, row: &Row) -> Option<Record> {
-    // A fold of one removed element at the time of each floor announces exactly these floors.
-    let removed = table.value_columns().filter_map(|column| {
-        let value = RecordValue { written: row.floor(column.id)?, expires: None, data: None };
-        Some(RowCell { column: column.id, path: vec![0u8].into(), origin: Origin::Client, value })
-    });
-    let removed: Row = removed.collect();
-    if removed.cells().is_empty() {
-        return None;
+    let mut announced: Row = row.cells().iter().cloned().collect();
+    let mut has_floor = false;
+    for column in table.value_columns() {
+        if let Some(floor) = row.floor(column.id) {
+            announced.raise_floor(column.id, floor);
+            has_floor = true;
+        }
     }
-    let rule = FoldRule { table, before: Micros(u64::MAX), elements_min: 1, retention_us: u64::MAX };
-    let announced = rule.announcement(&Record::Latest(LwwRecord::from_row(&removed)), &[None])?;
-    let mut announced = latest_row(&announced)?;
-    announced.retain(|_| false);
-    announced.merge(row.cells().iter().cloned().collect());
-    Some(Record::Latest(LwwRecord::from_row(&announced)))
+    has_floor.then(|| Record::Latest(LwwRecord::from_row(&announced)))
 }

@@ -146,7 +146,8 @@ impl Row {
         })
     }
 
-    pub(crate) fn raise_floor(&mut self, column: u16, to: Hlc) {
+    /// Raises the [floor](Row::floor) of a column to at least `to`. This hides no element.
+    pub fn raise_floor(&mut self, column: u16, to: Hlc) {
         self.folded.0.merge(&FoldedRanges::floor(column, to).0);
     }
 
