@@ -159,15 +159,19 @@ impl VnodeState {
 
     /// Corrects the times that a wrong clock has set, and returns whether the horizon has changed.
     fn see_time(&mut self, time: PurgeTime) -> bool {
-        let epoch = time.epoch.number;
-        // Invariant T3: the horizon stays before all writes since the step, however long this node has been away.
-        let is_lowered =
-            self.epochs.current < epoch && self.step_back(PurgeTime { now: time.epoch.start, ..time });
-        self.epochs.current = self.epochs.current.max(epoch);
-        if is_lowered {
-            self.epochs.after_floor = epoch;
-            self.epochs.is_unrepaired |= time.epoch.start < time.now.before(CLOCK_ERROR_MAX);
+        // Invariant T3: the horizon stays before all writes since the steps, however long this node has been away.
+        let mut is_lowered = false;
+        for (epoch, start) in time.epoch.starts_after(self.epochs.current) {
+            if self.step_back(PurgeTime { now: start, ..time }) {
+                // Nothing was purged here between the steps, so the first one counts.
+                if !is_lowered {
+                    self.epochs.after_floor = epoch;
+                }
+                self.epochs.is_unrepaired |= start < time.now.before(CLOCK_ERROR_MAX);
+                is_lowered = true;
+            }
         }
+        self.epochs.current = self.epochs.current.max(time.epoch.number);
         // A small step begins no epoch.
         let is_lowered_again = self.step_back(time);
         is_lowered || is_lowered_again

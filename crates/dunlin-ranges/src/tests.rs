@@ -206,7 +206,7 @@ fn horizon_in_the_future_is_lowered_and_the_floor_stays() {
 
 /// Returns a time in seconds after the clocks have stepped back to 1000 s.
 fn after_step(now: u64) -> PurgeTime {
-    PurgeTime { epoch: ClockEpoch { number: 1, start: Micros(1000 * SECOND) }, ..time(now) }
+    PurgeTime { epoch: ClockEpoch::default().followed_at(Micros(1000 * SECOND)), ..time(now) }
 }
 
 #[test]
@@ -267,11 +267,27 @@ fn deferred_write_below_the_floor_is_admitted_only_if_it_followed_the_step_back(
 }
 
 #[test]
+fn deferred_write_from_between_two_missed_steps_back_is_admitted() {
+    for second_step in [500, 3000, 8500] {
+        let node = TestNode::new();
+        node.allow(&[], 8000 * SECOND);
+        let epoch = after_step(0).epoch.followed_at(time(second_step).now);
+        let now = PurgeTime { epoch, ..time(9000) };
+        for (epoch, expected) in [(1, WriteAdmission::Apply), (0, WriteAdmission::Obsolete)] {
+            let created = time(2000).now;
+            let write =
+                DeferredWrite { token: RANGE.first, created, since: created, epoch, knows_horizon: true };
+            assert_eq!(node.ranges.admit(TABLE, write, now), expected, "second step to {second_step}");
+        }
+    }
+}
+
+#[test]
 fn discarded_write_is_reported_if_it_followed_a_step_back() {
     let node = TestNode::new();
     node.allow(&[], 8000 * SECOND);
-    // The node has missed two steps, and the second write was made between them.
-    let now = PurgeTime { epoch: ClockEpoch { number: 2, start: time(3000).now }, ..time(9000) };
+    // The node has missed five steps, and the second write followed the first, which is no longer recorded.
+    let now = PurgeTime { epoch: ClockEpoch { number: 5, starts: [time(3000).now; 4] }, ..time(9000) };
     for (epoch, reported) in [(0, None), (1, Some((TABLE, AmbiguousDecision::WriteDiscarded)))] {
         let created = time(2000).now;
         let write = DeferredWrite { token: RANGE.first, created, since: created, epoch, knows_horizon: true };

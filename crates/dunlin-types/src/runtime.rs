@@ -44,8 +44,23 @@ pub const LEASE_ERROR_MAX: Duration = Duration::from_secs(2);
 pub struct ClockEpoch {
     /// Number of the steps back before it.
     pub number: u64,
-    /// Time to which the last one went.
-    pub start: Micros,
+    /// Times to which the last four steps went, the latest first; zero where there was no step.
+    pub starts: [Micros; 4],
+}
+
+impl ClockEpoch {
+    /// Returns the epoch that a step back to `start` begins.
+    #[must_use]
+    pub fn followed_at(self, start: Micros) -> ClockEpoch {
+        let [first, second, third, _] = self.starts;
+        ClockEpoch { number: self.number.saturating_add(1), starts: [start, first, second, third] }
+    }
+
+    /// Returns the number and start of each recorded epoch after the one numbered `known`, the earliest first.
+    pub fn starts_after(self, known: u64) -> impl Iterator<Item = (u64, Micros)> {
+        let count = self.number.saturating_sub(known).min(self.starts.len() as u64);
+        (0..count).rev().map(move |age| (self.number - age, self.starts[age as usize]))
+    }
 }
 
 /// Source of monotonic and wall-clock time.

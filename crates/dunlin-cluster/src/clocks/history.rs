@@ -34,7 +34,7 @@ impl ClockHistory {
     pub(crate) fn observe(&mut self, mono: i64, time: Micros, offset: i64) {
         let is_step_back = self.is_step_back(time);
         if is_step_back && mono >= self.expects_step_until {
-            self.epoch = ClockEpoch { number: self.epoch.number.saturating_add(1), start: time };
+            self.epoch = self.epoch.followed_at(time);
         }
         self.highest = if is_step_back { time } else { self.highest.max(time) };
 
@@ -60,7 +60,9 @@ impl ClockHistory {
             self.highest = Micros(0);
             self.expects_step_until = mono.saturating_add(STEP_SEEN_WITHIN_US);
         } else if epoch.number == self.epoch.number {
-            self.epoch.start = self.epoch.start.min(epoch.start);
+            for (own, other) in self.epoch.starts.iter_mut().zip(epoch.starts) {
+                *own = other.min(*own);
+            }
         }
     }
 
@@ -109,7 +111,7 @@ mod tests {
         assert_eq!(first.epoch, ClockEpoch::default());
         first = restarted(first, SECOND);
         observe(&mut first, 0, 50 * DAY);
-        assert_eq!(first.epoch, ClockEpoch { number: 1, start: Micros(50 * DAY as u64) });
+        assert_eq!(first.epoch, ClockEpoch::default().followed_at(Micros(50 * DAY as u64)));
 
         // The second node hears of the step before its own readings show it.
         second.adopt(0, first.epoch);
@@ -118,6 +120,20 @@ mod tests {
         assert_eq!(second.epoch, first.epoch);
         observe(&mut second, DAY, 20 * DAY);
         assert_eq!(second.epoch.number, 2);
+    }
+
+    #[test]
+    fn node_that_missed_several_steps_back_learns_the_last_four() {
+        let (mut witness, mut away) = (ClockHistory::default(), ClockHistory::default());
+        for (mono, day) in [(0, 90), (1, 80), (2, 70), (3, 60), (4, 50), (5, 40)] {
+            observe(&mut witness, mono * SECOND, day * DAY);
+        }
+        away.adopt(0, witness.epoch);
+        let epoch = restarted(away, 0).epoch;
+        let after = |known| Vec::from_iter(epoch.starts_after(known).map(|(n, at)| (n, at.0 / DAY as u64)));
+        assert_eq!(after(0), [(2, 70), (3, 60), (4, 50), (5, 40)]);
+        assert_eq!(after(3), [(4, 50), (5, 40)]);
+        assert!(after(5).is_empty() && after(6).is_empty());
     }
 
     #[test]

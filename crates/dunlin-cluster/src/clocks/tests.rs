@@ -185,7 +185,7 @@ fn wall_epoch_follows_a_step_back_and_a_peer_at_once() {
     assert_eq!([clocks.wall_epoch(), clocks.wall_epoch()], [0, 0]);
     runtime.ahead.store(-HOUR, Ordering::Relaxed);
     assert_eq!([clocks.wall_epoch(), clocks.wall_epoch()], [1, 1]);
-    let epoch = ClockEpoch { number: 5, start: clocks.wall() };
+    let epoch = ClockEpoch { number: 5, starts: [clocks.wall(); 4] };
     let sample = ClockSample { epoch, ..sample(clocks.wall(), None) };
     clocks.record_sample(host(1), sample, clocks.mono(), clocks.mono());
     assert_eq!([clocks.wall_epoch(), clocks.wall_epoch()], [5, 5]);
