@@ -162,7 +162,9 @@ impl SimCluster {
             Err(error) => {
                 tracing::info!(machine = number, %error, "node failed to start");
                 self.world.trace_event("node startup failed", &[u64::from(number)]);
-                if self.is_healed() {
+                // On a paused or slow machine, faults can end between a failed offline scrub and this start. The next
+                // start repeats the scrub, which must then succeed.
+                if self.is_healed() && !*machine.needs_offline_scrub.lock() {
                     self.report_unhealthy_node(format!("n{} failed to start: {error}", number + 1));
                 }
                 self.world.request_exit(machine.host, "start failed");
