@@ -28,7 +28,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("streaming failed; retrying", &[]),
     ("the resynchronisation deleted old data", &[]),
     ("key has many or large siblings", &[]),
-    ("clock is skewed", &["clock-jump", "clock-drift", "clock-all", "clock-at-start", "clock-born-ahead"]),
+    ("clock is skewed", CLOCK),
     ("this node is no longer a member", &["leave", "remove", "wipe", "topology"]),
     ("this node cannot join", &["wipe", "abort", "topology"]),
     ("blocked because it would lose data", &["topology"]),
@@ -75,6 +75,15 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("corrupt SSTable", &["flip-table"]),
 ];
 
+/// Like [`EXPLAINED`], for messages about a state that outlasts its fault. [`QUIET_AFTER`] does not apply to them.
+const EXPLAINED_AT_ANY_TIME: &[(&str, &[&str])] = &[
+    // A purge floor stays above the horizon for as long as the clocks went back. With a purge margin of a second, even
+    // the correction of a drift can lower a horizon.
+    ("with dates that the clocks have shown twice", CLOCK),
+];
+
+/// Fault kinds that make a wall clock wrong.
+const CLOCK: &[&str] = &["clock-jump", "clock-drift", "clock-all", "clock-at-start", "clock-born-ahead"];
 /// Fault kinds that can make a file operation fail.
 const DISK: &[&str] = &["failed-sync", "full-disk", "power-at-operation"];
 /// Maximum number of distinct warning and error messages tracked in one run.
@@ -120,8 +129,10 @@ impl WarningCollector {
     pub fn violations(&self, was_injected: impl Fn(&str) -> bool, healed: Option<Nanos>) -> Vec<Violation> {
         let logged = self.0.lock();
         let explained = |message: &str, logged: &WarningOccurrences| {
-            let rule = EXPLAINED.iter().find(|(part, _)| message.contains(part));
-            let in_time = healed.is_none_or(|healed| logged.last <= healed + QUIET_AFTER);
+            let lasting = EXPLAINED_AT_ANY_TIME.iter().find(|(part, _)| message.contains(part));
+            let rule = lasting.or_else(|| EXPLAINED.iter().find(|(part, _)| message.contains(part)));
+            let in_time =
+                lasting.is_some() || healed.is_none_or(|healed| logged.last <= healed + QUIET_AFTER);
             rule.is_some_and(|(_, faults)| {
                 faults.is_empty() || (in_time && faults.iter().any(|fault| was_injected(fault)))
             })
