@@ -33,6 +33,13 @@ impl SimCluster {
 
     pub(super) fn inject_clock_fault(self: &Arc<Self>, fault: &SimFault) {
         self.note_wrong_time();
+        if let SimFault::ClockJump { micros, .. }
+        | SimFault::ClockAll { micros, .. }
+        | SimFault::ClockAtStart { micros, .. } = *fault
+        {
+            let mut offsets = self.clock_offsets.lock();
+            *offsets = (offsets.0.min(micros), offsets.1.max(micros));
+        }
         match *fault {
             SimFault::ClockJump { machine, micros } => self.world.set_wall_offset(self.host(machine), micros),
             SimFault::ClockAll { micros, lasts } => self.step_all_clocks(micros, lasts),
@@ -43,6 +50,12 @@ impl SimCluster {
             SimFault::ClockDrift { machine, ppm } => self.world.set_drift(self.host(machine), ppm),
             _ => {}
         }
+    }
+
+    /// Returns the largest distance between any two settings of the clocks since the faults began, in microseconds.
+    pub(crate) fn clock_spread_us(&self) -> u64 {
+        let (lowest, highest) = *self.clock_offsets.lock();
+        highest.abs_diff(lowest)
     }
 
     fn note_wrong_time(&self) {

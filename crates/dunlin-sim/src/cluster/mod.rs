@@ -64,6 +64,8 @@ pub struct SimCluster {
     undetected_rollbacks: Mutex<Vec<std::ops::Range<Nanos>>>,
     /// See [`SimCluster::wrong_time`].
     wrong_time: Mutex<Option<std::ops::Range<Nanos>>>,
+    /// Lowest and highest offset from true time that a fault has given a clock, in microseconds.
+    clock_offsets: Mutex<(i64, i64)>,
     /// Callback that injects the faults that consist of CQL statements, such as schema changes and request
     /// bursts.
     statement_fault_handler: Mutex<Option<StatementFaultHandler>>,
@@ -108,6 +110,7 @@ impl SimCluster {
             healed: Mutex::new(None),
             undetected_rollbacks: Mutex::default(),
             wrong_time: Mutex::default(),
+            clock_offsets: Mutex::default(),
             statement_fault_handler: Mutex::default(),
         })
     }

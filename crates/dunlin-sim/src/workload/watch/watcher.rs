@@ -14,8 +14,8 @@ use dunlin_types::{Consistency, ErrorCode};
 
 /// Time within which a waiting poll must return an acknowledged write, in a run without faults.
 const WOKEN_WITHIN: Nanos = SECOND;
-/// Time by which a token may be ahead of a coordinator's clock before its age counts as unknown.
-const TOKEN_AHEAD_MAX_US: u64 = 120_000_000;
+/// Time by which a token may be ahead of its coordinator before its age is unknown, less what clocks drift in a run.
+const TOKEN_AHEAD_MAX_US: u64 = 110_000_000;
 
 pub(super) struct SimWatcher {
     pub client: SimClient,
@@ -28,10 +28,8 @@ pub(super) struct SimWatcher {
     skips_existing_rows: bool,
     /// Whether a poll has met a change of owners that may justify a reset.
     may_have_lost_owners: bool,
-    /// Latest time that the clock of a coordinator showed when it returned a token.
-    latest_token_us: u64,
-    /// Whether a poll may have shown a coordinator a token from its future, which justifies a reset.
-    may_have_sent_future_token: bool,
+    /// Whether wrong clocks may have made a token of this watcher seem outdated, which justifies a reset.
+    may_have_sent_misdated_token: bool,
     machine: u32,
 }
 
@@ -46,8 +44,7 @@ impl SimWatcher {
             center,
             skips_existing_rows: table == TABLE && client.rng.chance(0.2),
             may_have_lost_owners: false,
-            latest_token_us: 0,
-            may_have_sent_future_token: false,
+            may_have_sent_misdated_token: false,
             machine: client.machine(),
             client,
         }
@@ -90,18 +87,15 @@ impl SimWatcher {
         };
         let text = format!("WATCH {} LIMIT {limit} {using} AND WAIT {wait_ms}ms{since};", self.scope.query);
         let (mut invoked, center) = (self.client.now(), self.client.data_center_of(&running));
-        let before_us = self.client.cluster.world.wall_micros(running.host);
+        let misdated_before = self.misdated_tokens();
         let reply = self.client.execute(running.clone(), &text).await;
-        let after_us = self.client.cluster.world.wall_micros(running.host);
-        self.may_have_sent_future_token |=
-            self.latest_token_us > before_us.min(after_us) + TOKEN_AHEAD_MAX_US;
+        self.may_have_sent_misdated_token |= self.misdated_tokens() > misdated_before;
         self.may_have_lost_owners |=
             !self.client.cluster.knows_that_owners_stayed(&running, (KEYSPACE, TABLE));
         let Some(page) = self.interpret(reply, limit)? else {
             self.client.cluster.world.sleep(5 * RECONNECT).await;
             return Ok(None);
         };
-        self.latest_token_us = self.latest_token_us.max(before_us).max(after_us);
         let (workload, completed) = (self.client.workload.clone(), self.client.now());
         if is_skipping {
             self.count("watcher began with SINCE NOW");
@@ -126,6 +120,16 @@ impl SimWatcher {
             },
         )?;
         Ok(Some(page))
+    }
+
+    /// Returns the number of tokens that were found outdated, if the clocks have differed enough to explain that.
+    /// A coordinator's own clock does not tell: it uses cluster time, which may follow any clock during a poll.
+    fn misdated_tokens(&self) -> u64 {
+        let cluster = &self.client.cluster;
+        if cluster.clock_spread_us() <= TOKEN_AHEAD_MAX_US {
+            return 0;
+        }
+        cluster.world.trace().coverage().get("watch_reset_outdated").copied().unwrap_or(0)
     }
 
     fn interpret(&self, reply: Option<CqlReply>, limit: u16) -> Result<Option<MirrorPage>, Violation> {
@@ -189,7 +193,7 @@ impl SimWatcher {
     fn may_be_reset(&self) -> bool {
         let cluster = &self.client.cluster;
         self.may_have_lost_owners
-            || self.may_have_sent_future_token
+            || self.may_have_sent_misdated_token
             || cluster.options.purges_tombstones()
             || cluster.options.table.alters
             || cluster.disks_lost() > 0
