@@ -28,17 +28,19 @@ struct CellWrite {
 
 /// The last write to each cell, by row and column name. A cell is omitted if nothing is known about it.
 type CellWrites = BTreeMap<(u64, &'static str), CellWrite>;
+/// The highest id that a write may have gone to, by column name.
+type HighestIds = BTreeMap<&'static str, Option<ColumnId>>;
 
 impl SimClient {
     /// Alters, writes and reads until the workload ends or a result is wrong; returns that violation.
     pub async fn alter_columns(mut self) -> Option<Violation> {
-        let (mut cells, mut violation) = (CellWrites::new(), None);
+        let (mut cells, mut highest, mut violation) = (CellWrites::new(), HighestIds::new(), None);
         while !self.workload.is_over() && violation.is_none() {
             if let Some(running) = self.node() {
                 self.workload.enter();
                 match self.rng.below(8) {
                     0 => self.add_or_drop(running).await,
-                    1..5 => self.write_column(running, &mut cells).await,
+                    1..5 => self.write_column(running, &mut cells, &mut highest).await,
                     _ => violation = self.read_columns(running, &cells).await,
                 }
                 self.workload.leave();
@@ -60,7 +62,7 @@ impl SimClient {
         }
     }
 
-    async fn write_column(&mut self, running: RunningNode, cells: &mut CellWrites) {
+    async fn write_column(&mut self, running: RunningNode, cells: &mut CellWrites, highest: &mut HighestIds) {
         let (row, name) = (self.rng.below(ROWS), self.rng.pick(&COLUMNS));
         let (table, using) =
             (format!("{KEYSPACE}.{ALTERED_TABLE}"), UsingClause::plain(Consistency::Quorum, 1000).text());
@@ -68,9 +70,14 @@ impl SimClient {
             true => format!("INSERT INTO {table} (k, {name}) VALUES ('k{row}', '{name}{row}') {using};"),
             false => format!("UPDATE {table} {using} SET {name} = '{name}{row}' WHERE k = 'k{row}';"),
         };
-        let before = self.agreed_id(name);
-        match (self.execute(running, &text).await, before) {
-            (Some(reply), Some(column)) if before == self.agreed_id(name) => {
+        let (before, highest_before) = (self.agreed_id(name), self.highest_id(name));
+        let reply = self.execute(running, &text).await;
+        // All running nodes can agree on an old id, if they were down or their disks were rolled back.
+        // The cell may then hold an earlier write under a newer id.
+        let highest = highest.entry(name).or_default();
+        *highest = (*highest).max(highest_before).max(self.highest_id(name));
+        match (reply, before) {
+            (Some(reply), Some(column)) if before == *highest && before == self.agreed_id(name) => {
                 cells.insert((row, name), CellWrite { column, is_acknowledged: reply.code().is_none() })
             }
             _ => cells.remove(&(row, name)),
@@ -113,6 +120,12 @@ impl SimClient {
         let nodes = self.cluster.running_all();
         let mut ids = nodes.iter().map(|running| column_id(running, ALTERED_TABLE, column));
         ids.next()?.filter(|first| ids.all(|id| id == Some(*first)))
+    }
+
+    /// Returns the highest id that a column of the altered table has on any running node.
+    fn highest_id(&self, column: &str) -> Option<ColumnId> {
+        let nodes = self.cluster.running_all();
+        nodes.iter().filter_map(|running| column_id(running, ALTERED_TABLE, column)).max()
     }
 }
 
