@@ -189,15 +189,20 @@ impl SimWatcher {
         Ok(())
     }
 
-    /// Returns whether anything has happened that justifies a reset. Crashes and network faults do not.
+    /// Returns whether a coordinator has given a reason for a reset that the run justifies. Crashes and network faults
+    /// justify none. A watcher never changes its data centre, and no watched table is truncated.
     fn may_be_reset(&self) -> bool {
         let cluster = &self.client.cluster;
-        self.may_have_lost_owners
+        let events = cluster.world.trace().coverage();
+        let has = |event: &str| events.contains_key(event);
+        let is_outdated = has("watch_reset_outdated");
+        let have_owners_changed = self.may_have_lost_owners || has("watch_kept_owner_unread");
+        // Clocks differ by at most four days, so they purge nothing under the long grace period.
+        (cluster.options.purges_tombstones() && (is_outdated || has("watch_reset_purged")))
+            || (have_owners_changed && (is_outdated || has("watch_reset_data_loss")))
+            || (cluster.options.table.alters && self.scope.table == TABLE && has("watch_reset_schema"))
             || self.may_have_sent_misdated_token
-            || cluster.options.purges_tombstones()
-            || cluster.options.table.alters
             || cluster.disks_lost() > 0
-            || cluster.world.trace().coverage().contains_key("watch_kept_owner_unread")
     }
 
     /// Returns the mirror's state of a row of the main table as a read, unless the row is unknown.
