@@ -157,3 +157,14 @@ pub enum WriteAdmission {
     /// It cannot tell yet, so the sender keeps the write.
     Later,
 }
+
+/// A live value that was read from one replica, and is about to be merged into another.
+#[derive(Clone, Copy, Debug)]
+pub struct CopiedValue {
+    /// Token of its key.
+    pub token: Token,
+    /// Earliest write time in its record.
+    pub written: Micros,
+    /// Time at which the source was asked for it.
+    pub read_at: Micros,
+}

@@ -26,7 +26,7 @@
 //! step. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
 
 use super::files::{RepairRecords, SaveStatus, VnodeEpochs, VnodeRepairRecord};
-use super::horizon::{DeferredWrite, PurgeTime, Purged};
+use super::horizon::{CopiedValue, DeferredWrite, PurgeTime, Purged};
 use dunlin_types::runtime::CLOCK_ERROR_MAX;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,6 +97,10 @@ struct VnodeState {
     running: Vec<(ExchangeId, Micros)>,
     /// Time that meets conditions 1 to 4 of the rule.
     allowed: Micros,
+    /// Time at which the last exchange ended, or the node started.
+    proved_at: Micros,
+    /// `proved_at` when tombstones were last released for purging, or lost. A peer may have lacked them until then.
+    stale_before: Micros,
     horizon: Micros,
     /// Horizon in the last write of the file that has begun.
     saving: Micros,
@@ -115,6 +119,8 @@ impl VnodeState {
             repair_times: BTreeMap::new(),
             running: Vec::new(),
             allowed: Micros(0),
+            proved_at: Micros(0),
+            stale_before: Micros(0),
             horizon: Micros(0),
             saving: Micros(0),
             saved: Micros(0),
@@ -155,6 +161,7 @@ impl VnodeState {
         // A running exchange may have compared the data that was lost, so it must not set a time.
         self.running.clear();
         self.allowed = Micros(0);
+        self.stale_before = self.proved_at;
     }
 
     /// Corrects the times that a wrong clock has set, and returns whether the horizon has changed.
@@ -231,6 +238,12 @@ impl PurgeState {
         state
     }
 
+    pub(super) fn set_start_time(&mut self, now: Micros) {
+        for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
+            (vnode.proved_at, vnode.stale_before) = (now, now);
+        }
+    }
+
     /// Raises the time that meets conditions 1 to 4 to `before`, as far as the vnode's repair times still permit.
     pub(super) fn allow(
         &mut self,
@@ -245,6 +258,9 @@ impl PurgeState {
         self.latest = self.latest.max(allowed);
         self.highest = self.highest.max(allowed);
         let Some(vnode) = self.entry(table, owned.range) else { return false };
+        if allowed > vnode.allowed {
+            vnode.stale_before = vnode.proved_at;
+        }
         let has_risen = vnode.raise(|vnode| vnode.allowed = vnode.allowed.max(allowed));
         let floor = vnode.floor();
         if vnode.allowed > vnode.saving {
@@ -268,12 +284,19 @@ impl PurgeState {
         vnode.running.push((exchange, now));
     }
 
-    pub(super) fn end_exchange(&mut self, table: TableId, range: TokenRange, exchange: ExchangeId) {
+    pub(super) fn end_exchange(
+        &mut self,
+        table: TableId,
+        range: TokenRange,
+        exchange: ExchangeId,
+        now: Micros,
+    ) {
         let Some(vnode) = self.overlapping(table, range).find(|vnode| vnode.range == range) else { return };
         let Some(at) = vnode.running.iter().position(|(running, _)| *running == exchange) else { return };
         // The stored start time is used because a late tombstone may have lowered it during the exchange.
         let (_, since) = vnode.running.swap_remove(at);
         vnode.epochs.is_unrepaired = false;
+        vnode.proved_at = now;
         let repair_time = vnode.repair_times.entry(exchange.peer).or_default();
         // Exchanges in the two roles may overlap, and the one that started earlier may end later.
         *repair_time = since.max(*repair_time);
@@ -505,6 +528,14 @@ impl PurgeState {
     pub(super) fn is_outdated(&self, table: TableId, token: Token, made: Micros, now: Micros) -> bool {
         let horizon = self.containing(table, token).map_or(Micros(0), VnodeState::horizon_to_save);
         made < horizon && horizon <= now
+    }
+
+    pub(super) fn is_stale_copy(&self, table: TableId, copy: CopiedValue, now: Micros) -> bool {
+        self.containing(table, copy.token).is_some_and(|vnode| {
+            let horizon = vnode.horizon_to_save();
+            let was_read_before = |time: Micros| copy.read_at < time && time <= now;
+            copy.written < horizon && (was_read_before(vnode.stale_before) || was_read_before(horizon))
+        })
     }
 
     fn max_of(&self, time: fn(&VnodeState) -> Micros) -> Micros {

@@ -2,14 +2,14 @@
 
 use super::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use super::files::{FileContent, RangeFile, RangesByTable};
-use super::horizon::{AmbiguousDecision, DeferredWrite, PurgeTime, Purged, WriteAdmission};
+use super::horizon::{AmbiguousDecision, CopiedValue, DeferredWrite, PurgeTime, Purged, WriteAdmission};
 use super::purge::PurgeLimits;
 use super::states::{RangeEffects, RangeEvent, RangeStates};
 use super::trust::{IncompleteRanges, UntrustedRanges};
 use super::{Mutex, RwLock};
 use arc_swap::ArcSwap;
 use dunlin_storage::fs::Fs;
-use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
+use dunlin_types::{Hlc, HostId, Micros, RecordBytes, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -148,6 +148,23 @@ impl Ranges {
         made.0 < self.published.highest_horizon.load(Ordering::Relaxed) && {
             let now = now();
             self.states.lock().is_outdated(table, token, made, now)
+        }
+    }
+
+    /// Returns [`RangeStates::is_stale_copy`] for a record. Takes no lock unless it is live and before a horizon.
+    pub fn is_stale_copy(
+        &self,
+        table: TableId,
+        token: Token,
+        record: &RecordBytes,
+        read_at: Micros,
+        now: impl FnOnce() -> Micros,
+    ) -> bool {
+        let Ok(view) = record.view() else { return false };
+        let written = view.written_min;
+        !view.tombstone && written.0 < self.published.highest_horizon.load(Ordering::Relaxed) && {
+            let now = now();
+            self.states.lock().is_stale_copy(table, CopiedValue { token, written, read_at }, now)
         }
     }
 

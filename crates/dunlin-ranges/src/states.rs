@@ -6,7 +6,8 @@
 use super::backdated::{BackdatedWrite, BackdatedWrites};
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
 use super::horizon::{
-    CommonRestores, DeferredWrite, PurgeTime, Purged, RestoredTableTimes, TableRestores, WriteAdmission,
+    CommonRestores, CopiedValue, DeferredWrite, PurgeTime, Purged, RestoredTableTimes, TableRestores,
+    WriteAdmission,
 };
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
@@ -57,8 +58,8 @@ pub enum RangeEvent<'a> {
     /// A repair exchange for a vnode started at this hybrid clock time, and has not read the replica yet. It replaces
     /// any unfinished exchange with the same peer in the same role.
     ExchangeStarted(TokenRange, ExchangeId, Hlc),
-    /// The exchange succeeded, and its records are durable on both sides. Ignored unless it is running.
-    ExchangeEnded(TokenRange, ExchangeId),
+    /// The exchange succeeded at this time, and its records are durable on both sides. Ignored unless it is running.
+    ExchangeEnded(TokenRange, ExchangeId, Micros),
     /// A record with a tombstone or expiring value that counts from this time is about to be, or was just, applied.
     Tombstone(Token, Hlc),
     /// Earlier repairs of these ranges prove nothing, because records were removed or their Merkle tree was wrong.
@@ -182,7 +183,7 @@ impl RangeStates {
             RangeEvent::ScrubEnded => self.trust.end_scrub(table),
             RangeEvent::Resynced(mark) => effects.has_resynced = self.trust.resync(table, mark),
             RangeEvent::ExchangeStarted(range, id, now) => self.purge.start_exchange(table, range, id, now),
-            RangeEvent::ExchangeEnded(range, id) => self.purge.end_exchange(table, range, id),
+            RangeEvent::ExchangeEnded(range, id, now) => self.purge.end_exchange(table, range, id, now),
             RangeEvent::Tombstone(token, at) => have_limits_changed = self.purge.lower_to(table, token, at),
             RangeEvent::Invalidated(ranges) => have_limits_changed = self.purge.invalidate(table, ranges),
             RangeEvent::PurgeAllowed(vnodes) => {
@@ -438,6 +439,17 @@ impl RangeStates {
     /// purged. A horizon in the future does not count.
     pub fn is_outdated(&self, table: TableId, token: Token, made: Micros, now: Micros) -> bool {
         self.purge.is_outdated(table, token, made, now)
+    }
+
+    /// Invariant R14: returns whether the source of a copy may have lacked a tombstone that deletes it, and that this
+    /// replica no longer has. The source must then be read again. Times in the future do not count.
+    pub fn is_stale_copy(&self, table: TableId, copy: CopiedValue, now: Micros) -> bool {
+        self.purge.is_stale_copy(table, copy, now)
+    }
+
+    /// Records the time of the node's start, which stands in for the ends of earlier exchanges.
+    pub fn set_start_time(&mut self, now: Micros) {
+        self.purge.set_start_time(now);
     }
 
     /// Returns a time that no purge horizon exceeds.

@@ -67,7 +67,7 @@ impl TestNode {
 
     fn repair(&self, peer: u64, now: u64) {
         self.apply(RangeEvent::ExchangeStarted(RANGE, exchange(peer, now), Micros(now)));
-        self.apply(RangeEvent::ExchangeEnded(RANGE, exchange(peer, now)));
+        self.apply(RangeEvent::ExchangeEnded(RANGE, exchange(peer, now), Micros(0)));
     }
 
     fn allow(&self, peers: &[u64], before: u64) {
@@ -110,16 +110,17 @@ fn only_the_running_exchange_advances_the_repair_time() {
     let node = TestNode::new();
     node.apply(RangeEvent::ExchangeStarted(RANGE, exchange(1, 1), Micros(100)));
     node.apply(RangeEvent::ExchangeStarted(RANGE, exchange(1, 2), Micros(200)));
-    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 1)));
+    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 1), Micros(0)));
     assert!(node.repaired_at(&[1]).is_err(), "the first exchange was replaced by the second");
     node.apply(RangeEvent::ExchangeEnded(
         RANGE,
         ExchangeId { side: ExchangeRole::Responder, ..exchange(1, 2) },
+        Micros(0),
     ));
     assert!(node.repaired_at(&[1]).is_err());
-    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 2)));
+    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 2), Micros(0)));
     assert_eq!(node.repaired_at(&[1]), Ok(200));
-    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 3)));
+    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(1, 3), Micros(0)));
     assert_eq!(node.repaired_at(&[1]), Ok(200));
 }
 
@@ -134,7 +135,7 @@ fn late_tombstone_lowers_the_repair_time() {
     assert_eq!(node.repaired_at(&[1]), Ok(100));
     node.apply(RangeEvent::ExchangeStarted(RANGE, exchange(2, 7), Micros(200)));
     node.ranges.note_tombstone(TABLE, Token(19), Micros(80));
-    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(2, 7)));
+    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(2, 7), Micros(0)));
     assert_eq!([node.repaired_at(&[1]), node.repaired_at(&[2])], [Ok(80), Ok(80)]);
     node.repair(2, 300);
     assert_eq!(node.repaired_at(&[2]), Ok(300));
@@ -332,7 +333,7 @@ fn former_members_are_discarded_and_the_purge_limit_stays() {
     node.allow(&[1, 2], 40);
     node.apply(RangeEvent::ExchangeStarted(RANGE, exchange(2, 7), Micros(200)));
     node.apply(RangeEvent::Pruned(&|_| true, &|peer| *peer == host(1)));
-    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(2, 7)));
+    node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(2, 7), Micros(0)));
     let record = VnodeRepairRecord {
         range: RANGE,
         with: vec![(host(1), Micros(100))],
@@ -393,7 +394,7 @@ fn statuses_are_those_of_exactly_the_owned_vnodes() {
     let node = TestNode::new();
     for tracked in [range(0, 4), range(5, 9), RANGE, range(20, 24), range(40, 49)] {
         node.apply(RangeEvent::ExchangeStarted(tracked, exchange(1, 1), Micros(100 + tracked.first.0)));
-        node.apply(RangeEvent::ExchangeEnded(tracked, exchange(1, 1)));
+        node.apply(RangeEvent::ExchangeEnded(tracked, exchange(1, 1), Micros(0)));
         node.apply(RangeEvent::PurgeAllowed(&[(&vnode(tracked, &[1]), Micros(50 + tracked.first.0))]));
     }
     // Tracked, tracked with a different end, untracked, and tracked for one of two peers.

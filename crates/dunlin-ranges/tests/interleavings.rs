@@ -55,7 +55,7 @@ fn with_limit() -> (Arc<Ranges>, Arc<AtomicU64>) {
 }
 
 fn end_and_purge(ranges: &Ranges) {
-    ranges.apply(TABLE, RangeEvent::ExchangeEnded(RANGE, EXCHANGE));
+    ranges.apply(TABLE, RangeEvent::ExchangeEnded(RANGE, EXCHANGE, Micros(0)));
     let vnode = OwnedVnode { range: RANGE, peers: [PEER].into() };
     ranges.apply(TABLE, RangeEvent::PurgeAllowed(&[(&vnode, Micros(100))]));
 }

@@ -228,6 +228,11 @@ impl ReplicationCore {
         decode_response(response)
     }
 
+    /// Invariant R14: returns whether the record of a repair must be read again before this replica may merge it.
+    pub(crate) fn is_stale_copy(&self, MergeRequest { at, record, made, .. }: &MergeRequest) -> bool {
+        self.ranges.is_stale_copy(at.table, at.token, record, *made, || self.runtime.wall())
+    }
+
     /// Returns the time before which the timestamp of a write that was made at `made` counts as backdated.
     pub(crate) fn backdated_before(&self, made: Micros) -> Micros {
         made.before(self.config.repair.backdated_after())

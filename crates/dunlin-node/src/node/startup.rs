@@ -87,6 +87,7 @@ impl LocalData {
         if let Some(horizons) = states.restored_snapshot().and_then(|taken| purge_horizons(&engine, taken)) {
             states.set_restored_horizons(horizons);
         }
+        states.set_start_time(now);
         let ranges = Arc::new(Ranges::new(states));
         lose_replaced_tables(parts, &engine, &ranges, now)?;
         let store = match parts.store_mode {

@@ -334,7 +334,7 @@ impl World {
             }
             EndRepair => {
                 self.is_tombstone_needed &= !self.process.repair.take().unwrap();
-                self.apply(RangeEvent::ExchangeEnded(RANGE, EXCHANGE));
+                self.apply(RangeEvent::ExchangeEnded(RANGE, EXCHANGE, Micros(0)));
             }
             WriteTombstone => {
                 self.is_tombstone_needed = true;

@@ -186,8 +186,9 @@ impl Repairer {
         let request = RepairRequest::Ended { table, exchange: exchange.number, run, ranges: ranges.clone() };
         match self.peer(params.host).request(request).await? {
             RepairResponse::Acknowledged => {
+                let now = self.core.runtime.wall();
                 ranges.iter().for_each(|range| {
-                    self.core.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange))
+                    self.core.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange, now))
                 });
                 Ok(())
             }

@@ -151,9 +151,10 @@ impl Responder {
         // Invariant S5: the repair time may advance only once everything received in the exchange is durable.
         self.local.store.sync().await.map_err(store_rejection)?;
         self.reader.save_horizons(table).await?;
-        ranges
-            .iter()
-            .for_each(|range| self.reader.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange)));
+        let now = self.reader.runtime.wall();
+        ranges.iter().for_each(|range| {
+            self.reader.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange, now));
+        });
         Ok(())
     }
 

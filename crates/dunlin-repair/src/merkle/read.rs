@@ -119,10 +119,16 @@ impl RepairReader {
         entries: &[ScannedRecord],
         read_at: Micros,
     ) -> Result<(), ReplicaRejection> {
-        let is_outdated = |entry: &ScannedRecord| {
-            self.ranges.is_outdated(table, entry.token, read_at, || self.runtime.wall())
-        };
-        if entries.iter().any(is_outdated) { Err(ReplicaRejection::outdated_record()) } else { Ok(()) }
+        let now = self.runtime.wall();
+        for entry in entries {
+            if self.ranges.is_outdated(table, entry.token, read_at, || now) {
+                return Err(ReplicaRejection::outdated_record());
+            }
+            if self.ranges.is_stale_copy(table, entry.token, &entry.record, read_at, || now) {
+                return Err(ReplicaRejection::StaleCopy);
+            }
+        }
+        Ok(())
     }
 
     /// Waits until the adopted horizons are durable.

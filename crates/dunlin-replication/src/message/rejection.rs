@@ -50,6 +50,11 @@ pub enum ReplicaRejection {
     /// The write adds an element that is not later than this floor of its collection.
     #[error("the collection is folded up to timestamp {}", .0.0)]
     BelowFloor(Hlc),
+    /// The record of a repair was read before the replica purged, and must be read again (invariant R14).
+    #[error(
+        "the replica purged tombstones while the record was in flight: try again, and check the clocks if this recurs"
+    )]
+    StaleCopy,
 }
 
 impl ReplicaRejection {

@@ -99,6 +99,7 @@ pub fn rejection_error(
         ReplicaRejection::RowTooLarge => ErrorCode::TooLarge,
         ReplicaRejection::Failed(_)
         | ReplicaRejection::Malformed
+        | ReplicaRejection::StaleCopy
         | ReplicaRejection::ReadOnly(_)
         | ReplicaRejection::Corrupt(_) => ErrorCode::WriteFailure,
     };

@@ -71,7 +71,7 @@ pub(super) struct ReplicaReport {
 pub struct RetryReasons {
     /// Replica that reported a ring layout unknown to this node, and that layout's version and digest.
     pub(super) newer: Option<(HostId, LayoutStamp)>,
-    /// Whether a replica has an older ring layout or schema than this node.
+    /// Whether a replica has an older ring layout or schema than this node, or needs a repair to be read again.
     pub(super) behind: bool,
     /// Replica that does not know the table.
     pub(super) unknown: Option<HostId>,
@@ -91,7 +91,7 @@ impl RetryReasons {
                     false => self.newer = Some((host, *stamp)),
                 }
             }
-            ReplicaRejection::Behind(_) => self.behind = true,
+            ReplicaRejection::Behind(_) | ReplicaRejection::StaleCopy => self.behind = true,
             ReplicaRejection::UnknownTable => self.unknown = Some(host),
             _ => {}
         }
@@ -103,7 +103,7 @@ impl RetryReasons {
         self.newer.is_some()
     }
 
-    /// Returns whether a replica has an older ring layout or schema than this node.
+    /// Returns whether a replica has an older ring layout or schema than this node, or needs a repair to be read again.
     pub fn has_lagging_replica(&self) -> bool {
         self.behind
     }

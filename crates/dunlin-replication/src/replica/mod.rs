@@ -324,6 +324,8 @@ impl Replica {
         if *reason != MergeReason::Repair {
             local.check_space_for(&times).map_err(|error| store_rejection(&self.core, error))?;
             backdated::note_write(&self.core, &request);
+        } else if self.core.is_stale_copy(&request) {
+            return Err(ReplicaRejection::StaleCopy);
         }
         let merged = local.merge_request(&request, &times, self.core.floor_needed_before(&request, &times));
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));

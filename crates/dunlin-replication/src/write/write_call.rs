@@ -9,7 +9,9 @@ use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, decode_response};
 use crate::hints::HintOrigin;
 use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
-use crate::message::{MergeReason, MergeRequest, ReplicaRequest, ReplicaResponse, RequestRef};
+use crate::message::{
+    MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef,
+};
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
 use crate::quorum::errors::rejection_of;
 use crate::replica::store::DurabilityFuture;
@@ -39,6 +41,8 @@ pub enum Acknowledgement {
 pub enum PendingWrite {
     /// A write to the local replica.
     Local(DurabilityFuture),
+    /// A repair that the local replica has rejected with [`ReplicaRejection::StaleCopy`].
+    StaleCopy,
     /// A hint for the replica, on its fallback.
     Fallback(BoxFuture<'static, Result<(), ReplicaOutcome>>),
 }
@@ -52,6 +56,7 @@ impl Future for PendingWrite {
             PendingWrite::Local(durable) => (durable.as_mut().poll(context))
                 .map_ok(|()| Acknowledgement::Merged { superseded_by: None })
                 .map_err(|error| ReplicaError::Rejected(rejection_of(error, 0))),
+            PendingWrite::StaleCopy => Poll::Ready(Err(ReplicaError::Rejected(ReplicaRejection::StaleCopy))),
             PendingWrite::Fallback(stored) => stored
                 .as_mut()
                 .poll(context)
@@ -77,8 +82,10 @@ impl Call for MergeRequest {
 
     /// A client's write is subject to limits and may be applied here already, so `replicate` starts that.
     fn local(&self, core: &Arc<ReplicationCore>) -> Option<PendingWrite> {
-        let merge = || core.local.merge(self.at.borrowed(), &self.record, self.durability);
-        (self.reason == MergeReason::Repair).then(merge).map(PendingWrite::Local)
+        (self.reason == MergeReason::Repair).then(|| match core.is_stale_copy(self) {
+            true => PendingWrite::StaleCopy,
+            false => PendingWrite::Local(core.local.merge(self.at.borrowed(), &self.record, self.durability)),
+        })
     }
 
     #[inline]

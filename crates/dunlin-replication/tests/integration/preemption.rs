@@ -3,6 +3,8 @@
 
 use crate::hints::{start_delivery, wait_delivered};
 use crate::scan::scan_all;
+use dunlin_ranges::RangeEvent;
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole, OwnedVnode};
 use dunlin_replication::coordinator::PutRequest;
 use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::{
@@ -14,7 +16,9 @@ use dunlin_testcluster::{RequestTestCluster, host, key, member, text_table};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::schema::Replication;
-use dunlin_types::{Consistency, Durability, Key, KeyAddress, Record, RecordBytes, RecordValue};
+use dunlin_types::{
+    Consistency, Durability, Key, KeyAddress, Micros, Record, RecordBytes, RecordValue, TableId, TokenRange,
+};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -184,7 +188,7 @@ fn a_merge_that_was_delayed_past_a_purge_is_rejected() {
     let record = RecordBytes::from_record(&join.record());
     let delayed = MergeRequest::repair(join.address(), record, cluster.wall());
     cluster.sim.run(cluster.pause(1000));
-    let purged = dunlin_ranges::RangeEvent::HorizonInherited(dunlin_types::TokenRange::ALL, cluster.wall());
+    let purged = RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall());
     node.core.ranges.apply(cluster.latest.id, purged);
     let send = |merge| {
         let envelope =
@@ -194,4 +198,52 @@ fn a_merge_that_was_delayed_past_a_purge_is_rejected() {
     assert_eq!(send(delayed.clone()), ReplicaResponse::Rejected(ReplicaRejection::outdated_record()));
     let fresh = MergeRequest { made: cluster.wall(), ..delayed };
     assert_eq!(send(fresh), ReplicaResponse::Merged { superseded_by: None });
+}
+
+/// Lets `node` purge the tombstones before `limit`, after an exchange that has ended at `ended`.
+fn purge(cluster: &RequestTestCluster, node: usize, table: TableId, limit: Micros, ended: Micros) {
+    let (ranges, peer) = (&cluster.nodes[node].core.ranges, host((node + 1) % 3));
+    let exchange = ExchangeId { peer, side: ExchangeRole::Initiator, number: 1 };
+    ranges.apply(table, RangeEvent::ExchangeStarted(TokenRange::ALL, exchange, limit));
+    ranges.apply(table, RangeEvent::ExchangeEnded(TokenRange::ALL, exchange, ended));
+    let vnode = OwnedVnode { range: TokenRange::ALL, peers: [peer].into() };
+    ranges.apply(table, RangeEvent::PurgeAllowed(&[(&vnode, limit)]));
+}
+
+#[test]
+fn a_repair_that_was_read_before_the_proof_of_a_purge_is_rejected() {
+    let join = Join::new();
+    let (cluster, node) = (&join.cluster, &join.cluster.nodes[join.loser]);
+    let record = RecordBytes::from_record(&join.record());
+    cluster.sim.run(cluster.pause(1000));
+    // The value and its tombstone precede the limit. The read of a replica that lacks the tombstone follows it.
+    let limit = cluster.wall();
+    cluster.sim.run(cluster.pause(1000));
+    let delayed = MergeRequest::repair(join.address(), record, cluster.wall());
+    cluster.sim.run(cluster.pause(1000));
+    purge(cluster, join.loser, cluster.latest.id, limit, cluster.wall());
+    let send = |merge| {
+        let envelope =
+            Envelope { from: host(0), fence: node.views.load().fence, request: ReplicaRequest::Merge(merge) };
+        cluster.sim.run(node.handler.dispatch(envelope, Duration::from_secs(1)))
+    };
+    assert_eq!(send(delayed.clone()), ReplicaResponse::Rejected(ReplicaRejection::StaleCopy));
+    let fresh = MergeRequest { made: cluster.wall(), ..delayed };
+    assert_eq!(send(fresh), ReplicaResponse::Merged { superseded_by: None });
+}
+
+#[test]
+fn a_read_whose_repair_arrives_after_a_purge_is_repeated() {
+    let cluster = RequestTestCluster::new(3, 3);
+    cluster.sim.run(async {
+        cluster.mark_down(1, &[0]);
+        cluster.put(1, cluster.write(&key("k"), "v", Consistency::Quorum)).await.unwrap();
+        cluster.pause(1000).await;
+        // The exchange ends while the read waits for the other replicas.
+        (1..3).for_each(|node| cluster.link(node, LinkState::Slow(5)));
+        let now = cluster.wall();
+        purge(&cluster, 0, cluster.siblings.id, now, Micros(now.0 + 2000));
+        assert_eq!(cluster.values(0, &key("k"), Consistency::All).await, ["v"]);
+        assert_eq!(cluster.stored_values(0, &key("k")), ["v"]);
+    });
 }

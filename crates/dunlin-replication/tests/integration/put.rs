@@ -481,7 +481,7 @@ fn earlier_incarnations_are_closed_after_repair_with_all_owners() {
             node.core
                 .ranges
                 .apply(table, RangeEvent::ExchangeStarted(range, exchange, node.core.local.now().unwrap()));
-            node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
+            node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange, Micros(0)));
         };
         cluster.put(0, cluster.write(&key, "a", Consistency::All)).await.unwrap();
         mark_repaired(1);
@@ -552,7 +552,7 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
             let exchange =
                 ExchangeId { peer: dunlin_testcluster::host(peer), side: ExchangeRole::Initiator, number: 1 };
             node.core.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, Micros(5)));
-            node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange));
+            node.core.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange, Micros(0)));
         }
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor);
     });
