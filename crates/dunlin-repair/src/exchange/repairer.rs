@@ -105,6 +105,15 @@ impl Repairer {
     /// Creates a repairer with the settings in `core.config.repair`. `trees` must already be the
     /// [`dunlin_storage::TableObserver`] of the replica's storage.
     pub fn new(core: Arc<ReplicationCore>, trees: Arc<TreeCache>, hints: Arc<HintStore>) -> Arc<Repairer> {
+        // Invariant R9: only the horizon invalidates a leaf whose tombstones were purged. A checkpoint may have
+        // outlived that horizon, which is discarded when its range is given away.
+        for table in trees.tables() {
+            for range in trees.ranges(table) {
+                if core.ranges.floor(table, range) == Micros(0) {
+                    trees.invalidate_purgeable(table, range);
+                }
+            }
+        }
         let config = &core.config.repair;
         let reader = RepairReader {
             runtime: core.runtime.clone(),

@@ -12,7 +12,7 @@ use super::Mutex;
 use super::cached_tree::{CachedLeaf, CachedTree};
 use super::chunk_cache::{CHUNKS_PART, ChunkCache, STRIPE_BITS, stripe_of};
 use super::leaf::LeafRead;
-use super::tree::LEAF_RECORDS;
+use super::tree::{LEAF_RECORDS, slice};
 use dunlin_storage::{ObserverState, TableObserver};
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::{KeyRef, Micros, TableId, Token, TokenRange};
@@ -188,6 +188,19 @@ impl TreeCache {
         let stripe = self.stripes[stripe_of(token)].0.lock();
         if let Some((_, tree)) = stripe.range((table, Token(0))..=(table, token)).next_back() {
             tree.lock().invalidate(token);
+        }
+    }
+
+    /// Invalidates the leaves and chunks of a tree that may include a tombstone or a value with an expiry time.
+    pub(crate) fn invalidate_purgeable(&self, table: TableId, range: TokenRange) {
+        let Some(plan) = self.plan(table, range, Micros(0)) else { return };
+        for (leaf, cached) in (0u32..).zip(plan.cached()) {
+            if cached.is_none_or(|cached| cached.may_include_purged(Micros(u64::MAX))) {
+                let tokens = slice(range, plan.leaves_log2, leaf);
+                self.chunks.evict(table, tokens);
+                self.invalidate_leaf(table, tokens.first);
+                self.index.lock().unsaved.insert(table);
+            }
         }
     }
 

@@ -4,6 +4,7 @@ use crate::hub::{Hub, run};
 use crate::support::{config, is_converged, ok, start, stop, until};
 use dunlin_node::Node;
 use dunlin_node::config::Config;
+use dunlin_ranges::RangeEvent;
 use dunlin_repair::RepairScope;
 use dunlin_repair::merkle::leaf::LeafRead;
 use dunlin_storage::TableObserver;
@@ -63,6 +64,24 @@ fn trees_survive_a_clean_stop_and_a_crash() {
         let alone = start(&Arc::new(Hub::default()), &crashed, manual_repair(1, 0), 1);
         let after = leaves(&alone, table);
         assert_eq!((after.len(), after.iter().flatten().count()), (before.len(), before.len() - 1));
+    });
+}
+
+#[test]
+fn a_leaf_with_a_tombstone_is_not_restored_without_its_horizon() {
+    run(async {
+        let (hub, disks, mut nodes, table) = repaired(0).await;
+        ok(&nodes[0], "DELETE FROM dunlin.kv USING CONSISTENCY ALL WHERE key = '0'").await;
+        nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}).await;
+        let before = leaves(&nodes[0], table);
+        let expected: Vec<_> =
+            before.iter().map(|leaf| leaf.filter(|leaf| leaf.upto == Micros(u64::MAX))).collect();
+        assert_ne!(expected, before);
+        // As if the ranges had been given away after the last checkpoint.
+        nodes[0].repairer.core().ranges.apply(table, RangeEvent::Pruned(&|_| false, &|_| true));
+        stop(nodes.remove(0)).await;
+        let restarted = start(&hub, &disks[0], manual_repair(1, 0), 1);
+        assert_eq!(leaves(&restarted, table), expected);
     });
 }
 
