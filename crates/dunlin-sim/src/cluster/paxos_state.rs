@@ -3,9 +3,11 @@
 use super::SimCluster;
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_node::Node;
+use dunlin_replication::view::{CountedLayouts, TableView, View};
 use dunlin_storage::ReadMode;
+use dunlin_types::paxos::PaxosScope;
 use dunlin_types::time::{Nanos, SECOND};
-use dunlin_types::{Record, TokenRange};
+use dunlin_types::{Consistency, Record, Token, TokenRange};
 use std::sync::Arc;
 
 /// Time limit for all Paxos state to be purged: the TTL of receipts, and some rounds of repair.
@@ -66,13 +68,28 @@ impl SimCluster {
     }
 }
 
+/// Returns the records of a node's Paxos tables, except for proposals that no majority can finish.
 fn paxos_records(node: &Node) -> anyhow::Result<Vec<Record>> {
     let (engine, all, mut records) = (node.store.engine(), usize::MAX, Vec::new());
-    for table in node.view().tables().filter(|table| table.base.is_some()) {
+    let view = node.view();
+    for table in view.tables().filter(|table| table.base.is_some()) {
         let (page, _) = engine.scan(table.def.id, TokenRange::ALL, None, all, all, ReadMode::Background)?;
         for entry in page.entries {
-            records.push(entry.record.decode()?);
+            let record = entry.record.decode()?;
+            if !lacks_local_majority(&view, table, entry.token, &record) {
+                records.push(record);
+            }
         }
     }
     Ok(records)
+}
+
+/// Returns whether a record is a proposal of a data centre that has replicas, but fewer than a majority of its
+/// replication factor, whether they are up or not. It stays unfinished until the operator adds a node there.
+fn lacks_local_majority(view: &View, table: &TableView, token: Token, record: &Record) -> bool {
+    let Record::Paxos(state) = record else { return false };
+    let Some((_, PaxosScope::Local(name))) = state.register() else { return false };
+    let replicas = view.replicas(table, token);
+    let needs = view.needs_in(Some(&*name), table, &replicas, CountedLayouts::All, Consistency::LocalSerial);
+    needs.iter().all(|need| (1..need.required).contains(&need.members.count_ones()))
 }
