@@ -5,7 +5,9 @@ import re
 import select
 import socket
 import struct
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 from cluster import Failed, run
@@ -17,23 +19,26 @@ RELAY_OFFSET = 1000
 
 
 @contextmanager
-def rules(hook, *lines):
+def rules(hook, *lines, table="chaos"):
     """Applies nftables rules inside the context. Each rule has a counter and must match at least one packet."""
     chain = "\n".join([f"type filter hook {hook} priority raw;", *lines])
-    run("nft", "-f", "-", input=f"table ip chaos {{\nchain faults {{\n{chain}\n}}\n}}\n")
+    run("nft", "-f", "-", input=f"table ip {table} {{\nchain faults {{\n{chain}\n}}\n}}\n")
     yield
-    counted = run("nft", "list", "table", "ip", "chaos")
-    run("nft", "delete", "table", "ip", "chaos")
+    counted = run("nft", "list", "table", "ip", table)
+    run("nft", "delete", "table", "ip", table)
     if re.search(r"packets 0\b", counted):
         raise Failed(f"a rule matched no packet:\n{counted}")
 
 
+def match(senders, receivers):
+    """Returns the nftables expression for the packets from some nodes to others."""
+    sources, destinations = (", ".join(node.ip for node in nodes) for nodes in (senders, receivers))
+    return f"ip saddr {{ {sources} }} ip daddr {{ {destinations} }}"
+
+
 def cut(*directions):
     """Silently drops the packets of each (senders, receivers). Clients still reach every node."""
-    def addresses(nodes):
-        return "{ " + ", ".join(node.ip for node in nodes) + " }"
-    return rules("input", *(f"ip saddr {addresses(senders)} ip daddr {addresses(receivers)} meta l4proto udp counter drop"
-                            for senders, receivers in directions))
+    return rules("input", *(f"{match(*direction)} meta l4proto udp counter drop" for direction in directions))
 
 
 def block_worker_ports(node):
@@ -43,6 +48,25 @@ def block_worker_ports(node):
 
 def relay(nodes, seconds, delays):
     """Relays all internode packets for `seconds`. `delays()` returns one delay per copy to deliver; none drops a packet."""
+    end = time.monotonic() + seconds
+    relay_while(lambda: time.monotonic() < end, nodes, [""], lambda sender, size: delays())
+
+
+@contextmanager
+def relay_between(some, others, delays):
+    """Relays the packets between two sets of nodes inside the context, with the `delays(sender's address, size)`."""
+    ended = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        matches = [match(some, others), match(others, some)]
+        relayed = pool.submit(relay_while, lambda: not ended.is_set(), some + others, matches, delays)
+        try:
+            yield
+        finally:
+            ended.set()
+        relayed.result()
+
+
+def relay_while(is_running, nodes, matches, delays):
     with ExitStack() as stack:
         addresses = [(node.ip, port + RELAY_OFFSET) for node in nodes for port in NODE_PORTS]
         inputs = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in addresses]
@@ -53,14 +77,14 @@ def relay(nodes, seconds, delays):
         output = stack.enter_context(socket.socket(type=socket.SOCK_RAW, proto=socket.IPPROTO_RAW))
         output.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, 1)
         diversions = ", ".join(f"{port} : {port + RELAY_OFFSET}" for port in NODE_PORTS)
-        stack.enter_context(rules("output", f"meta mark 0 udp dport set udp dport map {{ {diversions} }} counter",
-                                  "meta mark 1 counter"))
-        due, end = [], time.monotonic() + seconds
-        while time.monotonic() < end:
+        diverting = (f"{packets} meta mark 0 udp dport set udp dport map {{ {diversions} }} counter" for packets in matches)
+        stack.enter_context(rules("output", *diverting, "meta mark 1 counter", table="relay"))
+        due = []
+        while is_running():
             for diverted in select.select(inputs, [], [], 0.002)[0]:
                 payload, sender = diverted.recvfrom(65535)
                 receiver, port = diverted.getsockname()
-                for delay in delays():
+                for delay in delays(sender[0], len(payload)):
                     copy = packet(sender, (receiver, port - RELAY_OFFSET), payload)
                     heapq.heappush(due, (time.monotonic() + delay, copy, (receiver, 0)))
             while due and due[0][0] <= time.monotonic():

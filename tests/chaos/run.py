@@ -6,9 +6,11 @@ DUNLIN_BIN_DIR names a directory with built binaries. Exit status 0: every fault
 
 import argparse
 import os
+from contextlib import nullcontext
 from itertools import islice
 
 import containers
+import far
 import faults
 from checker import check
 from cluster import SMALL_STORE, Cluster, add_workers_option, binaries, isolate
@@ -23,10 +25,16 @@ def main():
     parser.add_argument("--clients", type=int, default=8, help="each sends up to 50 requests a second")
     parser.add_argument("--serial-clients", type=int, default=6, help="further clients for registers, locks and counters")
     parser.add_argument("--conflicts", default="siblings", choices=["siblings", "last_write_wins"])
+    parser.add_argument("--far", type=int, default=0, metavar="N",
+                        help=f"put N nodes into a second data centre, behind a slow, lossy link; adds {', '.join(far.FAULTS)}")
     parser.add_argument("--docker", action="store_true", help="disconnect containers instead")
     add_workers_option(parser)
     args = parser.parse_args()
     known = containers.FAULTS if args.docker else faults.FAULTS
+    if args.far:
+        if args.docker or not 2 <= args.far < args.nodes:
+            parser.error("--far must be at least 2 and less than --nodes, and excludes --docker")
+        known = {name: fault for name, fault in known.items() if name not in far.EXCLUDED} | far.FAULTS
     if not args.docker:
         isolate()
     os.environ.pop("DUNLIN_NODE__WORKERS", None)
@@ -36,16 +44,19 @@ def main():
     for name in chosen:
         if name not in known:
             parser.error(f"unknown fault {name}; the faults are {', '.join(known)}")
-        if not args.docker and (missing := faults.missing_requirement(name, binaries())):
+        if not args.docker and name in faults.FAULTS and (missing := faults.missing_requirement(name, binaries())):
             parser.error(f"{name} needs {missing}; install it, or name only the other faults")
     settings = {**SMALL_STORE, "node": {"workers": args.workers}}
     with (containers.Containers if args.docker else Cluster)(args.nodes, settings=settings) as cluster:
         if "full-disk" in chosen:
             faults.mount_small_disk(cluster)
-        cluster.start()
         steps = faults.schedule(cluster, {name: known[name] for name in chosen}, args.seed)
         flags = [f"--serial-clients={args.serial_clients}", f"--conflicts={args.conflicts}"]
-        check(cluster, islice(steps, len(chosen)), args.seed, args.clients, flags, further=steps, minutes=args.minutes)
+        # With a replica on every node, each write has several in the other data centre.
+        flags += [f"--replicas={args.nodes}"] if args.far else []
+        with far.two_centers(cluster, args.far, args.seed) if args.far else nullcontext():
+            cluster.start()
+            check(cluster, islice(steps, len(chosen)), args.seed, args.clients, flags, further=steps, minutes=args.minutes)
 
 
 if __name__ == "__main__":

@@ -153,6 +153,7 @@ fn chaos() -> Result<()> {
         ("faketime", "Debian package faketime"),
     ])?;
     script("python3", "tests/chaos/run.py --nodes 3 --clients 4 --workers 8")?.run()?;
+    script("python3", "tests/chaos/run.py --nodes 5 --far 2 --clients 4")?.run()?;
     // A shared runner is too slow for the default limit, so this checks only that no statement fails.
     script("python3", "tests/chaos/failover.py --clients 24 --limit 60")?.run()
 }
