@@ -64,6 +64,11 @@ impl BenchCluster {
         })
     }
 
+    /// Sets an environment variable for the nodes that are started from now on.
+    pub(crate) fn set_env(&mut self, name: &str, value: &str) {
+        self.env.push((name.to_owned(), value.to_owned()));
+    }
+
     /// Stops the cluster and deletes its files.
     pub(crate) fn remove(self) -> Result<()> {
         let dir = self.dir.clone();

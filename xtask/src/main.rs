@@ -10,6 +10,7 @@ mod check;
 mod cluster;
 mod differential;
 mod fuzz;
+mod link;
 mod load;
 mod native_load;
 mod nightly;

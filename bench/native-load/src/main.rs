@@ -8,6 +8,7 @@ use scylla::client::PoolSize;
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
 use scylla::frame::response::result::{ColumnSpec, ColumnType, NativeType};
+use scylla::policies::host_filter::DcHostFilter;
 use scylla::response::PagingState;
 use scylla::statement::Consistency;
 use scylla::statement::batch::{Batch, BatchType};
@@ -28,6 +29,9 @@ struct Args {
     /// Address of one node; the driver discovers the others.
     #[arg(long)]
     host: String,
+    /// Send requests only to the nodes of this data centre.
+    #[arg(long)]
+    data_center: Option<String>,
     /// Number of requests in flight.
     #[arg(long, default_value_t = 1)]
     clients: usize,
@@ -101,8 +105,11 @@ async fn main() -> Result<()> {
     let args = Args::parse();
     ensure!(args.values > 0 && args.batch != Some(0), "--values and --batch must be above 0");
     let pool = args.connections.map_or_else(PoolSize::default, PoolSize::PerHost);
-    let session = SessionBuilder::new().known_node(&args.host).pool_size(pool).build().await;
-    let session = session.with_context(|| format!("connecting to {}", args.host))?;
+    let mut builder = SessionBuilder::new().known_node(&args.host).pool_size(pool);
+    if let Some(name) = &args.data_center {
+        builder = builder.host_filter(Arc::new(DcHostFilter::new(name.clone())));
+    }
+    let session = builder.build().await.with_context(|| format!("connecting to {}", args.host))?;
     let mut statement = session.prepare(args.statement.as_str()).await?;
     statement.set_consistency(if args.one { Consistency::One } else { Consistency::Quorum });
     // Only the timeouts of the server are to end a long scan.

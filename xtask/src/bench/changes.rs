@@ -126,11 +126,12 @@ impl ChangesRun<'_> {
         self.cluster.dunlin(1, "verify").arg(&self.csv).read().map(drop)
     }
 
-    /// Sums the records that repair and streaming have moved. Nodes that are not running count as zero.
+    /// Estimates the records that repair and streaming have moved, from their bytes. Nodes that are not running count as zero.
     fn records_moved(&self) -> f64 {
         (1..=self.options.size() + 1)
-            .filter_map(|node| self.cluster.metric(node, "dunlin_repair_records").ok())
-            .sum()
+            .filter_map(|node| self.cluster.metric(node, "dunlin_repair_bytes_total").ok())
+            .sum::<f64>()
+            / 1024.0
     }
 }
 

@@ -1,6 +1,7 @@
-//! Test data for `COPY FROM`.
+//! Test data for `COPY FROM`, and the size and copying time of files.
 
 use crate::cluster::BenchCluster;
+use crate::process::{RunCommand, command, timed};
 use anyhow::Result;
 use std::fs::File;
 use std::io::{BufWriter, Read, Write};
@@ -37,4 +38,20 @@ pub(crate) fn load_csv(
 ) -> Result<()> {
     write_csv(path, keys, value_bytes)?;
     cluster.execute(&format!("COPY dunlin.kv FROM '{}'", path.display())).map(drop)
+}
+
+/// Returns the size of a file, or of all files in a directory.
+pub(crate) fn megabytes(path: &Path) -> Result<f64> {
+    if path.is_dir() {
+        return path.read_dir()?.map(|entry| megabytes(&entry?.path())).sum();
+    }
+    Ok(path.metadata()?.len() as f64 / 1e6)
+}
+
+/// Returns the time that `cp` and `sync` take for the tables of a node.
+pub(crate) fn copy_seconds(cluster: &BenchCluster, node: usize) -> Result<f64> {
+    let shell = |line: &str| command("sh", "-c").arg(line).current_dir(cluster.node_dir(node)).read();
+    let seconds = timed(|| shell("cp -r data/tables copy && find copy -exec sync {} +"))?;
+    shell("rm -r copy")?;
+    Ok(seconds)
 }

@@ -15,12 +15,14 @@ mod engines;
 mod failures;
 pub(crate) mod hostile;
 mod instructions;
+mod moving;
 mod native;
 mod operations;
 mod overload;
 mod report;
 mod restart;
 mod scaling;
+mod series;
 mod stages;
 pub(crate) mod stats;
 mod steps;
@@ -47,6 +49,9 @@ pub enum Benchmark {
     Failures(failures::FailuresBench),
     Away(away::AwayBench),
     Changes(changes::ChangesBench),
+    Grow(moving::GrowBench),
+    Wan(moving::WanBench),
+    Series(series::SeriesBench),
     Operations(operations::OperationsBench),
     Native(native::NativeBench),
     Drivers(drivers::DriversBench),
@@ -75,6 +80,9 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Failures(bench) => bench.run(work),
         Benchmark::Away(bench) => bench.run(work),
         Benchmark::Changes(bench) => bench.run(work),
+        Benchmark::Grow(bench) => bench.run(work),
+        Benchmark::Wan(bench) => bench.run(work),
+        Benchmark::Series(bench) => bench.run(work),
         Benchmark::Operations(bench) => bench.run(work),
         Benchmark::Native(bench) => bench.run(work),
         Benchmark::Drivers(bench) => bench.run(work),

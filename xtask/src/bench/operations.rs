@@ -1,8 +1,8 @@
 //! The cost of operating a cluster.
 
-use super::data::load_csv;
+use super::data::{copy_seconds, load_csv, megabytes, write_csv};
 use super::stats::{Measurements, table_header};
-use super::system::resident_mib;
+use super::system::{cpu_time, resident_mib};
 use crate::build;
 use crate::cluster::BenchCluster;
 use crate::load::RunningLoad;
@@ -10,10 +10,10 @@ use crate::package::deb;
 use crate::process::{RunCommand, command, sleep, timed};
 use anyhow::Result;
 use clap::ValueEnum;
+use std::num::NonZeroUsize;
 use std::path::Path;
 use std::time::Instant;
 
-const VALUE_BYTES: usize = 10_000;
 /// The `nodetool` commands that are timed; `#` stands for the number of the repetition.
 const NODETOOL_COMMANDS: &str = "--version, version, status, info, ready, ring, layout, describecluster, gossipinfo, \
     failuredetector, config, netstats, tpstats, tablestats, compactionstats, clientstats, proxyhistograms, \
@@ -21,16 +21,19 @@ const NODETOOL_COMMANDS: &str = "--version, version, status, info, ready, ring, 
     getsstables dunlin kv key1, hints list, plan, wait, listsnapshots, setlogginglevel info, reloadcerts, flush, \
     compact, verify, scrub, cleanup, repair, snapshot --name s#, clearsnapshot s#";
 
-/// Measure idle memory, metrics scrapes, backup and restore, package size and the latency of nodetool commands
+/// Measure idle memory, metrics scrapes, backup and restore, bulk load, package size and the latency of nodetool commands
 #[derive(clap::Args)]
 pub struct OperationsBench {
     /// Measure only these parts
     #[arg(long, value_delimiter = ',')]
     only: Vec<OperationsPart>,
-    /// Size of the data set for the backup; needs about 12 times as much disk space
+    /// Size of the data set for the backup and the bulk load; needs about 12 times as much disk space
     #[arg(long, default_value_t = 1000)]
     megabytes: usize,
-    /// Number of empty tables whose memory is measured
+    /// Size of its values
+    #[arg(long, default_value = "10000")]
+    value_bytes: NonZeroUsize,
+    /// Number of tables whose memory and repair are measured
     #[arg(long, default_value_t = 1000)]
     tables: usize,
     /// Seconds to wait before measuring memory
@@ -46,6 +49,7 @@ enum OperationsPart {
     Memory,
     Scrape,
     Backup,
+    Load,
     Package,
     Nodetool,
 }
@@ -61,6 +65,7 @@ impl OperationsBench {
                 OperationsPart::Memory => self.memory(&start()?),
                 OperationsPart::Scrape => scrape(&start()?),
                 OperationsPart::Backup => self.backup(start()?, work),
+                OperationsPart::Load => self.bulk_load(start()?, work),
                 OperationsPart::Package => package(&bin, work),
                 OperationsPart::Nodetool => self.nodetool(&start()?, work),
             }?;
@@ -83,11 +88,47 @@ impl OperationsBench {
         let create = |table| format!("CREATE TABLE t{table} (k text PRIMARY KEY, v text);\n");
         cluster.execute(&(0..self.tables).map(create).collect::<String>())?;
         println!("| additional memory for {} empty tables | {:.0} MiB |", self.tables, resident()? - idle);
+        let insert =
+            |table| format!("INSERT INTO t{table} (k, v) VALUES ('k', 'v') USING CONSISTENCY ALL;\n");
+        cluster.execute(&(0..self.tables).map(insert).collect::<String>())?;
+        for name in ["first", "second"] {
+            let (_, micros) = cpu_time(&cluster.pids(), || cluster.nodetool(1, "repair").read())?;
+            println!(
+                "| CPU time of the {name} repair of these tables with one row each | {:.2} s |",
+                micros / 1e6
+            );
+        }
         Ok(())
     }
 
+    fn rows(&self) -> usize {
+        self.megabytes * 1_000_000 / self.value_bytes.get()
+    }
+
+    fn bulk_load(&self, cluster: BenchCluster, work: &Path) -> Result<()> {
+        let csv = work.join("all.csv");
+        write_csv(&csv, 0..self.rows(), self.value_bytes.get())?;
+        for mode in ["siblings", "last_write_wins"] {
+            let [copied, loaded] = ["copied", "loaded"].map(|name| format!("dunlin.{name}_{mode}"));
+            for table in [&copied, &loaded] {
+                let columns = "key text PRIMARY KEY, value text";
+                cluster.execute(&format!("CREATE TABLE {table} ({columns}) WITH conflicts = '{mode}'"))?;
+            }
+            let load = timed(|| cluster.dunlin(1, &format!("load --table {loaded}")).arg(&csv).read())?;
+            cluster.dunlin(1, &format!("verify --table {loaded}")).arg(&csv).read()?;
+            let copy = timed(|| cluster.execute(&format!("COPY {copied} FROM '{}'", csv.display())))?;
+            println!(
+                "| `dunlin load`, {mode} | {load:.1} s, {:.1} times the rate of `COPY FROM` |",
+                copy / load
+            );
+            // Otherwise the compactions that follow `COPY` would slow down the next measurement.
+            cluster.execute(&format!("DROP TABLE {copied}"))?;
+        }
+        cluster.remove()
+    }
+
     fn nodetool(&self, cluster: &BenchCluster, work: &Path) -> Result<()> {
-        load_csv(cluster, &work.join("rows.csv"), 0..100, VALUE_BYTES)?;
+        load_csv(cluster, &work.join("rows.csv"), 0..100, self.value_bytes.get())?;
         for args in NODETOOL_COMMANDS.split(", ") {
             let run = |run: usize| timed(|| cluster.nodetool(1, &args.replace('#', &run.to_string())).read());
             let times = (0..self.runs).map(run).collect::<Result<_>>()?;
@@ -97,7 +138,7 @@ impl OperationsBench {
     }
 
     fn backup(&self, cluster: BenchCluster, work: &Path) -> Result<()> {
-        let (backups, csv, keys) = (work.join("backups"), work.join("all.csv"), 0..100 * self.megabytes);
+        let (backups, csv, keys) = (work.join("backups"), work.join("all.csv"), 0..self.rows());
         let on_each_node = |action: &dyn Fn(usize) -> Result<String>| -> Result<f64> {
             Ok((1..=3).map(|node| timed(|| action(node))).collect::<Result<Measurements>>()?.median())
         };
@@ -107,13 +148,12 @@ impl OperationsBench {
             })
         };
         std::fs::create_dir(&backups)?;
-        load_csv(&cluster, &csv, keys.clone(), VALUE_BYTES)?;
+        load_csv(&cluster, &csv, keys.clone(), self.value_bytes.get())?;
         for subcommand in ["flush", "compact"] {
             on_each_node(&|node| cluster.nodetool(node, subcommand).read())?;
         }
-        let shell = |node, line| command("sh", "-c").arg(line).current_dir(cluster.node_dir(node)).read();
-        let copy = on_each_node(&|node| shell(node, "cp -r data/tables copy && find copy -exec sync {} +"))?;
-        on_each_node(&|node| shell(node, "rm -r copy"))?;
+        let copy =
+            (1..=3).map(|node| copy_seconds(&cluster, node)).collect::<Result<Measurements>>()?.median();
         let tables = megabytes(&cluster.node_dir(1).join("data/tables"))?;
         println!("| `cp` and `sync` of one node's {tables:.0} MB | {copy:.1} s |");
         let (seconds, full) = (create("full")?, megabytes(&backups)?);
@@ -121,7 +161,7 @@ impl OperationsBench {
             "| full backup of one node | {seconds:.1} s, {:.2} times the rate of `cp` |",
             copy / seconds
         );
-        load_csv(&cluster, &work.join("rows.csv"), keys.step_by(100), VALUE_BYTES)?;
+        load_csv(&cluster, &work.join("rows.csv"), keys.step_by(100), self.value_bytes.get())?;
         create("next")?;
         let growth = 100.0 * (megabytes(&backups)? - full) / full;
         println!("| incremental backup after 1 % of the rows changed | {growth:.1} % of the bytes |");
@@ -166,12 +206,4 @@ fn package(bin: &Path, work: &Path) -> Result<()> {
 
 fn milliseconds(seconds: &Measurements) -> String {
     format!("{:.1} ms (best {:.1})", 1000.0 * seconds.median(), 1000.0 * seconds.min())
-}
-
-/// Returns the size of a file, or of all files in a directory.
-fn megabytes(path: &Path) -> Result<f64> {
-    if path.is_dir() {
-        return path.read_dir()?.map(|entry| megabytes(&entry?.path())).sum();
-    }
-    Ok(path.metadata()?.len() as f64 / 1e6)
 }

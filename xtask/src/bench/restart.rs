@@ -1,10 +1,11 @@
-//! The cost of repair after a restart.
+//! The cost of repair after writes and after a restart.
 
 use super::data::load_csv;
 use super::stats::table_header;
 use super::system::{cpu_time, resident_mib};
 use crate::build;
 use crate::cluster::BenchCluster;
+use crate::load::RunningLoad;
 use crate::process::{RunCommand, sleep};
 use anyhow::Result;
 use rustix::process::Signal;
@@ -15,7 +16,7 @@ const NODE: usize = 3;
 /// Longer than the interval between checkpoints of the Merkle trees.
 const CHECKPOINT_SECONDS: f64 = 12.0;
 
-/// Measure the CPU time and memory of repair on three equal replicas: at first, after a clean restart, and after kill -9
+/// Measure the CPU time and memory of repair on three equal replicas: at first, after writes, and after restarts
 ///
 /// Scheduled repair is off, so the first repair reads all data and the later ones show what a restart has kept.
 #[derive(clap::Args)]
@@ -32,11 +33,21 @@ impl RestartBench {
         let mut cluster = BenchCluster::start_with_env(&build::release()?, work, 3, &settings)?;
         eprintln!("writing {} rows", self.rows);
         load_csv(&cluster, &work.join("rows.csv"), 0..self.rows, 100)?;
-        let columns = "repair | CPU time of all nodes (s) | per row (µs) | most memory added to a node (MiB)";
+        let columns = "repair | CPU time of all nodes (s) | per row (µs) | records read | most memory added to a node (MiB)";
         println!("{}", table_header(columns));
         self.repair(&cluster, "first")?;
         // Rows that the first repair transferred are read again by the second.
         self.repair(&cluster, "second")?;
+        self.rewrite(&cluster, work, "after 1 % was written again")?;
+        let load = RunningLoad::continuous(
+            &cluster.bin,
+            &cluster.hosts(3),
+            "--table dunlin.kv --rate 500 --keys 5000",
+        )?;
+        self.rewrite(&cluster, work, "the same beside 500 requests/s, including their CPU time")?;
+        self.rewrite(&cluster, work, "the same again")?;
+        drop(load);
+        self.repair(&cluster, "after those requests")?;
         for (signal, name) in [(Signal::TERM, "after a clean restart"), (Signal::KILL, "after kill -9")] {
             sleep(CHECKPOINT_SECONDS);
             cluster.stop_node(NODE, signal)?;
@@ -48,13 +59,23 @@ impl RestartBench {
         cluster.remove()
     }
 
+    /// Writes every hundredth row again, and repairs.
+    fn rewrite(&self, cluster: &BenchCluster, work: &Path, name: &str) -> Result<()> {
+        load_csv(cluster, &work.join("rows.csv"), (0..self.rows).step_by(100), 100)?;
+        self.repair(cluster, name)
+    }
+
     fn repair(&self, cluster: &BenchCluster, name: &str) -> Result<()> {
         let pids = cluster.pids();
         let memory = || pids.iter().map(|&pid| resident_mib(pid)).collect::<Result<Vec<_>>>();
-        let before = memory()?;
+        let records_read = || {
+            (1..=3).map(|node| cluster.metric(node, "dunlin_repair_records_read_total")).sum::<Result<f64>>()
+        };
+        let (before, read_before) = (memory()?, records_read()?);
         let (_, micros) = cpu_time(&pids, || cluster.nodetool(NODE, "repair").read())?;
         let added = memory()?.iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
-        println!("| {name} | {:.2} | {:.3} | {added:.0} |", micros / 1e6, micros / self.rows as f64);
+        let read = records_read()? - read_before;
+        println!("| {name} | {:.2} | {:.3} | {read} | {added:.0} |", micros / 1e6, micros / self.rows as f64);
         Ok(())
     }
 }

@@ -50,9 +50,9 @@ pub(crate) fn peak_mib(pid: u32) -> Result<u64> {
     Ok(kibibytes(&format!("/proc/{pid}/status"), "VmHWM")? as u64 >> 10)
 }
 
-/// Returns the number of bytes that the processes have read from storage devices.
-pub(crate) fn disk_read_bytes(pids: &[u32]) -> Result<f64> {
-    pids.iter().map(|pid| Ok(field(&format!("/proc/{pid}/io"), "read_bytes")?.parse::<f64>()?)).sum()
+/// Returns the processes' traffic with storage devices. `counter` is `read_bytes` or `write_bytes`.
+pub(crate) fn disk_bytes(pids: &[u32], counter: &str) -> Result<f64> {
+    pids.iter().map(|pid| Ok(field(&format!("/proc/{pid}/io"), counter)?.parse::<f64>()?)).sum()
 }
 
 /// Sums the first `count` of a process's times in ticks: user, system, children's user, children's system.

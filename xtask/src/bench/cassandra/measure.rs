@@ -149,7 +149,7 @@ impl DatabaseRun<'_> {
             self.database.load_page_cache(&workload.table.name);
         }
         let pids = self.database.pids();
-        let read_before = system::disk_read_bytes(&pids)?;
+        let read_before = system::disk_bytes(&pids, "read_bytes")?;
         let (output, micros) =
             system::cpu_time(&pids, || self.load(workload, workload.clients, self.method.seconds))?;
         let (rate, p99_ms, requests) = (output.rate, output.field("p99_ms")?, output.field("operations")?);
@@ -158,7 +158,7 @@ impl DatabaseRun<'_> {
         results.rate.push(rate);
         results.p99_ms.push(p99_ms);
         results.cpu_us.push(micros / requests);
-        results.disk_kib.push((system::disk_read_bytes(&pids)? - read_before) / 1024.0 / requests);
+        results.disk_kib.push((system::disk_bytes(&pids, "read_bytes")? - read_before) / 1024.0 / requests);
         results.errors += output.field("errors")?;
         Ok(())
     }
