@@ -78,6 +78,7 @@ impl Dunlin {
             compression: Compression::Lz4,
             compaction: Compaction::Leveled,
             definition: String::new(),
+            dropped_columns: Vec::new(),
         };
         engine.create_table(TABLE, table)?;
         // Start from the wall clock, so that version counters of an earlier process are never reused.

@@ -27,6 +27,7 @@
 //!     compression: Compression::Lz4,
 //!     compaction: Compaction::Leveled,
 //!     definition: String::new(),
+//!     dropped_columns: Vec::new(),
 //! };
 //! engine.create_table(table, options)?;
 //!

@@ -97,6 +97,8 @@ fn encode_catalog(catalog: &Catalog) -> Vec<u8> {
         body.push(u8::from(*has_files));
         put_bytes(&mut body, options.dir.as_bytes());
         put_bytes(&mut body, options.definition.as_bytes());
+        put_varint(&mut body, options.dropped_columns.len() as u64);
+        body.extend(options.dropped_columns.iter().flat_map(|id| id.to_le_bytes()));
     }
     CATALOG_FORMAT.encode(&body)
 }
@@ -149,8 +151,8 @@ pub(crate) fn join_path(root: &str, path: &str) -> String {
 pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, OpenError> {
     CATALOG_FORMAT.load(fs, &join_path(root, CATALOG), |mut reader| {
         let mut catalog = Catalog::new();
-        // Minimum entry size: an 8-byte id and five one-byte fields.
-        for _ in 0..reader.count(13, "tables")? {
+        // Minimum entry size: an 8-byte id and six one-byte fields.
+        for _ in 0..reader.count(14, "tables")? {
             let table = TableId(u64::from_le_bytes(reader.array("table id")?));
             let bad = reader.error("compression");
             let compression = match reader.u8("compression")? {
@@ -168,7 +170,11 @@ pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, O
             let has_files = reader.u8("has-files flag")? != 0;
             let dir = read_text(&mut reader, "directory")?;
             let definition = read_text(&mut reader, "definition")?;
-            let options = TableOptions { dir, compression, compaction, definition };
+            let mut dropped_columns = Vec::new();
+            for _ in 0..reader.count(2, "dropped columns")? {
+                dropped_columns.push(u16::from_le_bytes(reader.array("dropped column")?));
+            }
+            let options = TableOptions { dir, compression, compaction, definition, dropped_columns };
             catalog.insert(table, TableCatalogEntry { options, has_files });
         }
         reader.finish("end of catalog")?;

@@ -2,7 +2,7 @@
 
 use crate::observer::TableObserver;
 use crate::parallel::{Parallel, Sequential};
-use dunlin_types::schema::{Compaction, Compression};
+use dunlin_types::schema::{ColumnId, Compaction, Compression};
 use std::sync::Arc;
 
 /// A function that returns the time on a monotonic clock, in nanoseconds.
@@ -171,6 +171,9 @@ pub struct TableOptions {
     /// Table definition supplied by the caller, which the engine does not interpret. It is stored in
     /// snapshots, for tools that have only the files, and can be changed at any time.
     pub definition: String,
+    /// Ids of the dropped columns, in ascending order. Flushes, compactions and [`crate::Engine::scan`]
+    /// [remove their data](dunlin_types::record::trim::trim_dropped).
+    pub dropped_columns: Vec<ColumnId>,
 }
 
 /// Sources that a read may use, like RocksDB's `read_tier` and `fill_cache`. The mode never changes the

@@ -139,8 +139,13 @@ fn discover(fs: &dyn Fs) -> Result<Catalog, EngineError> {
     for (dir, file) in manifest::table_files(fs)? {
         let Some(table) = manifest::table_of(&file.name) else { continue };
         let compaction = Compaction::default();
-        let options =
-            TableOptions { dir, compression: Compression::Lz4, compaction, definition: String::new() };
+        let options = TableOptions {
+            dir,
+            compression: Compression::Lz4,
+            compaction,
+            definition: String::new(),
+            dropped_columns: Vec::new(),
+        };
         catalog.insert(table, TableCatalogEntry { options, has_files: true });
     }
     Ok(catalog)

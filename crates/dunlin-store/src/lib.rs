@@ -84,5 +84,6 @@ pub fn table_options(def: &TableDef) -> TableOptions {
         compression: def.compression,
         compaction: def.compaction,
         definition: dunlin_cql::schema::describe::stored_table(def),
+        dropped_columns: def.columns.dropped(),
     }
 }

@@ -18,6 +18,7 @@ pub fn example() -> (Engine, TableId, Record) {
         compression: Compression::Lz4,
         compaction: Compaction::Leveled,
         definition: String::new(),
+        dropped_columns: Vec::new(),
     };
     engine.create_table(table, options).expect("the disk works");
     let value = RecordValue { written: Micros(1), expires: None, data: Some("hello".into()) };

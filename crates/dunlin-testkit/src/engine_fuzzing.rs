@@ -82,6 +82,7 @@ fn files() -> &'static [(String, Vec<u8>)] {
             compression: Compression::None,
             compaction: Compaction::Leveled,
             definition: String::new(),
+            dropped_columns: Vec::new(),
         };
         engine.create_table(TABLE, options).expect("create the table");
         engine.set_indexes(TABLE, vec![Arc::new(SampleIndex)]).expect("the table exists");

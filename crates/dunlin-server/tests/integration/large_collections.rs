@@ -5,9 +5,10 @@ use crate::support::{config, is_converged, now, ok, sleep, start, stop, until};
 use dunlin_admin::params::Params;
 use dunlin_node::Node;
 use dunlin_server::AdminApi;
-use dunlin_storage::ReadMode;
+use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{ErrorCode, TableId, TokenRange};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,12 +37,13 @@ async fn create(nodes: &[Arc<Node>], mode: &str, columns: &str) -> TableId {
 }
 
 fn stored_bytes(node: &Node, table: TableId) -> usize {
-    let (page, _) = node
-        .store
-        .engine()
-        .scan(table, TokenRange::ALL, None, 10, usize::MAX, ReadMode::Blocking)
-        .expect("a readable table");
-    page.entries.iter().map(|entry| entry.record.length()).sum()
+    let mut bytes = 0;
+    let visited = node.store.engine().visit(table, TokenRange::ALL, |_, _, record| {
+        bytes += record.len();
+        ControlFlow::Continue(())
+    });
+    visited.expect("a readable table");
+    bytes
 }
 
 fn set_of(elements: impl Iterator<Item = u32>) -> String {
@@ -116,7 +118,7 @@ fn compact_removes_the_elements_of_a_dropped_column() {
             ok(node, &format!("ALTER TABLE dunlin.{mode} DROP s")).await;
             let started = now();
             while stored_bytes(node, table) > 200 {
-                assert!(now().since(started) < Duration::from_secs(30), "not folded within 30 s");
+                assert!(now().since(started) < Duration::from_secs(30), "not removed within 30 s");
                 api.execute("compact".to_owned(), Params::new()).await.expect("the task starts");
                 sleep(Duration::from_millis(300)).await;
             }

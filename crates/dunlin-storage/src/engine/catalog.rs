@@ -58,8 +58,12 @@ impl Engine {
         // The catalog must be durable before a table accepts writes: replay ignores records of unlisted
         // tables.
         self.replace_catalog(&mut catalog, changed)?;
-        altered.iter().for_each(|(table, options)| table.set_options(options));
         self.tables.store(Arc::new(tables));
+        // Setting the options waits for the table's other locks.
+        drop(catalog);
+        altered
+            .iter()
+            .for_each(|(table, options)| table.set_options(options, self.options.observer.as_deref()));
         Ok(())
     }
 

@@ -173,16 +173,10 @@ impl<'a> ChangePageBuilder<'a> {
 
     /// Returns the table without the SSTables in which no entry is new.
     fn sources(&self, is_new: impl Fn(LogPosition) -> bool) -> Arc<LsmState> {
-        let LsmState { active, frozen, sstables, removals, .. } = self.state;
-        let newer = sstables.iter().filter(|(_, sstable)| is_new(sstable.statistics().changed_max));
+        let newer =
+            self.state.sstables.iter().filter(|(_, sstable)| is_new(sstable.statistics().changed_max));
         let sstables = SstLevels::new(newer.map(|(level, sstable)| (level, sstable.clone())));
-        Arc::new(LsmState {
-            active: active.clone(),
-            frozen: frozen.clone(),
-            sstables,
-            removals: *removals,
-            indexes: None,
-        })
+        Arc::new(LsmState { sstables, indexes: None, ..LsmState::clone(self.state) })
     }
 
     fn add(

@@ -198,6 +198,7 @@ mod tests {
             compression: Compression::None,
             compaction: Compaction::Leveled,
             definition: String::new(),
+            dropped_columns: Vec::new(),
         };
         engine.create_table(id, options).unwrap();
         let table = engine.table(id).unwrap();

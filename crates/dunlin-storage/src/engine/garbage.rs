@@ -4,6 +4,7 @@
 //! records. A garbage collection ([`CompactionReason::GarbageCollection`]) rewrites a single SSTable and also
 //! looks up each key in the table's other SSTables, so it can remove data shadowed by their tombstones
 //! without compacting them. Neither changes the merged value of a key, except as the purge rule allows.
+//! Every job also removes the data of dropped columns.
 //!
 //! Before that, every job drops what the range tombstones in its inputs cover. A garbage collection also applies
 //! those in the other SSTables.
@@ -26,6 +27,8 @@ use crate::range_filter::RangeFilter;
 use crate::sstable::{FilterHash, SsTable};
 use bytes::Bytes;
 use dunlin_types::record::raw::RecordView;
+use dunlin_types::record::trim::trim_dropped;
+use dunlin_types::schema::ColumnId;
 use dunlin_types::{Record, Token};
 
 /// Compaction filter decision for one entry.
@@ -60,6 +63,14 @@ impl BackgroundJob {
 
     /// Decides whether this flush or compaction keeps, shortens or drops an entry of its inputs.
     pub(super) fn filter_entry(&self, entry: EntryRef<'_>) -> Result<FilterDecision, EngineError> {
+        let decision = self.purge_entry(entry)?;
+        if self.dropped_columns.is_empty() {
+            return Ok(decision);
+        }
+        remove_dropped(&self.table.state(), |s| self.has_input(s), &self.dropped_columns, entry, decision)
+    }
+
+    fn purge_entry(&self, entry: EntryRef<'_>) -> Result<FilterDecision, EngineError> {
         let rule = self.purge.as_deref();
         if self.has_reason(CompactionReason::GarbageCollection)
             && let [input] = &self.inputs[..]
@@ -71,6 +82,27 @@ impl BackgroundJob {
         }
         Ok(trim(rule, entry))
     }
+}
+
+/// Removes the data of the `dropped` columns from what `decision` keeps of an entry.
+pub(super) fn remove_dropped(
+    state: &LsmState,
+    is_input: impl Fn(u64) -> bool,
+    dropped: &[ColumnId],
+    entry: EntryRef<'_>,
+    decision: FilterDecision,
+) -> Result<FilterDecision, EngineError> {
+    let (kept, changed) = match &decision {
+        FilterDecision::Unchanged => (entry.record, LogPosition::default()),
+        FilterDecision::Replaced(record, changed) => (&record[..], *changed),
+        FilterDecision::Shadowed(_) | FilterDecision::Purged => return Ok(decision),
+    };
+    let Some(trimmed) = trim_dropped(kept, dropped) else { return Ok(decision) };
+    // Invariant R9: the smaller copy of a sibling wins a merge, so this one could displace a folded one elsewhere.
+    if trimmed.first() == Some(&Record::SIBLINGS) && is_needed(state, is_input, entry)? {
+        return Ok(decision);
+    }
+    Ok(FilterDecision::Replaced(trimmed, changed))
 }
 
 /// Gives `filter` the range tombstones that any SSTable has for the partition of `key`, unless it has them.

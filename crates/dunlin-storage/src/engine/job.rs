@@ -12,6 +12,7 @@ use crate::error::{EngineError, OpenError};
 use crate::fs::Fs;
 use crate::manifest::{self, Removals};
 use crate::sstable::SsTable;
+use dunlin_types::schema::ColumnId;
 use dunlin_types::{Token, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -42,6 +43,8 @@ pub(crate) struct BackgroundJob {
     pub(crate) trivial_move: bool,
     /// Rule for which tombstones and expired values to drop; `None` if nothing may be purged.
     pub(super) purge: Option<Arc<PurgeRule>>,
+    /// Columns whose data is removed.
+    pub(super) dropped_columns: Arc<[ColumnId]>,
     /// Token ranges in which the outputs may lack records of the inputs, apart from purged ones.
     pub(super) removed: Vec<TokenRange>,
     pub(crate) bytes_total: u64,
@@ -95,6 +98,7 @@ impl BackgroundJob {
             output_level: 0,
             trivial_move: false,
             purge: None,
+            dropped_columns: Arc::clone(&table.state().dropped_columns),
             removed: Vec::new(),
             bytes_done: AtomicU64::new(0),
             cancelled: AtomicBool::new(false),

@@ -31,8 +31,10 @@ impl Engine {
             self.run_exclusive(&table, interrupts, on_progress, || {
                 let all: Vec<_> = table.state().sstables.all().map(|s| s.sequence()).collect();
                 let level = if table.strategy() == Compaction::Leveled { LEVEL_MAX } else { 0 };
-                // Rewriting a single SSTable gains nothing unless it purges tombstones or changes indexes.
-                let is_current = table.purge_rule().is_none() && table.state().to_reindex().next().is_none();
+                // Rewriting a single SSTable gains nothing unless it purges, removes columns or changes indexes.
+                let is_current = table.purge_rule().is_none()
+                    && table.state().dropped_columns.is_empty()
+                    && table.state().to_reindex().next().is_none();
                 if all.is_empty() || (all.len() == 1 && is_current) {
                     return Ok(None);
                 }

@@ -32,6 +32,7 @@ pub(super) struct SampledTableVersion {
     sstables: usize,
     last_write: u64,
     rule_time: Option<Micros>,
+    dropped_columns: usize,
 }
 
 impl Sampler {
@@ -54,6 +55,7 @@ impl Sampler {
                     // An overwrite does not grow a memtable, so any write to the log counts.
                     last_write: if state.active.is_empty() { 0 } else { log.written().0 },
                     rule_time: table.purge_rule().map(|rule| rule.now),
+                    dropped_columns: state.dropped_columns.len(),
                 };
                 self.sampled.insert(table.id, version);
                 if before.get(&table.id) != Some(&version) {

@@ -9,7 +9,7 @@
 //! find no compaction, after which the caller waits.
 
 use super::Engine;
-use super::garbage::{EntryRef, collect, load_range_tombstones, remaining_bytes};
+use super::garbage::{EntryRef, collect, load_range_tombstones, remaining_bytes, remove_dropped};
 use super::read::lookup;
 use super::table::LsmTable;
 use crate::compaction::{CompactionPlan, CompactionReason};
@@ -106,7 +106,11 @@ fn estimate(
             let mut needed =
                 match filter.apply(entry.key, entry.record)?.map(|record| EntryRef { record, ..entry }) {
                     Some(left) => {
-                        collect(&state, sstable.sequence(), rule.as_deref(), left)?.bytes(left).min(size)
+                        let decision = collect(&state, sstable.sequence(), rule.as_deref(), left)?;
+                        let is_input = |sequence| sequence == sstable.sequence();
+                        remove_dropped(&state, is_input, &state.dropped_columns, left, decision)?
+                            .bytes(left)
+                            .min(size)
                     }
                     None => 0,
                 };

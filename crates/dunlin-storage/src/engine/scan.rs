@@ -15,6 +15,7 @@ use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
 use bytes::Bytes;
 use dunlin_types::partition::{Cut, KeyRange, Slice, key};
+use dunlin_types::record::trim::trim_dropped;
 use dunlin_types::{Key, RecordBytes, RecordPage, ScannedRecord, TableId, Token, TokenRange};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -31,6 +32,8 @@ impl Engine {
     /// The page has at most `limit` records and about `bytes` bytes; the byte limit never excludes the first
     /// record. It also ends after some thousand rows that range tombstones cover; see
     /// [`RecordPage::resume`]. Also returns the page's [`crate::EngineRead::visible_at`] position.
+    ///
+    /// The records are without the data of dropped columns, so they do not depend on what has been compacted.
     ///
     /// # Errors
     ///
@@ -74,6 +77,7 @@ impl Engine {
         // Read one extra entry to find out whether more follow.
         let expected = limit.saturating_add(1);
         let (mut hidden, mut resume) = (0, None);
+        let dropped = Arc::clone(&self.peek_state(table)?.dropped_columns);
         let visible_at = self.examine(table, range, after, expected, mode, |token, key, record| {
             let Some(record) = record else {
                 hidden += 1;
@@ -83,6 +87,8 @@ impl Engine {
                 (more, resume) = (true, Some((token, Bytes::copy_from_slice(key))));
                 return ControlFlow::Break(());
             };
+            let trimmed = trim_dropped(record, &dropped);
+            let record = trimmed.as_deref().unwrap_or(record);
             // The first record is always accepted. Otherwise a scan could never get past an oversized one.
             let full = page.len().saturating_add(key.len() + record.len()) > bytes && !offsets.is_empty();
             if offsets.len() >= limit || full {

@@ -8,7 +8,7 @@ use crate::memtable::{Memtable, TokenEntries};
 use crate::options::ReadMode;
 use crate::sstable::{FilterHash, SsTable};
 use crate::terms::{TermExtractor, TermExtractors};
-use dunlin_types::schema::IndexId;
+use dunlin_types::schema::{ColumnId, IndexId};
 use dunlin_types::{Token, TokenRange};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -32,6 +32,8 @@ pub(crate) struct LsmState {
     pub(crate) removals: Removals,
     /// The table's secondary indexes; `None` until they are set after a start.
     pub(crate) indexes: Option<TermExtractors>,
+    /// Ids of the dropped columns, in ascending order.
+    pub(crate) dropped_columns: Arc<[ColumnId]>,
 }
 
 impl LsmState {

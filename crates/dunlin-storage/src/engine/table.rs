@@ -17,7 +17,7 @@ use crate::options::{CompactionOptions, TableOptions};
 use crate::sstable::{SsTable, SstShared};
 use crate::terms::TermExtractors;
 use arc_swap::{ArcSwap, Guard};
-use dunlin_types::schema::{Compaction, Compression, PAXOS_TABLE_SUFFIX};
+use dunlin_types::schema::{ColumnId, Compaction, Compression, PAXOS_TABLE_SUFFIX};
 use dunlin_types::striped::Padded;
 use dunlin_types::{Micros, TableId, TokenRange};
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -217,6 +217,7 @@ impl LsmTable {
             sstables,
             removals: manifest.removals,
             indexes: None,
+            dropped_columns: options.dropped_columns[..].into(),
         };
         LsmTable {
             id,
@@ -335,9 +336,20 @@ impl LsmTable {
     }
 
     /// Replaces the table's options, except its directory.
-    pub(crate) fn set_options(&self, options: &TableOptions) {
-        let mut present = self.options.lock();
-        *present = TableOptions { dir: present.dir.clone(), ..options.clone() };
+    pub(crate) fn set_options(&self, options: &TableOptions, observer: Option<&dyn TableObserver>) {
+        // Invariant R9: dropping a column changes what scans return, and no checkpoint may combine that with old trees.
+        let _flushed = self.flushed.lock();
+        *self.options.lock() = TableOptions { dir: self.dir.clone(), ..options.clone() };
+        let gate = self.gate.write();
+        let mut state = LsmState::clone(&self.state.load());
+        let is_changed = state.dropped_columns[..] != options.dropped_columns[..];
+        state.dropped_columns = options.dropped_columns[..].into();
+        self.state.store(Arc::new(state));
+        drop(gate);
+        if let Some(observer) = observer.filter(|_| is_changed) {
+            observer.removed(self.id, TokenRange::ALL);
+            self.checkpoint_due.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Replaces the secondary indexes. The active memtable keeps its own, unless it is empty.
@@ -501,7 +513,8 @@ impl LsmTable {
     /// Returns the fingerprint of the table's current SSTables and flushed position.
     pub(crate) fn fingerprint(&self) -> u64 {
         let flushed = self.flushed.lock();
-        fingerprint(*flushed, self.state().sstables.all())
+        let state = self.state();
+        fingerprint(*flushed, state.sstables.all(), &state.dropped_columns)
     }
 
     /// Saves the observer's state, durably, for the table's current SSTables.
@@ -541,7 +554,7 @@ impl LsmTable {
             // The log is retained only for unflushed writes. Without any, the checkpoint must not depend on it.
             let needed = if has_unflushed { durable } else { flushed };
             let segment = context.log.base_of(needed).unwrap_or_default();
-            let fingerprint = fingerprint(flushed, sstables);
+            let fingerprint = fingerprint(flushed, sstables, &state.dropped_columns);
             Ok(CheckpointStamp { fingerprint, observed: observed.min(needed), needed, segment })
         };
         let mut end = self.checkpoint_end.lock();
@@ -570,12 +583,17 @@ impl LsmTable {
 }
 
 /// Returns a checksum that changes whenever the records in a table's SSTables may have changed.
-fn fingerprint<'a>(flushed: LogPosition, sstables: impl Iterator<Item = &'a Arc<SsTable>>) -> u64 {
+fn fingerprint<'a>(
+    flushed: LogPosition,
+    sstables: impl Iterator<Item = &'a Arc<SsTable>>,
+    dropped: &[ColumnId],
+) -> u64 {
     // The sequence numbers of outputs that were never published are used again after a restart.
     let mut files: Vec<_> =
         sstables.map(|s| [s.sequence(), s.file_bytes(), s.statistics().entries]).collect();
     files.sort_unstable();
-    let bytes: Vec<u8> = files.into_iter().flatten().flat_map(u64::to_le_bytes).collect();
+    let numbers = files.into_iter().flatten().chain(dropped.iter().map(|id| u64::from(*id)));
+    let bytes: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
     checksum(flushed.0, &bytes)
 }
 

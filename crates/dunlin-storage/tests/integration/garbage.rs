@@ -1,7 +1,7 @@
 //! Tests that deleted and expired data of an idle table is removed from disk without a manual compaction.
 
-use crate::support::{EngineDriver, EngineTestRng, TABLES, all, key, latest, tiny};
-use dunlin_storage::{MaintenanceLane, PurgeRule};
+use crate::support::{EngineDriver, EngineTestRng, TABLES, all, key, latest, table_options, tiny};
+use dunlin_storage::{MaintenanceLane, PurgeRule, TableOptions};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, Origin, SiblingSet};
@@ -125,6 +125,34 @@ fn expired_cells_of_live_rows_are_freed() {
             expected.merge(&cell(1, value(10, None, Some("name".into()))));
         }
         assert_eq!(all(driver.engine()).values().filter(|row| **row == expected).count() as u64, KEYS);
+    }
+}
+
+#[test]
+fn dropped_column_is_freed_without_changing_what_a_scan_returns() {
+    for (in_siblings, is_manual) in [(false, false), (false, true), (true, false), (true, true)] {
+        let driver = start(Compaction::Leveled);
+        write_all(&driver, |n| {
+            let mut row = cell(1, value(10, None, Some("name".into())));
+            row.merge(&cell(2, value(10, None, large(n))));
+            match row {
+                Record::Latest(row) if in_siblings => sibling(1, row.value),
+                row => row,
+            }
+        });
+        let full = flush_and_compact(&driver);
+        idle(&driver);
+        let options = TableOptions { dropped_columns: vec![2], ..table_options(TABLES[0]) };
+        driver.engine().create_table(TABLES[0], options).expect("alter");
+        let rows = all(driver.engine());
+        if is_manual {
+            flush_and_compact(&driver);
+        } else {
+            idle(&driver);
+        }
+        assert!(disk_bytes(&driver) < full / 4, "siblings: {in_siblings}, manual: {is_manual}");
+        assert_eq!(all(driver.engine()), rows);
+        assert!(rows.values().all(|row| row.to_bytes().windows(4).any(|part| part == b"name")));
     }
 }
 

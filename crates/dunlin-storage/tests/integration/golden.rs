@@ -53,6 +53,7 @@ fn write() -> MemFs {
         compression: Compression::None,
         compaction: Compaction::Leveled,
         definition: "CREATE TABLE ks.golden (k text PRIMARY KEY, v text);".to_owned(),
+        dropped_columns: Vec::new(),
     };
     engine.create_table(TABLE, table).expect("create");
     for (n, record) in (0..).zip(records()) {

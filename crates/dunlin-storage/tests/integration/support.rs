@@ -58,6 +58,7 @@ pub fn table_options(table: TableId) -> TableOptions {
         compression,
         compaction: Compaction::Leveled,
         definition: format!("t{:x}", table.0),
+        dropped_columns: Vec::new(),
     }
 }
 

@@ -144,8 +144,7 @@ impl FoldRule<'_> {
     }
 
     fn is_garbage(&self, cell: &RowCell) -> bool {
-        (is_dead_before(cell, self.before) && !is_of_key(self.table, cell))
-            || (cell.value.written < self.before && self.table.columns.is_dropped(cell.column))
+        is_dead_before(cell, self.before) && !is_of_key(self.table, cell)
     }
 
     /// Returns whether a cell shows that its writer uses timestamps from before the purge horizon. A floor would

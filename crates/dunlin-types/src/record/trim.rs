@@ -1,4 +1,5 @@
-//! Removal of expired data from records that are still live: expired cells of a row, and expired siblings.
+//! Removal of expired data from records that are still live: expired cells of a row, and expired siblings. The
+//! data of [dropped columns](trim_dropped) is removed in the same way.
 //!
 //! Expired data becomes a tombstone with the same write time (and the same dot). That has these consequences:
 //!
@@ -13,10 +14,11 @@
 //! column. The tombstones of elements are [folded](super::fold).
 
 use super::decoded::{LwwRecord, Record};
-use super::raw::{for_each_value, latest_value};
-use super::row::{RawCell, RawRow, Row, RowCell, is_single_cell};
+use super::raw::{floor_max, for_each_value, latest_value};
+use super::row::{RawCell, RawColumn, RawRow, Row, RowCell, is_single_cell};
 use super::value::{Origin, RecordValue};
 use crate::codec::DecodeError;
+use crate::schema::ColumnId;
 use crate::time::Micros;
 use bytes::Bytes;
 
@@ -67,6 +69,58 @@ pub fn trim_expired(bytes: &[u8], before: Micros) -> Result<Trimmed, DecodeError
     }
     trimmed.record = trimmed.last_expiry.map(|_| record.to_bytes());
     Ok(trimmed)
+}
+
+/// Removes the values and elements of the `dropped` columns, whose ids must ascend. Returns `None` if the record stays
+/// as it is, also if it is malformed or not a row.
+///
+/// One cell without data remains of each such column. The result therefore wins a merge with the original, so that
+/// repair does not bring the data back, and it keeps the record's latest write time.
+pub fn trim_dropped(bytes: &[u8], dropped: &[ColumnId]) -> Option<Bytes> {
+    let is_dropped = |column: ColumnId| dropped.binary_search(&column).is_ok();
+    if dropped.is_empty() || !may_have_dropped(bytes, is_dropped) {
+        return None;
+    }
+    let mut record = Record::decode_slice(bytes).ok()?;
+    match &mut record {
+        Record::RangeTombstones(_) | Record::Bundle(_) | Record::Paxos(_) => {}
+        Record::Latest(latest) => {
+            *latest = LwwRecord::from_row(&latest.to_row().ok()?.without_dropped(is_dropped))
+        }
+        Record::Siblings(set) => {
+            for (dot, value) in set.values_mut() {
+                let origin = Origin::Node(dot.actor.host);
+                let row = Row::decode(origin, value).ok()?;
+                let emptied = row.with_dropped_emptied(is_dropped, value.written, origin);
+                // Invariant V6: the encoding shrinks, so it wins a merge.
+                if emptied != row {
+                    *value = emptied.to_value(value.written, origin);
+                }
+            }
+        }
+    }
+    Some(record.to_bytes()).filter(|trimmed| trimmed[..] != *bytes)
+}
+
+/// Returns `false` only if [`trim_dropped`] has nothing to do. Does not decode the record.
+fn may_have_dropped(bytes: &[u8], is_dropped: impl Fn(ColumnId) -> bool) -> bool {
+    let has_siblings = bytes.first() == Some(&Record::SIBLINGS);
+    let mut is_found = floor_max(bytes).is_some();
+    let visited = for_each_value(bytes, |value| {
+        let Ok(mut row) = RawRow::open(value) else { return };
+        while let Ok(Some((column, entry))) = row.next_column() {
+            let is_trimmed = match entry {
+                RawColumn::Elements(_) => false,
+                RawColumn::Cell(cell) if has_siblings => {
+                    (cell.written, cell.origin) == (value.written, value.origin)
+                        && cell.data.is_none_or(<[u8]>::is_empty)
+                }
+                RawColumn::Cell(cell) => cell.data.is_none(),
+            };
+            is_found |= !is_trimmed && is_dropped(column);
+        }
+    });
+    visited.is_ok() && is_found
 }
 
 /// Returns a record that makes the expiry of the cells that have expired at `now` independent of clocks: merged into
@@ -194,7 +248,61 @@ mod tests {
         shown
     }
 
+    fn without(record: &Record, dropped: &[ColumnId]) -> Record {
+        trim_dropped(&record.to_bytes(), dropped)
+            .map_or_else(|| record.clone(), |bytes| Record::decode(&bytes).unwrap())
+    }
+
+    fn merged(one: &Record, other: &Record) -> Record {
+        let mut merged = one.clone();
+        merged.merge(other);
+        merged
+    }
+
+    #[test]
+    fn dropped_collection_becomes_one_tombstone() {
+        let cell = |path: &'static str, value| RowCell {
+            column: 2,
+            path: path.into(),
+            origin: Origin::Client,
+            value,
+        };
+        let mut set = Row::from_iter([cell("secret", value((2, 3, None), Bytes::new()))]);
+        set.raise_floor(2, Micros(4));
+        let expected = Row::from_iter([cell("", RecordValue::tombstone(Micros(4)))]);
+        let [set, expected] = [set, expected].map(|row| Record::Latest(LwwRecord::from_row(&row)));
+        assert_eq!(without(&set, &[2]), expected);
+        assert_eq!(merged(&set, &expected), expected);
+    }
+
     proptest! {
+        #[test]
+        fn record_without_dropped_columns_wins_and_keeps_the_others(a in writes(), b in writes()) {
+            for record in records(&a, &b) {
+                let trimmed = without(&record, &[1, 3]);
+                prop_assert_eq!(&without(&without(&record, &[3]), &[1, 3]), &trimmed);
+                prop_assert_eq!(trim_dropped(&trimmed.to_bytes(), &[1, 3]), None);
+                prop_assert_eq!(&merged(&record, &trimmed), &trimmed);
+                prop_assert_eq!(&merged(&trimmed, &record), &trimmed);
+                prop_assert_eq!(trimmed.written_max(), record.written_max());
+                let kept = |record: &Record| {
+                    let rows = read(record, Micros(0)).into_iter().map(|row| [row[0].clone(), row[2].clone()]);
+                    rows.filter(|row| *row != [None, None]).collect::<std::collections::BTreeSet<_>>()
+                };
+                prop_assert_eq!(kept(&trimmed), kept(&record));
+                for row in read(&trimmed, Micros(0)) {
+                    prop_assert!([&row[1], &row[3]].into_iter().flatten().all(Bytes::is_empty));
+                }
+            }
+        }
+
+        #[test]
+        fn dropping_commutes_with_merging(a in writes(), b in writes()) {
+            let (a, b) = (Record::Latest(row(&a)), Record::Latest(row(&b)));
+            let early = merged(&without(&a, &[1, 3]), &b);
+            prop_assert_eq!(without(&early, &[1, 3]), without(&merged(&a, &b), &[1, 3]));
+        }
+
         #[test]
         fn replicas_that_trim_at_different_times_converge(a in writes(), b in writes(), early in 5u64..13, more in 0u64..5) {
             for record in records(&a, &b) {

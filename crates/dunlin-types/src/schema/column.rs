@@ -341,6 +341,11 @@ impl Columns {
         (1..=self.last_id).contains(&id) && self.by_id(id).is_none()
     }
 
+    /// Returns the ids of all [dropped](Columns::is_dropped) columns, in ascending order.
+    pub fn dropped(&self) -> Vec<ColumnId> {
+        (1..=self.last_id).filter(|id| self.is_dropped(*id)).collect()
+    }
+
     fn list(&self) -> ColumnList {
         ColumnList { live: self.live.clone(), last_id: self.last_id }
     }

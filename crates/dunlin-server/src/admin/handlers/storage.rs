@@ -58,15 +58,11 @@ async fn task_tables(node: &Arc<Node>, scope: &TableScope) -> Result<Vec<TaskTab
     Ok(ids.into_iter().map(table).collect())
 }
 
-/// Returns the tables that may store elements: those with a multi-cell column or a dropped column.
+/// Returns the tables that may store elements: those with a multi-cell column.
 fn with_elements(node: &Node, tables: &[TaskTable]) -> Vec<TableId> {
     let view = node.view();
     let defs = tables.iter().filter_map(|table| view.schema.table_by_id(table.id));
-    defs.filter(|def| {
-        def.has_multi_cell_columns() || (1..=def.columns.last_id()).any(|id| def.columns.is_dropped(id))
-    })
-    .map(|def| def.id)
-    .collect()
+    defs.filter(|def| def.has_multi_cell_columns()).map(|def| def.id).collect()
 }
 
 /// Handles `compact`, which first folds the deleted elements of collections.
@@ -79,9 +75,13 @@ pub(super) async fn compact(
     let folded = with_elements(node, &tables);
     let fold = Box::pin(fold_tables(node.coordinator().clone(), folded.clone()));
     let work: TaskBody<_> = Box::new(move |engine, tables, report| {
-        // The rows that were just folded are in the memtables.
-        folded.into_iter().try_for_each(|table| engine.flush(Some(table)))?;
         for TaskTable { id, name, .. } in tables {
+            // The memtables have the rows that were just folded, and may have data of dropped columns.
+            let has_dropped =
+                engine.table_options(*id).is_some_and(|table| !table.dropped_columns.is_empty());
+            if has_dropped || folded.contains(id) {
+                engine.flush(Some(*id))?;
+            }
             engine.compact_with_progress(Some(*id), &mut |step| report(name, step))?;
         }
         Ok(CompactResult { tables_compacted: tables.len() })

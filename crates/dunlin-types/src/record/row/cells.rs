@@ -184,6 +184,52 @@ impl Row {
         self.cells.iter_mut().map(|cell| &mut cell.value)
     }
 
+    /// Returns this last_write_wins row without the data of the dropped columns.
+    ///
+    /// A value gets the rank of a trimmed one, and a collection tombstone the lowest origin. Neither then replaces a
+    /// deletion with the same write time, so the result does not depend on which copies were merged first.
+    pub(crate) fn without_dropped(&self, is_dropped: impl Fn(u16) -> bool) -> Row {
+        let elements = self.cells.iter().filter(|cell| !cell.path.is_empty());
+        let times = elements.map(|cell| (cell.column, cell.value.written)).chain(self.folded.column_times());
+        let tombstones = times.filter(|(column, _)| is_dropped(*column)).map(|(column, written)| {
+            let value = RecordValue::tombstone(written);
+            RowCell { column, path: Bytes::new(), origin: Origin::Client, value }
+        });
+        let mut row = self.clone();
+        row.merge(tombstones.collect());
+        for RowCell { column, value, .. } in &mut row.cells {
+            if is_dropped(*column) && value.data.take().is_some() {
+                value.expires = Some(value.expires.unwrap_or_default());
+            }
+        }
+        row
+    }
+
+    /// Returns the row of a sibling with this timestamp and origin, with one empty cell for each dropped column.
+    ///
+    /// That cell lives as long as the column's values did. A live sibling must not become purgeable: it may have
+    /// arrived after the last repair, and the versions that it superseded would then return (invariant R8).
+    pub(crate) fn with_dropped_emptied(
+        &self,
+        is_dropped: impl Fn(u16) -> bool,
+        written: Hlc,
+        origin: Origin,
+    ) -> Row {
+        let mut cells = Vec::with_capacity(self.cells.len());
+        for of_column in self.cells.chunk_by(|a, b| a.column == b.column) {
+            let column = of_column[0].column;
+            if !is_dropped(column) {
+                cells.extend_from_slice(of_column);
+                continue;
+            }
+            let values = of_column.iter().filter(|cell| cell.value.data.is_some());
+            let last = values.map(|cell| cell.value.expires).max_by_key(|at| (at.is_none(), *at));
+            let value = RecordValue { written, expires: last.flatten(), data: last.map(|_| Bytes::new()) };
+            cells.push(RowCell { column, path: Bytes::new(), origin, value });
+        }
+        Row { deleted: self.deleted, cells, folded: self.folded.clone() }
+    }
+
     /// Removes the cells and the row tombstone that are not later than `deleted`. Returns whether any remain.
     pub(crate) fn retain_after(&mut self, deleted: Hlc) -> bool {
         self.deleted = self.deleted.filter(|(at, _)| *at > deleted);

@@ -38,6 +38,11 @@ impl FoldedRanges {
         self.0.deleted_at(&[high, low, 1])
     }
 
+    /// Returns the column and the time of each range.
+    pub(super) fn column_times(&self) -> impl Iterator<Item = (u16, Hlc)> {
+        self.0.intervals().iter().map(|(range, written)| (column_of(range), *written))
+    }
+
     /// Returns the deletion at `written` of all elements of a column but those at the ascending paths `kept`,
     /// with the floor.
     pub(super) fn around<'a>(

@@ -84,8 +84,13 @@ fn checkpointed() -> (MemFs, Observed) {
     let fs = MemFs::new();
     let node = Observed::open(&fs).unwrap();
     let (compression, compaction) = (Compression::None, Compaction::Leveled);
-    let options =
-        TableOptions { dir: "tables/ks/t".into(), compression, compaction, definition: String::new() };
+    let options = TableOptions {
+        dir: "tables/ks/t".into(),
+        compression,
+        compaction,
+        definition: String::new(),
+        dropped_columns: Vec::new(),
+    };
     node.engine.create_table(TABLE, options).unwrap();
     (0..16).for_each(|token| write(&node.engine, token, 1).unwrap());
     node.engine.flush(None).unwrap();
@@ -124,6 +129,17 @@ fn replay_invalidates_only_the_leaves_written_after_the_checkpoint() {
             .into_iter()
             .for_each(|table| node.engine.checkpoint(table).unwrap());
     }
+}
+
+#[test]
+fn dropping_a_column_invalidates_the_leaves_and_their_checkpoint() {
+    let (fs, node) = checkpointed();
+    let options = TableOptions { dropped_columns: vec![1], ..node.engine.table_options(TABLE).unwrap() };
+    node.engine.create_table(TABLE, options).unwrap();
+    assert_eq!(node.valid_leaves(), 0);
+    drop(node);
+    fs.crash(0);
+    assert_eq!(valid_after_start(&fs), 0);
 }
 
 #[test]
