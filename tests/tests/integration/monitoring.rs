@@ -119,7 +119,7 @@ fn every_metric_is_documented() {
         );
     }
     promtool(&["check", "metrics"], &scraped);
-    let bounded = "code consistency file holder index lane operation peer priority reason rule table target task version worker";
+    let bounded = "code consistency data_center file holder index lane operation peer priority reason rule table target task version worker";
     let labels: BTreeSet<String> = metrics(&scraped).into_values().flat_map(|metric| metric.labels).collect();
     assert_eq!(
         Vec::from_iter(labels).join(" "),

@@ -23,7 +23,8 @@ const INITIAL_RTT: Duration = Duration::from_millis(20);
 /// Size of the UDP socket's send and receive buffers. With the default size, bulk transfers lose packets.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// Maximum number of open streams of each kind per peer: three for the lanes, the rest for large messages.
-const STREAMS_MAX: u32 = 32;
+/// A transfer keeps dozens of bulk messages in flight, which must leave streams for requests.
+const STREAMS_MAX: u32 = 256;
 /// Flow control window of one stream, in bytes.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// Flow control window of a connection, in bytes. It covers the windows of all streams together, so that no

@@ -25,10 +25,12 @@ mod runtime;
 mod serve;
 mod state;
 mod stats;
+mod traffic;
 
 pub use endpoint::QuicError;
 pub use runtime::TransportObservers;
 pub use stats::{PeerStats, TransportStats};
+pub use traffic::TrafficStats;
 
 use crate::interface::{Handler, Lane, Transport, TransportError};
 use crate::tls::TlsIdentity;
@@ -125,6 +127,7 @@ impl QuicTransport {
             server_config,
             handler: OnceLock::new(),
             peers: Mutex::new(BTreeMap::new()),
+            traffic_by_name: Mutex::new(BTreeMap::new()),
             counters: TransportCounters::default(),
             log_limiter: PeerLogLimiter::default(),
             runtime: runtime.clone(),
@@ -157,6 +160,11 @@ impl QuicTransport {
     /// Returns connection statistics for every peer that this node calls.
     pub fn peers(&self) -> Vec<PeerStats> {
         self.shared.peers.lock().values().map(|peer| peer.stats()).collect()
+    }
+
+    /// Returns the bytes exchanged with the node `name`, which are zero if it was never connected.
+    pub fn traffic(&self, name: &str) -> TrafficStats {
+        self.shared.traffic_of(name).totals()
     }
 
     /// Waits, after [`Transport::close`], until peers have been notified of the close, for at most one

@@ -10,6 +10,7 @@ use super::dial::{self, Cause, ConnectionFailure, Dialled};
 use super::frame::{self, FrameBatch, LANE_BODY_MAX, LANE_FRAME_MAX, LANES, OWN_STREAM_MAX, ResponseStatus};
 use super::state::{CallOutcome, LargeRequest, OutboundLink, OutboundPeer, OutboundState, TransportShared};
 use super::stats::TransportCounters;
+use super::traffic::PeerTraffic;
 use crate::interface::{Lane, TransportError};
 use crate::tls::{self, TlsIdentity};
 use bytes::{Bytes, BytesMut};
@@ -94,8 +95,9 @@ impl OutboundPeer {
             let large = LargeRequest { id, lane, deadline, body };
             match &state.link {
                 OutboundLink::Up(connection) => {
-                    let connection = connection.clone();
-                    let session = OutboundSession { shared: shared.clone(), peer: self.clone(), connection };
+                    let (connection, traffic) = (connection.clone(), state.traffic.clone());
+                    let session =
+                        OutboundSession { shared: shared.clone(), peer: self.clone(), connection, traffic };
                     shared.runtime.spawn(send_large(session, large));
                 }
                 _ => state.large.push(large),
@@ -115,6 +117,7 @@ struct OutboundSession {
     shared: Arc<TransportShared>,
     peer: Arc<OutboundPeer>,
     connection: Connection,
+    traffic: Arc<PeerTraffic>,
 }
 
 impl OutboundSession {
@@ -172,14 +175,21 @@ async fn run(shared: Arc<TransportShared>, peer: Arc<OutboundPeer>) {
 async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>, mut dialled: Dialled) {
     loop {
         let Dialled { connection, name, lanes, tls } = dialled;
+        let traffic = shared.traffic_of(name.as_deref().unwrap_or_default());
+        let tracked = traffic.track(&connection);
         let waiting = {
             let mut state = peer.state.lock();
             state.link = OutboundLink::Up(connection.clone());
             (state.name, state.failures, state.last_failure) = (name.clone(), 0, None);
+            state.traffic = traffic.clone();
             std::mem::take(&mut state.large)
         };
-        let session =
-            OutboundSession { shared: shared.clone(), peer: peer.clone(), connection: connection.clone() };
+        let session = OutboundSession {
+            shared: shared.clone(),
+            peer: peer.clone(),
+            connection: connection.clone(),
+            traffic,
+        };
         for large in waiting {
             shared.runtime.spawn(send_large(session.clone(), large));
         }
@@ -219,7 +229,7 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
             let _ = timeout_at(Instant::now() + DRAIN_RESPONSES_TIMEOUT, connection.closed()).await;
             connection.close(VarInt::from_u32(0), b"replaced by a new connection");
             readers.iter().for_each(JoinHandle::abort);
-            drop(streams);
+            drop((streams, tracked));
         });
         dialled = next;
     }
@@ -228,7 +238,7 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
 /// Waits until a replacement connection with renewed certificates is ready, and returns it. Returns `None` if
 /// the connection is closed first, by either side or for being idle.
 async fn wait_for_end(session: &OutboundSession, tls: &Arc<TlsIdentity>) -> Option<Dialled> {
-    let OutboundSession { shared, peer, connection } = session;
+    let OutboundSession { shared, peer, connection, .. } = session;
     let mut rejected =
         pin!(cert_rotation::close_when_untrusted(connection, tls::PeerRole::Dialled, || tls.clone()));
     let mut replaced = pin!(async {
@@ -380,8 +390,7 @@ async fn send_large(session: OutboundSession, large: LargeRequest) {
     let exchange = async {
         let (mut send, mut receive) = session.connection.open_bi().await.ok()?;
         let timeout = deadline.saturating_duration_since(Instant::now());
-        // Lower priority than the lane's shared stream, so that small messages go first.
-        let _ = send.set_priority(frame::priority(lane) - 1);
+        let _ = send.set_priority(session.traffic.next_priority(lane));
         let mut head = vec![frame::stream_kind(lane, true)];
         head.extend_from_slice(&frame::request_head(id, timeout, body.len()));
         let mut sending = ResetOnDrop(Some(&mut send));

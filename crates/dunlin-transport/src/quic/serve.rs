@@ -13,6 +13,7 @@ use super::log_limiter::PeerLogLimiter;
 use super::peer::{close_malformed, reserve_read_space, write_batch};
 use super::state::TransportShared;
 use super::stats::TransportCounters;
+use super::traffic::PeerTraffic;
 use super::{calls, cert_rotation};
 use crate::interface::{Incoming, Lane};
 use crate::tls::{PeerRole, peer_name};
@@ -105,6 +106,7 @@ struct InboundSession {
     connection: Connection,
     peer_name: Arc<str>,
     peer_addr: SocketAddr,
+    traffic: Arc<PeerTraffic>,
 }
 
 /// Serves a peer until its connection closes. Returns the reason if this node closed it.
@@ -113,7 +115,10 @@ async fn serve(shared: Arc<TransportShared>, connection: Connection) -> Option<C
     let peer_name = peer_name(&chain(&connection))?;
     TransportCounters::add(&shared.counters.accepted, 1);
     let peer_addr = connection.remote_address();
-    let session = Arc::new(InboundSession { shared: shared.clone(), connection, peer_name, peer_addr });
+    let traffic = shared.traffic_of(&peer_name);
+    let _tracked = traffic.track(&connection);
+    let session =
+        Arc::new(InboundSession { shared: shared.clone(), connection, peer_name, peer_addr, traffic });
     // The transport parameters limit the number of concurrent streams; their tasks exit when the connection
     // closes.
     let streams = async {
@@ -253,7 +258,8 @@ impl InboundSession {
         let outbox = outbox.clone();
         self.shared.runtime.spawn(async move {
             if let Ok(stream) = session.connection.open_uni().await {
-                let _ = send_response(stream, lane, id, ResponseStatus::Handled, body).await;
+                let _ =
+                    send_response(stream, &session.traffic, lane, id, ResponseStatus::Handled, body).await;
             }
             outbox.call_finished();
         });
@@ -267,6 +273,7 @@ async fn serve_large(session: Arc<InboundSession>, lane: Lane, send: SendStream,
         Ok(request) => {
             let id = request.id;
             let response = session.start(lane, request);
+            let traffic = session.traffic.clone();
             // A slow handler must not keep the connection open.
             drop(session);
             let (status, body) = match response {
@@ -281,7 +288,7 @@ async fn serve_large(session: Arc<InboundSession>, lane: Lane, send: SendStream,
                     }
                 },
             };
-            let _ = send_response(send, lane, id, status, body).await;
+            let _ = send_response(send, &traffic, lane, id, status, body).await;
         }
         Err(error) => close_malformed(&session.connection, &error),
     }
@@ -289,12 +296,13 @@ async fn serve_large(session: Arc<InboundSession>, lane: Lane, send: SendStream,
 
 async fn send_response(
     mut stream: SendStream,
+    traffic: &PeerTraffic,
     lane: Lane,
     id: u64,
     status: ResponseStatus,
     body: Bytes,
 ) -> Result<(), quinn::WriteError> {
-    let _ = stream.set_priority(frame::priority(lane) - 1);
+    let _ = stream.set_priority(traffic.next_priority(lane));
     stream.write_all(&frame::response_head(id, status, body.len())).await?;
     stream.write_chunk(body).await?;
     let _ = stream.finish();

@@ -7,6 +7,7 @@ use super::frame::FrameBatch;
 use super::log_limiter::PeerLogLimiter;
 use super::runtime::TransportSpawner;
 use super::stats::{PeerStats, TransportCounters};
+use super::traffic::PeerTraffic;
 use crate::interface::{Handler, Lane, TransportError};
 use crate::tls::TlsIdentity;
 use bytes::Bytes;
@@ -41,6 +42,8 @@ pub(super) struct OutboundState {
     pub(super) link: OutboundLink,
     /// Node name in the certificate of the current or last connection.
     pub(super) name: Option<Arc<str>>,
+    /// Traffic with the node `name`.
+    pub(super) traffic: Arc<PeerTraffic>,
     pub(super) calls: CallTable<OutcomeSender>,
     pub(super) unsent: [FrameBatch; 3],
     /// Large messages waiting for the connection to be established.
@@ -69,6 +72,7 @@ impl OutboundPeer {
         let state = OutboundState {
             link: OutboundLink::Idle { retry_at: None, last_attempt: None },
             name: None,
+            traffic: Arc::default(),
             calls: CallTable::new(),
             unsent: Default::default(),
             large: Vec::new(),
@@ -136,6 +140,7 @@ pub(super) struct TransportShared {
     pub(super) server_config: quinn::ServerConfig,
     pub(super) handler: OnceLock<Arc<dyn Handler>>,
     pub(super) peers: Mutex<BTreeMap<SocketAddr, Arc<OutboundPeer>>>,
+    pub(super) traffic_by_name: Mutex<BTreeMap<String, Arc<PeerTraffic>>>,
     pub(super) counters: TransportCounters,
     /// Rate limiter for log messages about outgoing connections.
     pub(super) log_limiter: PeerLogLimiter,
@@ -158,6 +163,17 @@ impl TransportShared {
         let peer = Arc::new(OutboundPeer::new(addr));
         peers.insert(addr, peer.clone());
         peer
+    }
+
+    pub(super) fn traffic_of(&self, name: &str) -> Arc<PeerTraffic> {
+        let mut by_name = self.traffic_by_name.lock();
+        if let Some(traffic) = by_name.get(name) {
+            return traffic.clone();
+        }
+        if by_name.len() >= PEERS_MAX {
+            by_name.retain(|_, traffic| Arc::strong_count(traffic) > 1);
+        }
+        by_name.entry(name.to_owned()).or_default().clone()
     }
 
     pub(super) fn close(&self) {

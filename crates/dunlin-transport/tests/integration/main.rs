@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, missing_docs)]
 
 mod certificates;
+mod traffic;
 mod workers;
 
 use bytes::Bytes;
@@ -258,7 +259,7 @@ fn bulk_does_not_block_gossip() {
     });
 }
 
-/// A peer grants new stream credits in batches, so only 28 of the 32 streams are guaranteed, and the lanes
+/// A peer grants new stream credits in batches, so only 224 of the 256 streams are guaranteed, and the lanes
 /// use three of them.
 #[test]
 fn pending_large_calls_leave_streams_for_others() {
@@ -278,13 +279,13 @@ fn pending_large_calls_leave_streams_for_others() {
         let (a, b) = (start(ca.path(), "a"), start(ca.path(), "b"));
         b.listen(Arc::new(Slow));
         let to = b.local_addr();
-        let call = |what: &str| a.call(to, Lane::Bulk, Bytes::from(what.repeat(50_000)), TIMEOUT);
+        let call = |lane, what: &str| a.call(to, lane, Bytes::from(what.repeat(17_000)), TIMEOUT);
         for _ in 0..40 {
-            call("quick").await.unwrap();
+            call(Lane::Request, "quick").await.unwrap();
         }
-        let slow: Vec<_> = (0..24).map(|_| tokio::spawn(call("slow"))).collect();
+        let slow: Vec<_> = (0..100).map(|_| tokio::spawn(call(Lane::Bulk, "slow"))).collect();
         for _ in 0..20 {
-            call("quick").await.unwrap();
+            call(Lane::Request, "quick").await.unwrap();
         }
         assert!(slow.iter().all(|call| !call.is_finished()));
         slow.iter().for_each(|call| call.abort());

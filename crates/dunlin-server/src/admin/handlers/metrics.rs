@@ -10,7 +10,7 @@ use dunlin_node::runtime::TokioRuntime;
 use dunlin_node::settings::VERSION;
 use dunlin_node::{Node, Worker};
 use dunlin_replication::core::RequestStats;
-use dunlin_transport::quic::QuicTransport;
+use dunlin_transport::quic::{QuicTransport, TrafficStats};
 use dunlin_types::NotReadyReason;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -113,6 +113,18 @@ fn internode(node: &Node, transports: &[Arc<QuicTransport>], out: &mut SampleWri
     out.counter("internode_connect_failures", help, stats.connect_failures);
     let help = "Peer connections rejected because of a certificate or a limit";
     out.counter("internode_refused", help, stats.refused);
+    let view = node.view();
+    for peer in view.peers.values().filter(|peer| peer.host != node.host()) {
+        let traffic: Vec<_> = transports.iter().map(|transport| transport.traffic(&peer.name)).collect();
+        let total = |bytes: fn(&TrafficStats) -> u64| traffic.iter().map(bytes).sum::<u64>();
+        let mut out = out.with("data_center", &peer.data_center);
+        let mut out = out.with("peer", &peer.name);
+        out.counter("datacenter_sent_bytes", "UDP payload sent to a node", total(|t| t.sent_bytes));
+        let help = "UDP payload received from a node";
+        out.counter("datacenter_received_bytes", help, total(|t| t.received_bytes));
+        let help = "UDP payload that was sent to a node and lost";
+        out.counter("datacenter_lost_bytes", help, total(|t| t.lost_bytes));
+    }
 }
 
 fn coordinator(node: &Node, out: &mut SampleWriter<'_>) {
