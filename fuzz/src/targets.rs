@@ -306,7 +306,10 @@ fn membership_message(data: &[u8]) {
 }
 
 fn frame_seeds() -> Vec<Vec<u8>> {
-    vec![[&[12, 0, 0, 0][..], &[1; 12], &[13, 0, 0, 0], &[0; 13]].concat()]
+    let plain = [&[12, 0, 0, 0][..], &[1; 12], &[13, 0, 0, 0], &[0; 13]].concat();
+    // The same 33 bytes as a piece: its length, a Zstandard header, and the header of a raw block.
+    let piece = [&[42, 0, 0, 0x80][..], &[0x28, 0xb5, 0x2f, 0xfd, 0x20, 33], &[9, 1, 0], &plain[..]].concat();
+    vec![plain, piece]
 }
 
 /// The tables that the seeds name. Without them, planning would end at the lookup of the table.

@@ -103,6 +103,10 @@ pub trait Transport: Send + Sync {
         Ok(self.call(to, lane, body, timeout))
     }
 
+    /// Records whether the node `name` is in another data centre, in which case the requests and responses that are
+    /// sent to it may be compressed. The two nodes need not agree. The default ignores it.
+    fn set_remote(&self, _name: &str, _is_remote: bool) {}
+
     /// Registers the handler for incoming calls. Calls that arrive earlier are rejected.
     fn listen(&self, handler: Arc<dyn Handler>);
 

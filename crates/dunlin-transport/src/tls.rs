@@ -26,7 +26,7 @@ use std::time::Duration;
 use verifier::{NodeTrustStore, provider};
 
 /// ALPN protocol name. Its number changes whenever the framing does.
-const ALPN: &[u8] = b"dunlin-internode/1";
+const ALPN: &[u8] = b"dunlin-internode/2";
 /// Server name sent in the handshake; it is never verified.
 pub(crate) const SERVER_NAME: &str = "dunlin";
 

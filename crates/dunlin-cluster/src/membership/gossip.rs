@@ -54,11 +54,13 @@ impl Gossiper {
     /// Returns the worker ports of every live peer that announces them.
     pub fn worker_ports(&self) -> Vec<PeerPorts> {
         let state = self.core.state.lock();
+        let own_center = state.gossip.text(state.gossip.me(), key::DATA_CENTER);
         let announced = |(host, address)| {
             let node = state.gossip.state(host)?;
             let ports = node.text(key::WORKER_PORTS)?.split(' ').map(|port| port.parse().ok());
             let ports = ports.collect::<Option<Vec<u16>>>()?;
-            Some(PeerPorts { name: node.text(key::NAME)?.to_owned(), address, ports })
+            let is_remote = node.text(key::DATA_CENTER) != own_center.as_deref();
+            Some(PeerPorts { name: node.text(key::NAME)?.to_owned(), address, ports, is_remote })
         };
         state.live_members().into_iter().filter_map(announced).collect()
     }

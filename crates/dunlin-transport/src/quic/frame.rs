@@ -1,14 +1,19 @@
 //! Encoding and parsing of stream frames, without I/O. All integers are little-endian.
 //!
 //! ```text
-//! stream   u8 kind (lane, or lane | OWN) | frames
+//! stream   u8 kind (lane, or lane | OWN) | frames and pieces
 //! request  u32 length of the rest | u64 id | u32 timeout in ms | body
 //! response u32 length of the rest | u64 id | u8 status | body
+//! piece    u32 length of the rest, with bit 31 set | one Zstandard frame
 //! ```
 //! On a lane's stream a body has at most [`LANE_BODY_MAX`] bytes. A larger body gets a dedicated stream:
 //! bidirectional for a request, whose response returns on it, and unidirectional for a large response to a
 //! small request.
+//!
+//! A piece may stand wherever a frame may start. It holds up to [`PIECE_PLAIN_MAX`] bytes of frames, cut anywhere; a
+//! frame that starts in a piece continues in the next piece. The sender alone decides what it compresses.
 
+use super::compression::{self, PIECE_COMPRESSED_MAX, PIECE_PLAIN_MAX};
 use crate::interface::Lane;
 use bytes::{Buf, Bytes, BytesMut};
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
@@ -19,6 +24,8 @@ use std::time::Duration;
 pub(super) const LANE_BODY_MAX: usize = 64 << 10;
 /// Flag in a stream's first byte that marks it as dedicated to a single message.
 const OWN: u8 = 0x80;
+/// Flag in a length field that marks a compressed piece.
+const PIECE: u32 = 1 << 31;
 const REQUEST_HEAD: usize = 12;
 const RESPONSE_HEAD: usize = 9;
 /// Maximum frame length on a lane's stream, excluding the length field.
@@ -116,9 +123,58 @@ fn length_field(length: usize) -> [u8; 4] {
     u32::try_from(length).expect("bodies are limited to less than 4 GiB").to_le_bytes()
 }
 
+/// Encodes up to [`PIECE_PLAIN_MAX`] bytes of frames as a compressed piece.
+pub(super) fn piece(plain: &[u8]) -> Vec<u8> {
+    debug_assert!(plain.len() <= PIECE_PLAIN_MAX, "the receiver rejects a larger piece");
+    let mut piece = vec![0; 4];
+    let length = compression::compress(plain, &mut piece);
+    piece[..4].copy_from_slice(&length_field(length | PIECE as usize));
+    piece
+}
+
+/// Parser of a stream's frames, whether plain or compressed.
+#[derive(Default)]
+pub(super) struct FrameReader {
+    /// Bytes from the stream that have not been parsed yet.
+    pub received: BytesMut,
+    /// Content of the latest pieces: at most one piece and the start of one frame.
+    decompressed: BytesMut,
+}
+
+impl FrameReader {
+    /// Removes the next complete frame, if there is one. Fails if it is longer than `length_max`.
+    pub fn next_frame(&mut self, length_max: usize) -> Result<Option<Bytes>, MalformedFrame> {
+        loop {
+            if let Some(frame) = split_frame(&mut self.decompressed, length_max)? {
+                return Ok(Some(frame));
+            }
+            let Some(field) = self.received.first_chunk::<4>() else { return Ok(None) };
+            let field = u32::from_le_bytes(*field);
+            if field & PIECE == 0 {
+                if !self.decompressed.is_empty() {
+                    return Err(MalformedFrame("plain frame inside a compressed one"));
+                }
+                return split_frame(&mut self.received, length_max);
+            }
+            let length = (field & !PIECE) as usize;
+            if length > PIECE_COMPRESSED_MAX {
+                return Err(MalformedFrame("compressed piece exceeds the limit"));
+            }
+            let Some(compressed) = self.received.get(4..4 + length) else { return Ok(None) };
+            compression::decompress(compressed, &mut self.decompressed)
+                .ok_or(MalformedFrame("piece cannot be decompressed"))?;
+            self.received.advance(4 + length);
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.received.is_empty() && self.decompressed.is_empty()
+    }
+}
+
 /// Removes the next complete frame from the buffer, if there is one. Fails as soon as the length field
 /// exceeds `length_max`, before any memory is reserved for the frame.
-pub(super) fn split_frame(buffer: &mut BytesMut, length_max: usize) -> Result<Option<Bytes>, MalformedFrame> {
+fn split_frame(buffer: &mut BytesMut, length_max: usize) -> Result<Option<Bytes>, MalformedFrame> {
     let Some(field) = buffer.first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_le_bytes(*field) as usize;
     if length > length_max {
@@ -133,9 +189,10 @@ pub(super) fn split_frame(buffer: &mut BytesMut, length_max: usize) -> Result<Op
 
 /// Extracts the single frame from the complete contents of a dedicated stream.
 pub(super) fn only_frame(content: Vec<u8>) -> Result<Bytes, MalformedFrame> {
-    let mut buffer = BytesMut::from(Bytes::from(content));
-    match split_frame(&mut buffer, OWN_STREAM_MAX)? {
-        Some(frame) if buffer.is_empty() => Ok(frame),
+    let received = BytesMut::from(Bytes::from(content));
+    let mut reader = FrameReader { received, decompressed: BytesMut::new() };
+    match reader.next_frame(OWN_STREAM_MAX)? {
+        Some(frame) if reader.is_empty() => Ok(frame),
         _ => Err(MalformedFrame("dedicated stream does not contain exactly one frame")),
     }
 }
@@ -173,20 +230,22 @@ mod tests {
             all.extend_from_slice(&request_head(id, Duration::from_millis(250), body.len()));
             all.extend_from_slice(body);
         }
+        // The frames three times: plain, in two pieces that divide a length field, and plain again.
+        let all = [&all[..], &piece(&all[..21])[..], &piece(&all[21..])[..], &all[..]].concat();
         for cut in 0..all.len() {
-            let mut buffer = BytesMut::new();
+            let mut reader = FrameReader::default();
             let mut seen = Vec::new();
             for part in [&all[..cut], &all[cut..]] {
-                buffer.extend_from_slice(part);
-                while let Some(frame) = split_frame(&mut buffer, LANE_FRAME_MAX).unwrap() {
+                reader.received.extend_from_slice(part);
+                while let Some(frame) = reader.next_frame(LANE_FRAME_MAX).unwrap() {
                     let request = parse_request(frame).unwrap();
                     assert_eq!(request.timeout, Duration::from_millis(250));
                     seen.push((request.id, request.body));
                 }
             }
-            assert!(buffer.is_empty());
-            let expected = [(1, "one"), (2, ""), (u64::MAX, "three")];
-            assert_eq!(seen, expected.map(|(id, body)| (id, Bytes::from(body))));
+            assert!(reader.is_empty());
+            let expected = [(1, "one"), (2, ""), (u64::MAX, "three")].repeat(3).into_iter();
+            assert_eq!(seen, expected.map(|(id, body)| (id, Bytes::from(body))).collect::<Vec<_>>());
         }
     }
 
@@ -199,6 +258,25 @@ mod tests {
             (response.id, response.status, &response.body[..]),
             (7, ResponseStatus::Rejected, &b"no"[..])
         );
+    }
+
+    #[test]
+    fn malformed_pieces_are_rejected() {
+        let error = |stream: &[u8]| {
+            let mut reader = FrameReader::default();
+            reader.received.extend_from_slice(stream);
+            reader.next_frame(LANE_FRAME_MAX).unwrap_err().0
+        };
+        let mut expanding = vec![0; 4];
+        let length = compression::compress(&vec![0; PIECE_PLAIN_MAX + 1], &mut expanding);
+        expanding[..4].copy_from_slice(&length_field(length | PIECE as usize));
+        assert_eq!(error(&expanding), "piece cannot be decompressed");
+        assert_eq!(error(&[2, 0, 0, 0x80, 1, 2]), "piece cannot be decompressed");
+        assert_eq!(error(&[0xff; 4]), "compressed piece exceeds the limit");
+        assert_eq!(error(&piece(&piece(&[0; 4]))), "frame length exceeds the limit");
+        let interrupted = [piece(&[9, 0, 0, 0, 1]), vec![0; 4]].concat();
+        assert_eq!(error(&interrupted), "plain frame inside a compressed one");
+        assert!(only_frame(piece(&[0, 0, 0, 0, 9])).is_err());
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //!
 //! [`peer`] is the dialling side, [`serve`] the accepting side, and [`calls`] the table of calls in flight.
 //! [`dial`] establishes connections and classifies failures; [`cert_rotation`] replaces and closes
-//! connections as certificates change.
+//! connections as certificates change. [`send`] compresses what goes to another data centre.
 //!
 //! Everything runs on the tokio runtime on which [`QuicTransport::bind`] was called. It should be a
 //! current-thread runtime, because spreading the tasks over threads reduces batching. A node uses more cores
@@ -16,12 +16,14 @@
 
 mod calls;
 mod cert_rotation;
+mod compression;
 mod dial;
 mod endpoint;
 mod frame;
 mod log_limiter;
 mod peer;
 mod runtime;
+mod send;
 mod serve;
 mod state;
 mod stats;
@@ -214,6 +216,10 @@ impl Transport for QuicTransport {
         Ok(response_of(peer.submit(&self.shared, state, lane, body, timeout)))
     }
 
+    fn set_remote(&self, name: &str, is_remote: bool) {
+        self.shared.traffic_of(name).set_remote(is_remote);
+    }
+
     fn listen(&self, handler: Arc<dyn Handler>) {
         if self.shared.handler.set(handler).is_err() {
             tracing::warn!("a handler for internode calls is already registered; ignoring the new one");
@@ -268,8 +274,9 @@ async fn sweep_loop(shared: Arc<TransportShared>) {
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub fn fuzz_frame(data: &[u8]) {
-    let mut buffer = bytes::BytesMut::from(data);
-    while let Ok(Some(content)) = frame::split_frame(&mut buffer, 1 << 20) {
+    let mut reader = frame::FrameReader::default();
+    reader.received.extend_from_slice(data);
+    while let Ok(Some(content)) = reader.next_frame(1 << 20) {
         let _ = frame::parse_request(content.clone());
         let _ = frame::parse_response(content);
     }

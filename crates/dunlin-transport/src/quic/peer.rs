@@ -7,7 +7,10 @@
 use super::calls::PendingCall;
 use super::cert_rotation;
 use super::dial::{self, Cause, ConnectionFailure, Dialled};
-use super::frame::{self, FrameBatch, LANE_BODY_MAX, LANE_FRAME_MAX, LANES, OWN_STREAM_MAX, ResponseStatus};
+use super::frame::{
+    self, FrameBatch, FrameReader, LANE_BODY_MAX, LANE_FRAME_MAX, LANES, OWN_STREAM_MAX, ResponseStatus,
+};
+use super::send::{write_batch, write_only_frame};
 use super::state::{CallOutcome, LargeRequest, OutboundLink, OutboundPeer, OutboundState, TransportShared};
 use super::stats::TransportCounters;
 use super::traffic::PeerTraffic;
@@ -16,7 +19,7 @@ use crate::tls::{self, TlsIdentity};
 use bytes::{Bytes, BytesMut};
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use parking_lot::MutexGuard;
-use quinn::{Connection, RecvStream, SendStream, VarInt, WriteError};
+use quinn::{Connection, RecvStream, SendStream, VarInt};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +41,6 @@ const DRAIN_RESPONSES_TIMEOUT: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of unsent bytes per lane, including those of timed-out calls.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
-/// Maximum capacity that a write buffer retains between writes.
-const BUFFER_KEPT_BYTES: usize = 1 << 20;
 /// Buffer space reserved for reading from a stream, in bytes.
 const READ_BYTES: usize = 64 << 10;
 
@@ -141,9 +142,9 @@ impl OutboundSession {
         self.complete(response.id, outcome);
     }
 
-    /// Completes the calls of all whole frames in `buffer`.
-    fn complete_frames(&self, buffer: &mut BytesMut) -> Result<(), frame::MalformedFrame> {
-        while let Some(content) = frame::split_frame(buffer, LANE_FRAME_MAX)? {
+    /// Completes the calls of all whole frames in `reader`.
+    fn complete_frames(&self, reader: &mut FrameReader) -> Result<(), frame::MalformedFrame> {
+        while let Some(content) = reader.next_frame(LANE_FRAME_MAX)? {
             self.complete_with(frame::parse_response(content)?);
         }
         Ok(())
@@ -292,7 +293,7 @@ async fn write_loop(
     mut stream: SendStream,
     mut replaced: watch::Receiver<bool>,
 ) -> SendStream {
-    let OutboundSession { shared, peer, .. } = &session;
+    let OutboundSession { shared, peer, traffic, .. } = &session;
     let index = lane as usize;
     let mut batch = FrameBatch::default();
     loop {
@@ -313,41 +314,26 @@ async fn write_loop(
                     }
                 }
             }
-        } else if write_batch(&mut stream, &mut batch, &shared.counters).await.is_err() {
+        } else if write_batch(&mut stream, traffic, &mut batch, &shared.counters).await.is_err() {
             return stream;
         }
     }
 }
 
-/// Sends the frames of `batch` in one write, and empties it.
-pub(super) async fn write_batch(
-    stream: &mut SendStream,
-    batch: &mut FrameBatch,
-    counters: &TransportCounters,
-) -> Result<(), WriteError> {
-    TransportCounters::add(&counters.frames, std::mem::take(&mut batch.frames));
-    TransportCounters::add(&counters.writes, 1);
-    stream.write_all(&batch.bytes).await?;
-    batch.bytes.clear();
-    // One burst must not hold its memory for the life of the connection.
-    batch.bytes.shrink_to(BUFFER_KEPT_BYTES);
-    Ok(())
-}
-
 /// Reads responses from a lane's stream and completes the matching calls.
 async fn read_loop(session: OutboundSession, mut stream: RecvStream) {
     let connection = &session.connection;
-    let mut buffer = BytesMut::new();
+    let mut reader = FrameReader::default();
     loop {
-        reserve_read_space(&mut buffer);
-        match stream.read_buf(&mut buffer).await {
+        reserve_read_space(&mut reader.received);
+        match stream.read_buf(&mut reader.received).await {
             Ok(1..) => {}
             Ok(0) => break,
             // The connection is already closed, so only the other errors need to close it below.
             Err(_) if connection.close_reason().is_some() => return,
             Err(_) => break,
         }
-        if let Err(error) = session.complete_frames(&mut buffer) {
+        if let Err(error) = session.complete_frames(&mut reader) {
             return close_malformed(connection, &error);
         }
     }
@@ -391,13 +377,11 @@ async fn send_large(session: OutboundSession, large: LargeRequest) {
         let (mut send, mut receive) = session.connection.open_bi().await.ok()?;
         let timeout = deadline.saturating_duration_since(Instant::now());
         let _ = send.set_priority(session.traffic.next_priority(lane));
-        let mut head = vec![frame::stream_kind(lane, true)];
-        head.extend_from_slice(&frame::request_head(id, timeout, body.len()));
+        let head = frame::request_head(id, timeout, body.len());
         let mut sending = ResetOnDrop(Some(&mut send));
         let stream = sending.0.as_mut()?;
-        stream.write_all(&head).await.ok()?;
-        stream.write_chunk(body).await.ok()?;
-        stream.finish().ok()?;
+        stream.write_all(&[frame::stream_kind(lane, true)]).await.ok()?;
+        write_only_frame(stream, &session.traffic, &head, body).await.ok()?;
         // The request is complete, so disarm the guard: a reset now could discard data still in transit.
         sending.0 = None;
         drop(sending);

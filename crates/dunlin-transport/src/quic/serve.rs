@@ -7,17 +7,19 @@
 
 use super::dial::{Cause, ConnectionFailure, chain};
 use super::frame::{
-    self, FrameBatch, LANE_BODY_MAX, LANE_FRAME_MAX, OWN_STREAM_MAX, RequestFrame, ResponseStatus,
+    self, FrameBatch, FrameReader, LANE_BODY_MAX, LANE_FRAME_MAX, OWN_STREAM_MAX, RequestFrame,
+    ResponseStatus,
 };
 use super::log_limiter::PeerLogLimiter;
-use super::peer::{close_malformed, reserve_read_space, write_batch};
+use super::peer::{close_malformed, reserve_read_space};
+use super::send::{write_batch, write_only_frame};
 use super::state::TransportShared;
 use super::stats::TransportCounters;
 use super::traffic::PeerTraffic;
 use super::{calls, cert_rotation};
 use crate::interface::{Incoming, Lane};
 use crate::tls::{PeerRole, peer_name};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use dunlin_types::runtime::{BoxFuture, Tagged};
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -150,20 +152,26 @@ async fn serve_stream(session: Arc<InboundSession>, send: SendStream, mut receiv
 async fn serve_lane(session: Arc<InboundSession>, lane: Lane, send: SendStream, mut receive: RecvStream) {
     let _ = send.set_priority(frame::priority(lane));
     let outbox = Arc::new(ResponseQueue::default());
-    let writer = session.shared.runtime.spawn(write_loop(session.shared.clone(), outbox.clone(), send));
-    let mut buffer = BytesMut::new();
+    let writer = session.shared.runtime.spawn(write_loop(
+        session.shared.clone(),
+        session.traffic.clone(),
+        outbox.clone(),
+        send,
+    ));
+    let mut reader = FrameReader::default();
     let mut unfinished = FuturesUnordered::new();
     let mut has_frames = false;
     loop {
         let more = async {
+            // Also applies to buffered frames, of which one compressed read can hold thousands.
+            outbox.wait_for_capacity().await;
             // Handle the buffered frames before reading more, so that the buffer cannot grow without bound.
             if has_frames {
                 tokio::task::yield_now().await;
                 return true;
             }
-            reserve_read_space(&mut buffer);
-            outbox.wait_for_capacity().await;
-            matches!(receive.read_buf(&mut buffer).await, Ok(1..))
+            reserve_read_space(&mut reader.received);
+            matches!(receive.read_buf(&mut reader.received).await, Ok(1..))
         };
         tokio::select! {
             biased;
@@ -176,7 +184,7 @@ async fn serve_lane(session: Arc<InboundSession>, lane: Lane, send: SendStream, 
                 break;
             }
         }
-        match session.handle_frames(lane, &outbox, &mut buffer, &unfinished) {
+        match session.handle_frames(lane, &outbox, &mut reader, &unfinished) {
             Ok(drained) => has_frames = !drained,
             Err(error) => {
                 close_malformed(&session.connection, &error);
@@ -196,13 +204,13 @@ async fn serve_lane(session: Arc<InboundSession>, lane: Lane, send: SendStream, 
 type UnfinishedCall = Tagged<u64, Bytes>;
 
 impl InboundSession {
-    /// Passes up to `FRAMES_PER_YIELD` complete request frames to the handler, and returns whether the buffer
+    /// Passes up to `FRAMES_PER_YIELD` complete request frames to the handler, and returns whether the reader
     /// has none left.
     fn handle_frames(
         self: &Arc<Self>,
         lane: Lane,
         outbox: &Arc<ResponseQueue>,
-        buffer: &mut BytesMut,
+        reader: &mut FrameReader,
         unfinished: &FuturesUnordered<UnfinishedCall>,
     ) -> Result<bool, frame::MalformedFrame> {
         let mut started = None;
@@ -213,7 +221,7 @@ impl InboundSession {
                     break;
                 }
             }
-            let Some(content) = frame::split_frame(buffer, LANE_FRAME_MAX)? else { return Ok(true) };
+            let Some(content) = reader.next_frame(LANE_FRAME_MAX)? else { return Ok(true) };
             let request = frame::parse_request(content)?;
             let id = request.id;
             let Some(mut response) = self.start(lane, request) else {
@@ -303,10 +311,8 @@ async fn send_response(
     body: Bytes,
 ) -> Result<(), quinn::WriteError> {
     let _ = stream.set_priority(traffic.next_priority(lane));
-    stream.write_all(&frame::response_head(id, status, body.len())).await?;
-    stream.write_chunk(body).await?;
-    let _ = stream.finish();
-    Ok(())
+    let head = frame::response_head(id, status, body.len());
+    write_only_frame(&mut stream, traffic, &head, body).await
 }
 
 /// Queue of responses for one lane's stream, waiting for its writer.
@@ -380,7 +386,12 @@ impl ResponseQueue {
 }
 
 /// Sends a lane's queued responses, batching all that are waiting into one write.
-async fn write_loop(shared: Arc<TransportShared>, outbox: Arc<ResponseQueue>, mut stream: SendStream) {
+async fn write_loop(
+    shared: Arc<TransportShared>,
+    traffic: Arc<PeerTraffic>,
+    outbox: Arc<ResponseQueue>,
+    mut stream: SendStream,
+) {
     let mut batch = FrameBatch::default();
     loop {
         outbox.swap_unsent(&mut batch);
@@ -390,7 +401,7 @@ async fn write_loop(shared: Arc<TransportShared>, outbox: Arc<ResponseQueue>, mu
             if outbox.state.lock().unsent.frames > 1 {
                 tokio::task::yield_now().await;
             }
-        } else if write_batch(&mut stream, &mut batch, &shared.counters).await.is_err() {
+        } else if write_batch(&mut stream, &traffic, &mut batch, &shared.counters).await.is_err() {
             // A reader that waits for capacity would otherwise never see that the connection has closed.
             return outbox.close();
         }

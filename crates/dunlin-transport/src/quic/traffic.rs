@@ -5,7 +5,7 @@ use crate::interface::Lane;
 use parking_lot::Mutex;
 use quinn::Connection;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 /// UDP payload that a transport has exchanged with one node since its start, on incoming and outgoing connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -32,6 +32,8 @@ impl TrafficStats {
 /// Traffic with one node, identified by the name in its certificate.
 #[derive(Default)]
 pub(super) struct PeerTraffic {
+    /// Whether the node is in another data centre.
+    is_remote: AtomicBool,
     /// Number of dedicated streams on which bulk messages were sent. It wraps around.
     bulk_streams: AtomicI32,
     connections: Mutex<PeerConnections>,
@@ -45,6 +47,14 @@ struct PeerConnections {
 }
 
 impl PeerTraffic {
+    pub fn is_remote(&self) -> bool {
+        self.is_remote.load(Ordering::Relaxed)
+    }
+
+    pub fn set_remote(&self, is_remote: bool) {
+        self.is_remote.store(is_remote, Ordering::Relaxed);
+    }
+
     /// Counts the bytes of `connection`, and keeps it open, until the result is dropped.
     pub fn track(self: &Arc<Self>, connection: &Connection) -> TrackedConnection {
         self.connections.lock().open.push(connection.clone());

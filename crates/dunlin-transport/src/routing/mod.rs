@@ -49,7 +49,7 @@ impl WorkerRoutes {
     }
 
     /// Sets the peers that have direct routes. New routes start to probe, and unchanged ones keep their state.
-    /// `offset` is a hash of this node's host id.
+    /// `offset` is a hash of this node's host id. Also tells each worker's transport which peers are remote.
     pub fn set_peers(&self, peers: &[PeerPorts], offset: u64) {
         self.workers.iter().for_each(|worker| worker.set_peers(peers, offset));
     }
@@ -77,6 +77,8 @@ pub struct PeerPorts {
     pub address: SocketAddr,
     /// Port of each of the peer's workers, on the IP address of `address`, starting with worker 0.
     pub ports: Vec<u16>,
+    /// Whether the peer is in another data centre.
+    pub is_remote: bool,
 }
 
 /// Transport that takes a peer's main address and chooses the endpoint and port of each call.
@@ -113,6 +115,7 @@ impl WorkerTransport {
 
     /// Replaces the routes that differ from those to `peers`. Only one task may call this.
     fn set_peers(&self, peers: &[PeerPorts], offset: u64) {
+        peers.iter().for_each(|peer| self.own.set_remote(&peer.name, peer.is_remote));
         let wanted =
             peers.iter().filter_map(|peer| Some((peer.address, (&*peer.name, self.target(peer, offset)?))));
         let wanted: BTreeMap<SocketAddr, (&str, SocketAddr)> = wanted.collect();

@@ -95,6 +95,8 @@ async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 
 struct Loopback {
     ca: TempDir,
+    /// Whether the nodes are in different data centres.
+    is_remote: bool,
 }
 
 impl TransportHarness for Loopback {
@@ -115,7 +117,12 @@ impl TransportHarness for Loopback {
                     tls,
                     observers: no_observers(),
                 }) {
-                    Ok(transport) => return Arc::new(transport) as Arc<dyn Transport>,
+                    Ok(transport) => {
+                        for peer in ["a", "b"] {
+                            transport.set_remote(peer, self.is_remote);
+                        }
+                        return Arc::new(transport) as Arc<dyn Transport>;
+                    }
                     // The stopped transport has not released its socket yet.
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
@@ -143,13 +150,18 @@ impl TransportHarness for Loopback {
 
 #[test]
 fn conforms() {
-    on_one_thread(async { transport::run(&Loopback { ca: ca() }).await });
+    on_one_thread(async { transport::run(&Loopback { ca: ca(), is_remote: false }).await });
+}
+
+#[test]
+fn conforms_with_compression() {
+    on_one_thread(async { transport::run(&Loopback { ca: ca(), is_remote: true }).await });
 }
 
 #[test]
 fn conforms_on_several_threads() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(async { transport::run(&Loopback { ca: ca() }).await });
+    runtime.block_on(async { transport::run(&Loopback { ca: ca(), is_remote: false }).await });
 }
 
 #[test]

@@ -47,3 +47,33 @@ fn first_bulk_message_does_not_wait_for_later_ones() {
         assert!(sent < 6 << 20, "{sent} bytes of 7 MiB were sent before the first response");
     });
 }
+
+#[test]
+fn each_side_compresses_what_it_sends_to_a_remote_node() {
+    const TOTAL: u64 = 400_000;
+    on_one_thread(async {
+        let ca = ca();
+        let (a, b) = (start(ca.path(), "a"), start(ca.path(), "b"));
+        b.listen(Arc::new(Echo));
+        for is_caller_compressing in [true, false] {
+            a.set_remote("b", is_caller_compressing);
+            b.set_remote("a", !is_caller_compressing);
+            for length in [2_000, 200_000] {
+                let (before, body) = (a.traffic("b"), Bytes::from(vec![7; length]));
+                for _ in 0..TOTAL / length as u64 {
+                    let response = a.call(b.local_addr(), Lane::Request, body.clone(), TIMEOUT).await;
+                    assert_eq!(response.as_ref(), Ok(&body));
+                }
+                let after = a.traffic("b");
+                let (sent, received) =
+                    (after.sent_bytes - before.sent_bytes, after.received_bytes - before.received_bytes);
+                let (compressed, plain) =
+                    if is_caller_compressing { (sent, received) } else { (received, sent) };
+                assert!(
+                    compressed < TOTAL / 2 && plain > TOTAL,
+                    "{compressed} and {plain} bytes for {length}"
+                );
+            }
+        }
+    });
+}
