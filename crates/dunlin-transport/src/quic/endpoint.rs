@@ -1,8 +1,8 @@
 //! QUIC endpoint setup: the socket and all transport parameters that Dunlin sets.
 
+use super::congestion::PathControllerFactory;
 use super::runtime::TransportSpawner;
 use crate::tls::{PeerCertVerifier, TlsIdentity, TlsIdentityError};
-use quinn::congestion::CubicConfig;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
     AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, ServerConfig, TransportConfig,
@@ -113,7 +113,7 @@ fn transport_config(keep_alive: Option<Duration>) -> TransportConfig {
         .keep_alive_interval(keep_alive)
         .initial_rtt(INITIAL_RTT)
         .ack_frequency_config(Some(acks))
-        .congestion_controller_factory(Arc::new(CubicConfig::default()))
+        .congestion_controller_factory(Arc::new(PathControllerFactory))
         .datagram_receive_buffer_size(None);
     config
 }

@@ -8,7 +8,8 @@
 //!
 //! [`peer`] is the dialling side, [`serve`] the accepting side, and [`calls`] the table of calls in flight.
 //! [`dial`] establishes connections and classifies failures; [`cert_rotation`] replaces and closes
-//! connections as certificates change. [`send`] compresses what goes to another data centre.
+//! connections as certificates change. [`send`] compresses what goes to another data centre, and
+//! [`congestion`] decides how much may be in flight.
 //!
 //! Everything runs on the tokio runtime on which [`QuicTransport::bind`] was called. It should be a
 //! current-thread runtime, because spreading the tasks over threads reduces batching. A node uses more cores
@@ -17,6 +18,7 @@
 mod calls;
 mod cert_rotation;
 mod compression;
+mod congestion;
 mod dial;
 mod endpoint;
 mod frame;
