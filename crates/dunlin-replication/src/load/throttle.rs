@@ -38,7 +38,10 @@ const SLOW_SHARE: f64 = 0.01;
 const GAIN: f64 = 5.0;
 /// Time after which the baseline is measured anew if even the minimum rate has left too many requests slow. The
 /// cause is then something else, such as more clients, and must not slow down a transfer until it ends.
-const BASELINE_STALE_AFTER: Duration = Duration::from_secs(60);
+const BASELINE_STALE_AFTER: Duration = Duration::from_secs(20);
+/// Time after which a node without a baseline takes its latency at the initial rate as one. A joining node has never
+/// served requests without streaming.
+const FIRST_BASELINE_AFTER: Duration = Duration::from_secs(2);
 
 /// Rate limiter for repair and streaming that adapts to client latency.
 pub(crate) struct BackgroundThrottle {
@@ -50,7 +53,7 @@ pub(crate) struct BackgroundThrottle {
     last_request: Option<MonoTime>,
     /// Running estimate of the 99th percentile of request latency.
     tail: Quantile,
-    /// The 99th percentile without background work; `None` if the node has never served requests without it.
+    /// The 99th percentile without background work; `None` until it has been measured.
     baseline: Option<Duration>,
     /// Last time at which the rate was well above its minimum, or the baseline was measured.
     baseline_confirmed: MonoTime,
@@ -85,6 +88,9 @@ impl BackgroundThrottle {
     pub fn observe(&mut self, now: MonoTime, took: Duration) {
         if !is_recent(self.last_request.replace(now), now) {
             self.window = ThrottleWindow { began: now, ..ThrottleWindow::default() };
+            if self.baseline.is_none() {
+                self.baseline_confirmed = now;
+            }
         }
         self.tail.observe(took);
         self.window.requests += 1;
@@ -115,9 +121,13 @@ impl BackgroundThrottle {
             let rate_min = if self.baseline.is_some() { RATE_MIN } else { RATE_INITIAL };
             self.rate = ((self.rate as f64 * factor) as u64).clamp(rate_min, RATE_MAX);
         }
-        if self.rate > 2 * RATE_MIN {
+        let (low_rate, stale_after) = match self.baseline {
+            Some(_) => (2 * RATE_MIN, BASELINE_STALE_AFTER),
+            None => (RATE_INITIAL, FIRST_BASELINE_AFTER),
+        };
+        if self.rate > low_rate {
             self.baseline_confirmed = now;
-        } else if now.since(self.baseline_confirmed) >= BASELINE_STALE_AFTER {
+        } else if now.since(self.baseline_confirmed) >= stale_after {
             (self.baseline, self.baseline_confirmed) = (tail, now);
         }
     }
@@ -209,18 +219,21 @@ mod tests {
         let mut far = BackgroundThrottle::default();
         run(&mut far, 5, 0, |_| 80 * MS);
         assert!(run(&mut far, 20, 4, |_| 80 * MS) > 900);
-        let new = run(&mut BackgroundThrottle::default(), 8, 4, |_| 80 * MS);
-        assert!(
-            new.abs_diff(RATE_INITIAL / MIB) <= 1,
-            "a new node has no baseline and stays at the initial rate: {new}"
-        );
+    }
+
+    #[test]
+    fn new_node_takes_its_latency_at_the_initial_rate_as_the_baseline() {
+        let mut throttle = BackgroundThrottle::default();
+        let rate = run(&mut throttle, 1, 4, |_| 80 * MS);
+        assert!(rate.abs_diff(RATE_INITIAL / MIB) <= 1, "{rate}");
+        assert!(run(&mut throttle, 20, 4, |_| 80 * MS) > 900);
     }
 
     #[test]
     fn slow_requests_with_another_cause_lower_the_rate_only_for_a_while() {
         let mut throttle = BackgroundThrottle::default();
         run(&mut throttle, 5, 0, |_| 2 * MS);
-        let rate = run(&mut throttle, 50, 4, |_| 6 * MS);
+        let rate = run(&mut throttle, 16, 4, |_| 6 * MS);
         assert!(rate.abs_diff(RATE_MIN / MIB) <= 1, "{rate}");
         assert!(run(&mut throttle, 40, 4, |_| 6 * MS) > 900);
     }
