@@ -11,6 +11,9 @@
 //! it lacks. The same holds for local quorums if only this node's data centre gets fewer replicas. Under
 //! `SimpleStrategy`, where that would make any join wait for an owner that is down, it is done only for Paxos.
 //!
+//! A majority of one or two old owners is all of them. Every owner that gains the range then pulls it from this node,
+//! and is sent nothing.
+//!
 //! The losing replica cannot gain unique data afterwards: once it knows the new layout it rejects writes and
 //! hints sent without it, and all others go to the owners in both layouts.
 
@@ -20,6 +23,7 @@ use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_replication::message::repair::RepairPurpose;
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, LayoutStamp};
+use dunlin_types::consistency::majority;
 use dunlin_types::schema::Replication;
 use dunlin_types::{HostId, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +35,7 @@ pub struct LostOwnership {
     pub table: TableId,
     /// Token range of the vnode.
     pub range: TokenRange,
-    /// Other owners of the range in the new ring layout, continuing owners first.
+    /// Other owners of the range in the new ring layout that may not pull it from this node, continuing owners first.
     pub new_owners: Vec<HostId>,
     /// Number of new owners that must receive this node's data.
     pub copies: usize,
@@ -61,7 +65,10 @@ pub fn losses(view: &View, layout: LayoutStamp) -> Vec<LostOwnership> {
             let shrinks = new_owners.len() < before.len()
                 || ((has_local_quorums(table, &old) || has_local_quorums(table, &new))
                     && local(&new_owners, &new) < local(&before, &old));
-            let copies = if shrinks { new_owners.len() } else { 1 };
+            if majority(before.len()) == before.len() {
+                new_owners.retain(|owner| before.contains(owner));
+            }
+            let copies = if shrinks { new_owners.len() } else { new_owners.len().min(1) };
             LostOwnership { table, range, new_owners, copies }
         })
         .collect()

@@ -130,6 +130,13 @@ impl RepairTestCluster {
         }
     }
 
+    /// Changes the keyspace's replication in all layouts.
+    pub fn set_replication(&mut self, replication: Replication) {
+        let keyspace = KeyspaceDef { replication, ..self.schema.keyspaces().next().unwrap().clone() };
+        Arc::make_mut(&mut self.schema).set_keyspace("ks", (Micros(2), host(0)), Some(keyspace));
+        (0..self.nodes.len()).for_each(|node| self.refresh_view(node));
+    }
+
     pub fn refresh_view(&self, i: usize) {
         self.nodes[i].views.set(view(i, &self.layouts, &self.schema, self.nodes.len()));
     }

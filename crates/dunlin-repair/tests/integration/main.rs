@@ -18,6 +18,7 @@ use dunlin_ring::LayoutStamp;
 use dunlin_testkit::network::LinkState;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::timeout;
+use dunlin_types::schema::Replication;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use dunlin_types::{
     Durability, Key, KeyAddress, Micros, Record, RecordBytes, RecordValue, TableId, Token, TokenRange,
@@ -539,6 +540,18 @@ fn data_stored_only_on_the_losing_node_is_handed_over() {
     let bytes = cluster.net.bytes.load(Ordering::Relaxed);
     cluster.sync(0).unwrap();
     assert!(cluster.net.bytes.load(Ordering::Relaxed) - bytes < 2000);
+}
+
+#[test]
+fn only_replica_of_a_range_hands_nothing_over() {
+    let mut cluster = RepairTestCluster::new(2, 1);
+    cluster.set_replication(Replication::Simple(1));
+    (0..100).for_each(|k| cluster.put(0, k, 1));
+    cluster.grow(&[0, 1]);
+    cluster.sync(0).unwrap();
+    assert_eq!(cluster.calls(), 0);
+    cluster.sync(1).unwrap();
+    assert!(!cluster.contents(1).is_empty());
 }
 
 #[test]
