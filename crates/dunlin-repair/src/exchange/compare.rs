@@ -147,7 +147,7 @@ impl Repairer {
             }
             let (tree, read) = self.reader.tree(hasher, params.table, range, horizon).await?;
             records += read;
-            roots.push(RangeRoot { range, horizon, root: tree.root() });
+            roots.push(RangeRoot { range, horizon, root: Some(tree.root()) });
             sizes.push(estimated_records(tree.leaves_log2()));
         }
         Ok((roots, sizes))

@@ -7,7 +7,7 @@ use dunlin_ranges::horizon::{CommonRestores, RestoredTableTimes};
 use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
-    MemberTimes, ROOTS_MAX, RangeRoot, RepairDigest, RepairPurpose, RepairRequest, RepairResponse,
+    MemberTimes, ROOTS_MAX, RangeRoot, RepairPurpose, RepairRequest, RepairResponse,
 };
 use dunlin_replication::view::View;
 use dunlin_types::runtime::timeout;
@@ -237,18 +237,14 @@ impl Repairer {
         }
     }
 
-    /// Sends placeholder roots for as many leading `ranges` as fit in one request, to learn the peer's purge
-    /// horizons and where it has lost data.
+    /// Asks for the peer's purge horizons, and where it has lost data, in as many leading `ranges` as fit in one
+    /// request.
     async fn probe(
         &self,
         params: ExchangeParams,
         ranges: &[TokenRange],
     ) -> Result<RootsComparison, RepairError> {
-        let root = |range: &TokenRange| RangeRoot {
-            range: *range,
-            horizon: Micros(0),
-            root: RepairDigest::default(),
-        };
+        let root = |range: &TokenRange| RangeRoot { range: *range, horizon: Micros(0), root: None };
         self.compare_roots(params, 0, ranges.iter().take(ROOTS_MAX).map(root).collect()).await
     }
 }

@@ -232,13 +232,19 @@ impl Responder {
             if shares_horizon {
                 self.reader.adopt_horizon(table, range, horizon);
             }
+            let Some(their_root) = theirs.root else {
+                let root = RepairDigest::default();
+                differing.push(DifferingRange { index: compared, horizon, root, leaves_log2: 0, purged });
+                compared += 1;
+                continue;
+            };
             let (tree, read) = self.tree(table, range, horizon).await?;
             // Equal sums imply equal records, even at different horizons. An initiator that adopts the horizon
             // is sent it even if the roots match.
             let inherits = matches!(purpose, RepairPurpose::Transfer | RepairPurpose::Resync);
             let is_later =
                 (inherits && purged.floor > theirs.horizon) || (shares_horizon && horizon > theirs.horizon);
-            if tree.root() != theirs.root || is_later {
+            if tree.root() != their_root || is_later {
                 let (root, leaves_log2) = (tree.root(), tree.leaves_log2());
                 differing.push(DifferingRange { index: compared, horizon, root, leaves_log2, purged });
             }

@@ -217,7 +217,7 @@ fn exchange_all(
         let mut roots = Vec::new();
         for &range in ranges {
             let root = a.reader.tree(&hasher, TABLE, range, horizon).await?.0.root();
-            roots.push(RangeRoot { range, horizon, root });
+            roots.push(RangeRoot { range, horizon, root: Some(root) });
         }
         let roots = RepairRequest::Roots { layout: 5, table: TABLE, purpose, exchange: 1, ranges: roots };
         let RepairResponse::Differ { compared, differing, .. } = peer.request(roots).await? else {
@@ -404,7 +404,7 @@ fn invalid_or_oversized_requests_are_rejected() {
         table: TABLE,
         purpose,
         exchange: 1,
-        ranges: vec![RangeRoot { range, horizon, root: [0; 16] }],
+        ranges: vec![RangeRoot { range, horizon, root: Some([0; 16]) }],
     };
     let nodes = |level, down, parent| RepairRequest::Nodes {
         table: TABLE,
@@ -424,7 +424,7 @@ fn invalid_or_oversized_requests_are_rejected() {
             table: TABLE,
             purpose,
             exchange: 1,
-            ranges: vec![RangeRoot { range: whole, horizon, root: [0; 16] }; 1000],
+            ranges: vec![RangeRoot { range: whole, horizon, root: Some([0; 16]) }; 1000],
         },
         RepairRequest::List {
             table: TABLE,

@@ -543,6 +543,16 @@ fn data_stored_only_on_the_losing_node_is_handed_over() {
 }
 
 #[test]
+fn owners_confirm_their_ranges_without_reading_them() {
+    let cluster = RepairTestCluster::new(3, 3);
+    cluster.write_at_majorities(100);
+    let (node, layout) = (&cluster.nodes[0], &cluster.layouts[0]);
+    let vnodes: Vec<_> = layout.vnodes.iter().map(|vnode| layout.range_of(vnode)).collect();
+    assert!(cluster.sim.run(node.repairer.unconfirmed_ranges(&node.views.load(), TABLE, &vnodes)).is_empty());
+    assert!(cluster.nodes.iter().all(|node| node.repairer.stats.records_read.load(Ordering::Relaxed) == 0));
+}
+
+#[test]
 fn only_replica_of_a_range_hands_nothing_over() {
     let mut cluster = RepairTestCluster::new(2, 1);
     cluster.set_replication(Replication::Simple(1));

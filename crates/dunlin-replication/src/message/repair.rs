@@ -36,8 +36,8 @@ pub struct RangeRoot {
     /// The initiator's purge horizon: records deleted or expired before this time may have been purged, so
     /// they are excluded from the tree.
     pub horizon: Micros,
-    /// Root digest of the tree.
-    pub root: RepairDigest,
+    /// Root digest of the tree. `None` is a probe: the responder reads no tree, and reports the range as differing.
+    pub root: Option<RepairDigest>,
 }
 
 /// A range whose Merkle root differs on the responder.
