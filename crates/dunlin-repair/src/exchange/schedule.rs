@@ -75,6 +75,20 @@ pub fn co_replicas(view: &View, table: &TableView) -> BTreeMap<HostId, Vec<Token
     shared
 }
 
+/// Returns [`co_replicas`] without the ranges in which either node does not serve reads (invariant L12). Repair would
+/// send a node that is still streaming the same data again, as records. Paxos state is streamed as records anyway.
+fn repair_peers(view: &View, table: &TableView) -> BTreeMap<HostId, Vec<TokenRange>> {
+    let mut shared = co_replicas(view, table);
+    if table.base.is_none() {
+        shared.retain(|peer, ranges| {
+            let is_read_from = |range: &TokenRange, host| view.is_read_from(table.def.id, range.first, host);
+            ranges.retain(|range| is_read_from(range, view.me) && is_read_from(range, *peer));
+            !ranges.is_empty()
+        });
+    }
+    shared
+}
+
 /// Returns whether `me` initiates the scheduled exchanges with `other`. One initiator per pair suffices,
 /// since an exchange needs both nodes up. Each node initiates for about half of its pairs, regardless of its
 /// id.
@@ -139,7 +153,7 @@ impl Repairer {
                 let newest = table.keyspace.placements.last();
                 newest.is_some_and(|placed| placed.replicas(range.first).first() == Some(&view.me))
             };
-            for (peer, mut ranges) in co_replicas(&view, table) {
+            for (peer, mut ranges) in repair_peers(&view, table) {
                 ranges.retain(|range| !scope.primary || first(range));
                 if !ranges.is_empty() && scope.peer.is_none_or(|only| only == peer) {
                     let name = format!("{}.{}", table.def.keyspace, table.def.name);
@@ -190,7 +204,7 @@ impl Repairer {
                 if !view.is_alive(peer) {
                     continue;
                 }
-                let shared = view.table(table).and_then(|t| co_replicas(&view, t).remove(&peer));
+                let shared = view.table(table).and_then(|t| repair_peers(&view, t).remove(&peer));
                 let shared = shared.unwrap_or_default();
                 let params = ExchangeParams { table, host: peer, layout: 0, purpose: RepairPurpose::Repair };
                 if let Err(error) = self.compare_ranges(params, &shared, &mut |_| {}).await {

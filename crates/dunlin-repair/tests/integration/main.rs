@@ -553,6 +553,17 @@ fn owners_confirm_their_ranges_without_reading_them() {
 }
 
 #[test]
+fn node_that_is_still_streaming_is_not_repaired() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    cluster.write_at_majorities(100);
+    cluster.grow(&[0, 1, 2, 3]);
+    for node in &cluster.nodes {
+        assert!(cluster.sim.run(node.repairer.run_once(&RepairScope::default(), &|_| {})).is_complete());
+    }
+    assert_eq!([0, 3].map(|node| cluster.contents(node).len()), [100, 0]);
+}
+
+#[test]
 fn only_replica_of_a_range_hands_nothing_over() {
     let mut cluster = RepairTestCluster::new(2, 1);
     cluster.set_replication(Replication::Simple(1));
