@@ -89,8 +89,8 @@ pub use compaction::CompactionReason;
 pub use compaction::purge::PurgeRule;
 pub use engine::{
     Backlog, ChangeSource, ChangeWait, ChangesRead, Engine, EngineProgress, EngineProgressCallback,
-    EngineStats, IndexLookup, IndexStats, LockedToken, MaintenanceLane, MaintenanceStep, RecordPin,
-    RunningJob, SstScrubReport, TableContents, TableStats, WriteTimeLookup,
+    EngineStats, IndexLookup, IndexStats, Ingestion, LockedToken, MaintenanceLane, MaintenanceStep,
+    RecordPin, RunningJob, SstScrubReport, TableContents, TableStats, WriteTimeLookup,
 };
 pub use error::{EngineError, OpenError};
 pub use observer::{ObserverState, TableObserver};
@@ -98,8 +98,8 @@ pub use options::{CompactionOptions, EngineOptions, ReadMode, Stopwatch, TableOp
 pub use range_filter::RangeFilter;
 pub use salvage::{DirectoryScrub, FileLoss, rebuild_catalog, scrub_directory};
 pub use snapshot::{EngineSnapshot, SnapshotTable};
-pub use sstable::PartitionSize;
 pub use sstable::verify::FileCorruption;
+pub use sstable::{BlockPage, BlockPageBuilder, PartitionSize};
 pub use terms::TermExtractor;
 
 // `memtable` imports these names from here, so that `tests/interleavings.rs` can substitute model-checked

@@ -1,7 +1,7 @@
 //! The catalog, which lists the tables, and the per-table manifests, which list the live SSTables.
 //!
 //! Both are replaced atomically and durably. A file that no manifest lists is the output of an unfinished
-//! flush or compaction, or the input of a finished one, and is deleted when the engine opens.
+//! flush, compaction or ingestion, or the input of a finished compaction, and is deleted when the engine opens.
 
 use crate::LogPosition;
 use crate::compaction::LEVEL_MAX;
@@ -51,6 +51,8 @@ pub(crate) struct Manifest {
     /// restore, so the name of a file does not identify it.
     pub(crate) fingerprints: BTreeMap<u64, u64>,
     pub(crate) removals: Removals,
+    /// Result of [`crate::Engine::ingest_note`].
+    pub(crate) note: Vec<u8>,
 }
 
 /// Summary of the records that have left a table, by which a reader of its changes detects a gap.
@@ -259,6 +261,9 @@ fn encode_manifest(table: TableId, manifest: &Manifest) -> Vec<u8> {
     }
     put_varint(&mut body, manifest.removals.purged.0);
     put_varint(&mut body, manifest.removals.losses);
+    if !manifest.note.is_empty() {
+        put_bytes(&mut body, &manifest.note);
+    }
     MANIFEST_FORMAT.encode(&body)
 }
 
@@ -296,8 +301,9 @@ pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Ma
             return Err(bad);
         }
         let removals = Removals { purged, losses: reader.varint("losses")? };
+        let note = if reader.remaining() > 0 { reader.slice("note")?.to_vec() } else { Vec::new() };
         reader.finish("end of manifest")?;
-        Ok(Manifest { next_sequence, flushed, sstables, fingerprints, removals })
+        Ok(Manifest { next_sequence, flushed, sstables, fingerprints, removals, note })
     })?;
     manifest.ok_or_else(|| EngineError::corrupt(&path, 0, "manifest is missing").into())
 }

@@ -26,7 +26,7 @@ pub trait TableObserver: Debug + Send + Sync {
     /// `record` is the encoded record that was logged: a bundle is reported once, under its partition's prefix.
     fn written(&self, at: KeyRef<'_>, record: &[u8]);
 
-    /// Reports that any record in `range` may be gone. Reads already see the change.
+    /// Reports that any record in `range` may be gone, or may have been ingested. Reads already see the change.
     fn removed(&self, table: TableId, range: TokenRange);
 
     /// Returns whether the table's state needs a checkpoint.

@@ -162,7 +162,7 @@ fn repair_table(
     let mut present: Vec<u64> = files.iter().filter_map(|file| sequence_of(table, &file.name)).collect();
     present.sort_unstable();
     let known = losses.len();
-    let manifest = match manifest::read_manifest(fs, dir, table) {
+    let mut manifest = match manifest::read_manifest(fs, dir, table) {
         Ok(mut manifest) if is_usable(fs, &manifest::manifest_path(dir, table))? => {
             let (kept, missing) =
                 manifest.sstables.iter().partition(|(sequence, _)| present.binary_search(sequence).is_ok());
@@ -193,6 +193,8 @@ fn repair_table(
         Err(error) => return Err(error),
     };
     if losses.len() > known {
+        // The note may describe records that are lost.
+        manifest.note.clear();
         manifest::write_live_manifest(fs, dir, table, &manifest)?;
     }
     Ok(manifest)

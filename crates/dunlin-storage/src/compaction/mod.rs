@@ -14,6 +14,7 @@ pub use plan::CompactionReason;
 pub(crate) use plan::{CompactionCandidate, CompactionPlan, LEVEL_MAX};
 
 use crate::options::CompactionOptions;
+use dunlin_types::TokenRange;
 use dunlin_types::schema::Compaction;
 
 /// Returns the most urgent compaction, or `None` if none is worthwhile.
@@ -54,6 +55,13 @@ pub(crate) fn choose_overlapping(
     let available = candidates.iter().filter(|c| c.is_available());
     let inputs: Vec<_> = available.map(|c| c.sequence).take(options.inputs_max).collect();
     (inputs.len() > 1).then(|| CompactionPlan::rewrite(inputs, 0, reason))
+}
+
+/// Returns the deepest level in which an SSTable with these tokens overlaps nothing, or level 0.
+pub(crate) fn free_level(candidates: &[CompactionCandidate], tokens: TokenRange) -> u8 {
+    let is_free =
+        |level: &u8| !candidates.iter().any(|c| c.level == *level && c.overlaps(tokens.first, tokens.last));
+    (1..=LEVEL_MAX).rfind(is_free).unwrap_or(0)
 }
 
 /// Estimates the pending compaction bytes: the input size of all compactions that could be picked now, one

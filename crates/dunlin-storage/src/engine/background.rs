@@ -33,7 +33,10 @@ impl Engine {
     ///
     /// Fails on an I/O error, such as a full disk, or on corrupt input. Call again later.
     pub fn maintenance(&self, lane: MaintenanceLane) -> Result<MaintenanceStep, EngineError> {
-        // First, because flushes and log housekeeping are skipped while the log is closed.
+        if lane != MaintenanceLane::Compaction {
+            self.remove_abandoned_files();
+        }
+        // Early, because flushes and log housekeeping are skipped while the log is closed.
         if lane != MaintenanceLane::Compaction && self.log.resume()? {
             return Ok(MaintenanceStep::WORKED);
         }

@@ -6,7 +6,7 @@
 use super::read::lookup;
 use super::recent_changes::{RecentChange, RecentChanges};
 use super::scan::{ResumedPartition, cursors, stored_key};
-use super::state::{LsmState, SstLevels};
+use super::state::LsmState;
 use crate::LogPosition;
 use crate::cursor::{ANY_TIME, Cursor, Direction, KeyBuffer, SeekPosition};
 use crate::entry::MergingCursor;
@@ -22,7 +22,6 @@ use dunlin_types::watch::{
 use dunlin_types::{RecordBytes, Token};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Maximum number of records that are read for a page.
 const RECORDS_MAX: usize = 1024;
@@ -134,7 +133,7 @@ impl<'a> ChangePageBuilder<'a> {
         let after = scan.as_ref().map(|ChangeScan { after: (token, key), .. }| (*token, key.as_bytes()));
         let after = after.filter(|after| *after >= (start.token, &start.key[..]));
         let from = after.map_or(start, |(token, key)| SeekPosition::after(token, key));
-        let sources = self.sources(is_new);
+        let sources = self.state.with_sstables(|sstable| is_new(sstable.statistics().changed_max));
         let has_all_versions = sources.sstables.len() == self.state.sstables.len();
         let mut resumed = ResumedPartition::new(self.state, after, self.mode);
         let mut filter = RangeFilter::default();
@@ -169,14 +168,6 @@ impl<'a> ChangePageBuilder<'a> {
         }
         self.stop_at(until, None);
         Ok(())
-    }
-
-    /// Returns the table without the SSTables in which no entry is new.
-    fn sources(&self, is_new: impl Fn(LogPosition) -> bool) -> Arc<LsmState> {
-        let newer =
-            self.state.sstables.iter().filter(|(_, sstable)| is_new(sstable.statistics().changed_max));
-        let sstables = SstLevels::new(newer.map(|(level, sstable)| (level, sstable.clone())));
-        Arc::new(LsmState { sstables, indexes: None, ..LsmState::clone(self.state) })
     }
 
     fn add(

@@ -48,7 +48,11 @@ impl Engine {
         let table = self.table(request.table)?;
         let recent = table.recent_changes().unwrap_or_else(|| table.watch(&self.log, self.index_bytes(1)));
         let applied = recent.applied(|| table.wait_for_writers());
+        // Invariant D9: checked after `applied` was read, which may be past an ingestion that is not visible yet.
+        let is_ingesting =
+            table.ingestions.is_unconfirmed.try_read().is_none_or(|is_unconfirmed| *is_unconfirmed);
         let source = match &request.after {
+            _ if is_ingesting => ChangeSource::Scan,
             None => ChangeSource::Nothing,
             Some(after) if after.position >= applied => ChangeSource::Nothing,
             Some(after) if after.scan.is_none() && recent.covers(after.position) => ChangeSource::Index,
@@ -62,12 +66,17 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// Fails like [`Engine::scan`].
+    /// Fails like [`Engine::scan`], and after an [`Engine::ingest`] whose outcome is unknown.
     pub fn read_changes(
         &self,
         ChangesRead { source, request, table, recent, applied }: ChangesRead,
         mode: ReadMode,
     ) -> Result<(ChangesPage, LogPosition), EngineError> {
+        // Waits for an ingestion in progress.
+        if source == ChangeSource::Scan && *table.ingestions.is_unconfirmed.read() {
+            let reason = format!("an SSTable may have been added to {}; restart the node", table.dir);
+            return Err(EngineError::Unconfirmed(reason));
+        }
         let state = table.state();
         let end = ChangeCursor { epoch: self.epoch(&state), position: applied, scan: None };
         let mut builder = ChangePageBuilder::new(&request, &state, mode, end);

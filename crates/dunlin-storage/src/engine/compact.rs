@@ -83,6 +83,9 @@ impl Engine {
         table: &Arc<LsmTable>,
         choose: impl Fn(&[CompactionCandidate], Compaction, &CompactionOptions) -> Option<CompactionPlan>,
     ) -> Result<Option<NextCompaction>, EngineError> {
+        if jobs.ingesting.contains(&table.id) {
+            return Ok(None);
+        }
         let candidates = self.candidates(table, jobs);
         let Some(choice) = choose(&candidates, table.strategy(), &self.options.compaction) else {
             return Ok(None);
@@ -121,17 +124,21 @@ impl Engine {
     }
 
     /// Checks that `bytes` can be written while leaving the configured free space margin.
-    pub(super) fn check_space(&self, bytes: u64) -> Result<(), EngineError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`EngineError::DiskFull`] if they cannot, or if the file system cannot be queried.
+    pub fn check_space(&self, bytes: u64) -> Result<(), EngineError> {
         let space = self.fs.space().map_err(|e| EngineError::io("query free disk space", &e))?;
         let needed = bytes.saturating_add(self.options.compaction.margin_bytes);
         if space.free_bytes >= needed {
             return Ok(());
         }
         let free = space.free_bytes;
-        Err(EngineError::DiskFull(format!("compaction needs {needed} bytes, but only {free} are free")))
+        Err(EngineError::DiskFull(format!("new SSTables need {needed} bytes, but only {free} are free")))
     }
 
-    fn candidates(&self, table: &LsmTable, jobs: &BackgroundJobs) -> Vec<CompactionCandidate> {
+    pub(super) fn candidates(&self, table: &LsmTable, jobs: &BackgroundJobs) -> Vec<CompactionCandidate> {
         let state = table.state();
         let rule = table.purge_rule();
         let candidate = |(level, sstable): (u8, &Arc<SsTable>)| {

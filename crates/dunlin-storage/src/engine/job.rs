@@ -3,13 +3,14 @@
 //! When the last part of a job ([`super::job_part`]) has finished, all outputs replace the inputs in one
 //! manifest update.
 
+use super::output::discard;
 use super::state::FrozenMemtable;
-use super::table::{JobContext, LsmTable, VersionEdit};
+use super::table::{JobContext, LsmTable};
+use super::version_edit::VersionEdit;
 use crate::LogPosition;
 use crate::compaction::purge::PurgeRule;
 use crate::compaction::{CompactionPlan, CompactionReason};
-use crate::error::{EngineError, OpenError};
-use crate::fs::Fs;
+use crate::error::EngineError;
 use crate::manifest::{self, Removals};
 use crate::sstable::SsTable;
 use dunlin_types::schema::ColumnId;
@@ -239,18 +240,9 @@ impl BackgroundJob {
             context.fs.sync_dir(dir).map_err(|e| EngineError::io(format!("sync {dir}"), &e))?;
         }
         let mut opened = Vec::with_capacity(outputs.len());
-        for JobOutputFile { level, sequence, path, entries, .. } in outputs {
+        for JobOutputFile { level, sequence, entries, .. } in outputs {
             // Verify the index, filter and statistics by reading them back before any input is deleted.
-            let sstable = SsTable::open(context.fs, path, table.id, *sequence, context.shared);
-            let sstable = sstable.map_err(|e| match e {
-                OpenError::Engine(e) => e,
-                other => EngineError::corrupt(path, 0, other.to_string()),
-            })?;
-            sstable.verify_metadata()?;
-            if sstable.statistics().entries != *entries {
-                let what = "entry count in the SSTable statistics does not match the entries written";
-                return Err(EngineError::corrupt(path, 0, what));
-            }
+            let sstable = table.open_output(context, *sequence, *entries)?;
             // The picker keeps other compactions out of these bounds only. A scrub reads whatever the file has.
             debug_assert!(
                 self.has_reason(CompactionReason::Scrub)
@@ -284,13 +276,8 @@ impl BackgroundJob {
         let removed = &self.removed[..];
         let losses = u64::from(!self.lost.lock().is_empty());
         let removals = Removals { purged: self.results.lock().purged, losses };
-        let edit = VersionEdit { outputs, inputs: &self.inputs, flushed, purged, removed, removals };
+        let edit =
+            VersionEdit { outputs, inputs: &self.inputs, flushed, purged, removed, removals, note: &[] };
         self.table.publish(context, edit)
-    }
-}
-
-fn discard(fs: &dyn Fs, path: &str) {
-    if let Err(error) = fs.remove(path) {
-        tracing::warn!(path, %error, "failed to remove an unfinished SSTable; it will be removed at the next startup");
     }
 }

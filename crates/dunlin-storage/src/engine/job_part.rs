@@ -6,6 +6,7 @@
 use super::garbage::{EntryRef, FilterDecision};
 use super::job::{BackgroundJob, BackgroundJobKind, JobOutputFile, JobPartPlan};
 use super::table::JobContext;
+use crate::LogPosition;
 use crate::compaction::CompactionReason;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
@@ -14,7 +15,6 @@ use crate::memtable::MemtableCursor;
 use crate::range_filter::RangeFilter;
 use crate::sstable::writer::SstWriter;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
-use crate::{LogPosition, manifest};
 use dunlin_types::{Token, TokenRange};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -168,14 +168,9 @@ impl JobPart {
     }
 
     fn start_output(&mut self, context: &JobContext<'_>) -> Result<&mut SstWriter, EngineError> {
-        let JobContext { fs, block_bytes, step_bytes, .. } = *context;
-        let table = &self.job.table;
-        let sequence = table.allocate_sequence();
-        let path = manifest::sstable_path(&table.dir, table.id, sequence);
-        let writer =
-            SstWriter::create(fs, path.clone(), table.id, sequence, table.compression(), block_bytes)?;
         // Sorting a segment then takes about as long as a step.
-        let writer = writer.with_indexes(table.state().extractors(), step_bytes.saturating_mul(2));
+        let (writer, sequence, path) =
+            self.job.table.create_writer(context, context.step_bytes.saturating_mul(2))?;
         self.outputs.push(JobOutputFile { level: self.plan.level, sequence, path, entries: 0, bytes: 0 });
         Ok(self.writer.insert(writer))
     }

@@ -37,6 +37,8 @@ pub(crate) struct BackgroundJobs {
     waiting: VecDeque<JobPart>,
     /// Tables whose next compaction is deferred for lack of disk space.
     pub(crate) deferred: Vec<TableId>,
+    /// Tables to which an ingested SSTable is being added. None of their compactions may start (invariant D9).
+    pub(crate) ingesting: Vec<TableId>,
 }
 
 impl BackgroundJobs {

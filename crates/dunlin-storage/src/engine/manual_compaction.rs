@@ -117,7 +117,7 @@ impl Engine {
                 drop(jobs);
                 self.finish_cancelled(cancelled)?;
                 jobs = self.jobs.lock();
-            } else if jobs.any(is_compaction) {
+            } else if jobs.any(is_compaction) || jobs.ingesting.contains(&table.id) {
                 jobs = self.step_or_wait(jobs, interrupts, is_manual)?;
             } else {
                 break;

@@ -6,15 +6,18 @@ mod change_page;
 mod changes;
 mod checkpoints;
 mod compact;
+mod export;
 mod garbage;
 mod index_build;
 mod index_lookup;
+mod ingest;
 mod job;
 mod job_part;
 mod job_runner;
 mod jobs;
 mod manual_compaction;
 mod merged_record;
+mod output;
 mod partition_head;
 mod read;
 mod recent_changes;
@@ -30,6 +33,7 @@ mod state;
 mod stats;
 mod table;
 mod token_locks;
+mod version_edit;
 mod write;
 mod write_time;
 
@@ -38,6 +42,7 @@ pub use change_page::ChangeSource;
 pub use changes::ChangesRead;
 pub use index_build::IndexStats;
 pub use index_lookup::IndexLookup;
+pub use ingest::Ingestion;
 pub use job_runner::{EngineProgress, EngineProgressCallback, MaintenanceStep};
 pub use jobs::RunningJob;
 pub use recent_changes::ChangeWait;
@@ -73,7 +78,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use table::{EngineCounters, LsmTable, LsmTableMap};
+use table::{EngineCounters, INGESTION_MARKER, LsmTable, LsmTableMap};
 use token_locks::TokenLocks;
 
 /// Number of mutexes that serialise writes by token.
@@ -226,7 +231,9 @@ impl Engine {
     /// Fails if the log cannot be read or the chunk cannot be written. The next call resumes from the same
     /// position if the log still contains it.
     pub fn archive(&self, now: &dyn Fn() -> Micros, metadata: &[u8]) -> Result<(), OpenError> {
-        let includes = |id| self.tables.load().get(&id).is_none_or(|table| table.is_backed_up());
+        let includes = |id: TableId| {
+            id != INGESTION_MARKER && self.tables.load().get(&id).is_none_or(|table| table.is_backed_up())
+        };
         self.archive.as_ref().map_or(Ok(()), |archive| archive.archive(&self.log, &includes, now, metadata))
     }
 
@@ -345,7 +352,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Removes files left behind by interrupted flushes, compactions, drops, snapshots and restores.
+    /// Removes files left behind by interrupted flushes, compactions, ingestions, drops, snapshots and restores.
     fn remove_obsolete_files(&self) -> io::Result<()> {
         remove_tree(&*self.fs, snapshot::REPLACED)?;
         for (name, is_complete) in snapshot::list_dirs(&*self.fs).map_err(io::Error::other)? {
@@ -396,7 +403,8 @@ fn open_log(
         options.observer.as_deref().map(|observer| CheckpointRecovery::begin(&**fs, observer, tables));
     let apply = |logged: &LogRecordRef<'_>| {
         let Some(table) = tables.get(&logged.table) else {
-            // The table was dropped later: the catalog is durable before a table accepts writes.
+            // The record marks an ingestion, or its table was dropped later: the catalog is durable before a table
+            // accepts writes.
             let what = "the catalog is missing, but the commit log contains records";
             return if must_exist { Ok(()) } else { Err(EngineError::corrupt(manifest::CATALOG, 0, what)) };
         };

@@ -194,6 +194,16 @@ impl RecentChanges {
         ChangeWait(Some((Arc::clone(self), state.waiters.add(scope.clone()))))
     }
 
+    /// Records a change at `position` that the index cannot list, so that earlier cursors need a scan. No write may be
+    /// in progress.
+    pub(super) fn skip_to(&self, position: u64) {
+        let mut state = self.0.lock();
+        state.start = position;
+        state.evict();
+        drop(state);
+        self.wake_all();
+    }
+
     /// Ends all waits.
     pub(super) fn wake_all(&self) {
         let woken = self.0.lock().waiters.take_all();

@@ -1,7 +1,7 @@
 //! Tables whose manifest or SSTable was replaced by another copy of it (invariant R15).
 
 use super::Engine;
-use super::table::VersionEdit;
+use super::version_edit::VersionEdit;
 use crate::error::EngineError;
 use crate::manifest::{self, Removals};
 use crate::quarantine::quarantine;
@@ -40,12 +40,9 @@ impl Engine {
             }
         }
         let edit = VersionEdit {
-            outputs: Vec::new(),
-            inputs: &[],
-            flushed: None,
-            purged: None,
             removed: &[TokenRange::ALL],
             removals: Removals { losses: random, ..Removals::NONE },
+            ..VersionEdit::default()
         };
         table.publish(&self.job_context(), edit)?;
         table.is_replaced.store(false, Ordering::Relaxed);

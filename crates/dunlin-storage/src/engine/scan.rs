@@ -247,7 +247,7 @@ pub(super) fn cursors<'a>(
 /// A table's memtables and SSTables at one moment. The SSTables stay readable, and keep their disk space,
 /// while it exists. The active memtable also shows later writes. Tombstones count as records.
 #[derive(Clone)]
-pub struct TableContents(Arc<LsmState>);
+pub struct TableContents(pub(super) Arc<LsmState>);
 
 impl TableContents {
     /// Returns whether a memtable has a record in `range`, without waiting for the disk.

@@ -54,6 +54,13 @@ impl LsmState {
         self.sstables.iter().filter(|(_, s)| self.indexes.is_some() && !s.has_exactly(self.index_ids()))
     }
 
+    /// Returns the table with only the SSTables that `keep` accepts.
+    pub(super) fn with_sstables(&self, keep: impl Fn(&SsTable) -> bool) -> LsmState {
+        let mut state = self.clone();
+        state.sstables.levels.iter_mut().for_each(|level| level.retain(|sstable| keep(sstable)));
+        state
+    }
+
     /// Returns whether any memtable holds a version of a key.
     pub(crate) fn memtables_contain(&self, token: Token, key: &[u8]) -> bool {
         self.memtables().any(|m| m.get(token, key, |_, _| ()).is_some())

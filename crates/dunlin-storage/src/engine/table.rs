@@ -3,6 +3,7 @@
 use super::recent_changes::RecentChanges;
 use super::stale_postings::StalePostings;
 use super::state::{FrozenMemtable, LsmState, SstLevels};
+use super::version_edit::VersionEdit;
 use crate::LogPosition;
 use crate::checkpoint::{self, CheckpointFileEnd, CheckpointStamp};
 use crate::checksum::checksum;
@@ -17,9 +18,10 @@ use crate::options::{CompactionOptions, TableOptions};
 use crate::sstable::{SsTable, SstShared};
 use crate::terms::TermExtractors;
 use arc_swap::{ArcSwap, Guard};
+use bytes::Bytes;
 use dunlin_types::schema::{ColumnId, Compaction, Compression, PAXOS_TABLE_SUFFIX};
 use dunlin_types::striped::Padded;
-use dunlin_types::{Micros, TableId, TokenRange};
+use dunlin_types::{Micros, TableId, Token, TokenRange};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,59 +34,13 @@ const FIRST_MANIFEST: Manifest = Manifest {
     sstables: Vec::new(),
     fingerprints: BTreeMap::new(),
     removals: Removals::NONE,
+    note: Vec::new(),
 };
+/// Table id of the commit log records that reserve a position for an ingested SSTable. No table has it.
+pub(super) const INGESTION_MARKER: TableId = TableId(0);
 /// Number of consecutive maintenance calls that find no compaction to run and no new data, after which a
 /// table counts as idle.
 const IDLE_ROUNDS: u32 = 50;
-
-/// Atomic change to a table's set of SSTables.
-pub(crate) struct VersionEdit<'a> {
-    /// SSTables to add, with their levels. One that is also an input only changes level.
-    pub(crate) outputs: Vec<(u8, Arc<SsTable>)>,
-    /// SSTables to remove from the table and delete.
-    pub(crate) inputs: &'a [Arc<SsTable>],
-    /// Memtable that was flushed to the outputs; always the oldest one.
-    pub(crate) flushed: Option<&'a FrozenMemtable>,
-    /// Rule by which tombstones and expired values were dropped from the outputs, if any.
-    pub(crate) purged: Option<&'a PurgeRule>,
-    /// Token ranges in which the outputs may lack other records of the inputs.
-    pub(crate) removed: &'a [TokenRange],
-    /// Purges and losses of this edit.
-    pub(crate) removals: Removals,
-}
-
-impl VersionEdit<'_> {
-    /// Checks, in debug builds, that the edit may be applied to `present`.
-    fn debug_assert_valid(&self, present: &LsmState, log: &CommitLog) {
-        let is_input = |sstable: &Arc<SsTable>| self.inputs.iter().any(|input| Arc::ptr_eq(input, sstable));
-        let kept = || present.sstables.iter().filter(|(_, sstable)| !is_input(sstable));
-        debug_assert_eq!(
-            kept().count() + self.inputs.len(),
-            present.sstables.len(),
-            "compacting an SSTable that has left the table would bring back what was removed from it"
-        );
-        for (number, (level, output)) in self.outputs.iter().enumerate() {
-            let others = || kept().chain(self.outputs[..number].iter().map(|(level, other)| (*level, other)));
-            debug_assert!(
-                others().all(|(_, other)| other.sequence() != output.sequence()),
-                "a manifest lists each sequence number once"
-            );
-            debug_assert!(
-                *level == 0
-                    || !others().any(|(at, other)| at == *level && other.tokens().overlaps(output.tokens())),
-                "the SSTables of level {level} must be disjoint"
-            );
-            debug_assert!(
-                self.flushed.is_none() || output.statistics().changed_max <= log.durable(),
-                "invariant D1: reads of SSTables do not wait, so a flushed write must be durable in the log"
-            );
-        }
-        debug_assert!(
-            self.removals.losses == 0 || !self.removed.is_empty(),
-            "invariant R9: an edit that loses records evicts their Merkle trees"
-        );
-    }
-}
 
 /// Counters of background work.
 #[derive(Default)]
@@ -126,6 +82,18 @@ struct TableWriteGate {
     recent: Option<Arc<RecentChanges>>,
 }
 
+/// State of a table's ingestions.
+#[derive(Default)]
+pub(super) struct TableIngestions {
+    /// Whether the manifest may list an SSTable that reads do not see. Held exclusively from an ingestion's marker
+    /// until its SSTable is visible. Lock order: before the engine's `jobs`.
+    pub(super) is_unconfirmed: RwLock<bool>,
+    /// The note in the manifest.
+    pub(super) note: Mutex<Bytes>,
+    /// Sequence numbers of the files that were not ingested, and must be removed.
+    pub(super) abandoned: Mutex<Vec<u64>>,
+}
+
 pub(crate) struct LsmTable {
     pub(crate) id: TableId,
     pub(crate) dir: String,
@@ -147,6 +115,7 @@ pub(crate) struct LsmTable {
     /// Writes rejected since the start because flushes or compactions were behind.
     pub(crate) writes_rejected: AtomicU64,
     pub(crate) stale_postings: StalePostings,
+    pub(super) ingestions: TableIngestions,
     /// Held shared from the log append until the write is in the memtable, and exclusively to freeze the
     /// memtable. This guarantees that a frozen memtable contains exactly the writes logged before the freeze.
     gate: Padded<RwLock<TableWriteGate>>,
@@ -233,6 +202,10 @@ impl LsmTable {
             bytes_compacted: AtomicU64::new(0),
             writes_rejected: AtomicU64::new(0),
             stale_postings: StalePostings::default(),
+            ingestions: TableIngestions {
+                note: Mutex::new(manifest.note.clone().into()),
+                ..Default::default()
+            },
             gate: Padded(RwLock::new(TableWriteGate { dropped: false, recent: None })),
             state: ArcSwap::from_pointee(state),
             next_sequence: AtomicU64::new(manifest.next_sequence),
@@ -261,6 +234,16 @@ impl LsmTable {
             return Err(EngineError::UnknownTable(self.id));
         }
         write(&self.state.load().active, gate.recent.as_deref())
+    }
+
+    /// Appends the marker of an ingestion to the log, and returns its position, which follows every cursor of changes.
+    pub(super) fn log_ingestion(&self, log: &CommitLog) -> Result<LogPosition, EngineError> {
+        let gate = self.gate.write();
+        let position = log.append(INGESTION_MARKER, Token(0), &[0], &[0])?;
+        if let Some(recent) = &gate.recent {
+            recent.skip_to(position.0);
+        }
+        Ok(position)
     }
 
     /// Waits until the writes in progress have finished.
@@ -444,6 +427,7 @@ impl LsmTable {
     pub(crate) fn publish(&self, context: &JobContext<'_>, edit: VersionEdit<'_>) -> Result<(), EngineError> {
         let mut flushed = self.flushed.lock();
         edit.debug_assert_valid(&self.state.load(), context.log);
+        let note = edit.new_note().map_or_else(|| self.ingestions.note.lock().to_vec(), <[u8]>::to_vec);
         let VersionEdit { outputs, inputs, .. } = edit;
         let is_input = |sequence| inputs.iter().any(|s| s.sequence() == sequence);
         let kept = outputs.iter().map(|(_, s)| s.sequence()).collect::<Vec<_>>();
@@ -457,6 +441,7 @@ impl LsmTable {
             sstables: sstables.iter().map(|(level, s)| (s.sequence(), *level)).collect(),
             fingerprints: sstables.iter().filter_map(|(_, s)| Some((s.sequence(), s.fingerprint?))).collect(),
             removals: present.removals.followed_by(edit.removals),
+            note,
         };
         if self.gate.read().dropped {
             return Err(EngineError::UnknownTable(self.id));
@@ -474,6 +459,7 @@ impl LsmTable {
             return Err(error);
         }
         *flushed = manifest.flushed;
+        *self.ingestions.note.lock() = manifest.note.into();
         self.record_applied_horizons(&sstables, &kept, edit.purged);
         {
             // The gate serialises this read-modify-write of the state with `freeze`. It is not held during

@@ -90,7 +90,7 @@ impl TokenLocks {
     }
 
     /// Discards the pinned records of a table, so that they are read again. Must be called after data was
-    /// removed other than by a write or by purging.
+    /// ingested, or removed other than by a write or by purging.
     pub(crate) fn unload(&self, table: TableId) {
         for mutex in &self.0 {
             for pinned in mutex.lock().0.iter_mut().filter(|pinned| pinned.at.table == table) {

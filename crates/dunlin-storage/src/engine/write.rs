@@ -162,8 +162,8 @@ impl Engine {
     }
 
     /// Reads a pinned record into memory, unless it is there already. [`LockedToken::get`] then finds it for
-    /// as long as the pin exists, whatever is written, flushed or compacted. Only a cleanup or a scrub of the
-    /// table makes another load necessary.
+    /// as long as the pin exists, whatever is written, flushed or compacted. Only a cleanup, a scrub or an
+    /// ingestion makes another load necessary.
     ///
     /// # Errors
     ///

@@ -11,6 +11,7 @@
 //! would save nothing more: neighbours in token order are random keys of the table, so any two share only
 //! what all share.
 
+use super::index::separator;
 use super::search::lower_bound;
 use crate::LogPosition;
 use crate::checksum::{u32_at, u64_at};
@@ -20,6 +21,8 @@ use dunlin_types::codec::put_varint;
 pub(crate) const HEADER_BYTES: usize = 24;
 const NARROW_BYTES: usize = 8;
 const WIDE_BYTES: usize = 12;
+/// Minimum ratio of a block's size to the separator key after it, so that long keys cannot inflate the index.
+const BLOCK_TO_SEPARATOR_MIN: usize = 16;
 
 /// Builder for a data block.
 #[derive(Default)]
@@ -58,6 +61,14 @@ impl BlockBuilder {
     /// Returns the approximate uncompressed size of the block.
     pub(crate) fn bytes(&self) -> usize {
         HEADER_BYTES + self.entries.len() * (NARROW_BYTES + 1) + self.bytes.len()
+    }
+
+    /// Returns whether a block that should have `block_bytes` ends before the entry with this token and key.
+    #[inline]
+    pub(crate) fn is_full(&self, block_bytes: usize, token: Token, key: &[u8]) -> bool {
+        self.bytes() >= block_bytes
+            && (self.last() != Some(token)
+                || self.bytes() >= separator(self.last_key(), key).len() * BLOCK_TO_SEPARATOR_MIN)
     }
 
     pub(crate) fn count(&self) -> usize {

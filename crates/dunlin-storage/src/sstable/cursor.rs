@@ -411,7 +411,7 @@ impl Cursor for SstCursor {
     }
 
     fn changed(&self) -> LogPosition {
-        self.shape.with_bytes(self.bytes()).changed(self.entry)
+        self.table.position_of(&self.shape.with_bytes(self.bytes()), self.entry)
     }
 
     fn lost(&self) -> &[TokenRange] {

@@ -38,16 +38,20 @@ pub(crate) struct Footer {
     /// Location of the directory of secondary indexes, between the filter and the footer; empty if there are none.
     pub(crate) directory: BlockHandle,
     pub(crate) statistics: SstStatistics,
+    /// Whether every entry changed at the highest position in the statistics. The blocks of an ingested SSTable have
+    /// the positions of another commit log.
+    pub(crate) has_one_position: bool,
 }
 
 impl Footer {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let Footer { table, sequence, salt, index, filter, directory, statistics } = self;
+        let Footer { table, sequence, salt, index, filter, directory, statistics, has_one_position } = self;
         let offset = directory.offset + directory.bytes;
         let fields =
             [table.0, *sequence, *salt, index.offset, index.bytes, filter.offset, filter.bytes, offset];
         let mut body = fields.map(u64::to_le_bytes).concat();
         statistics.encode(&mut body);
+        body.push(u8::from(*has_one_position));
         body.resize(FOOTER_BYTES - HEADER_BYTES, 0);
         FORMAT.encode(&body)
     }
@@ -75,7 +79,8 @@ impl Footer {
         if statistics.entries == 0
             || statistics.first > statistics.last
             || statistics.changed_max > LogPosition::STORED_MAX
-            || bytes[used..].iter().any(|b| *b != 0)
+            || bytes[used] > 1
+            || bytes[used + 1..].iter().any(|b| *b != 0)
         {
             return None;
         }
@@ -87,6 +92,7 @@ impl Footer {
             filter,
             directory,
             statistics,
+            has_one_position: bytes[used] == 1,
         })
     }
 }
@@ -109,6 +115,7 @@ mod tests {
             filter: BlockHandle { offset: 1010, bytes: 70 },
             directory: BlockHandle { offset: 1080, bytes: 20 },
             statistics,
+            has_one_position: true,
         };
         let bytes = footer.encode();
         assert_eq!(Footer::decode(&bytes, "f", 1100), Ok(footer));

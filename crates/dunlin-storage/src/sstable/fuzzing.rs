@@ -5,6 +5,7 @@ use super::block::Block;
 use super::filter::{Filter, FilterHash};
 use super::footer::{FOOTER_BYTES, Footer};
 use super::index::Index;
+use super::page::BlockPage;
 use super::part::{SstPart, TRAILER_BYTES, seal_plain};
 use super::segment::{SegmentSummary, decode_directory, for_each_posting};
 use super::verify::SstVerifier;
@@ -79,6 +80,7 @@ pub fn part(data: &[u8]) {
         Some(data),
         "a sealed part must round-trip"
     );
+    let _ = BlockPage { blocks: data.to_vec().into(), resume: None }.visit(&mut |_, _, _| Ok(()));
     let _ = pack::unpack(data, &mut vec![0; data.len() * 2]);
 }
 

@@ -16,6 +16,7 @@ mod footer;
 pub mod fuzzing;
 mod index;
 mod pack;
+mod page;
 mod part;
 mod posting_cursor;
 mod read;
@@ -34,6 +35,7 @@ pub(crate) use cursor::{BlockReadMode, SstCursor};
 pub(crate) use filter::FilterHash;
 pub(crate) use footer::FOOTER_BYTES;
 pub use index::PartitionSize;
+pub use page::{BlockPage, BlockPageBuilder};
 pub(crate) use posting_cursor::SstPostingCursor;
 pub(crate) use statistics::SstStatistics;
 

@@ -18,6 +18,9 @@ const CODEC_NONE: u8 = 0;
 /// Codec id for LZ4 applied after the bytes that all entries share were removed from the block (`pack.rs`).
 const CODEC_LZ4: u8 = 1;
 const CODEC_ZSTD: u8 = 2;
+/// Zstandard level that compresses as fast as LZ4 and slightly better. Level 1 takes two to three times as
+/// long and saves a tenth more space.
+const ZSTD_LEVEL: i32 = -5;
 /// Maximum uncompressed size of a compressed part: far above the largest record, but too small to exhaust
 /// memory.
 const RAW_BYTES_MAX: usize = 1 << 30;
@@ -127,10 +130,19 @@ pub(super) struct PartBuffer {
     /// Number of bytes written to the file, which is the offset of the start of `bytes`.
     pub(super) written: u64,
     pub(super) salt: u64,
-    pub(super) compressor: BlockCompressor,
+    compressor: BlockCompressor,
 }
 
 impl PartBuffer {
+    pub(super) fn new(compression: Compression, salt: u64) -> PartBuffer {
+        PartBuffer {
+            bytes: Vec::new(),
+            written: 0,
+            salt,
+            compressor: BlockCompressor::new(compression, ZSTD_LEVEL),
+        }
+    }
+
     /// Returns the file offset of the next part.
     pub(super) fn offset(&self) -> u64 {
         self.written + self.bytes.len() as u64
@@ -140,6 +152,14 @@ impl PartBuffer {
     pub(super) fn append_block(&mut self, raw: &[u8]) -> BlockHandle {
         let offset = self.offset();
         self.compressor.seal_block(&mut self.bytes, raw, self.salt, offset);
+        BlockHandle { offset, bytes: self.offset() - offset }
+    }
+
+    /// Appends a verified part from elsewhere as it is stored, with the checksum for its new place.
+    pub(super) fn append_stored(&mut self, part: &SstPart<'_>) -> BlockHandle {
+        let (offset, start) = (self.offset(), self.bytes.len());
+        self.bytes.extend_from_slice(part.stored);
+        put_trailer(&mut self.bytes, start, part.codec, part.raw_bytes, seed(self.salt, offset));
         BlockHandle { offset, bytes: self.offset() - offset }
     }
 

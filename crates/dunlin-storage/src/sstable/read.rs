@@ -93,7 +93,16 @@ impl SsTable {
         let corrupt = || self.corrupt_block(number);
         let block = Block::parse(&bytes).ok_or_else(corrupt)?;
         let found = block.find(token, key).ok_or_else(corrupt)?;
-        Ok(found.map_or(LogPosition(0), |_| block.changed(block.seek(token, key))))
+        Ok(found.map_or(LogPosition(0), |_| self.position_of(&block, block.seek(token, key))))
+    }
+
+    /// Returns the log position of the last change of an entry in one of the SSTable's blocks.
+    #[inline]
+    pub(super) fn position_of(&self, block: &Block<'_>, entry: usize) -> LogPosition {
+        match &self.footer {
+            Some(footer) if footer.has_one_position => footer.statistics.changed_max,
+            _ => block.changed(entry),
+        }
     }
 
     /// Returns a block if it is in the block cache.

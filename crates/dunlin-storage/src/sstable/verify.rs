@@ -196,7 +196,7 @@ impl SstVerifier {
                 && (i > 0 || index.first(number) == Some(place.token));
             let written = self
                 .statistics
-                .add(place.token, &key, &raw[place.record..place.end], block.changed(i))
+                .add(place.token, &key, &raw[place.record..place.end], self.table.position_of(&block, i))
                 .ok()?;
             for index in &mut self.secondary {
                 index.add_entry(&key, &raw[place.record..place.end], number, i);

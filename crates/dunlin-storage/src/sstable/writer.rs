@@ -4,7 +4,8 @@ use super::block::BlockBuilder;
 use super::filter::{Filter, FilterHash};
 use super::footer::{BlockHandle, Footer};
 use super::index::{IndexBuilder, LargestPartitions, separator};
-use super::part::{BlockCompressor, PartBuffer};
+use super::page::{BlockPage, corrupt_page, visit_block};
+use super::part::PartBuffer;
 use super::segment::{Posting, SEGMENT_BLOCKS_MAX};
 use super::segment_writer::SegmentWriter;
 use super::statistics::SstStatistics;
@@ -14,7 +15,7 @@ use crate::error::EngineError;
 use crate::fs::{Fs, FsFile, OpenMode};
 use crate::terms::TermExtractor;
 use dunlin_types::schema::Compression;
-use dunlin_types::{TableId, Token};
+use dunlin_types::{TableId, Token, TokenRange};
 use std::sync::Arc;
 
 /// Size at which the write buffer is written to the file.
@@ -22,11 +23,6 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// Number of bytes between incremental fsyncs. Syncing a whole file at once would stall the commit log's disk
 /// access.
 const SYNC_EVERY_BYTES: u64 = 2 << 20;
-/// Zstandard level that compresses as fast as LZ4 and slightly better. Level 1 takes two to three times as
-/// long and saves a tenth more space.
-const ZSTD_LEVEL: i32 = -5;
-/// Minimum ratio of a block's size to the separator key after it, so that long keys cannot inflate the index.
-const BLOCK_TO_SEPARATOR_MIN: usize = 16;
 /// Maximum block size with secondary indexes, whose postings have 16 bits for the entry.
 const INDEXED_BLOCK_BYTES_MAX: usize = 256 << 10;
 /// Number of secondary indexes beyond which they share their memory for sorting.
@@ -40,6 +36,9 @@ pub(crate) struct SstWriter {
     block_bytes: usize,
     block: BlockBuilder,
     raw: Vec<u8>,
+    /// Last key of the blocks that came from pages.
+    last_stored_key: Vec<u8>,
+    has_one_position: bool,
     index: IndexBuilder,
     largest: LargestPartitions,
     hashes: Vec<FilterHash>,
@@ -67,7 +66,6 @@ impl SstWriter {
         let file =
             fs.open(&path, OpenMode::Truncate).map_err(|e| EngineError::io(format!("create {path}"), &e))?;
         let salt = checksum(table.0, &sequence.to_le_bytes());
-        let compressor = BlockCompressor::new(compression, ZSTD_LEVEL);
         Ok(SstWriter {
             path,
             file,
@@ -76,6 +74,8 @@ impl SstWriter {
             block_bytes,
             block: BlockBuilder::default(),
             raw: Vec::new(),
+            last_stored_key: Vec::new(),
+            has_one_position: false,
             index: IndexBuilder::default(),
             largest: LargestPartitions::default(),
             hashes: Vec::new(),
@@ -83,7 +83,7 @@ impl SstWriter {
             secondary: Vec::new(),
             segment_start: 0,
             segment_bytes: u64::MAX,
-            out: PartBuffer { bytes: Vec::new(), written: 0, salt, compressor },
+            out: PartBuffer::new(compression, salt),
             sync_bytes: SYNC_EVERY_BYTES,
         })
     }
@@ -126,17 +126,81 @@ impl SstWriter {
         assert!(self.block.last() <= Some(token), "{}: entries must be written in token order", self.path);
         let same_token = self.block.last() == Some(token);
         debug_assert!(!same_token || self.block.last_key() < key, "{}: keys must ascend", self.path);
-        if self.block.bytes() >= self.block_bytes {
-            let separator = if same_token { separator(self.block.last_key(), key) } else { &[] };
-            if self.block.bytes() >= separator.len() * BLOCK_TO_SEPARATOR_MIN {
-                self.finish_block()?;
-                if same_token {
-                    self.index.continue_token(separator);
-                }
+        if self.block.is_full(self.block_bytes, token, key) {
+            let separator = same_token.then(|| separator(self.block.last_key(), key));
+            self.finish_block()?;
+            if let Some(separator) = separator {
+                self.index.continue_token(separator);
             }
         }
+        let place = (self.block.first().unwrap_or(token), self.block.count());
+        self.note_entry(token, key, record, changed, place)?;
+        self.block.push(token, key, record, changed);
+        Ok((key.len() + record.len() + 16) as u64)
+    }
+
+    /// Verifies the blocks of a page and appends them as they are stored. Their entries must sort after the previous
+    /// ones. Returns the range from their first to their last token. A writer takes either pages or single entries.
+    pub(crate) fn push_page(
+        &mut self,
+        page: &BlockPage,
+        pace: &mut dyn FnMut(usize),
+    ) -> Result<Option<TokenRange>, EngineError> {
+        debug_assert_eq!(self.block.count(), 0, "{}: pages must not follow single entries", self.path);
+        let (mut buffer, mut page_first) = (Vec::new(), None);
+        page.for_each_part(|part| {
+            let (mut first, mut entry) = (Token(0), 0);
+            visit_block(part, &mut buffer, |token, key, record| {
+                if entry == 0 {
+                    first = token;
+                    self.start_stored_block(token, key)?;
+                }
+                if entry > usize::from(u16::MAX) && !self.secondary.is_empty() {
+                    return Err(corrupt_page(0, "a block has too many entries for a secondary index"));
+                }
+                self.note_entry(token, key, record, LogPosition(0), (first, entry))?;
+                key.clone_into(&mut self.last_stored_key);
+                entry += 1;
+                Ok(())
+            })?;
+            page_first = page_first.or(Some(first));
+            pace(buffer.len());
+            let handle = self.out.append_stored(part);
+            self.note_block(first, handle)
+        })?;
+        Ok(page_first.map(|first| TokenRange { first, last: self.statistics.last }))
+    }
+
+    /// Checks that the first entry of a stored block follows the previous block, whose token it may continue.
+    fn start_stored_block(&mut self, token: Token, key: &[u8]) -> Result<(), EngineError> {
+        if self.entries() == 0 || token > self.statistics.last {
+            return Ok(());
+        }
+        if token < self.statistics.last || *key <= *self.last_stored_key {
+            return Err(corrupt_page(0, "a block does not follow the one before it"));
+        }
+        self.index.continue_token(separator(&self.last_stored_key, key));
+        Ok(())
+    }
+
+    /// Gives all entries the same change position, whatever their blocks say. No entry may follow.
+    pub(crate) fn set_position(&mut self, position: LogPosition) {
+        (self.statistics.changed_max, self.has_one_position) = (position, true);
+    }
+
+    /// Adds an entry of the next block to the filter, the statistics and the indexes. `first` is the first token of
+    /// that block, and `entry` the number of the entry in it.
+    #[inline]
+    fn note_entry(
+        &mut self,
+        token: Token,
+        key: &[u8],
+        record: &[u8],
+        changed: LogPosition,
+        (first, entry): (Token, usize),
+    ) -> Result<(), EngineError> {
         // The filter is keyed by token, so one hash per token suffices.
-        if !same_token {
+        if self.entries() == 0 || self.statistics.last != token {
             self.hashes.push(FilterHash::new(token));
         }
         let written = self.statistics.add(token, key, record, changed)?;
@@ -145,14 +209,12 @@ impl SstWriter {
             let narrow =
                 |number| u16::try_from(number).expect("the sizes of segments and blocks are limited");
             let block = narrow(self.index.blocks() - self.segment_start);
-            let entry = narrow(self.block.count());
-            index.push(key, record, Posting { block, entry });
+            index.push(key, record, Posting { block, entry: narrow(entry) });
         }
-        self.block.push(token, key, record, changed);
-        if self.block.first() == Some(token) {
+        if first == token {
             self.index.add_write(written);
         }
-        Ok((key.len() + record.len() + 16) as u64)
+        Ok(())
     }
 
     /// Writes the last block, index, filter and footer, fsyncs the file and returns its size. The directory
@@ -175,8 +237,17 @@ impl SstWriter {
             true => BlockHandle { offset: self.stored_bytes(), bytes: 0 },
             false => self.out.append_plain(&directory),
         };
-        let SstWriter { table, sequence, statistics, .. } = *self;
-        let footer = Footer { table, sequence, salt: self.out.salt, index, filter, directory, statistics };
+        let SstWriter { table, sequence, statistics, has_one_position, .. } = *self;
+        let footer = Footer {
+            table,
+            sequence,
+            salt: self.out.salt,
+            index,
+            filter,
+            directory,
+            statistics,
+            has_one_position,
+        };
         self.out.bytes.extend_from_slice(&footer.encode());
         self.write_out()?;
         self.sync()?;
@@ -186,7 +257,13 @@ impl SstWriter {
     fn finish_block(&mut self) -> Result<(), EngineError> {
         let Some(first) = self.block.first() else { return Ok(()) };
         self.block.take(&mut self.raw);
-        self.index.push(first, self.out.append_block(&self.raw).bytes);
+        let handle = self.out.append_block(&self.raw);
+        self.note_block(first, handle)
+    }
+
+    /// Adds the block that was just appended to the index, and writes what has become due.
+    fn note_block(&mut self, first: Token, handle: BlockHandle) -> Result<(), EngineError> {
+        self.index.push(first, handle.bytes);
         let buffered: usize = self.secondary.iter().map(SegmentWriter::bytes).sum();
         if buffered as u64 >= self.segment_bytes
             || self.index.blocks() - self.segment_start == SEGMENT_BLOCKS_MAX
