@@ -3,7 +3,7 @@
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 30] = [
+pub const BUGGIFY_POINTS: [&str; 31] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -48,6 +48,8 @@ pub const BUGGIFY_POINTS: [&str; 30] = [
     "store_slow_sync",
     // Stalls a commit log fsync.
     "store_stuck_sync",
+    // Rejects the start of an ingestion, as if compaction were behind.
+    "store_ingest_overloaded",
     // Finds a table's changes by a scan although its index of changes has them.
     "store_scans_changes",
     // Delays an update after its record was read from disk.

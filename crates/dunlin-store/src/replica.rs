@@ -9,16 +9,20 @@ use crate::large::LargeRecords;
 use crate::read::{self, PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use crate::read_pool::ReadPriority;
 use crate::snapshot_ranges::snapshot_ranges;
+use bytes::Bytes;
 use dunlin_admin::SnapshotMetadata;
+use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::scan::{
     CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanBatch, ScanStepReply,
     ScanStepRequest,
 };
 use dunlin_replication::replica::store::{
-    ClientWrite, DurabilityFuture, PinGuard, ReplicaStore, SnapshotRequest, StoreError, StoreFuture, TokenFn,
-    TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
+    ClientWrite, DurabilityFuture, IngestCheck, PinGuard, ReplicaStore, SnapshotRequest, StoreError,
+    StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };
-use dunlin_storage::{ChangeSource, Engine, EngineError, LockedToken, LogPosition, ReadMode};
+use dunlin_storage::{
+    BlockPage, ChangeSource, Engine, EngineError, Ingestion, LockedToken, LogPosition, ReadMode,
+};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady};
 use dunlin_types::watch::{ChangesPage, ChangesRequest, RecordPositions, WatchScope};
@@ -157,6 +161,64 @@ impl ReplicaStore for StoreHandle {
 
     fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()> {
         Box::pin(self.core.engine.wait_for_changes(table, scope, after))
+    }
+
+    fn stored_bytes(&self, table: TableId, ranges: Vec<TokenRange>) -> StoreFuture<Vec<u64>> {
+        Box::pin(
+            self.core
+                .reads
+                .run(ReadPriority::Background, move |engine, _| engine.stored_bytes(table, &ranges)),
+        )
+    }
+
+    fn check_space(&self, bytes: u64) -> StoreFuture<()> {
+        Box::pin(self.core.reads.run(ReadPriority::Background, move |engine, _| engine.check_space(bytes)))
+    }
+
+    fn export(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<Position>,
+        bytes: usize,
+    ) -> StoreFuture<BlockPage> {
+        let (core, mut pace) = (Arc::clone(&self.core), self.core.reads.pacer());
+        let read = move |engine: &Engine, _: ReadMode| engine.export(table, range, after, bytes, &mut pace);
+        let found = self.core.reads.run_sized(ReadPriority::Background, read, page_bytes);
+        // Invariant S3: checked after the read, because a range is marked as lost before its data is removed.
+        let trusted = found.map(move |found| core.check_trusted(table, range).and(found));
+        self.when_durable(trusted, |_, _| ())
+    }
+
+    fn append_blocks(
+        &self,
+        table: TableId,
+        open: Option<Ingestion>,
+        page: BlockPage,
+    ) -> StoreFuture<Ingestion> {
+        if open.is_none() && self.core.runtime.buggify("store_ingest_overloaded") {
+            return Box::pin(ready(Err(StoreError::Overloaded)));
+        }
+        let mut pace = self.core.reads.pacer();
+        let append = move |engine: &Engine, _: ReadMode| engine.append_blocks(table, open, &page, &mut pace);
+        Box::pin(self.core.reads.run(ReadPriority::Background, append))
+    }
+
+    fn ingest(&self, file: Ingestion, note: Bytes, check: IngestCheck) -> StoreFuture<()> {
+        let ranges = Arc::clone(&self.core.ranges);
+        // No job runs after the store has closed, when the repair times are saved.
+        self.run(Box::new(move |engine| {
+            engine.ingest(file, &note, check, &mut |table, added| {
+                // Invariants D9 and R8: the file may have tombstones of any age, which no repair has seen here.
+                ranges.apply(table, RangeEvent::Invalidated(added));
+                // Invariant S3: the ranges may have been given away since the check.
+                ranges.apply(table, RangeEvent::UnownedWrite);
+            })
+        }))
+    }
+
+    fn ingest_note(&self, table: TableId) -> Bytes {
+        self.core.engine.ingest_note(table)
     }
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
@@ -307,6 +369,10 @@ impl ReplicaStore for StoreHandle {
 
 fn scan_step_bytes(found: &Result<(ScanStepReply, LogPosition), StoreError>) -> usize {
     found.as_ref().ok().and_then(|(reply, _)| reply.batch.as_ref()).map_or(0, ScanBatch::bytes)
+}
+
+fn page_bytes((page, _): &(BlockPage, LogPosition)) -> usize {
+    page.blocks.len()
 }
 
 fn index_step_bytes(found: &Result<(IndexStepReply, LogPosition), StoreError>) -> usize {

@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use dunlin_replication::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use dunlin_replication::replica::store::{
-    ClientWrite, DurabilityFuture, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest, StoreError,
-    StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
+    ClientWrite, DurabilityFuture, IngestCheck, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest,
+    StoreError, StoreFuture, TokenFn, TokenRecords, UpdateFn, Updated, WriteObserver, read_for_update,
 };
-use dunlin_storage::{Engine, EngineOptions, LogHistory, ObserverState, PurgeRule, TableObserver};
+use dunlin_storage::{
+    BlockPage, Engine, EngineOptions, Ingestion, LogHistory, ObserverState, PurgeRule, TableObserver,
+};
 use dunlin_store::{Disk, StoreHandle, table_options};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::executor::{SimRuntime, SimWorld};
@@ -352,6 +354,47 @@ impl ReplicaStore for FaultyStore {
             let _ = held.wait_for(|held| held.is_none_or(|prefix| !key.starts_with(prefix.as_bytes()))).await;
             found.await
         }))
+    }
+
+    fn stored_bytes(&self, table: TableId, ranges: Vec<TokenRange>) -> StoreFuture<Vec<u64>> {
+        self.finish_read(&self.read_ms, self.with(table).stored_bytes(table, ranges))
+    }
+
+    fn check_space(&self, bytes: u64) -> StoreFuture<()> {
+        let checked = self.check_client_write(ClientWrite::Value);
+        Box::pin(std::future::ready(checked.and_then(|()| self.complete(self.inner.check_space(bytes)))))
+    }
+
+    fn export(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<Position>,
+        bytes: usize,
+    ) -> StoreFuture<BlockPage> {
+        self.finish_read(&self.scan_ms, async {
+            self.check_readable(table, range)?;
+            self.with(table).export(table, range, after, bytes).await
+        })
+    }
+
+    fn append_blocks(
+        &self,
+        table: TableId,
+        open: Option<Ingestion>,
+        page: BlockPage,
+    ) -> StoreFuture<Ingestion> {
+        let append = |()| self.complete(self.with(table).append_blocks(table, open, page));
+        Box::pin(std::future::ready(self.writable().and_then(append)))
+    }
+
+    fn ingest(&self, file: Ingestion, note: Bytes, check: IngestCheck) -> StoreFuture<()> {
+        let added = self.writable().and_then(|()| self.complete(self.inner.ingest(file, note, check)));
+        self.after(&self.sync_ms, added)
+    }
+
+    fn ingest_note(&self, table: TableId) -> Bytes {
+        self.inner.ingest_note(table)
     }
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<StoreResult<Option<Hlc>>> {

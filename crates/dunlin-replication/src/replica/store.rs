@@ -7,7 +7,7 @@ pub use crate::message::scan::all_decodable;
 
 use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use bytes::Bytes;
-use dunlin_storage::EngineError;
+use dunlin_storage::{BlockPage, EngineError, Ingestion};
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::{ErrorCode, WriteApplied};
 use dunlin_types::limits::MUTATION_BYTES_MAX;
@@ -200,6 +200,9 @@ pub type DurabilityFuture = StoreFuture<()>;
 /// Result of [`ReplicaStore::pin`]. The record stays in memory until it is dropped.
 pub type PinGuard = Box<dyn Send + Sync>;
 
+/// Condition under which [`ReplicaStore::ingest`] adds a file. It runs on another thread, and must not block.
+pub type IngestCheck = Box<dyn FnOnce() -> bool + Send>;
+
 /// Observer of every write to the local replica, whether a merge or an update, and from any source.
 pub trait WriteObserver: Send + Sync {
     /// Called before a record is merged, with the result of [`Record::oldest_deletion`]. Must not block.
@@ -261,7 +264,7 @@ pub trait ReplicaStore: Send + Sync {
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>>;
 
     /// Reads a record into memory, and keeps it there and up to date for [`ReplicaStore::update`] until the
-    /// guard is dropped. Writes, flushes and compactions do not undo this; a cleanup or a scrub may.
+    /// guard is dropped. Writes, flushes and compactions do not undo this; a cleanup, a scrub or an ingestion may.
     ///
     /// # Errors
     ///
@@ -407,6 +410,63 @@ pub trait ReplicaStore: Send + Sync {
     /// Waits until `scope` may have changed after the position of a cursor that [`ReplicaStore::changes`] has
     /// just returned, or the table is unknown. Later writes outside the scope do not end the wait.
     fn wait_for_changes(&self, table: TableId, scope: &WatchScope, after: u64) -> BoxFuture<'static, ()>;
+
+    /// Estimates the stored size of each range, in bytes. It is zero only if the range had no record.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::scan`].
+    fn stored_bytes(&self, table: TableId, ranges: Vec<TokenRange>) -> StoreFuture<Vec<u64>>;
+
+    /// Checks that the disk has room for `bytes` more, beside the margin that compactions leave free.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`StoreError::DiskFull`] if it has not.
+    fn check_space(&self, bytes: u64) -> StoreFuture<()>;
+
+    /// Returns the records of a range that follow `after` as SSTable blocks: about `bytes` bytes, and at most 4 MiB and
+    /// one block. It is a background read like [`ReplicaStore::scan`].
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ReplicaStore::scan`] and [`ReplicaStore::check_readable`].
+    fn export(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<Position>,
+        bytes: usize,
+    ) -> StoreFuture<BlockPage>;
+
+    /// Verifies a page and appends it to `open`, or to a new file. The pages of a file must ascend. They may leave
+    /// gaps, and come from different nodes. Dropping the result abandons the file.
+    ///
+    /// # Errors
+    ///
+    /// Fails, and abandons the file, if the table is unknown, the page is corrupt or out of order, or the disk is full
+    /// or fails. A file cannot begin in a table of Paxos state, or while compaction is behind
+    /// ([`StoreError::Overloaded`]).
+    fn append_blocks(
+        &self,
+        table: TableId,
+        open: Option<Ingestion>,
+        page: BlockPage,
+    ) -> StoreFuture<Ingestion>;
+
+    /// Adds a file to its table and replaces the table's note, in one durable change, if `check` allows it just before.
+    /// Does nothing if the file has no record. The records merge with the stored ones and are reported as changes, but
+    /// the [`WriteObserver`] and the commit log archive do not see them. Earlier repairs of their vnodes no longer
+    /// count.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`StoreError::Overloaded`] if `check` returns `false`. Otherwise fails like [`ReplicaStore::merge`].
+    fn ingest(&self, file: Ingestion, note: Bytes, check: IngestCheck) -> StoreFuture<()>;
+
+    /// Returns the note of the table's last ingestion, without blocking. It survives a restart, and is empty once a
+    /// cleanup, a scrub or a restore may have removed records.
+    fn ingest_note(&self, table: TableId) -> Bytes;
 }
 
 /// Result of [`ReplicaStore::update`].

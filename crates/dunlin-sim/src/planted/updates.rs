@@ -8,9 +8,10 @@ use dunlin_node::handler::Dispatcher;
 use dunlin_replication::message::scan::{IndexStepReply, IndexStepRequest, ScanStepReply, ScanStepRequest};
 use dunlin_replication::message::{Envelope, ReplicaRequest};
 use dunlin_replication::replica::store::{
-    ClientWrite, DurabilityFuture, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest, StoreError,
-    StoreFuture, TokenFn, UpdateFn, Updated, WriteObserver,
+    ClientWrite, DurabilityFuture, IngestCheck, PinGuard, RecordUpdate, ReplicaStore, SnapshotRequest,
+    StoreError, StoreFuture, TokenFn, UpdateFn, Updated, WriteObserver,
 };
+use dunlin_storage::{BlockPage, Ingestion};
 use dunlin_transport::{Handler, Incoming, Lane};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::{BoxFuture, MaybeReady, SharedRuntime};
@@ -160,6 +161,41 @@ impl ReplicaStore for ColdStore {
 
     fn sync(&self) -> StoreFuture<()> {
         self.inner.sync()
+    }
+
+    fn stored_bytes(&self, table: TableId, ranges: Vec<TokenRange>) -> StoreFuture<Vec<u64>> {
+        self.inner.stored_bytes(table, ranges)
+    }
+
+    fn check_space(&self, bytes: u64) -> StoreFuture<()> {
+        self.inner.check_space(bytes)
+    }
+
+    fn export(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        after: Option<Position>,
+        bytes: usize,
+    ) -> StoreFuture<BlockPage> {
+        self.inner.export(table, range, after, bytes)
+    }
+
+    fn append_blocks(
+        &self,
+        table: TableId,
+        open: Option<Ingestion>,
+        page: BlockPage,
+    ) -> StoreFuture<Ingestion> {
+        self.inner.append_blocks(table, open, page)
+    }
+
+    fn ingest(&self, file: Ingestion, note: Bytes, check: IngestCheck) -> StoreFuture<()> {
+        self.inner.ingest(file, note, check)
+    }
+
+    fn ingest_note(&self, table: TableId) -> Bytes {
+        self.inner.ingest_note(table)
     }
 
     fn written_since(&self, at: KeyRef<'_>, since: Hlc) -> MaybeReady<Result<Option<Hlc>, StoreError>> {
