@@ -196,6 +196,9 @@ fn option_notes(table: &TableDef) -> impl Iterator<Item = String> {
         };
         let replaced = |used| format!("ignored: the settings of {given}; {name} is '{used}'");
         match name.as_str() {
+            "compaction" if table.compaction.window().is_some() => {
+                format!("ignored: the settings of {given}, except the window; {name} is 'time_window'")
+            }
             "compaction" => replaced(table.compaction.name()),
             "compression" => replaced(table.compression.name()),
             "speculative_retry" => format!("note: {name} '{given}' acts as '{}'", table.speculative_retry),

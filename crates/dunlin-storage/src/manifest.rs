@@ -12,7 +12,7 @@ use crate::fs::{DirEntry, Fs, LockGuard, if_found, install_temporary, write_temp
 use crate::options::TableOptions;
 use dunlin_types::TableId;
 use dunlin_types::codec::{put_bytes, put_varint};
-use dunlin_types::schema::{Compaction, Compression};
+use dunlin_types::schema::{Compaction, Compression, TimeWindow};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -95,7 +95,12 @@ fn encode_catalog(catalog: &Catalog) -> Vec<u8> {
         body.push(match options.compaction {
             Compaction::Leveled => 0,
             Compaction::Tiered => 1,
+            Compaction::TimeWindow(_) => 2,
         });
+        if let Some(window) = options.compaction.window() {
+            put_varint(&mut body, window.seconds);
+            put_varint(&mut body, window.ticks_per_second);
+        }
         body.push(u8::from(*has_files));
         put_bytes(&mut body, options.dir.as_bytes());
         put_bytes(&mut body, options.definition.as_bytes());
@@ -167,6 +172,10 @@ pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, O
             let compaction = match reader.u8("compaction")? {
                 0 => Compaction::Leveled,
                 1 => Compaction::Tiered,
+                2 => Compaction::TimeWindow(TimeWindow {
+                    seconds: reader.varint("window length")?,
+                    ticks_per_second: reader.varint("timestamp resolution")?,
+                }),
                 _ => return Err(bad),
             };
             let has_files = reader.u8("has-files flag")? != 0;

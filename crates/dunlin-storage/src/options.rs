@@ -97,8 +97,8 @@ impl EngineOptions {
 pub struct CompactionOptions {
     /// Leveled: minimum number of level 0 SSTables that triggers a compaction.
     pub level0_min: usize,
-    /// Number of non-corrupt level 0 SSTables (tiered: all SSTables) at which writes to the table are
-    /// rejected as overloaded.
+    /// Number of non-corrupt level 0 SSTables (tiered: all SSTables; time windows: those of one window) at which
+    /// writes to the table are rejected as overloaded.
     pub level0_max: usize,
     /// Leveled: level 0 is compacted into the base level once its size reaches this percentage of the data it
     /// overlaps there. Until then it is compacted within level 0.

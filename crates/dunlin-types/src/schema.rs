@@ -24,6 +24,7 @@ pub use column_type::{ColumnType, DATE_EPOCH_DAYS, FieldDef, NestingError, UserT
 pub use index::{INDEXES_MAX, IndexDef, IndexId, IndexKind, IndexTarget, Similarity, TextOptions};
 pub use table::{
     Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption, PAXOS_TABLE_SUFFIX, TableDef,
+    TimeWindow,
 };
 
 /// Replication strategy of a keyspace.

@@ -349,6 +349,7 @@ fn compaction(strategy: Compaction) -> KeptOption {
     let class = match strategy {
         Compaction::Leveled => "LeveledCompactionStrategy",
         Compaction::Tiered => "SizeTieredCompactionStrategy",
+        Compaction::TimeWindow(_) => "TimeWindowCompactionStrategy",
     };
     map(&[
         ("class", &format!("{COMPACTION_PACKAGE}.{class}")),

@@ -242,7 +242,8 @@ ALTER TABLE t WITH option = value [AND ...]
   conflicts              'siblings' or 'last_write_wins' (cannot be altered)
   default_time_to_live   seconds; 0 means no expiry
   gc_grace_seconds       minimum age at which a tombstone may be purged
-  compaction             'leveled' (reads touch fewer SSTables), 'tiered' (data is rewritten less)
+  compaction             'leveled' (reads touch fewer SSTables), 'tiered' (data is rewritten less),
+                         'time_window' (a time series with a TTL)
   compression            'lz4' (faster), 'zstd' (smaller) or 'none'
   speculative_retry      '99p', '50ms' or 'none'
   comment                a string

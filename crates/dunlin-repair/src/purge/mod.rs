@@ -12,7 +12,7 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::View;
 use dunlin_storage::PurgeRule;
 use dunlin_types::runtime::SharedRuntime;
-use dunlin_types::{Micros, TableId, TokenRange};
+use dunlin_types::{Micros, TableId, TokenRange, TokenRanges};
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 use paxos::PaxosPurgeLimits;
@@ -98,6 +98,17 @@ async fn wait_for_workers(workers: &[SharedRuntime]) {
         drop(worker.spawn("purge-margin", Box::pin(async move { drop(sender) })));
         let _ = has_run.await;
     }
+}
+
+/// Gives a limit of zero to the owned tokens that have none, if the table has time windows. That allows no purge, but
+/// makes an expired SSTable wait for those tokens instead of being rewritten without the others.
+fn add_missing_limits(view: &View, table: TableId, limits: &mut Vec<(TokenRange, Micros)>) {
+    let Some(table) = view.table(table).filter(|table| table.def.compaction.window().is_some()) else {
+        return;
+    };
+    let missing = limits.iter().map(|(range, _)| *range).collect::<TokenRanges>().complement();
+    let owned = view.owned(table).iter().flat_map(|vnode| missing.within(vnode.range));
+    limits.extend(owned.map(|range| (range, Micros(0))));
 }
 
 impl TombstonePurger {
@@ -222,7 +233,8 @@ impl TombstonePurger {
         let engine = Arc::clone(self.node.store.engine());
         let runtime = core.runtime.clone();
         let views = Arc::clone(&core.views);
-        core.ranges.on_purge_limits(Box::new(move |table, limits| {
+        core.ranges.on_purge_limits(Box::new(move |table, mut limits| {
+            add_missing_limits(&views.load(), table, &mut limits);
             let Some(rule) = PurgeRule::new(runtime.steady().unwrap_or_default(), limits) else {
                 let table = views.load().name_of_table(table);
                 return tracing::error!(

@@ -4,14 +4,16 @@
 //! Records merge commutatively, so any set of a table's SSTables may be compacted in any order. The
 //! strategies differ only in write, space and read amplification: leveled compaction (O'Neil et al. 1996; LevelDB)
 //! has less of the last two, and size-tiered compaction (Bigtable, Chang et al. 2006) less of the first.
+//! [Time-window compaction](windows) suits data that expires in the order in which it was written.
 
 pub(crate) mod leveled;
 mod plan;
 pub(crate) mod purge;
 pub(crate) mod tiered;
+pub(crate) mod windows;
 
 pub use plan::CompactionReason;
-pub(crate) use plan::{CompactionCandidate, CompactionPlan, LEVEL_MAX};
+pub(crate) use plan::{CompactionCandidate, CompactionPlan, LEVEL_MAX, SstExpiry};
 
 use crate::options::CompactionOptions;
 use dunlin_types::TokenRange;
@@ -26,6 +28,7 @@ pub(crate) fn choose(
     match strategy {
         Compaction::Leveled => leveled::choose(candidates, options),
         Compaction::Tiered => tiered::choose(candidates, options),
+        Compaction::TimeWindow(_) => windows::choose(candidates, options),
     }
     .or_else(|| choose_purge(candidates, strategy, options))
 }
@@ -38,7 +41,7 @@ pub(crate) fn choose_idle(
 ) -> Option<CompactionPlan> {
     match strategy {
         Compaction::Leveled => leveled::choose_idle(candidates, options),
-        Compaction::Tiered => None,
+        Compaction::Tiered | Compaction::TimeWindow(_) => None,
     }
 }
 
@@ -80,7 +83,9 @@ pub(crate) fn pending_bytes(
             bytes += if choice.trivial_move { 0 } else { candidate.bytes };
         }
     }
-    bytes
+    let awaits_split =
+        |c: &&CompactionCandidate| strategy.window().is_some() && c.level > 0 && c.is_available();
+    bytes + rest.iter().filter(awaits_split).map(|c| c.bytes).sum::<u64>()
 }
 
 /// Picks the SSTable with the largest share of purgeable entries, if that share reaches `purge_percent`.
@@ -98,6 +103,8 @@ fn choose_purge(
     // The data that its tombstones shadow is in the SSTable itself or in deeper levels.
     ranked.into_iter().find_map(|c| match strategy {
         Compaction::Leveled if c.level > 0 => leveled::push_down(c, candidates, CompactionReason::Purge),
+        // It is purged when it is split.
+        Compaction::TimeWindow(_) if c.level > 0 => None,
         _ => Some(CompactionPlan::rewrite([c.sequence], 0, CompactionReason::Purge)),
     })
 }

@@ -19,10 +19,24 @@ pub(crate) struct CompactionCandidate {
     /// Estimated number of tombstones and expired entries that are old enough to be purged and that no
     /// compaction has tried to drop yet.
     pub(crate) purgeable: u64,
+    /// Number of the time window of the latest write; zero if the table has no windows.
+    pub(crate) window: u64,
+    pub(crate) expiry: SstExpiry,
     /// Whether a block failed verification. Such an SSTable is not compacted until it has been scrubbed.
     pub(crate) corrupt: bool,
     /// Whether the SSTable is an input or output of a running compaction.
     pub(crate) busy: bool,
+}
+
+/// State of an SSTable with respect to the purge horizon, in a table with time windows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SstExpiry {
+    /// Some entry may not be purged yet, or the table has no windows.
+    Live,
+    /// All entries are old enough to be purged.
+    Expired,
+    /// All entries are old enough, but a compaction kept them for data elsewhere in the table.
+    Retained,
 }
 
 impl CompactionCandidate {
@@ -46,6 +60,12 @@ pub enum CompactionReason {
     LevelFull(u8),
     /// A size tier has enough SSTables of similar size.
     Tier,
+    /// All entries of the SSTables are old enough to be purged, so usually nothing is written.
+    Expired,
+    /// SSTables that were ingested, or written by leveled compaction, are divided into time windows.
+    SplitByWindow,
+    /// The table has too many time windows, so two adjacent ones are merged.
+    TooManyWindows,
     /// Many entries of an SSTable are purgeable tombstones or expired values.
     Purge,
     /// Sampling found that a large share of an SSTable is deleted or expired.

@@ -50,8 +50,22 @@ impl PurgeRule {
 
     /// Returns the latest purge horizon of any token in `range`.
     pub(crate) fn latest_horizon(&self, range: TokenRange) -> Option<Micros> {
+        self.horizons_in(range).max()
+    }
+
+    /// Returns the horizon by which compactions of an SSTable with the tokens `range` are scheduled. With time windows
+    /// it is the earliest, so that the SSTable stays as it is until all of it can be purged.
+    pub(crate) fn sstable_horizon(&self, range: TokenRange, has_windows: bool) -> Option<Micros> {
+        if has_windows {
+            self.horizons_in(range).min().map(|at| at.min(self.now))
+        } else {
+            self.latest_horizon(range)
+        }
+    }
+
+    fn horizons_in(&self, range: TokenRange) -> impl Iterator<Item = Micros> {
         let from = self.horizons.partition_point(|(r, _)| r.last < range.first);
-        self.horizons[from..].iter().take_while(|(r, _)| r.first <= range.last).map(|(_, at)| *at).max()
+        self.horizons[from..].iter().take_while(move |(r, _)| r.first <= range.last).map(|(_, at)| *at)
     }
 }
 

@@ -1,6 +1,7 @@
 use super::leveled::targets;
 use super::*;
 use dunlin_types::Token;
+use dunlin_types::schema::TimeWindow;
 
 fn options() -> CompactionOptions {
     CompactionOptions {
@@ -27,6 +28,8 @@ fn sst(sequence: u64, level: u8, bytes: u64, first: u64, last: u64) -> Compactio
         last: Token(last),
         entries: 100,
         purgeable: 0,
+        window: 0,
+        expiry: SstExpiry::Live,
         corrupt: false,
         busy: false,
     }
@@ -350,4 +353,36 @@ fn pending_bytes_counts_compaction_inputs() {
     assert_eq!(pending_bytes(&candidates, Compaction::Leveled, &options()), 330);
     assert_eq!(pending_bytes(&candidates[1..], Compaction::Leveled, &options()), 0);
     assert_eq!(pending_bytes(&candidates, Compaction::Tiered, &options()), 330);
+}
+
+#[test]
+fn time_windows_are_merged_separately_and_expire_first() {
+    use CompactionReason::{Expired, SplitByWindow, Tier};
+    let of = |sequence, window, bytes| CompactionCandidate { window, ..sst(sequence, 0, bytes, 0, 999) };
+    let old = |sequence, expiry| CompactionCandidate { expiry, ..of(sequence, 0, 100) };
+    let expect = |what, candidates: &[CompactionCandidate], expected: Option<(&[u64], CompactionReason)>| {
+        let expected = expected.map(|(inputs, reason)| (inputs, 0, reason, false));
+        check(what, Compaction::TimeWindow(TimeWindow::DAY), candidates, expected);
+    };
+    let newest = [of(1, 9, 100), of(2, 9, 100), of(3, 9, 100)];
+    let with = |others: &[CompactionCandidate]| [&newest[..], others].concat();
+    expect("different windows", &with(&[of(4, 8, 100)]), None);
+    expect("a full tier", &with(&[of(4, 9, 100)]), Some((&[1, 2, 3, 4], Tier)));
+    expect("a past window", &with(&[of(4, 8, 100), of(5, 8, 60)]), Some((&[4, 5], Tier)));
+    expect("a few late rows", &with(&[of(4, 8, 100), of(5, 8, 10)]), None);
+    expect("ingested", &with(&[sst(4, 6, 100, 0, 999)]), Some((&[4], SplitByWindow)));
+    let (expired, retained) = (old(5, SstExpiry::Expired), old(6, SstExpiry::Retained));
+    expect("expired", &with(&[of(4, 9, 100), expired, retained]), Some((&[5, 6], Expired)));
+    expect("retained", &with(&[retained]), None);
+    expect("retained for each other", &[retained, old(7, SstExpiry::Retained)], Some((&[6, 7], Expired)));
+}
+
+#[test]
+fn one_split_by_window_runs_at_a_time() {
+    let strategy = Compaction::TimeWindow(TimeWindow::DAY);
+    let file = |n: u64| CompactionCandidate { purgeable: 50, ..sst(n, 6, 100, n, n) };
+    let mut ingested: Vec<_> = (0..20).map(file).collect();
+    assert_eq!(pending_bytes(&ingested, strategy, &options()), 2_000);
+    ingested[0].busy = true;
+    check("a split is running", strategy, &ingested, None);
 }

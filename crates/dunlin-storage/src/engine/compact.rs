@@ -6,8 +6,9 @@ use super::job_part::JobPart;
 use super::job_runner::MaintenanceStep;
 use super::jobs::BackgroundJobs;
 use super::table::LsmTable;
+use crate::compaction::windows::purge_delay;
 use crate::compaction::{
-    CompactionCandidate, CompactionPlan, CompactionReason, choose, choose_idle, pending_bytes,
+    CompactionCandidate, CompactionPlan, CompactionReason, SstExpiry, choose, choose_idle, pending_bytes,
 };
 use crate::error::EngineError;
 use crate::options::CompactionOptions;
@@ -40,9 +41,9 @@ impl Engine {
         let mut tables: Vec<_> = self.tables.load().values().cloned().collect();
         // The table closest to a write stall comes first. Each count is read once, because a flush can
         // change it meanwhile, and a sort panics if its keys change.
-        tables.sort_by_cached_key(|t| std::cmp::Reverse(t.state().sstables.level0().len()));
+        tables.sort_by_cached_key(|t| std::cmp::Reverse(t.state().level0_backlog()));
         let near_stall = |t: &Arc<LsmTable>, jobs: &BackgroundJobs| {
-            t.state().sstables.level0().len() * 2 >= self.options.compaction.level0_max
+            t.state().level0_backlog() * 2 >= self.options.compaction.level0_max
                 && !jobs.any(|j| j.has_reason(CompactionReason::Level0) && j.table.id == t.id)
         };
         // Continue running compactions first, unless a table is near a write stall and needs a level 0
@@ -106,8 +107,9 @@ impl Engine {
     ) -> Result<Option<Arc<BackgroundJob>>, EngineError> {
         let job = BackgroundJob::compaction(table, choice, self.options.compaction.file_bytes);
         let bytes = job.bytes_total;
-        // A trivial move writes no SSTable, so it needs no free space.
+        // A trivial move writes no SSTable, so it needs no free space. Expired SSTables are what frees a full disk.
         if !choice.trivial_move
+            && choice.reason != CompactionReason::Expired
             && let Err(error) = self.check_space(bytes)
         {
             let EngineError::DiskFull(_) = error else { return Err(error) };
@@ -141,10 +143,14 @@ impl Engine {
     pub(super) fn candidates(&self, table: &LsmTable, jobs: &BackgroundJobs) -> Vec<CompactionCandidate> {
         let state = table.state();
         let rule = table.purge_rule();
+        let window = table.strategy().window();
+        let delay = window.map(purge_delay).unwrap_or_default();
         let candidate = |(level, sstable): (u8, &Arc<SsTable>)| {
             let statistics = sstable.statistics();
             let range = sstable.tokens();
-            let before = rule.as_ref().and_then(|rule| rule.latest_horizon(range));
+            let before = rule.as_ref().and_then(|rule| rule.sstable_horizon(range, window.is_some()));
+            let applied = table.applied_horizon(sstable.sequence());
+            let is_dead = |horizon: Option<Micros>| horizon.is_some_and(|at| statistics.is_dead_before(at));
             CompactionCandidate {
                 sequence: sstable.sequence(),
                 level,
@@ -152,8 +158,13 @@ impl Engine {
                 first: range.first,
                 last: range.last,
                 entries: statistics.entries,
-                purgeable: before
-                    .map_or(0, |b| purgeable(statistics, table.applied_horizon(sstable.sequence()), b)),
+                purgeable: before.map_or(0, |b| purgeable(statistics, applied, b.before(delay))),
+                window: window.map_or(0, |window| window.index(statistics.written_max)),
+                expiry: match (window.is_some() && is_dead(before), is_dead(applied)) {
+                    (false, _) => SstExpiry::Live,
+                    (true, false) => SstExpiry::Expired,
+                    (true, true) => SstExpiry::Retained,
+                },
                 corrupt: sstable.is_corrupt(),
                 busy: false,
             }

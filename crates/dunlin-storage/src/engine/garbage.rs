@@ -77,7 +77,10 @@ impl BackgroundJob {
         {
             return collect(&self.table.state(), input.sequence(), rule, entry);
         }
-        if is_purgeable(rule, entry)? && !is_needed(&self.table.state(), |s| self.has_input(s), entry)? {
+        let is_exact = self.has_reason(CompactionReason::Expired);
+        if is_purgeable(rule, entry)?
+            && !is_needed(&self.table.state(), |s| self.has_input(s), is_exact, entry)?
+        {
             return Ok(FilterDecision::Purged);
         }
         Ok(trim(rule, entry))
@@ -99,7 +102,7 @@ pub(super) fn remove_dropped(
     };
     let Some(trimmed) = trim_dropped(kept, dropped) else { return Ok(decision) };
     // Invariant R9: the smaller copy of a sibling wins a merge, so this one could displace a folded one elsewhere.
-    if trimmed.first() == Some(&Record::SIBLINGS) && is_needed(state, is_input, entry)? {
+    if trimmed.first() == Some(&Record::SIBLINGS) && is_needed(state, is_input, true, entry)? {
         return Ok(decision);
     }
     Ok(FilterDecision::Replaced(trimmed, changed))
@@ -117,10 +120,12 @@ pub(super) fn load_range_tombstones(state: &LsmState, filter: &mut RangeFilter, 
 /// Returns whether a dead record must be kept for data outside a job's inputs: another version of its key or,
 /// if it holds range tombstones, a row that is old enough to be covered (invariant R4).
 ///
-/// Every write is in one of the memtables or SSTables of `state`, regardless of concurrent flushes.
+/// Every write is in one of the memtables or SSTables of `state`, regardless of concurrent flushes. With
+/// `is_exact`, a key that a Bloom filter may contain is looked up.
 fn is_needed(
     state: &LsmState,
     is_input: impl Fn(u64) -> bool,
+    is_exact: bool,
     EntryRef { token, key, record }: EntryRef<'_>,
 ) -> Result<bool, EngineError> {
     let covers_until = match record.first() {
@@ -134,8 +139,9 @@ fn is_needed(
     let hash = FilterHash::new(token);
     let mode = ReadMode::Background;
     // The filter is by token, so it says little about one row of a partition.
-    let may_have_key =
-        |s: &SsTable| split_member(key).is_none() || s.get_with(token, key, mode, |_| ()) != Ok(None);
+    let may_have_key = |s: &SsTable| {
+        (!is_exact && split_member(key).is_none()) || s.get_with(token, key, mode, |_| ()) != Ok(None)
+    };
     let mut others = state
         .sstables
         .covering(token)
@@ -159,7 +165,7 @@ pub(super) fn collect(
     let Some((others, changed)) = others else {
         let purged = is_purgeable(rule, entry)?
             && match entry.record.first() {
-                Some(&Record::RANGE_TOMBSTONES) => !is_needed(state, |s| s == sequence, entry)?,
+                Some(&Record::RANGE_TOMBSTONES) => !is_needed(state, |s| s == sequence, false, entry)?,
                 _ => !state.memtables_contain(entry.token, entry.key),
             };
         return Ok(if purged { FilterDecision::Purged } else { trim(rule, entry) });

@@ -4,16 +4,17 @@
 //! manifest update.
 
 use super::output::discard;
-use super::state::FrozenMemtable;
+use super::state::{FrozenMemtable, WindowCounts};
 use super::table::{JobContext, LsmTable};
 use super::version_edit::VersionEdit;
 use crate::LogPosition;
 use crate::compaction::purge::PurgeRule;
+use crate::compaction::windows::WINDOWS_MAX;
 use crate::compaction::{CompactionPlan, CompactionReason};
 use crate::error::EngineError;
 use crate::manifest::{self, Removals};
 use crate::sstable::SsTable;
-use dunlin_types::schema::ColumnId;
+use dunlin_types::schema::{ColumnId, TimeWindow};
 use dunlin_types::{Token, TokenRange, TokenRanges};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -44,6 +45,8 @@ pub(crate) struct BackgroundJob {
     pub(crate) trivial_move: bool,
     /// Rule for which tombstones and expired values to drop; `None` if nothing may be purged.
     pub(super) purge: Option<Arc<PurgeRule>>,
+    /// Time window by which the output is divided into files.
+    pub(super) window: Option<TimeWindow>,
     /// Columns whose data is removed.
     pub(super) dropped_columns: Arc<[ColumnId]>,
     /// Token ranges in which the outputs may lack records of the inputs, apart from purged ones.
@@ -99,6 +102,7 @@ impl BackgroundJob {
             output_level: 0,
             trivial_move: false,
             purge: None,
+            window: None,
             dropped_columns: Arc::clone(&table.state().dropped_columns),
             removed: Vec::new(),
             bytes_done: AtomicU64::new(0),
@@ -115,7 +119,9 @@ impl BackgroundJob {
     pub(super) fn flush(table: &Arc<LsmTable>, frozen: &FrozenMemtable) -> BackgroundJob {
         let job = BackgroundJob::new(table, BackgroundJobKind::Flush(frozen.clone()), Vec::new());
         let part = JobPartPlan { inputs: Vec::new(), ranges: [TokenRange::ALL].into(), level: 0 };
-        BackgroundJob { bytes_total: frozen.memtable.bytes(), parts: vec![part], ..job }
+        let window =
+            table.state().windows.filter(|counts| counts.used < WINDOWS_MAX).map(|counts| counts.window);
+        BackgroundJob { bytes_total: frozen.memtable.bytes(), parts: vec![part], window, ..job }
     }
 
     /// Creates a job that compacts or trivially moves the SSTables of a plan, in parts of about `file_bytes`.
@@ -130,7 +136,15 @@ impl BackgroundJob {
             return job;
         }
         job.purge = table.purge_rule();
-        // A level 0 output is a single file: splitting it would raise the file count that stalls writes.
+        let splits = |counts: &WindowCounts| match plan.reason {
+            CompactionReason::Manual | CompactionReason::SplitByWindow => true,
+            CompactionReason::Expired | CompactionReason::TooManyWindows => false,
+            // At the limit, splitting would undo the merging of windows.
+            _ => counts.used < WINDOWS_MAX,
+        };
+        job.window =
+            state.windows.filter(splits).filter(|_| plan.output_level == 0).map(|counts| counts.window);
+        // A level 0 output is not split by token: that would raise the file count that stalls writes.
         let parts_max = if plan.output_level == 0 { 1 } else { PARTS_MAX };
         let wanted = job.bytes_total.div_ceil(file_bytes.max(1)).clamp(1, parts_max);
         let Some((first, last)) = job.token_bounds() else { return job };

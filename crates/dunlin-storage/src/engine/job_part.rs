@@ -8,14 +8,17 @@ use super::job::{BackgroundJob, BackgroundJobKind, JobOutputFile, JobPartPlan};
 use super::table::JobContext;
 use crate::LogPosition;
 use crate::compaction::CompactionReason;
+use crate::compaction::windows::WINDOWS_MAX;
 use crate::cursor::{Cursor, Direction, SeekPosition};
-use crate::entry::MergingCursor;
+use crate::entry::{MergingCursor, corrupt_record};
 use crate::error::EngineError;
 use crate::memtable::MemtableCursor;
 use crate::range_filter::RangeFilter;
 use crate::sstable::writer::SstWriter;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::{Token, TokenRange};
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -24,9 +27,10 @@ pub(crate) struct JobPart {
     pub(crate) job: Arc<BackgroundJob>,
     plan: JobPartPlan,
     cursor: Option<(Box<dyn Cursor>, Box<RangeFilter>)>,
-    writer: Option<SstWriter>,
+    /// The open files by time window, which is zero without windows, each with its index in `outputs`.
+    writers: BTreeMap<u64, (usize, SstWriter)>,
     last: Option<Token>,
-    /// The output files, including the one of `writer`, so that it is deleted with the rest after an error.
+    /// The output files, including those of `writers`, so that they are deleted with the rest after an error.
     outputs: Vec<JobOutputFile>,
     /// Highest log position at which a purged entry had changed.
     purged: LogPosition,
@@ -54,7 +58,7 @@ impl JobPart {
             job,
             plan,
             cursor: None,
-            writer: None,
+            writers: BTreeMap::new(),
             last: None,
             outputs: Vec::new(),
             purged: LogPosition(0),
@@ -71,7 +75,7 @@ impl JobPart {
             }
             let Some((mut cursor, mut filter)) = self.cursor.take() else {
                 let Some(range) = self.plan.ranges.pop_front() else {
-                    self.finish_output()?;
+                    self.finish_outputs()?;
                     return Ok((done, true));
                 };
                 self.cursor = Some((self.open(range)?, Box::default()));
@@ -130,15 +134,11 @@ impl JobPart {
             };
             // Split only between tokens, so that the SSTables of a level have disjoint token ranges.
             let full = |w: &SstWriter| w.stored_bytes() >= context.file_bytes && self.last != Some(token);
-            if self.plan.level > 0 && self.writer.as_ref().is_some_and(full) {
-                self.finish_output()?;
+            if self.plan.level > 0 && self.writers.values().any(|(_, writer)| full(writer)) {
+                self.finish_outputs()?;
             }
             self.last = Some(token);
-            let writer = match &mut self.writer {
-                Some(writer) => writer,
-                None => self.start_output(context)?,
-            };
-            *done += writer.push(token, key, record, changed)?;
+            *done += self.writer_for(context, record)?.push(token, key, record, changed)?;
         }
         self.count(*done - start);
         Ok(true)
@@ -167,18 +167,32 @@ impl JobPart {
         Ok(Box::new(MergingCursor::new(cursors.collect())?))
     }
 
-    fn start_output(&mut self, context: &JobContext<'_>) -> Result<&mut SstWriter, EngineError> {
-        // Sorting a segment then takes about as long as a step.
-        let (writer, sequence, path) =
-            self.job.table.create_writer(context, context.step_bytes.saturating_mul(2))?;
+    /// Returns the writer for a record's time window, and opens it if necessary.
+    fn writer_for(&mut self, context: &JobContext<'_>, record: &[u8]) -> Result<&mut SstWriter, EngineError> {
+        let mut number = 0;
+        if let Some(window) = self.job.window {
+            number = window.index(RecordView::parse(record).map_err(corrupt_record)?.written_max);
+        }
+        let open = self.writers.len();
+        if open >= WINDOWS_MAX {
+            let nearest = self.writers.range(number..).next().or(self.writers.last_key_value());
+            number = nearest.map_or(number, |(number, _)| *number);
+        }
+        let vacant = match self.writers.entry(number) {
+            Entry::Occupied(occupied) => return Ok(&mut occupied.into_mut().1),
+            Entry::Vacant(vacant) => vacant,
+        };
+        // Sorting a segment then takes about as long as a step. Many open files share the memory.
+        let sort_bytes = if open < 2 { context.step_bytes.saturating_mul(2) } else { context.step_bytes / 4 };
+        let (writer, sequence, path) = self.job.table.create_writer(context, sort_bytes)?;
         self.outputs.push(JobOutputFile { level: self.plan.level, sequence, path, entries: 0, bytes: 0 });
-        Ok(self.writer.insert(writer))
+        Ok(&mut vacant.insert((self.outputs.len() - 1, writer)).1)
     }
 
-    fn finish_output(&mut self) -> Result<(), EngineError> {
-        if let Some((mut writer, output)) = self.writer.take().zip(self.outputs.last_mut()) {
-            output.bytes = writer.finish()?;
-            output.entries = writer.entries();
+    fn finish_outputs(&mut self) -> Result<(), EngineError> {
+        for (index, mut writer) in std::mem::take(&mut self.writers).into_values() {
+            self.outputs[index].bytes = writer.finish()?;
+            self.outputs[index].entries = writer.entries();
         }
         Ok(())
     }

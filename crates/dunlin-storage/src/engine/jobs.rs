@@ -2,7 +2,7 @@
 
 use super::job::{BackgroundJob, BackgroundJobKind};
 use super::job_part::JobPart;
-use crate::compaction::{CompactionCandidate, CompactionReason};
+use crate::compaction::{CompactionCandidate, CompactionReason, SstExpiry};
 use dunlin_types::TableId;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -106,6 +106,8 @@ impl BackgroundJobs {
                 last,
                 entries: 0,
                 purgeable: 0,
+                window: 0,
+                expiry: SstExpiry::Live,
                 corrupt: false,
                 busy: true,
             }));

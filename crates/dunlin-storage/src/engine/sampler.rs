@@ -12,12 +12,15 @@ use super::Engine;
 use super::garbage::{EntryRef, collect, load_range_tombstones, remaining_bytes, remove_dropped};
 use super::read::lookup;
 use super::table::LsmTable;
+use crate::compaction::purge::PurgeRule;
+use crate::compaction::windows::purge_delay;
 use crate::compaction::{CompactionPlan, CompactionReason};
 use crate::cursor::Cursor;
 use crate::error::EngineError;
 use crate::options::ReadMode;
 use crate::range_filter::RangeFilter;
 use crate::sstable::{BlockReadMode, SsTable, SstCursor};
+use dunlin_types::schema::TimeWindow;
 use std::sync::Arc;
 
 /// Maximum number of blocks sampled per SSTable.
@@ -84,6 +87,19 @@ fn find(table: &LsmTable, sequence: u64) -> Option<(u8, Arc<SsTable>)> {
     table.state().sstables.iter().find(|(_, s)| s.sequence() == sequence).map(|(level, s)| (level, s.clone()))
 }
 
+/// Returns whether more of an SSTable in a time window is about to expire, so that purging a part now would be wasted.
+/// A few entries with a much longer TTL do not keep the others.
+fn is_left_to_expire(sstable: &SsTable, rule: &PurgeRule, window: TimeWindow) -> bool {
+    let statistics = sstable.statistics();
+    let first = statistics.dead_at_min.max(statistics.written_min);
+    let last = statistics.dead_at_max.max(statistics.written_max);
+    let delay = purge_delay(window);
+    let latest = rule.latest_horizon(sstable.tokens()).unwrap_or_default();
+    statistics.dead_or_expiring > statistics.entries / 2
+        && rule.sstable_horizon(sstable.tokens(), true) <= Some(last)
+        && (latest.before(delay) < first || last.before(delay) < latest)
+}
+
 /// Estimates an SSTable's share of deleted and expired data by sampling blocks, each with a probability
 /// proportional to its size on disk.
 fn estimate(
@@ -91,7 +107,10 @@ fn estimate(
     sstable: &Arc<SsTable>,
     first_sample: u64,
 ) -> Result<GarbageEstimate, EngineError> {
-    let (state, rule) = (table.state(), table.purge_rule());
+    let state = table.state();
+    let rule = table
+        .purge_rule()
+        .filter(|rule| state.windows.is_none_or(|counts| !is_left_to_expire(sstable, rule, counts.window)));
     let mut sum = GarbageEstimate::default();
     let mut blocks = 0;
     let mut filter = RangeFilter::default();

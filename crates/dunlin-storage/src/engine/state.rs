@@ -8,10 +8,14 @@ use crate::memtable::{Memtable, TokenEntries};
 use crate::options::ReadMode;
 use crate::sstable::{FilterHash, SsTable};
 use crate::terms::{TermExtractor, TermExtractors};
-use dunlin_types::schema::{ColumnId, IndexId};
+use dunlin_types::schema::{ColumnId, IndexId, TimeWindow};
 use dunlin_types::{Token, TokenRange};
 use smallvec::SmallVec;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Number of time windows that count like one SSTable towards a write stall.
+const WINDOWS_PER_SSTABLE: usize = 8;
 
 /// Immutable memtable awaiting a flush.
 #[derive(Clone)]
@@ -34,9 +38,39 @@ pub(crate) struct LsmState {
     pub(crate) indexes: Option<TermExtractors>,
     /// Ids of the dropped columns, in ascending order.
     pub(crate) dropped_columns: Arc<[ColumnId]>,
+    /// Present if the table has time windows. It must be recounted when `sstables` changes.
+    pub(crate) windows: Option<WindowCounts>,
+}
+
+/// Distribution of the intact SSTables of level 0 over time windows.
+#[derive(Clone, Copy)]
+pub(crate) struct WindowCounts {
+    pub(crate) window: TimeWindow,
+    /// Number of windows that have an SSTable.
+    pub(crate) used: usize,
+    /// Highest number of SSTables in one window.
+    fullest: usize,
+}
+
+impl WindowCounts {
+    pub(crate) fn new(window: TimeWindow, sstables: &SstLevels) -> WindowCounts {
+        let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
+        for sstable in sstables.level0().iter().filter(|s| !s.is_corrupt()) {
+            *counts.entry(window.index(sstable.statistics().written_max)).or_default() += 1;
+        }
+        WindowCounts { window, used: counts.len(), fullest: counts.into_values().max().unwrap_or(0) }
+    }
 }
 
 impl LsmState {
+    /// Returns the number of SSTables that await compaction, which `level0_max` limits.
+    pub(crate) fn level0_backlog(&self) -> usize {
+        match self.windows {
+            Some(counts) => counts.fullest.max(counts.used / WINDOWS_PER_SSTABLE),
+            None => self.sstables.level0().len(),
+        }
+    }
+
     pub(crate) fn extractors(&self) -> &[Arc<dyn TermExtractor>] {
         self.indexes.as_deref().unwrap_or_default()
     }

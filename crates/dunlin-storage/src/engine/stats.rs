@@ -116,7 +116,13 @@ impl Engine {
             let state = table.state();
             Backlog {
                 table: table.id,
-                sstables: state.sstables.level0().iter().filter(|s| !s.is_corrupt()).count(),
+                sstables: state
+                    .sstables
+                    .level0()
+                    .iter()
+                    .filter(|s| !s.is_corrupt())
+                    .count()
+                    .min(state.level0_backlog()),
                 sstables_max: self.options.compaction.level0_max,
                 memtables: state.frozen.len(),
                 is_rejecting: self.check_backlog(table).is_err(),
@@ -126,9 +132,10 @@ impl Engine {
         backlogs.collect()
     }
 
-    /// Returns the highest level 0 SSTable count of any table. Much cheaper than [`Engine::stats`].
+    /// Returns the highest level 0 SSTable count of any table, or of any of its time windows. Much cheaper than
+    /// [`Engine::stats`].
     pub fn max_level0_sstables(&self) -> usize {
-        self.tables.load().values().map(|t| t.state().sstables.level0().len()).max().unwrap_or(0)
+        self.tables.load().values().map(|t| t.state().level0_backlog()).max().unwrap_or(0)
     }
 
     /// Returns the current statistics. Does no disk I/O itself, but takes the job lock, which a table drop or

@@ -2,7 +2,7 @@
 
 use super::recent_changes::RecentChanges;
 use super::stale_postings::StalePostings;
-use super::state::{FrozenMemtable, LsmState, SstLevels};
+use super::state::{FrozenMemtable, LsmState, SstLevels, WindowCounts};
 use super::version_edit::VersionEdit;
 use crate::LogPosition;
 use crate::checkpoint::{self, CheckpointFileEnd, CheckpointStamp};
@@ -102,7 +102,7 @@ pub(crate) struct LsmTable {
     /// Log position up to which the table is flushed. Also locked while the set of SSTables is changed or
     /// snapshotted.
     flushed: Mutex<LogPosition>,
-    /// For each SSTable, by sequence number, the latest purge horizon with which it was written.
+    /// For each SSTable, by sequence number, the purge horizon with which it was written.
     purged: Mutex<BTreeMap<u64, Micros>>,
     /// End of the checkpoint file; `None` if the next checkpoint must replace it. Lock order: after `flushed`.
     pub(crate) checkpoint_end: Mutex<Option<CheckpointFileEnd>>,
@@ -183,6 +183,7 @@ impl LsmTable {
         let state = LsmState {
             active: Arc::new(Memtable::new(chunks)),
             frozen: Vec::new(),
+            windows: options.compaction.window().map(|window| WindowCounts::new(window, &sstables)),
             sstables,
             removals: manifest.removals,
             indexes: None,
@@ -289,7 +290,7 @@ impl LsmTable {
             });
         }
         let level0 = state.sstables.level0();
-        if level0.len() < options.level0_max {
+        if state.level0_backlog() < options.level0_max {
             return Ok(());
         }
         // Corrupt SSTables do not count: they need a scrub, and compaction cannot remove them.
@@ -327,6 +328,7 @@ impl LsmTable {
         let mut state = LsmState::clone(&self.state.load());
         let is_changed = state.dropped_columns[..] != options.dropped_columns[..];
         state.dropped_columns = options.dropped_columns[..].into();
+        state.windows = options.compaction.window().map(|window| WindowCounts::new(window, &state.sstables));
         self.state.store(Arc::new(state));
         drop(gate);
         if let Some(observer) = observer.filter(|_| is_changed) {
@@ -471,6 +473,7 @@ impl LsmTable {
             }
             let mut state = LsmState::clone(&self.state.load());
             (state.sstables, state.removals) = (SstLevels::new(sstables), manifest.removals);
+            state.windows = state.windows.map(|counts| WindowCounts::new(counts.window, &state.sstables));
             let keep = |f: &FrozenMemtable| {
                 edit.flushed.is_none_or(|done| !Arc::ptr_eq(&f.memtable, &done.memtable))
             };
@@ -558,10 +561,11 @@ impl LsmTable {
         outputs: &[u64],
         rule: Option<&PurgeRule>,
     ) {
+        let has_windows = self.strategy().window().is_some();
         let mut purged = self.purged.lock();
         purged.retain(|sequence, _| sstables.iter().any(|(_, s)| s.sequence() == *sequence));
         for (_, sstable) in sstables.iter().filter(|(_, s)| outputs.contains(&s.sequence())) {
-            if let Some(at) = rule.and_then(|rule| rule.latest_horizon(sstable.tokens())) {
+            if let Some(at) = rule.and_then(|rule| rule.sstable_horizon(sstable.tokens(), has_windows)) {
                 purged.insert(sstable.sequence(), at);
             }
         }

@@ -143,6 +143,11 @@ impl SstStatistics {
         Ok(view.written_max)
     }
 
+    /// Returns whether every entry was written, and is deleted or expired, before `horizon`.
+    pub(crate) fn is_dead_before(&self, horizon: Micros) -> bool {
+        self.dead_or_expiring == self.entries && self.dead_at_max.max(self.written_max) < horizon
+    }
+
     /// Returns the fields in the order in which they are stored.
     fn fields(&mut self) -> [&mut u64; FIELDS] {
         [

@@ -1,6 +1,6 @@
 //! Crash tests: power fails at every file system operation of scripted workloads, and again during recovery.
 
-use crate::support::{EngineDriver, tiny};
+use crate::support::{EngineDriver, time_windows, tiny};
 use dunlin_storage::{EngineError, MaintenanceLane};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::FsFault;
@@ -58,6 +58,9 @@ fn workload_with_full_disk(driver: &mut EngineDriver) -> Result<(), EngineError>
 /// the data. Returns `false` if the workload finished before `stop`.
 fn crash_at(seed: u64, stop: u64, power: bool, workload: CrashWorkload) -> bool {
     let mut driver = EngineDriver::new(seed, tiny());
+    if seed == 4 {
+        driver.strategy = time_windows(50);
+    }
     driver.fs.fail_at(stop, FsFault::Stop);
     let ended = match driver.start() {
         Ok(()) => workload(&mut driver).is_ok(),

@@ -1,6 +1,8 @@
 //! Tests that deleted and expired data of an idle table is removed from disk without a manual compaction.
 
-use crate::support::{EngineDriver, EngineTestRng, TABLES, all, key, latest, table_options, tiny};
+use crate::support::{
+    EngineDriver, EngineTestRng, TABLES, all, key, latest, table_options, time_windows, tiny,
+};
 use dunlin_storage::{MaintenanceLane, PurgeRule, TableOptions};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_types::record::row::{Row, RowCell};
@@ -174,7 +176,7 @@ fn deleted_cells_are_freed() {
 
 #[test]
 fn expired_value_is_freed_without_resurrecting_overwritten_value() {
-    for strategy in [Compaction::Leveled, Compaction::Tiered] {
+    for strategy in [Compaction::Leveled, Compaction::Tiered, time_windows(10)] {
         let driver = start(strategy);
         write_all(&driver, |_| latest(value(10, None, Some("old".into()))));
         flush_and_compact(&driver);

@@ -20,3 +20,4 @@ mod support;
 mod tables;
 mod updates;
 mod visibility;
+mod windows;

@@ -1,12 +1,15 @@
 //! Random histories of all engine operations, checked against the model.
 
-use crate::support::{EngineDriver, TABLES, tiny};
+use crate::support::{EngineDriver, TABLES, time_windows, tiny};
 use dunlin_storage::MaintenanceLane;
 use dunlin_testkit::engine::EngineExt;
 use dunlin_types::{Token, TokenRange};
 
 fn run(seed: u64) {
     let mut driver = EngineDriver::new(seed, tiny());
+    if seed % 5 == 4 {
+        driver.strategy = time_windows(20);
+    }
     driver.start().expect("open");
     for _ in 0..250 {
         let what = driver.rng.below(104);

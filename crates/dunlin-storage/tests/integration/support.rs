@@ -8,7 +8,7 @@ use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{LwwRecord, SiblingSet};
-use dunlin_types::schema::{Compaction, Compression};
+use dunlin_types::schema::{Compaction, Compression, TimeWindow};
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, Key, KeyRef, Micros, Record, RecordValue, ScannedRecord,
     TableId, Token, TokenRange,
@@ -60,6 +60,11 @@ pub fn table_options(table: TableId) -> TableOptions {
         definition: format!("t{:x}", table.0),
         dropped_columns: Vec::new(),
     }
+}
+
+/// Returns time-window compaction with windows of `ticks` timestamps.
+pub fn time_windows(ticks: u64) -> Compaction {
+    Compaction::TimeWindow(TimeWindow { seconds: 1, ticks_per_second: ticks })
 }
 
 /// Returns options so small that a few dozen writes fill a block, a memtable and a log segment.

@@ -7,7 +7,7 @@ use crate::ids::TableId;
 use crate::key::{Key, KeyLengthError};
 use crate::limits::TYPE_SIZE_MAX;
 use crate::partition::key;
-use crate::time::Micros;
+use crate::time::{Hlc, Micros};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -72,6 +72,9 @@ pub enum Compaction {
     /// Size-tiered compaction: merges SSTables of similar size. Has lower write amplification and suits
     /// write-heavy tables.
     Tiered,
+    /// Time-window compaction: merges only SSTables that were written in the same period, so that they expire whole.
+    /// Suits time series with a TTL.
+    TimeWindow(TimeWindow),
 }
 
 impl Compaction {
@@ -80,7 +83,32 @@ impl Compaction {
         match self {
             Compaction::Leveled => "leveled",
             Compaction::Tiered => "tiered",
+            Compaction::TimeWindow(_) => "time_window",
         }
+    }
+
+    /// Returns the window of time-window compaction.
+    pub fn window(self) -> Option<TimeWindow> {
+        if let Compaction::TimeWindow(window) = self { Some(window) } else { None }
+    }
+}
+
+/// Length of the periods into which time-window compaction divides write timestamps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TimeWindow {
+    /// Length of a window, in seconds.
+    pub seconds: u64,
+    /// Resolution of the table's timestamps; a million unless clients supply them in another unit.
+    pub ticks_per_second: u64,
+}
+
+impl TimeWindow {
+    /// The default: one day, with timestamps in microseconds.
+    pub const DAY: TimeWindow = TimeWindow { seconds: 86_400, ticks_per_second: 1_000_000 };
+
+    /// Returns the number of the window that contains a timestamp.
+    pub fn index(self, written: Hlc) -> u64 {
+        written.0 / self.seconds.saturating_mul(self.ticks_per_second).max(1)
     }
 }
 

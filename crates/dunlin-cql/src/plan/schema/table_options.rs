@@ -8,12 +8,12 @@ use crate::error::{PlanResult, invalid};
 use crate::limits::TTL_S_MAX;
 use crate::schema::describe::{COMPACTION_PACKAGE, COMPRESSION_PACKAGE, cassandra_options, implied_options};
 use crate::syntax::statement::{OptionValue, WithOption};
-use dunlin_types::schema::{Compaction, Compression, ConflictMode, KeptOption, TableDef};
+use dunlin_types::schema::{Compaction, Compression, ConflictMode, KeptOption, TableDef, TimeWindow};
 
 /// Options that are accepted although [`implied_options`] does not list them.
 const OTHER_OPTIONS: [&str; 5] =
     ["conflicts", "dclocal_read_repair_chance", "id", "read_repair_chance", "storage_layout"];
-const COMPACTION: &str = "compaction must be 'leveled', 'tiered' or a map whose 'class' is \
+const COMPACTION: &str = "compaction must be 'leveled', 'tiered', 'time_window' or a map whose 'class' is \
      LeveledCompactionStrategy, SizeTieredCompactionStrategy, TimeWindowCompactionStrategy or \
      UnifiedCompactionStrategy";
 const COMPRESSION: &str = "compression must be 'lz4', 'zstd', 'none', {'enabled': false} or a map whose \
@@ -43,7 +43,7 @@ const STRATEGIES: [(&str, Compaction, &[&str]); 4] = [
     ("SizeTieredCompactionStrategy", Compaction::Tiered, &["bucket_high", "bucket_low"]),
     (
         "TimeWindowCompactionStrategy",
-        Compaction::Tiered,
+        Compaction::TimeWindow(TimeWindow::DAY),
         &[
             "bucket_high",
             "bucket_low",
@@ -70,6 +70,11 @@ const STRATEGIES: [(&str, Compaction, &[&str]); 4] = [
         ],
     ),
 ];
+/// Values of `compaction_window_unit`, with their lengths in seconds. Cassandra does not have the first.
+const WINDOW_UNITS: [(&str, u64); 4] = [("SECONDS", 1), ("MINUTES", 60), ("HOURS", 3_600), ("DAYS", 86_400)];
+/// Values of `timestamp_resolution`, with their ticks per second.
+const RESOLUTIONS: [(&str, u64); 4] =
+    [("SECONDS", 1), ("MILLISECONDS", 1_000), ("MICROSECONDS", 1_000_000), ("NANOSECONDS", 1_000_000_000)];
 const COMPRESSION_OPTIONS: [&str; 6] = [
     "class",
     "chunk_length_in_kb",
@@ -147,7 +152,8 @@ fn set_option(
         "gc_grace_seconds" => def.gc_grace_s = number(name, value, 0..=i32::MAX)?.cast_unsigned(),
         "compaction" if is_map => return set_compaction(def, with::map(name, value)?).map(Some),
         "compaction" => {
-            let strategies = [Compaction::Leveled, Compaction::Tiered];
+            let strategies =
+                [Compaction::Leveled, Compaction::Tiered, Compaction::TimeWindow(TimeWindow::DAY)];
             def.compaction = choice(strategies, Compaction::name, &scalar(name, value)?, COMPACTION)?;
         }
         "compression" if is_map => return set_compression(def, with::map(name, value)?),
@@ -232,14 +238,29 @@ fn complete(
 fn set_compaction(def: &mut TableDef, mut options: SubOptions) -> PlanResult<KeptOption> {
     let found = STRATEGIES.into_iter().find(|(class, ..)| *class == with::class(&options));
     let (class, strategy, own) = found.ok_or_else(|| config(COMPACTION))?;
-    def.compaction = strategy;
     options.insert("class".to_owned(), format!("{COMPACTION_PACKAGE}.{class}"));
     let thresholds = [("min_threshold", "4"), ("max_threshold", "32")];
     let options = complete("compaction", options, &[&COMMON_COMPACTION[..], own].concat(), &thresholds)?;
     options.iter().try_for_each(|(key, value)| check_compaction_value(key, value))?;
+    def.compaction =
+        strategy.window().map_or(strategy, |default| Compaction::TimeWindow(time_window(&options, default)));
     match thresholds.map(|(key, _)| options[key].parse::<u32>()) {
         [Ok(min), Ok(max)] if (2..=max).contains(&min) => Ok(KeptOption::Map(options)),
         _ => Err(config("min_threshold of compaction must be a number from 2 to max_threshold")),
+    }
+}
+
+/// Returns the window that validated sub-options describe.
+fn time_window(options: &SubOptions, default: TimeWindow) -> TimeWindow {
+    let factor = |key: &str, units: &[(&str, u64)]| {
+        let given = options.get(key)?;
+        units.iter().find(|(name, _)| *name == given.as_str()).map(|(_, factor)| *factor)
+    };
+    let size = options.get("compaction_window_size").and_then(|size| size.parse::<u64>().ok()).unwrap_or(1);
+    TimeWindow {
+        seconds: size
+            .saturating_mul(factor("compaction_window_unit", &WINDOW_UNITS).unwrap_or(default.seconds)),
+        ticks_per_second: factor("timestamp_resolution", &RESOLUTIONS).unwrap_or(default.ticks_per_second),
     }
 }
 
@@ -256,8 +277,8 @@ fn check_compaction_value(key: &str, value: &str) -> PlanResult<()> {
         "enabled" | "log_all" | "unchecked_tombstone_compaction" => {
             one_of(&value.to_ascii_lowercase(), &["true", "false"])
         }
-        "compaction_window_unit" => one_of(value, &["MINUTES", "HOURS", "DAYS"]),
-        "timestamp_resolution" => one_of(value, &["SECONDS", "MILLISECONDS", "MICROSECONDS", "NANOSECONDS"]),
+        "compaction_window_unit" => one_of(value, &WINDOW_UNITS.map(|(name, _)| name)),
+        "timestamp_resolution" => one_of(value, &RESOLUTIONS.map(|(name, _)| name)),
         _ => return Ok(()),
     };
     if is_valid { Ok(()) } else { Err(config(format!("{key} of compaction must be {expected}"))) }

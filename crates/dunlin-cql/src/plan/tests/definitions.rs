@@ -5,7 +5,7 @@ use crate::operation::{Operation, SchemaChange};
 use crate::schema::describe;
 use crate::{SessionState, parse, plan};
 use dunlin_types::ErrorCode::{self, Config, Invalid, Syntax};
-use dunlin_types::schema::{Compaction, Compression, ConflictMode, TableDef};
+use dunlin_types::schema::{Compression, ConflictMode, TableDef};
 use dunlin_types::{HostId, Micros};
 
 /// Returns the table that the statements create and then alter.
@@ -123,10 +123,19 @@ fn column_ids_are_never_reused_and_survive_the_stored_definition() {
 #[test]
 fn cassandras_options_take_effect_or_are_kept() {
     let alter = "ALTER TABLE t WITH gc_grace_seconds = '60' AND bloom_filter_fp_chance = 0.1 AND comment = 5 \
-         AND compaction = {'class': 'TimeWindowCompactionStrategy', 'compaction_window_size': 1} \
+         AND compaction = {'class': 'TimeWindowCompactionStrategy', 'compaction_window_size': 2} \
          AND compression = {'class': 'DeflateCompressor'} AND speculative_retry = 'MIN(5ms, 95PERCENTILE)'";
     let def = table_after(&[PLAIN, alter]).unwrap();
-    assert_eq!((def.compaction, def.compression), (Compaction::Tiered, Compression::Zstd));
+    let window =
+        |def: &TableDef| def.compaction.window().map(|window| (window.seconds, window.ticks_per_second));
+    assert_eq!((window(&def), def.compression), (Some((172_800, 1_000_000)), Compression::Zstd));
+    let hours = "{'class': 'TimeWindowCompactionStrategy', 'compaction_window_unit': 'HOURS', \
+         'timestamp_resolution': 'MILLISECONDS'}";
+    for (value, expected) in [(hours, (3_600, 1_000)), ("'time_window'", (86_400, 1_000_000))] {
+        let def = table_after(&[PLAIN, alter, &format!("ALTER TABLE t WITH compaction = {value}")]).unwrap();
+        assert_eq!(window(&def), Some(expected));
+        assert_eq!(table_after(&[&describe::table(&def)]), Ok(def));
+    }
     assert_eq!((def.gc_grace_s, &*def.speculative_retry), (60, "95p"));
     for text in [describe::table(&def), describe::cassandra_table(&def)] {
         assert!(text.contains("TimeWindow") && text.contains("fp_chance = 0.1"), "{text}");
