@@ -47,17 +47,24 @@ pub(crate) trait Cursor: Send {
     }
 }
 
-/// Concatenation of the cursors of disjoint SSTables in token order, of which only one is open at a time.
+/// Concatenation of the cursors of disjoint SSTables in key order, of which only one is open at a time.
 pub(crate) struct ConcatCursor<I: Iterator, F> {
     rest: I,
     open: Option<I::Item>,
     on_end: F,
+    /// Prefix of the keys that are read. Each cursor ends at its first key without it.
+    prefix: KeyBuffer,
 }
 
 impl<I: Iterator, F: FnMut(I::Item)> ConcatCursor<I, F> {
     /// Creates a cursor that passes each of `cursors` to `on_end` once it is exhausted.
     pub(crate) fn new(cursors: I, on_end: F) -> Self {
-        ConcatCursor { rest: cursors, open: None, on_end }
+        ConcatCursor { rest: cursors, open: None, on_end, prefix: KeyBuffer::new() }
+    }
+
+    /// Ends each of the cursors at its first key that does not start with `prefix`.
+    pub(crate) fn within(self, prefix: KeyBuffer) -> Self {
+        ConcatCursor { prefix, ..self }
     }
 
     fn opened(&self) -> &I::Item {
@@ -70,6 +77,7 @@ impl<I: Iterator<Item: Cursor> + Send, F: FnMut(I::Item) + Send> Cursor for Conc
         loop {
             if let Some(open) = &mut self.open
                 && open.advance()?
+                && (self.prefix.is_empty() || open.key().starts_with(&self.prefix))
             {
                 return Ok(true);
             }

@@ -26,6 +26,7 @@ use crate::options::ReadMode;
 use crate::range_filter::RangeFilter;
 use crate::sstable::{FilterHash, SsTable};
 use bytes::Bytes;
+use dunlin_types::partition::key::is_row;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::trim::trim_dropped;
 use dunlin_types::schema::ColumnId;
@@ -139,8 +140,10 @@ fn is_needed(
     let hash = FilterHash::new(token);
     let mode = ReadMode::Background;
     // The filter is by token, so it says little about one row of a partition.
-    let may_have_key = |s: &SsTable| {
-        (!is_exact && split_member(key).is_none()) || s.get_with(token, key, mode, |_| ()) != Ok(None)
+    let may_have_key = |s: &SsTable| match split_member(key) {
+        None if !is_exact => true,
+        Some((_, suffix)) if is_row(suffix) && !s.statistics().may_have_rows(suffix, suffix) => false,
+        _ => s.get_with(token, key, mode, |_| ()) != Ok(None),
     };
     let mut others = state
         .sstables

@@ -8,7 +8,7 @@ use super::Engine;
 use super::merged_record::MergedRecord;
 use super::partition_head::{PartitionHead, WantedRows};
 use super::state::LsmState;
-use crate::cursor::{ANY_TIME, Cursor, Direction, SeekPosition};
+use crate::cursor::{ANY_TIME, ConcatCursor, Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
 use crate::members::{is_prefix, member_key};
@@ -18,11 +18,15 @@ use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
 use crate::sstable::{SsTable, SstCursor};
 use crate::{EngineRead, LogPosition};
 use bytes::Bytes;
+use dunlin_types::partition::key::ROW;
 use dunlin_types::partition::{Cut, KeyRange, Slice};
 use dunlin_types::record::BundleWriter;
 use dunlin_types::{KeyRef, Token};
 use smallvec::SmallVec;
 use std::sync::Arc;
+
+/// Number of SSTables up to which a slice opens all at once.
+const UNCHAINED_SSTABLES_MAX: usize = 4;
 
 impl Engine {
     /// Reads a slice of the partition with the prefix `at`. The result is an encoded bundle, unless that would be
@@ -52,10 +56,13 @@ fn read(
     tombstone_bytes: usize,
     mode: ReadMode,
 ) -> Result<(Option<Bytes>, LogPosition), EngineError> {
-    let sstables: SmallVec<[&Arc<SsTable>; 16]> = state.sstables.to_search(token, mode).collect();
+    let mut sstables: SmallVec<[&Arc<SsTable>; 16]> = state.sstables.to_search(token, mode).collect();
     let mut head =
         PartitionHead::new(token, prefix, WantedRows::Slice(slice, tombstone_bytes)).with_statics();
     sstables.iter().try_for_each(|sstable| head.add_sstable(sstable, mode))?;
+    if let Some((first, last)) = slice.ranges.first().zip(slice.ranges.last()) {
+        sstables.retain(|sstable| sstable.statistics().may_have_rows(&first.start, &last.end));
+    }
     let mut out = BundleWriter::new(slice.reversed);
     let (mut rows, copied) = state.with_memtable_entries(token, |memtables| {
         memtables.iter().try_for_each(|entries| head.add_memtable(entries))?;
@@ -71,6 +78,26 @@ fn read(
     rows.read_sstables(copied, &sstables, mode, &mut out)?;
     let is_empty = out.is_empty() && rows.cut.is_none();
     Ok(((!is_empty).then(|| out.finish(rows.cut.as_ref())), rows.position))
+}
+
+/// Arranges SSTables in sequences in which all rows of one are read before those of the next. A slice with a limit
+/// then opens only the first few, such as the latest windows of a time series.
+fn chains(sstables: &[&Arc<SsTable>], direction: Direction) -> Vec<Vec<Arc<SsTable>>> {
+    let bounds = |sstable: &SsTable| {
+        let (min, max) = (sstable.statistics().row_min, sstable.statistics().row_max);
+        if direction == Direction::Ascending { (min, max) } else { (!max, !min) }
+    };
+    let mut sorted: Vec<Arc<SsTable>> = sstables.iter().copied().cloned().collect();
+    sorted.sort_by_key(|sstable| bounds(sstable));
+    let mut chains: Vec<Vec<Arc<SsTable>>> = Vec::new();
+    for sstable in sorted {
+        let (start, _) = bounds(&sstable);
+        match chains.iter().position(|chain| chain.last().is_some_and(|last| bounds(last).1 < start)) {
+            Some(at) => chains[at].push(sstable),
+            None => chains.push(vec![sstable]),
+        }
+    }
+    chains
 }
 
 /// Rows from the memtables that remain to be merged with those of the SSTables.
@@ -147,7 +174,19 @@ impl<'a> RowReader<'a> {
                 let open = |sstable: &&Arc<SsTable>| -> Box<dyn Cursor> {
                     Box::new(SstCursor::within_token(Arc::clone(sstable), from.clone(), direction, mode))
                 };
-                let cursors = sstables.iter().map(open).chain([Box::new(batch) as Box<dyn Cursor>]);
+                let open_chain = |chain: Vec<Arc<SsTable>>| -> Box<dyn Cursor> {
+                    let from = from.clone();
+                    let cursors = chain
+                        .into_iter()
+                        .map(move |s| SstCursor::within_token(s, from.clone(), direction, mode));
+                    Box::new(ConcatCursor::new(cursors, drop).within(member_key(prefix, &[ROW])))
+                };
+                let (single, chained) = match sstables.len() <= UNCHAINED_SSTABLES_MAX {
+                    true => (sstables, Vec::new()),
+                    false => (&sstables[..0], chains(sstables, direction)),
+                };
+                let cursors = single.iter().map(open).chain(chained.into_iter().map(open_chain));
+                let cursors = cursors.chain([Box::new(batch) as Box<dyn Cursor>]);
                 let cursor = MergingCursor::with_direction(cursors, direction)?;
                 self.visit(cursor, |key, row| out.push(&key[prefix.len()..], row))?;
             }

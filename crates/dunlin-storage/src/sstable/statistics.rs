@@ -4,7 +4,7 @@ use crate::LogPosition;
 use crate::checksum::{u32_at, u64_at};
 use crate::error::EngineError;
 use crate::members::split_member;
-use dunlin_types::partition::key::STATICS;
+use dunlin_types::partition::key::{ROW, STATICS};
 use dunlin_types::record::raw::{RecordView, floor_max};
 use dunlin_types::{Hlc, Micros, Record, Token};
 
@@ -47,9 +47,27 @@ pub(crate) struct SstStatistics {
     pub(crate) changed_max: LogPosition,
     /// Highest floor of a folded collection.
     pub(crate) floor_max: Hlc,
+    /// Least [`row_order`] of the keys that have the form of a row's.
+    pub(crate) row_min: u64,
+    /// Greatest [`row_order`] of those keys.
+    pub(crate) row_max: u64,
 }
 
-const FIELDS: usize = 19;
+/// Returns a number that does not decrease with the suffix of a row, or with a bound of rows: the first eight bytes
+/// of the clustering values.
+fn row_order(suffix: &[u8]) -> u64 {
+    match suffix {
+        [ROW, values @ ..] => {
+            let (mut bytes, length) = ([0; 8], values.len().min(8));
+            bytes[..length].copy_from_slice(&values[..length]);
+            u64::from_be_bytes(bytes)
+        }
+        [] | [..ROW, ..] => 0,
+        _ => u64::MAX,
+    }
+}
+
+const FIELDS: usize = 21;
 /// Size of the encoded statistics in the footer.
 pub(crate) const STATISTICS_BYTES: usize = 4 + FIELDS * 8;
 
@@ -78,6 +96,8 @@ impl SstStatistics {
             collection_bytes_max: 0,
             changed_max: LogPosition(0),
             floor_max: zero,
+            row_min: u64::MAX,
+            row_max: 0,
         }
     }
 
@@ -95,6 +115,8 @@ impl SstStatistics {
             static_rows: u64::MAX,
             lww_rows: u64::MAX,
             changed_max: LogPosition(u64::MAX),
+            row_min: 0,
+            row_max: u64::MAX,
             ..SstStatistics::new()
         }
     }
@@ -132,7 +154,14 @@ impl SstStatistics {
             self.dead_at_max = self.dead_at_max.max(at);
         }
         self.range_tombstones += u64::from(Record::is_range_tombstones(record));
-        self.static_rows += u64::from(matches!(split_member(key), Some((_, [STATICS]))));
+        match split_member(key) {
+            Some((_, [STATICS])) => self.static_rows += 1,
+            Some((_, suffix @ [ROW, ..])) => {
+                let order = row_order(suffix);
+                (self.row_min, self.row_max) = (self.row_min.min(order), self.row_max.max(order));
+            }
+            _ => {}
+        }
         self.lww_rows += u64::from(record.first() == Some(&Record::LATEST) && !view.is_single_cell);
         if view.has_elements {
             self.collection_bytes_max = self.collection_bytes_max.max(record.len() as u64);
@@ -141,6 +170,11 @@ impl SstStatistics {
             self.floor_max = self.floor_max.max(floor_max(record).unwrap_or_default());
         }
         Ok(view.written_max)
+    }
+
+    /// Returns `false` only if no row has a suffix from `first` to `last`, inclusive.
+    pub(crate) fn may_have_rows(&self, first: &[u8], last: &[u8]) -> bool {
+        self.row_min.max(row_order(first)) <= self.row_max.min(row_order(last))
     }
 
     /// Returns whether every entry was written, and is deleted or expired, before `horizon`.
@@ -170,6 +204,8 @@ impl SstStatistics {
             &mut self.collection_bytes_max,
             &mut self.changed_max.0,
             &mut self.floor_max.0,
+            &mut self.row_min,
+            &mut self.row_max,
         ]
     }
 

@@ -1,5 +1,6 @@
 //! Tests of partitions with many rows: slices, bundles and range tombstones.
 
+mod bounds;
 mod bundles;
 mod changes;
 mod deletion;
