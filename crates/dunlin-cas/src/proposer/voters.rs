@@ -98,7 +98,7 @@ impl PartitionVoters {
             level.is_local() || target.needs.iter().all(|need| 2 * need.required > need.members.count_ones()),
             "invariant P3: any two quorums of a layout intersect"
         );
-        let members = target.needs.iter().fold(0, |all: Mask, need| all | need.members);
+        let members = target.counted();
         Ok(PartitionVoters { members, target, partition, key, scope, register, receipts })
     }
 

@@ -131,9 +131,19 @@ impl RequestTarget {
     }
 
     /// Returns the replicas that count towards the consistency level.
+    pub fn counted(&self) -> Mask {
+        self.needs.iter().fold(0, |all: Mask, need| all | need.members)
+    }
+
+    /// Returns the host ids of the [counted](Self::counted) replicas.
     pub fn counted_hosts(&self) -> impl Iterator<Item = HostId> {
-        let counted = self.needs.iter().fold(0, |all: Mask, need| all | need.members);
-        self.hosts(counted)
+        self.hosts(self.counted())
+    }
+
+    /// Returns the replicas that a read may query or repair. At a local level, it stays in its data centre.
+    #[inline]
+    pub(crate) fn readable(&self) -> Mask {
+        if self.view.has_far_peers && self.level.is_local() { self.counted() } else { self.replicas.all() }
     }
 
     /// Returns the host ids of the replicas in a bit set.
@@ -147,8 +157,9 @@ impl RequestTarget {
         others.filter_map(|host| self.view.peers.get(&host).map(|peer| &**peer))
     }
 
-    /// Returns the live replicas in the order in which they are read. Preference goes to owners in the ring layout
-    /// that serves reads, then responsive replicas, then this node, then the local data centre and the lowest latency.
+    /// Returns the live, readable replicas in the order in which they are read. Preference goes to owners in the ring
+    /// layout that serves reads, then responsive replicas, then this node, then the local data centre and the lowest
+    /// latency.
     pub(crate) fn read_order(&self, core: &ReplicationCore, now: MonoTime) -> SmallVec<[usize; 6]> {
         let RequestTarget { view, replicas, .. } = self;
         let me = core.me();
@@ -158,6 +169,10 @@ impl RequestTarget {
             let (is_far, latency) = view.distance(host);
             (replicas.read_mask() & 1 << index == 0, is_silent, host != me, is_far, latency)
         });
+        if view.has_far_peers {
+            let readable = self.readable();
+            order.retain(|index| readable & 1 << *index != 0);
+        }
         if core.runtime.buggify("read_order_reversed") {
             order.reverse();
         }

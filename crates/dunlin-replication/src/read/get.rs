@@ -362,8 +362,14 @@ impl<'a> ReadExecutor<'a> {
             return Ok(record);
         }
         // A digest does not show which versions a replica has, so fetch the full records.
-        self.query_full(self.fanout.responses.uncalled() | self.tracker.digest_only());
-        let mut timer = self.core.runtime.sleep(self.core.remaining(self.fanout.deadline));
+        self.query_full(
+            (self.fanout.responses.uncalled() & self.target.readable()) | self.tracker.digest_only(),
+        );
+        // At a local level, the other data centres are queried only if this one lacks the versions or is slow.
+        let mut far = self.fanout.responses.uncalled() & !self.target.readable();
+        let left = self.core.remaining(self.fanout.deadline);
+        let delay = if far == 0 { left } else { self.core.config.speculative_after.min(left / 2) };
+        let mut timer = self.core.runtime.sleep(delay);
         loop {
             match self.tracker.merged() {
                 Ok(merged) if covers(&merged) && self.tracker.digest_only() == 0 => {
@@ -376,10 +382,14 @@ impl<'a> ReadExecutor<'a> {
                 }
             }
             self.keep_replies()?;
-            let Event::Response(response) = self.fanout.next_or(&mut timer).await else {
-                return Err(self.failure(FailureCause::ContextNotCovered));
-            };
-            self.handle_response(response);
+            match self.fanout.next_or(&mut timer).await {
+                Event::Response(response) => self.handle_response(response),
+                _ if far == 0 => return Err(self.failure(FailureCause::ContextNotCovered)),
+                Event::Idle | Event::Timer => {
+                    self.query_full(std::mem::take(&mut far));
+                    timer = self.core.runtime.sleep(self.core.remaining(self.fanout.deadline));
+                }
+            }
         }
     }
 

@@ -139,7 +139,7 @@ impl<'a> ReadRepair<'a> {
             }
             // After a failure or a delay, send the record to all remaining live replicas: any of them can
             // complete the quorum.
-            let others = fanout.responses.uncalled() & self.target.replicas.alive;
+            let others = fanout.responses.uncalled() & self.target.replicas.alive & self.target.readable();
             if others != 0
                 && let Some(whole) = record.missing_from(None)
             {

@@ -108,6 +108,8 @@ pub struct View {
     pub not_serving: BTreeMap<HostId, NotReadyReason>,
     /// Every node that is a member of an active ring layout.
     pub peers: BTreeMap<HostId, Arc<PeerNode>>,
+    /// Whether one of `peers` is in another data centre than this node.
+    pub has_far_peers: bool,
     /// Highest protocol [`REVISION`] that all members support.
     pub revision: u32,
     /// Members that an operator is removing, but that no layout can exclude until the current change is complete.
@@ -168,6 +170,7 @@ impl View {
         }
         // A changed setting takes effect with the layout that has it.
         let data_center = peers.get(&me).map_or(data_center, |peer| peer.data_center.clone());
+        let has_far_peers = peers.values().any(|peer| peer.data_center != data_center);
         let mut keyspaces = BTreeMap::new();
         for def in schema.keyspaces() {
             let old = previous
@@ -186,6 +189,7 @@ impl View {
             alive,
             not_serving,
             peers,
+            has_far_peers,
             revision: REVISION,
             excused: BTreeSet::new(),
             keyspaces,

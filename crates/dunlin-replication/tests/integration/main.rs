@@ -5,6 +5,7 @@
 mod alter;
 mod batch_log;
 mod cold_records;
+mod data_centers;
 mod dedup;
 mod fold;
 mod get;
