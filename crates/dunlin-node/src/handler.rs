@@ -264,6 +264,9 @@ impl Dispatcher {
                 let reply = watch.serve(sender, *call, replica.check_serving().is_ok(), timeout).await?;
                 Ok(ReplicaResponse::Watch(Box::new(reply)))
             }),
+            ReplicaRequest::Relay(request) => {
+                boxed(replica.relay(*request, timeout, move |envelope| self.handle(envelope, timeout)))
+            }
             ReplicaRequest::Repair(request) => boxed(repair.serve(core, sender, request)),
             ReplicaRequest::Restore(request) => boxed(async move {
                 Ok(ReplicaResponse::Restore(restore::serve(core, store, *request).await.map(Box::new)))

@@ -72,6 +72,10 @@ pub struct RequestStats {
     pub writes: AtomicU64,
     /// Writes to `siblings` tables that were forwarded to a replica.
     pub forwarded_writes: AtomicU64,
+    /// Writes and batches of hints that were sent to a relay in another data centre.
+    pub relayed_writes: AtomicU64,
+    /// Those of them that the relay rejected, or did not respond to in time.
+    pub relay_failures: AtomicU64,
     /// Requests rejected or retried because of a ring layout mismatch.
     pub stale_layouts: AtomicU64,
     /// Requests that failed with UNAVAILABLE.

@@ -4,7 +4,7 @@
 //! other data (`docs/decisions/paxos.md`).
 
 use crate::core::ReplicationCore;
-use crate::message::paxos::{PaxosRequest, PaxosResponse};
+use crate::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse};
 use crate::message::repair::RepairRequest;
 use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::quorum::calls::{Call, CallResult, Measures};
@@ -28,6 +28,10 @@ impl Call for PaxosRequest {
 
     fn decode(response: ReplicaResponse) -> Option<PaxosResponse> {
         if let ReplicaResponse::Paxos(response) = response { Some(*response) } else { None }
+    }
+
+    fn is_relayed(&self) -> bool {
+        matches!(&self.action, PaxosAction::Accept { proposal, .. } if proposal.summary().has_changes())
     }
 }
 

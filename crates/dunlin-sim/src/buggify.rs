@@ -3,7 +3,7 @@
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 31] = [
+pub const BUGGIFY_POINTS: [&str; 33] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -32,6 +32,10 @@ pub const BUGGIFY_POINTS: [&str; 31] = [
     "read_early_speculation",
     // Reverses the order in which replicas are read.
     "read_order_reversed",
+    // Calls the other replicas of a data centre while their relay is still working.
+    "relay_early_failover",
+    // Has a relay respond without waiting for the other replicas.
+    "relay_no_wait",
     // Limits a step of a scan to three records.
     "scan_short_step",
     // Merges a step of a scan on the coordinator without comparing digests first.

@@ -116,6 +116,10 @@ impl ReplicaHandler {
     pub fn dispatch(&self, envelope: Envelope, timeout: Duration) -> BoxFuture<'_, ReplicaResponse> {
         use ReplicaRequest::{Paxos, Propose, Repair, Watch};
         Box::pin(async move {
+            if let ReplicaRequest::Relay(request) = envelope.request {
+                let relayed = self.replica.relay(*request, timeout, |inner| self.dispatch(inner, timeout));
+                return relayed.await.unwrap_or_else(ReplicaResponse::Rejected);
+            }
             self.replica.resolve_tables(&envelope, timeout).await;
             if !matches!(envelope.request, Paxos(_) | Propose(_) | Repair(_) | Watch(_)) {
                 return self.replica.finish(self.replica.start(envelope, timeout)).await;

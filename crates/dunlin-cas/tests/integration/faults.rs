@@ -7,6 +7,7 @@ use dunlin_ranges::RangeEvent;
 use dunlin_repair::streaming::handover::losses;
 use dunlin_repair::streaming::transfer::gains;
 use dunlin_replication::coordinator::PutRequest;
+use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_testcluster::wide_table::set;
 use dunlin_testcluster::{RequestTestCluster, host, key, member, member_in};
@@ -207,9 +208,22 @@ fn local_serial_does_not_wait_for_the_other_data_centre() {
         let (serial, consistency) = (SerialConsistency::LocalSerial, Consistency::LocalQuorum);
         cluster.cas(0, CasRequest { serial, consistency, ..cluster.conditional(Insert(0)) }).await.unwrap();
         assert!(cluster.sim.now_ms() < 100);
-        cluster.pause(200).await;
+        cluster.pause(300).await;
         assert_eq!(cluster.stored_texts(3), ["1"]);
     });
+}
+
+#[test]
+fn proposals_with_changes_cross_to_another_data_centre_through_a_relay() {
+    let cluster =
+        CasCluster::new(RequestTestCluster::in_centers(&["a", "a", "b", "b"], 2), ConflictMode::Siblings);
+    cluster.sim.run(async {
+        cluster.cas(0, cluster.conditional(Insert(0))).await.unwrap();
+        cluster.pause(100).await;
+        (0..4).for_each(|node| assert_eq!(cluster.stored_texts(node), ["1"]));
+    });
+    let calls = cluster.net.calls.lock().unwrap();
+    assert!(calls.iter().any(|(_, sent)| matches!(sent.request, ReplicaRequest::Relay(_))));
 }
 
 #[test]

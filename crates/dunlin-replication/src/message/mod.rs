@@ -6,6 +6,7 @@
 pub mod hints;
 pub mod paxos;
 mod rejection;
+pub mod relay;
 pub mod repair;
 pub mod restore;
 pub mod rows;
@@ -86,6 +87,8 @@ pub enum ReplicaRequest {
     IndexStep(Box<scan::IndexStepRequest>),
     /// Reads from the node's snapshots.
     Restore(Box<restore::RestoreRequest>),
+    /// Has the replica execute a request and pass it on to others. If this is rejected, it has done neither.
+    Relay(Box<relay::RelayRequest>),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -317,6 +320,9 @@ pub enum ReplicaResponse {
     IndexStep(Box<scan::IndexStepReply>),
     /// Response to `Restore`, or an error message.
     Restore(Result<Box<restore::RestoreReply>, String>),
+    /// Response to `Relay`: the encoded response of the relay, and then that of each other replica. A replica
+    /// without one may or may not execute the request.
+    Relayed(Vec<Option<Bytes>>),
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the

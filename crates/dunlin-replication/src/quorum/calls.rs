@@ -32,6 +32,12 @@ pub trait Call {
     /// Returns the reply in a response; `None` if the response is of another kind or malformed.
     fn decode(response: ReplicaResponse) -> Option<Self::Reply>;
 
+    /// Returns whether the request is idempotent and carries records, so that it goes to another data centre through
+    /// a relay.
+    fn is_relayed(&self) -> bool {
+        false
+    }
+
     /// Starts the request on this node. Returns `None` if the caller does that itself.
     fn local(&self, _core: &Arc<ReplicationCore>) -> Option<Self::Local> {
         None
@@ -136,6 +142,15 @@ impl<C: Call> OutstandingCall<C> {
             Some(peer) => core.transport.call(peer.address, Lane::Request, body, deadline.since(now)),
             None => Box::pin(std::future::ready(Err(TransportError::Unreachable("not a member".into())))),
         };
+        OutstandingCall::new(tag, now, Execution::Remote(response))
+    }
+
+    /// Wraps a call that was sent through a relay.
+    pub fn relayed(
+        tag: usize,
+        now: MonoTime,
+        response: BoxFuture<'static, Result<Bytes, TransportError>>,
+    ) -> OutstandingCall<C> {
         OutstandingCall::new(tag, now, Execution::Remote(response))
     }
 

@@ -6,11 +6,13 @@
 
 use super::calls::{Call, CallResult, EndedCall, OutstandingCall, ReplicaCalls, ReplicaError};
 use super::failure::{Failure, FailureCause, RetryReasons};
-use super::levels::{Mask, indexes};
+use super::levels::{Mask, indexes, is_strong};
+use super::relay::{RelayKind, call_through_relay};
 use super::responses::Responses;
 use super::target::RequestTarget;
 use crate::core::ReplicationCore;
 use crate::view::View;
+use bytes::Bytes;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, MonoTime, ReplicaOutcome};
 use smallvec::SmallVec;
@@ -69,10 +71,14 @@ impl<'a, C: Call> Fanout<'a, C> {
         );
         let called = replicas & set.alive;
         let own_index = set.index_of(self.core.me()).filter(|own| called & 1 << own != 0);
-        let others = own_index.map_or(called, |own| called & !(1 << own));
+        let mut others = own_index.map_or(called, |own| called & !(1 << own));
         // The request is encoded once, and only if a replica is remote. The last one gets it without a clone.
         if others != 0 {
-            let bodies = repeat_n(call.encode(view), others.count_ones() as usize);
+            let body = call.encode(view);
+            if view.has_far_peers && call.is_relayed() {
+                others = self.send_through_relays(others, &body, now);
+            }
+            let bodies = repeat_n(body, others.count_ones() as usize);
             for (index, body) in indexes(others).zip(bodies) {
                 let to = (index, set.hosts[index]);
                 self.responses.record_call(index);
@@ -85,6 +91,27 @@ impl<'a, C: Call> Fanout<'a, C> {
         {
             self.add(index, local, now);
         }
+    }
+
+    /// Sends a request once to each other data centre that has several of `replicas`. Returns the remaining replicas.
+    #[inline(never)]
+    fn send_through_relays(&mut self, mut replicas: Mask, body: &Bytes, now: MonoTime) -> Mask {
+        let target = self.responses.target;
+        let view = &target.view;
+        let is_near = |host: HostId| view.is_alive(host) && view.far_center(host).is_none();
+        for group in view.far_groups(&target.replicas.hosts, replicas) {
+            let is_awaited =
+                group & target.counted() != 0 && (is_strong(target.level) || !target.is_met_by(is_near));
+            let kind = if is_awaited { RelayKind::Awaited } else { RelayKind::Background };
+            let hosts: SmallVec<[HostId; 3]> = target.hosts(group).collect();
+            let calls = call_through_relay(self.core, view, &hosts, (body.clone(), kind), self.deadline);
+            for (index, call) in indexes(group).zip(calls) {
+                self.responses.record_call(index);
+                self.calls.push(OutstandingCall::relayed(index, now, call));
+            }
+            replicas &= !group;
+        }
+        replicas
     }
 
     /// Adds work that was started in another way, and counts as the call to replica `index`.

@@ -5,6 +5,7 @@ pub mod checks;
 pub(crate) mod floor;
 pub mod local;
 pub mod observer;
+mod relay;
 pub mod store;
 
 use crate::coordinator::Coordinator;
@@ -260,6 +261,7 @@ impl Replica {
             | ReplicaRequest::Read(_)
             | ReplicaRequest::Paxos(_)
             | ReplicaRequest::Propose(_)
+            | ReplicaRequest::Relay(_)
             | ReplicaRequest::Watch(_)
             | ReplicaRequest::Restore(_)
             | ReplicaRequest::Repair(_) => Err(ReplicaRejection::Malformed),
@@ -468,6 +470,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         | ReplicaRequest::BatchLog(BatchLogRequest::Remove(_) | BatchLogRequest::CheckFold(_))
         | ReplicaRequest::Repair(_)
         | ReplicaRequest::Propose(_)
+        | ReplicaRequest::Relay(_)
         | ReplicaRequest::Ping
         | ReplicaRequest::TraceSession(_)
         | ReplicaRequest::Snapshot(_)

@@ -120,6 +120,7 @@ fn name_of(request: &ReplicaRequest) -> &'static str {
         },
         ReplicaRequest::Propose(_) => "Paxos request",
         ReplicaRequest::Watch(_) => "watch",
+        ReplicaRequest::Relay(_) => "relayed write",
         ReplicaRequest::Ping => "ping",
         _ => "call",
     }

@@ -15,7 +15,7 @@ pub(crate) mod replica_set;
 use arc_swap::{ArcSwap, Guard};
 
 use crate::message::{Envelope, REVISION, ReplicaRequest};
-use crate::quorum::levels::{CandidateReplicas, QuorumRequirements};
+use crate::quorum::levels::{CandidateReplicas, Mask, QuorumRequirements};
 use crate::quorum::speculative_retry::SpeculativeRetry;
 use crate::view::peer::PeerNode;
 pub use crate::view::replica_set::ReplicaSet;
@@ -284,6 +284,25 @@ impl View {
         peer.map_or((true, u64::MAX), |peer| {
             (peer.data_center != self.data_center, peer.health.latency.nanos())
         })
+    }
+
+    /// Returns the data centre of a member, unless it is this node's.
+    pub fn far_center(&self, host: HostId) -> Option<&str> {
+        self.peers.get(&host).map(|peer| peer.data_center.as_str()).filter(|name| *name != self.data_center)
+    }
+
+    /// Groups the replicas `among` of `hosts` by data centre. Returns the groups of two or more in other data centres.
+    pub(crate) fn far_groups(&self, hosts: &[HostId], among: Mask) -> SmallVec<[Mask; 2]> {
+        let mut groups: SmallVec<[(&str, Mask); 2]> = SmallVec::new();
+        for (index, host) in hosts.iter().enumerate() {
+            let replica: Mask = 1 << index;
+            let Some(center) = self.far_center(*host).filter(|_| among & replica != 0) else { continue };
+            match groups.iter().position(|(name, _)| *name == center) {
+                Some(at) => groups[at].1 |= replica,
+                None => groups.push((center, replica)),
+            }
+        }
+        groups.into_iter().map(|(_, group)| group).filter(|group| group.count_ones() > 1).collect()
     }
 
     /// Returns a node's name, or its host id if it is not a member.

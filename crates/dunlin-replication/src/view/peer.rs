@@ -108,6 +108,11 @@ impl PeerHealth {
         heard > 0 && now.since(MonoTime(heard)) < FRESH
     }
 
+    /// Returns whether the peer has responded after `at`.
+    pub(crate) fn has_responded_since(&self, at: MonoTime) -> bool {
+        self.last_response.load(Ordering::Relaxed) > at.0
+    }
+
     /// Returns whether the peer timed out and has not responded since.
     pub fn is_unresponsive(&self) -> bool {
         self.last_timeout.load(Ordering::Relaxed) > self.last_response.load(Ordering::Relaxed)

@@ -80,6 +80,10 @@ impl Call for MergeRequest {
         Some(Acknowledgement::Merged { superseded_by })
     }
 
+    fn is_relayed(&self) -> bool {
+        true
+    }
+
     /// A client's write is subject to limits and may be applied here already, so `replicate` starts that.
     fn local(&self, core: &Arc<ReplicationCore>) -> Option<PendingWrite> {
         (self.reason == MergeReason::Repair).then(|| match core.is_stale_copy(self) {

@@ -1,9 +1,16 @@
 //! Requests that cross between two data centres, or must not.
 
 use dunlin_replication::coordinator::GetRequest;
-use dunlin_testcluster::{RequestTestCluster, context, key, visible_values};
+use dunlin_replication::message::hints::{HintsPurpose, HintsRequest};
+use dunlin_replication::message::relay::RelayRequest;
+use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_testcluster::{RequestTestCluster, context, host, key, visible_values};
 use dunlin_testkit::network::LinkState;
-use dunlin_types::Consistency;
+use dunlin_types::error::WriteApplied;
+use dunlin_types::{Consistency, HostId};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// Returns a cluster in which every node is a replica. For node 0, nodes 3 to 5 are far, and it prefers 4 as a relay.
 fn two_centers() -> RequestTestCluster {
@@ -28,4 +35,122 @@ fn local_read_finds_the_write_of_its_context_in_another_data_center() {
             GetRequest { after: Some(context(written)), ..cluster.read(&key("k"), Consistency::LocalQuorum) };
         assert_eq!(visible_values(cluster.get(0, read).await.unwrap()), ["v"]);
     });
+}
+
+/// Returns the nodes that were called as relays, in order.
+fn relays(cluster: &RequestTestCluster) -> Vec<usize> {
+    let calls = cluster.net.calls.lock().unwrap();
+    let relayed = calls.iter().filter(|(_, sent)| matches!(sent.request, ReplicaRequest::Relay(_)));
+    relayed.map(|(to, _)| cluster.nodes.iter().position(|node| node.address == *to).unwrap()).collect()
+}
+
+/// Returns the nodes that store the key `k`.
+fn holders(cluster: &RequestTestCluster) -> Vec<usize> {
+    (0..6).filter(|node| cluster.stored_values(*node, &key("k")) == ["v"]).collect()
+}
+
+/// Returns the targets for which node 0 has hints, with their numbers.
+fn hinted(cluster: &RequestTestCluster) -> Vec<(HostId, u64)> {
+    let stats = cluster.nodes[0].hints.stats();
+    stats.iter().filter(|stats| stats.count > 0).map(|stats| (stats.target, stats.count)).collect()
+}
+
+#[test]
+fn write_crosses_once_and_reaches_every_replica() {
+    for level in [Consistency::One, Consistency::LocalQuorum, Consistency::EachQuorum, Consistency::All] {
+        for has_siblings in [false, true] {
+            let cluster = two_centers();
+            let mut write = cluster.write(&key("k"), "v", level);
+            write.table = Arc::clone(if has_siblings { &cluster.siblings } else { &cluster.latest });
+            cluster.sim.run(async {
+                cluster.put(0, write).await.unwrap();
+                cluster.pause(600).await;
+            });
+            assert_eq!((relays(&cluster), holders(&cluster)), (vec![4], vec![0, 1, 2, 3, 4, 5]), "{level}");
+            let calls = cluster.net.calls.lock().unwrap();
+            let merges = calls.iter().filter(|(_, sent)| matches!(sent.request, ReplicaRequest::Merge(_)));
+            assert_eq!(merges.count(), 4, "the coordinator and the relay each send two");
+            assert!(hinted(&cluster).is_empty());
+        }
+    }
+}
+
+#[test]
+fn silent_relay_is_bypassed_and_then_avoided() {
+    for level in [Consistency::LocalQuorum, Consistency::EachQuorum] {
+        let cluster = two_centers();
+        cluster.link(4, LinkState::RequestLost);
+        cluster.sim.run(async {
+            for name in ["k", "next"] {
+                cluster.put(0, cluster.blind_write(&key(name), "v", level)).await.unwrap();
+                cluster.pause(600).await;
+            }
+        });
+        assert_eq!((relays(&cluster), holders(&cluster)), (vec![4, 3], vec![0, 1, 2, 3, 5]), "{level}");
+        assert_eq!(hinted(&cluster), [(host(4), 2)]);
+    }
+}
+
+#[test]
+fn replica_counts_only_by_its_own_response() {
+    let cluster = two_centers();
+    cluster.link(5, LinkState::RequestLost);
+    cluster.sim.run(async {
+        cluster.put(0, cluster.blind_write(&key("k"), "v", Consistency::All)).await.unwrap_err();
+        // The relay takes the replica for down, so the coordinator calls it.
+        cluster.link(5, LinkState::Up);
+        cluster.mark_down(4, &[5]);
+        cluster.put(0, cluster.blind_write(&key("k"), "v", Consistency::All)).await.unwrap();
+    });
+    assert_eq!(holders(&cluster).len(), 6);
+}
+
+#[test]
+fn write_that_was_sent_twice_may_have_been_applied() {
+    for (link, applied) in [(LinkState::Up, WriteApplied::No), (LinkState::Slow(30), WriteApplied::Maybe)] {
+        let cluster = two_centers();
+        cluster.nodes.iter().for_each(|node| node.store.overloaded.store(true, Ordering::SeqCst));
+        cluster.link(5, link);
+        let mut write = cluster.write(&key("k"), "v", Consistency::All);
+        write.table = Arc::clone(&cluster.latest);
+        assert_eq!(cluster.sim.run(cluster.put(0, write)).unwrap_err().applied, Some(applied));
+    }
+}
+
+#[test]
+fn relay_passes_on_only_writes_and_the_hints_that_it_has_accepted() {
+    let cluster = two_centers();
+    let view = cluster.nodes[0].views.load();
+    let relay = |request: ReplicaRequest| {
+        let sent = cluster.nodes[0].core.runtime.wall();
+        let request =
+            RelayRequest { others: vec![host(3)], wait_ms: 20, sent, request: view.encode(request) };
+        let envelope =
+            Envelope { from: view.me, fence: view.fence, request: ReplicaRequest::Relay(request.into()) };
+        cluster.sim.run(cluster.nodes[4].handler.dispatch(envelope, Duration::from_secs(1)))
+    };
+    assert_eq!(relay(ReplicaRequest::Ping), ReplicaResponse::Rejected(ReplicaRejection::Malformed));
+    cluster.nodes[4].store.full.store(true, Ordering::SeqCst);
+    let hints = ReplicaRequest::Hints(HintsRequest { purpose: HintsPurpose::Deliver, hints: Vec::new() });
+    let own = ReplicaResponse::Rejected(ReplicaRejection::DiskFull).encode();
+    assert_eq!(relay(hints), ReplicaResponse::Relayed(vec![Some(own), None]));
+    assert!(cluster.net.calls.lock().unwrap().is_empty());
+}
+
+#[test]
+fn relay_executes_a_late_request_but_does_not_pass_it_on() {
+    for (delay_ms, responding) in [(59_000, 3), (61_000, 1)] {
+        let cluster = two_centers();
+        cluster.sim.run(async {
+            cluster.put(0, cluster.blind_write(&key("k"), "v", Consistency::All)).await.unwrap();
+            cluster.pause(delay_ms).await;
+        });
+        let calls = std::mem::take(&mut *cluster.net.calls.lock().unwrap());
+        let (_, late) =
+            calls.into_iter().find(|(_, sent)| matches!(sent.request, ReplicaRequest::Relay(_))).unwrap();
+        let response = cluster.sim.run(cluster.nodes[4].handler.dispatch(late, Duration::from_secs(1)));
+        let ReplicaResponse::Relayed(responses) = response else { panic!("{response:?}") };
+        assert_eq!(responses.iter().flatten().count(), responding);
+        assert_eq!(cluster.net.calls.lock().unwrap().len(), responding - 1);
+    }
 }

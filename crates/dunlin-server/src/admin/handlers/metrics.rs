@@ -133,6 +133,10 @@ fn coordinator(node: &Node, out: &mut SampleWriter<'_>) {
     out.counter("coordinated_reads", "Reads coordinated by this node", total(|s| &s.reads));
     out.counter("coordinated_writes", "Writes coordinated by this node", total(|s| &s.writes));
     out.counter("forwarded_writes", "Writes forwarded to a replica", total(|s| &s.forwarded_writes));
+    let help = "Writes and batches of hints sent to a relay in another data centre";
+    out.counter("relayed_writes", help, total(|s| &s.relayed_writes));
+    let help = "Relayed writes whose relay failed or did not respond in time";
+    out.counter("relay_failures", help, total(|s| &s.relay_failures));
     let help = "Extra replica reads sent because another replica was slow";
     out.counter("speculative_reads", help, total(|s| &s.speculative_reads));
     out.counter("read_repairs", "Reads whose replicas returned different data", total(|s| &s.read_repairs));
