@@ -35,18 +35,46 @@ pub async fn run(node: &mut NodeSession, subcommand: &HintsCommand) -> anyhow::R
 /// number.
 pub async fn wait(node: &mut NodeSession, only: Option<&str>) -> anyhow::Result<u64> {
     let mut now = node.admin.call(api::Hints, &()).await?.read()?;
-    let wanted = |t: &&HintTarget| only.is_none_or(|only| t.target == only || t.host_id == only);
+    let is_only = |t: &HintTarget| only.is_none_or(|only| t.target == only || t.host_id == only);
+    let mut shared: Vec<String> = now
+        .targets
+        .iter()
+        .filter(|t| t.count > 0 && t.target.ends_with('+'))
+        .map(|t| t.target.clone())
+        .collect();
     // The list has only the nodes that have missed a write.
+    let is_listed = now.targets.iter().any(is_only);
     if let Some(only) = only
-        && !now.targets.iter().any(|t| wanted(&t))
+        && !(is_listed && shared.is_empty())
     {
         let nodes = node.admin.call(api::Status, &()).await?.read()?.nodes;
-        let is_known = nodes.iter().any(|node| node.name == only || node.host_id == only);
-        ensure!(is_known, "no node has the name or host id {only:?}");
+        let center_of = |name: &str| {
+            nodes
+                .iter()
+                .find(|node| node.name == name || node.host_id == name)
+                .map(|node| node.data_center.clone())
+        };
+        ensure!(is_listed || center_of(only).is_some(), "no node has the name or host id {only:?}");
+        shared.retain(|target| center_of(target.trim_end_matches('+')) == center_of(only));
     }
-    let waited_for: u64 = now.targets.iter().filter(wanted).map(|t| t.count).sum();
+    let mut waited_for = 0;
+    // The hints for a data centre come first, because they become hints for those of its nodes that miss them.
+    if !shared.is_empty() {
+        waited_for = wait_for_targets(node, now, |t| shared.contains(&t.target)).await?;
+        now = node.admin.poll(api::Hints, &()).await?.read()?;
+    }
+    Ok(waited_for + wait_for_targets(node, now, is_only).await?)
+}
+
+/// Waits until the hints that `now` lists for the selected targets are gone. Returns their number.
+async fn wait_for_targets(
+    node: &mut NodeSession,
+    mut now: HintStatusResponse,
+    is_selected: impl Fn(&HintTarget) -> bool,
+) -> anyhow::Result<u64> {
+    let waited_for: u64 = now.targets.iter().filter(|t| is_selected(t)).map(|t| t.count).sum();
     let goal: BTreeMap<String, u64> =
-        now.targets.iter().filter(wanted).map(|t| (t.host_id.clone(), t.kept_ever)).collect();
+        now.targets.iter().filter(|t| is_selected(t)).map(|t| (t.host_id.clone(), t.kept_ever)).collect();
     loop {
         let left = |t: &HintTarget| goal.get(&t.host_id).map_or(0, |goal| goal.saturating_sub(t.gone_ever));
         let left: u64 = now.targets.iter().map(left).sum();

@@ -13,14 +13,16 @@ use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
 use dunlin_replication::message::{MergeRequest, ReplicaRejection};
 use dunlin_replication::paxos_table::check_may_vote;
-use dunlin_replication::quorum::calls::ReplicaError;
+use dunlin_replication::quorum::calls::{Call, ReplicaError};
 use dunlin_replication::quorum::errors::{not_applied, outcome_of};
 use dunlin_replication::quorum::failure::FailureCause;
 use dunlin_replication::quorum::fanout::{Event, Fanout, Response};
-use dunlin_replication::quorum::levels::{Mask, indexes};
+use dunlin_replication::quorum::levels::Mask;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
 use dunlin_replication::replica::checks::store_rejection;
+use dunlin_replication::view::View;
+use dunlin_replication::write::missed::MissedReplicas;
 use dunlin_replication::write::stragglers::BackgroundCalls;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{
@@ -28,6 +30,7 @@ use dunlin_types::{
 };
 use futures::FutureExt;
 use smallvec::SmallVec;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Number of running proposers from which a node is busy, and saves work rather than latency.
@@ -275,6 +278,7 @@ impl<'a> PaxosRound<'a> {
             at: self.request.at.clone(),
             rows: rows.clone(),
             started: self.started,
+            view: Arc::clone(&target.view),
             hosts: target.replicas.hosts.clone(),
         };
         let non_voters = target.replicas.alive & !self.voters.members;
@@ -282,15 +286,12 @@ impl<'a> PaxosRound<'a> {
             let mut writes = Fanout::new(&self.proposer.core, target, self.fanout.deadline);
             let write = MergeRequest::repair(commit.at.clone(), rows.clone(), self.started);
             writes.send(non_voters, &write, self.proposer.core.runtime.mono());
-            worker.finish(&mut writes, commit.clone().into_hint_on_failure());
+            commit.clone().finish(worker, &mut writes);
             if self.voters.table().has_counters() {
                 self.share_receipts(non_voters);
             }
         }
-        for index in indexes(self.fanout.responses.tally().failed() & !(1 << self.own)) {
-            commit.store_hint(&worker.hints, index);
-        }
-        worker.finish(&mut self.fanout, commit.into_hint_on_failure());
+        commit.finish(worker, &mut self.fanout);
     }
 
     /// Sends the committed receipts to replicas outside the scope, so that their shards recognise a retry. Those that
@@ -317,26 +318,32 @@ struct CommittedRows {
     at: KeyAddress,
     rows: RecordBytes,
     started: Micros,
+    view: Arc<View>,
     hosts: SmallVec<[HostId; 6]>,
 }
 
 impl CommittedRows {
-    fn into_hint_on_failure(self) -> impl FnMut(&BackgroundCalls, usize, ReplicaOutcome) {
-        move |worker, index, outcome| {
-            if outcome != ReplicaOutcome::Ok {
-                self.store_hint(&worker.hints, index);
-            }
-        }
+    /// Stores hints for the replicas of `fanout` that have failed, and in the background for those that fail later.
+    fn finish<C>(self, worker: &Arc<BackgroundCalls>, fanout: &mut Fanout<'_, C>)
+    where
+        C: Call<Local: Send, Reply: Send> + 'static,
+    {
+        let mut missed = MissedReplicas::new(&fanout.responses);
+        missed.store_due(&self.view, &self.hosts, |target| self.store_hint(&worker.hints, target));
+        worker.finish(fanout, move |worker, index, outcome| {
+            missed.record(index, outcome == ReplicaOutcome::Ok);
+            missed.store_due(&self.view, &self.hosts, |target| self.store_hint(&worker.hints, target));
+        });
     }
 
-    fn store_hint(&self, hints: &HintStore, index: usize) {
+    fn store_hint(&self, hints: &HintStore, target: HostId) {
         // Recovery commits changes of any age, so the hint is as old as they are. Siblings tell their own age.
         let view = self.rows.view().ok().filter(|_| self.rows.is_last_write_wins());
         let created = view.map_or(self.started, |view| view.written_min.min(self.started));
         // A hint that is older than the window would keep all later ones from being stored.
         let is_recent = u128::from(self.started.0 - created.0) <= hints.config.window.get().as_micros() / 2;
         if is_recent && let Ok(record) = self.rows.decode() {
-            hints.add(self.hosts[index], Hint { created, epoch: hints.epoch(), at: self.at.clone(), record });
+            hints.add(target, Hint { created, epoch: hints.epoch(), at: self.at.clone(), record });
         }
     }
 }

@@ -2,21 +2,22 @@
 //! purged data and from being acknowledged under an outdated ring layout.
 
 use super::HintStore;
-use super::delivery::{HintSender, is_leaving};
+use super::delivery::{HintSender, LiveOwners, is_leaving};
 use super::intake::is_too_old;
 use crate::batch::peers::{BatchPeers, has_enough_copies};
 use crate::core::{ReplicationCore, count};
-use crate::message::hints::{HINTS_MAX, Hint, HintsPurpose, LoggedBatch};
+use crate::message::hints::{Hint, LoggedBatch};
 use dunlin_types::HostId;
 use futures::future::join_all;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Number of batches that are replayed at a time.
 const BATCHES_IN_PARALLEL: usize = 32;
 
 impl HintStore {
     /// Replays the logged batches as they become due. Never returns.
-    pub(super) async fn replay_batches(&self, core: &ReplicationCore) {
+    pub(super) async fn replay_batches(&self, core: &Arc<ReplicationCore>) {
         loop {
             let due = self.batches.next_due(|| is_leaving(&core.views.peek())).await;
             for batches in due.chunks(BATCHES_IN_PARALLEL) {
@@ -27,7 +28,7 @@ impl HintStore {
         }
     }
 
-    async fn replay(&self, core: &ReplicationCore, LoggedBatch { id, writes }: &LoggedBatch) {
+    async fn replay(&self, core: &Arc<ReplicationCore>, LoggedBatch { id, writes }: &LoggedBatch) {
         let view = core.views.load();
         let log = &self.batches;
         if view.layouts.is_empty() {
@@ -66,32 +67,15 @@ impl HintSender<'_> {
     /// replicas that missed one, with its index.
     async fn deliver_batch(self, writes: &[Hint]) -> Option<BTreeSet<(HostId, usize)>> {
         let view = self.view;
-        let mut by_host: BTreeMap<HostId, Vec<usize>> = BTreeMap::new();
+        let mut live: Vec<LiveOwners> = Vec::new();
+        let mut missed = BTreeSet::new();
         for (index, Hint { at, .. }) in writes.iter().enumerate() {
-            for host in view.replicas(view.table(at.table)?, at.token).hosts {
-                by_host.entry(host).or_default().push(index);
-            }
+            let hosts = view.replicas(view.table(at.table)?, at.token).hosts;
+            missed.extend(hosts.iter().map(|host| (*host, index)));
+            live.push(hosts.into_iter().filter(|host| view.is_alive(*host)).collect());
         }
-        let send = |(host, indexes): (HostId, Vec<usize>)| async move {
-            let mut missed: BTreeSet<_> = indexes.iter().map(|index| (host, *index)).collect();
-            if !view.is_alive(host) {
-                return missed;
-            }
-            for indexes in indexes.chunks(HINTS_MAX) {
-                let hints = indexes.iter().map(|index| writes[*index].clone()).collect();
-                let Some(response) = self.call(host, HintsPurpose::Deliver, hints).await else {
-                    break;
-                };
-                for (index, outcome) in indexes.iter().zip(response.outcomes) {
-                    if outcome.is_done() {
-                        missed.remove(&(host, *index));
-                    }
-                }
-            }
-            missed
-        };
-        let missed: BTreeSet<_> =
-            join_all(by_host.into_iter().map(send)).await.into_iter().flatten().collect();
+        let (delivered, _) = self.deliver_to_all(writes, &live).await;
+        missed.retain(|copy| !delivered.contains(copy));
         for (index, Hint { at, .. }) in writes.iter().enumerate() {
             for placed in &view.table(at.table)?.keyspace.placements {
                 let alive = placed.replicas(at.token).iter().filter(|host| view.is_alive(**host));

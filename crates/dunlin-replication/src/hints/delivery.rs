@@ -4,15 +4,19 @@ use super::intake::{apply_locally, is_too_old};
 use super::pending::{HintKey, hint_key, weight};
 use super::queue::{self, HintDeliveryProgress};
 use super::{HintConfig, HintStore};
-use crate::core::ReplicationCore;
+use crate::core::{CallError, ReplicationCore, decode_response};
 use crate::message::hints::{
     HINTS_BYTES_MAX, HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse,
 };
 use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::quorum::levels::{Mask, indexes};
+use crate::quorum::relay::{RelayKind, call_through_relay};
 use crate::view::{LayoutPlacement, TableView, View};
+use bytes::Bytes;
 use dunlin_transport::Lane;
 use dunlin_types::{Backoff, Durability, HostId, MonoTime, Record};
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +33,7 @@ pub async fn run(core: Arc<ReplicationCore>, hints: Arc<HintStore>) {
     futures::future::join(deliver_hints(&core, &hints), hints.replay_batches(&core)).await;
 }
 
-async fn deliver_hints(core: &ReplicationCore, hints: &Arc<HintStore>) {
+async fn deliver_hints(core: &Arc<ReplicationCore>, hints: &Arc<HintStore>) {
     let mut active = FuturesUnordered::new();
     let backoff = Backoff { initial: hints.config.tick * 2, max: hints.config.backoff_max };
     // For each target whose last delivery failed: the end of its backoff and the number of retries so far.
@@ -134,8 +138,8 @@ fn take_batch(merged: &mut BTreeMap<HintKey, MergedHints>) -> Vec<(HintKey, Merg
     batch
 }
 
-/// The live owners of a token in one ring layout. At least one of them must accept a hint.
-type LiveOwners = SmallVec<[HostId; 6]>;
+/// Live owners of a token.
+pub(super) type LiveOwners = SmallVec<[HostId; 6]>;
 
 /// Returns the owners, by active ring layout, to which a hint for `target` goes instead of that node. Returns `None`
 /// if `target` is up and owns the token in every active layout.
@@ -170,9 +174,18 @@ pub(super) fn is_leaving(view: &View) -> bool {
     view.newest_layout().is_some_and(|newest| !newest.contains(view.me))
 }
 
+/// Returns whether the hints for `target` have a receiver: it is up, or stands for a data centre in which a node is up,
+/// or is no longer a member (its hints then go to the current owners).
+pub fn is_target_up(view: &View, target: HostId) -> bool {
+    match view.center_of_queue(target) {
+        Some(center) => view.alive.iter().any(|host| view.far_center(*host) == Some(center)),
+        None => view.is_alive(target) || !view.peers.contains_key(&target),
+    }
+}
+
 impl HintStore {
     /// Delivers all hints for `host`. Returns `false` if delivery must be retried later.
-    async fn deliver(self: &Arc<Self>, core: &ReplicationCore, host: HostId) -> (HostId, bool) {
+    async fn deliver(self: &Arc<Self>, core: &Arc<ReplicationCore>, host: HostId) -> (HostId, bool) {
         loop {
             let Some(first) = self.off_worker(move |hints| hints.first_segment(host)).await else {
                 return (host, false);
@@ -199,7 +212,11 @@ impl HintStore {
                 let started = core.runtime.mono();
                 let view = core.views.load();
                 let sender = HintSender { core, view: &view, config: &self.config };
-                let Some(sent) = sender.send(host, &batch).await else { return (host, false) };
+                let sent = match view.center_of_queue(host) {
+                    Some(center) => self.send_to_center(sender, center, &batch).await,
+                    None => sender.send(host, &batch).await,
+                };
+                let Some(sent) = sent else { return (host, false) };
                 for index in sent.obsolete {
                     let merged = &mut batch[index].1;
                     merged.gc_grace = merged.count - merged.table;
@@ -225,9 +242,52 @@ impl HintStore {
         }
     }
 
-    /// Returns the hosts whose stored hints can be sent now: delivery is not paused, and the host is up or no
-    /// longer a member (its hints then go to the current owners). If this node is leaving, down hosts are
-    /// included.
+    /// Sends each hint of a batch to its owners in another data centre, and stores it again for each that misses it.
+    /// Returns `None` if the batch must be retried, because a hint has reached none of the owners that were called.
+    async fn send_to_center(
+        &self,
+        sender: HintSender<'_>,
+        center: &str,
+        batch: &[(HintKey, MergedHints)],
+    ) -> Option<SentHintBatch> {
+        let view = sender.view;
+        let (mut hints, mut owners) = (Vec::new(), Vec::new());
+        let mut live: Vec<LiveOwners> = Vec::new();
+        for (_, merged) in batch {
+            let Some(hint) = &merged.hint else { continue };
+            let Some(table) = view.table(hint.at.table) else { continue };
+            let mut hosts = view.replicas(table, hint.at.token).hosts;
+            // If the data centre has no owner any more, the hint goes to those elsewhere.
+            if hosts.iter().any(|host| view.far_center(*host) == Some(center)) {
+                hosts.retain(|host| view.far_center(*host) == Some(center));
+            }
+            live.push(
+                hosts
+                    .iter()
+                    .copied()
+                    .filter(|host| view.is_alive(*host) && !self.is_paused_for(*host))
+                    .collect(),
+            );
+            hints.push(hint.clone());
+            owners.push(hosts);
+        }
+        let (delivered, rate_bytes) = sender.deliver_to_all(&hints, &live).await;
+        for (index, called) in live.iter().enumerate() {
+            if !called.is_empty() && !called.iter().any(|host| delivered.contains(&(*host, index))) {
+                return None;
+            }
+        }
+        for (index, (hint, hosts)) in hints.iter().zip(owners).enumerate() {
+            for host in hosts.into_iter().filter(|host| !delivered.contains(&(*host, index))) {
+                self.add(host, hint.clone());
+            }
+        }
+        let bytes = hints.iter().map(weight).sum();
+        Some(SentHintBatch { moved: vec![false; batch.len()], obsolete: Vec::new(), bytes, rate_bytes })
+    }
+
+    /// Returns the targets whose stored hints can be sent now: delivery is not paused, and the target
+    /// [is up](is_target_up). If this node is leaving, those that are down are included.
     fn deliverable(&self, view: &View) -> Vec<HostId> {
         if self.is_paused() || view.layouts.is_empty() {
             return Vec::new();
@@ -236,7 +296,7 @@ impl HintStore {
         let targets = self.targets.lock();
         let waiting = targets.iter().filter(|(_, target)| target.has_segments() && !target.paused);
         let hosts = waiting.map(|(host, _)| *host);
-        hosts.filter(|host| leaving || view.is_alive(*host) || !view.peers.contains_key(host)).collect()
+        hosts.filter(|host| leaving || is_target_up(view, *host)).collect()
     }
 
     /// Returns the oldest segment's number, delivery progress and hints. Corrupt hints are omitted. Blocks on
@@ -262,8 +322,8 @@ impl HintStore {
 /// Sends hints under one cluster view.
 #[derive(Clone, Copy)]
 pub(super) struct HintSender<'a> {
-    pub core: &'a ReplicationCore,
-    pub view: &'a View,
+    pub core: &'a Arc<ReplicationCore>,
+    pub view: &'a Arc<View>,
     pub config: &'a HintConfig,
 }
 
@@ -277,7 +337,7 @@ impl HintSender<'_> {
             bytes: 0,
             rate_bytes: None,
         };
-        let is_up = view.is_alive(host) || !view.peers.contains_key(&host);
+        let is_up = is_target_up(view, host);
         let (mut direct, mut to_move) = (Vec::new(), Vec::new());
         for (index, (_, merged)) in batch.iter().enumerate() {
             let Some(hint) = &merged.hint else { continue };
@@ -292,14 +352,14 @@ impl HintSender<'_> {
             }
         }
         if !direct.is_empty() {
-            let (indexes, hints): (Vec<usize>, Vec<Hint>) = direct.into_iter().unzip();
+            let (positions, hints): (Vec<usize>, Vec<Hint>) = direct.into_iter().unzip();
             sent.bytes += hints.iter().map(weight).sum::<u64>();
             let response = self.call(host, HintsPurpose::Deliver, hints).await?;
             // Progress is a single position, so the whole batch is retried. Merging a hint twice is harmless.
             if response.outcomes.iter().any(|outcome| !outcome.is_done()) {
                 return None;
             }
-            let outcomes = indexes.into_iter().zip(response.outcomes);
+            let outcomes = positions.into_iter().zip(response.outcomes);
             sent.obsolete.extend(
                 outcomes.filter_map(|(at, outcome)| (outcome == HintOutcome::Obsolete).then_some(at)),
             );
@@ -350,19 +410,94 @@ impl HintSender<'_> {
         None
     }
 
+    /// Sends each hint to all of its `owners`, and to those in another data centre through a relay. Returns the owners
+    /// that need a hint no more, each with its index, and the lowest rate that one of them has granted.
+    pub async fn deliver_to_all(
+        self,
+        hints: &[Hint],
+        owners: &[LiveOwners],
+    ) -> (BTreeSet<(HostId, usize)>, Option<u64>) {
+        let mut by_group: BTreeMap<LiveOwners, Vec<usize>> = BTreeMap::new();
+        for (index, hosts) in owners.iter().enumerate() {
+            let far = self.view.far_groups(hosts, Mask::MAX);
+            let relayed = far.iter().fold(0, |all: Mask, group| all | group);
+            let single = (0..hosts.len()).map(|at| -> Mask { 1 << at }).filter(|one| relayed & one == 0);
+            for group in far.into_iter().chain(single) {
+                let mut group: LiveOwners = indexes(group).map(|at| hosts[at]).collect();
+                group.sort_unstable();
+                by_group.entry(group).or_default().push(index);
+            }
+        }
+        let send = |(group, positions): (LiveOwners, Vec<usize>)| async move {
+            let (mut delivered, mut rates) = (Vec::new(), Vec::new());
+            for positions in positions.chunks(HINTS_MAX) {
+                let batch = positions.iter().map(|index| hints[*index].clone()).collect();
+                let responses = self.call_group(&group, batch).await;
+                if responses.iter().all(Option::is_none) {
+                    break;
+                }
+                for (host, response) in group.iter().zip(responses) {
+                    let Some(HintsResponse { outcomes, rate_bytes }) = response else { continue };
+                    let done = positions.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_done());
+                    delivered.extend(done.map(|(index, _)| (*host, *index)));
+                    rates.push(rate_bytes);
+                }
+            }
+            (delivered, rates)
+        };
+        let results = join_all(by_group.into_iter().map(send)).await;
+        let rate_bytes = results.iter().flat_map(|(_, rates)| rates).min().copied();
+        (results.into_iter().flat_map(|(delivered, _)| delivered).collect(), rate_bytes)
+    }
+
+    /// Delivers one batch of hints to a single node, or to several in another data centre. Returns their responses.
+    async fn call_group(self, hosts: &[HostId], hints: Vec<Hint>) -> Vec<Option<HintsResponse>> {
+        if let [host] = *hosts {
+            return vec![self.call(host, HintsPurpose::Deliver, hints).await];
+        }
+        let count = hints.len();
+        let (body, timeout) = self.encode(HintsPurpose::Deliver, hints);
+        let deadline = self.core.runtime.mono().after(timeout);
+        let calls = call_through_relay(self.core, self.view, hosts, (body, RelayKind::Hints), deadline);
+        let responses = join_all(calls).await.into_iter().map(decode_response);
+        hosts
+            .iter()
+            .zip(responses)
+            .map(|(host, response)| self.check_response(*host, count, response))
+            .collect()
+    }
+
     /// Sends one batch of hints to `host`. Hints for this node are applied directly.
-    pub async fn call(self, host: HostId, purpose: HintsPurpose, hints: Vec<Hint>) -> Option<HintsResponse> {
+    async fn call(self, host: HostId, purpose: HintsPurpose, hints: Vec<Hint>) -> Option<HintsResponse> {
         let HintSender { core, view, config } = self;
         let count = hints.len();
-        debug_assert!(count <= HINTS_MAX, "the receiver would reject this batch every time");
         if host == core.me() {
             let outcomes = apply_locally(core, (host, view.fence), hints).await.ok()?;
             return Some(HintsResponse { outcomes, rate_bytes: config.rate_bytes.get() });
         }
         let peer = view.peers.get(&host)?;
-        let body = view.encode(ReplicaRequest::Hints(HintsRequest { purpose, hints }));
+        let (body, timeout) = self.encode(purpose, hints);
+        let response = core.call(peer, Lane::Bulk, body, timeout).await;
+        self.check_response(host, count, response)
+    }
+
+    /// Returns the request for a batch of hints, and its timeout.
+    fn encode(self, purpose: HintsPurpose, hints: Vec<Hint>) -> (Bytes, Duration) {
+        debug_assert!(hints.len() <= HINTS_MAX, "the receiver would reject this batch every time");
+        let body = self.view.encode(ReplicaRequest::Hints(HintsRequest { purpose, hints }));
         let periods = u32::try_from(body.len() / BYTES_PER_TIMEOUT + 1).unwrap_or(u32::MAX);
-        match core.call(peer, Lane::Bulk, body, config.timeout.saturating_mul(periods)).await {
+        (body, self.config.timeout.saturating_mul(periods))
+    }
+
+    /// Returns the response of `host` to a batch of `count` hints, if it has an outcome for each.
+    fn check_response(
+        self,
+        host: HostId,
+        count: usize,
+        response: Result<ReplicaResponse, CallError>,
+    ) -> Option<HintsResponse> {
+        let HintSender { core, view, .. } = self;
+        match response {
             Ok(ReplicaResponse::Hints(response)) if response.outcomes.len() == count => Some(response),
             Ok(ReplicaResponse::Rejected(ReplicaRejection::StaleLayout(stamp))) => {
                 if stamp != view.fence.newest {
@@ -372,7 +507,7 @@ impl HintSender<'_> {
             }
             Ok(other) => {
                 tracing::debug!(
-                    node = peer.name,
+                    node = view.name_of(host),
                     ?other,
                     "hint delivery failed: the receiver did not accept the batch"
                 );
@@ -380,7 +515,7 @@ impl HintSender<'_> {
             }
             Err(error) => {
                 tracing::debug!(
-                    node = peer.name,
+                    node = view.name_of(host),
                     outcome = error.outcome().name(),
                     "hint delivery failed: no valid response from the receiver"
                 );

@@ -3,7 +3,8 @@
 //!
 //! Hints only shorten the time for which replicas differ; anti-entropy repair guarantees convergence. They
 //! are stored per target host in checksummed segment files under `hints/<host id>/`. [`delivery`] sends them
-//! and [`intake`] receives them.
+//! and [`intake`] receives them. A write that all replicas in another data centre have missed has one hint, whose
+//! target is a [`center_queue`](crate::view::center_queue).
 //!
 //! Workers never touch the files, because hints accumulate when the cluster is already degraded and a
 //! slow disk must not stall other work. A hint is fsynced only if it counts as an acknowledgement (level

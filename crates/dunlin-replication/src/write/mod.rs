@@ -24,6 +24,7 @@ pub(crate) mod idempotency_cache;
 mod idempotency_cache_tests;
 pub mod large_siblings;
 pub(crate) mod local_update;
+pub mod missed;
 pub mod mutation;
 mod nested_ranges;
 pub(crate) mod put;

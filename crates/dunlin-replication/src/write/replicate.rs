@@ -2,6 +2,7 @@
 //! acknowledgements that the consistency level requires. Merging a record is idempotent, so the fanout is
 //! repeated if the layout changes during the write.
 
+use super::missed::MissedReplicas;
 use super::write_call::{Acknowledgement, PendingWrite, store_on_fallback};
 use crate::batch::peers::has_enough_copies;
 use crate::coordinator::Coordinator;
@@ -246,10 +247,10 @@ impl<'a> WriteFanout<'a> {
         if !self.stores_hints {
             return background_calls.finish(fanout, |_, _, _| {});
         }
-        for index in indexes(fanout.responses.tally().failed()) {
-            self.hint_source().store(hints, index);
-        }
-        let mut copies = CopyCounter { stored: 0, alive: self.target.replicas.alive.count_ones(), signal };
+        let RequestTarget { view, replicas, .. } = &*self.target;
+        let mut missed = MissedReplicas::new(&fanout.responses);
+        missed.store_due(view, &replicas.hosts, |target| self.hint_source().store(hints, target));
+        let mut copies = CopyCounter { stored: 0, alive: replicas.alive.count_ones(), signal };
         fanout.responses.outcomes.iter().flatten().for_each(|outcome| copies.add(*outcome));
         if fanout.calls.is_empty() {
             return;
@@ -257,9 +258,9 @@ impl<'a> WriteFanout<'a> {
         let source = self.hint_source();
         background_calls.finish(fanout, move |worker, index, outcome| {
             copies.add(outcome);
-            if !is_success(outcome) {
-                source.store(&worker.hints, index);
-            }
+            missed.record(index, is_success(outcome));
+            let RequestTarget { view, replicas, .. } = &*source.target;
+            missed.store_due(view, &replicas.hosts, |target| source.store(&worker.hints, target));
         });
     }
 
@@ -384,13 +385,9 @@ impl HintSource {
         Some(Hint { created: self.created, epoch: hints.epoch(), at, record })
     }
 
-    /// Stores a hint for replica `index`, unless that is this node.
-    fn store(&self, hints: &HintStore, index: usize) {
-        let host = self.target.replicas.hosts[index];
-        if host != self.target.view.me
-            && let Some(hint) = self.to_hint(hints)
-        {
-            hints.add(host, hint);
+    fn store(&self, hints: &HintStore, target: HostId) {
+        if let Some(hint) = self.to_hint(hints) {
+            hints.add(target, hint);
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Requests that cross between two data centres, or must not.
 
+use crate::hints::{is_accounted_for, start_delivery};
 use dunlin_replication::coordinator::GetRequest;
 use dunlin_replication::message::hints::{HintsPurpose, HintsRequest};
 use dunlin_replication::message::relay::RelayRequest;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_testcluster::{RequestTestCluster, context, host, key, visible_values};
+use dunlin_replication::view::center_queue;
+use dunlin_testcluster::{RequestTestCluster, context, host, key, member_in, visible_values};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::{Consistency, HostId};
@@ -153,4 +155,67 @@ fn relay_executes_a_late_request_but_does_not_pass_it_on() {
         assert_eq!(responses.iter().flatten().count(), responding);
         assert_eq!(cluster.net.calls.lock().unwrap().len(), responding - 1);
     }
+}
+
+/// Writes `k` while the other data centre is unreachable. Returns the replica after which the only hint is named.
+async fn write_while_cut(cluster: &RequestTestCluster) -> HostId {
+    (3..6).for_each(|node| cluster.link(node, LinkState::Unreachable));
+    cluster.put(0, cluster.write(&key("k"), "v", Consistency::LocalQuorum)).await.unwrap();
+    cluster.pause(10).await;
+    (3..6).for_each(|node| cluster.link(node, LinkState::Up));
+    let targets = hinted(cluster);
+    assert_eq!((targets.len(), targets[0].1), (1, 1));
+    assert_eq!(cluster.nodes[0].views.load().center_of_queue(targets[0].0), Some("b"));
+    center_queue(targets[0].0)
+}
+
+#[test]
+fn data_center_that_misses_a_write_gets_one_hint_through_a_relay() {
+    let cluster = two_centers();
+    cluster.sim.run(async {
+        write_while_cut(&cluster).await;
+        start_delivery(&cluster, 0);
+        cluster.pause(1000).await;
+    });
+    assert_eq!((relays(&cluster).len(), holders(&cluster).len()), (1, 6));
+    assert!(hinted(&cluster).is_empty() && cluster.nodes[0].hints.stats().iter().all(is_accounted_for));
+}
+
+#[test]
+fn replica_that_misses_the_hint_of_its_data_center_gets_its_own() {
+    let cluster = two_centers();
+    cluster.sim.run(async {
+        write_while_cut(&cluster).await;
+        cluster.mark_down(0, &[3, 4, 5]);
+        start_delivery(&cluster, 0);
+        cluster.pause(1000).await;
+        assert_eq!(cluster.nodes[0].hints.count(), 1, "the hint waits until a node is up");
+        cluster.nodes[0].hints.set_paused(Some(host(4)), true);
+        cluster.mark_down(0, &[5]);
+        cluster.pause(1000).await;
+        assert_eq!(
+            (holders(&cluster), hinted(&cluster)),
+            (vec![0, 1, 2, 3], vec![(host(4), 1), (host(5), 1)])
+        );
+        cluster.nodes[0].hints.set_paused(None, false);
+        cluster.mark_down(0, &[]);
+        cluster.pause(1000).await;
+    });
+    assert_eq!(holders(&cluster).len(), 6);
+}
+
+#[test]
+fn hint_of_a_data_center_is_delivered_after_its_first_replica_has_left() {
+    let cluster = two_centers();
+    cluster.sim.run(async {
+        let first = write_while_cut(&cluster).await;
+        let staying: Vec<usize> = (0..6).filter(|node| host(*node) != first).collect();
+        let members =
+            staying.iter().map(|node| member_in(if *node < 3 { "a" } else { "b" }, *node)).collect();
+        let next = Arc::new(cluster.layout.next(3, members, Vec::new()));
+        (0..6).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+        start_delivery(&cluster, 0);
+        cluster.pause(1000).await;
+        assert_eq!(holders(&cluster), staying);
+    });
 }

@@ -5,7 +5,9 @@ use crate::admin::AdminError;
 use dunlin_admin::{HintAction, HintParams, HintStatusResponse, HintTarget};
 use dunlin_node::Node;
 use dunlin_node::observability::metrics::SampleWriter;
+use dunlin_replication::hints::delivery::is_target_up;
 use dunlin_replication::hints::{HintStats, HintsDropped};
+use dunlin_replication::view::center_queue;
 use dunlin_types::HostId;
 use std::collections::BTreeSet;
 
@@ -22,7 +24,7 @@ pub(super) fn show(node: &Node) -> HintStatusResponse {
 
 fn target(node: &Node, h: &HintStats) -> HintTarget {
     let view = node.view();
-    let up = view.is_alive(h.target) || !view.peers.contains_key(&h.target);
+    let up = is_target_up(&view, h.target);
     let state = match (h.count, h.paused, h.rate_bytes, up) {
         (0, ..) => "empty",
         (_, true, ..) => "paused",
@@ -55,7 +57,11 @@ fn target(node: &Node, h: &HintStats) -> HintTarget {
 
 /// Pauses, resumes or truncates hints, for all targets or for one.
 pub(super) fn control(node: &Node, params: &HintParams) -> Result<HintStatusResponse, AdminError> {
-    let only = params.target.as_ref().map(|name| work::host(node, name)).transpose()?;
+    let target_named = |name: &str| match name.strip_suffix('+') {
+        Some(first) => work::host(node, first).map(center_queue),
+        None => work::host(node, name),
+    };
+    let only = params.target.as_deref().map(target_named).transpose()?;
     match params.action {
         Some(HintAction::Pause) => node.hints.set_paused(only, true),
         Some(HintAction::Resume) => node.hints.set_paused(only, false),

@@ -1,0 +1,54 @@
+//! The targets of the hints for a write. If all replicas in another data centre miss it, they share one hint, which
+//! crosses the link once. Free of I/O.
+
+use crate::quorum::levels::{Mask, indexes};
+use crate::quorum::responses::Responses;
+use crate::view::{View, center_queue};
+use dunlin_types::HostId;
+use smallvec::SmallVec;
+
+/// The replicas that have missed a write or may still miss it, and have no hint yet.
+pub struct MissedReplicas {
+    failed: Mask,
+    awaited: Mask,
+}
+
+impl MissedReplicas {
+    /// Starts from the outcomes so far. Replicas that were not called and have no outcome get no hint.
+    #[inline]
+    pub fn new(responses: &Responses<'_>) -> MissedReplicas {
+        MissedReplicas { failed: responses.tally().failed(), awaited: responses.awaited() }
+    }
+
+    /// Records the end of the call to a replica.
+    #[inline]
+    pub fn record(&mut self, index: usize, is_stored: bool) {
+        self.awaited &= !(1 << index);
+        self.failed |= Mask::from(!is_stored) << index;
+    }
+
+    /// Calls `store` for each target that is to get a hint now. `hosts` are the write's replicas under `view`.
+    #[inline]
+    pub fn store_due(&mut self, view: &View, hosts: &[HostId], store: impl FnMut(HostId)) {
+        if self.failed != 0 {
+            self.take_due(view, hosts).into_iter().for_each(store);
+        }
+    }
+
+    fn take_due(&mut self, view: &View, hosts: &[HostId]) -> SmallVec<[HostId; 3]> {
+        let mut due = std::mem::take(&mut self.failed);
+        let mut targets = SmallVec::new();
+        for group in view.far_groups(hosts, Mask::MAX) {
+            if group & due == group {
+                targets.push(center_queue(hosts[group.trailing_zeros() as usize]));
+                due &= !group;
+            } else if group & (due | self.awaited) == group {
+                // The remaining replicas of this data centre may fail too.
+                self.failed |= group & due;
+                due &= !group;
+            }
+        }
+        targets.extend(indexes(due).map(|index| hosts[index]).filter(|host| *host != view.me));
+        targets
+    }
+}
