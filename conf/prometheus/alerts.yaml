@@ -130,6 +130,15 @@ groups:
           description: "After three hours no more hints are stored, and repair has to bring {{ $labels.target }} up to date."
           runbook_url: docs/alerts.md#dunlinhintsgrowing
 
+      - alert: DunlinDataCenterBehind
+        expr: max by (job, data_center) (dunlin_datacenter_lag_seconds) > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Data centre {{ $labels.data_center }} is {{ $value | humanizeDuration }} behind"
+          description: "Reads at local levels in {{ $labels.data_center }} miss the recent writes of other data centres."
+          runbook_url: docs/alerts.md#dunlindatacenterbehind
+
       - alert: DunlinRepairBehind
         expr: |
           max by (job, table) (dunlin_repaired_age_seconds) > 24 * 3600

@@ -27,6 +27,7 @@ tests:
       - { series: 'dunlin_sstables_corrupt_only_copy{job="dunlin", instance="n1"}', values: '0x800' }
       - { series: 'dunlin_tables_without_schema{job="dunlin", instance="n1"}', values: '0x800' }
       - { series: 'dunlin_hints_oldest_seconds{job="dunlin", instance="n1", target="n2"}', values: '7000x800' }
+      - { series: 'dunlin_datacenter_lag_seconds{job="dunlin", instance="n1", data_center="far"}', values: '60x800' }
       - { series: 'dunlin_repaired_age_seconds{job="dunlin", instance="n1", table="a.b"}', values: '80000x800' }
       - { series: 'dunlin_unrepaired_vnodes{job="dunlin", instance="n1", table="a.b"}', values: '9x700 0x100' }
       # A join takes a day, but streaming keeps making progress.
@@ -65,6 +66,7 @@ tests:
       - { series: 'dunlin_sstables_corrupt_only_copy{job="dunlin", instance="n1"}', values: '1x800' }
       - { series: 'dunlin_tables_without_schema{job="dunlin", instance="n1"}', values: '1x800' }
       - { series: 'dunlin_hints_oldest_seconds{job="dunlin", instance="n1", target="n2"}', values: '7500x800' }
+      - { series: 'dunlin_datacenter_lag_seconds{job="dunlin", instance="n1", data_center="far"}', values: '61x800' }
       - { series: 'dunlin_repaired_age_seconds{job="dunlin", instance="n1", table="a.b"}', values: '90000x800' }
       - { series: 'dunlin_unrepaired_vnodes{job="dunlin", instance="n1", table="a.c"}', values: '9x800' }
       - { series: 'dunlin_changes_pending{job="dunlin", instance="n1"}', values: '1x800' }
@@ -90,6 +92,7 @@ tests:
           - { labels: '{alertname="DunlinDataCorrupt"}', value: 1 }
           - { labels: '{alertname="DunlinTablesWithoutSchema"}', value: 1 }
           - { labels: '{alertname="DunlinHintsGrowing"}', value: 1 }
+          - { labels: '{alertname="DunlinDataCenterBehind"}', value: 1 }
           - { labels: '{alertname="DunlinRepairBehind"}', value: 2 }
           - { labels: '{alertname="DunlinChangeStuck"}', value: 1 }
           - { labels: '{alertname="DunlinCertificateEnds"}', value: 1 }

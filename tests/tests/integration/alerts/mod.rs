@@ -2,7 +2,7 @@
 
 mod rules;
 
-use dunlin_tests::cluster::{LocalCluster, RawTextConnection, statement, wait_until};
+use dunlin_tests::cluster::{LocalCluster, RawTextConnection, scrape, statement, wait_until};
 use dunlin_tests::forwarding::restart_behind_firewall;
 use dunlin_tests::tools::tool_available;
 use rules::{Scrape, fire, raises, wait_for_alerts};
@@ -54,6 +54,17 @@ fn node_failures_raise_alerts() {
     raises(&cluster, 26 * 60, &["DunlinRepairBehind"], || {});
     cluster.kill(2);
     raises(&cluster, 20, &["DunlinNodesDown", "DunlinRequestsFail"], || write(&cluster));
+}
+
+#[test]
+fn unreachable_data_center_raises_an_alert() {
+    let Some((_dir, mut cluster)) = start(3) else { return };
+    restart(&mut cluster, 3, "export DUNLIN_NODE__DATA_CENTER=far");
+    wait_until("n1 knows of the move", || scrape(&cluster, 1).contains("lag_seconds{data_center=\"far\"}"));
+    cluster.kill(3);
+    raises(&cluster, 20, &["DunlinDataCenterBehind"], || {
+        drop(put(&cluster, "k", "v", "USING CONSISTENCY ONE"))
+    });
 }
 
 #[test]

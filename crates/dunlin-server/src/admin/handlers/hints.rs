@@ -96,6 +96,7 @@ pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
         let count: u64 = stats.iter().map(|h| h.dropped.by_rule()[index].1).sum();
         out.with("rule", rule).counter("hints_dropped", help, count);
     }
+    lag_samples(node, &stats, out);
     let log = &node.hints.batches;
     out.gauge("batchlog_batches", "Logged batches that may not have reached their replicas", log.count());
     out.gauge("batchlog_bytes", "Size of the logged batches", log.bytes());
@@ -104,4 +105,25 @@ pub(super) fn samples(node: &Node, out: &mut SampleWriter<'_>) {
     let help = "Logged batches that were too old to be replayed in full";
     out.counter("batchlog_expired", help, &log.stats.expired);
     out.counter("batchlog_replayed", "Logged batches that this node replayed", &log.stats.replayed);
+}
+
+/// Writes how far each data centre is behind the writes that this node has coordinated.
+fn lag_samples(node: &Node, stats: &[HintStats], out: &mut SampleWriter<'_>) {
+    let view = node.view();
+    let centers: BTreeSet<&str> = view.peers.values().map(|peer| peer.data_center.as_str()).collect();
+    for center in centers {
+        let is_member = |host: HostId| view.far_center(host) == Some(center);
+        let is_down = !view.alive.iter().any(|host| is_member(*host));
+        // A node that is down while others are up does not make its data centre lag.
+        let counts = |target: HostId| {
+            is_member(center_queue(target)) || (is_member(target) && (is_down || view.is_alive(target)))
+        };
+        let oldest = stats.iter().filter(|h| counts(h.target)).filter_map(|h| h.oldest).min();
+        let help = "Age of the oldest write that another data centre has missed; 0 for this node's own";
+        out.with("data_center", center).gauge(
+            "datacenter_lag_seconds",
+            help,
+            oldest.map_or(0, |at| age_s(node, at)),
+        );
+    }
 }
