@@ -6,7 +6,9 @@
 use dunlin_replication::replica::store::{
     RecordUpdate, ReplicaStore, StoreError, TokenRecords, WriteObserver,
 };
+use dunlin_storage::BlockPageBuilder;
 use dunlin_types::record::{LwwRecord, SiblingSet};
+use dunlin_types::schema::Compression;
 use dunlin_types::watch::{ChangeCursor, ChangeGap, ChangesPage, ChangesRequest, WatchScope};
 use dunlin_types::{
     Actor, ClusterError, Context, Dot, Durability, ErrorCode, Generation, Hlc, HostId, Key, KeyRef, Micros,
@@ -35,6 +37,7 @@ pub async fn run(store: &dyn ReplicaStore, siblings: TableId, latest: TableId) {
     observer.is_notified_before_and_after_each_write(store, latest).await;
     changes_follow_arrival_and_resume_after_any_entry(store, latest).await;
     only_a_change_in_the_scope_ends_a_wait(store, latest).await;
+    ingested_records_merge_and_are_exported(store, latest).await;
     store.sync().await.expect("the fsync succeeds");
 }
 
@@ -110,6 +113,36 @@ async fn only_a_change_in_the_scope_ends_a_wait(store: &dyn ReplicaStore, table:
     merge(store, table, Token(70_009), &key("w"), &record(1, None)).await;
     assert!(has_ended());
     store.wait_for_changes(table, &WATCHED, after).await;
+}
+
+async fn ingested_records_merge_and_are_exported(store: &dyn ReplicaStore, table: TableId) {
+    let range = TokenRange { first: Token(80_001), last: Token(80_002) };
+    let (older, newer) = (record(5, Some("older")), record(9, Some("newer")));
+    merge(store, table, range.first, &key("i"), &newer).await;
+    for is_allowed in [false, true] {
+        let mut builder = BlockPageBuilder::new(Compression::Lz4, 4096);
+        for token in [range.first, range.last] {
+            builder.push(token, b"i", &older.to_bytes());
+        }
+        let file = store.append_blocks(table, None, builder.finish()).await.expect("a valid page");
+        let added = store.ingest(file, "note".into(), Box::new(move || is_allowed)).await;
+        assert_eq!(added.err(), (!is_allowed).then_some(StoreError::Overloaded));
+        assert_eq!(store.ingest_note(table), if is_allowed { "note" } else { "" });
+        let found = store.get(KeyRef::new(table, range.last, "i")).await;
+        assert_eq!(found, Ok(is_allowed.then(|| older.clone())));
+    }
+    let page = store.export(table, range, None, 4096).await.expect("a page");
+    let mut found = Vec::new();
+    let visited = page.visit(&mut |token, _, record| {
+        found.push((token, Record::decode_slice(record).expect("a record")));
+        Ok(())
+    });
+    assert_eq!(
+        (visited, found, page.resume),
+        (Ok(()), vec![(range.first, newer), (range.last, older)], None)
+    );
+    assert!(store.stored_bytes(table, vec![range]).await.expect("a size")[0] > 0);
+    assert_eq!(store.check_space(1).await, Ok(()));
 }
 
 async fn unwritten_key_and_range_are_empty(store: &dyn ReplicaStore, table: TableId) {

@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "test code may unwrap")]
 
 use dunlin_node::runtime::TokioRuntime;
+use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
+use dunlin_ranges::{RangeEvent, Ranges};
 use dunlin_replication::replica::store::{ReplicaStore, StoreError};
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_store::{Disk, StoreHandle, StoreMode, ThreadOptions, table_options};
@@ -63,6 +65,34 @@ fn all_stores_pass_the_conformance_suite() {
         conformance::run(&*inline, TableId(1), TableId(2)).await;
         inline.close().await.unwrap();
         conformance::run(&FaultyStore::new(runtime), TableId(1), TableId(2)).await;
+    });
+}
+
+#[test]
+fn ingestion_discards_repair_times_and_lost_range_is_not_exported() {
+    let (fs, ranges) = (Arc::new(MemFs::new()), Arc::new(Ranges::default()));
+    let (id, range, peer) = (TableId(1), TokenRange::ALL, HostId([2; 16]));
+    let engine = Engine::open(fs.clone(), EngineOptions::small()).unwrap();
+    engine.create_table(id, table_options(&table())).unwrap();
+    let deletion = RecordValue { written: Micros(5), expires: None, data: None };
+    let record = Record::Latest(LwwRecord::new(peer, deletion));
+    engine.merge(KeyRef::new(id, Token(7), "k"), &record, Durability::Synced).unwrap();
+    let exchange = ExchangeId { peer, side: ExchangeRole::Initiator, number: 1 };
+    ranges.apply(id, RangeEvent::ExchangeStarted(range, exchange, Micros(100)));
+    ranges.apply(id, RangeEvent::ExchangeEnded(range, exchange, Micros(0)));
+    let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    tokio.block_on(async {
+        let runtime: SharedRuntime = Arc::new(TokioRuntime::new());
+        let store =
+            StoreHandle::start_threaded(engine, ranges.clone(), disk(&fs), &runtime, options()).unwrap();
+        let page = store.export(id, range, None, 4096).await.unwrap();
+        let file = store.append_blocks(id, None, page).await.unwrap();
+        assert_eq!(ranges.repaired_at(id, range, &[peer].into()), Ok(Micros(100)));
+        store.ingest(file, "".into(), Box::new(|| true)).await.unwrap();
+        assert_eq!(ranges.repaired_at(id, range, &[peer].into()), Err(peer));
+        ranges.apply(id, RangeEvent::Corrupted(&[range]));
+        assert!(matches!(store.export(id, range, None, 4096).await, Err(StoreError::Corrupt(_))));
+        store.close().await.unwrap();
     });
 }
 

@@ -1,13 +1,14 @@
 //! Tests that the commit log archive reproduces the rows at any point in time, across crashes, and reports
 //! gaps.
 
+use crate::ingest::{export, ingest};
 use crate::support::{EngineDriver, ModelRows, TABLES, all, tiny};
 use dunlin_storage::archive::{ArchiveChunk, ArchiveSorter, list_chunks};
 use dunlin_storage::fs::read_file;
 use dunlin_storage::snapshot::{restore, visit};
 use dunlin_storage::{EngineOptions, MaintenanceLane, OpenError, TableOptions};
 use dunlin_testkit::fs::{FsFault, MemFs};
-use dunlin_types::{Durability, Key, KeyRef, Micros, Record, TableId, Token};
+use dunlin_types::{Durability, Key, KeyRef, Micros, Record, TableId, Token, TokenRange};
 
 fn started(seed: u64, archive_bytes_max: u64) -> EngineDriver {
     let mut driver = EngineDriver::new(seed, EngineOptions { archive_bytes_max, ..tiny() });
@@ -182,4 +183,14 @@ fn unreadable_newest_chunk_is_a_gap_and_engine_opens() {
     driver.fs.set_hook(None);
     archive_at(&driver, 2).expect("a chunk");
     assert_eq!(gaps(&chunks(&driver)), 1);
+}
+
+#[test]
+fn marker_of_an_ingestion_is_not_archived() {
+    let (mut source, driver) = (started(1, 1 << 20), started(2, 1 << 20));
+    work(&mut source).expect("write");
+    let pages = export(source.engine(), TABLES[0], TokenRange::ALL, 4096);
+    ingest(driver.engine(), TABLES[0], &pages).expect("ingest");
+    archive_at(&driver, 2).expect("archive");
+    assert!(!all(driver.engine()).is_empty() && rows(&chunks(&driver)).is_empty());
 }

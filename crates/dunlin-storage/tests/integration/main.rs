@@ -9,6 +9,7 @@ mod crash;
 mod faults;
 mod garbage;
 mod golden;
+mod ingest;
 mod model;
 mod partitions;
 mod read_modes;

@@ -3,6 +3,7 @@
 use super::{
     PARTITION, TABLE, allow_purge, bundle, cell, deletion, open, range, row, suffix, write, write_sstable,
 };
+use crate::ingest::{export, ingest};
 use crate::support::{EngineTestRng, latest, tiny};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::{
@@ -239,4 +240,39 @@ fn index_is_freed_without_readers_and_scans_proceed_in_steps() {
     let first = page(&engine, request(Some(&cursor)), false);
     let second = page(&engine, request(Some(&first.next)), false);
     assert_eq!([first, second].map(|page| (page.entries.len(), page.more)), [(0, true), (1, false)]);
+}
+
+#[test]
+fn ingested_rows_change_once_whatever_positions_their_blocks_have() {
+    for (source_writes, own_writes) in [(1, 100), (100, 1)] {
+        let (source, fs) = (open(&MemFs::new()), MemFs::new());
+        (1..=source_writes).for_each(|time| write(&source, (1..=3).map(|number| row(number, time))));
+        source.flush(None).expect("flush");
+        let engine = open(&fs);
+        (1..=own_writes).for_each(|time| write(&engine, [row(9, time)]));
+        let before = now(&engine);
+        let mut wait = engine.wait_for_changes(TABLE, &ALL, before.position);
+        let mut has_ended = || Pin::new(&mut wait).poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        assert!(!has_ended());
+        ingest(&engine, TABLE, &export(&source, TABLE, TokenRange::ALL, 1)).expect("ingest");
+        assert!(has_ended());
+        let after = now(&engine);
+        assert_eq!((count(&engine, &before), count(&engine, &after)), (Ok(3), Ok(0)));
+        drop(engine);
+        let engine = open(&fs);
+        engine.flush(None).and_then(|()| engine.compact(None)).expect("compact");
+        assert_eq!((count(&engine, &before), count(&engine, &after)), (Ok(3), Ok(0)));
+    }
+}
+
+#[test]
+fn read_that_begins_during_an_ingestion_is_left_to_a_thread_that_may_wait() {
+    let (source, engine) = (open(&MemFs::new()), open(&MemFs::new()));
+    write(&source, [row(1, 5)]);
+    let page = export(&source, TABLE, TokenRange::ALL, 4096).remove(0);
+    let file = engine.append_blocks(TABLE, None, &page, &mut drop).expect("append");
+    let source_now = || engine.begin_changes(request(None)).expect("the table").source;
+    let mut during = None;
+    engine.ingest(file, b"", || true, &mut |_, _| during = Some(source_now())).expect("ingest");
+    assert_eq!((during, source_now()), (Some(ChangeSource::Scan), ChangeSource::Nothing));
 }

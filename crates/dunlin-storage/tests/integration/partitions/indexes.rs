@@ -1,6 +1,7 @@
 //! Secondary indexes: a lookup equals a filtered scan, and examines little else.
 
 use super::{Member, TABLE, bundle, deletion, open, range, suffix};
+use crate::ingest::{export, ingest};
 use crate::support::{EngineTestRng, table_options};
 use dunlin_storage::fs::{Fs, OpenMode, OsFs, read_file};
 use dunlin_storage::{
@@ -330,4 +331,15 @@ fn verify_compares_an_index_with_the_data() {
     assert_eq!(corruptions(&engine), ["SSTable secondary index"]);
     let report = engine.scrub(TABLE, |_| Ok(()), &mut |_| ControlFlow::Continue(())).unwrap();
     assert_eq!((report.rewritten, report.lost.len(), count(&engine, 3)), (1, 0, (20, 0)));
+}
+
+#[test]
+fn ingested_sstable_has_the_indexes_without_a_rewrite() {
+    let (source, engine) = (open(&MemFs::new()), open(&MemFs::new()));
+    write_round(&source, 0);
+    source.flush(None).expect("flush");
+    set_indexes(&engine, &[1]);
+    ingest(&engine, TABLE, &export(&source, TABLE, TokenRange::ALL, 700)).expect("ingest");
+    assert!(stats(&engine).is_built() && corruptions(&engine).is_empty());
+    assert_eq!(count(&engine, 3), (20, 0));
 }

@@ -4,6 +4,7 @@ mod bounds;
 mod bundles;
 mod changes;
 mod deletion;
+mod export;
 mod indexes;
 mod many_ranges;
 mod mirror;
