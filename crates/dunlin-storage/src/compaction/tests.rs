@@ -264,8 +264,7 @@ fn purgeable_entries_trigger_compaction() {
 #[test]
 fn full_tiers_are_merged_smallest_first() {
     let check = |sizes: &[u64], expected: Option<&[u64]>| {
-        let candidates: Vec<_> =
-            (0..).zip(sizes).map(|(i, &bytes)| sst(i, (i % 3) as u8, bytes, 0, 9)).collect();
+        let candidates: Vec<_> = (0..).zip(sizes).map(|(i, &bytes)| sst(i, 0, bytes, 0, 9)).collect();
         let expected = expected.map(|inputs| (inputs, 0, CompactionReason::Tier, false));
         check(&format!("{sizes:?}"), Compaction::Tiered, &candidates, expected);
     };
@@ -278,6 +277,28 @@ fn full_tiers_are_merged_smallest_first() {
     check(&[9000, 9000, 9000, 9000, 5, 5, 5, 5], Some(&[4, 5, 6, 7]));
     check(&[7, 6, 5, 4, 3, 2, 1], Some(&[1, 2, 3, 4, 5, 6]));
     check(&[1000, 2100, 4500, 9300, 20_000], None);
+}
+
+#[test]
+fn deeper_levels_join_the_tiers_once_level_0_is_as_large() {
+    let mut candidates: Vec<_> = (0..4).map(|i| sst(i, 6, 100, i * 10, i * 10 + 9)).collect();
+    candidates.push(sst(4, 0, 399, 0, 99));
+    check("level 0 is smaller", Compaction::Tiered, &candidates, None);
+    candidates[4].bytes = 400;
+    check(
+        "level 0 is as large",
+        Compaction::Tiered,
+        &candidates,
+        Some((&[0, 1, 2, 3], 0, CompactionReason::Tier, false)),
+    );
+    candidates.extend((5..8).map(|i| sst(i, 0, 400, 0, 99)));
+    let level0: &[u64] = &[4, 5, 6, 7];
+    check(
+        "level 0 comes first",
+        Compaction::Tiered,
+        &candidates,
+        Some((level0, 0, CompactionReason::Tier, false)),
+    );
 }
 
 #[test]
@@ -352,7 +373,8 @@ fn pending_bytes_counts_compaction_inputs() {
     candidates.push(sst(10, 6, 90, 0, 500));
     assert_eq!(pending_bytes(&candidates, Compaction::Leveled, &options()), 330);
     assert_eq!(pending_bytes(&candidates[1..], Compaction::Leveled, &options()), 0);
-    assert_eq!(pending_bytes(&candidates, Compaction::Tiered, &options()), 330);
+    // Level 0 is merged first, which leaves the other SSTable alone in its tier.
+    assert_eq!(pending_bytes(&candidates, Compaction::Tiered, &options()), 240);
 }
 
 #[test]

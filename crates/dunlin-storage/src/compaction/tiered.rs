@@ -4,14 +4,23 @@
 use super::plan::{CompactionCandidate, CompactionPlan, CompactionReason};
 use crate::options::CompactionOptions;
 
-/// Picks the full tier with the smallest SSTables. Levels are ignored.
+/// Picks the full tier with the smallest SSTables.
+///
+/// The SSTables in levels above 0 were ingested, or are left from leveled compaction. They are small, but each level is
+/// already one sorted run. They are therefore left alone until level 0 has as much data. Even then level 0 comes first,
+/// because merging them adds to it, and would otherwise stall writes.
 pub(super) fn choose(
     candidates: &[CompactionCandidate],
     options: &CompactionOptions,
 ) -> Option<CompactionPlan> {
+    let bytes: u64 = candidates.iter().map(|c| c.bytes).sum();
+    let level0_bytes: u64 = candidates.iter().filter(|c| c.level == 0).map(|c| c.bytes).sum();
     let available: Vec<&CompactionCandidate> = candidates.iter().filter(|c| c.is_available()).collect();
-    let inputs =
-        tier(&available, options.inputs_min, options).or_else(|| smallest_near_stall(&available, options))?;
+    let level0: Vec<&CompactionCandidate> = available.iter().copied().filter(|c| c.level == 0).collect();
+    let due = if level0_bytes >= bytes - level0_bytes { &available[..] } else { &[] };
+    let inputs = tier(&level0, options.inputs_min, options)
+        .or_else(|| smallest_near_stall(&level0, options))
+        .or_else(|| tier(due, options.inputs_min, options))?;
     Some(CompactionPlan::rewrite(inputs, 0, CompactionReason::Tier))
 }
 
