@@ -3,7 +3,7 @@
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 33] = [
+pub const BUGGIFY_POINTS: [&str; 34] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -66,6 +66,8 @@ pub const BUGGIFY_POINTS: [&str; 33] = [
     "stream_small",
     // Delays reporting that streaming has finished.
     "synced_late",
+    // Builds the Merkle trees of a table that is small enough to be compared without them.
+    "trees_for_small",
     // Reads only two changes from each replica in a round of a poll.
     "watch_short_page",
     // Stores and sends a write without the other siblings, however small they are.

@@ -13,8 +13,7 @@ use dunlin_ranges::RangeEvent;
 use dunlin_ranges::horizon::RestoredTableTimes;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::repair::{
-    DifferingRange, LISTED_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RepairPurpose, RepairRequest,
-    RepairResponse,
+    DifferingRange, LISTED_MAX, ROOTS_MAX, RangeRoot, RepairPurpose, RepairRequest, RepairResponse,
 };
 use dunlin_types::{Micros, TokenRange};
 use std::collections::BTreeMap;
@@ -132,25 +131,24 @@ impl Repairer {
         exchange: ExchangeId,
         ranges: &[TokenRange],
     ) -> Result<(Vec<RangeRoot>, Vec<u64>), RepairError> {
-        let (mut roots, mut sizes): (Vec<RangeRoot>, Vec<u64>) = Default::default();
-        let mut records = 0;
-        while roots.len() < ROOTS_MAX && roots.len() < ranges.len() && records < ROOTS_RECORDS_MAX {
-            let range = ranges[roots.len()];
+        let mut started = Vec::new();
+        for &range in ranges.iter().take(ROOTS_MAX) {
             let purged = self.core.ranges.purged(params.table, range, params.host, self.reader.time());
             let horizon = purged.ok_or_else(|| RepairError::Rejected(unconfirmed_time()))?.horizon;
             // Invariant R8: record the start time before reading the tree, so that the tree includes every tombstone
-            // that the repair time will cover.
+            // that the repair time will cover. The next request starts the ranges again that do not fit in this one.
             if params.purpose == RepairPurpose::Repair
                 && let Some(now) = self.core.local.now()
             {
                 self.core.ranges.apply(params.table, RangeEvent::ExchangeStarted(range, exchange, now));
             }
-            let (tree, read) = self.reader.tree(hasher, params.table, range, horizon).await?;
-            records += read;
-            roots.push(RangeRoot { range, horizon, root: Some(tree.root()) });
-            sizes.push(estimated_records(tree.leaves_log2()));
+            started.push((range, horizon));
         }
-        Ok((roots, sizes))
+        let roots = self.reader.roots(hasher, params.table, &started).await?;
+        let sized = started.into_iter().zip(roots).map(|((range, horizon), (root, leaves_log2))| {
+            (RangeRoot { range, horizon, root: Some(root) }, estimated_records(leaves_log2))
+        });
+        Ok(sized.unzip())
     }
 
     /// Completes the exchange of `ranges` with the peer's `run`, and records the repair time of a repair on both sides.

@@ -63,10 +63,15 @@ impl Exchange<'_> {
     pub(crate) async fn run(&self, ranges: &mut RangeDiffBatch) -> Result<(), RepairError> {
         let mut pending = PendingSlices::default();
         let has_chunks = self.naming == RecordNaming::ByKey;
-        for RangeDiff { theirs, done } in ranges.0.values_mut() {
+        let wanted: Vec<_> = ranges.0.values().map(|diff| (diff.done.range, diff.theirs.horizon)).collect();
+        let small = self.reader.small_roots(self.hasher, self.table, &wanted).await;
+        for (RangeDiff { theirs, done }, small) in ranges.0.values_mut().zip(small) {
+            // The roots may be equal now that the local one is computed at the common horizon.
+            if small == Some(theirs.root) {
+                continue;
+            }
             let horizon = theirs.horizon;
             let (mine, _) = self.reader.tree(self.hasher, self.table, done.range, horizon).await?;
-            // The roots may be equal now that the local tree is built at the common horizon.
             if mine.root() == theirs.root {
                 continue;
             }

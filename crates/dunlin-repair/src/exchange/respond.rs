@@ -2,9 +2,10 @@
 
 use crate::merkle::chunk_scan::ChunkScan;
 use crate::merkle::read::{ListBudget, RepairReader, unconfirmed_time};
-use crate::merkle::tree::{LEAVES_LOG2_MAX, MerkleTree, RecordHasher, key_hash};
+use crate::merkle::tree::{LEAVES_LOG2_MAX, RecordHasher, key_hash};
 use bytes::Bytes;
 use dunlin_ranges::RangeEvent;
+use dunlin_ranges::horizon::Purged;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
@@ -203,62 +204,76 @@ impl Responder {
         exchange: ExchangeId,
         ranges: Vec<RangeRoot>,
     ) -> Result<RepairResponse, ReplicaRejection> {
-        let (mut compared, mut records) = (0, 0);
-        let (mut differing, mut needs_resync) = (Vec::new(), Vec::new());
-        for theirs in ranges {
-            let range = theirs.range;
-            ensure(range.first <= range.last)?;
-            if self.local.store.check_readable(table, range).is_err() {
-                needs_resync.push(compared);
-                if !purpose.allows_stale_responder() {
-                    compared += 1;
-                    continue;
-                }
-            }
-            self.reader.check_horizon(theirs.horizon)?;
-            let purged = self.reader.ranges.purged(table, range, exchange.peer, self.reader.time());
-            let purged = purged.ok_or_else(unconfirmed_time)?;
-            if purpose == RepairPurpose::Repair
-                && self.cluster.is_vnode(range)
-                && self.cluster.owns(table, range.first)
-                && let Some(now) = self.local.now()
-            {
-                self.reader.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, now));
-            }
-            let horizon = theirs.horizon.max(purged.horizon);
-            let shares_horizon = purpose == RepairPurpose::Repair
-                && self.cluster.is_vnode(range)
-                && self.cluster.adopts_horizons(table, range.first);
-            if shares_horizon {
-                self.reader.adopt_horizon(table, range, horizon);
-            }
-            let Some(their_root) = theirs.root else {
-                let root = RepairDigest::default();
-                differing.push(DifferingRange { index: compared, horizon, root, leaves_log2: 0, purged });
-                compared += 1;
-                continue;
-            };
-            let (tree, read) = self.tree(table, range, horizon).await?;
-            // Equal sums imply equal records, even at different horizons. An initiator that adopts the horizon
-            // is sent it even if the roots match.
-            let inherits = matches!(purpose, RepairPurpose::Transfer | RepairPurpose::Resync);
-            let is_later =
-                (inherits && purged.floor > theirs.horizon) || (shares_horizon && horizon > theirs.horizon);
-            if tree.root() != their_root || is_later {
-                let (root, leaves_log2) = (tree.root(), tree.leaves_log2());
-                differing.push(DifferingRange { index: compared, horizon, root, leaves_log2, purged });
-            }
-            compared += 1;
-            records += read;
-            if records >= ROOTS_RECORDS_MAX {
-                break;
+        ensure(ranges.iter().all(|theirs| theirs.range.first <= theirs.range.last))?;
+        let is_lost = |range: TokenRange| self.local.store.check_readable(table, range).is_err();
+        let was_lost: Vec<bool> = ranges.iter().map(|theirs| is_lost(theirs.range)).collect();
+        // Invariant R8: all ranges are started before any is read, because small ones are read together.
+        let (mut started, mut wanted) = (Vec::new(), Vec::new());
+        for (index, theirs) in (0u32..).zip(&ranges) {
+            if purpose.allows_stale_responder() || !was_lost[index as usize] {
+                let (horizon, purged, is_later) = self.start(table, purpose, exchange, theirs)?;
+                started.push((index, horizon, purged, is_later));
+                wanted.extend(theirs.root.map(|_| (theirs.range, horizon)));
             }
         }
+        let mut roots = Vec::new().into_iter();
+        if !wanted.is_empty() {
+            let (hasher, _permit) = self.begin_hashing()?;
+            roots = self.reader.roots(&hasher, table, &wanted).await.map_err(store_rejection)?.into_iter();
+        }
+        let (mut compared, mut differing) = (u32::try_from(ranges.len()).unwrap_or(u32::MAX), Vec::new());
+        for (index, horizon, purged, is_later) in started {
+            let theirs = ranges[index as usize].root;
+            let mine = if theirs.is_some() { roots.next() } else { Some((RepairDigest::default(), 0)) };
+            let Some((root, leaves_log2)) = mine else {
+                compared = index;
+                break;
+            };
+            // Equal digests imply equal records, even at different horizons.
+            if is_later || theirs != Some(root) {
+                differing.push(DifferingRange { index, horizon, root, leaves_log2, purged });
+            }
+        }
+        // A scrub may have dropped records since the first check.
+        let needs_resync = (0..compared)
+            .filter(|index| was_lost[*index as usize] || is_lost(ranges[*index as usize].range))
+            .collect();
         let (snapshot, restores) = self
             .reader
             .ranges
             .read(|states| (states.restored_table(table), Box::new(states.restores(table))));
         Ok(RepairResponse::Differ { compared, differing, needs_resync, snapshot, restores, run: self.run })
+    }
+
+    /// Starts the exchange of a range, whose tree must be read afterwards. Returns the horizon of the comparison, what
+    /// this replica has purged, and whether the initiator must learn these even if the roots are equal.
+    fn start(
+        &self,
+        table: TableId,
+        purpose: RepairPurpose,
+        exchange: ExchangeId,
+        theirs: &RangeRoot,
+    ) -> Result<(Micros, Purged, bool), ReplicaRejection> {
+        let range = theirs.range;
+        self.reader.check_horizon(theirs.horizon)?;
+        let purged = self.reader.ranges.purged(table, range, exchange.peer, self.reader.time());
+        let purged = purged.ok_or_else(unconfirmed_time)?;
+        let repairs_vnode = purpose == RepairPurpose::Repair && self.cluster.is_vnode(range);
+        if repairs_vnode
+            && self.cluster.owns(table, range.first)
+            && let Some(now) = self.local.now()
+        {
+            self.reader.ranges.apply(table, RangeEvent::ExchangeStarted(range, exchange, now));
+        }
+        let horizon = theirs.horizon.max(purged.horizon);
+        let shares_horizon = repairs_vnode && self.cluster.adopts_horizons(table, range.first);
+        if shares_horizon {
+            self.reader.adopt_horizon(table, range, horizon);
+        }
+        let inherits = matches!(purpose, RepairPurpose::Transfer | RepairPurpose::Resync);
+        let is_later =
+            (inherits && purged.floor > theirs.horizon) || (shares_horizon && horizon > theirs.horizon);
+        Ok((horizon, purged, is_later))
     }
 
     /// Admits a request that may have to hash a whole range.
@@ -273,17 +288,6 @@ impl Responder {
         Ok((hasher, permit))
     }
 
-    async fn tree(
-        &self,
-        table: TableId,
-        range: TokenRange,
-        horizon: Micros,
-    ) -> Result<(MerkleTree, u64), ReplicaRejection> {
-        ensure(range.first <= range.last)?;
-        let (hasher, _permit) = self.begin_hashing()?;
-        self.reader.tree(&hasher, table, range, horizon).await.map_err(store_rejection)
-    }
-
     async fn nodes(
         &self,
         table: TableId,
@@ -296,7 +300,9 @@ impl Responder {
         ensure((1..=LEVELS_MAX).contains(&down) && level <= LEAVES_LOG2_MAX && parents.len() <= PARENTS_MAX)?;
         // Each parent index must exist at its level.
         ensure(parents.iter().all(|parent| parent >> level == 0))?;
-        let (tree, _) = self.tree(table, range, horizon).await?;
+        ensure(range.first <= range.last)?;
+        let (hasher, _permit) = self.begin_hashing()?;
+        let (tree, _) = self.reader.tree(&hasher, table, range, horizon).await.map_err(store_rejection)?;
         let mut nodes: Vec<RepairDigest> = Vec::with_capacity(parents.len() << down);
         for &parent in parents {
             for index in parent << down..(parent + 1) << down {

@@ -5,7 +5,7 @@ use super::leaf::LeafRead;
 use super::read::RepairReader;
 use super::tree::{self, HashSum, MerkleTree, RecordHasher};
 use super::tree_cache::TreeReadPlan;
-use dunlin_replication::message::repair::{KeySlice, TokenTail};
+use dunlin_replication::message::repair::{KeySlice, ROOTS_RECORDS_MAX, RepairDigest, TokenTail};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::{Micros, RecordPage, TableId, Token, TokenRange};
 use std::ops::Range;
@@ -14,8 +14,72 @@ use std::ops::Range;
 const REBUILD_FACTOR: u64 = 4;
 /// Number of levels that a rebuilt tree gains at least.
 const REBUILD_LEVELS: u8 = 2;
+/// Number of records up to which ranges get no trees, because reading them in one page costs less.
+const SMALL_RECORDS: usize = 32;
+/// Depth from which building a tree from its cached leaves takes long enough to yield afterwards.
+const YIELD_LEAVES_LOG2: u8 = 10;
 
 impl RepairReader {
+    /// Returns the root and the depth of the Merkle tree of each range at its purge horizon. Leaves out the remaining
+    /// ranges once [`ROOTS_RECORDS_MAX`] records have been read.
+    pub(crate) async fn roots(
+        &self,
+        hasher: &RecordHasher,
+        table: TableId,
+        ranges: &[(TokenRange, Micros)],
+    ) -> Result<Vec<(RepairDigest, u8)>, StoreError> {
+        let small = self.small_roots(hasher, table, ranges).await;
+        let (mut roots, mut records) = (Vec::new(), 0);
+        for (&(range, horizon), small) in ranges.iter().zip(small) {
+            if let Some(root) = small {
+                roots.push((root, 0));
+                continue;
+            }
+            let (tree, read) = self.tree(hasher, table, range, horizon).await?;
+            roots.push((tree.root(), tree.leaves_log2()));
+            records += read;
+            if records >= ROOTS_RECORDS_MAX {
+                break;
+            }
+            if tree.leaves_log2() >= YIELD_LEAVES_LOG2 {
+                self.runtime.yield_now().await;
+            }
+        }
+        Ok(roots)
+    }
+
+    /// Returns the root of each range that has no cached tree, if one small page holds the records of all these
+    /// ranges. Caches nothing. The other ranges get `None`, as all do after an error, which their trees then report.
+    pub(crate) async fn small_roots(
+        &self,
+        hasher: &RecordHasher,
+        table: TableId,
+        ranges: &[(TokenRange, Micros)],
+    ) -> Vec<Option<RepairDigest>> {
+        let cached = self.trees.ranges(table);
+        let lacks_tree = |first: Token| cached.binary_search_by_key(&first, |range| range.first).is_err();
+        let span = ranges
+            .iter()
+            .map(|(range, _)| *range)
+            .filter(|range| lacks_tree(range.first))
+            .reduce(|a, b| TokenRange { first: a.first.min(b.first), last: a.last.max(b.last) });
+        let page = match span {
+            Some(span) if !self.runtime.buggify("trees_for_small") => {
+                self.throttled_page(table, span, None, SMALL_RECORDS).await.ok()
+            }
+            _ => None,
+        };
+        let root = |&(range, horizon): &(TokenRange, Micros)| {
+            let page = page.as_ref().filter(|page| !page.more && lacks_tree(range.first))?;
+            let mut read = LeafRead::default();
+            for entry in page.entries.iter().filter(|entry| range.contains(entry.token)) {
+                read.add_stored(entry, hasher, horizon).ok()?;
+            }
+            Some(read.sum.digest())
+        };
+        ranges.iter().map(root).collect()
+    }
+
     /// Returns the Merkle tree of a range, excluding records deleted or expired before `horizon`, and the
     /// number of records read to build it. The tree includes every write applied before the call.
     ///

@@ -77,6 +77,25 @@ fn repair_converges_replicas_and_then_costs_two_messages_per_peer() {
 }
 
 #[test]
+fn small_table_gets_trees_only_where_it_differs() {
+    let cluster = RepairTestCluster::new(2, 2);
+    (0..20).for_each(|key| (0..2).for_each(|node| cluster.put(node, key, 50)));
+    let repairer = |node: usize| &cluster.nodes[node].repairer;
+    let repair = || cluster.sim.run(repairer(0).run_once(&RepairScope::default(), &|_| {})).total();
+    let trees = |node: usize| repairer(node).trees().ranges(TABLE).len();
+    // A later horizon makes the peer report every range.
+    purged(&cluster, 1, 10);
+    assert_eq!(repair(), PairOutcome { ranges: 16, ..PairOutcome::default() });
+    assert_eq!((trees(0), trees(1)), (0, 0));
+    cluster.put(1, 3, 60);
+    let total = repair();
+    assert_eq!((total.ranges_differing, total.outcome.records_received), (1, 1));
+    assert!(cluster.contents(0) == cluster.contents(1));
+    assert!(trees(0) == 1 && trees(1) <= 1);
+    assert_eq!(repair().ranges_differing, 0);
+}
+
+#[test]
 fn both_sides_of_an_exchange_record_the_repair_time() {
     let cluster = RepairTestCluster::new(3, 3);
     cluster.write_at_majorities(100);
