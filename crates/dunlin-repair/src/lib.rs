@@ -6,8 +6,9 @@
 //! responder reports the ranges that differ, and the initiator descends their trees. For each differing leaf
 //! the responder lists key hashes and record digests. Only differing records are transferred, and both sides
 //! merge them. Small ranges are batched, so the duration depends on the amount of difference rather than on
-//! the number of tables and vnodes. Equal replicas cost one small message per peer and table. Any step may
-//! fail or be repeated: merging is idempotent, and the next exchange finds the remaining differences.
+//! the number of tables and vnodes. Equal replicas cost one small message per peer and table, and one that
+//! ends the exchanges of many tables. Any step may fail or be repeated: merging is idempotent, and the next
+//! exchange finds the remaining differences.
 //!
 //! | module | purpose |
 //! |---|---|

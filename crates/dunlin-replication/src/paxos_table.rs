@@ -69,8 +69,9 @@ pub fn check_repair_layout(
     sender: (HostId, Fence),
     request: &RepairRequest,
 ) -> Result<(), ReplicaRejection> {
+    let RepairRequest::Ended { tables } = request else { return Ok(()) };
     let view = core.views.peek();
-    if !matches!(request, RepairRequest::Ended { table, .. } if view.is_paxos_table(*table)) {
+    if !tables.iter().any(|ended| view.is_paxos_table(ended.table)) {
         return Ok(());
     }
     core.views.check(&view, sender, |mine, theirs| match theirs.newest {

@@ -6,16 +6,17 @@ use super::initiator::{
     RepairOutcome,
 };
 use super::repairer::{ExchangeParams, PairOutcome, Repairer};
-use super::respond::RepairClusterInfo;
+use super::respond::{RepairClusterInfo, record_ended};
 use crate::merkle::read::unconfirmed_time;
 use crate::merkle::tree::{LEAF_RECORDS, LEAVES_LOG2_MAX, RecordHasher};
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::horizon::RestoredTableTimes;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::repair::{
-    DifferingRange, LISTED_MAX, ROOTS_MAX, RangeRoot, RepairPurpose, RepairRequest, RepairResponse,
+    DifferingRange, EndedRanges, LISTED_MAX, ROOTS_MAX, RangeRoot, RepairPurpose, RepairRequest,
+    RepairResponse,
 };
-use dunlin_types::{Micros, TokenRange};
+use dunlin_types::{HostId, Micros, TokenRange};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -44,13 +45,27 @@ impl Repairer {
         lacking: Option<&dyn LackingHandler>,
         finished: &mut (dyn FnMut(RangeRepairResult) + Send),
     ) -> Result<PairOutcome, RepairError> {
+        let (total, last) = self.compare_unended(params, ranges, lacking, finished).await?;
+        self.end(params.host, params.purpose, Vec::from_iter(last)).await?;
+        Ok(total)
+    }
+
+    /// Like [`Repairer::compare`], but returns the ranges of the last request without ending their exchange. The
+    /// comparison has succeeded only once the caller has passed them to [`Repairer::end`].
+    pub(super) async fn compare_unended(
+        &self,
+        params: ExchangeParams,
+        ranges: &[TokenRange],
+        lacking: Option<&dyn LackingHandler>,
+        finished: &mut (dyn FnMut(RangeRepairResult) + Send),
+    ) -> Result<(PairOutcome, Option<EndedRanges>), RepairError> {
         let hasher = RecordHasher::new(self.partitioner()?);
         let exchange = ExchangeId {
             peer: params.host,
             side: ExchangeRole::Initiator,
             number: self.core.runtime.random(),
         };
-        let mut total = PairOutcome::default();
+        let (mut total, mut last) = (PairOutcome::default(), None);
         let usable = self.usable_ranges(params, ranges);
         total.ranges_needing_resync = (ranges.len() - usable.len()) as u64;
         let mut rest = &usable[..];
@@ -90,8 +105,13 @@ impl Repairer {
                     finished(done);
                 }
             }
-            // Record the ranges that did complete, even if a later batch failed.
-            self.end(params, exchange, run, ended).await?;
+            let ended = EndedRanges { table: params.table, exchange: exchange.number, run, ranges: ended };
+            if result.is_ok() && later.is_empty() {
+                last = Some(ended);
+            } else {
+                // Record the ranges that did complete, even if a later batch failed.
+                self.end(params.host, params.purpose, vec![ended]).await?;
+            }
             result?;
             rest = later;
         }
@@ -100,7 +120,7 @@ impl Repairer {
             ranges.len() as u64,
             "a range was skipped"
         );
-        Ok(total)
+        Ok((total, last))
     }
 
     /// Invariant R2: leaves out the lost ranges if this replica is a source in the exchange. It may still have a value
@@ -151,17 +171,16 @@ impl Repairer {
         Ok(sized.unzip())
     }
 
-    /// Completes the exchange of `ranges` with the peer's `run`, and records the repair time of a repair on both sides.
+    /// Completes the exchanges of some tables with `peer`, and records the repair times of a repair on both sides.
     /// Each receiving side fsyncs first, because a record is not sent to a replica that has it only in memory.
-    async fn end(
+    pub(super) async fn end(
         &self,
-        params: ExchangeParams,
-        exchange: ExchangeId,
-        run: u64,
-        ranges: Vec<TokenRange>,
+        peer: HostId,
+        purpose: RepairPurpose,
+        mut tables: Vec<EndedRanges>,
     ) -> Result<(), RepairError> {
-        let ExchangeParams { table, purpose, .. } = params;
-        if ranges.is_empty() {
+        tables.retain(|ended| !ended.ranges.is_empty());
+        if tables.is_empty() {
             return Ok(());
         }
         if purpose.pulls() {
@@ -172,22 +191,20 @@ impl Repairer {
             return Ok(());
         }
         if purpose == RepairPurpose::Repair {
-            self.reader.save_horizons(table).await.map_err(RepairError::Rejected)?;
+            for ended in &tables {
+                self.reader.save_horizons(ended.table).await.map_err(RepairError::Rejected)?;
+            }
             // Invariant R1: tombstones are purged on the basis of this repair, so a later rollback of either side to
             // before it must be detectable.
-            if !self.core.views.peer_sync().exchange_progress(params.host).await {
+            if !self.core.views.peer_sync().exchange_progress(peer).await {
                 return Err(RepairError::Unreachable(
                     "the peer did not report its commit log position".to_owned(),
                 ));
             }
         }
-        let request = RepairRequest::Ended { table, exchange: exchange.number, run, ranges: ranges.clone() };
-        match self.peer(params.host).request(request).await? {
+        match self.peer(peer).request(RepairRequest::Ended { tables: tables.clone() }).await? {
             RepairResponse::Acknowledged => {
-                let now = self.core.runtime.wall();
-                ranges.iter().for_each(|range| {
-                    self.core.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange, now))
-                });
+                record_ended(&self.reader, peer, ExchangeRole::Initiator, tables).await;
                 Ok(())
             }
             _ => Err(RepairError::Protocol("wrong response type for Ended")),

@@ -9,9 +9,9 @@ use dunlin_ranges::horizon::Purged;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
-    ChunkSummary, DifferingRange, KeySlice, KeySummary, LEVELS_MAX, OldRow, PARENTS_MAX, RECORDS_MAX,
-    ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary, RepairDigest, RepairPurpose,
-    RepairRequest, RepairResponse, SLICES_MAX, TokenTail,
+    ChunkSummary, DifferingRange, ENDED_MAX, EndedRanges, KeySlice, KeySummary, LEVELS_MAX, OldRow,
+    PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary,
+    RepairDigest, RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX, TokenTail,
 };
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{StoreError, all_decodable};
@@ -128,34 +128,26 @@ impl Responder {
             }
             RepairRequest::Times => Ok(RepairResponse::Times(self.reader.member_times(from))),
             RepairRequest::Store { table, read_at, entries } => self.store(table, read_at, entries).await,
-            RepairRequest::Ended { table, exchange, run, ranges } => {
-                let exchange = ExchangeId { peer: from, side: ExchangeRole::Responder, number: exchange };
-                self.end(table, exchange, run, &ranges).await.map(|()| RepairResponse::Acknowledged)
+            RepairRequest::Ended { tables } => {
+                self.end(from, tables).await.map(|()| RepairResponse::Acknowledged)
             }
         }
     }
 
-    /// Makes the data durable that an exchange with the given `run` has seen here, and records the repair time.
-    async fn end(
-        &self,
-        table: TableId,
-        exchange: ExchangeId,
-        run: u64,
-        ranges: &[TokenRange],
-    ) -> Result<(), ReplicaRejection> {
-        ensure(ranges.len() <= ROOTS_MAX)?;
+    /// Makes the data durable that the exchanges with `peer` have seen here, and records the repair times.
+    async fn end(&self, peer: HostId, tables: Vec<EndedRanges>) -> Result<(), ReplicaRejection> {
+        ensure(tables.len() <= ENDED_MAX && tables.iter().all(|ended| ended.ranges.len() <= ROOTS_MAX))?;
         // Invariant R8: a crash may have lost writes that the exchange saw here before they were fsynced.
-        if run != self.run {
+        if tables.iter().any(|ended| ended.run != self.run) {
             let reason = "it restarted during the exchange, which must be repeated";
             return Err(ReplicaRejection::Failed(reason.to_owned()));
         }
         // Invariant S5: the repair time may advance only once everything received in the exchange is durable.
         self.local.store.sync().await.map_err(store_rejection)?;
-        self.reader.save_horizons(table).await?;
-        let now = self.reader.runtime.wall();
-        ranges.iter().for_each(|range| {
-            self.reader.ranges.apply(table, RangeEvent::ExchangeEnded(*range, exchange, now));
-        });
+        for ended in &tables {
+            self.reader.save_horizons(ended.table).await?;
+        }
+        record_ended(&self.reader, peer, ExchangeRole::Responder, tables).await;
         Ok(())
     }
 
@@ -387,6 +379,24 @@ impl Responder {
         let owned = owned.into_iter().map(|(_, entry)| entry).collect();
         merge_all(&self.reader, &self.local, table, owned).await.map_err(store_rejection)?;
         Ok(RepairResponse::Stored { stored, rejected: others.into_iter().map(|(index, _)| index).collect() })
+    }
+}
+
+/// Records the repair times of the exchanges with `peer` that have ended.
+pub(super) async fn record_ended(
+    reader: &RepairReader,
+    peer: HostId,
+    side: ExchangeRole,
+    tables: Vec<EndedRanges>,
+) {
+    for (index, EndedRanges { table, exchange: number, ranges, .. }) in tables.into_iter().enumerate() {
+        if index > 0 {
+            reader.runtime.yield_now().await;
+        }
+        let (exchange, now) = (ExchangeId { peer, side, number }, reader.runtime.wall());
+        for range in ranges {
+            reader.ranges.apply(table, RangeEvent::ExchangeEnded(range, exchange, now));
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use super::initiator::{RangeRepairResult, RepairError};
 use super::repairer::{Divergence, ExchangeParams, PairOutcome, Repairer};
 use dunlin_ranges::purge::OwnedVnode;
-use dunlin_replication::message::repair::RepairPurpose;
+use dunlin_replication::message::repair::{ENDED_MAX, RepairPurpose};
 use dunlin_replication::view::{TableView, View};
 use dunlin_types::{HostId, TableId, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +16,12 @@ const IDLE: Duration = Duration::from_secs(5);
 
 /// Number of attempts to reach a peer that is marked up but unreachable, in an operator-requested repair.
 const REACH_TRIES: u32 = 8;
+
+/// Time after which the exchanges of several tables are ended, and a waiting resynchronisation may start.
+const GROUP_TIME: Duration = Duration::from_secs(1);
+
+/// Number of a peer's tables up to which scheduled repair takes one at a time. More are repaired in groups.
+const GROUPS: usize = 16;
 
 /// Scope of an operator-requested repair. Unset filters match everything.
 #[derive(Clone, Debug, Default)]
@@ -107,36 +113,65 @@ impl Repairer {
         scope: &RepairScope,
         progress: &(dyn Fn(RepairProgress<'_>) + Send + Sync),
     ) -> Vec<PairReport> {
-        let requested = self.resolve_scope(scope);
+        let mut requested = self.resolve_scope(scope);
+        requested.sort_by_key(|pair| pair.peer);
         let total = requested.iter().map(|pair| pair.ranges.len() as u64).sum();
         let purpose = if scope.preview { RepairPurpose::Preview } else { RepairPurpose::Repair };
         let mut reports = Vec::new();
-        let mut before = 0;
-        for RequestedRepair { table, name, peer, ranges } in requested {
-            let params = ExchangeParams { table, host: peer, layout: 0, purpose };
-            let mut result = None;
-            for attempt in 1..=REACH_TRIES {
-                if !self.core.views.peek().is_alive(peer) {
-                    break;
-                }
-                let mut done = before;
-                let mut finished = |_: RangeRepairResult| {
-                    done += 1;
-                    progress(RepairProgress { done, total, pair: None });
-                };
-                let compared = self.compare_ranges(params, &ranges, &mut finished).await;
-                let again = matches!(compared, Err(RepairError::Unreachable(_))) && attempt < REACH_TRIES;
-                result = Some(compared);
-                if !again {
-                    break;
-                }
-                self.core.runtime.sleep(self.core.config.repair.retry_pause * attempt).await;
+        let mut done = 0;
+        while reports.len() < requested.len() {
+            let rest = &requested[reports.len()..];
+            let advanced =
+                move |ranges: u64| progress(RepairProgress { done: done + ranges, total, pair: None });
+            let results = self.repair_requested(rest, purpose, &advanced).await;
+            done += rest[..results.len()].iter().map(|pair| pair.ranges.len() as u64).sum::<u64>();
+            for (pair, result) in rest.iter().zip(results) {
+                reports.push(PairReport { table: pair.name.clone(), peer: pair.peer, result });
+                progress(RepairProgress { done, total, pair: reports.last() });
             }
-            before += ranges.len() as u64;
-            reports.push(PairReport { table: name, peer, result });
-            progress(RepairProgress { done: before, total, pair: reports.last() });
         }
         reports
+    }
+
+    /// Runs at least the first of the `requested` repairs, and returns their results as in a [`PairReport`].
+    /// `advanced` receives the number of ranges completed.
+    async fn repair_requested(
+        &self,
+        requested: &[RequestedRepair],
+        purpose: RepairPurpose,
+        advanced: &(dyn Fn(u64) + Sync),
+    ) -> Vec<Option<Result<PairOutcome, RepairError>>> {
+        let peer = requested[0].peer;
+        let tables: Vec<_> = requested
+            .iter()
+            .take(ENDED_MAX)
+            .take_while(|pair| pair.peer == peer)
+            .map(|pair| (pair.table, pair.ranges.clone()))
+            .collect();
+        let mut failure = None;
+        for attempt in 1..=REACH_TRIES {
+            if !self.core.views.peek().is_alive(peer) {
+                break;
+            }
+            let mut done = 0;
+            let mut finished = |_: RangeRepairResult| {
+                done += 1;
+                advanced(done);
+            };
+            let results = self.repair_tables(peer, purpose, &tables, &mut finished).await;
+            let reached = results
+                .iter()
+                .take_while(|result| !matches!(result, Err(RepairError::Unreachable(_))))
+                .count();
+            if reached > 0 {
+                return results.into_iter().take(reached).map(Some).collect();
+            }
+            failure = results.into_iter().next();
+            if attempt < REACH_TRIES {
+                self.core.runtime.sleep(self.core.config.repair.retry_pause * attempt).await;
+            }
+        }
+        vec![failure]
     }
 
     /// Returns the tables, peers and ranges that `scope` selects.
@@ -190,52 +225,87 @@ impl Repairer {
 
     async fn rounds(&self, interval: Duration) {
         loop {
-            let pairs = self.scheduled();
-            if pairs.is_empty() {
+            let groups = self.scheduled();
+            if groups.is_empty() {
                 self.core.runtime.sleep(interval.min(IDLE)).await;
                 continue;
             }
-            let pause = interval / u32::try_from(pairs.len()).unwrap_or(u32::MAX);
-            for (table, peer) in pairs {
+            let pause = interval / u32::try_from(groups.len()).unwrap_or(u32::MAX);
+            for (tables, peer) in groups {
                 // Add jitter, so that nodes started together do not repair in lockstep.
                 let early = self.core.runtime.below(pause.as_nanos() as u64 / 4);
                 self.core.runtime.sleep(pause - Duration::from_nanos(early)).await;
-                let view = self.core.views.load();
-                if !view.is_alive(peer) {
-                    continue;
-                }
-                let shared = view.table(table).and_then(|t| repair_peers(&view, t).remove(&peer));
-                let shared = shared.unwrap_or_default();
-                let params = ExchangeParams { table, host: peer, layout: 0, purpose: RepairPurpose::Repair };
-                if let Err(error) = self.compare_ranges(params, &shared, &mut |_| {}).await {
-                    tracing::debug!(%peer, %table, %error, "scheduled repair failed");
-                }
+                self.repair_scheduled(peer, &tables).await;
             }
         }
     }
 
-    /// Repairs `ranges` with one peer, after waiting for any running exchange.
-    async fn compare_ranges(
-        &self,
-        params: ExchangeParams,
-        ranges: &[TokenRange],
-        finished: &mut (dyn FnMut(RangeRepairResult) + Send),
-    ) -> Result<PairOutcome, RepairError> {
-        let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
-        let result = self.compare(params, ranges, None, finished).await;
-        let counter = if result.is_ok() { &self.stats.comparisons } else { &self.stats.failures };
-        counter.fetch_add(1, Ordering::Relaxed);
-        if let Ok(found) = &result {
-            self.core.runtime.event("repair_compared", found.ranges, found.ranges_differing);
-            let at = self.core.runtime.wall();
+    /// Repairs all ranges of `tables` that this node shares with a peer, unless that peer is down.
+    async fn repair_scheduled(&self, peer: HostId, mut tables: &[TableId]) {
+        while !tables.is_empty() {
             let view = self.core.views.load();
-            let mut divergence = self.divergence.lock();
-            // Drop entries of dropped tables and removed nodes, so that the map stays bounded.
-            divergence
-                .retain(|(table, peer), _| view.table(*table).is_some() && view.peers.contains_key(peer));
-            divergence.insert((params.table, params.host), Divergence { at, found: *found });
+            if !view.is_alive(peer) {
+                return;
+            }
+            let mut shared = Vec::new();
+            for &table in tables {
+                let ranges = view.table(table).and_then(|t| repair_peers(&view, t).remove(&peer));
+                shared.push((table, ranges.unwrap_or_default()));
+            }
+            let results = self.repair_tables(peer, RepairPurpose::Repair, &shared, &mut |_| {}).await;
+            for (table, result) in tables.iter().zip(&results) {
+                if let Err(error) = result {
+                    tracing::debug!(%peer, %table, %error, "scheduled repair failed");
+                }
+            }
+            tables = &tables[results.len()..];
         }
-        result
+    }
+
+    /// Repairs the ranges of at most [`ENDED_MAX`] tables with one peer, after waiting for any running exchange. The
+    /// tables share the fsyncs and the message that end their exchanges. Stops after a failure or [`GROUP_TIME`], and
+    /// returns the results of the leading tables: at least one.
+    async fn repair_tables(
+        &self,
+        peer: HostId,
+        purpose: RepairPurpose,
+        tables: &[(TableId, Vec<TokenRange>)],
+        finished: &mut (dyn FnMut(RangeRepairResult) + Send),
+    ) -> Vec<Result<PairOutcome, RepairError>> {
+        let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
+        let started = self.core.runtime.mono();
+        let (mut results, mut unended) = (Vec::new(), Vec::new());
+        for (table, ranges) in tables {
+            let params = ExchangeParams { table: *table, host: peer, layout: 0, purpose };
+            let result = self.compare_unended(params, ranges, None, finished).await;
+            let is_last = result.is_err() || self.core.runtime.mono().since(started) >= GROUP_TIME;
+            results.push(result.map(|(found, last)| {
+                unended.extend(last);
+                found
+            }));
+            if is_last {
+                break;
+            }
+        }
+        if let Err(error) = self.end(peer, purpose, unended).await {
+            results
+                .iter_mut()
+                .filter(|result| result.is_ok())
+                .for_each(|result| *result = Err(error.clone()));
+        }
+        let (at, view) = (self.core.runtime.wall(), self.core.views.load());
+        let mut divergence = self.divergence.lock();
+        // Drop entries of dropped tables and removed nodes, so that the map stays bounded.
+        divergence.retain(|(table, peer), _| view.table(*table).is_some() && view.peers.contains_key(peer));
+        for ((table, _), result) in tables.iter().zip(&results) {
+            let counter = if result.is_ok() { &self.stats.comparisons } else { &self.stats.failures };
+            counter.fetch_add(1, Ordering::Relaxed);
+            if let Ok(found) = result {
+                self.core.runtime.event("repair_compared", found.ranges, found.ranges_differing);
+                divergence.insert((*table, peer), Divergence { at, found: *found });
+            }
+        }
+        results
     }
 
     /// Returns the differences found in this node's most recent repair of each table and peer.
@@ -243,10 +313,10 @@ impl Repairer {
         self.divergence.lock().clone()
     }
 
-    /// Returns the (table, peer) pairs whose scheduled repair this node initiates.
-    fn scheduled(&self) -> Vec<(TableId, HostId)> {
+    /// Returns the groups of tables whose scheduled repair this node initiates, each with its peer.
+    fn scheduled(&self) -> Vec<(Vec<TableId>, HostId)> {
         let view = self.core.views.load();
-        let mut pairs = Vec::new();
+        let mut by_peer: BTreeMap<HostId, Vec<TableId>> = BTreeMap::new();
         // All tables of a keyspace have the same peers.
         let mut peers: BTreeMap<&str, BTreeSet<HostId>> = BTreeMap::new();
         for table in view.tables() {
@@ -254,9 +324,16 @@ impl Repairer {
                 let all = view.owned(table).iter().flat_map(|vnode| &vnode.peers).copied();
                 all.filter(|peer| initiates(view.me, *peer)).collect()
             });
-            pairs.extend(peers.iter().map(|peer| (table.def.id, *peer)));
+            peers.iter().for_each(|peer| by_peer.entry(*peer).or_default().push(table.def.id));
         }
-        pairs
+        let mut groups = Vec::new();
+        for (peer, tables) in by_peer {
+            let size = tables.len().div_ceil(GROUPS).min(ENDED_MAX);
+            groups.extend(tables.chunks(size).map(|group| (group.to_vec(), peer)));
+        }
+        // A table is repaired with all peers in succession, because purging waits for the last of them.
+        groups.sort();
+        groups
     }
 }
 

@@ -137,6 +137,25 @@ fn exchange_with_a_peer_that_restarts_records_no_repair_time() {
 }
 
 #[test]
+fn tables_share_the_end_of_their_exchanges_and_fail_with_it() {
+    let mut cluster = RepairTestCluster::new(3, 3);
+    let tables = [TABLE, TableId(8), TableId(9)];
+    cluster.schema = schema(&tables);
+    (0..3).for_each(|node| cluster.refresh_view(node));
+    cluster.nodes[1].restarts.store(true, Ordering::Relaxed);
+    let report = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
+    assert_eq!((report.len(), cluster.calls()), (6, 2 * (3 + 1)));
+    assert!(report.iter().all(|pair| matches!(pair.result, Some(Ok(_))) == (pair.peer == host(2))));
+    let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
+    for table in tables {
+        let is_repaired = |(node, peer): (usize, usize)| {
+            cluster.nodes[node].core.ranges.repaired_at(table, range, &[host(peer)].into()).is_ok()
+        };
+        assert_eq!([(0, 1), (1, 0), (0, 2), (2, 0)].map(is_repaired), [false, false, true, true]);
+    }
+}
+
+#[test]
 fn handover_to_an_owner_that_restarts_does_not_count() {
     let mut cluster = RepairTestCluster::new(4, 3);
     cluster.grow(&[0, 1, 2, 3]);

@@ -13,6 +13,8 @@ pub const ROOTS_MAX: usize = 256;
 /// Once the responder has read this many records for one [`RepairRequest::Roots`], it leaves the remaining
 /// ranges to a later request.
 pub const ROOTS_RECORDS_MAX: u64 = 20_000;
+/// Maximum number of tables in one [`RepairRequest::Ended`].
+pub const ENDED_MAX: usize = 64;
 /// Maximum number of token sub-ranges ([`RangeSlice`]) in one [`RepairRequest::List`].
 pub const SLICES_MAX: usize = 256;
 /// Maximum number of parent nodes in one [`RepairRequest::Nodes`].
@@ -184,6 +186,19 @@ pub struct ChunkSummary {
     pub sum: RepairDigest,
 }
 
+/// Ranges of one table whose exchange is complete.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EndedRanges {
+    /// Table that was repaired.
+    pub table: TableId,
+    /// Exchange id, as sent in [`RepairRequest::Roots`].
+    pub exchange: u64,
+    /// The responder's run, as returned in [`RepairResponse::Differ`]. Any other run rejects the request.
+    pub run: u64,
+    /// Completed ranges; at most [`ROOTS_MAX`].
+    pub ranges: Vec<TokenRange>,
+}
+
 /// Times of the latest events in a member's process; zero if there was none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberTimes {
@@ -261,17 +276,11 @@ pub enum RepairRequest {
         /// Records to merge.
         entries: Vec<ScannedRecord>,
     },
-    /// Reports that the exchange is complete for some ranges: each side has everything that the other had at
-    /// its start, or in a handover, the responder has. Response: `Acknowledged`, once the responder has fsynced.
+    /// Reports that exchanges are complete for some ranges: each side has everything that the other had at
+    /// the start, or in a handover, the responder has. Response: `Acknowledged`, once the responder has fsynced.
     Ended {
-        /// Table that was repaired.
-        table: TableId,
-        /// Exchange id, as sent in `Roots`.
-        exchange: u64,
-        /// The responder's run, as returned in [`RepairResponse::Differ`]. Any other run rejects the request.
-        run: u64,
-        /// Completed ranges; at most [`ROOTS_MAX`].
-        ranges: Vec<TokenRange>,
+        /// The completed ranges of each table; at most [`ENDED_MAX`] tables.
+        tables: Vec<EndedRanges>,
     },
     /// Like `List`, for tables with clustering columns. Response: `KeyLists`.
     ListKeys {

@@ -189,7 +189,9 @@ fn fake_response(bug: Bug, request: &ReplicaRequest) -> Option<ReplicaResponse> 
             _ => None,
         },
         // The peer would reject the run of the fake response above.
-        (_, ReplicaRequest::Repair(RepairRequest::Ended { run: 0, .. })) => {
+        (_, ReplicaRequest::Repair(RepairRequest::Ended { tables }))
+            if tables.iter().any(|ended| ended.run == 0) =>
+        {
             Some(ReplicaResponse::Repair(RepairResponse::Acknowledged))
         }
         _ => None,
