@@ -35,7 +35,7 @@ use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::{LwwRecord, PartitionChanges, PaxosRecord, Receipt, ReceiptOutcome, SiblingSet};
 use dunlin_types::schema::{ColumnType, IndexId, Schema};
 use dunlin_types::{
-    Actor, Context, Durability, Generation, HostId, Key, KeyAddress, Micros, Record, RecordBytes,
+    Actor, Context, Durability, Generation, HostId, Key, KeyAddress, KeyRef, Micros, Record, RecordBytes,
     RecordValue, TableId, Token, TokenRange,
 };
 use dunlin_watch::token::{fuzz_watch_token, watch_token_seeds};
@@ -482,7 +482,7 @@ fn tree_checkpoint(data: &[u8]) {
     fuzzing::checkpoint_file(data, table, &trees);
     assert!(trees.leaves() <= 64);
     for range in trees.ranges(table) {
-        trees.invalidate_leaf(table, range.first);
+        trees.written(KeyRef::new(table, range.first, "key"), data);
         trees.invalidate_leaf(table, range.last);
     }
     let mut parts = Vec::new();
@@ -498,7 +498,7 @@ fn tree_checkpoint_seeds() -> Vec<Vec<u8>> {
     let tree = [&[0][..], &0u64.to_le_bytes(), &u64::MAX.to_le_bytes(), &[2, 0]].concat();
     let leaf = [&[7; 16][..], &[16, 0, 0]].concat();
     let first = frame(1, &[&tree[..], &[(2 << 2) | 2], &leaf, &leaf, &[(2 << 2) | 1]].concat());
-    let second = frame(1, &[&tree[..], &[3 << 2, (1 << 2) | 2], &leaf].concat());
+    let second = frame(1, &[&tree[..], &[3 << 2, (1 << 2) | 3], &leaf, &[5]].concat());
     let stamp = frame(2, &[0; 32]);
     let file = [&b"DTRE\x01\0\0\0"[..], &first, &stamp, &second, &stamp].concat();
     assert!(fuzzing::checkpoint_file(&file, TableId(1), &TreeCache::new(64)));

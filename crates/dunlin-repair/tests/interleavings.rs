@@ -7,12 +7,15 @@ mod cached_tree;
 mod tree_cache;
 
 use dunlin_repair::merkle::{chunk_cache, leaf, tree};
+use dunlin_replication::message::repair::{NodeSum, RangeSums};
 use dunlin_storage::TableObserver;
 use dunlin_testkit::loom_sync::{Mutex, model, spawn};
-use dunlin_types::{Micros, TableId, Token, TokenRange};
-use leaf::LeafRead;
+use dunlin_types::record::LwwRecord;
+use dunlin_types::{HostId, KeyRef, Micros, Record, RecordValue, TableId, Token, TokenRange};
+use leaf::{LeafRead, LeafWrite};
 use loom::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
+use tree::HashSum;
 use tree_cache::TreeCache;
 
 const TABLE: TableId = TableId(1);
@@ -67,5 +70,27 @@ fn checkpoint_has_no_outdated_leaf_of_a_tree_that_is_being_evicted() {
         let restored = TreeCache::new(2);
         restored.restore(TABLE, &[parts.iter().map(Vec::as_slice).collect()]).unwrap();
         assert_eq!([FIRST, SECOND].map(|range| cached_records(&restored, range)), [Some(0), None]);
+    });
+}
+
+#[test]
+fn write_that_overlaps_a_read_and_an_adoption_is_in_the_label() {
+    model(2, || {
+        let trees = Arc::new(TreeCache::new(2));
+        trees.store_leaf(&trees.open(TABLE, FIRST, HORIZON, 0), 0, LeafRead::default());
+        let value = RecordValue { written: Micros(1), expires: None, data: Some("v".into()) };
+        let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value)).to_bytes();
+        let at = KeyRef::new(TABLE, FIRST.first, "key");
+        let hash = LeafWrite::of(at, &record).unwrap().hash;
+        let (plan, writing) = (trees.plan(TABLE, FIRST, HORIZON).unwrap(), trees.clone());
+        let writer = spawn(move || writing.written(at, &record));
+        trees.store_leaf(&plan, 0, LeafRead::default());
+        let nodes = vec![(0, Some(NodeSum { sum: [0; 16], label: Some([7; 16]) }))];
+        let theirs = RangeSums { range: FIRST, horizon: HORIZON, level: 0, leads: true, nodes };
+        let is_adopted = trees.adopt_labels(TABLE, &theirs) == 1;
+        writer.join().unwrap();
+        let before = if is_adopted { HashSum::from_digest([7; 16]) } else { HashSum::default() };
+        let labels: Vec<_> = trees.plan(TABLE, FIRST, HORIZON).unwrap().labels().collect();
+        assert_eq!(labels, [Some(before + hash)]);
     });
 }

@@ -263,6 +263,7 @@ impl Repairer {
             hasher,
             local: &self.core.local,
             peer: &peer,
+            is_higher: self.core.me() > params.host,
             table,
             purpose,
             naming: self.naming(table),
@@ -309,8 +310,9 @@ impl Repairer {
 
     /// Adds the outcome of a differing range to `total` and to the statistics.
     fn count(&self, purpose: RepairPurpose, outcome: RepairOutcome, total: &mut PairOutcome) {
-        // Only the horizons differed.
-        if purpose == RepairPurpose::Repair && outcome.leaves_differing == 0 {
+        // Only the horizons or the labels differed.
+        if matches!(purpose, RepairPurpose::Repair | RepairPurpose::Preview) && outcome.leaves_differing == 0
+        {
             return;
         }
         total.ranges_differing += 1;

@@ -46,7 +46,7 @@ impl RepairError {
 /// Statistics of a repair exchange.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RepairOutcome {
-    /// Number of Merkle tree leaves that differed.
+    /// Number of Merkle tree leaves whose records differed.
     pub leaves_differing: u64,
     /// Number of keys whose records differed.
     pub records_differing: u64,
@@ -108,6 +108,8 @@ pub struct Exchange<'a> {
     pub local: &'a LocalReplica,
     /// The remote replica.
     pub peer: &'a dyn ExchangePeer,
+    /// Whether this node's host id is higher than the peer's.
+    pub is_higher: bool,
     /// Table being repaired.
     pub table: TableId,
     /// Purpose of the exchange, which determines the direction in which records move.
@@ -169,7 +171,7 @@ pub(crate) struct RangeDiffBatch(pub(crate) BTreeMap<Token, RangeDiff>);
 
 impl RangeDiffBatch {
     /// Updates the result of the range that contains `token`.
-    fn update(&mut self, token: Token, update: impl FnOnce(&mut RangeRepairResult)) {
+    pub(super) fn update(&mut self, token: Token, update: impl FnOnce(&mut RangeRepairResult)) {
         if let Some((_, differs)) = self.0.range_mut(..=token).next_back() {
             update(&mut differs.done);
         }

@@ -1,7 +1,7 @@
 //! Repair exchanges between two replicas.
 //!
-//! `schedule` decides what to repair when. `compare` compares the roots, `narrow` descends to the records that
-//! differ, and `initiator` transfers them; `respond` is the other side. `verify` slowly reads unchanged leaves again.
+//! `schedule` decides what to repair when. `compare` compares the roots, `narrow` and `sums` descend to the records
+//! that differ, and `initiator` transfers them; `respond` is the other side. `verify` slowly reads all leaves again.
 
 mod compare;
 pub(crate) mod diff;
@@ -12,6 +12,7 @@ pub(crate) mod repairer;
 pub(crate) mod respond;
 pub(crate) mod schedule;
 mod stream;
+mod sums;
 #[cfg(test)]
 mod tests;
 mod verify;

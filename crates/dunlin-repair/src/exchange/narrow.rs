@@ -3,9 +3,10 @@
 
 use super::diff::{PeerSummary, RecordListDiff, RecordNaming};
 use super::initiator::{Exchange, RangeDiff, RangeDiffBatch, RepairError};
+use super::sums::DifferingNode;
 use crate::merkle::chunk_scan::ChunkScan;
 use crate::merkle::read::ListBudget;
-use crate::merkle::tree::{HashSum, MerkleTree};
+use crate::merkle::tree::{HashSum, LEAVES_LOG2_MAX, MerkleTree};
 use dunlin_replication::message::repair::{
     ChunkSummary, KeySlice, LEVELS_MAX, PARENTS_MAX, RangeSlice, RepairRequest, RepairResponse, SLICES_MAX,
     TokenTail,
@@ -63,24 +64,12 @@ impl Exchange<'_> {
     pub(crate) async fn run(&self, ranges: &mut RangeDiffBatch) -> Result<(), RepairError> {
         let mut pending = PendingSlices::default();
         let has_chunks = self.naming == RecordNaming::ByKey;
-        let wanted: Vec<_> = ranges.0.values().map(|diff| (diff.done.range, diff.theirs.horizon)).collect();
-        let small = self.reader.small_roots(self.hasher, self.table, &wanted).await;
-        for (RangeDiff { theirs, done }, small) in ranges.0.values_mut().zip(small) {
-            // The roots may be equal now that the local one is computed at the common horizon.
-            if small == Some(theirs.root) {
-                continue;
-            }
-            let horizon = theirs.horizon;
-            let (mine, _) = self.reader.tree(self.hasher, self.table, done.range, horizon).await?;
-            if mine.root() == theirs.root {
-                continue;
-            }
-            // The two trees may have different depths; they are comparable down to the shallower one.
-            let depth = mine.leaves_log2().min(theirs.leaves_log2);
-            let leaves = self.descend(&mine, done.range, horizon, depth).await?;
-            done.outcome.leaves_differing = leaves.len() as u64;
-            let differing = leaves.iter().map(|&leaf| mine.slice(depth, leaf));
-            let joined: TokenRanges = differing.collect();
+        let nodes = self.compare_labels(ranges).await?;
+        let nodes = self.compare_sums(&nodes).await?;
+        for nodes in nodes.chunk_by(|a, b| a.range == b.range) {
+            let DifferingNode { range, horizon, .. } = nodes[0];
+            ranges.update(range.first, |done| done.outcome.leaves_differing = nodes.len() as u64);
+            let joined: TokenRanges = nodes.iter().map(|node| node.tokens).collect();
             for tokens in joined {
                 let wide = has_chunks.then(|| self.reader.trees.chunks().wide_tokens(self.table, tokens));
                 pending.add(tokens, &wide.unwrap_or_default(), horizon);
@@ -91,6 +80,35 @@ impl Exchange<'_> {
             self.compare_chunks(tail, &mut pending, ranges).await?;
         }
         self.compare_lists(&mut pending, false, ranges).await
+    }
+
+    /// Returns the deepest nodes that both replicas have and whose labels differ, in token order.
+    async fn compare_labels(&self, ranges: &RangeDiffBatch) -> Result<Vec<DifferingNode>, RepairError> {
+        let wanted: Vec<_> = ranges.0.values().map(|diff| (diff.done.range, diff.theirs.horizon)).collect();
+        let small = self.reader.small_roots(self.hasher, self.table, &wanted).await;
+        let mut nodes = Vec::new();
+        for (RangeDiff { theirs, done }, small) in ranges.0.values().zip(small) {
+            // The roots may be equal now that the local one is computed at the common horizon.
+            if small == Some(theirs.root) {
+                continue;
+            }
+            let (range, horizon) = (done.range, theirs.horizon);
+            let (mine, _) = self.reader.tree(self.hasher, self.table, range, horizon).await?;
+            if mine.root() == theirs.root {
+                continue;
+            }
+            // The two trees may have different depths; they are comparable down to the shallower one.
+            let (my_depth, their_depth) = (mine.leaves_log2(), theirs.leaves_log2.min(LEAVES_LOG2_MAX));
+            let level = my_depth.min(their_depth);
+            // Labels pass in one direction, so that all replicas of a range end up with the same.
+            let leads = my_depth > their_depth || (my_depth == their_depth && self.is_higher);
+            let records = self.reader.trees.leaf_records() << my_depth.abs_diff(their_depth);
+            for index in self.descend(&mine, range, horizon, level).await? {
+                let tokens = mine.slice(level, index);
+                nodes.push(DifferingNode { range, horizon, level, leads, index, tokens, records });
+            }
+        }
+        Ok(nodes)
     }
 
     /// Descends both trees and returns the indexes of the differing nodes at `depth`.

@@ -10,8 +10,8 @@ use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     ChunkSummary, DifferingRange, ENDED_MAX, EndedRanges, KeySlice, KeySummary, LEVELS_MAX, OldRow,
-    PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RecordSummary,
-    RepairDigest, RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX, TokenTail,
+    PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RangeSlice, RangeSums, RecordSummary,
+    RepairDigest, RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX, SUMS_MAX, TokenTail,
 };
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{StoreError, all_decodable};
@@ -90,6 +90,7 @@ impl Responder {
             RepairRequest::Nodes { table, range, horizon, level, down, parents } => {
                 self.nodes(table, range, horizon, level, down, &parents).await
             }
+            RepairRequest::Sums { table, purpose, ranges } => self.sums(table, purpose, &ranges).await,
             RepairRequest::List { table, purpose, slices, mut after } => {
                 let slice = |RangeSlice { tokens, horizon }| KeySlice {
                     tokens,
@@ -302,6 +303,26 @@ impl Responder {
             }
         }
         Ok(RepairResponse::Nodes(nodes))
+    }
+
+    async fn sums(
+        &self,
+        table: TableId,
+        purpose: RepairPurpose,
+        ranges: &[RangeSums],
+    ) -> Result<RepairResponse, ReplicaRejection> {
+        ensure(ranges.iter().map(|asked| asked.nodes.len()).sum::<usize>() <= SUMS_MAX)?;
+        for RangeSums { range, level, nodes, .. } in ranges {
+            ensure(range.first <= range.last && *level <= LEAVES_LOG2_MAX)?;
+            ensure(
+                nodes.is_sorted_by(|a, b| a.0 < b.0)
+                    && nodes.last().is_some_and(|last| last.0 >> *level == 0),
+            )?;
+        }
+        let (hasher, _permit) = self.begin_hashing()?;
+        let sums = self.reader.node_sums(&hasher, table, purpose, ExchangeRole::Responder, ranges).await;
+        self.reader.follow_labels(table, ranges);
+        sums.map(RepairResponse::Sums).map_err(store_rejection)
     }
 
     async fn chunks(

@@ -2,6 +2,7 @@
 
 mod cache;
 mod deletions;
+mod labels;
 mod partitions;
 
 use super::initiator::{
@@ -16,7 +17,7 @@ use dunlin_ranges::Ranges;
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
-    RangeRoot, RangeSlice, RepairPurpose, RepairRequest, RepairResponse,
+    RangeRoot, RangeSlice, RangeSums, RepairPurpose, RepairRequest, RepairResponse,
 };
 use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::observer::RangeObserver;
@@ -77,6 +78,8 @@ struct RepairTestNode {
     local: LocalReplica,
     responder: Responder,
     naming: super::diff::RecordNaming,
+    /// Stands for the host id, in the choice of a leader.
+    rank: u8,
     ranges: Arc<Ranges>,
     /// Total size of the requests that this node received and the responses it sent.
     bytes: AtomicU64,
@@ -118,6 +121,7 @@ impl RepairTestNode {
             local,
             responder,
             naming: super::diff::RecordNaming::ByKeyHash,
+            rank: 0,
             ranges,
             bytes: AtomicU64::new(0),
             on_store: Mutex::default(),
@@ -171,6 +175,7 @@ struct DirectPeer<'a> {
 impl ExchangePeer for DirectPeer<'_> {
     fn request(&self, request: RepairRequest) -> BoxFuture<'_, Result<RepairResponse, RepairError>> {
         self.asked.lock().push(match &request {
+            RepairRequest::Sums { .. } => "sums",
             RepairRequest::List { .. } => "list",
             RepairRequest::Fetch { .. } => "fetch",
             RepairRequest::Store { .. } => "store",
@@ -235,6 +240,7 @@ fn exchange_all(
             hasher,
             local,
             peer: &peer,
+            is_higher: a.rank > b.rank,
             table: TABLE,
             purpose,
             naming: a.naming,
@@ -278,7 +284,7 @@ fn only_the_differing_record_is_transferred() {
     let (outcome, requests) = exchange(&a, &b, RANGE, RepairPurpose::Repair);
     let outcome = outcome.unwrap();
     assert_eq!((outcome.leaves_differing, outcome.records_sent, outcome.records_received), (1, 0, 1));
-    assert_eq!(requests, ["tree", "tree", "tree", "tree", "list", "fetch"]);
+    assert_eq!(requests, ["tree", "tree", "tree", "tree", "sums", "list", "fetch"]);
     assert_eq!(a.contents(), b.contents());
 }
 
@@ -339,7 +345,7 @@ fn small_ranges_share_their_messages() {
     let outcome = outcome.unwrap();
     assert_eq!((outcome.leaves_differing, outcome.records_differing), (200, 420));
     assert_eq!((outcome.records_received, outcome.records_sent), (220, 200));
-    assert_eq!(requests, ["tree", "list", "fetch", "store"]);
+    assert_eq!(requests, ["tree", "sums", "list", "fetch", "store"]);
     assert_eq!(a.contents(), b.contents());
 }
 
@@ -414,6 +420,11 @@ fn invalid_or_oversized_requests_are_rejected() {
         down,
         parents: vec![parent],
     };
+    let sums = |level, nodes: &[u32]| {
+        let nodes = nodes.iter().map(|node| (*node, None)).collect();
+        let ranges = vec![RangeSums { range: whole, horizon, level, leads: false, nodes }];
+        RepairRequest::Sums { table: TABLE, purpose, ranges }
+    };
     let backwards = TokenRange { first: Token(2), last: Token(1) };
     let requests = [
         RepairRequest::Tables { layout: 6 },
@@ -434,6 +445,10 @@ fn invalid_or_oversized_requests_are_rejected() {
         },
         RepairRequest::Fetch { table: TABLE, purpose, wanted: vec![(Token(0), [0; 16]); 1000] },
         nodes(255, 255, u32::MAX),
+        sums(255, &[0]),
+        sums(1, &[2]),
+        sums(1, &[2, 0]),
+        sums(10, &Vec::from_iter(0..1000)),
     ];
     for request in requests {
         assert!(matches!(run(node.responder.handle(INITIATOR, request)), RepairResponse::Rejected(_)));

@@ -1,7 +1,8 @@
 //! Rolling verification: reads every cached Merkle tree leaf again within `verify_interval`.
 //!
-//! Trees survive restarts, so repair never reads data that does not change. Without verification, corruption of
-//! such data or a wrong leaf would go unnoticed, and tombstones would be purged on the strength of that leaf.
+//! Trees survive restarts, so repair never reads data on which the replicas agree. Without verification, corruption
+//! of such data or a wrong leaf would go unnoticed, and tombstones would be purged on the strength of that leaf.
+//! A leaf that was written to has no sum to check. Its label is reset to its sum, which the next repair compares.
 //!
 //! The leaves of a tree fall due one after another, at times that follow from the wall clock alone. A tree only
 //! records up to which time it has kept to that schedule, and checkpoints save that time.
@@ -23,7 +24,7 @@ use std::time::Duration;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Longest pause between two checks for due leaves.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Time after which a write that a read has seen has also invalidated its leaf.
+/// Time after which a write that a read has seen has also reached its leaf.
 const WRITES_SETTLE: Duration = Duration::from_secs(1);
 
 impl Repairer {
@@ -67,7 +68,7 @@ impl Repairer {
                 return Ok(());
             }
             let horizon = self.core.ranges.horizon(table, range);
-            let Some(plan) = trees.plan(table, range, horizon) else { return Ok(()) };
+            let Some(plan) = self.reader.plan_tree(table, range, horizon) else { return Ok(()) };
             for run in due_runs(range, 1 << plan.leaves_log2, since..now, period_us) {
                 self.verify_leaves(hasher, &plan, run).await?;
             }
@@ -104,7 +105,11 @@ impl Repairer {
             self.report_wrong(plan, wrong.len() as u64);
         }
         let counter = match scanned {
-            Ok(_) => &self.stats.leaves_verified,
+            Ok(_) => {
+                run.clone()
+                    .for_each(|leaf| self.trees().reset_label(table, slice(range, leaves_log2, leaf).first));
+                &self.stats.leaves_verified
+            }
             // The store reports the corrupt file. Repair must not vouch for records that cannot be read.
             Err(StoreError::Corrupt(_)) => {
                 run.clone().for_each(|leaf| {

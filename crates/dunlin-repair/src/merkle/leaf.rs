@@ -1,11 +1,14 @@
 //! A Merkle tree leaf: the sum of its records' hashes, and the purge horizons for which that sum is valid.
+//! Also the effect of a write on the leaf's label.
 
 use super::tree::{HashSum, RecordHasher};
 use dunlin_replication::message::repair::RepairDigest;
 use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::record::trim::{Trimmed, trim_expired};
-use dunlin_types::{Micros, RecordBytes, ScannedRecord};
+use dunlin_types::{KeyRef, Micros, Record, RecordBytes, ScannedRecord};
 use std::ops::RangeInclusive;
+use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 /// Result of reading the records of one Merkle tree leaf.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,6 +101,34 @@ impl LeafRead {
             from: self.from.max(other.from),
             upto: self.upto.min(other.upto),
         }
+    }
+}
+
+/// Effect of a write on the label of its leaf.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeafWrite {
+    /// Hash of the written record. It is not keyed, because the commit log is replayed before the key is known.
+    pub hash: HashSum,
+    /// Latest purge horizon at which nothing that the write deletes or lets expire can be purged.
+    pub upto: Micros,
+}
+
+impl LeafWrite {
+    /// Returns the effect of writing an encoded record, or `None` if the record does not tell from when the result may
+    /// be purged.
+    pub fn of(at: KeyRef<'_>, record: &[u8]) -> Option<LeafWrite> {
+        if record.starts_with(&[Record::PAXOS]) {
+            return None;
+        }
+        let view = RecordView::parse(record).ok()?;
+        let upto = match view.oldest_deletion {
+            // A backdated range tombstone can leave a dead row that is older than its own deletion time.
+            Some(_) => view.written_min,
+            None if view.tombstone => return None,
+            None => Micros(u64::MAX),
+        };
+        let hash = xxh3_128_with_seed(record, xxh3_64_with_seed(at.key, at.token.0));
+        Some(LeafWrite { hash: HashSum::from_digest(hash.to_be_bytes()), upto })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Builds the Merkle tree of a local range, reading only the leaves that are not cached.
+//! Builds the Merkle tree of a local range, reading only the leaves that have no valid label.
 
 use super::chunk_scan::ChunkScan;
 use super::leaf::LeafRead;
@@ -80,7 +80,19 @@ impl RepairReader {
         ranges.iter().map(root).collect()
     }
 
-    /// Returns the Merkle tree of a range, excluding records deleted or expired before `horizon`, and the
+    /// Returns the read plan of a range's cached tree, if there is one.
+    pub(crate) fn plan_tree(
+        &self,
+        table: TableId,
+        range: TokenRange,
+        horizon: Micros,
+    ) -> Option<TreeReadPlan> {
+        let mut plan = self.trees.plan(table, range, horizon)?;
+        plan.floor = self.ranges.floor(table, range);
+        Some(plan)
+    }
+
+    /// Returns the Merkle tree of a range's labels, excluding records deleted or expired before `horizon`, and the
     /// number of records read to build it. The tree includes every write applied before the call.
     ///
     /// # Errors
@@ -93,15 +105,15 @@ impl RepairReader {
         range: TokenRange,
         horizon: Micros,
     ) -> Result<(MerkleTree, u64), StoreError> {
-        // Register the tree before reading, so that concurrent writes invalidate its leaves.
+        // Register the tree before reading, so that concurrent writes reach its leaves.
         let mut plan = self
-            .trees
-            .plan(table, range, horizon)
+            .plan_tree(table, range, horizon)
             .unwrap_or_else(|| self.trees.open(table, range, horizon, 0));
+        let records_max = self.trees.leaf_records() * REBUILD_FACTOR;
         let mut first = None;
-        // With no cached leaves, resizing the tree costs nothing. Its depth may date from when the table was
+        // If all leaves must be read, resizing the tree costs nothing. Its depth may date from when the table was
         // empty.
-        if plan.cached().all(|leaf| leaf.is_none()) {
+        if due_leaves(&plan, records_max).all(|is_due| is_due) {
             let page = self.throttled_page(table, range, None, usize::MAX).await?;
             match self.leaves_for(range, &page) {
                 more if more > plan.leaves_log2 => plan = self.trees.open(table, range, horizon, more),
@@ -109,22 +121,24 @@ impl RepairReader {
                 _ => first = Some(page),
             }
         }
-        let mut leaves: Vec<LeafRead> = plan.cached().map(Option::unwrap_or_default).collect();
+        let mut leaves: Vec<LeafRead> =
+            plan.counts().map(|(records, _)| LeafRead { records, ..LeafRead::default() }).collect();
         let mut records = 0;
         let mut scan = LeafScan { first, ..LeafScan::new(self, hasher, &plan) };
-        for run in unknown_runs(&plan) {
+        let runs = runs_of(due_leaves(&plan, records_max));
+        for run in runs {
             records += scan.run(run, &mut leaves).await?;
         }
         // If most leaves have grown too large, the next call builds a deeper tree. The total does not tell, because
         // no depth divides a wide partition.
-        let records_max = self.trees.leaf_records() * REBUILD_FACTOR;
         let large = leaves.iter().filter(|leaf| u64::from(leaf.records) > records_max).count();
         let deeper = tree::leaves_log2_max(range).min(plan.leaves_log2 + REBUILD_LEVELS);
         if 2 * large > leaves.len() && deeper > plan.leaves_log2 {
             self.trees.open(table, range, horizon, deeper);
         }
-        let sums: Vec<HashSum> = leaves.iter().map(|leaf| leaf.sum).collect();
-        Ok((MerkleTree::fold(range, &sums), records))
+        let labels: Vec<HashSum> =
+            plan.labels().zip(&leaves).map(|(label, leaf)| label.unwrap_or(leaf.sum)).collect();
+        Ok((MerkleTree::fold(range, &labels), records))
     }
 
     /// Chooses the tree depth for a range. Tokens are uniformly distributed, so the first page gives an
@@ -143,12 +157,20 @@ impl RepairReader {
     }
 }
 
-/// Returns the runs of adjacent Merkle leaves that are not cached and must be read from the store.
-fn unknown_runs(plan: &TreeReadPlan) -> Vec<Range<u32>> {
+/// Returns for each leaf whether it must be read: if it has no label, or may have grown so much that the tree should be
+/// deeper. The latter costs at most two records for each write.
+fn due_leaves(plan: &TreeReadPlan, records_max: u64) -> impl Iterator<Item = bool> {
+    plan.labels().zip(plan.counts()).map(move |(label, (records, writes))| {
+        label.is_none() || (writes > records && u64::from(writes) > records_max)
+    })
+}
+
+/// Returns the runs of adjacent leaves for which `wanted` yields `true`.
+pub(super) fn runs_of(wanted: impl Iterator<Item = bool>) -> Vec<Range<u32>> {
     let mut runs: Vec<Range<u32>> = Vec::new();
-    for (index, leaf) in (0u32..).zip(plan.cached()) {
+    for (index, is_wanted) in (0u32..).zip(wanted) {
         match runs.last_mut() {
-            _ if leaf.is_some() => {}
+            _ if !is_wanted => {}
             Some(run) if run.end == index => run.end += 1,
             _ => runs.push(index..index + 1),
         }

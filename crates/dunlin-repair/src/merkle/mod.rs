@@ -1,7 +1,7 @@
 //! Merkle trees of the local replica.
 //!
-//! [`tree`] defines the tree, [`tree_cache`] keeps trees current as writes arrive, and `leaf_scan` reads changed
-//! leaves again. Wide partitions are hashed in chunks ([`chunk_cache`]).
+//! [`tree`] defines the tree, [`tree_cache`] keeps its labels current as writes arrive, `leaf_scan` reads the leaves
+//! without one, and `node_sums` those whose labels differ. Wide partitions are hashed in chunks ([`chunk_cache`]).
 
 pub(crate) mod cached_chunks;
 mod cached_tree;
@@ -9,6 +9,7 @@ pub mod chunk_cache;
 pub(crate) mod chunk_scan;
 pub mod leaf;
 pub(crate) mod leaf_scan;
+mod node_sums;
 pub(crate) mod read;
 pub mod tree;
 pub mod tree_cache;

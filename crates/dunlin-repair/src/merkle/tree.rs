@@ -5,6 +5,8 @@
 //! children: trees of different depths can be compared, and a changed leaf can be replaced without reading
 //! its neighbours. Without the secret, an attacker cannot choose records whose sums collide.
 //!
+//! Replicas first compare trees of [labels](super::tree_cache), which add up in the same way.
+//!
 //! Records are stored in token order, so each leaf is a contiguous slice of the range.
 
 use dunlin_replication::message::repair::RepairDigest;

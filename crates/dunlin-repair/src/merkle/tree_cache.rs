@@ -1,9 +1,10 @@
-//! Merkle tree cache: a write invalidates its leaf, and only invalid leaves are re-read for the next
-//! exchange.
+//! Merkle tree cache. Replicas compare the *labels* of leaves: a read sets a label to the sum of the leaf's records,
+//! and each write adds its own hash. Equal labels therefore mean equal records, and only leaves with different or
+//! invalid labels are read (`docs/decisions/labels.md`).
 //!
-//! Invariant R9: a valid leaf equals the result of reading its slice now. A write therefore invalidates its leaf
-//! after it is applied, and a leaf invalidated while it is being read stays invalid. The cache is the storage
-//! engine's [`TableObserver`], so it is saved in checkpoints and the invariant also holds after a restart.
+//! Invariant R9: a cached sum equals the result of reading its slice now, and a label counts every write since. A
+//! write therefore reaches its leaf after it is applied, and a read that it overlaps is not cached. The cache is the
+//! storage engine's [`TableObserver`], so it is saved in checkpoints and the invariant also holds after a restart.
 //!
 //! Memory is bounded: when there are too many leaves, every tree is folded to half as many by adding up the
 //! sums of adjacent leaves.
@@ -11,8 +12,9 @@
 use super::Mutex;
 use super::cached_tree::{CachedLeaf, CachedTree};
 use super::chunk_cache::{CHUNKS_PART, ChunkCache, STRIPE_BITS, stripe_of};
-use super::leaf::LeafRead;
-use super::tree::{LEAF_RECORDS, slice};
+use super::leaf::{LeafRead, LeafWrite};
+use super::tree::{HashSum, LEAF_RECORDS, slice};
+use dunlin_replication::message::repair::{NodeSum, RangeSums};
 use dunlin_storage::{ObserverState, TableObserver};
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::{KeyRef, Micros, TableId, Token, TokenRange};
@@ -43,6 +45,8 @@ pub struct TreeReadPlan {
     pub horizon: Micros,
     /// Base-2 logarithm of the number of leaves.
     pub leaves_log2: u8,
+    /// Highest purge horizon that the range has had; `horizon` unless the caller sets it.
+    pub(crate) floor: Micros,
     tree: SharedTree,
     leaves: Vec<CachedLeaf>,
 }
@@ -53,12 +57,22 @@ impl TreeReadPlan {
         let range = locked.range;
         let leaves_log2 = locked.leaves_log2();
         let leaves = locked.leaves().to_vec();
-        TreeReadPlan { table, range, horizon, leaves_log2, tree: tree.clone(), leaves }
+        TreeReadPlan { table, range, horizon, leaves_log2, floor: horizon, tree: tree.clone(), leaves }
     }
 
     /// Returns each leaf's cached value, or `None` if it must be read from the store.
     pub fn cached(&self) -> impl Iterator<Item = Option<LeafRead>> {
         self.leaves.iter().map(|leaf| leaf.at(self.horizon))
+    }
+
+    /// Returns each leaf's label, or `None` if it has no valid one.
+    pub fn labels(&self) -> impl Iterator<Item = Option<HashSum>> {
+        self.leaves.iter().map(|leaf| leaf.label_at(self.horizon, self.floor))
+    }
+
+    /// Returns each leaf's number of records at its last read, and its number of writes since.
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (u32, u32)> {
+        self.leaves.iter().map(|leaf| (leaf.records, leaf.writes))
     }
 
     /// Returns whether nothing was written to a leaf since the plan was made, and its tree was neither folded nor
@@ -126,7 +140,7 @@ impl TreeIndex {
 }
 
 impl Default for TreeCache {
-    /// Creates the cache of a node, whose leaves take at most 41 MiB, and its chunks 32 MiB.
+    /// Creates the cache of a node, whose leaves take at most 65 MiB, and its chunks 32 MiB.
     fn default() -> TreeCache {
         TreeCache::new(LEAVES_MAX)
     }
@@ -139,7 +153,7 @@ impl fmt::Debug for TreeCache {
 }
 
 impl TreeCache {
-    /// Creates a cache for at most `leaves_max` leaves (41 bytes each), and thus at most that many trees.
+    /// Creates a cache for at most `leaves_max` leaves (65 bytes each), and thus at most that many trees.
     pub fn new(leaves_max: usize) -> TreeCache {
         let stripes = (0..1 << STRIPE_BITS).map(|_| TreeStripe::default()).collect();
         let chunks = ChunkCache::new(leaves_max.saturating_mul(CHUNK_BYTES_PER_LEAF));
@@ -172,22 +186,52 @@ impl TreeCache {
         TreeReadPlan::new(table, &tree, horizon)
     }
 
-    /// Caches a leaf that was read, unless it has been invalidated since `plan` was made or its tree has been
+    /// Caches a leaf that was read, unless it has been written to since `plan` was made or its tree has been
     /// replaced.
     pub(crate) fn store_leaf(&self, plan: &TreeReadPlan, leaf: usize, read: LeafRead) {
         let mut tree = plan.tree.lock();
         if plan.is_current_in(&tree, leaf) {
-            tree.store(leaf, read);
+            tree.store(leaf, read, plan.horizon, plan.floor);
             drop(tree);
             self.index.lock().unsaved.insert(plan.table);
         }
     }
 
+    /// Gives the leaves that have the same sums as another replica's nodes the labels of those nodes. Returns the number
+    /// of labels that changed.
+    pub(crate) fn adopt_labels(&self, table: TableId, theirs: &RangeSums) -> u64 {
+        let mut index = self.index.lock();
+        let Some(tree) = index.get(table, theirs.range) else { return 0 };
+        let (mut tree, mut adopted) = (tree.lock(), 0);
+        if tree.leaves_log2() == theirs.level {
+            for &(leaf, node) in &theirs.nodes {
+                if let Some(NodeSum { sum, label: Some(label) }) = node {
+                    adopted += u64::from(tree.adopt(leaf as usize, sum, label));
+                }
+            }
+        }
+        drop(tree);
+        if adopted > 0 {
+            index.unsaved.insert(table);
+        }
+        adopted
+    }
+
     /// Invalidates the leaf that contains `token`, if one is cached.
     pub fn invalidate_leaf(&self, table: TableId, token: Token) {
+        self.change_tree(table, token, |tree| tree.write(token, || None));
+    }
+
+    /// Makes the label of the leaf that contains `token` depend on its stored records alone, and not on past writes.
+    pub(crate) fn reset_label(&self, table: TableId, token: Token) {
+        self.change_tree(table, token, |tree| tree.reset_label(token));
+    }
+
+    /// Changes the only tree that may contain `token`, if there is one.
+    fn change_tree(&self, table: TableId, token: Token, change: impl FnOnce(&mut CachedTree)) {
         let stripe = self.stripes[stripe_of(token)].0.lock();
         if let Some((_, tree)) = stripe.range((table, Token(0))..=(table, token)).next_back() {
-            tree.lock().invalidate(token);
+            change(&mut tree.lock());
         }
     }
 
@@ -312,7 +356,7 @@ impl TableObserver for TreeCache {
     fn written(&self, at: KeyRef<'_>, record: &[u8]) {
         // Invariant R10: chunks first, because a leaf that is read again is computed from them.
         self.chunks.written(at, record);
-        self.invalidate_leaf(at.table, at.token);
+        self.change_tree(at.table, at.token, |tree| tree.write(at.token, || LeafWrite::of(at, record)));
     }
 
     fn removed(&self, table: TableId, range: TokenRange) {

@@ -67,6 +67,11 @@ fn repair_converges_replicas_and_then_costs_two_messages_per_peer() {
     cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
     assert_eq!(cluster.contents(0).len(), 3000);
     assert!(cluster.contents(0) == cluster.contents(1) && cluster.contents(1) == cluster.contents(2));
+    // The replicas got their records by different writes, so they have yet to agree on their labels.
+    for node in cluster.nodes.iter().cycle().take(6) {
+        let report = cluster.sim.run(node.repairer.run_once(&RepairScope::default(), &|_| {}));
+        assert_eq!(report.total().ranges_differing, 0);
+    }
 
     let (calls, bytes) = (cluster.calls(), cluster.net.bytes.load(Ordering::Relaxed));
     let report = cluster.sim.run(cluster.nodes[2].repairer.run_once(&RepairScope::default(), &|_| {}));
@@ -577,7 +582,7 @@ fn data_stored_only_on_the_losing_node_is_handed_over() {
     // A repeated handover sends no records.
     let bytes = cluster.net.bytes.load(Ordering::Relaxed);
     cluster.sync(0).unwrap();
-    assert!(cluster.net.bytes.load(Ordering::Relaxed) - bytes < 2000);
+    assert!(cluster.net.bytes.load(Ordering::Relaxed) - bytes < 3000);
 }
 
 #[test]

@@ -21,6 +21,8 @@ pub const SLICES_MAX: usize = 256;
 pub const PARENTS_MAX: usize = 64;
 /// Maximum number of tree levels that one [`RepairRequest::Nodes`] descends.
 pub const LEVELS_MAX: u8 = 4;
+/// Maximum number of tree nodes in one [`RepairRequest::Sums`].
+pub const SUMS_MAX: usize = 256;
 /// Maximum number of record summaries in one [`RepairResponse::Lists`].
 pub const LISTED_MAX: usize = 4096;
 /// Maximum number of records in one [`RepairRequest::Fetch`] or [`RepairRequest::Store`].
@@ -186,6 +188,30 @@ pub struct ChunkSummary {
     pub sum: RepairDigest,
 }
 
+/// Sum of the hashes of the records below a Merkle tree node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeSum {
+    /// The sum, which depends only on the records, and not on the writes that led to them.
+    pub sum: RepairDigest,
+    /// The node's label, for a replica with the same sum to adopt. Only the leader of a repair sends one.
+    pub label: Option<RepairDigest>,
+}
+
+/// Nodes of one Merkle tree whose labels differ between two replicas.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RangeSums {
+    /// Token range that the tree covers.
+    pub range: TokenRange,
+    /// Purge horizon of the enclosing [`DifferingRange`].
+    pub horizon: Micros,
+    /// Tree level of the nodes; the root is level 0.
+    pub level: u8,
+    /// Whether the initiator is the leader: it has the deeper tree, or else the higher host id.
+    pub leads: bool,
+    /// Ascending indexes of the nodes within their level, each with the initiator's sum if it has read that.
+    pub nodes: Vec<(u32, Option<NodeSum>)>,
+}
+
 /// Ranges of one table whose exchange is complete.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EndedRanges {
@@ -320,6 +346,15 @@ pub enum RepairRequest {
     },
     /// Asks any member for its [`MemberTimes`]. Response: `Times`.
     Times,
+    /// Compares the sums of the records below tree nodes whose labels differ. Response: `Sums`.
+    Sums {
+        /// Table being compared.
+        table: TableId,
+        /// Purpose of the exchange.
+        purpose: RepairPurpose,
+        /// The nodes of each range; at most [`SUMS_MAX`] in total.
+        ranges: Vec<RangeSums>,
+    },
 }
 
 /// Response to a [`RepairRequest`].
@@ -344,7 +379,7 @@ pub enum RepairResponse {
         /// Random number that identifies the responder's process, to be repeated in `Ended`.
         run: u64,
     },
-    /// Digests of the requested tree nodes, in request order.
+    /// Labels of the requested tree nodes, in request order.
     Nodes(Vec<RepairDigest>),
     /// One list of summaries per slice, in request order. Trailing slices that did not fit are omitted.
     Lists {
@@ -385,4 +420,6 @@ pub enum RepairResponse {
     Covering(Vec<Position>),
     /// Response to `Times`.
     Times(MemberTimes),
+    /// The responder's sum for each node, in request order; `None` if it has not read that node.
+    Sums(Vec<Option<NodeSum>>),
 }

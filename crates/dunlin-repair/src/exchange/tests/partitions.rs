@@ -7,7 +7,7 @@ use crate::merkle::read::RepairReader;
 use crate::merkle::tree::RecordHasher;
 use crate::merkle::tree_cache::TreeCache;
 use bytes::Bytes;
-use dunlin_replication::message::repair::{LISTED_MAX, RepairPurpose};
+use dunlin_replication::message::repair::{LISTED_MAX, RangeSums, RepairPurpose};
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_storage::TableObserver;
 use dunlin_testkit::run;
@@ -61,13 +61,15 @@ fn repair(a: &RepairTestNode, b: &RepairTestNode) -> RepairOutcome {
     exchange(a, b, RANGE, RepairPurpose::Repair).0.unwrap()
 }
 
-/// Returns the Merkle root, and the number of records that were read for it.
+/// Returns the sum of all records, and the number of records that were read for it.
 fn root(reader: &RepairReader) -> ([u8; 16], u64) {
-    let (tree, read) = run(reader.tree(&RecordHasher::new(PARTITIONER), TABLE, RANGE, Micros(0))).unwrap();
-    (tree.root(), read)
+    let asked =
+        RangeSums { range: RANGE, horizon: Micros(0), level: 0, leads: false, nodes: vec![(0, None)] };
+    let (sums, read) = run(reader.read_sums(&RecordHasher::new(PARTITIONER), TABLE, &asked)).unwrap();
+    (sums[0].digest(), read)
 }
 
-/// Returns the Merkle root as computed without a cache and without chunks.
+/// Returns the sum as computed without a cache and without chunks.
 fn true_root(node: &RepairTestNode) -> [u8; 16] {
     root(&RepairReader { trees: Arc::default(), chunk_bits: 20, ..node.reader.clone() }).0
 }
@@ -142,7 +144,7 @@ fn write_during_the_first_read_costs_only_its_own_chunk() {
         let store = node.store.clone();
         let writes = move || [160, 330, 2000].into_iter().for_each(|row| write(&*store, 0, cell(row, 1, 6)));
         node.runtime.at.lock().insert(wait, Box::new(writes));
-        root(&node.reader);
+        run(node.reader.tree(&RecordHasher::new(PARTITIONER), TABLE, RANGE, Micros(0))).unwrap();
         assert!(node.runtime.at.lock().is_empty(), "the read ended before wait {wait}");
         let (cached, read) = root(&node.reader);
         assert_eq!(cached, true_root(&node), "wait {wait}");

@@ -5,9 +5,11 @@ mod restart;
 use crate::merkle::leaf::LeafRead;
 use crate::merkle::tree::{HashSum, LEAF_RECORDS};
 use crate::merkle::tree_cache::TreeCache;
+use dunlin_replication::message::repair::{NodeSum, RangeSums};
 use dunlin_storage::{ObserverState, TableObserver};
 use dunlin_types::codec::DecodeError;
-use dunlin_types::{Micros, TableId, Token, TokenRange};
+use dunlin_types::record::LwwRecord;
+use dunlin_types::{HostId, KeyRef, Micros, Record, RecordValue, TableId, Token, TokenRange};
 use proptest::prelude::*;
 
 const TABLE: TableId = TableId(1);
@@ -31,6 +33,54 @@ fn fill(trees: &TreeCache, range: TokenRange) {
     for (i, _) in (0u32..).zip(plan.cached()).filter(|(_, leaf)| leaf.is_none()) {
         trees.store_leaf(&plan, i as usize, read(i));
     }
+}
+
+/// Reports the write of a value, or of a tombstone, at the time `at`.
+fn write(trees: &TreeCache, token: u64, at: u64, is_deletion: bool) {
+    let value = RecordValue { written: Micros(at), expires: None, data: (!is_deletion).then(|| "v".into()) };
+    let record = Record::Latest(LwwRecord::new(HostId([1; 16]), value));
+    trees.written(KeyRef::new(TABLE, Token(token), "key"), &record.to_bytes());
+}
+
+/// Offers the first leaf a label for the sum `sum`, and returns whether the leaf adopted it.
+fn offer(trees: &TreeCache, range: TokenRange, level: u8, sum: u8) -> bool {
+    let nodes = vec![(0, Some(NodeSum { sum: [sum; 16], label: Some([77; 16]) }))];
+    trees.adopt_labels(TABLE, &RangeSums { range, horizon: Micros(0), level, leads: true, nodes }) == 1
+}
+
+#[test]
+fn label_ends_where_a_purge_could_change_the_result_of_a_write() {
+    let (trees, r) = (TreeCache::new(4), range(0, 99));
+    let labelled = |horizon, floor| {
+        let mut plan = trees.plan(TABLE, r, Micros(horizon)).expect("a tree");
+        plan.floor = Micros(floor);
+        plan.labels().map(|label| label.is_some()).collect::<Vec<_>>()
+    };
+    let plan = trees.open(TABLE, r, Micros(10), 2);
+    for (leaf, from) in [0, 0, 5, 5].into_iter().enumerate() {
+        trees.store_leaf(&plan, leaf, LeafRead { from: Micros(from), ..read(1) });
+    }
+    write(&trees, 0, 20, false);
+    write(&trees, 25, 20, true);
+    write(&trees, 50, 20, false);
+    assert_eq!(labelled(20, 20), [true, true, false, true]);
+    assert_eq!(labelled(21, 21), [true, false, false, true]);
+    assert_eq!(labelled(10, 21), [true, false, false, true], "the horizon has fallen");
+}
+
+#[test]
+fn label_is_adopted_only_by_a_read_leaf_with_the_same_sum() {
+    let (trees, r) = (TreeCache::new(4), range(0, 99));
+    trees.open(TABLE, r, Micros(0), 1);
+    assert!(!offer(&trees, r, 1, 0), "the leaf is invalid");
+    fill(&trees, r);
+    write(&trees, 0, 20, false);
+    assert!(!offer(&trees, r, 1, 0), "the leaf is written");
+    fill(&trees, r);
+    assert!(!offer(&trees, r, 1, 1) && !offer(&trees, r, 0, 0));
+    save(&trees, true);
+    assert!(offer(&trees, r, 1, 0));
+    assert_eq!(trees.state(TABLE), ObserverState::Unsaved);
 }
 
 #[test]
@@ -159,10 +209,12 @@ fn only_changes_that_replay_cannot_reproduce_need_a_checkpoint() {
 }
 
 /// Returns everything about the trees that a checkpoint must preserve.
-fn content(trees: &TreeCache) -> Vec<(TokenRange, Option<(usize, Micros)>, Vec<Option<LeafRead>>)> {
+fn content(
+    trees: &TreeCache,
+) -> Vec<(TokenRange, Option<(usize, Micros)>, Vec<(Option<LeafRead>, Option<HashSum>)>)> {
     let of_range = |range| {
         let plan = trees.plan(TABLE, range, Micros(50)).expect("a tree");
-        (range, trees.verification(TABLE, range), plan.cached().collect())
+        (range, trees.verification(TABLE, range), plan.cached().zip(plan.labels()).collect())
     };
     trees.ranges(TABLE).into_iter().map(of_range).collect()
 }
@@ -177,9 +229,13 @@ proptest! {
                 (0, _) | (1..4, None) => drop(trees.open(TABLE, r, Micros(50), n % 5)),
                 (1..4, Some(plan)) => {
                     let (sum, upto) = (HashSum::from_digest([n; 16]), Micros(u64::MAX - u64::from(n % 2)));
-                    let leaf = LeafRead { sum, records: n.into(), from: Micros((n % 60).into()), upto };
+                    let leaf = LeafRead { sum, records: n.into(), from: Micros((n % 3 * 30).into()), upto };
                     trees.store_leaf(&plan, usize::from(n) % plan.cached().count(), leaf);
+                    if step == 3 {
+                        offer(&trees, r, plan.leaves_log2, n);
+                    }
                 }
+                (4, _) if n < 192 => write(&trees, r.first.0 + u64::from(n), n.into(), n > 96),
                 (4, _) => trees.invalidate_leaf(TABLE, Token(r.first.0 + u64::from(n))),
                 (5, _) if n < 64 => trees.removed(TABLE, r),
                 (5, _) => trees.set_verified(TABLE, r, Micros(n.into())),

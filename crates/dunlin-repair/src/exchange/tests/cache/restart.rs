@@ -143,6 +143,23 @@ fn dropping_a_column_invalidates_the_leaves_and_their_checkpoint() {
 }
 
 #[test]
+fn labels_survive_a_crash_with_flushed_and_replayed_writes() {
+    let labels = |node: &Observed| -> Vec<_> {
+        node.trees.plan(TABLE, RANGES[1], Micros(0)).unwrap().labels().map(Option::unwrap).collect()
+    };
+    let (fs, node) = checkpointed();
+    let before = labels(&node);
+    write(&node.engine, 9, 2).unwrap();
+    node.engine.flush(None).unwrap();
+    write(&node.engine, 9, 3).unwrap();
+    node.engine.commit().unwrap();
+    let (durable, crashed) = (labels(&node), fs.fork());
+    assert_ne!(durable, before);
+    crashed.crash(1);
+    assert_eq!(labels(&Observed::open(&crashed).unwrap()), durable);
+}
+
+#[test]
 fn flushes_and_compactions_keep_the_leaves() {
     let (fs, node) = checkpointed();
     write(&node.engine, 9, 2).unwrap();

@@ -1,0 +1,89 @@
+//! The initiator's comparison of the sums below tree nodes whose labels differ. Only nodes with different sums are
+//! listed.
+
+use super::initiator::{Exchange, RepairError};
+use crate::merkle::tree::LEAF_RECORDS;
+use dunlin_ranges::purge::ExchangeRole;
+use dunlin_replication::message::repair::{NodeSum, RangeSums, RepairRequest, RepairResponse, SUMS_MAX};
+use dunlin_types::{Micros, TokenRange};
+
+/// Estimated number of records for which one request asks. The closer in time the two replicas read them, the less
+/// likely is a write in between.
+const REQUEST_RECORDS: u64 = SUMS_MAX as u64 * LEAF_RECORDS;
+
+/// A tree node that differs between two replicas. The fields that [`RangeSums`] also has mean the same.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DifferingNode {
+    pub(super) range: TokenRange,
+    pub(super) horizon: Micros,
+    pub(super) level: u8,
+    pub(super) leads: bool,
+    /// Index within the level.
+    pub(super) index: u32,
+    /// Tokens that the node covers.
+    pub(super) tokens: TokenRange,
+    /// Estimated number of records; at least [`LEAF_RECORDS`].
+    pub(super) records: u64,
+}
+
+impl Exchange<'_> {
+    /// Reads the records below `nodes` on both replicas, and returns the nodes whose sums are not known to be equal.
+    /// The nodes must be in token order.
+    pub(super) async fn compare_sums(
+        &self,
+        mut nodes: &[DifferingNode],
+    ) -> Result<Vec<DifferingNode>, RepairError> {
+        let (table, purpose) = (self.table, self.purpose);
+        let mut differing = Vec::new();
+        while !nodes.is_empty() {
+            let (asked, rest) = nodes.split_at(request_length(nodes));
+            let mut ranges = by_range(asked);
+            let mine =
+                self.reader.node_sums(self.hasher, table, purpose, ExchangeRole::Initiator, &ranges).await?;
+            set_sums(&mut ranges, &mine);
+            let request = RepairRequest::Sums { table, purpose, ranges: ranges.clone() };
+            let theirs = match self.peer.request(request).await? {
+                RepairResponse::Sums(sums) if sums.len() == asked.len() => sums,
+                _ => return Err(RepairError::Protocol("invalid response to Sums")),
+            };
+            set_sums(&mut ranges, &theirs);
+            self.reader.follow_labels(table, &ranges);
+            for ((node, mine), theirs) in asked.iter().zip(mine).zip(theirs) {
+                if mine.zip(theirs).is_none_or(|(mine, theirs)| mine.sum != theirs.sum) {
+                    differing.push(*node);
+                }
+            }
+            nodes = rest;
+        }
+        Ok(differing)
+    }
+}
+
+/// Returns the number of leading nodes that fit in one request: at least one.
+fn request_length(nodes: &[DifferingNode]) -> usize {
+    let mut records = 0;
+    let fitting = nodes.iter().take_while(|node| {
+        records += node.records;
+        records <= REQUEST_RECORDS
+    });
+    fitting.count().max(1)
+}
+
+/// Groups nodes as a request has them, without sums.
+fn by_range(nodes: &[DifferingNode]) -> Vec<RangeSums> {
+    let of_range = |nodes: &[DifferingNode]| {
+        let DifferingNode { range, horizon, level, leads, .. } = nodes[0];
+        RangeSums {
+            range,
+            horizon,
+            level,
+            leads,
+            nodes: nodes.iter().map(|node| (node.index, None)).collect(),
+        }
+    };
+    nodes.chunk_by(|a, b| a.range == b.range).map(of_range).collect()
+}
+
+fn set_sums(ranges: &mut [RangeSums], sums: &[Option<NodeSum>]) {
+    ranges.iter_mut().flat_map(|range| &mut range.nodes).zip(sums).for_each(|(node, sum)| node.1 = *sum);
+}
