@@ -1,5 +1,6 @@
 //! Dispatches requests from other nodes to membership or replication, according to their traffic class
-//! (lane). Requests about records go to the replica, the acceptor, the proposer, `WATCH`, repair or the snapshots.
+//! (lane). Requests about records go to the replica, the acceptor, the proposer, `WATCH`, repair, streaming or the
+//! snapshots.
 
 use crate::maintenance::restore;
 use crate::observability::metrics::RequestMetrics;
@@ -9,7 +10,8 @@ use dunlin_cas::{Proposer, acceptor};
 use dunlin_cluster::Membership;
 use dunlin_cluster::message::{MembershipMessage, MembershipRejection};
 use dunlin_query::quota::Quota;
-use dunlin_repair::Responder;
+use dunlin_repair::streaming::source;
+use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::{Replica, StartedRequest};
@@ -204,6 +206,7 @@ pub struct Dispatcher {
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) watch: Arc<WatchReplica>,
     pub(crate) repair: Arc<Responder>,
+    pub(crate) repairer: Arc<Repairer>,
     pub(crate) store: Arc<StoreHandle>,
 }
 
@@ -217,13 +220,6 @@ impl Dispatcher {
                 let handle = move |envelope| self.handle(envelope, timeout);
                 StartedRequest::Other(boxed(
                     trace::serve(&self.core.runtime, self.core.me(), inner, handle).map(Ok),
-                ))
-            }
-            Ok(Envelope { from, fence, request: ReplicaRequest::Scan(request) })
-                if incoming.lane == Lane::Bulk =>
-            {
-                StartedRequest::Other(boxed(
-                    self.replica.transfer_page(from, fence, request, timeout).map(Ok),
                 ))
             }
             // Fast path: all tables are known, so no schema exchange has to be awaited.
@@ -246,7 +242,7 @@ impl Dispatcher {
     /// Passes a request to its receiver. Only merges and reads start without a future of their own (invariant E5).
     #[inline]
     fn start(&self, envelope: Envelope, timeout: Duration) -> StartedRequest<'_> {
-        let Dispatcher { core, replica, proposer, watch, repair, store } = self;
+        let Dispatcher { core, replica, proposer, watch, repair, repairer, store } = self;
         let sender = (envelope.from, envelope.fence);
         StartedRequest::Other(match envelope.request {
             ReplicaRequest::Paxos(request) => boxed(async move {
@@ -268,6 +264,7 @@ impl Dispatcher {
                 boxed(replica.relay(*request, timeout, move |envelope| self.handle(envelope, timeout)))
             }
             ReplicaRequest::Repair(request) => boxed(repair.serve(core, sender, request)),
+            ReplicaRequest::Stream(request) => boxed(source::serve(repairer, *request)),
             ReplicaRequest::Restore(request) => boxed(async move {
                 Ok(ReplicaResponse::Restore(restore::serve(core, store, *request).await.map(Box::new)))
             }),

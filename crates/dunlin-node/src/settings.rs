@@ -81,6 +81,7 @@ pub fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
         defaults.tombstone_period_bits = 21;
         defaults.repair.chunk_bits = 1;
         defaults.repair.page_records = 16;
+        defaults.repair.stream_page_bytes = 4 << 10;
         defaults.scan_page_bytes = 1024;
         defaults.fold_elements_min = 1;
     }

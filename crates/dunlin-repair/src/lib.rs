@@ -14,7 +14,7 @@
 //! |---|---|
 //! | [`merkle`] | defines the trees, and keeps them current as writes arrive |
 //! | [`exchange`] | both sides of an exchange, and the schedule of repairs |
-//! | [`streaming`] | moves ranges to new owners, and refetches lost ones; both are one-way exchanges |
+//! | [`streaming`] | copies ranges to new owners as SSTable blocks, and refetches lost ones by one-way exchanges |
 //! | [`cleanup`] | deletes the ranges that the node no longer owns |
 //! | [`purge`] | lets compaction drop the tombstones that repair has spread |
 

@@ -73,6 +73,10 @@ pub struct RepairConfig {
     pub purge_margin: Duration,
     /// Time within which every cached Merkle tree leaf is read again. Zero disables this verification.
     pub verify_interval: Duration,
+    /// Average size in bytes of the pages of blocks that a new owner requests.
+    pub stream_page_bytes: usize,
+    /// Maximum number of bytes per second that this node sends and receives as blocks. Zero is no limit.
+    pub stream_rate: Reloadable<u64>,
 }
 
 impl RepairConfig {
@@ -104,6 +108,8 @@ impl Default for RepairConfig {
             retry_pause: Duration::from_millis(300),
             purge_margin: Duration::from_secs(240),
             verify_interval: Duration::from_secs(7 * 24 * 3600),
+            stream_page_bytes: 256 << 10,
+            stream_rate: 0.into(),
         }
     }
 }

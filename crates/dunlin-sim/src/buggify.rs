@@ -60,10 +60,10 @@ pub const BUGGIFY_POINTS: [&str; 34] = [
     "store_slow_pin",
     // Treats the record of an update as not in memory.
     "store_update_misses",
-    // Streams one record per page.
-    "stream_by_record",
-    // Streams a range that a Merkle exchange would otherwise transfer.
-    "stream_small",
+    // Asks the source of a copy to pull from no other owner.
+    "stream_no_gather",
+    // Ingests a copied file before it is full.
+    "stream_short_file",
     // Delays reporting that streaming has finished.
     "synced_late",
     // Builds the Merkle trees of a table that is small enough to be compared without them.

@@ -14,7 +14,7 @@ use dunlin_replication::view::View;
 use dunlin_replication::view::current::{PeerSync, Views};
 use dunlin_ring::LayoutStamp;
 use dunlin_testkit::fs::MemFs;
-use dunlin_transport::{Handler, Incoming, Lane, Transport};
+use dunlin_transport::{Handler, Incoming, Transport};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Actor, Generation, HlcClock, HostId};
 use std::net::SocketAddr;
@@ -83,8 +83,8 @@ impl TestClusterNode {
         }
     }
 
-    /// Passes the requests that the replica does not serve (Paxos, `WATCH` and repair) to `receiver`, with the
-    /// replica and the sender's timeout.
+    /// Passes the requests that the replica does not serve (Paxos, `WATCH`, repair and streaming) to `receiver`,
+    /// with the replica and the sender's timeout.
     ///
     /// # Panics
     ///
@@ -114,14 +114,14 @@ pub struct ReplicaHandler {
 impl ReplicaHandler {
     /// Executes a request whose sender waits for `timeout`.
     pub fn dispatch(&self, envelope: Envelope, timeout: Duration) -> BoxFuture<'_, ReplicaResponse> {
-        use ReplicaRequest::{Paxos, Propose, Repair, Watch};
+        use ReplicaRequest::{Paxos, Propose, Repair, Stream, Watch};
         Box::pin(async move {
             if let ReplicaRequest::Relay(request) = envelope.request {
                 let relayed = self.replica.relay(*request, timeout, |inner| self.dispatch(inner, timeout));
                 return relayed.await.unwrap_or_else(ReplicaResponse::Rejected);
             }
             self.replica.resolve_tables(&envelope, timeout).await;
-            if !matches!(envelope.request, Paxos(_) | Propose(_) | Repair(_) | Watch(_)) {
+            if !matches!(envelope.request, Paxos(_) | Propose(_) | Repair(_) | Stream(_) | Watch(_)) {
                 return self.replica.finish(self.replica.start(envelope, timeout)).await;
             }
             let receiver = self.other.get().expect("the test has added a receiver");
@@ -130,13 +130,7 @@ impl ReplicaHandler {
     }
 
     async fn execute(&self, call: &Incoming) -> Bytes {
-        let response = match Envelope::decode(&call.body).unwrap() {
-            Envelope { from, fence, request: ReplicaRequest::Scan(request) } if call.lane == Lane::Bulk => {
-                self.replica.transfer_page(from, fence, request, call.timeout).await
-            }
-            envelope => self.dispatch(envelope, call.timeout).await,
-        };
-        response.encode()
+        self.dispatch(Envelope::decode(&call.body).unwrap(), call.timeout).await.encode()
     }
 }
 

@@ -138,7 +138,7 @@ impl RangeStreamer {
                     tracing::info!(
                         version,
                         ranges = done.ranges,
-                        records = done.outcome.records_received,
+                        bytes = done.outcome.bytes,
                         "finished streaming data for the new ring layout"
                     );
                     break;

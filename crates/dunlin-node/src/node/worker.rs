@@ -11,7 +11,7 @@ use dunlin_frontend::text::TextSession;
 use dunlin_query::ClientBackend;
 use dunlin_query::ClientServices;
 use dunlin_query::quota::Quota;
-use dunlin_repair::Responder;
+use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::replica::Replica;
@@ -51,11 +51,12 @@ impl Worker {
         local: &LocalData,
         membership: &Arc<Membership>,
         main: &Coordinator,
-        repair: &Arc<Responder>,
+        repairer: &Arc<Repairer>,
     ) -> Vec<Worker> {
         let config = &parts.config;
         let count = parts.workers.len();
         let replica = Replica::new(main.clone(), local.readiness.clone());
+        let repair = Arc::new(Responder::of(repairer));
         let quota = Quota::new(config.limits.internode_requests, count);
         let mut workers: Vec<Worker> = Vec::with_capacity(count);
         for (index, WorkerParts { runtime, transport }) in parts.workers.iter().cloned().enumerate() {
@@ -90,6 +91,7 @@ impl Worker {
                 proposer: clients.proposer.clone(),
                 watch: clients.watch.replica.clone(),
                 repair: repair.clone(),
+                repairer: repairer.clone(),
                 store: local.store.clone(),
             };
             let handler = Arc::new(NodeHandler::new(

@@ -17,7 +17,6 @@ use dunlin_replication::message::repair::{
     RepairResponse,
 };
 use dunlin_types::{HostId, Micros, TokenRange};
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 /// Maximum number of attempts at an exchange while the peer is overloaded.
@@ -269,14 +268,10 @@ impl Repairer {
             naming: self.naming(table),
             lacking,
         };
-        let mut streamed = BTreeMap::new();
-        for (first, mut differs) in std::mem::take(&mut batch.0) {
-            differs.done.purged = differs.theirs.purged;
-            if purpose == RepairPurpose::Repair && self.core.views.adopts_horizons(table, first) {
-                self.reader.adopt_horizon(table, differs.done.range, differs.theirs.horizon);
+        for (first, RangeDiff { theirs, done }) in &batch.0 {
+            if purpose == RepairPurpose::Repair && self.core.views.adopts_horizons(table, *first) {
+                self.reader.adopt_horizon(table, done.range, theirs.horizon);
             }
-            let is_done = self.stream(hasher, params, &mut differs).await?;
-            if is_done { &mut streamed } else { &mut batch.0 }.insert(first, differs);
         }
         for attempt in 1.. {
             // Reset the counters, so that a retry does not count records twice.
@@ -291,7 +286,6 @@ impl Repairer {
                 Err(error) => self.back_off(attempt, error).await?,
             }
         }
-        batch.0.append(&mut streamed);
         for RangeDiff { done, .. } in batch.0.values() {
             let RepairOutcome { records_sent, records_received, .. } = done.outcome;
             self.core.runtime.event("repair_exchange", table.0, records_sent.max(records_received));

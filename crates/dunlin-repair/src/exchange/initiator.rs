@@ -38,7 +38,7 @@ pub enum RepairError {
 
 impl RepairError {
     /// Returns whether an immediate retry is likely to succeed.
-    pub(super) fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(self, RepairError::Rejected(ReplicaRejection::Overloaded { .. }))
     }
 }
@@ -88,10 +88,10 @@ pub trait ExchangePeer: Send + Sync {
 const READ_AGE_MAX: Duration = Duration::from_secs(30);
 /// Maximum time from request to response for which fetched records are still merged. Older ones may have been
 /// deleted, and their tombstones purged, in the meantime.
-pub(super) const RESPONSE_AGE_MAX: Duration = Duration::from_secs(130);
+const RESPONSE_AGE_MAX: Duration = Duration::from_secs(130);
 
 /// Fails if records are older than `age_max`. They may since have been deleted, and their tombstones purged.
-pub(super) fn check_age(age: Duration, age_max: Duration, problem: &str) -> Result<(), RepairError> {
+fn check_age(age: Duration, age_max: Duration, problem: &str) -> Result<(), RepairError> {
     if age > age_max {
         return Err(RepairError::Unreachable(format!("{problem} and could resurrect deleted data")));
     }

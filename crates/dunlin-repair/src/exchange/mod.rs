@@ -11,7 +11,6 @@ pub(crate) mod probe;
 pub(crate) mod repairer;
 pub(crate) mod respond;
 pub(crate) mod schedule;
-mod stream;
 mod sums;
 #[cfg(test)]
 mod tests;

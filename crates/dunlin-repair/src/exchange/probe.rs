@@ -181,17 +181,17 @@ impl Repairer {
         Ok(lacking)
     }
 
-    /// Invariant P7: raises the ballot floors of `ranges`, which were just pulled from a peer, to those of that peer.
-    /// Does nothing unless the table is a Paxos table.
+    /// Invariants R14 and P7: raises the purge horizons and floors of `ranges`, which were just pulled from a peer, to
+    /// those of that peer.
     ///
-    /// The peer may have purged a register while its range was being copied, so the purge horizon that it reported at
-    /// the start of the exchange can be too low.
-    pub(crate) async fn inherit_ballot_floors(
+    /// Blocks come without a horizon. And the peer may have purged a Paxos register while its range was being copied, so
+    /// the horizon that it reported at the start of an exchange can be too low.
+    pub(crate) async fn inherit_purged(
         &self,
         params: ExchangeParams,
         mut ranges: &[TokenRange],
     ) -> Result<(), RepairError> {
-        if !self.core.views.peek().is_paxos_table(params.table) {
+        if ranges.is_empty() {
             return Ok(());
         }
         while !ranges.is_empty() {

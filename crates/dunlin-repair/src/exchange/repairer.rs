@@ -5,6 +5,7 @@ use super::initiator::{ExchangePeer, RepairError, RepairOutcome};
 use super::respond::{RepairClusterInfo, Responder};
 use crate::merkle::read::RepairReader;
 use crate::merkle::tree_cache::TreeCache;
+use crate::streaming::state::StreamState;
 use dunlin_ranges::purge::OwnedVnode;
 use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::{ReplicationCore, decode_response};
@@ -36,7 +37,7 @@ pub struct RepairStats {
     pub records_sent: AtomicU64,
     /// Records received from peers.
     pub records_received: AtomicU64,
-    /// Bytes of records sent and received.
+    /// Bytes of records sent and received, and of blocks received.
     pub bytes: AtomicU64,
     /// Records read to hash or list them, on either side of an exchange or for rolling verification.
     pub records_read: Arc<AtomicU64>,
@@ -97,6 +98,7 @@ pub struct Repairer {
     pub(super) divergence: Mutex<BTreeMap<(TableId, HostId), Divergence>>,
     /// For each table whose last resynchronisation found snapshots too far apart, the owner with the oldest one.
     pub outdated_snapshots: Mutex<BTreeMap<TableId, HostId>>,
+    pub(crate) streams: StreamState,
     /// Repair counters.
     pub stats: RepairStats,
 }
@@ -138,6 +140,7 @@ impl Repairer {
             rescheduled: tokio::sync::Notify::new(),
             divergence: Mutex::default(),
             outdated_snapshots: Mutex::default(),
+            streams: StreamState::default(),
             stats,
         })
     }
@@ -273,7 +276,7 @@ pub(crate) struct RemoteExchangePeer<'a> {
 
 impl RemoteExchangePeer<'_> {
     /// Sends a request and returns the response; a rejection is returned as an error.
-    pub(super) async fn call(&self, request: ReplicaRequest) -> Result<ReplicaResponse, RepairError> {
+    pub(crate) async fn call(&self, request: ReplicaRequest) -> Result<ReplicaResponse, RepairError> {
         let view = self.core.views.load();
         let peer = view.peers.get(&self.host).filter(|_| view.is_alive(self.host));
         let Some(peer) = peer else {

@@ -85,6 +85,9 @@ impl Responder {
                 self.require_layout(layout)?;
                 ensure(ranges.len() <= ROOTS_MAX)?;
                 let exchange = ExchangeId { peer: from, side: ExchangeRole::Responder, number: exchange };
+                if purpose == RepairPurpose::Transfer {
+                    self.adopt_horizons(table, &ranges).await?;
+                }
                 self.compare_roots(table, purpose, exchange, ranges).await
             }
             RepairRequest::Nodes { table, range, horizon, level, down, parents } => {
@@ -188,6 +191,23 @@ impl Responder {
     fn require_layout(&self, layout: u64) -> Result<(), ReplicaRejection> {
         let newest = self.cluster.newest_layout();
         if newest.version < layout { Err(ReplicaRejection::Behind(newest)) } else { Ok(()) }
+    }
+
+    /// Invariant R14: durably adopts the horizons of a replica that pulls from this one. A new owner may copy that
+    /// replica, which lacks what it has purged, and then reach only this one to ask for the horizons.
+    async fn adopt_horizons(&self, table: TableId, roots: &[RangeRoot]) -> Result<(), ReplicaRejection> {
+        let mut has_adopted = false;
+        for &RangeRoot { range, horizon, .. } in roots {
+            if horizon > Micros(0)
+                && self.cluster.is_vnode(range)
+                && self.cluster.adopts_horizons(table, range.first)
+            {
+                self.reader.ranges.apply(table, RangeEvent::EpochSeen(self.reader.runtime.epoch().number));
+                self.reader.adopt_horizon(table, range, horizon);
+                has_adopted = true;
+            }
+        }
+        if has_adopted { self.reader.save_horizons(table).await } else { Ok(()) }
     }
 
     async fn compare_roots(

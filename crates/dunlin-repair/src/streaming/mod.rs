@@ -1,15 +1,37 @@
 //! Movement of whole ranges: a new owner pulls them ([`transfer`]), a former owner pushes them ([`handover`]), and a
 //! replica that lost data fetches them again ([`resync`]).
+//!
+//! A transfer begins with a copy of SSTable blocks: `copy` plans it, `copy_run` receives, and [`source`] sends.
 
+mod copy;
+mod copy_run;
 pub mod handover;
 pub mod lost;
+mod progress;
 pub mod resync;
+pub mod source;
+pub(crate) mod state;
 pub mod transfer;
 
 use dunlin_replication::view::{LayoutPlacement, TableView, View};
 use dunlin_ring::{Layout, LayoutStamp};
 use dunlin_types::{HostId, TableId, TokenRange};
 use std::sync::Arc;
+
+/// A range of a table that this node gains in a new ring layout.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GainedRange {
+    /// Table that the range belongs to.
+    pub table: TableId,
+    /// Token range of the vnode.
+    pub range: TokenRange,
+    /// Other owners of the range in the ring layout that serves reads.
+    pub owners: Vec<HostId>,
+    /// The subset of `owners` that this layout has in this node's new data centre.
+    pub local_owners: Vec<HostId>,
+    /// Another new owner in this node's data centre to copy the range from, if no old owner is there.
+    pub relay: Option<HostId>,
+}
 
 /// A range of a table with its owners in two ring layouts.
 struct OwnershipChange {

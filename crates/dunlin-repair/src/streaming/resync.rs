@@ -116,7 +116,9 @@ pub async fn resync(
                 }
             };
             repairer.compare(params, ranges, None, &mut finished).await?;
-            repairer.inherit_ballot_floors(params, ranges).await?;
+            if view.is_paxos_table(table) {
+                repairer.inherit_purged(params, ranges).await?;
+            }
         }
         if result.outcome.records_received == before {
             break;

@@ -21,13 +21,19 @@
 //!
 //! A node that loses ranges hands over their data before it reports being in sync ([`super::handover`]).
 //!
-//! A transfer is a pull-only repair exchange, so an interrupted transfer finds most ranges equal and resumes
-//! cheaply. All old owners are pulled from concurrently, each range from one of them. Each range is then
-//! pulled from the next owner, which usually has nothing to add.
+//! A range is first copied as SSTable blocks from one source, which has just pulled it from the other old owners
+//! ([`super::source`]). That counts as a pull from each of them. The owners that the source has missed are then pulled
+//! from by a one-way repair exchange, as is all Paxos state. Those exchanges run with all owners concurrently, each
+//! range with one of them at a time.
 
+pub use super::progress::TransferProgress;
+
+use super::copy::{RangeCopier, is_fatal};
 use super::handover::{Handover, losses};
-use super::{OwnershipChange, ownership_changes};
-use crate::exchange::initiator::{ExchangePeer, RangeRepairResult, RepairError, RepairOutcome};
+use super::progress::TransferReporter;
+use super::state::is_active;
+use super::{GainedRange, OwnershipChange, ownership_changes};
+use crate::exchange::initiator::{ExchangePeer, RangeRepairResult, RepairError};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
@@ -60,49 +66,30 @@ pub enum TransferError {
     Store(StoreError),
 }
 
-/// Progress of a range transfer.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TransferProgress {
-    /// Version of the new ring layout for which this node is streaming ranges.
-    pub version: u64,
-    /// Number of ranges to pull, counted once per table.
-    pub ranges: u64,
-    /// Number of ranges pulled from at least one owner.
-    pub ranges_copied: u64,
-    /// Number of ranges pulled from enough owners.
-    pub ranges_done: u64,
-    /// Statistics of the records received.
-    pub outcome: RepairOutcome,
-    /// Nodes that the transfer is waiting for: old owners that must still be pulled from to reach a majority,
-    /// and new owners that have not yet received a range that this node loses.
-    pub waiting_for: BTreeSet<HostId>,
-}
-
-/// A range of a table that this node gains in a new ring layout.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GainedRange {
-    /// Table that the range belongs to.
-    pub table: TableId,
-    /// Token range of the vnode.
-    pub range: TokenRange,
-    /// Other owners of the range in the ring layout that serves reads.
-    pub owners: Vec<HostId>,
-    /// The subset of `owners` that this layout has in this node's new data centre.
-    pub local_owners: Vec<HostId>,
-}
-
 /// Returns the ranges that this node owns in `layout` but not, or in another data centre, in the ring layout that
 /// serves reads.
 pub fn gains(view: &View, layout: LayoutStamp) -> Vec<GainedRange> {
     ownership_changes(view, layout)
         .filter(|shift| shift.after.contains(&view.me) && !shift.stays(view.me))
-        .map(|OwnershipChange { table, range, before: mut owners, old, new, .. }| {
+        .map(|OwnershipChange { table, range, before: mut owners, mut after, old, new }| {
+            let center = new.data_center_of(view.me);
+            after.retain(|owner| !owners.contains(owner) && new.data_center_of(*owner) == center);
             owners.retain(|owner| *owner != view.me);
-            let is_local = |owner: &HostId| old.data_center_of(*owner) == new.data_center_of(view.me);
-            let local_owners = owners.iter().copied().filter(is_local).collect();
-            GainedRange { table, range, owners, local_owners }
+            let local_owners: Vec<HostId> =
+                owners.iter().copied().filter(|owner| old.data_center_of(*owner) == center).collect();
+            let relay =
+                first_receiver(after, range).filter(|first| *first != view.me && local_owners.is_empty());
+            GainedRange { table, range, owners, local_owners, relay }
         })
         .collect()
+}
+
+/// Returns the one of a data centre's new owners that fetches a range from another data centre. Each does so for a
+/// span of the ring.
+fn first_receiver(mut owners: Vec<HostId>, range: TokenRange) -> Option<HostId> {
+    owners.sort_unstable();
+    let index = (u128::from(range.first.0) * owners.len() as u128) >> 64;
+    owners.get(index as usize).copied()
 }
 
 /// Completed pulls, as (table, first token of the range, source).
@@ -138,34 +125,20 @@ impl CompletedPulls {
 /// The pulls for one layout. Their progress is reported after each range.
 struct Transfer<'a> {
     repairer: &'a Repairer,
-    /// Version of the new layout.
-    version: u64,
+    layout: LayoutStamp,
     /// Members being removed, whose data an operator has abandoned.
     lost: &'a BTreeSet<HostId>,
-    progress: Mutex<TransferProgress>,
-    /// Ranges pulled from at least one owner.
-    copied: Mutex<BTreeSet<(TableId, Token)>>,
-    on_progress: &'a (dyn Fn(&TransferProgress) + Send + Sync),
+    reporter: &'a TransferReporter<'a>,
 }
 
 impl Transfer<'_> {
-    fn update(&self, change: impl FnOnce(&mut TransferProgress)) {
-        let progress = {
-            let mut progress = self.progress.lock();
-            change(&mut progress);
-            progress.clone()
-        };
-        // The callback runs after the lock is released.
-        (self.on_progress)(&progress);
-    }
-
     fn recompute(&self, gains: &[GainedRange], pulled: &CompletedPulls) {
         let missing: Vec<BTreeSet<HostId>> = gains.iter().map(|g| pulled.missing(g, self.lost)).collect();
         let copied = {
-            let copied = self.copied.lock();
+            let copied = self.reporter.copied.lock();
             gains.iter().filter(|gain| copied.contains(&(gain.table, gain.range.first))).count() as u64
         };
-        self.update(|progress| {
+        self.reporter.update(|progress| {
             progress.ranges = gains.len() as u64;
             progress.ranges_copied = copied;
             progress.ranges_done = missing.iter().filter(|m| m.is_empty()).count() as u64;
@@ -173,25 +146,26 @@ impl Transfer<'_> {
         });
     }
 
-    /// Pulls every gained range once from each of its old owners. An owner is skipped for the rest of the call
-    /// after its first failure.
+    /// Pulls each of the `ready` ranges among `gains` once from each of its old owners. An owner is skipped for the
+    /// rest of the call after its first failure.
     async fn pull_all(
         &self,
         view: &View,
         gains: &[GainedRange],
+        ready: &[GainedRange],
         pulled: &mut CompletedPulls,
         failures: &mut BTreeMap<HostId, u32>,
     ) -> Result<(), TransferError> {
-        let mut sources: BTreeSet<HostId> = gains.iter().flat_map(|g| &g.owners).copied().collect();
+        let mut sources: BTreeSet<HostId> = ready.iter().flat_map(|g| &g.owners).copied().collect();
         sources.retain(|host| view.is_alive(*host) && !self.lost.contains(host));
         // Clear the failures of sources with nothing left to pull, because a table was dropped or the source went
         // down.
         let is_left =
-            |host: &HostId| gains.iter().any(|g| g.owners.contains(host) && !pulled.contains(g, *host));
+            |host: &HostId| ready.iter().any(|g| g.owners.contains(host) && !pulled.contains(g, *host));
         failures.retain(|host, _| sources.contains(host) && is_left(host));
         let mut requested = pulled.clone();
         loop {
-            let assignments = assign_sources(gains, &requested, &sources);
+            let assignments = assign_sources(ready, &requested, &sources);
             if assignments.is_empty() {
                 return Ok(());
             }
@@ -210,14 +184,11 @@ impl Transfer<'_> {
                 self.recompute(gains, pulled);
                 match result {
                     Ok(()) => drop(failures.remove(&source)),
-                    // These failures are local, so another source would not help.
-                    Err(RepairError::Store(
-                        error @ (StoreError::ReadOnly(_) | StoreError::Stopping | StoreError::DiskFull(_)),
-                    )) => {
+                    Err(RepairError::Store(error)) if is_fatal(&error) => {
                         return Err(TransferError::Store(error));
                     }
                     Err(error) => {
-                        tracing::debug!(peer = %source, version = self.version, %error, "streaming ranges from a previous owner failed and will be retried");
+                        tracing::debug!(peer = %source, version = self.layout.version, %error, "streaming ranges from a previous owner failed and will be retried");
                         *failures.entry(source).or_default() += 1;
                         sources.remove(&source);
                     }
@@ -235,7 +206,7 @@ impl Transfer<'_> {
         source: HostId,
         done: &mut Vec<(TableId, Token)>,
     ) -> Result<(), RepairError> {
-        let request = RepairRequest::Tables { layout: self.version };
+        let request = RepairRequest::Tables { layout: self.layout.version };
         let RepairResponse::Tables(tables) = self.repairer.peer(source).request(request).await? else {
             return Err(RepairError::Protocol("wrong response type for Tables"));
         };
@@ -269,26 +240,33 @@ impl Transfer<'_> {
         table: TableId,
         ranges: Vec<TokenRange>,
     ) -> (Vec<(TableId, Token)>, Result<(), RepairError>) {
+        let core = self.repairer.core();
+        let pulled = self.repairer.streams.pulled(core, self.layout, table);
+        let (copied, rest): (Vec<TokenRange>, Vec<TokenRange>) =
+            ranges.into_iter().partition(|range| pulled.has(source, *range));
+        let see_epoch = || core.ranges.apply(table, RangeEvent::EpochSeen(core.runtime.epoch().number));
         let mut done = Vec::new();
         let mut finished = |range: RangeRepairResult| {
             done.push(range.range);
             // The streamed data lacks the tombstones that the source purged, so its horizon applies here too.
-            let core = self.repairer.core();
-            core.ranges.apply(table, RangeEvent::EpochSeen(core.runtime.epoch().number));
+            see_epoch();
             core.ranges.inherit(table, range.range, range.purged);
-            let first = self.copied.lock().insert((table, range.range.first));
-            self.update(|progress| {
-                progress.outcome.add(range.outcome);
-                progress.ranges_copied += u64::from(first);
-            });
+            self.reporter.update(|progress| progress.outcome.add(range.outcome));
+            self.reporter.range_copied(table, range.range);
         };
-        let params =
-            ExchangeParams { table, host: source, layout: self.version, purpose: RepairPurpose::Transfer };
-        let result = self.repairer.compare(params, &ranges, None, &mut finished).await;
-        if let Err(error) = self.repairer.inherit_ballot_floors(params, &done).await {
+        let layout = self.layout.version;
+        let params = ExchangeParams { table, host: source, layout, purpose: RepairPurpose::Transfer };
+        let result = self.repairer.compare(params, &rest, None, &mut finished).await;
+        // Invariant L12: only now, because a resynchronising owner takes a horizon without the data for a deletion.
+        let is_paxos = core.views.peek().is_paxos_table(table);
+        see_epoch();
+        if let Err(error) = self.repairer.inherit_purged(params, if is_paxos { &done } else { &copied }).await
+        {
             return (Vec::new(), Err(error));
         }
-        (done.iter().map(|range| (table, range.first)).collect(), result.map(drop))
+        // An earlier run of this node may have copied them.
+        copied.iter().for_each(|range| self.reporter.range_copied(table, *range));
+        (done.iter().chain(&copied).map(|range| (table, range.first)).collect(), result.map(drop))
     }
 }
 
@@ -315,20 +293,24 @@ pub async fn sync_layout(
     let mut handover = Handover::default();
     let mut failures: BTreeMap<HostId, u32> = BTreeMap::new();
     let progress = Mutex::new(TransferProgress { version, ..TransferProgress::default() });
-    let transfer = Transfer { repairer, version, lost, progress, copied: Mutex::default(), on_progress };
+    let reporter = TransferReporter { progress, copied: Mutex::default(), on_progress };
+    let transfer = Transfer { repairer, layout, lost, reporter: &reporter };
+    let mut copier = RangeCopier::new(repairer, layout, lost, &reporter);
+    let _running = repairer.streams.begin(layout);
     loop {
         let view = core.views.load();
-        if !view.layouts.iter().any(|l| LayoutStamp::of(l) == layout) {
+        if !is_active(&view, layout) {
             return Err(TransferError::Superseded(version));
         }
         let gains = gains(&view, layout);
         transfer.recompute(&gains, &pulled);
-        transfer.pull_all(&view, &gains, &mut pulled, &mut failures).await?;
+        let ready = copier.copy_all(&view, &gains).await.map_err(TransferError::Store)?;
+        transfer.pull_all(&view, &gains, &ready, &mut pulled, &mut failures).await?;
         let losses = losses(&view, layout);
         handover.advance(repairer, &view, &losses, version).await;
         transfer.recompute(&gains, &pulled);
-        transfer.update(|progress| progress.waiting_for.extend(handover.waiting_for(&losses)));
-        let state = transfer.progress.lock().clone();
+        reporter.update(|progress| progress.waiting_for.extend(handover.waiting_for(&losses)));
+        let state = reporter.progress.lock().clone();
         // A majority suffices for QUORUM, but a write at a lower level may exist only on a source that
         // failed, so each live source gets a few tries.
         let retries_exhausted = failures.values().all(|count| *count >= SPARE_TRIES_MAX);
@@ -379,6 +361,7 @@ mod tests {
             range: TokenRange::ALL,
             owners: hosts(owners),
             local_owners: hosts(local_owners),
+            relay: None,
         }
     }
 

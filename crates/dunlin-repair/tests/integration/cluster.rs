@@ -3,11 +3,13 @@
 use bytes::Bytes;
 use dunlin_repair::Repairer;
 use dunlin_repair::Responder;
+use dunlin_repair::streaming::source;
 use dunlin_repair::streaming::transfer::{self, TransferError, TransferProgress};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::message::repair::RepairRequest;
-use dunlin_replication::message::{Envelope, ReplicaRequest};
+use dunlin_replication::message::stream::{StreamAction, StreamRequest, StreamResponse};
+use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::view::current::Views;
 use dunlin_replication::view::{View, ViewParts};
 use dunlin_ring::{Layout, LayoutStamp, Member, VnodeCount};
@@ -24,7 +26,7 @@ use dunlin_types::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub const TABLE: TableId = TableId(7);
 
@@ -39,6 +41,40 @@ pub struct RepairClusterNode {
     pub hints: Arc<HintStore>,
     /// If set, the request that ends an exchange reaches another responder than the earlier ones, as after a restart.
     pub restarts: Arc<AtomicBool>,
+    pub stream_faults: Arc<StreamFaults>,
+}
+
+/// Faults of a node as the source of blocks.
+pub struct StreamFaults {
+    /// First token of the requests that it rejects.
+    pub fails_from: AtomicU64,
+    pub corrupts_pages: AtomicBool,
+}
+
+impl StreamFaults {
+    async fn serve(
+        &self,
+        repairer: &Repairer,
+        request: StreamRequest,
+    ) -> Result<ReplicaResponse, ReplicaRejection> {
+        if let StreamAction::Blocks { range, .. } = request.action
+            && range.first.0 >= self.fails_from.load(Ordering::Relaxed)
+        {
+            return Err(ReplicaRejection::Failed("test".to_owned()));
+        }
+        let mut response = source::serve(repairer, request).await?;
+        if let ReplicaResponse::Stream(response) = &mut response
+            && let StreamResponse::Blocks(page) = &mut **response
+            && self.corrupts_pages.load(Ordering::Relaxed)
+        {
+            let mut blocks = page.blocks.to_vec();
+            if let Some(last) = blocks.last_mut() {
+                *last ^= 1;
+            }
+            page.blocks = blocks.into();
+        }
+        Ok(response)
+    }
 }
 
 pub struct RepairTestCluster {
@@ -238,13 +274,23 @@ fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
     let responders = [(); 2].map(|()| Arc::new(Responder::of(&repairer)));
     let restarts = Arc::new(AtomicBool::new(false));
     let is_restarting = Arc::clone(&restarts);
+    let stream_faults = Arc::new(StreamFaults { fails_from: u64::MAX.into(), corrupts_pages: false.into() });
+    let stream = (Arc::clone(&stream_faults), Arc::clone(&repairer));
     node.serve(move |replica, Envelope { from, fence, request }, _| {
-        let ReplicaRequest::Repair(request) = request else { panic!("{request:?}") };
-        let has_restarted =
-            is_restarting.load(Ordering::Relaxed) && matches!(request, RepairRequest::Ended { .. });
+        let has_restarted = is_restarting.load(Ordering::Relaxed)
+            && matches!(request, ReplicaRequest::Repair(RepairRequest::Ended { .. }));
         let responder = Arc::clone(&responders[usize::from(has_restarted)]);
-        async move { responder.serve(replica.coordinator().core(), (from, fence), request).await }
+        let (faults, repairer) = stream.clone();
+        async move {
+            match request {
+                ReplicaRequest::Repair(request) => {
+                    responder.serve(replica.coordinator().core(), (from, fence), request).await
+                }
+                ReplicaRequest::Stream(request) => faults.serve(&repairer, *request).await,
+                other => panic!("{other:?}"),
+            }
+        }
     });
     let TestClusterNode { store, views, core, handler, hints, .. } = node;
-    RepairClusterNode { store, views, repairer, core, handler, hints, restarts }
+    RepairClusterNode { store, views, repairer, core, handler, hints, restarts, stream_faults }
 }

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod partitions;
+mod streaming;
 
 use cluster::{RepairTestCluster, TABLE, address, host, schema, text_table, view};
 use dunlin_ranges::{BackdatedWrite, RangeEvent};
@@ -405,87 +406,6 @@ fn a_new_node_gets_every_write_that_a_majority_has() {
     assert_eq!(cluster.sync(4).unwrap().outcome.records_received, 0);
     // A node that gained nothing finishes immediately.
     assert_eq!(cluster.sync(0).map(|p| p.outcome.records_received), Ok(0));
-}
-
-#[test]
-fn interrupted_transfer_resumes_with_the_remaining_records() {
-    let mut cluster = RepairTestCluster::new(4, 3);
-    for key in 0..2000 {
-        (0..3).for_each(|node| cluster.put(node, key, 10));
-    }
-    cluster.grow(&[0, 1, 2, 3]);
-    // All owners become unreachable after a third of the ranges, and the transfer is dropped while it waits
-    // for them.
-    let cut_off = |progress: &TransferProgress| {
-        if progress.ranges > 0 && progress.ranges_copied * 3 >= progress.ranges {
-            (0..3).for_each(|node| cluster.set_down(node));
-        }
-    };
-    // Owners of equal speed would finish all their ranges at the same time.
-    (0..3).for_each(|node| cluster.net.set(address(node), LinkState::Slow(1 + 50 * node as u64)));
-    let (layout, lost) = (LayoutStamp::of(&cluster.layouts[1]), BTreeSet::new());
-    let transfer = transfer::sync_layout(&cluster.nodes[3].repairer, layout, &lost, &cut_off);
-    assert!(
-        cluster.sim.run(timeout(&*cluster.nodes[3].core.runtime, Duration::from_secs(5), transfer)).is_none()
-    );
-    let first = cluster.contents(3).len() as u64;
-    cluster.set_all_up();
-    let rest = cluster.sync(3).unwrap().outcome.records_received;
-    assert!(first > 0 && rest > 0 && first + rest == cluster.contents(3).len() as u64, "{first} and {rest}");
-}
-
-#[test]
-fn large_ranges_are_streamed_in_pages() {
-    const KEYS: u32 = 16_000;
-    let mut cluster = RepairTestCluster::new(4, 3);
-    // Make the owners cache their trees while the table is empty.
-    cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
-    for key in 0..KEYS {
-        (0..3).for_each(|node| cluster.put(node, key, 10));
-    }
-    cluster.grow(&[0, 1, 2, 3]);
-    let received = cluster.sync(3).unwrap().outcome.records_received;
-    let mut expected = cluster.contents(0);
-    expected.retain(|(token, _), _| cluster.owners(1, *token).contains(&host(3)));
-    assert!(cluster.contents(3) == expected);
-    assert_eq!(received, expected.len() as u64, "each record is received once");
-    let request_bytes = cluster.net.bytes.load(Ordering::Relaxed);
-    assert!(request_bytes < received, "{request_bytes} bytes of requests for {received} records");
-    assert_eq!(cluster.sync(3).unwrap().outcome.records_received, 0, "a repeated transfer receives nothing");
-}
-
-#[test]
-fn both_sides_of_a_transfer_throttle_under_client_load() {
-    // Counts the calls and milliseconds of a transfer while the given nodes have client load.
-    let cost = |serving: &[usize]| {
-        let mut cluster = RepairTestCluster::new(4, 3);
-        for key in 0..16_000 {
-            (0..3).for_each(|node| cluster.put(node, key, 10));
-        }
-        for node in serving {
-            let core = cluster.nodes[*node].core.clone();
-            cluster.sim.spawn_on_driver("clients", async move {
-                loop {
-                    core.foreground.record_latency(core.runtime.mono(), Duration::from_millis(1));
-                    core.runtime.sleep(Duration::from_millis(100)).await;
-                }
-            });
-        }
-        cluster.grow(&[0, 1, 2, 3]);
-        cluster.sim.run(cluster.sim.sleep(0));
-        cluster.sync(3).unwrap();
-        cluster.assert_complete(3, 16_000);
-        (cluster.calls(), cluster.sim.now_ms())
-    };
-    let (calls, ms) = cost(&[]);
-    for serving in [&[0, 1, 2][..], &[3]] {
-        let (more_calls, more_ms) = cost(serving);
-        assert!(more_calls > calls, "{serving:?}: pages are smaller");
-        assert!(
-            more_ms >= ms + 100,
-            "{serving:?}: the transfer pauses, but took {more_ms} ms instead of {ms}"
-        );
-    }
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn delete_rows(store: &dyn ReplicaStore, token: Token, rows: Range<u32>, written
 }
 
 #[test]
-fn wide_partition_is_streamed_through_empty_pages() {
+fn wide_partition_is_streamed_without_its_deleted_rows() {
     let mut cluster = clustered(4);
     cluster.grow(&[0, 1, 2, 3]);
     let mut tokens = (0..16).map(|vnode| Token((vnode << 60) + (1 << 59)));

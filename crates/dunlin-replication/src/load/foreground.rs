@@ -67,7 +67,7 @@ impl ForegroundLoad {
         self.node.throttle.lock().observe(now, took);
     }
 
-    /// Reduces the record and byte limits of one repair or streaming read to a size that does not delay
+    /// Reduces the record and byte limits of one repair read to a size that does not delay
     /// clients noticeably.
     pub fn limit_page(&self, now: MonoTime, (records, bytes): (usize, usize)) -> (usize, usize) {
         let chunk_bytes = self.node.throttle.lock().chunk_bytes(now);
@@ -82,8 +82,12 @@ impl ForegroundLoad {
         entries: &[ScannedRecord],
     ) -> impl Future<Output = ()> + use<> {
         let weight = entries.iter().map(|entry| entry.record.length() + RECORD_WEIGHT).sum();
-        let pause =
-            self.node.throttle.lock().charge(runtime.mono(), weight).map(|pause| runtime.sleep(pause));
+        self.throttle_bytes(runtime, weight)
+    }
+
+    /// Like [`ForegroundLoad::throttle`], for data whose records are not handled one by one.
+    pub fn throttle_bytes(&self, runtime: &dyn Runtime, bytes: usize) -> impl Future<Output = ()> + use<> {
+        let pause = self.node.throttle.lock().charge(runtime.mono(), bytes).map(|pause| runtime.sleep(pause));
         async move {
             if let Some(pause) = pause {
                 pause.await;

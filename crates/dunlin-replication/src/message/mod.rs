@@ -11,6 +11,7 @@ pub mod repair;
 pub mod restore;
 pub mod rows;
 pub mod scan;
+pub mod stream;
 pub mod trace;
 pub mod watch;
 
@@ -89,6 +90,8 @@ pub enum ReplicaRequest {
     Restore(Box<restore::RestoreRequest>),
     /// Has the replica execute a request and pass it on to others. If this is rejected, it has done neither.
     Relay(Box<relay::RelayRequest>),
+    /// Performs one step of the copy of ranges to a new owner. Idempotent.
+    Stream(Box<stream::StreamRequest>),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -323,6 +326,8 @@ pub enum ReplicaResponse {
     /// Response to `Relay`: the encoded response of the relay, and then that of each other replica. A replica
     /// without one may or may not execute the request.
     Relayed(Vec<Option<Bytes>>),
+    /// Response to `Stream`.
+    Stream(Box<stream::StreamResponse>),
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the
@@ -456,6 +461,11 @@ mod tests {
                 bytes: 20,
             }),
             ReplicaRequest::Repair(RepairRequest::Tables { layout: 4 }),
+            ReplicaRequest::Stream(Box::new(stream::StreamRequest {
+                layout: LayoutStamp { version: 4, digest: 5 },
+                table: TableId(1),
+                action: stream::StreamAction::Blocks { range: TokenRange::ALL, after: None, bytes: 20 },
+            })),
             ReplicaRequest::Hints(HintsRequest {
                 purpose: HintsPurpose::Fallback(HostId([4; 16])),
                 hints: vec![Hint {

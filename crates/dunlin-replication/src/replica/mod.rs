@@ -15,7 +15,7 @@ use crate::message::hints::BatchLogRequest;
 use crate::message::rows::added_cells;
 use crate::message::{
     Envelope, IdempotentWrite, MergeReason, MergeRequest, ReadRequest, ReplicaReadKind, ReplicaRejection,
-    ReplicaRequest, ReplicaResponse, ScanReplicaRequest,
+    ReplicaRequest, ReplicaResponse,
 };
 use crate::quorum::errors::outcome_of;
 use crate::quorum::stale_layout::UnknownTables;
@@ -102,28 +102,6 @@ impl Replica {
         &self.coordinator
     }
 
-    /// Serves one page of a range transfer, throttled according to client load.
-    pub async fn transfer_page(
-        &self,
-        from: HostId,
-        fence: Fence,
-        mut request: ScanReplicaRequest,
-        timeout: Duration,
-    ) -> ReplicaResponse {
-        let runtime = &*self.core.runtime;
-        let foreground = &self.core.foreground;
-        let (limit, bytes) =
-            foreground.limit_page(runtime.mono(), (request.limit as usize, request.bytes as usize));
-        [request.limit, request.bytes] = [limit, bytes].map(|max| u32::try_from(max).unwrap_or(u32::MAX));
-        let envelope = Envelope { from, fence, request: ReplicaRequest::Scan(request) };
-        self.resolve_tables(&envelope, timeout).await;
-        let response = self.finish(self.start(envelope, timeout)).await;
-        if let ReplicaResponse::Page(page) = &response {
-            foreground.throttle(runtime, &page.entries).await;
-        }
-        response
-    }
-
     /// Returns whether each table of a request is known either to exist or to be dropped.
     #[inline]
     pub fn knows_tables(&self, request: &ReplicaRequest) -> bool {
@@ -136,7 +114,7 @@ impl Replica {
     }
 
     /// Starts a request whose tables are resolved, performing the part that needs no waiting. Requests of Paxos,
-    /// `WATCH` and repair have other receivers, and are rejected as malformed.
+    /// `WATCH`, repair and streaming have other receivers, and are rejected as malformed.
     #[inline]
     pub fn start(&self, envelope: Envelope, timeout: Duration) -> StartedRequest<'_> {
         let sender = (envelope.from, envelope.fence);
@@ -264,6 +242,7 @@ impl Replica {
             | ReplicaRequest::Relay(_)
             | ReplicaRequest::Watch(_)
             | ReplicaRequest::Restore(_)
+            | ReplicaRequest::Stream(_)
             | ReplicaRequest::Repair(_) => Err(ReplicaRejection::Malformed),
         }
     }
@@ -469,6 +448,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         ReplicaRequest::LookupRequestId(_)
         | ReplicaRequest::BatchLog(BatchLogRequest::Remove(_) | BatchLogRequest::CheckFold(_))
         | ReplicaRequest::Repair(_)
+        | ReplicaRequest::Stream(_)
         | ReplicaRequest::Propose(_)
         | ReplicaRequest::Relay(_)
         | ReplicaRequest::Ping

@@ -1,0 +1,210 @@
+//! The copy of gained ranges as SSTable blocks.
+
+use super::cluster::{RepairTestCluster, TABLE, address, host, member};
+use super::purged;
+use dunlin_repair::Repairer;
+use dunlin_repair::streaming::transfer::{TransferProgress, sync_layout};
+use dunlin_replication::message::ReplicaRequest;
+use dunlin_replication::message::stream::StreamAction;
+use dunlin_ring::{LayoutStamp, Member};
+use dunlin_testkit::network::LinkState;
+use dunlin_types::record::LwwRecord;
+use dunlin_types::runtime::timeout;
+use dunlin_types::schema::Replication;
+use dunlin_types::{KeyRef, Micros, Record, RecordValue, Token, TokenRange};
+use futures::future::join_all;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+async fn sync(cluster: &RepairTestCluster, repairer: &Repairer) -> TransferProgress {
+    let (layout, lost) = (LayoutStamp::of(&cluster.layouts[1]), BTreeSet::new());
+    sync_layout(repairer, layout, &lost, &|_| {}).await.unwrap()
+}
+
+/// Returns the range of each request for blocks that a node has received.
+fn exported(cluster: &RepairTestCluster, node: usize) -> Vec<TokenRange> {
+    let mut ranges = Vec::new();
+    for (to, envelope) in cluster.net.calls.lock().unwrap().iter() {
+        if let ReplicaRequest::Stream(request) = &envelope.request
+            && let StreamAction::Blocks { range, .. } = request.action
+            && *to == address(node)
+        {
+            ranges.push(range);
+        }
+    }
+    ranges
+}
+
+fn horizon(cluster: &RepairTestCluster, node: usize, token: u64) -> Micros {
+    let layout = &cluster.layouts[0];
+    cluster.nodes[node].core.ranges.horizon(TABLE, layout.range_of(layout.vnode_of(Token(token))))
+}
+
+/// Returns an owner with 128 values of 32 KiB that do not compress, and a node that gains all its ranges.
+fn pair_with_large_values(token: fn(u64) -> Token) -> RepairTestCluster {
+    let mut cluster = RepairTestCluster::new(2, 1);
+    let mut random = 1u64;
+    for number in 0..128u64 {
+        let mut data = Vec::new();
+        while data.len() < 32 << 10 {
+            random ^= random << 13;
+            random ^= random >> 7;
+            random ^= random << 17;
+            data.extend(random.to_le_bytes());
+        }
+        let value = RecordValue { written: Micros(1), expires: None, data: Some(data.into()) };
+        let record = Record::Latest(LwwRecord::new(host(0), value));
+        cluster.nodes[0].store.load(KeyRef::new(TABLE, token(number), &number.to_be_bytes()), &record);
+    }
+    cluster.grow(&[0, 1]);
+    cluster
+}
+
+/// Returns the milliseconds in which 4 MiB are copied after `prepare`.
+fn copy_ms(prepare: impl FnOnce(&RepairTestCluster)) -> u64 {
+    let cluster = pair_with_large_values(|number| Token(number << 57));
+    prepare(&cluster);
+    cluster.sim.run(cluster.sim.sleep(0));
+    let progress = cluster.sync(1).unwrap();
+    assert!(progress.outcome.bytes >= 4 << 20 && progress.bytes_left == 0, "{progress:?}");
+    assert!(cluster.contents(1) == cluster.contents(0));
+    cluster.sim.now_ms()
+}
+
+#[test]
+fn new_owner_gets_the_merge_of_all_owners_without_hashing() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    cluster.write_at_majorities(900);
+    (0..900).for_each(|key| cluster.put(key as usize % 3, key, 2));
+    let mut expected = cluster.contents(0);
+    for (at, record) in cluster.contents(1).into_iter().chain(cluster.contents(2)) {
+        expected.entry(at).and_modify(|all| all.merge(&record)).or_insert(record);
+    }
+    cluster.grow(&[0, 1, 2, 3]);
+    expected.retain(|(token, _), _| cluster.owners(1, *token).contains(&host(3)));
+    let outcome = cluster.sync(3).unwrap().outcome;
+    assert!(cluster.contents(3) == expected);
+    assert!(outcome.bytes > 0 && outcome.records_received == 0, "{outcome:?}");
+    assert_eq!(cluster.nodes[3].repairer.stats.records_read.load(Relaxed), 0);
+    assert!((0..3).all(|node| !exported(&cluster, node).is_empty()), "every owner sends a share");
+    assert_eq!(cluster.sync(3).unwrap().outcome.bytes, 0, "a repeated transfer receives nothing");
+}
+
+#[test]
+fn interrupted_copy_resumes_after_a_restart_and_inherits_no_horizon_early() {
+    const HALF: u64 = 1 << 63;
+    let mut cluster = RepairTestCluster::new(2, 1);
+    (0..500).for_each(|key| cluster.put(0, key, 20));
+    purged(&cluster, 0, 10);
+    cluster.grow(&[0, 1]);
+    cluster.nodes[0].stream_faults.fails_from.store(HALF, Relaxed);
+    let node = &cluster.nodes[1];
+    let (layout, lost) = (LayoutStamp::of(&cluster.layouts[1]), BTreeSet::new());
+    let ignore = |_: &TransferProgress| {};
+    let first = sync_layout(&node.repairer, layout, &lost, &ignore);
+    assert!(cluster.sim.run(timeout(&*node.core.runtime, Duration::from_secs(1), first)).is_none());
+    assert_eq!([0, HALF].map(|token| horizon(&cluster, 1, token)), [Micros(10), Micros(0)]);
+
+    cluster.nodes[0].stream_faults.fails_from.store(u64::MAX, Relaxed);
+    cluster.net.calls.lock().unwrap().clear();
+    let restarted = Repairer::new(Arc::clone(&node.core), Arc::default(), Arc::clone(&node.hints));
+    cluster.sim.run(sync(&cluster, &restarted));
+    assert!(exported(&cluster, 0).iter().all(|range| range.first.0 >= HALF));
+    assert_eq!(restarted.stats.records_read.load(Relaxed), 0);
+    assert!(cluster.contents(1) == cluster.contents(0));
+
+    // The note of that layout does not count for another one.
+    cluster.layouts[1] = Arc::new(cluster.layouts[0].next(4, vec![member(0), member(1)], vec![]));
+    (0..2).for_each(|node| cluster.refresh_view(node));
+    cluster.sim.run(sync(&cluster, &restarted));
+    assert!(exported(&cluster, 0).iter().any(|range| range.first.0 < HALF));
+}
+
+#[test]
+fn source_of_corrupt_pages_is_replaced() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    cluster.write_at_majorities(600);
+    cluster.grow(&[0, 1, 2, 3]);
+    cluster.nodes[0].stream_faults.corrupts_pages.store(true, Relaxed);
+    assert_eq!(cluster.sync(3).unwrap().outcome.records_received, 0);
+    assert!(!exported(&cluster, 0).is_empty());
+    cluster.assert_complete(3, 600);
+}
+
+#[test]
+fn owner_that_a_source_pulls_from_adopts_its_horizon() {
+    let mut cluster = RepairTestCluster::new(3, 2);
+    purged(&cluster, 0, 10);
+    cluster.grow(&[0, 1, 2]);
+    cluster.sync(2).unwrap();
+    assert!((0..16).any(|vnode| horizon(&cluster, 1, vnode << 60) == Micros(10)));
+}
+
+#[test]
+fn token_with_many_pages_is_copied_whole() {
+    let cluster = pair_with_large_values(|_| Token(7));
+    cluster.sync(1).unwrap();
+    assert!(exported(&cluster, 0).len() >= 4);
+    assert!(cluster.contents(1) == cluster.contents(0));
+}
+
+#[test]
+fn many_pages_are_in_flight() {
+    let ms = copy_ms(|cluster| cluster.net.set(address(0), LinkState::Slow(50)));
+    assert!(ms < 1600, "{ms} ms");
+}
+
+#[test]
+fn both_sides_of_a_copy_throttle_under_client_load() {
+    for node in 0..2 {
+        let ms = copy_ms(|cluster| {
+            let core = cluster.nodes[node].core.clone();
+            cluster.sim.spawn_on_driver("clients", async move {
+                loop {
+                    core.foreground.record_latency(core.runtime.mono(), Duration::from_millis(1));
+                    core.runtime.sleep(Duration::from_millis(100)).await;
+                }
+            });
+        });
+        assert!(ms >= 100, "node {node}: {ms} ms");
+    }
+}
+
+#[test]
+fn both_sides_of_a_copy_keep_to_the_configured_rate() {
+    for node in 0..2 {
+        let ms = copy_ms(|cluster| cluster.nodes[node].core.config.repair.stream_rate.set(1 << 20));
+        assert!((3900..4500).contains(&ms), "node {node}: {ms} ms");
+    }
+}
+
+/// Returns one owner, and three nodes in another data centre that gain all its ranges.
+fn new_data_center() -> RepairTestCluster {
+    let mut cluster = RepairTestCluster::new(4, 1);
+    (0..500).for_each(|key| cluster.put(0, key, 1));
+    let far = (1..4).map(|node| Member { data_center: "dc2".to_owned(), ..member(node) });
+    let layout = cluster.layouts[0].next(3, far.chain([member(0)]).collect(), vec![]);
+    cluster.layouts.push(Arc::new(layout));
+    cluster.set_replication(Replication::Simple(4));
+    cluster
+}
+
+#[test]
+fn new_data_centre_fetches_each_range_once() {
+    let cluster = new_data_center();
+    cluster.sim.run(join_all(cluster.nodes[1..].iter().map(|node| sync(&cluster, &node.repairer))));
+    let ranges = exported(&cluster, 0);
+    assert_eq!(ranges.iter().map(|range| range.first).collect::<BTreeSet<_>>().len(), ranges.len());
+    assert!(cluster.nodes.iter().all(|node| node.repairer.stats.records_read.load(Relaxed) == 0));
+    assert!((1..4).all(|node| cluster.contents(node) == cluster.contents(0)));
+}
+
+#[test]
+fn relay_that_is_down_or_not_streaming_is_replaced_by_an_old_owner() {
+    let cluster = new_data_center();
+    cluster.set_down(1);
+    cluster.sync(3).unwrap();
+    assert!(cluster.contents(3) == cluster.contents(0));
+}
