@@ -91,6 +91,7 @@ pub fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
             interval: Duration::from_secs(config.repair.interval_s).into(),
             purge_margin: Duration::from_secs(config.repair.purge_margin_s),
             verify_interval: Duration::from_secs(config.repair.verify_interval_s),
+            stream_rate: config.repair.stream_rate.0.into(),
             ..defaults.repair
         },
         ..defaults

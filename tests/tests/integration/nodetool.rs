@@ -85,6 +85,7 @@ fn reloadable_settings_change_at_runtime_and_others_are_rejected() {
         ("replication.hints_target_size_max", "8 MiB"),
         ("replication.hints_rate", "9 MiB"),
         ("repair.interval_s", "1"),
+        ("repair.stream_rate", "50 MiB"),
         ("tracing.probability", "0.5"),
         ("log.level", "warn"),
     ];

@@ -274,6 +274,9 @@ pub struct RepairSection {
     pub clock_step_hold_s: u64,
     /// Seconds within which all data is read again and compared with its Merkle trees; 0 disables this.
     pub verify_interval_s: u64,
+    /// Maximum rate at which this node sends and receives the data of a topology change, in bytes per second; 0 is no
+    /// fixed limit. Reduced under client load.
+    pub stream_rate: Size,
 }
 
 impl Default for RepairSection {
@@ -283,6 +286,7 @@ impl Default for RepairSection {
             purge_margin_s: 240,
             clock_step_hold_s: 24 * 3600,
             verify_interval_s: 7 * 24 * 3600,
+            stream_rate: Size(0),
         }
     }
 }

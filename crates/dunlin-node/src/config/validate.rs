@@ -137,6 +137,9 @@ fn check_numbers(config: &Config, found: &mut InvalidValues) {
     let message = "must be 1 to 64; 8 is usual";
     found.require("gossip.phi_threshold", (1.0..=64.0).contains(&gossip.phi_threshold), message);
     found.require("tracing.probability", (0.0..=1.0).contains(&config.tracing.probability), "must be 0 to 1");
+    let rate = config.repair.stream_rate.0;
+    let message = "must be at least 1 MiB, or 0 for no limit: requests for data would time out";
+    found.require("repair.stream_rate", rate == 0 || rate >= MIB, message);
     let bounds = &config.limits;
     for (key, value, max) in [
         ("replication.read_timeout_ms", config.replication.read_timeout_ms, 120_000),

@@ -11,6 +11,7 @@ use dunlin_testkit::network::LinkState;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::runtime::timeout;
 use dunlin_types::schema::Replication;
+use dunlin_types::time::SECOND;
 use dunlin_types::{KeyRef, Micros, Record, RecordValue, Token, TokenRange};
 use futures::future::join_all;
 use std::collections::BTreeSet;
@@ -177,6 +178,18 @@ fn both_sides_of_a_copy_keep_to_the_configured_rate() {
     for node in 0..2 {
         let ms = copy_ms(|cluster| cluster.nodes[node].core.config.repair.stream_rate.set(1 << 20));
         assert!((3900..4500).contains(&ms), "node {node}: {ms} ms");
+    }
+}
+
+#[test]
+fn running_copy_follows_a_change_of_the_rate() {
+    for node in 0..2 {
+        let ms = copy_ms(|cluster| {
+            let core = Arc::clone(&cluster.nodes[node].core);
+            core.config.repair.stream_rate.set(1 << 20);
+            cluster.sim.after(SECOND, Box::new(move || core.config.repair.stream_rate.set(0)));
+        });
+        assert!((1000..2000).contains(&ms), "node {node}: {ms} ms");
     }
 }
 

@@ -113,6 +113,9 @@ const RELOADABLE: &[(&str, fn(&Node, &Config))] = &[
     ("repair.interval_s", |node, new| {
         node.repairer.set_interval(Duration::from_secs(new.repair.interval_s));
     }),
+    ("repair.stream_rate", |node, new| {
+        node.repairer.core().config.repair.stream_rate.set(new.repair.stream_rate.0);
+    }),
     ("tracing.probability", |node, new| {
         node.main().clients.settings.trace_probability.set(new.tracing.probability)
     }),
@@ -135,6 +138,7 @@ pub(crate) fn effective_config(node: &Node, mut config: Config) -> Config {
     config.replication.hints_target_size_max = Size(node.hints.config.target_bytes_max.get());
     config.replication.hints_rate = Size(node.hints.config.rate_bytes.get());
     config.repair.interval_s = node.repairer.interval().as_secs();
+    config.repair.stream_rate = Size(node.repairer.core().config.repair.stream_rate.get());
     config.tracing.probability = node.main().clients.settings.trace_probability.get();
     config.log = log::current_config().unwrap_or(config.log);
     config
