@@ -61,11 +61,11 @@ pub struct StreamingStatus {
     pub ranges_done: u64,
     /// Bytes received so far.
     pub bytes: u64,
-    /// Estimated bytes still to receive, extrapolated from the ranges received so far.
+    /// Estimated bytes still to receive, from the sizes that the old owners report.
     pub bytes_left: Option<u64>,
-    /// Average streaming rate so far, in bytes per second.
+    /// Recent streaming rate, in bytes per second.
     pub rate_bytes: u64,
-    /// Estimated seconds until streaming completes at the average rate.
+    /// Estimated seconds until streaming completes at that rate.
     pub eta_s: Option<u64>,
 }
 

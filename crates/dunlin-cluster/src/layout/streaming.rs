@@ -40,22 +40,33 @@ pub struct StreamProgress {
     pub done: u64,
     /// Number of bytes received.
     pub bytes: u64,
-    /// Milliseconds since streaming started.
-    pub took_ms: u64,
+    /// Estimated number of bytes still to receive; zero if there is no estimate yet.
+    pub left: u64,
+    /// Recent rate in bytes per second, or the average rate once streaming has finished.
+    pub rate: u64,
 }
 
 impl StreamProgress {
-    fn new(progress: &TransferProgress, took: Duration) -> StreamProgress {
-        let TransferProgress { ranges, ranges_copied: copied, ranges_done: done, .. } = *progress;
-        let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        StreamProgress { ranges, copied, done, bytes: progress.outcome.bytes, took_ms }
+    /// Returns the progress of a transfer, with its rate in the time `took` since `bytes_before` were received.
+    fn new(progress: &TransferProgress, bytes_before: u64, took: Duration) -> StreamProgress {
+        let TransferProgress { ranges, ranges_copied: copied, ranges_done: done, bytes_left: left, .. } =
+            *progress;
+        let bytes = progress.outcome.bytes;
+        let rate = (bytes.saturating_sub(bytes_before) as f64 / took.as_secs_f64().max(0.001)) as u64;
+        StreamProgress { ranges, copied, done, bytes, left, rate }
+    }
+
+    /// Returns the progress that follows this one after `took`, with a smoothed rate.
+    fn next(self, progress: &TransferProgress, took: Duration) -> StreamProgress {
+        let next = StreamProgress::new(progress, self.bytes, took);
+        if self.rate == 0 { next } else { StreamProgress { rate: (3 * self.rate + next.rate) / 4, ..next } }
     }
 }
 
 impl fmt::Display for StreamProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let StreamProgress { ranges, copied, done, bytes, took_ms } = self;
-        write!(f, "{ranges} {copied} {done} {bytes} {took_ms}")
+        let StreamProgress { ranges, copied, done, bytes, left, rate } = self;
+        write!(f, "{ranges} {copied} {done} {bytes} {left} {rate}")
     }
 }
 
@@ -64,8 +75,8 @@ impl FromStr for StreamProgress {
 
     fn from_str(text: &str) -> Result<StreamProgress, ()> {
         let numbers: Vec<u64> = text.split(' ').map_while(|number| number.parse().ok()).collect();
-        let [ranges, copied, done, bytes, took_ms] = numbers[..] else { return Err(()) };
-        Ok(StreamProgress { ranges, copied, done, bytes, took_ms })
+        let [ranges, copied, done, bytes, left, rate] = numbers[..] else { return Err(()) };
+        Ok(StreamProgress { ranges, copied, done, bytes, left, rate })
     }
 }
 
@@ -120,19 +131,21 @@ impl RangeStreamer {
         loop {
             let Some(repairer) = self.repairer.get() else { return };
             let started = self.core.runtime.mono();
-            let last_announced = Mutex::new(started);
+            let last_announced = Mutex::new((started, StreamProgress::default()));
             let progress = |p: &TransferProgress| {
                 *self.progress.lock() = Some(SyncProgress { version, started, transfer: Some(p.clone()) });
                 let now = self.core.runtime.mono();
-                if now.since(*last_announced.lock()) >= PROGRESS_INTERVAL {
-                    *last_announced.lock() = now;
-                    self.announce_progress(StreamProgress::new(p, now.since(started)));
+                let (at, last) = *last_announced.lock();
+                if now.since(at) >= PROGRESS_INTERVAL {
+                    let next = last.next(p, now.since(at));
+                    *last_announced.lock() = (now, next);
+                    self.announce_progress(next);
                 }
             };
             match sync_layout(repairer, LayoutStamp::of(&layout), &lost, &progress).await {
                 Ok(done) => {
                     let took = self.core.runtime.mono().since(started);
-                    self.announce_progress(StreamProgress::new(&done, took));
+                    self.announce_progress(StreamProgress::new(&done, 0, took));
                     // Invariants P7 and R14: the floors and horizons that came with the data must be durable.
                     repairer.core().ranges.saved().await;
                     tracing::info!(

@@ -13,10 +13,6 @@ use dunlin_ring::{ChangeSubject, Layout, LayoutChain, ReplicationOverride, Stage
 use dunlin_types::HostId;
 use std::sync::Arc;
 
-/// The remaining streaming time and size are estimated only once `1 / ESTIMATE_THRESHOLD_DIVISOR` of the
-/// ranges has been streamed, because the first ranges are not representative.
-const ESTIMATE_THRESHOLD_DIVISOR: u64 = 20;
-
 /// Returns the pending topology changes and their progress; empty if there are none.
 pub(super) fn transition(node: &Node) -> Transition {
     transition_in(&node.membership.status().topology(), &node.view()).unwrap_or_default()
@@ -125,18 +121,17 @@ pub(super) fn waits_for(chain: &LayoutChain, view: &View) -> Vec<String> {
 }
 
 fn streaming_status(node: String, progress: StreamProgress) -> StreamingStatus {
-    let StreamProgress { ranges, copied, done, bytes, took_ms } = progress;
-    let left = ranges.saturating_sub(copied);
-    let can_estimate = copied * ESTIMATE_THRESHOLD_DIVISOR >= ranges;
+    let StreamProgress { ranges, copied, done, bytes, left, rate } = progress;
+    let bytes_left = Some(left).filter(|left| *left > 0 || copied == ranges);
     StreamingStatus {
         node,
         ranges,
         ranges_copied: copied,
         ranges_done: done,
         bytes,
-        bytes_left: (bytes * left).checked_div(copied).filter(|_| can_estimate),
-        rate_bytes: (bytes * 1000).checked_div(took_ms).unwrap_or(0),
-        eta_s: (took_ms * left).checked_div(copied * 1000).filter(|_| can_estimate),
+        bytes_left,
+        rate_bytes: rate,
+        eta_s: bytes_left.and_then(|left| left.checked_div(rate)),
     }
 }
 
@@ -226,17 +221,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn estimate_appears_once_enough_ranges_are_streamed() {
-        let line = |copied| {
-            let progress =
-                StreamProgress { ranges: 100, copied, done: 0, bytes: copied << 20, took_ms: copied * 500 };
+    fn time_left_follows_from_the_size_left_and_the_rate() {
+        let line = |copied: u64, left: u64, rate: u64| {
+            let progress = StreamProgress {
+                ranges: 100,
+                copied,
+                done: 0,
+                bytes: copied << 20,
+                left: left << 20,
+                rate: rate << 20,
+            };
             // Round-trip through the gossip encoding.
             describe_progress(&streaming_status("n4".to_owned(), progress.to_string().parse().unwrap()))
         };
-        assert_eq!(line(0), "n4 is streaming data: 0 of 100 ranges, 0 B at 0 B/s");
-        assert_eq!(line(4), "n4 is streaming data: 4 of 100 ranges, 4.0 MiB at 2.0 MiB/s");
+        assert_eq!(line(0, 0, 0), "n4 is streaming data: 0 of 100 ranges, 0 B at 0 B/s");
+        assert_eq!(line(4, 0, 2), "n4 is streaming data: 4 of 100 ranges, 4.0 MiB at 2.0 MiB/s");
         assert_eq!(
-            line(20),
+            line(20, 80, 2),
             "n4 is streaming data: 20 of 100 ranges, 20.0 MiB at 2.0 MiB/s, about 80.0 MiB and 40 s left"
         );
     }
