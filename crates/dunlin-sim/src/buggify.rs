@@ -3,7 +3,7 @@
 /// Names of all buggify points (hooks that force rare paths) in the production code, so that a report can
 /// list those that never triggered. A name is hashed with the seed to decide whether its point is active, so
 /// renaming a point changes the runs of the regression seeds.
-pub const BUGGIFY_POINTS: [&str; 34] = [
+pub const BUGGIFY_POINTS: [&str; 36] = [
     // Delays acknowledging a new ring layout.
     "acknowledge_late",
     // Replaces the dots of logged batches with a version vector entry although there are few.
@@ -14,6 +14,8 @@ pub const BUGGIFY_POINTS: [&str; 34] = [
     "digest_of_short",
     // Forwards a write although this node is a replica.
     "forward_although_replica",
+    // Sends each page of a restored or loaded batch in a request of its own.
+    "ingest_short_request",
     // Gives up a Paxos ballot between two rounds.
     "paxos_ballot_abandoned",
     // Tries the next proposer while the first one is still working.
@@ -36,6 +38,8 @@ pub const BUGGIFY_POINTS: [&str; 34] = [
     "relay_early_failover",
     // Has a relay respond without waiting for the other replicas.
     "relay_no_wait",
+    // Limits a batch of a restore to three records.
+    "restore_short_batch",
     // Limits a step of a scan to three records.
     "scan_short_step",
     // Merges a step of a scan on the coordinator without comparing digests first.

@@ -319,6 +319,10 @@ impl ReplicaStore for StoreHandle {
         self.core.disk.check_write(self.engine(), write)
     }
 
+    fn is_archiving(&self) -> bool {
+        self.engine().archive_stats().is_some()
+    }
+
     fn check_row_size(&self, at: KeyRef<'_>, limit: usize) -> MaybeReady<Result<(), StoreError>> {
         self.core.row_sizes.check(&self.core.engine, &self.core.reads, at, limit)
     }

@@ -92,6 +92,8 @@ pub enum ReplicaRequest {
     Relay(Box<relay::RelayRequest>),
     /// Performs one step of the copy of ranges to a new owner. Idempotent.
     Stream(Box<stream::StreamRequest>),
+    /// Adds restored or loaded records to the replica as an SSTable. Idempotent.
+    Ingest(Box<restore::IngestRequest>),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -328,6 +330,8 @@ pub enum ReplicaResponse {
     Relayed(Vec<Option<Bytes>>),
     /// Response to `Stream`.
     Stream(Box<stream::StreamResponse>),
+    /// Response to `Ingest`: the part is appended and, if it is the last, all parts are durable.
+    Ingested,
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the

@@ -1,6 +1,7 @@
-//! Messages by which one node reads the snapshots of all members, to restore a table.
+//! Messages by which one node reads the snapshots of all members, and has the owners of records ingest them.
 
 use bytes::Bytes;
+use dunlin_storage::BlockPage;
 use dunlin_types::{Micros, Position, RecordPage, TableId, TokenRange};
 use serde::{Deserialize, Serialize};
 
@@ -65,4 +66,21 @@ pub struct StoredSnapshotPart {
     pub is_stale: bool,
     /// The snapshot's metadata, as JSON.
     pub metadata: Bytes,
+}
+
+/// Request to append pages to an SSTable, which the receiver ingests with the last part.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct IngestRequest {
+    /// Table that gets the records.
+    pub table: TableId,
+    /// Time at which the sender had the records, by its clock.
+    pub made: Micros,
+    /// Random number that all parts of the SSTable share.
+    pub file: u64,
+    /// Position among those parts. Part 0 begins the SSTable, or begins it again.
+    pub part: usize,
+    /// Whether no part follows.
+    pub is_last: bool,
+    /// Pages in ascending order, each with its first and last token, which are in one vnode.
+    pub pages: Vec<(TokenRange, BlockPage)>,
 }

@@ -3,6 +3,7 @@
 pub mod backdated;
 pub mod checks;
 pub(crate) mod floor;
+pub(crate) mod ingest;
 pub mod local;
 pub mod observer;
 mod relay;
@@ -21,6 +22,7 @@ use crate::quorum::errors::outcome_of;
 use crate::quorum::stale_layout::UnknownTables;
 use crate::readiness::Readiness;
 use crate::replica::checks::{check_read, check_write, is_witness, store_rejection};
+use crate::replica::ingest::OpenIngestions;
 use crate::replica::local::later_write;
 use crate::replica::store::{DurabilityFuture, StoreError};
 use crate::write::local_update::CoordinateError;
@@ -46,6 +48,7 @@ pub struct Replica {
     coordinator: Coordinator,
     readiness: Arc<Readiness>,
     unknown: Arc<UnknownTables>,
+    ingestions: Arc<OpenIngestions>,
 }
 
 /// A request in progress. Merges and reads hold minimal state, because a node has thousands in flight and the
@@ -89,7 +92,7 @@ impl Replica {
     /// writes and pings, but still merges and returns records.
     pub fn new(coordinator: Coordinator, readiness: Arc<Readiness>) -> Replica {
         let core = Arc::clone(coordinator.core());
-        Replica { core, coordinator, readiness, unknown: Arc::default() }
+        Replica { core, coordinator, readiness, unknown: Arc::default(), ingestions: Arc::default() }
     }
 
     /// Creates the replica of another worker of the same node, which has this coordinator.
@@ -230,6 +233,10 @@ impl Replica {
                 self.coordinator.hints.batches.receive(&self.core, request).await
             }
             ReplicaRequest::Snapshot(request) => Ok(ReplicaResponse::Snapshot(local.snapshot(request).await)),
+            ReplicaRequest::Ingest(request) => {
+                let received = boxed(self.ingestions.receive(&self.core, sender, *request));
+                received.await.map(|()| ReplicaResponse::Ingested)
+            }
             // Invalid steps and nested traces are malformed; merges and reads are handled in `start`; the rest has other
             // receivers.
             ReplicaRequest::ScanStep(_)
@@ -441,6 +448,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         ReplicaRequest::Scan(request) => (Some(request.table), None),
         ReplicaRequest::ScanStep(request) => (Some(request.table), None),
         ReplicaRequest::IndexStep(request) => (Some(request.table), None),
+        ReplicaRequest::Ingest(request) => (Some(request.table), None),
         ReplicaRequest::Paxos(request) => (Some(request.at.table.paxos()), None),
         ReplicaRequest::Watch(call) => (call.action.range().map(|(table, _)| table), None),
         ReplicaRequest::Hints(request) => (None, Some(&request.hints)),

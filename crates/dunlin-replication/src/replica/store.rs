@@ -324,6 +324,11 @@ pub trait ReplicaStore: Send + Sync {
     /// Fails if the disk is too full for this kind of write.
     fn check_client_write(&self, write: ClientWrite) -> Result<(), StoreError>;
 
+    /// Returns whether the commit log is archived. Ingested records would be missing from that archive.
+    fn is_archiving(&self) -> bool {
+        false
+    }
+
     /// Checks that a client may write elements to a `last_write_wins` row. Must be fast unless the row is large.
     ///
     /// # Errors

@@ -9,6 +9,7 @@
 //! | to a `siblings` table | `put`, `put_siblings`; then on a replica `coordinate`, `local_update`, `version`, `replicate` |
 //! | in a logged batch | [`crate::batch`], `version`, `replicate` |
 //! | decided by Paxos | `conditional`, `version`, `replicate` |
+//! | restored or loaded | `ingest`, which sends SSTable blocks; or else `put`, `replicate` |
 //!
 //! Before `version`, a write with a request id is looked up in `dedup`, and one that depends on the stored row reads
 //! it in `read_before_write`. In a `siblings` table, `range_delete` turns a range into deletions of its rows. In
@@ -22,6 +23,7 @@ pub(crate) mod fold;
 pub(crate) mod idempotency_cache;
 #[cfg(test)]
 mod idempotency_cache_tests;
+mod ingest;
 pub mod large_siblings;
 pub(crate) mod local_update;
 pub mod missed;

@@ -11,7 +11,9 @@ use dunlin_ranges::RangeEvent;
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::{TableId, TokenRange};
+use dunlin_types::record::LwwRecord;
+use dunlin_types::record::row::encode_cells;
+use dunlin_types::{Key, Micros, Record, ScannedRecord, TableId, TokenRange};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +62,85 @@ async fn restore(node: &Arc<Node>, name: &str, flags: &[&str]) -> Result<String,
 async fn assert_rows(node: &Node, rows: usize) {
     let reply = ok(node, "SELECT COUNT(*) FROM dunlin.t USING CONSISTENCY QUORUM").await;
     assert!(reply.contains(&format!("ROW\t{rows}\n")), "{reply}");
+}
+
+/// Returns the records of `dunlin.t` on one replica.
+async fn stored(node: &Node) -> Vec<ScannedRecord> {
+    let (store, mut all, mut after) = (&node.coordinator().core().local.store, Vec::new(), None);
+    loop {
+        let page = store.scan(table_id(node), TokenRange::ALL, after, 1000, 1 << 20).await.expect("a page");
+        after = page.last_position();
+        all.extend(page.entries);
+        if !page.more {
+            return all;
+        }
+    }
+}
+
+fn sstables(node: &Node) -> u64 {
+    let (id, tables) = (table_id(node), node.store.engine().stats().tables);
+    tables.iter().find(|stats| stats.table == id).expect("the table").sstables
+}
+
+#[test]
+fn every_owner_ingests_the_restored_rows_unless_one_archives_its_log() {
+    for (mode, archives) in [("siblings", false), ("last_write_wins", false), ("last_write_wins", true)] {
+        run(async {
+            let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+            let configure = |i| {
+                let mut config = config(i, 3);
+                config.storage.archive = archives && i == 3;
+                config
+            };
+            let nodes = start_cluster(&hub, &disks, configure).await;
+            fill(&nodes[0], &format!("WITH conflicts = '{mode}'")).await;
+            let name = remove(&nodes, "TRUNCATE").await;
+            restore(&nodes[0], &name, &[]).await.expect("all parts");
+            let expected = stored(&nodes[0]).await;
+            assert_eq!(expected.len(), ROWS);
+            for node in &nodes[1..] {
+                assert_eq!(stored(node).await, expected);
+            }
+            assert_eq!((sstables(&nodes[1]), sstables(&nodes[2])), (1, u64::from(!archives)), "{mode}");
+            stop_all(&nodes).await;
+        });
+    }
+}
+
+#[test]
+fn batch_of_several_requests_becomes_one_sstable() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        ok(
+            &nodes[0],
+            "CREATE TABLE dunlin.t (k text PRIMARY KEY, v blob) WITH conflicts = 'last_write_wins'",
+        )
+        .await;
+        let table = nodes[0].view().schema.table("dunlin", "t").cloned().expect("the table");
+        until("the table", || nodes.iter().all(|node| node.view().table(table.id).is_some())).await;
+        // Incompressible, and each of the five keys twice.
+        let mut state = 1_u64;
+        let record = |number: u64| {
+            let next = |_| {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                state.to_be_bytes()[0]
+            };
+            let data: Vec<u8> = (0..1 << 20).map(next).collect();
+            let value = encode_cells(Micros(number + 1), None, &[(1, Some(data.into()))]);
+            let key = Key::new(format!("k{}", number % 5)).expect("a key");
+            (key, Record::Latest(LwwRecord::new(nodes[0].host(), value)))
+        };
+        let records = Arc::new((0..10).map(record).collect());
+        nodes[0].coordinator().ingest(&table, records).await.expect("all owners are up");
+        for node in &nodes {
+            let written = |entry: &ScannedRecord| entry.record.decode().expect("a record").written_max().0;
+            let mut times: Vec<u64> = stored(node).await.iter().map(written).collect();
+            times.sort_unstable();
+            assert_eq!((sstables(node), times), (1, vec![6, 7, 8, 9, 10]));
+        }
+        stop_all(&nodes).await;
+    });
 }
 
 #[test]

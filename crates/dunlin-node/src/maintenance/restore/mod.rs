@@ -5,13 +5,14 @@
 
 mod parts;
 mod serve;
+mod write;
 
 pub use dunlin_admin::RestoreParams;
 pub(crate) use serve::serve;
+pub use write::{RestoreWriteError, convert_record, ingest_records, write_records};
 
 use dunlin_admin::SnapshotMetadata;
 use dunlin_cluster::schema::too_few_nodes;
-use dunlin_query::yield_budget::KeyYieldBudget;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::decode_response;
 use dunlin_replication::message::restore::{RestorePageRequest, RestoreReply, RestoreRequest};
@@ -20,19 +21,17 @@ use dunlin_replication::view::View;
 use dunlin_storage::RangeFilter;
 use dunlin_store::StoreHandle;
 use dunlin_transport::Lane;
-use dunlin_types::runtime::timeout;
+use dunlin_types::runtime::{blocking, timeout};
 use dunlin_types::{
-    ConflictMode, Consistency, HostId, Key, Micros, MonoTime, Record, ScannedRecord, TableDef, TableId, Token,
+    Consistency, HostId, Key, Micros, MonoTime, Record, ScannedRecord, TableDef, TableId, Token,
 };
 use futures::future::join_all;
-use futures::{StreamExt, TryStreamExt, stream};
 use parts::{RestorePart, RestoreParts};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use write::{STEP_TIMEOUT, split_group};
 
-/// Timeout for a member's response, and for writing one record.
-const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of attempts to read a page or to write a batch.
 const ATTEMPTS_MAX: u32 = 20;
 /// Delay between two such attempts.
@@ -41,10 +40,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Approximate maximum size of the pages of all parts together, in bytes.
 const PAGES_BYTES_MAX: u32 = 32 << 20;
-/// Maximum number of records that are written concurrently.
-const WRITES_IN_PARALLEL: usize = 256;
-/// Approximate maximum size of a batch of such records, in bytes.
-const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Size in bytes at which a batch ends. Each owner ingests its share of a batch as one SSTable.
+const BATCH_BYTES: usize = 32 << 20;
+/// Maximum number of records in a batch.
+const BATCH_RECORDS_MAX: usize = 200_000;
+/// Number of records that are merged without yielding.
+const RECORDS_PER_YIELD: usize = 256;
 
 /// A node's means to read snapshots and write records.
 struct RestoreCalls {
@@ -203,7 +204,9 @@ impl TableRestore {
         // A row must not rely on a range tombstone that only another part has: that may be purged before it arrives.
         let mut filter = RangeFilter::default();
         let (mut batch, mut bytes, mut written) = (Vec::new(), 0, 0);
-        let now = self.calls.coordinator.core().runtime.wall();
+        let runtime = &self.calls.coordinator.core().runtime;
+        let (now, into) = (runtime.wall(), &Arc::new(into.clone()));
+        let records_max = if runtime.buggify("restore_short_batch") { 3 } else { BATCH_RECORDS_MAX };
         while let Some(ScannedRecord { token, key, record }) = self.calls.next_merged(&mut readers).await? {
             let left = filter.apply(key.as_bytes(), record.as_slice()).map_err(|error| error.to_string())?;
             let Some(left) = left else { continue };
@@ -214,13 +217,16 @@ impl TableRestore {
             bytes += left.len();
             written += u64::from(!record.visible(now).is_empty());
             batch.push((key, convert_record(into, from, record)?));
-            if batch.len() >= WRITES_IN_PARALLEL || bytes >= BATCH_BYTES_MAX {
-                self.calls.write(into, from, std::mem::take(&mut batch), &mut check).await?;
+            if batch.len().is_multiple_of(RECORDS_PER_YIELD) {
+                runtime.yield_now().await;
+            }
+            if batch.len() >= records_max || bytes >= BATCH_BYTES {
+                self.calls.write_batch(into, from, std::mem::take(&mut batch), &mut check).await?;
                 bytes = 0;
                 report(token.0 as f64 / u64::MAX as f64);
             }
         }
-        self.calls.write(into, from, batch, &mut check).await?;
+        self.calls.write_batch(into, from, batch, &mut check).await?;
         // A member may have purged between a check and the next write. Its horizon still shows that.
         if let Some(check) = &mut check
             && self.calls.has_purged(check).await?
@@ -385,12 +391,40 @@ impl RestoreCalls {
         Ok(())
     }
 
+    /// Has the owners ingest a batch, or else writes its records.
+    async fn write_batch(
+        &self,
+        table: &Arc<TableDef>,
+        from: TableId,
+        records: Vec<(Key, Record)>,
+        check: &mut Option<RestorePurgeCheck>,
+    ) -> Result<(), String> {
+        if let Some(check) = check.as_mut() {
+            self.repeat_check(check).await?;
+        }
+        let records = Arc::new(records);
+        if ingest_records(&self.coordinator, table, Some(from), Arc::clone(&records)).await.is_err() {
+            let mut left = &records[..];
+            loop {
+                let (group, rest) = split_group(left);
+                self.write_group(table, from, group, check).await?;
+                if rest.is_empty() {
+                    break;
+                }
+                left = rest;
+            }
+        }
+        // Invariant E1: freeing that many records takes long.
+        blocking(&*self.coordinator.core().runtime, move || drop(records)).await;
+        Ok(())
+    }
+
     /// Writes records to all their replicas, or else to a quorum. Repair then brings them to the others.
-    async fn write(
+    async fn write_group(
         &self,
         table: &TableDef,
         from: TableId,
-        records: Vec<(Key, Record)>,
+        records: &[(Key, Record)],
         check: &mut Option<RestorePurgeCheck>,
     ) -> Result<(), String> {
         let (core, mut reason) = (self.coordinator.core(), String::new());
@@ -406,7 +440,7 @@ impl RestoreCalls {
             let lacks_nodes = !too_few_nodes(&current.keyspace.def.replication, layout).is_empty();
             let levels = [Consistency::All, Consistency::Quorum, Consistency::One];
             for level in levels.into_iter().take(2 + usize::from(lacks_nodes)) {
-                match write_records(&self.coordinator, table, from, records.clone(), level).await {
+                match write_records(&self.coordinator, table, Some(from), records, level).await {
                     Ok(()) => return Ok(()),
                     Err(RestoreWriteError::Unacknowledged(error)) => reason = error,
                     Err(RestoreWriteError::Incompatible(error)) => return Err(error),
@@ -421,81 +455,4 @@ impl RestoreCalls {
 /// Returns the error for a restore into a table that has since got another id.
 pub fn replaced_error(table: &str) -> String {
     format!("table {table} was truncated, dropped or re-created during the restore: restore it again")
-}
-
-/// Failure to write restored records, with its message.
-#[derive(Debug)]
-pub enum RestoreWriteError {
-    /// Too few replicas responded. Another attempt may succeed.
-    Unacknowledged(String),
-    /// A record cannot be merged with the row that the table has.
-    Incompatible(String),
-}
-
-/// Merges records that were written to the table `from` into their replicas. Idempotent.
-///
-/// # Errors
-///
-/// Fails if a record is not acknowledged at `level`, or its merge would lose elements. Others may have been written.
-pub async fn write_records(
-    coordinator: &Coordinator,
-    table: &TableDef,
-    from: TableId,
-    records: Vec<(Key, Record)>,
-    level: Consistency,
-) -> Result<(), RestoreWriteError> {
-    let yield_budget = &KeyYieldBudget::default();
-    let write = |(key, record): (Key, Record)| async move {
-        yield_budget.consume(&*coordinator.core().runtime).await;
-        // Within one table, an element that a folded range covers was removed.
-        let written = match from == table.id {
-            true => coordinator
-                .restore_record(table, key.clone(), record, level, STEP_TIMEOUT)
-                .await
-                .map(|()| true),
-            false => {
-                coordinator.restore_foreign_record(table, key.clone(), record, level, STEP_TIMEOUT).await
-            }
-        };
-        match written {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(RestoreWriteError::Incompatible(folded_error(table, &key))),
-            Err(error) => Err(RestoreWriteError::Unacknowledged(error.message)),
-        }
-    };
-    let writes = stream::iter(records).map(write).buffer_unordered(WRITES_IN_PARALLEL);
-    writes.try_collect::<()>().await
-}
-
-fn folded_error(table: &TableDef, key: &Key) -> String {
-    format!(
-        "cannot merge the row with the stored key \"{}\" into {}.{}: a collection was compacted in one copy, which \
-         would hide elements of the other. Other rows may have been restored. Restore into an empty table, for \
-         example with `dunlin backup restore --as`",
-        key.as_bytes().escape_ascii(),
-        table.keyspace,
-        table.name
-    )
-}
-
-/// Converts a record that was written to table `from` into a record of `table`.
-///
-/// # Errors
-///
-/// Fails if one table keeps siblings and the other is last-write-wins.
-pub fn convert_record(table: &TableDef, from: TableId, record: Record) -> Result<Record, String> {
-    match (record, table.conflicts) {
-        (Record::Siblings(set), ConflictMode::Siblings) if from != table.id => {
-            Ok(Record::Siblings(set.restored_from(from)))
-        }
-        (record @ Record::Siblings(_), ConflictMode::Siblings)
-        | (record @ Record::Latest(_), ConflictMode::LastWriteWins) => Ok(record),
-        (record @ Record::RangeTombstones(_), ConflictMode::LastWriteWins) if table.is_clustered() => {
-            Ok(record)
-        }
-        (_, mode) => Err(format!(
-            "the restored rows are incompatible with a table that has conflicts = '{}'",
-            mode.name()
-        )),
-    }
 }

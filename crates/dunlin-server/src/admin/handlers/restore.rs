@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dunlin_admin::{LoadParams, LoadResponse, RestoreParams, RestoreResult, TaskStatus, endpoint as api};
 use dunlin_node::Node;
 use dunlin_node::maintenance::restore::{
-    RestoreWriteError, TableRestore, convert_record, replaced_error, write_records,
+    RestoreWriteError, TableRestore, convert_record, ingest_records, replaced_error, write_records,
 };
 use dunlin_query::yield_budget::KeyYieldBudget;
 use dunlin_types::codec::{ByteReader, DecodeError};
@@ -71,7 +71,11 @@ pub(super) async fn load(
         records.push((key, convert_record(table, of, record).map_err(AdminError::BadRequest)?));
     }
     let count = records.len();
-    write_records(node.coordinator(), table, of, records, Consistency::All).await.map_err(
+    let records = Arc::new(records);
+    if ingest_records(node.coordinator(), table, Some(of), Arc::clone(&records)).await.is_ok() {
+        return Ok(LoadResponse { records: count });
+    }
+    write_records(node.coordinator(), table, Some(of), &records, Consistency::All).await.map_err(
         |error| match error {
             RestoreWriteError::Unacknowledged(message) => AdminError::Conflict(message),
             RestoreWriteError::Incompatible(message) => AdminError::BadRequest(message),

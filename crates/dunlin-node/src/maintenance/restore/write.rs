@@ -1,0 +1,207 @@
+//! The two ways in which restored or loaded records reach their owners: as SSTable blocks, or one by one.
+
+use dunlin_query::yield_budget::KeyYieldBudget;
+use dunlin_replication::coordinator::{Coordinator, ScanRequest};
+use dunlin_types::record::raw::floor_max;
+use dunlin_types::runtime::blocking;
+use dunlin_types::{ConflictMode, Consistency, Key, Record, TableDef, TableId, Token, TokenRange};
+use futures::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout for a member's response, and for writing one record.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of records that are written concurrently.
+const WRITES_IN_PARALLEL: usize = 256;
+/// Size in bytes at which a group of records ends, from which those are taken.
+const GROUP_BYTES: usize = 256 << 10;
+/// Number of records in a page of the search for stored rows.
+const SCAN_PAGE_RECORDS: u32 = 4096;
+/// Number of stored records that are worth examining to save the write of one.
+const EXAMINED_PER_RECORD_MAX: usize = 8;
+/// Reason for work that was not done because the process is exiting.
+const STOPPING: &str = "the node is shutting down";
+
+/// Failure to write restored records, with its message.
+#[derive(Debug)]
+pub enum RestoreWriteError {
+    /// Too few replicas responded. Another attempt may succeed.
+    Unacknowledged(String),
+    /// A record cannot be merged safely with what the table has, or has purged.
+    Incompatible(String),
+}
+
+/// Makes [converted](convert_record) records of the table `from`, or of no table, durable on all their owners, as
+/// SSTables. They may be in any order, and must not be bundles. Idempotent.
+///
+/// # Errors
+///
+/// Fails with the reason if they must be written by [`write_records`]. Some owners may have them.
+pub async fn ingest_records(
+    coordinator: &Coordinator,
+    table: &Arc<TableDef>,
+    from: Option<TableId>,
+    mut records: Arc<Vec<(Key, Record)>>,
+) -> Result<(), String> {
+    let (runtime, count) = (&coordinator.core().runtime, records.len() as u64);
+    let may_lose_elements = from != Some(table.id)
+        && table.conflicts == ConflictMode::LastWriteWins
+        && table.has_multi_cell_columns();
+    let ingest = async move {
+        if may_lose_elements {
+            records = write_foldable(coordinator, table, from, records).await?;
+        }
+        coordinator.ingest(table, records).await
+    };
+    let ingested = ingest.await;
+    match ingested {
+        Ok(()) => runtime.event("records_ingested", count, 0),
+        Err(_) => runtime.event("ingest_fell_back", count, 0),
+    }
+    ingested
+}
+
+/// Writes the records whose merge a fold could affect, and returns the others. Those are the ones that have a floor, or
+/// whose key the table has: only a write compares the two rows (invariant R12).
+async fn write_foldable(
+    coordinator: &Coordinator,
+    table: &Arc<TableDef>,
+    from: Option<TableId>,
+    records: Arc<Vec<(Key, Record)>>,
+) -> Result<Arc<Vec<(Key, Record)>>, String> {
+    let core = coordinator.core();
+    let layout =
+        core.views.load().newest_layout().cloned().ok_or("this node is not part of a cluster yet")?;
+    let (def, all) = (Arc::clone(table), Arc::clone(&records));
+    let span = move || {
+        let tokens: Vec<Token> = all.iter().map(|(key, _)| layout.token(&def, key)).collect();
+        Some(TokenRange { first: *tokens.iter().min()?, last: *tokens.iter().max()? })
+    };
+    let Some(range) = blocking(&*core.runtime, span).await.ok_or(STOPPING)? else { return Ok(records) };
+    let stored = stored_keys(coordinator, table, range, records.len() * EXAMINED_PER_RECORD_MAX).await?;
+    let split = move || -> (Vec<_>, Vec<_>) {
+        records
+            .iter()
+            .cloned()
+            .partition(|(key, record)| stored.contains(key) || record.with_bytes(floor_max).is_some())
+    };
+    let (foldable, others) = blocking(&*core.runtime, split).await.ok_or(STOPPING)?;
+    match write_records(coordinator, table, from, &foldable, Consistency::All).await {
+        Ok(()) => Ok(Arc::new(others)),
+        Err(RestoreWriteError::Unacknowledged(reason) | RestoreWriteError::Incompatible(reason)) => {
+            Err(reason)
+        }
+    }
+}
+
+/// Returns the keys that any owner has in `range`. Fails if they far exceed `examined_max` records.
+async fn stored_keys(
+    coordinator: &Coordinator,
+    table: &Arc<TableDef>,
+    range: TokenRange,
+    examined_max: usize,
+) -> Result<BTreeSet<Key>, String> {
+    let (mut keys, mut after, mut examined) = (BTreeSet::new(), None, 0);
+    while examined <= examined_max {
+        let step = ScanRequest {
+            table: Arc::clone(table),
+            range,
+            after,
+            limit: SCAN_PAGE_RECORDS,
+            filter: None,
+            consistency: Consistency::All,
+            timeout: STEP_TIMEOUT,
+        };
+        let page = coordinator.scan(step).await.map_err(|error| error.message)?;
+        keys.extend(page.entries.iter().map(|entry| entry.key.detached()));
+        if !page.more {
+            return Ok(keys);
+        }
+        (after, examined) = (page.last, examined + page.examined.max(1) as usize);
+    }
+    Err("the table has collections, and many more rows than the input".to_owned())
+}
+
+/// Splits off the first records, as many as may be in flight at once.
+pub(super) fn split_group(records: &[(Key, Record)]) -> (&[(Key, Record)], &[(Key, Record)]) {
+    let mut bytes = 0;
+    let last = records.iter().position(|(key, record)| {
+        bytes += key.as_bytes().len() + record.with_bytes(<[u8]>::len);
+        bytes >= GROUP_BYTES
+    });
+    records.split_at(last.map_or(records.len(), |last| last + 1))
+}
+
+/// Merges records that were written to the table `from`, or to no table, into their replicas one by one. Idempotent.
+///
+/// # Errors
+///
+/// Fails if a record is not acknowledged at `level`, or its merge would lose elements. Others may have been written.
+pub async fn write_records(
+    coordinator: &Coordinator,
+    table: &TableDef,
+    from: Option<TableId>,
+    mut records: &[(Key, Record)],
+    level: Consistency,
+) -> Result<(), RestoreWriteError> {
+    let yield_budget = &KeyYieldBudget::default();
+    let write = |(key, record): (Key, Record)| async move {
+        yield_budget.consume(&*coordinator.core().runtime).await;
+        // Within one table, an element that a folded range covers was removed.
+        let written = match from == Some(table.id) {
+            true => coordinator
+                .restore_record(table, key.clone(), record, level, STEP_TIMEOUT)
+                .await
+                .map(|()| true),
+            false => {
+                coordinator.restore_foreign_record(table, key.clone(), record, level, STEP_TIMEOUT).await
+            }
+        };
+        match written {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(RestoreWriteError::Incompatible(folded_error(table, &key))),
+            Err(error) => Err(RestoreWriteError::Unacknowledged(error.message)),
+        }
+    };
+    while !records.is_empty() {
+        let (group, rest) = split_group(records);
+        let writes = stream::iter(group.to_vec()).map(write).buffer_unordered(WRITES_IN_PARALLEL);
+        writes.try_collect::<()>().await?;
+        records = rest;
+    }
+    Ok(())
+}
+
+fn folded_error(table: &TableDef, key: &Key) -> String {
+    format!(
+        "cannot merge the row with the stored key \"{}\" into {}.{}: a collection was compacted in one copy, which \
+         would hide elements of the other. Other rows may have been restored. Restore into an empty table, for \
+         example with `dunlin backup restore --as`",
+        key.as_bytes().escape_ascii(),
+        table.keyspace,
+        table.name
+    )
+}
+
+/// Converts a record that was written to table `from` into a record of `table`.
+///
+/// # Errors
+///
+/// Fails if one table keeps siblings and the other is last-write-wins.
+pub fn convert_record(table: &TableDef, from: TableId, record: Record) -> Result<Record, String> {
+    match (record, table.conflicts) {
+        (Record::Siblings(set), ConflictMode::Siblings) if from != table.id => {
+            Ok(Record::Siblings(set.restored_from(from)))
+        }
+        (record @ Record::Siblings(_), ConflictMode::Siblings)
+        | (record @ Record::Latest(_), ConflictMode::LastWriteWins) => Ok(record),
+        (record @ Record::RangeTombstones(_), ConflictMode::LastWriteWins) if table.is_clustered() => {
+            Ok(record)
+        }
+        (_, mode) => Err(format!(
+            "the restored rows are incompatible with a table that has conflicts = '{}'",
+            mode.name()
+        )),
+    }
+}
