@@ -5,7 +5,7 @@ FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo xtask package static \
- && mkdir -p /out/usr/bin /out/var/lib/dunlin /out/etc/dunlin /out/tmp \
+ && mkdir -p /out/usr/bin /out/var/lib/dunlin /out/etc/dunlin /out/tmp /out/var/tmp \
  && strip -o /out/usr/bin/dunlin target/*/release/dunlin \
  && ln -s dunlin /out/usr/bin/nodetool \
  && install -D -m 644 -t /out/etc/ssl/certs /etc/ssl/certs/ca-certificates.crt

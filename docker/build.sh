@@ -6,7 +6,8 @@ cd "$(dirname "$0")/.."
 bin=${DUNLIN_BIN_DIR:-$(cargo xtask package static)}
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
-mkdir -p "$context/rootfs/usr/bin" "$context/rootfs/var/lib/dunlin" "$context/rootfs/etc/dunlin" "$context/rootfs/tmp"
+mkdir -p "$context/rootfs/usr/bin" "$context/rootfs/var/lib/dunlin" "$context/rootfs/etc/dunlin" "$context/rootfs/tmp" \
+  "$context/rootfs/var/tmp"
 strip -o "$context/rootfs/usr/bin/dunlin" "$bin/dunlin"
 ln -s dunlin "$context/rootfs/usr/bin/nodetool"
 # CA certificates, for backups to object storage.

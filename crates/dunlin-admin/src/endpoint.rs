@@ -122,6 +122,7 @@ endpoints! {
     SnapshotCluster: POST "snapshot?cluster=true", SnapshotParams => ClusterSnapshot;
     ClearSnapshot: POST "clearsnapshot", ClearSnapshotParams => SnapshotsCleared;
     Restore: POST "restore", RestoreParams => TaskStatus, then RestoreResult;
+    LoadTarget: POST "loadtarget", LoadTargetParams => LoadTargetResponse;
     Define: POST "define", DefineParams => DefineResponse;
     Load: POST "load", LoadParams => LoadResponse;
     LoadRole: POST "loadrole", () => DefineResponse;

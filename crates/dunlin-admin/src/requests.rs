@@ -170,10 +170,21 @@ pub struct DefineParams {
 pub struct LoadParams {
     /// The table to write to, as `KEYSPACE.TABLE`.
     pub table: String,
-    /// Id of the table that the records came from, in hexadecimal.
-    pub of: String,
+    /// Id of the table that the records came from, in hexadecimal. Absent if they come from no table.
+    pub of: Option<String>,
     /// Id that the table to write to must still have, as returned by `define`.
     pub into: String,
+    /// Time at which the restore or load began, in microseconds since the Unix epoch. With it, the request fails if the
+    /// table may have purged the tombstone of a later deletion.
+    pub started_us: Option<u64>,
+}
+
+/// Asks how to sort records for a table, and where to send them. It needs the admin token, because the response has the
+/// cluster's partitioner key.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct LoadTargetParams {
+    /// The table, as `KEYSPACE.TABLE`.
+    pub table: String,
 }
 
 /// Requests or aborts a topology change.

@@ -228,6 +228,8 @@ pub struct DefineResponse {
     pub id: String,
     /// Whether the table already contained rows.
     pub holds_rows: bool,
+    /// For a table, the node's time before the request, in microseconds since the Unix epoch.
+    pub time_us: u64,
     /// Description of any difference between the result and the requested definition.
     pub warning: Option<String>,
 }
@@ -261,4 +263,20 @@ pub struct RestoreResult {
 pub struct LoadResponse {
     /// Number of records written.
     pub records: usize,
+    /// Reason why they were written one by one, instead of being ingested as SSTables.
+    pub fallback: Option<String>,
+}
+
+/// Response to `loadtarget`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoadTargetResponse {
+    /// Whether the table contains rows.
+    pub holds_rows: bool,
+    /// The node's confirmed time, in microseconds since the Unix epoch.
+    pub time_us: u64,
+    /// Admin addresses of the other live members of the node's data centre.
+    pub nodes: Vec<String>,
+    /// The partitioner, its key, the keyspace and the table, in the internode encoding.
+    pub target: Vec<u8>,
 }

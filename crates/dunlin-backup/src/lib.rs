@@ -5,6 +5,8 @@
 //! [`prune`] maintain the store, and [`restore()`] loads the data of all nodes into a running cluster. Each
 //! operation sends its messages to a [`BackupOutput`]; only progress is drawn directly, on standard error.
 //!
+//! A restore sorts its records in a [`SortSpace`], and sends them with a [`BulkLoader`]. So does `dunlin load`.
+//!
 //! Stores at `s3://` URLs need the feature `s3`, which is on by default.
 //!
 //! Internally, `catalog` lists each backup's parts, `sstables` stores their data, `forward` replays commit
@@ -13,6 +15,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod archive;
+mod bulk;
 mod catalog;
 mod completeness;
 mod create;
@@ -26,15 +29,18 @@ mod probe;
 mod restore;
 #[cfg(feature = "s3")]
 mod s3;
+mod sort;
 mod sstables;
 mod store;
 #[cfg(test)]
 mod testkit;
 
 pub use archive::archive;
+pub use bulk::BulkLoader;
 pub use create::create;
 pub use maintenance::{list, prune, verify};
 pub use options::{AdminOptions, RestoreOptions};
 pub use output::BackupOutput;
 pub use restore::restore;
+pub use sort::{LoadPosition, SortPass, SortSpace};
 pub use store::BackupStore;

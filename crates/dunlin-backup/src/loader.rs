@@ -1,47 +1,28 @@
-//! Restore loader: reads a table's records from backup SSTables and sends them to the running cluster in
-//! batches.
+//! Restore loader: merges a table's records from the SSTables of a backup, and passes them to a [`BulkLoader`].
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "I/O boundary: the CLI reads real files and sleeps in real time"
-)]
-
+use crate::bulk::BulkLoader;
 use crate::options::RestoreOptions;
 use crate::output::BackupOutput;
+use crate::sort::{LoadPosition, SortPass, SortSpace};
 use crate::store::BackupStore;
 use anyhow::Context;
-use bytes::Bytes;
-use dunlin_admin::client::{AdminClient, InvalidAdminRequest};
-use dunlin_admin::{LoadParams, SnapshotTableDef, endpoint as api};
+use dunlin_admin::client::AdminClient;
+use dunlin_admin::{LoadParams, SnapshotTableDef};
 use dunlin_storage::EngineError;
-use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{self, SstFile, UnreadableSstRanges};
-use dunlin_terminal::ProgressReporter;
-use dunlin_types::Token;
-use dunlin_types::codec::put_bytes;
+use dunlin_types::{Key, Token};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
-
-/// Approximate size in bytes of one batch of records sent to the node.
-const BATCH_BYTES: usize = 1 << 20;
-/// Number of batches read ahead of the sender.
-const READ_AHEAD_BATCHES: usize = 4;
-/// How long a failing batch is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Delay between two attempts to send a batch.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Interval between two restore checkpoints.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Checkpoint of one table's restore, saved in the backup store so that an interrupted restore can resume.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RestoreCheckpoint {
     /// Id of the destination table; if the table is recreated, its restore starts over.
     pub id: String,
-    /// Resume position: all records before this token of the source cluster's ring have been loaded.
-    pub token: u64,
+    /// Time at which the restore first defined that table, in microseconds since the Unix epoch.
+    pub started_us: u64,
+    /// Position from which to resume. The input is measured in tokens of the source cluster's ring.
+    pub position: LoadPosition,
     /// Whether all records of the table have been loaded.
     pub done: bool,
     /// The snapshots from which the table is being restored.
@@ -67,6 +48,7 @@ pub struct RestoreTable {
 pub struct RestoreRun<'a> {
     pub store: &'a BackupStore,
     pub options: &'a RestoreOptions,
+    pub space: &'a SortSpace,
     pub out: &'a dyn BackupOutput,
     pub admin: AdminClient,
     /// Whether checkpoints are saved. The store may be read-only; the restore then runs without them.
@@ -79,110 +61,65 @@ impl RestoreRun<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if the SSTables cannot be read, the node keeps rejecting a batch, or a checkpoint cannot be saved.
+    /// Fails if the SSTables cannot be read, the nodes keep rejecting a batch, or a checkpoint cannot be saved.
     pub async fn load_table(
-        &mut self,
+        &self,
         table: &RestoreTable,
         mut checkpoint: RestoreCheckpoint,
     ) -> anyhow::Result<u64> {
-        let name = &table.name;
-        let request =
-            LoadParams { table: name.clone(), of: table.source.id.clone(), into: checkpoint.id.clone() };
-        let (batches, mut ready) = mpsc::channel(READ_AHEAD_BATCHES);
-        let fs = self.store.fs.clone();
-        let files = table.files.clone();
-        let from = Token(checkpoint.token);
-        let reader = std::thread::Builder::new().name("backup".to_owned());
-        let lost = self.options.partial.then(UnreadableSstRanges::default);
-        let corrupt_ranges = lost.clone();
-        let reader =
-            reader.spawn(move || read_batches(&*fs, &files, from, corrupt_ranges.as_ref(), &batches))?;
         let mut count = 0;
-        let mut last_checkpoint = Instant::now();
-        let mut progress = ProgressReporter::start();
-        while let Some(RecordBatch { body, count: more, token }) = ready.recv().await {
-            self.send(&request, body.into()).await?;
-            count += more;
-            // Advance the checkpoint only after the node has accepted the batch.
-            checkpoint.token = token;
-            progress.show(&format!("{name}: {count} keys"), Some(token as f64 / u64::MAX as f64));
-            if last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
-                self.save_checkpoint(table, &checkpoint)?;
-                last_checkpoint = Instant::now();
+        if !table.files.is_empty() {
+            let request = LoadParams {
+                table: table.name.clone(),
+                of: Some(table.source.id.clone()),
+                into: checkpoint.id.clone(),
+                started_us: (!self.options.merge).then_some(checkpoint.started_us),
+            };
+            let loader = BulkLoader::new(&self.options.node, &table.name, self.space, self.out).await?;
+            let mut next = Some(checkpoint.position);
+            let mut save = |position: LoadPosition| {
+                checkpoint.position = position;
+                self.save_checkpoint(table, &checkpoint)
+            };
+            while let Some(position) = next {
+                let mut pass = loader.begin_pass(position)?;
+                self.read_pass(table, Token(position.from), &mut pass)?;
+                next = loader.send(pass, &request, &mut save).await?;
             }
-        }
-        // The channel also closes when the reader fails, so check its result before marking the table done.
-        reader.join().map_err(|_| anyhow::anyhow!("the SSTable reader thread panicked"))??;
-        drop(progress);
-        for (path, range) in lost.iter().flat_map(|lost| lost.lock().clone()) {
-            self.out.warn(&format!(
-                "{path} is corrupt: rows or tombstones of {name} with tokens {} to {} may be missing",
-                range.first.0, range.last.0
-            ));
+            count = loader.keys_sent();
         }
         checkpoint.done = true;
         self.save_checkpoint(table, &checkpoint)?;
         Ok(count)
     }
 
+    /// Adds the merged records from the token `from` to a pass, until it ends. That is between two tokens, so the range
+    /// tombstones of a partition are applied to all its rows.
+    fn read_pass(&self, table: &RestoreTable, from: Token, pass: &mut SortPass<'_>) -> anyhow::Result<()> {
+        let lost = self.options.partial.then(UnreadableSstRanges::default);
+        let mut has_room = Ok(true);
+        let read =
+            snapshot::visit(&*self.store.fs, &table.files, from, lost.as_ref(), &mut |token, key, record| {
+                let malformed = |_| EngineError::Malformed { what: "a key in the backup", offset: 0 };
+                has_room = pass.push(token.0, &Key::new(key.to_vec()).map_err(malformed)?, record);
+                if matches!(has_room, Ok(true)) { Ok(()) } else { Err(EngineError::Interrupted) }
+            });
+        if has_room? {
+            read.context(
+                "cannot read the whole backup: `dunlin backup verify` lists all problems, and --partial restores \
+                 the readable data",
+            )?;
+        }
+        for (path, range) in lost.iter().flat_map(|lost| lost.lock().clone()) {
+            self.out.warn(&format!(
+                "{path} is corrupt: rows or tombstones of {} with tokens {} to {} may be missing",
+                table.name, range.first.0, range.last.0
+            ));
+        }
+        Ok(())
+    }
+
     fn save_checkpoint(&self, table: &RestoreTable, checkpoint: &RestoreCheckpoint) -> anyhow::Result<()> {
         if self.has_checkpoints { self.store.write(&table.checkpoint_path, checkpoint) } else { Ok(()) }
     }
-
-    /// Sends a batch of records, retrying for up to `RETRY_TIMEOUT` because a node may be briefly down or
-    /// overloaded.
-    async fn send(&mut self, request: &LoadParams, body: Bytes) -> anyhow::Result<()> {
-        let until = Instant::now() + RETRY_TIMEOUT;
-        loop {
-            // Resending is safe even if the batch was applied, because records keep their original versions.
-            let Err(error) = self.admin.upload(api::Load, request, body.clone()).await else { return Ok(()) };
-            if Instant::now() >= until || error.is::<InvalidAdminRequest>() {
-                return Err(error);
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-            // Reconnect in case the connection itself was lost.
-            if let Ok(admin) = self.options.node.connect().await {
-                self.admin = admin;
-            }
-        }
-    }
-}
-
-/// A batch of records encoded for the admin API's load endpoint.
-#[derive(Default)]
-struct RecordBatch {
-    body: Vec<u8>,
-    count: u64,
-    /// Token of the last record in the batch.
-    token: u64,
-}
-
-/// Reads records from the SSTables, starting at token `from`, and sends them to the channel in batches.
-fn read_batches(
-    fs: &dyn Fs,
-    files: &[SstFile],
-    from: Token,
-    lost: Option<&UnreadableSstRanges>,
-    batches: &mpsc::Sender<RecordBatch>,
-) -> anyhow::Result<()> {
-    let mut batch = RecordBatch::default();
-    // A closed channel means that the restore has failed; it reports its own error.
-    let gone = |_| EngineError::Interrupted;
-    let read = snapshot::visit(fs, files, from, lost, &mut |token, key, record| {
-        put_bytes(&mut batch.body, key);
-        put_bytes(&mut batch.body, record);
-        (batch.count, batch.token) = (batch.count + 1, token.0);
-        if batch.body.len() >= BATCH_BYTES {
-            batches.blocking_send(std::mem::take(&mut batch)).map_err(gone)?;
-        }
-        Ok(())
-    });
-    read.context(
-        "cannot read the whole backup: `dunlin backup verify` lists all problems, and --partial restores \
-         the readable data",
-    )?;
-    if batch.count > 0 {
-        batches.blocking_send(batch).map_err(gone)?;
-    }
-    Ok(())
 }

@@ -36,7 +36,8 @@ pub struct RestoreOptions {
     /// Restore the table under this name, for example to compare old rows with current ones
     #[arg(long = "as", value_name = "KEYSPACE.TABLE", requires = "table")]
     pub into: Option<String>,
-    /// Allow restoring into tables that already hold rows; writes made after the backup are kept
+    /// Allow restoring into tables that already hold rows; writes made after the backup are kept, but deleted
+    /// rows come back if their tombstones were purged
     #[arg(long)]
     pub merge: bool,
     /// Do not restore roles and grants (by default they are restored unless --table is given)

@@ -10,6 +10,7 @@ use crate::forward::RollForward;
 use crate::loader::{RestoreCheckpoint, RestoreRun, RestoreTable, SnapshotTimes};
 use crate::options::RestoreOptions;
 use crate::output::{BackupOutput, format_count};
+use crate::sort::{LoadPosition, SORT_MEMORY_BYTES, SortSpace};
 use crate::sstables::Inventory;
 use crate::store::BackupStore;
 use anyhow::{Context, bail};
@@ -18,14 +19,11 @@ use dunlin_admin::{
     DefineParams, DefineResponse, SnapshotGrant, SnapshotMetadata, SnapshotTableDef, endpoint as api,
 };
 use dunlin_cql::syntax::name::TableName;
-use dunlin_storage::archive::ArchiveSorter;
+use dunlin_storage::archive::RecordSorter;
 use dunlin_storage::fs::remove_tree;
 use dunlin_storage::snapshot::SstFile;
 use dunlin_types::{TableId, TokenRanges};
 use std::collections::BTreeMap;
-
-/// Memory budget in bytes for sorting commit log records.
-const SORT_BYTES: usize = 256 << 20;
 
 /// Restores a backup, or resumes an interrupted restore. All SSTables of a table are open at the same time,
 /// so the caller should first raise the limit on file descriptors.
@@ -37,6 +35,7 @@ const SORT_BYTES: usize = 256 << 20;
 pub async fn restore(
     store: &BackupStore,
     options: &RestoreOptions,
+    space: &SortSpace,
     out: &dyn BackupOutput,
 ) -> anyhow::Result<()> {
     let backup = completeness::check(&catalog::find(store, &options.name)?, &mut Inventory::new(store))?;
@@ -59,7 +58,7 @@ pub async fn restore(
     let mut tables = tables(options, schema, &backup, &checkpoint_prefix)?;
     let mut snapshot_times: SnapshotTimes =
         parts.iter().map(|part| (part.of.host_id.clone(), part.created_us)).collect();
-    let mut run = RestoreRun { store, options, out, admin, has_checkpoints: false };
+    let mut run = RestoreRun { store, options, space, out, admin, has_checkpoints: false };
     let load = async {
         if let Some(forward) = &forward {
             sort_logs(store, forward, &sorted, &mut tables)?;
@@ -138,10 +137,10 @@ impl RestoreRun<'_> {
         // A different id means that the table was recreated, so the checkpointed rows are gone.
         if let Some(mut checkpoint) = saved.filter(|checkpoint| checkpoint.id == defined.id) {
             // Start over if a part was added or replaced since the checkpoint: it also has rows before the
-            // checkpoint's token.
+            // checkpoint's position.
             if snapshot_times.iter().any(|(host, created_us)| checkpoint.parts.get(host) != Some(created_us))
             {
-                (checkpoint.token, checkpoint.done) = (0, false);
+                (checkpoint.position, checkpoint.done) = (LoadPosition::default(), false);
             }
             checkpoint.parts.clone_from(snapshot_times);
             return Ok(checkpoint);
@@ -152,7 +151,13 @@ impl RestoreRun<'_> {
                  (newer writes are kept), or --table {name} --as KEYSPACE.TABLE to restore into another table"
             );
         }
-        Ok(RestoreCheckpoint { id: defined.id, token: 0, done: false, parts: snapshot_times.clone() })
+        Ok(RestoreCheckpoint {
+            id: defined.id,
+            started_us: defined.time_us,
+            position: LoadPosition::default(),
+            done: false,
+            parts: snapshot_times.clone(),
+        })
     }
 
     /// Creates the backup's roles and grants, or warns why they are skipped. Existing roles are left unchanged.
@@ -211,7 +216,7 @@ impl RestoreRun<'_> {
                 self.out.line(&format!("{name}: already restored"))?;
                 continue;
             }
-            let noun = if checkpoint.token > 0 { "more key" } else { "key" };
+            let noun = if checkpoint.position == LoadPosition::default() { "key" } else { "more key" };
             let count = self.load_table(table, checkpoint).await.with_context(|| {
                 format!(
                     "the restore of {name} is incomplete: run the same command to resume it, or DROP TABLE \
@@ -282,7 +287,7 @@ fn sort_logs(
         let id: TableId = table.source.id.parse().context("invalid table id in the backup")?;
         wanted.insert(id, table);
     }
-    let mut sorter = ArchiveSorter::new(&*store.fs, dir, SORT_BYTES);
+    let mut sorter = RecordSorter::new(&*store.fs, dir, SORT_MEMORY_BYTES);
     forward.replay(store, &mut |chunk| Ok(sorter.add(chunk, |table| wanted.contains_key(&table))?))?;
     for file in sorter.finish()? {
         wanted.entry(file.table).and_modify(|table| table.files.push(file));

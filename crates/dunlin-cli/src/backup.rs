@@ -1,5 +1,6 @@
 //! `dunlin backup`: runs an operation of [`dunlin_backup`] and prints its messages.
 
+use crate::sort_directory::{SortArgs, SortDirectory};
 use clap::{Args, Subcommand};
 use dunlin_backup::{AdminOptions, BackupOutput, BackupStore, RestoreOptions};
 use dunlin_terminal::{errln, outln};
@@ -38,10 +39,11 @@ pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
         }
         BackupCommand::List { from } => dunlin_backup::list(&open(&from)?, out)?,
         BackupCommand::Verify { name, from } => dunlin_backup::verify(&open(&from)?, &name, out)?,
-        BackupCommand::Restore(options) => {
+        BackupCommand::Restore { options, sort } => {
             // All SSTables of a table are open at the same time.
             dunlin_server::process::raise_descriptors();
-            dunlin_backup::restore(&open(&options.from)?, &options, out).await?
+            let (store, directory) = (open(&options.from)?, SortDirectory::create(&sort)?);
+            dunlin_backup::restore(&store, &options, &directory.space, out).await?
         }
         BackupCommand::Prune { keep, from } => dunlin_backup::prune(&open(&from)?, keep as usize, out)?,
     }
@@ -109,7 +111,12 @@ pub enum BackupCommand {
     },
     /// Restore a backup into a running cluster of any size. Missing keyspaces, tables and roles are created.
     /// To resume an interrupted restore, run the same command again
-    Restore(RestoreOptions),
+    Restore {
+        #[command(flatten)]
+        options: RestoreOptions,
+        #[command(flatten)]
+        sort: SortArgs,
+    },
     /// Remove old backups and the SSTables that no remaining backup references
     Prune {
         /// Keep the latest N complete backups of each cluster, and all newer backups

@@ -19,6 +19,7 @@ mod server;
 mod settings;
 mod shell;
 mod signals;
+mod sort_directory;
 mod table_client;
 mod verify;
 mod watch;

@@ -3,7 +3,7 @@
 //!
 //! On request, the engine copies new log records to an [`ArchiveChunk`], a file in [`DIR`]. An external
 //! uploader collects and removes these files, except the newest, which records where to resume after a
-//! restart. [`ArchiveSorter`] converts chunks to SSTables.
+//! restart. [`RecordSorter`] converts chunks to SSTables.
 //!
 //! Invariant: writes never wait for the archive and never fail because of it. Records that cannot be archived
 //! leave a detectable gap: [`ArchiveChunk::since`] is then later than [`ArchiveChunk::until`] of the previous
@@ -14,6 +14,6 @@ mod sorter;
 mod spool;
 
 pub use chunk::{ArchiveChunk, DIR, list_chunks, path as chunk_path};
-pub use sorter::ArchiveSorter;
+pub use sorter::RecordSorter;
 pub(crate) use spool::ArchiveSpool;
 pub use spool::ArchiveStats;

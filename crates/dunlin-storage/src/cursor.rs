@@ -48,7 +48,7 @@ pub(crate) trait Cursor: Send {
 }
 
 /// Concatenation of the cursors of disjoint SSTables in key order, of which only one is open at a time.
-pub(crate) struct ConcatCursor<I: Iterator, F> {
+pub(crate) struct ConcatCursor<I: Iterator, F: FnMut(I::Item)> {
     rest: I,
     open: Option<I::Item>,
     on_end: F,
@@ -57,18 +57,27 @@ pub(crate) struct ConcatCursor<I: Iterator, F> {
 }
 
 impl<I: Iterator, F: FnMut(I::Item)> ConcatCursor<I, F> {
-    /// Creates a cursor that passes each of `cursors` to `on_end` once it is exhausted.
+    /// Creates a cursor that passes each of `cursors` to `on_end` once it is exhausted, or this one is dropped.
     pub(crate) fn new(cursors: I, on_end: F) -> Self {
         ConcatCursor { rest: cursors, open: None, on_end, prefix: KeyBuffer::new() }
     }
 
     /// Ends each of the cursors at its first key that does not start with `prefix`.
-    pub(crate) fn within(self, prefix: KeyBuffer) -> Self {
-        ConcatCursor { prefix, ..self }
+    pub(crate) fn within(mut self, prefix: KeyBuffer) -> Self {
+        self.prefix = prefix;
+        self
     }
 
     fn opened(&self) -> &I::Item {
         self.open.as_ref().expect("cursor accessed before advance() returned true")
+    }
+}
+
+impl<I: Iterator, F: FnMut(I::Item)> Drop for ConcatCursor<I, F> {
+    fn drop(&mut self) {
+        if let Some(open) = self.open.take() {
+            (self.on_end)(open);
+        }
     }
 }
 

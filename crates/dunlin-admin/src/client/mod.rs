@@ -34,8 +34,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a progress request to a busy node.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for a request that uploads a body.
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a request that uploads a body. A node may have to write a whole batch of records one by one.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval between liveness probes during a long operation, and the timeout of each probe.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// Number of consecutive failed probes after which the client stops waiting.

@@ -18,6 +18,8 @@ pub enum RestoreRequest {
     },
     /// Reads records in (token, key) order.
     Page(RestorePageRequest),
+    /// Asks for the latest purge horizon of a table, which is given as `KEYSPACE.TABLE`. Holds back purging like `Parts`.
+    Horizon(String),
 }
 
 /// Request for a page of a table in a snapshot.
@@ -49,6 +51,8 @@ pub enum RestoreReply {
     },
     /// Response to `Page`. It has an entry if more follow.
     Page(RecordPage),
+    /// Response to `Horizon`; zero if there is none.
+    Horizon(Micros),
 }
 
 /// One table in one node's snapshot.

@@ -6,7 +6,7 @@ use crate::support::{
     three_disks, until, warns,
 };
 use dunlin_node::Node;
-use dunlin_node::maintenance::restore::{RestoreParams, TableRestore};
+use dunlin_node::maintenance::restore::{RestoreParams, TableRestore, load_records};
 use dunlin_ranges::RangeEvent;
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
@@ -193,6 +193,31 @@ fn restore_stops_if_a_later_deletion_is_purged_after_its_start() {
         let stopped = prepared.run(&into, |_| {}).await.expect_err("the tombstone may be purged");
         assert!(stopped.contains("--merge"), "{stopped}");
         assert_rows(&nodes[0], 0).await;
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn batch_of_a_backup_is_rejected_once_a_deletion_since_its_start_may_be_purged() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, fast_purge_config).await;
+        fill(&nodes[0], "WITH gc_grace_seconds = 0").await;
+        let decode = |entry: ScannedRecord| (entry.key, entry.record.decode().expect("a record"));
+        let records: Vec<_> = stored(&nodes[0]).await.into_iter().map(decode).collect();
+        let table = nodes[0].view().schema.shared_table("dunlin", "t").cloned().expect("the table");
+        let load = |started| {
+            let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());
+            load_records(coordinator, store, &table, Some(table.id), records.clone(), started)
+        };
+        let started = Some(nodes[0].runtime.wall());
+        load(started).await.expect("nothing is purged");
+        ok(&nodes[0], "DELETE FROM dunlin.t USING CONSISTENCY ALL WHERE p = 2").await;
+        sleep(Duration::from_secs(20)).await;
+        let rejected = format!("{:?}", load(started).await.expect_err("the tombstone may be purged"));
+        assert!(rejected.contains("--merge"), "{rejected}");
+        assert_rows(&nodes[0], ROWS - 2).await;
+        load(None).await.expect("the operator accepts it");
         stop_all(&nodes).await;
     });
 }

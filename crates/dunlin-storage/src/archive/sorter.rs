@@ -1,5 +1,4 @@
-//! Converts time-ordered archive chunks to SSTables, which can be merged with a backup's SSTables in one
-//! pass.
+//! Converts records in any order, such as those of archive chunks, to SSTables that can be merged in one pass.
 
 use super::chunk::{ArchiveChunk, read_record};
 use crate::LogPosition;
@@ -12,7 +11,7 @@ use crate::snapshot::SstFile;
 use crate::sstable::writer::SstWriter;
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::schema::Compression;
-use dunlin_types::{TableId, Token};
+use dunlin_types::{KeyRef, TableId, Token};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -21,8 +20,8 @@ const BLOCK_BYTES: usize = 16 << 10;
 /// Name used in place of a file path in error messages.
 const SOURCE: &str = "a commit log archive chunk";
 
-/// Run-generation phase of an external sort: buffers archived records and spills them as SSTables.
-pub struct ArchiveSorter<'a> {
+/// Run-generation phase of an external sort: buffers records and spills them as SSTables.
+pub struct RecordSorter<'a> {
     fs: &'a dyn Fs,
     dir: &'a str,
     buffered: BTreeMap<TableId, Memtable>,
@@ -31,10 +30,10 @@ pub struct ArchiveSorter<'a> {
     files: Vec<SstFile>,
 }
 
-impl<'a> ArchiveSorter<'a> {
+impl<'a> RecordSorter<'a> {
     /// Creates a sorter that spills to `dir` whenever it has buffered about `bytes_max` bytes.
-    pub fn new(fs: &'a dyn Fs, dir: &'a str, bytes_max: usize) -> ArchiveSorter<'a> {
-        ArchiveSorter { fs, dir, buffered: BTreeMap::new(), bytes: 0, bytes_max, files: Vec::new() }
+    pub fn new(fs: &'a dyn Fs, dir: &'a str, bytes_max: usize) -> RecordSorter<'a> {
+        RecordSorter { fs, dir, buffered: BTreeMap::new(), bytes: 0, bytes_max, files: Vec::new() }
     }
 
     /// Adds the chunk's records of the tables selected by `wanted`. A bundle is split into its members.
@@ -48,12 +47,21 @@ impl<'a> ArchiveSorter<'a> {
         while records.remaining() > 0 {
             let (table, token, key, record) = read_record(&mut records).map_err(corrupt)?;
             if wanted(table) {
-                let empty = || Memtable::new(&Arc::new(ChunkPool::new(0)));
-                let memtable = self.buffered.entry(table).or_insert_with(empty);
-                self.bytes +=
-                    memtable.merge(token, key, record, LogPosition(0), LogPosition(0), |_, _| {})?;
+                self.push(KeyRef { table, token, key }, record)?;
             }
         }
+        Ok(())
+    }
+
+    /// Adds an encoded record. A bundle is split into its members.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is malformed or an SSTable cannot be written.
+    pub fn push(&mut self, at: KeyRef<'_>, record: &[u8]) -> Result<(), EngineError> {
+        let empty = || Memtable::new(&Arc::new(ChunkPool::new(0)));
+        let memtable = self.buffered.entry(at.table).or_insert_with(empty);
+        self.bytes += memtable.merge(at.token, at.key, record, LogPosition(0), LogPosition(0), |_, _| {})?;
         if self.bytes >= self.bytes_max as u64 { self.spill() } else { Ok(()) }
     }
 
@@ -109,7 +117,7 @@ mod tests {
         let (fs, mut records) = (MemFs::new(), Vec::new());
         put_record(&mut records, &logged);
         let (since, until, position) = (Micros(0), Micros(1), LogPosition(0));
-        let mut sorter = ArchiveSorter::new(&fs, "sorted", usize::MAX);
+        let mut sorter = RecordSorter::new(&fs, "sorted", usize::MAX);
         sorter
             .add(&ArchiveChunk { since, until, wall: until, metadata: Vec::new(), position, records }, |_| {
                 true

@@ -3,7 +3,7 @@
 
 use crate::ingest::{export, ingest};
 use crate::support::{EngineDriver, ModelRows, TABLES, all, tiny};
-use dunlin_storage::archive::{ArchiveChunk, ArchiveSorter, list_chunks};
+use dunlin_storage::archive::{ArchiveChunk, RecordSorter, list_chunks};
 use dunlin_storage::fs::read_file;
 use dunlin_storage::snapshot::{restore, visit};
 use dunlin_storage::{EngineOptions, MaintenanceLane, OpenError, TableOptions};
@@ -45,7 +45,7 @@ fn gaps(chunks: &[ArchiveChunk]) -> usize {
 
 fn rows(chunks: &[ArchiveChunk]) -> ModelRows {
     let (fs, mut rows) = (MemFs::new(), ModelRows::new());
-    let mut sorter = ArchiveSorter::new(&fs, "sorted", 8 << 10);
+    let mut sorter = RecordSorter::new(&fs, "sorted", 8 << 10);
     chunks.iter().for_each(|chunk| sorter.add(chunk, |_| true).expect("records"));
     let files = sorter.finish().expect("SSTables");
     for table in TABLES {
@@ -73,7 +73,7 @@ fn paxos_tables_are_not_archived() {
     }
     archive_at(&driver, 2).expect("a chunk");
     let fs = MemFs::new();
-    let mut sorter = ArchiveSorter::new(&fs, "sorted", 8 << 10);
+    let mut sorter = RecordSorter::new(&fs, "sorted", 8 << 10);
     chunks(&driver).iter().for_each(|chunk| sorter.add(chunk, |_| true).expect("records"));
     assert_eq!(
         sorter.finish().expect("SSTables").iter().map(|file| file.table).collect::<Vec<_>>(),

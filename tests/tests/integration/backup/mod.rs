@@ -143,24 +143,31 @@ fn lost_cluster_is_restored_onto_a_different_number_of_nodes() {
     );
     backup_ok(&["verify", "monday", "--from", store]);
     assert!(backup_ok(&["prune", "--keep", "1", "--from", store]).contains("removed monday"));
-    backup_ok(&["restore", "tuesday", "--from", store, "--host", &host]);
+    // In several passes.
+    let output = backup_ok(&["restore", "tuesday", "--from", store, "--host", &host, "--sort-bytes", "5000"]);
+    assert!(output.contains(&format!("shop.people: {KEYS} keys")), "{output}");
     let mut connection = RawTextConnection::open(fresh.client(1)).expect("node 1 accepts");
     run(&mut connection, "CONSISTENCY ALL");
     assert_eq!(rows(&mut connection, "shop.orders"), orders);
     assert_eq!(rows(&mut connection, "shop.people"), people);
     assert!(rows(&mut connection, "shop.\"Notes\"").contains("k1\tnote"));
 
-    // An interrupted restore resumes from its checkpoint, here the middle of the ring.
+    // An interrupted restore resumes from its checkpoint, here the middle of the old ring or of the new one.
     fresh.nodetool_json(1, &["snapshot", "--name", "now"]);
     let about = std::fs::read(fresh.dir.join("n1/data/snapshots/now/cluster.json")).expect("a file");
     let about: Value = serde_json::from_slice(&about).expect("JSON");
     let (cluster, id) = (about["cluster_id"].as_str().expect("an id"), &about["tables"]["shop.people"]["id"]);
     let checkpoint = Path::new(store).join(format!("restoring/{cluster}-tuesday-shop.people.json"));
     // If the backup's parts differ from those in the checkpoint, the restore starts over.
-    for (parts, expected) in
-        [(snapshots_of(store, "tuesday"), KEYS / 4..KEYS * 3 / 4), (json!({}), KEYS..KEYS + 1)]
-    {
-        let reached = json!({ "id": id, "token": 1_u64 << 63, "done": false, "parts": parts });
+    let (half, parts) = (1_u64 << 63, snapshots_of(store, "tuesday"));
+    for (position, parts, expected) in [
+        (json!({ "from": half, "token": 0 }), parts.clone(), KEYS / 4..KEYS * 3 / 4),
+        (json!({ "from": 0, "to": half, "token": half }), parts, KEYS * 5 / 8..KEYS * 7 / 8),
+        (json!({ "from": half, "token": half }), json!({}), KEYS..KEYS + 1),
+    ] {
+        // No purge horizon is later than that start.
+        let reached =
+            json!({ "id": id, "started_us": i64::MAX, "position": position, "done": false, "parts": parts });
         std::fs::write(&checkpoint, reached.to_string()).expect("a file");
         let output =
             backup_ok(&["restore", "tuesday", "--from", store, "--host", &host, "--table", "shop.people"]);

@@ -264,8 +264,10 @@ impl RestoreCalls {
         } else {
             let peer = view.peers.get(&host).filter(|_| view.is_alive(host));
             let peer = peer.ok_or_else(|| format!("{node} is down"))?;
+            // Batches may fill the bulk lane.
+            let lane = if matches!(request, RestoreRequest::Horizon(_)) { Lane::Request } else { Lane::Bulk };
             let body = view.encode(ReplicaRequest::Restore(Box::new(request)));
-            match decode_response(core.transport.call(peer.address, Lane::Bulk, body, STEP_TIMEOUT).await) {
+            match decode_response(core.transport.call(peer.address, lane, body, STEP_TIMEOUT).await) {
                 Ok(ReplicaResponse::Restore(reply)) => reply.map(|reply| *reply),
                 Ok(ReplicaResponse::Rejected(rejection)) => Err(rejection.to_string()),
                 Ok(_) => Err("unexpected response".to_owned()),
@@ -353,12 +355,53 @@ impl RestoreCalls {
         ))
     }
 
+    /// Returns the latest purge horizon of any member in a table, and the members that did not respond, with the reasons.
+    async fn latest_horizon(&self, table: &str) -> (Micros, BTreeMap<HostId, String>) {
+        let hosts: Vec<HostId> = self.coordinator.core().views.load().peers.keys().copied().collect();
+        let request = RestoreRequest::Horizon(table.to_owned());
+        let calls: Vec<_> = hosts.iter().map(|host| self.call(*host, request.clone())).collect();
+        let replies = join_all(calls).await;
+        let (mut latest, mut silent) = (Micros(0), BTreeMap::new());
+        for (host, reply) in hosts.into_iter().zip(replies) {
+            match reply {
+                Ok(RestoreReply::Horizon(horizon)) => latest = latest.max(horizon),
+                other => _ = silent.insert(host, other.err().unwrap_or_default()),
+            }
+        }
+        (latest, silent)
+    }
+
+    /// Fails if a live member may have purged a tombstone from after `started`; `outcome` says what that means for its
+    /// row. The members that are down do not matter, because a write at ALL fails if one of them is an owner.
+    async fn check_load(
+        &self,
+        table: &TableDef,
+        started: Option<Micros>,
+        outcome: &str,
+    ) -> Result<(), RestoreWriteError> {
+        let Some(started) = started else { return Ok(()) };
+        let table = format!("{}.{}", table.keyspace, table.name);
+        let (horizon, silent) = self.latest_horizon(&table).await;
+        if horizon > started {
+            return Err(RestoreWriteError::Incompatible(format!(
+                "{table} may have purged the tombstones of rows that were deleted since this command was first run, \
+                 so it was stopped: these rows {outcome}. Repeat it with --merge to accept that"
+            )));
+        }
+        let view = self.coordinator.core().views.load();
+        match silent.into_iter().find(|(host, _)| view.is_alive(*host)) {
+            Some((_, reason)) => Err(RestoreWriteError::Unacknowledged(format!(
+                "cannot check what {table} has purged: {reason}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Returns whether a member has a purge horizon after the snapshots. Fails if too few owners respond.
     async fn has_purged(&self, check: &mut RestorePurgeCheck) -> Result<bool, String> {
         let mut reason = String::new();
         for _ in 0..ATTEMPTS_MAX {
-            let FoundRestoreParts { horizon, silent, .. } =
-                self.find_parts(&check.name, &check.table).await?;
+            let (horizon, silent) = self.latest_horizon(&check.table).await;
             if horizon > check.taken {
                 return Ok(true);
             }
@@ -450,6 +493,32 @@ impl RestoreCalls {
         }
         Err(format!("cannot write the restored rows ({reason}): repeat the restore when all nodes are up"))
     }
+}
+
+/// Makes a batch of a backup or of a bulk load durable on all its owners. Returns the reason if its records had to be
+/// written one by one. Idempotent.
+///
+/// # Errors
+///
+/// Fails like [`write_records`] at ALL, and if the table may have purged a tombstone from after `started`.
+pub async fn load_records(
+    coordinator: Coordinator,
+    store: Arc<StoreHandle>,
+    table: &Arc<TableDef>,
+    from: Option<TableId>,
+    records: Vec<(Key, Record)>,
+    started: Option<Micros>,
+) -> Result<Option<String>, RestoreWriteError> {
+    let (calls, records) = (RestoreCalls { coordinator, store }, Arc::new(records));
+    calls.check_load(table, started, "would come back").await?;
+    let fallback = ingest_records(&calls.coordinator, table, from, Arc::clone(&records)).await.err();
+    if fallback.is_some() {
+        write_records(&calls.coordinator, table, from, &records, Consistency::All).await?;
+    }
+    // Invariant E1: freeing that many records takes long.
+    blocking(&*calls.coordinator.core().runtime, move || drop(records)).await;
+    // A member may have purged between the check and the write. Its horizon still shows that.
+    calls.check_load(table, started, "may be back, or would come back").await.map(|()| fallback)
 }
 
 /// Returns the error for a restore into a table that has since got another id.

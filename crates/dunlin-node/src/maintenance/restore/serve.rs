@@ -25,6 +25,9 @@ pub(crate) async fn serve(
             let reply = move |parts| RestoreReply::Parts { parts, horizon };
             run_job(store, move |engine| find_parts(engine, &name, &table).map(reply)).await
         }
+        RestoreRequest::Horizon(table) => {
+            return Ok(RestoreReply::Horizon(hold_back_purging(core, &table).unwrap_or_default()));
+        }
         RestoreRequest::Page(request) => {
             // A tombstone must not be purged before the restored row that it deletes has arrived.
             core.ranges.apply(request.into, RangeEvent::Invalidated(&[TokenRange::ALL]));

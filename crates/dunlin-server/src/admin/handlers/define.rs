@@ -50,9 +50,10 @@ pub(super) async fn define(
             for (parameter, id) in [("of", &params.of), ("lineage", &params.lineage)] {
                 origin.extend(id.as_deref().map(|id| table_id(parameter, id)).transpose()?);
             }
+            let time_us = node.runtime.wall().0;
             let (table, warning) = create_table(node, requested, &origin).await?;
             let id = table.id.to_string();
-            Ok(DefineResponse { id, holds_rows: holds_rows(node, table).await?, warning })
+            Ok(DefineResponse { id, holds_rows: holds_rows(node, table).await?, time_us, warning })
         }
         _ => Err(not_a_definition(statement)),
     }
@@ -352,7 +353,8 @@ fn can_hold(table: &TableDef, source: &TableDef) -> bool {
     table.columns.last_id() >= source.columns.last_id() && shape(table) == shape(source)
 }
 
-async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminError> {
+/// Returns whether a table has a live row.
+pub(super) async fn holds_rows(node: &Node, table: Arc<TableDef>) -> Result<bool, AdminError> {
     let mut after = None;
     loop {
         let step = ScanRequest {

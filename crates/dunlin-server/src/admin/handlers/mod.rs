@@ -284,7 +284,8 @@ impl AdminRoutes {
                 api::Define,
                 |a, options, body| async move { define::define(&a.node, &options, &body).await },
             )
-            .run(api::Load, |a, table, body| async move { restore::load(&a.node, &table, &body).await })
+            .run(api::LoadTarget, |a, table, _| async move { restore::load_target(&a.node, &table).await })
+            .run(api::Load, |a, table, body| async move { restore::load(&a.node, &table, body).await })
             .run(api::LoadRole, |a, (), body| async move { define::role(&a.node, &body).await })
     }
 }

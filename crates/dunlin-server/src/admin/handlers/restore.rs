@@ -5,17 +5,27 @@
 
 use super::define;
 use super::tasks::OperatorTasks;
+use super::work::off_worker;
 use crate::admin::AdminError;
 use bytes::Bytes;
-use dunlin_admin::{LoadParams, LoadResponse, RestoreParams, RestoreResult, TaskStatus, endpoint as api};
+use dunlin_admin::{
+    LoadParams, LoadResponse, LoadTargetParams, LoadTargetResponse, RestoreParams, RestoreResult, TaskStatus,
+    endpoint as api,
+};
 use dunlin_node::Node;
 use dunlin_node::maintenance::restore::{
-    RestoreWriteError, TableRestore, convert_record, ingest_records, replaced_error, write_records,
+    RestoreWriteError, TableRestore, convert_record, load_records, replaced_error,
 };
-use dunlin_query::yield_budget::KeyYieldBudget;
+use dunlin_replication::view::View;
+use dunlin_replication::write::confirmed_time::wait_for_time;
+use dunlin_transport::codec;
 use dunlin_types::codec::{ByteReader, DecodeError};
-use dunlin_types::{Consistency, Key, Record};
+use dunlin_types::{Consistency, Key, Micros, Record, TableDef, TableId};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout for a confirmed time.
+const TIME_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Handles `restore`: starts a task that restores one table from the snapshots of all members.
 pub(super) fn start(
@@ -44,42 +54,66 @@ async fn restore_table(
     Ok(RestoreResult { restored: name, table, rows, warning })
 }
 
-/// Handles `load`: writes the records of a backup to their current owners.
+fn find_table(view: &View, name: &str) -> Result<Arc<TableDef>, AdminError> {
+    let table = name.split_once('.').and_then(|(keyspace, name)| view.schema.shared_table(keyspace, name));
+    table.cloned().ok_or_else(|| AdminError::BadRequest(format!("unknown table {name}")))
+}
+
+/// Handles `loadtarget`: returns what a tool needs to encode and sort the records of a table.
+pub(super) async fn load_target(
+    node: &Arc<Node>,
+    params: &LoadTargetParams,
+) -> Result<LoadTargetResponse, AdminError> {
+    let view = node.view();
+    let (table, layout) = (find_table(&view, &params.table)?, view.newest_layout());
+    let (layout, keyspace) = layout.zip(view.keyspace(&table.keyspace)).ok_or_else(AdminError::no_cluster)?;
+    let target =
+        codec::encode(&(layout.partitioner, layout.partitioner_key, &keyspace.def, &*table)).to_vec();
+    let mut nodes = Vec::new();
+    for member in &layout.members {
+        if member.host != view.me && member.data_center == view.data_center && view.is_alive(member.host) {
+            nodes.push(member.admin.to_string());
+        }
+    }
+    // Invariant T1: it becomes the timestamp of loaded rows.
+    let time = wait_for_time(node.coordinator().core(), "a load", Consistency::All, TIME_TIMEOUT).await;
+    let time_us = time.map_err(|error| AdminError::Conflict(error.message))?.0;
+    Ok(LoadTargetResponse { holds_rows: define::holds_rows(node, table).await?, time_us, nodes, target })
+}
+
+/// Handles `load`: writes the records of a backup or a bulk load to their current owners.
 /// The request is idempotent; after an error, some records may have been written.
 pub(super) async fn load(
     node: &Arc<Node>,
     params: &LoadParams,
-    body: &Bytes,
+    body: Bytes,
 ) -> Result<LoadResponse, AdminError> {
-    let LoadParams { table: name, of, into } = params;
-    let (of, into) = (define::table_id("of", of)?, define::table_id("into", into)?);
-    let view = node.view();
-    let table = name.split_once('.').and_then(|(keyspace, name)| view.schema.shared_table(keyspace, name));
-    let table = table.ok_or_else(|| AdminError::BadRequest(format!("unknown table {name}")))?;
+    let LoadParams { table: name, of, into, started_us } = params;
+    let of = of.as_deref().map(|of| define::table_id("of", of)).transpose()?;
+    let into = define::table_id("into", into)?;
+    let table = find_table(&node.view(), name)?;
     if table.id != into {
         return Err(AdminError::BadRequest(replaced_error(name)));
     }
-    let mut reader = ByteReader::new(body);
-    let mut records = Vec::new();
+    let def = Arc::clone(&table);
+    let records = off_worker(node, move |_| decode_records(&def, of.unwrap_or(into), &body)).await?;
+    let (coordinator, count) = (node.coordinator().clone(), records.len());
+    match load_records(coordinator, node.store.clone(), &table, of, records, started_us.map(Micros)).await {
+        Ok(fallback) => Ok(LoadResponse { records: count, fallback }),
+        Err(RestoreWriteError::Unacknowledged(message)) => Err(AdminError::Conflict(message)),
+        Err(RestoreWriteError::Incompatible(message)) => Err(AdminError::BadRequest(message)),
+    }
+}
+
+/// Decodes the body of `load`, whose records were written to the table `from`, into records of `table`.
+fn decode_records(table: &TableDef, from: TableId, body: &Bytes) -> Result<Vec<(Key, Record)>, AdminError> {
+    let (mut reader, mut records) = (ByteReader::new(body), Vec::new());
     let malformed = |e: DecodeError| AdminError::BadRequest(format!("malformed request body: {e}"));
-    let yield_budget = KeyYieldBudget::default();
     while reader.remaining() > 0 {
-        yield_budget.consume(&*node.runtime).await;
         let key = reader.bytes("key").map_err(malformed)?;
         let key = Key::new(key).map_err(|e| AdminError::BadRequest(e.to_string()))?;
         let record = Record::decode(&reader.bytes("record").map_err(malformed)?).map_err(malformed)?;
-        records.push((key, convert_record(table, of, record).map_err(AdminError::BadRequest)?));
+        records.push((key, convert_record(table, from, record).map_err(AdminError::BadRequest)?));
     }
-    let count = records.len();
-    let records = Arc::new(records);
-    if ingest_records(node.coordinator(), table, Some(of), Arc::clone(&records)).await.is_ok() {
-        return Ok(LoadResponse { records: count });
-    }
-    write_records(node.coordinator(), table, Some(of), &records, Consistency::All).await.map_err(
-        |error| match error {
-            RestoreWriteError::Unacknowledged(message) => AdminError::Conflict(message),
-            RestoreWriteError::Incompatible(message) => AdminError::BadRequest(message),
-        },
-    )?;
-    Ok(LoadResponse { records: count })
+    Ok(records)
 }

@@ -1,0 +1,265 @@
+//! Sends sorted records to the nodes of a running cluster, in batches and in parallel. The node that gets a batch has
+//! its owners ingest it.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "I/O boundary: the CLI reads real files and sleeps in real time"
+)]
+
+use crate::options::AdminOptions;
+use crate::output::BackupOutput;
+use crate::sort::{LoadPosition, SortPass, SortSpace, SortedPass};
+use anyhow::Context;
+use bytes::Bytes;
+use dunlin_admin::client::{AdminClient, InvalidAdminRequest};
+use dunlin_admin::{LoadParams, LoadResponse, LoadTargetParams, LoadTargetResponse, endpoint as api};
+use dunlin_ring::Partitioner;
+use dunlin_storage::EngineError;
+use dunlin_storage::fs::Fs;
+use dunlin_storage::snapshot::{self, SstFile};
+use dunlin_terminal::ProgressReporter;
+use dunlin_transport::codec;
+use dunlin_types::codec::put_bytes;
+use dunlin_types::{KeyspaceDef, Micros, PartitionerKey, TableDef, Token};
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+/// Size in bytes at which a batch ends. Each owner ingests its share of a batch as one SSTable.
+const BATCH_BYTES: usize = 32 << 20;
+/// Number of records at which a batch ends.
+const BATCH_RECORDS: u64 = 200_000;
+/// Size in bytes of a pass from which it is sent to several nodes.
+const PARALLEL_FROM_BYTES: u64 = 4 << 20;
+/// Maximum number of nodes that get batches. Each has one batch at a time.
+const NODES_MAX: usize = 16;
+/// How long a failing batch is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay between two attempts to send a batch.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Interval between two checkpoints.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Loads records into one table, a [pass](SortPass) at a time.
+pub struct BulkLoader<'a> {
+    /// Keyspace of the table.
+    pub keyspace: KeyspaceDef,
+    /// The destination table.
+    pub table: TableDef,
+    /// The cluster's confirmed time when the loader was created.
+    pub time: Micros,
+    /// Whether the table had rows then.
+    pub holds_rows: bool,
+    partitioner: (Partitioner, PartitionerKey),
+    /// The node that the operator has named.
+    node: &'a AdminOptions,
+    /// Admin addresses of the others.
+    peers: Vec<String>,
+    space: &'a SortSpace,
+    out: &'a dyn BackupOutput,
+    keys_sent: Cell<u64>,
+    has_fallen_back: Cell<bool>,
+}
+
+impl<'a> BulkLoader<'a> {
+    /// Asks `node` about a table, which is given as `KEYSPACE.TABLE`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node does not respond, rejects the admin token, or does not know the table.
+    pub async fn new(
+        node: &'a AdminOptions,
+        table: &str,
+        space: &'a SortSpace,
+        out: &'a dyn BackupOutput,
+    ) -> anyhow::Result<BulkLoader<'a>> {
+        let LoadTargetResponse { holds_rows, time_us, nodes, target } =
+            load_target(&mut node.connect().await?, table).await?;
+        let (partitioner, secret, keyspace, table) = codec::decode(&Bytes::from(target))
+            .context("cannot decode the table's definition: use the `dunlin` of the nodes' version")?;
+        Ok(BulkLoader {
+            keyspace,
+            table,
+            time: Micros(time_us),
+            holds_rows,
+            partitioner: (partitioner, secret),
+            node,
+            peers: nodes,
+            space,
+            out,
+            keys_sent: Cell::new(0),
+            has_fallen_back: Cell::new(false),
+        })
+    }
+
+    /// Returns the number of keys that all their owners have acknowledged.
+    pub fn keys_sent(&self) -> u64 {
+        self.keys_sent.get()
+    }
+
+    /// Begins to sort the pass at `position`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the files of the previous pass cannot be removed.
+    pub fn begin_pass(&self, position: LoadPosition) -> anyhow::Result<SortPass<'_>> {
+        SortPass::begin(self.space, &self.table, self.partitioner, position)
+    }
+
+    /// Sends the records of a pass, and returns the position of the next pass, if there is one. Calls `save` with the
+    /// position from which to resume: from time to time, after a failure, and before a next pass.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the temporary files cannot be written or read, the nodes keep rejecting a batch, or `save` fails.
+    pub async fn send(
+        &self,
+        pass: SortPass<'_>,
+        request: &LoadParams,
+        save: &mut dyn FnMut(LoadPosition) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Option<LoadPosition>> {
+        let SortedPass { files, mut position, bytes } = pass.finish()?;
+        // Only now, because a node closes a connection that is idle for long.
+        let clients = self.connect(&request.table, bytes >= PARALLEL_FROM_BYTES).await?;
+        let (in_flight, idle) = (clients.len(), &RefCell::new(clients));
+        let (batches, mut ready) = mpsc::channel(1);
+        let (fs, from) = (Arc::clone(&self.space.fs), Token(position.token));
+        let reader = std::thread::Builder::new().name("load".to_owned());
+        let reader = reader.spawn(move || read_batches(&*fs, &files, from, &batches))?;
+        let send = |batch: RecordBatch| async move {
+            let mut client = idle.borrow_mut().pop_front().expect("each batch in flight has a client");
+            let sent = self.send_batch(&mut client, request, batch.body.into()).await;
+            idle.borrow_mut().push_back(client);
+            sent.map(|()| (batch.count, batch.token))
+        };
+        // The results keep the order of the batches, so the position passes none that is missing.
+        let mut results = stream::poll_fn(|context| ready.poll_recv(context)).map(send).buffered(in_flight);
+        let (mut saved, mut progress) = (Instant::now(), ProgressReporter::start());
+        while let Some(result) = results.next().await {
+            let (count, token) = result.inspect_err(|_| _ = save(position))?;
+            position.token = token;
+            self.keys_sent.set(self.keys_sent() + count);
+            let text = format!("{}: sending, {} keys", request.table, self.keys_sent());
+            progress.show(&text, Some(token as f64 / u64::MAX as f64));
+            if saved.elapsed() >= CHECKPOINT_INTERVAL {
+                save(position)?;
+                saved = Instant::now();
+            }
+        }
+        // The channel also closes when the reader fails.
+        reader.join().map_err(|_| anyhow::anyhow!("the SSTable reader thread panicked"))??;
+        let next = position.to.map(|from| LoadPosition { from, to: None, token: 0 });
+        next.map(save).transpose().map(|_| next)
+    }
+
+    /// Connects to the named node and, with `in_parallel`, to the others that accept batches.
+    async fn connect(&self, table: &str, in_parallel: bool) -> anyhow::Result<VecDeque<AdminClient>> {
+        let mut first = self.node.connect().await?;
+        if !in_parallel {
+            return Ok([first].into());
+        }
+        let info = first.call(api::Info, &()).await?.read()?;
+        let cluster = &info.cluster_id;
+        let try_peer = |address: String| async move {
+            let options = AdminOptions { host: Some(address), ..self.node.clone() };
+            let mut client = options.connect().await.ok()?;
+            // A loopback address leads to another node than the member. Only this cluster may see the token.
+            let peer = client.call(api::Info, &()).await.ok()?.read().ok()?;
+            let is_usable = peer.cluster_id == *cluster && load_target(&mut client, table).await.is_ok();
+            is_usable.then_some((peer.host_id, client))
+        };
+        let peers = join_all(self.peers.iter().take(NODES_MAX - 1).cloned().map(try_peer)).await;
+        let mut clients: BTreeMap<_, _> = peers.into_iter().flatten().collect();
+        clients.insert(info.host_id.clone(), first);
+        let mut clients: VecDeque<_> = clients.into_values().collect();
+        if clients.len() == 1 {
+            if !self.peers.is_empty() {
+                self.out.warn(&format!(
+                    "only {} gets batches: no other node is reachable at its admin address and accepts the token",
+                    info.name
+                ));
+            }
+            clients.push_back(self.node.connect().await?);
+        }
+        Ok(clients)
+    }
+
+    /// Sends a batch, and repeats it through the named node for up to `RETRY_TIMEOUT`, because a node may be briefly
+    /// down or overloaded.
+    async fn send_batch(
+        &self,
+        client: &mut AdminClient,
+        request: &LoadParams,
+        body: Bytes,
+    ) -> anyhow::Result<()> {
+        let mut until = None;
+        let LoadResponse { fallback, .. } = loop {
+            // Resending is safe even if the batch was applied, because records keep their versions.
+            let error = match client.upload(api::Load, request, body.clone()).await {
+                Ok(reply) => break reply.read()?,
+                Err(error) => error,
+            };
+            let until = *until.get_or_insert_with(|| Instant::now() + RETRY_TIMEOUT);
+            if Instant::now() >= until || error.is::<InvalidAdminRequest>() {
+                return Err(error);
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+            if let Ok(connected) = self.node.connect().await {
+                *client = connected;
+            }
+        };
+        if let Some(reason) = fallback
+            && !self.has_fallen_back.replace(true)
+        {
+            self.out
+                .warn(&format!("{}: rows are written one by one, which is slower: {reason}", request.table));
+        }
+        Ok(())
+    }
+}
+
+async fn load_target(client: &mut AdminClient, table: &str) -> anyhow::Result<LoadTargetResponse> {
+    // As an upload, because the search for a row may pass many tombstones.
+    client.upload(api::LoadTarget, &LoadTargetParams { table: table.to_owned() }, Bytes::new()).await?.read()
+}
+
+/// A batch of records encoded for the admin API's load endpoint.
+#[derive(Default)]
+struct RecordBatch {
+    body: Vec<u8>,
+    count: u64,
+    /// Token of the last record in the batch.
+    token: u64,
+}
+
+/// Reads records from the SSTables, starting at token `from`, and sends them to the channel in batches.
+fn read_batches(
+    fs: &dyn Fs,
+    files: &[SstFile],
+    from: Token,
+    batches: &mpsc::Sender<RecordBatch>,
+) -> anyhow::Result<()> {
+    let mut batch = RecordBatch::default();
+    // A closed channel means that sending has failed, which reports its own error.
+    let gone = |_| EngineError::Interrupted;
+    let read = snapshot::visit(fs, files, from, None, &mut |token, key, record| {
+        // SSTables that share a token overlap, so a partition is cut only if it would double the batch.
+        let factor: usize = if token.0 == batch.token { 2 } else { 1 };
+        if batch.body.len() / factor >= BATCH_BYTES || batch.count / factor as u64 >= BATCH_RECORDS {
+            batches.blocking_send(std::mem::take(&mut batch)).map_err(gone)?;
+        }
+        put_bytes(&mut batch.body, key);
+        put_bytes(&mut batch.body, record);
+        (batch.count, batch.token) = (batch.count + 1, token.0);
+        Ok(())
+    });
+    read.context("cannot read the temporary files")?;
+    if batch.count > 0 {
+        batches.blocking_send(batch).map_err(gone)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! Sorts the records of a restore or bulk load by the tokens of the destination cluster, in temporary files.
+//!
+//! The input is sorted and sent in passes, each as large as the temporary space allows. The order only makes each batch
+//! a narrow span of tokens, whose SSTables need no compaction: the nodes compute all tokens again.
+
+use anyhow::Context;
+use dunlin_ring::Partitioner;
+use dunlin_storage::archive::RecordSorter;
+use dunlin_storage::fs::{Fs, OsFs, remove_tree};
+use dunlin_storage::snapshot::SstFile;
+use dunlin_terminal::ProgressReporter;
+use dunlin_types::{Key, KeyRef, PartitionerKey, TableDef};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::sync::Arc;
+
+/// Memory budget in bytes for sorting records.
+pub const SORT_MEMORY_BYTES: usize = 256 << 20;
+/// Maximum default size of a pass in bytes. A pass is sorted again if it is interrupted.
+const PASS_BYTES_MAX: u64 = 64 << 30;
+/// Directory of the current pass within the temporary space.
+const PASS_DIR: &str = "pass";
+/// Number of records between two updates of the progress display.
+const RECORDS_PER_UPDATE: u64 = 1 << 14;
+
+/// A directory for temporary files, which nothing else uses.
+pub struct SortSpace {
+    pub(crate) fs: Arc<dyn Fs>,
+    location: String,
+    pass_bytes: u64,
+}
+
+impl SortSpace {
+    /// Opens `dir` for passes of about `pass_bytes`, by default half its free space and at most 64 GiB.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory or its free space cannot be read.
+    pub fn open(dir: &Path, pass_bytes: Option<u64>) -> anyhow::Result<SortSpace> {
+        let location = dir.display().to_string();
+        let cannot = || format!("cannot sort in {location}: choose another directory with --sort-dir");
+        let fs = OsFs::new(dir).with_context(cannot)?;
+        let free = fs.space().with_context(cannot)?.free_bytes;
+        let pass_bytes = pass_bytes.unwrap_or((free / 2).min(PASS_BYTES_MAX)).max(1);
+        Ok(SortSpace { fs: Arc::new(fs), location, pass_bytes })
+    }
+
+    fn explain(&self, error: impl std::fmt::Display) -> anyhow::Error {
+        let location = &self.location;
+        anyhow::anyhow!("cannot sort in {location} ({error}): change --sort-dir, or lower --sort-bytes")
+    }
+}
+
+/// The point from which an interrupted restore or load resumes. The input is measured in lines, or in the tokens of the
+/// backup. The temporary files are not needed, because the pass is sorted again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LoadPosition {
+    /// Start of the current pass in the input. Everything before it is on all its owners.
+    pub from: u64,
+    /// Exclusive end of that pass, if it ends before the input does.
+    pub to: Option<u64>,
+    /// Token of the destination below which the records of that pass are on all their owners.
+    pub token: u64,
+}
+
+/// The records of one pass, while they are being sorted.
+pub struct SortPass<'a> {
+    space: &'a SortSpace,
+    table: &'a TableDef,
+    partitioner: (Partitioner, PartitionerKey),
+    sorter: RecordSorter<'a>,
+    position: LoadPosition,
+    /// Place in the input of the last record.
+    last: u64,
+    records: u64,
+    bytes: u64,
+    progress: ProgressReporter,
+}
+
+/// The records of one pass, as SSTables in the temporary space.
+pub struct SortedPass {
+    pub files: Vec<SstFile>,
+    pub position: LoadPosition,
+    /// Size of the records in bytes.
+    pub bytes: u64,
+}
+
+impl<'a> SortPass<'a> {
+    /// Removes the files of the previous pass, and begins the one at `position`.
+    pub(crate) fn begin(
+        space: &'a SortSpace,
+        table: &'a TableDef,
+        partitioner: (Partitioner, PartitionerKey),
+        position: LoadPosition,
+    ) -> anyhow::Result<SortPass<'a>> {
+        remove_tree(&*space.fs, PASS_DIR).map_err(|error| space.explain(error))?;
+        let (sorter, progress) =
+            (RecordSorter::new(&*space.fs, PASS_DIR, SORT_MEMORY_BYTES), ProgressReporter::start());
+        Ok(SortPass { space, table, partitioner, sorter, position, last: 0, records: 0, bytes: 0, progress })
+    }
+
+    /// Adds the encoded record at the place `at` of the input, unless an earlier pass had it. Places must not decrease.
+    /// Returns `false` if the record belongs to the next pass. Records with the same place share a pass.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is malformed, or a temporary file cannot be written.
+    pub fn push(&mut self, at: u64, key: &Key, record: &[u8]) -> anyhow::Result<bool> {
+        // A resumed pass may have less space and end earlier. It never grows: only its own records were partly sent.
+        if self.bytes >= self.space.pass_bytes && at != self.last {
+            self.position.to = Some(self.position.to.map_or(at, |to| to.min(at)));
+        }
+        if self.position.to.is_some_and(|to| at >= to) {
+            return Ok(false);
+        }
+        if at < self.position.from {
+            return Ok(true);
+        }
+        let (TableDef { id, keyspace, name, .. }, (partitioner, secret)) = (self.table, self.partitioner);
+        let address = KeyRef::new(*id, partitioner.token(&secret, self.table, key), key);
+        self.sorter.push(address, record).map_err(|error| self.space.explain(error))?;
+        (self.last, self.records) = (at, self.records + 1);
+        self.bytes += (key.as_bytes().len() + record.len()) as u64;
+        if self.records.is_multiple_of(RECORDS_PER_UPDATE) {
+            self.progress.show(&format!("{keyspace}.{name}: sorting, {} keys", self.records), None);
+        }
+        Ok(true)
+    }
+
+    /// Writes the remaining records.
+    pub(crate) fn finish(self) -> anyhow::Result<SortedPass> {
+        let SortPass { space, sorter, position, bytes, .. } = self;
+        let files = sorter.finish().map_err(|error| space.explain(error))?;
+        Ok(SortedPass { files, position, bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_testkit::fs::MemFs;
+    use dunlin_types::record::LwwRecord;
+    use dunlin_types::{ConflictMode, HostId, Micros, Record, RecordValue, TableId};
+
+    #[test]
+    fn resumed_pass_shrinks_to_its_space_and_never_grows() {
+        let table = TableDef::key_value(TableId(1), "ks", "t", ConflictMode::LastWriteWins);
+        let record = Record::Latest(LwwRecord::new(HostId([1; 16]), RecordValue::tombstone(Micros(1))));
+        let (key, record) = (Key::new("k").unwrap(), record.to_bytes());
+        for (pass_bytes, end) in [(1, 3), (u64::MAX, 5)] {
+            let space = SortSpace { fs: Arc::new(MemFs::new()), location: String::new(), pass_bytes };
+            let position = LoadPosition { from: 2, to: Some(5), token: 7 };
+            let partitioner = (Partitioner::Murmur3, PartitionerKey([0; 16]));
+            let mut pass = SortPass::begin(&space, &table, partitioner, position).unwrap();
+            assert_eq!((1..9).find(|at| !pass.push(*at, &key, &record).unwrap()), Some(end));
+            assert_eq!(pass.finish().unwrap().position, LoadPosition { to: Some(end), ..position });
+        }
+    }
+}
