@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// Prints results to standard output and warnings to standard error.
-struct TerminalOutput;
+pub struct TerminalOutput;
 
 impl BackupOutput for TerminalOutput {
     fn line(&self, text: &str) -> anyhow::Result<()> {

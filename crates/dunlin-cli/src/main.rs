@@ -12,6 +12,7 @@ mod backup;
 mod bench;
 mod certs;
 mod copy;
+mod load;
 mod local;
 mod oneshot;
 mod output;
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
         DunlinCommand::Delete(args) => block_on(oneshot::delete(args)),
         DunlinCommand::Scan(args) => block_on(oneshot::scan(args)),
         DunlinCommand::Watch(args) => block_on(watch::run(args)),
+        DunlinCommand::Load(args) => block_on(load::run(args)),
         DunlinCommand::Verify(args) => block_on(verify::run(args)),
         DunlinCommand::Backup(args) => block_on(backup::run(args)),
         #[cfg(feature = "migrate")]
@@ -129,6 +131,8 @@ enum DunlinCommand {
     Scan(oneshot::ScanArgs),
     /// Print a table's rows, and then its changes as they happen, as JSON lines
     Watch(watch::WatchArgs),
+    /// Load a large CSV file into a table, as SSTables; faster than COPY
+    Load(load::LoadArgs),
     /// Check that the cluster holds every key and value of a CSV file
     Verify(verify::VerifyArgs),
     /// Create the cluster's certificate authority (CA) and node certificates

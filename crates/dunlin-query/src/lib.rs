@@ -14,6 +14,7 @@ mod diagnostics;
 pub mod error;
 pub mod execute;
 mod list_editor;
+pub mod load;
 pub mod logins;
 pub mod pacer;
 mod passwords;

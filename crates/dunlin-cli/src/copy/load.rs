@@ -51,7 +51,8 @@ pub async fn load<R: AsyncRead + Unpin>(
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<()> {
     let Source { name, records, bytes, is_interactive } = source;
-    let mapping = mapping(copy, &schema, records, copy_progress).await.with_context(|| name.to_owned())?;
+    let mapping =
+        read_mapping(copy, &schema, records, copy_progress).await.with_context(|| name.to_owned())?;
     let rows = RowBuilder::new(mapping, copy_progress.keeps_rows());
     let mut queues = Vec::new();
     let mut senders = Vec::new();
@@ -74,7 +75,11 @@ pub async fn load<R: AsyncRead + Unpin>(
 }
 
 /// Determines the file's column mapping from its header row or from the COPY statement.
-async fn mapping<R: AsyncRead + Unpin>(
+///
+/// # Errors
+///
+/// Fails if the header cannot be read, or the columns do not match the table.
+pub async fn read_mapping<R: AsyncRead + Unpin>(
     copy: &CopyStatement,
     schema: &TableSchema,
     records: &mut CsvReader<R>,

@@ -7,8 +7,11 @@
 //! loaded; [`progress`] tracks both.
 //!
 //! TO ([`unload`]): pages through the table into a file that appears atomically.
+//!
+//! `dunlin load` reads files in the same way, but [`encoder`] turns their rows into records instead of statements.
 
 pub mod dialect;
+mod encoder;
 mod load;
 pub mod mapping;
 mod progress;
@@ -19,7 +22,8 @@ mod statement;
 mod unload;
 pub mod values;
 
-pub use load::{Source, load};
-pub use progress::{CopyProgress, STALL_TIMEOUT};
+pub use encoder::CsvEncoder;
+pub use load::{Source, load, read_mapping};
+pub use progress::{CopyProgress, STALL_TIMEOUT, start_progress};
 pub use statement::{CopyDirection, CopyStatement, parse};
 pub use unload::unload;

@@ -1,11 +1,14 @@
 //! Progress tracking for COPY: row counts, rejected rows and stalled connections.
 
-use anyhow::Context as _;
+use super::statement::CopyStatement;
+use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -171,4 +174,33 @@ impl CopyProgress {
         }
         Ok(lines)
     }
+}
+
+/// Creates the progress tracker and the rejects file. Creating that file truncates it, so it must not be the
+/// input.
+///
+/// # Errors
+///
+/// Fails if it is, or cannot be written.
+pub fn start_progress(copy: &CopyStatement) -> anyhow::Result<CopyProgress> {
+    if let Some(rejects) = &copy.rejects
+        && (copy.file == copy.rejects || is_input(rejects, copy.file.as_deref()))
+    {
+        bail!(
+            "cannot write rejected rows to {}: it is the input file; choose another file",
+            rejects.display()
+        );
+    }
+    CopyProgress::with_rejects(copy.rejects.as_deref())
+}
+
+/// Returns whether `path` is the regular file that `input` names, or that standard input is redirected from if
+/// `input` is `None`. Compares inodes, so that symbolic and hard links are detected.
+fn is_input(path: &Path, input: Option<&Path>) -> bool {
+    let input = match input {
+        Some(input) => std::fs::metadata(input),
+        None => std::io::stdin().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata()),
+    };
+    let (Ok(file), Ok(input)) = (std::fs::metadata(path), input) else { return false };
+    file.is_file() && (file.dev(), file.ino()) == (input.dev(), input.ino())
 }

@@ -56,13 +56,8 @@ impl ParsedRecord {
     ///
     /// Fails with the reason if the record has the wrong number of cells, or one is invalid for its column.
     pub fn new(mapping: &Mapping, cells: &CsvCells) -> anyhow::Result<ParsedRecord> {
-        if cells.len() != mapping.fields.len() {
-            bail!("the row has {} columns, not {}", cells.len(), mapping.fields.len());
-        }
-        let (partition, clustering) = mapping.key.split_at(mapping.schema.partition_key().len());
-        let has_statics = !mapping.statics.columns.is_empty();
-        let has_row = !has_statics
-            || clustering.iter().chain(&mapping.regulars.columns).any(|(index, _)| !cells.is_null(*index));
+        let (has_row, has_statics) = (has_row(mapping, cells)?, !mapping.statics.columns.is_empty());
+        let partition = &mapping.key[..mapping.schema.partition_key().len()];
         let statics = || RecordValues::new(mapping, cells, partition, &mapping.statics, None);
         let row = || RecordValues::new(mapping, cells, &mapping.key, &mapping.regulars, mapping.context);
         Ok(ParsedRecord {
@@ -84,17 +79,8 @@ impl RecordValues {
             let cell = |index| (!cells.is_null(index)).then(|| cells.text(index)).transpose();
             columns.iter().map(|(index, column)| literal(column, cell(*index)?.as_deref())).collect()
         };
-        let text = |index: Option<usize>| index.map_or(Ok("".into()), |index| cells.text(index));
-        let has_value = |ttl: usize| {
-            let name = mapping.fields[ttl].column();
-            group.columns.iter().any(|(index, column)| *column.name == *name && !cells.is_null(*index))
-        };
-        let ttl = match &*text(group.ttl)? {
-            // A value without a TTL must not get the table's default. A null says nothing about the row's TTL.
-            "" => group.ttl.is_some_and(has_value).then_some(0),
-            ttl => Some(ttl.parse().map_err(|_| anyhow!("the TTL {ttl:?} is not a number of seconds"))?),
-        };
-        let context = text(context)?.into_owned();
+        let ttl = time_to_live(mapping, cells, group)?;
+        let context = context.map_or(Ok("".into()), |index| cells.text(index))?.into_owned();
         let parsed = RecordValues { key: literals(key)?, values: literals(&group.columns)?, ttl, context };
         let bytes = parsed.bytes();
         ensure!(
@@ -123,21 +109,66 @@ impl RecordValues {
     }
 }
 
+/// Returns whether a record has a row, and not only the static values of its partition.
+///
+/// # Errors
+///
+/// Fails if it has the wrong number of cells.
+pub fn has_row(mapping: &Mapping, cells: &CsvCells) -> anyhow::Result<bool> {
+    if cells.len() != mapping.fields.len() {
+        bail!("the row has {} columns, not {}", cells.len(), mapping.fields.len());
+    }
+    let clustering = &mapping.key[mapping.schema.partition_key().len()..];
+    let mut of_row = clustering.iter().chain(&mapping.regulars.columns);
+    Ok(mapping.statics.columns.is_empty() || of_row.any(|(index, _)| !cells.is_null(*index)))
+}
+
+/// Returns the TTL of a group of columns in seconds, or `None` for the table's default.
+///
+/// # Errors
+///
+/// Fails if its cell is not a number.
+pub fn time_to_live(
+    mapping: &Mapping,
+    cells: &CsvCells,
+    group: &MappedColumns,
+) -> anyhow::Result<Option<u32>> {
+    let Some(ttl) = group.ttl else { return Ok(None) };
+    let name = mapping.fields[ttl].column();
+    let has_value =
+        group.columns.iter().any(|(index, column)| *column.name == *name && !cells.is_null(*index));
+    match &*cells.text(ttl)? {
+        // A value without a TTL must not get the table's default. A null says nothing about the row's TTL.
+        "" => Ok(has_value.then_some(0)),
+        ttl => ttl.parse().map(Some).map_err(|_| anyhow!("the TTL {ttl:?} is not a number of seconds")),
+    }
+}
+
+/// Returns the text of a cell unless it stands for null, as `None` does.
+///
+/// # Errors
+///
+/// Fails if it does so in a key column.
+pub fn non_null<'c>(column: &ColumnSchema, cell: Option<&'c str>) -> anyhow::Result<Option<&'c str>> {
+    // Some programs quote every cell, including missing numbers.
+    let is_text = matches!(column.ty, ColumnType::Text | ColumnType::Ascii);
+    let cell = cell.filter(|text| is_text || !text.is_empty());
+    ensure!(cell.is_some() || !column.kind.is_key(), "{}: a key must not be empty", column.name);
+    Ok(cell)
+}
+
 /// Parses a cell, which is `None` for null. Different spellings of one value give the same literal.
 ///
 /// # Errors
 ///
 /// Fails if the cell is invalid for the column's type, or is null in a key column.
 pub fn literal(column: &ColumnSchema, cell: Option<&str>) -> anyhow::Result<CellLiteral> {
-    // Some programs quote every cell, including missing numbers.
-    let is_text = matches!(column.ty, ColumnType::Text | ColumnType::Ascii);
     let ty = &column.ty;
-    let parsed = match cell.filter(|text| is_text || !text.is_empty()) {
+    let parsed = match non_null(column, cell)? {
         Some(text) if brackets(ty).is_some() => {
             parse_cell(ty, text).map(|value| CellLiteral::Nested(value_text(ty, &value), value.len()))
         }
         Some(text) => value_literal_from_text(ty, text).map(CellLiteral::Scalar),
-        None if column.kind.is_key() => bail!("{}: a key must not be empty", column.name),
         None => Ok(CellLiteral::Scalar(Literal::Null)),
     };
     parsed.map_err(|error| anyhow!("{}: {error}", column.name))

@@ -14,8 +14,6 @@ use dunlin_terminal::{ProgressReporter, StdoutError, errln, explain, outln_or_st
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 use std::io::{IsTerminal, Read as _};
-use std::os::fd::AsFd as _;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -46,7 +44,7 @@ impl ShellState {
                 return Ok(ctx.report_error(&ShellError { position, ..ShellError::new(error.message) }));
             }
         };
-        let copy_progress = match start_progress(&copy) {
+        let copy_progress = match copy::start_progress(&copy) {
             Ok(copy_progress) => copy_progress,
             Err(error) => return Ok(ctx.fail(explain(&error))),
         };
@@ -63,33 +61,6 @@ impl ShellState {
         };
         report(ctx, &copy, &copy_progress, started.elapsed(), end)
     }
-}
-
-/// Creates the progress tracker and the rejects file. Creating that file truncates it, so it must not be the
-/// input.
-fn start_progress(copy: &CopyStatement) -> anyhow::Result<CopyProgress> {
-    if let Some(rejects) = &copy.rejects
-        && (copy.file == copy.rejects || is_input(rejects, copy.file.as_deref()))
-    {
-        bail!(
-            "cannot write rejected rows to {}: it is the input file; choose another file",
-            rejects.display()
-        );
-    }
-    CopyProgress::with_rejects(copy.rejects.as_deref())
-}
-
-/// Returns whether `path` is the regular file that `input` names, or that standard input is redirected from if
-/// `input` is `None`. Compares inodes, so that symbolic and hard links are detected.
-fn is_input(path: &Path, input: Option<&Path>) -> bool {
-    let input = match input {
-        Some(input) => std::fs::metadata(input),
-        None => {
-            std::io::stdin().as_fd().try_clone_to_owned().and_then(|fd| std::fs::File::from(fd).metadata())
-        }
-    };
-    let (Ok(file), Ok(input)) = (std::fs::metadata(path), input) else { return false };
-    file.is_file() && (file.dev(), file.ino()) == (input.dev(), input.ino())
 }
 
 async fn run(

@@ -18,6 +18,7 @@ fn every_subcommand_has_help() {
         "delete",
         "scan",
         "watch",
+        "load",
         "verify",
         "certs",
         "bench",

@@ -122,6 +122,7 @@ fn every_subcommand_handles_unwritable_output() {
             "delete" => vec![at(&["delete", "alice"], 0)],
             "scan" => vec![at(&["scan"], 0), at(&["scan", "--format", "json"], 0)],
             "watch" => vec![at(&["watch", "kv", "--until-caught-up"], 0)],
+            "load" => vec![Invocation::new(&["load", rows, "--table", "kv", "--host", "127.0.0.1:1"], 1)],
             "verify" => vec![at(&["verify", rows], 1)],
             "certs init" => vec![Invocation::generated(|| owned(&["certs", "init", "--dir", &new()]), 0)],
             "certs issue" => vec![Invocation::generated(

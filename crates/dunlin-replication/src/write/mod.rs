@@ -41,6 +41,8 @@ pub mod update_queue;
 pub(crate) mod version;
 pub mod write_call;
 
+pub use version::LoadVersioner;
+
 // `idempotency_cache` imports these names from here, so that `tests/interleavings.rs` can substitute model-
 // checked versions.
 use parking_lot::{Mutex, MutexGuard};

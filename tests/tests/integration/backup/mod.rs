@@ -2,6 +2,7 @@
 //! another one.
 
 mod collections;
+mod load;
 mod object_storage;
 mod partitions;
 

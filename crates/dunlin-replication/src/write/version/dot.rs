@@ -50,6 +50,8 @@ pub(crate) enum Author<'a> {
     },
     /// The proposer of a conditional write, which has read all earlier ones of this scope.
     Paxos { scope: &'a PaxosScope, counter: u64 },
+    /// A bulk load, whose counter is the line of its file. A line replaces the earlier ones of its key.
+    Load { dot: Dot },
 }
 
 /// Local replica state for a token. Queried under the token's mutex, because the ring layouts may have changed
@@ -187,6 +189,7 @@ impl Versioner<'_> {
                     priors.iter().map(|prior| prior.set.seen().counter(actor)).max().unwrap_or_default();
                 (Dot { actor, counter: counter.max(seen.saturating_add(1)) }, now)
             }
+            Author::Load { dot } => (dot, now),
         }
     }
 
@@ -322,7 +325,7 @@ impl Versioner<'_> {
                 SiblingSet::detached(&supersedes, dot, value)
             }
             Author::NonReplica | Author::Batch { .. } => SiblingSet::detached(&supersedes, dot, value),
-            Author::Paxos { .. } => {
+            Author::Paxos { .. } | Author::Load { .. } => {
                 let mut set = prior.set.into_owned();
                 set.write(&supersedes, dot.actor, dot.counter, value);
                 set

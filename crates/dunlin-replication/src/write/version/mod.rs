@@ -4,9 +4,11 @@
 //! [vector clock](dunlin_types::version).
 
 mod dot;
+mod load;
 mod timestamp;
 
 pub(crate) use dot::{Author, LocalRangeState, PriorRow};
+pub use load::LoadVersioner;
 
 use super::large_siblings::LargeSiblingSets;
 use crate::core::{FoldedRows, ReplicationCore};

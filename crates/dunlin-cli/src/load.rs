@@ -1,0 +1,232 @@
+//! `dunlin load`: turns a CSV file into records, sorts them, and has their owners ingest them as SSTables.
+
+use crate::atomic_file::AtomicFile;
+use crate::backup::TerminalOutput;
+use crate::copy::records::{CsvReader, CsvRecord};
+use crate::copy::{self, CopyProgress, CopyStatement, CsvEncoder};
+use crate::sort_directory::{SortArgs, SortDirectory};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use clap::Args;
+use dunlin_admin::LoadParams;
+use dunlin_backup::{AdminOptions, BulkLoader, LoadPosition};
+use dunlin_client::{ColumnSchema, TableName, TableSchema};
+use dunlin_terminal::{errln, outln, printable};
+use dunlin_types::schema::ColumnDef;
+use dunlin_types::{Micros, TableDef};
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use tokio::fs::File;
+
+/// Maximum number of lines that are encoded together.
+const CHUNK_LINES: usize = 8192;
+/// Size in bytes at which such a chunk ends.
+const CHUNK_BYTES: u64 = 16 << 20;
+
+#[derive(Args, Debug)]
+#[command(after_help = "Example: dunlin load orders.csv --table shop.orders --header\n\
+    To resume an interrupted load, run the same command again.")]
+pub struct LoadArgs {
+    /// The CSV file, in the format of COPY FROM
+    file: PathBuf,
+    /// The table, which must exist
+    #[arg(long, value_name = "KEYSPACE.TABLE")]
+    table: String,
+    /// The file's columns, such as "id, name, TTL(name)" [default: the header, or all in the order of SELECT *]
+    #[arg(long, value_name = "LIST")]
+    columns: Option<String>,
+    /// The first line names the columns
+    #[arg(long)]
+    header: bool,
+    /// Options of COPY FROM, such as "delimiter = ';' AND rejects = 'bad.csv'"
+    #[arg(long, value_name = "OPTIONS")]
+    with: Option<String>,
+    /// Allow loading into a table that already holds rows, and do not check whether it has purged deletions since the
+    /// load began
+    #[arg(long)]
+    merge: bool,
+    /// File that records the progress until the load is complete [default: the CSV file's name with .load appended]
+    #[arg(long, value_name = "FILE")]
+    checkpoint: Option<PathBuf>,
+    #[command(flatten)]
+    sort: SortArgs,
+    #[command(flatten)]
+    node: AdminOptions,
+}
+
+impl LoadArgs {
+    /// Returns the COPY statement that reads the file in the same way.
+    fn statement(&self) -> anyhow::Result<CopyStatement> {
+        let columns = self.columns.as_ref().map(|list| format!("({list})")).unwrap_or_default();
+        let options = self.with.as_ref().map(|options| format!("WITH {options}")).unwrap_or_default();
+        let parsed = copy::parse(&format!("COPY {} {columns} FROM STDIN {options}", self.table));
+        let parsed =
+            parsed.map_err(|error| anyhow!("invalid --table, --columns or --with: {}", error.message))?;
+        Ok(CopyStatement { file: Some(self.file.clone()), header: parsed.header || self.header, ..parsed })
+    }
+}
+
+/// The progress of a load, as stored in its checkpoint file.
+#[derive(Serialize, Deserialize)]
+struct LoadCheckpoint {
+    /// The table, as `KEYSPACE.TABLE`.
+    target: String,
+    /// Id of the table. If that is truncated or re-created, the load starts again.
+    table: String,
+    /// Everything else that determines the records. Invariant V1: with other input, one dot would get two values.
+    input: String,
+    /// Write time of all rows, in microseconds since the Unix epoch.
+    time_us: u64,
+    position: LoadPosition,
+}
+
+impl LoadCheckpoint {
+    /// Returns the checkpoint at `path` if it belongs to the table, and otherwise that of a new load.
+    fn open(
+        path: &Path,
+        loader: &BulkLoader<'_>,
+        input: String,
+        merge: bool,
+    ) -> anyhow::Result<LoadCheckpoint> {
+        let (name, table) = (path.display(), loader.table.id.to_string());
+        let saved: Option<LoadCheckpoint> =
+            match std::fs::read(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                read => {
+                    let bytes = read.with_context(|| format!("cannot read {name}"))?;
+                    let parsed = serde_json::from_slice(&bytes);
+                    Some(parsed.with_context(|| {
+                        format!("{name} is not the checkpoint of a load: use --checkpoint")
+                    })?)
+                }
+            };
+        let target = format!("{}.{}", loader.table.keyspace, loader.table.name);
+        // Without its checkpoint, that load could only be repeated at a later time, over what clients wrote since.
+        if let Some(other) = saved.as_ref().map(|saved| &saved.target).filter(|other| **other != target) {
+            bail!("{name} belongs to an unfinished load into {other}: delete it, or use --checkpoint");
+        }
+        if let Some(saved) = saved.filter(|saved| saved.table == table) {
+            ensure!(
+                saved.input == input,
+                "the file, its options or the table's columns have changed since the load was interrupted: delete \
+                 {name}, and load the file again with --merge"
+            );
+            errln!("resuming the load in {name}");
+            return Ok(saved);
+        }
+        ensure!(
+            merge || !loader.holds_rows,
+            "{target} already holds rows, so nothing was loaded: use --merge, or COPY in `dunlin shell`"
+        );
+        Ok(LoadCheckpoint { target, table, input, time_us: loader.time.0, position: LoadPosition::default() })
+    }
+
+    fn save(&mut self, path: &Path, position: LoadPosition) -> anyhow::Result<()> {
+        self.position = position;
+        let write = || -> io::Result<()> {
+            let mut file = AtomicFile::create(path.to_owned())?;
+            file.write_all(&serde_json::to_vec(&*self)?)?;
+            file.commit()
+        };
+        write()
+            .with_context(|| format!("cannot save {}: choose another file with --checkpoint", path.display()))
+    }
+}
+
+/// Runs `dunlin load`. The exit status is 1 if a line was rejected.
+///
+/// # Errors
+///
+/// Fails if the file does not fit the table, a file cannot be read or written, or the cluster keeps rejecting rows.
+pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
+    let (statement, name) = (args.statement()?, args.file.display().to_string());
+    let cannot_read = || format!("cannot read {name}");
+    let is_regular = std::fs::metadata(&args.file).with_context(cannot_read)?.is_file();
+    ensure!(
+        is_regular,
+        "{name} is not a regular file, so its load could not resume: use COPY in `dunlin shell`"
+    );
+    let file = File::open(&args.file).await.with_context(cannot_read)?;
+    let metadata = file.metadata().await.with_context(cannot_read)?;
+    // All files of a pass are open at the same time.
+    dunlin_server::process::raise_descriptors();
+    let directory = SortDirectory::create(&args.sort)?;
+    let table =
+        format!("{}.{}", statement.table.keyspace.as_deref().unwrap_or("dunlin"), statement.table.table);
+    let loader = BulkLoader::new(&args.node, &table, &directory.space, &TerminalOutput).await?;
+
+    let (mut lines, rejects) = (CsvReader::new(file, statement.dialect), copy::start_progress(&statement)?);
+    let mapping = copy::read_mapping(&statement, &schema_of(&loader.table), &mut lines, &rejects).await;
+    let mapping = mapping.with_context(|| name.clone())?;
+    let of_file =
+        (metadata.len(), metadata.modified()?, statement.dialect, statement.header, &mapping.fields);
+    let input = format!("{of_file:?} {:?} {}", loader.table.columns(), loader.table.default_time_to_live_s);
+    let path = args.checkpoint.clone().unwrap_or_else(|| args.file.with_added_extension("load"));
+    let mut checkpoint = LoadCheckpoint::open(&path, &loader, input, args.merge)?;
+    let encoder = CsvEncoder::new(mapping, &loader.keyspace, &loader.table, Micros(checkpoint.time_us))?;
+    let started_us = (!args.merge).then_some(checkpoint.time_us);
+    let request = LoadParams { table: table.clone(), of: None, into: checkpoint.table.clone(), started_us };
+
+    let start = checkpoint.position;
+    let mut save = |position: LoadPosition| checkpoint.save(&path, position);
+    save(start)?;
+    let sent = send_lines(&loader, &request, (&mut lines, &encoder, &rejects), start, &mut save).await;
+    sent.with_context(|| format!("the load of {name} is incomplete: run the same command to resume it"))?;
+    for line in rejects.report_rejects()? {
+        errln!("{}", printable(&line));
+    }
+    std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
+    let (keys, rejected) = (loader.keys_sent(), rejects.rejected());
+    let summary = format!("{table}: {keys} key{}", if keys == 1 { "" } else { "s" });
+    if rejected == 0 {
+        outln!("{summary}")?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    outln!("{summary}, {rejected} rejected")?;
+    Ok(ExitCode::FAILURE)
+}
+
+/// Sorts and sends the lines from `start`. Earlier lines are encoded too, so that all rejected ones are reported.
+async fn send_lines(
+    loader: &BulkLoader<'_>,
+    request: &LoadParams,
+    (lines, encoder, rejects): (&mut CsvReader<File>, &CsvEncoder, &CopyProgress),
+    start: LoadPosition,
+    save: &mut dyn FnMut(LoadPosition) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut pass = loader.begin_pass(start)?;
+    loop {
+        let (mut chunk, end) = (Vec::new(), lines.position() + CHUNK_BYTES);
+        while chunk.len() < CHUNK_LINES
+            && lines.position() < end
+            && let Some(line) = lines.next().await?
+        {
+            chunk.push(line);
+        }
+        if chunk.is_empty() {
+            return loader.send(pass, request, save).await.map(drop);
+        }
+        for (CsvRecord { line, raw, .. }, encoded) in chunk.iter().zip(encoder.encode_all(&chunk)) {
+            if let Err(reason) = &encoded {
+                rejects.reject(*line, &reason.to_string(), raw)?;
+            }
+            for (key, record) in encoded.iter().flatten().flatten() {
+                while !pass.push(*line, key, record)? {
+                    let next = loader.send(pass, request, save).await?;
+                    pass = loader.begin_pass(next.expect("a pass that rejects a record has an end"))?;
+                }
+            }
+        }
+    }
+}
+
+fn schema_of(table: &TableDef) -> TableSchema {
+    let column =
+        |def: &ColumnDef| ColumnSchema { name: def.name.as_str().into(), ty: def.ty.clone(), kind: def.kind };
+    TableSchema {
+        name: TableName { keyspace: Some(table.keyspace.clone()), table: table.name.clone() },
+        columns: table.columns().iter().map(column).collect(),
+        conflicts: table.conflicts,
+    }
+}

@@ -1,0 +1,66 @@
+//! `dunlin load`, which takes the path of a restore.
+
+use super::{rows, run};
+use dunlin_tests::binaries::binaries;
+use dunlin_tests::cluster::{LocalCluster, RawTextConnection};
+use std::process::Command;
+
+const COLUMNS: &str = "p, c, s, v, m, TTL(v)";
+/// Has a repeated static list, nulls, a TTL, a repeated key, an invalid line, and a partition without rows.
+const LINES: &str = "1,1,\"[1, 2]\",a,\"{'x': 1}\",\n1,2,\"[1, 2]\",b,,3600\n2,1,,z,,\n2,1,,last,,\n\
+                     x,1,,,,\n3,,[7],,,\n";
+
+/// Runs `dunlin`, and returns its exit status with its standard output and standard error.
+fn dunlin(args: &[&str]) -> (Option<i32>, String) {
+    let output = Command::new(&binaries().dunlin).args(args).output().expect("dunlin runs");
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn load_gives_the_rows_of_copy_and_resumes_without_undoing_later_writes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = LocalCluster::start(&dir.path().join("cluster"), 3);
+    let (client, admin) = (cluster.client(1).to_string(), format!("127.0.0.1:{}", cluster.admin_port(1)));
+    let mut connection = RawTextConnection::open(cluster.client(2)).expect("node 2 accepts");
+    run(&mut connection, "CONSISTENCY ALL");
+    for mode in ["siblings", "last_write_wins"] {
+        let path = dir.path().join(format!("{mode}.csv"));
+        std::fs::write(&path, LINES).expect("a file");
+        let file = path.to_str().expect("UTF-8");
+        let [copied, loaded] = ["copied", "loaded"].map(|table| format!("dunlin.{table}_{mode}"));
+        for table in [&copied, &loaded] {
+            let columns = "p int, c int, s list<int> static, v text, m map<text, int>, PRIMARY KEY (p, c)";
+            run(&mut connection, &format!("CREATE TABLE {table} ({columns}) WITH conflicts = '{mode}'"));
+        }
+        dunlin(&["shell", &client, "-e", &format!("COPY {copied} ({COLUMNS}) FROM '{file}'")]);
+        let load = |more: &[&str]| {
+            let common = ["load", file, "--table", &loaded, "--columns", COLUMNS, "--host", &admin];
+            dunlin(&[&common[..], more].concat())
+        };
+
+        // This fails after the last batch, and so leaves its checkpoint.
+        let (status, output) = load(&["--with", "rejects = '/dev/full'"]);
+        assert!(status == Some(1) && output.contains("cannot write /dev/full"), "{output}");
+        let expected = rows(&mut connection, &copied);
+        assert_eq!(expected.lines().count(), 4, "{expected}");
+        assert_eq!(rows(&mut connection, &loaded), expected);
+
+        for table in [&copied, &loaded] {
+            run(&mut connection, &format!("DELETE FROM {table} WHERE p = 1 AND c = 1"));
+            run(&mut connection, &format!("UPDATE {table} SET v = 'new' WHERE p = 1 AND c = 2"));
+        }
+        let (_, output) = load(&["--with", "delimiter = ';'"]);
+        assert!(output.contains("have changed since the load was interrupted"), "{output}");
+        let (_, output) = dunlin(&["load", file, "--table", &copied, "--columns", COLUMNS, "--host", &admin]);
+        assert!(output.contains(&format!("an unfinished load into {loaded}")), "{output}");
+        // One pass for each line.
+        let (status, output) = load(&["--sort-bytes", "1"]);
+        assert!(
+            status == Some(1) && output.contains("line 5: p") && output.contains("1 rejected"),
+            "{output}"
+        );
+        assert_eq!(rows(&mut connection, &loaded), rows(&mut connection, &copied));
+        let (_, output) = load(&[]);
+        assert!(output.contains("already holds rows"), "{output}");
+    }
+}
