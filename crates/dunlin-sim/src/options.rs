@@ -124,6 +124,9 @@ pub struct SimOptions {
     pub extreme_changes: bool,
     /// Whether a run without those ends with a `TRUNCATE`, its undo and topology changes, during which no QUORUM request may fail.
     pub checks_availability: bool,
+    /// Whether a run without either, unless it is short, ends with the load and move of a table. Requests for blocks
+    /// then fail at random throughout the run.
+    pub moves_data: bool,
     /// Whether most reads need the disk: memtables are flushed often, and the block cache holds nearly nothing.
     pub cold_data: bool,
     /// Whether buggify points, the hooks in production code that force rare paths, are enabled.
@@ -235,6 +238,7 @@ impl SimOptions {
             sloppy: gc_grace_s == LONG_GC_GRACE_S && rng.chance(0.25),
             extreme_changes: planted.is_none() && SeededRng::new(seed, RandomPurpose::Topology).chance(0.15),
             checks_availability: planted.is_none() && seed % 6 == 5,
+            moves_data: planted.is_none(),
             cold_data: planted.is_none() && SeededRng::new(seed, RandomPurpose::ColdData).chance(0.25),
             buggify: rng.chance(0.7),
             seed_lists: rng.pick(&SEED_LISTS),
@@ -305,6 +309,7 @@ impl SimOptions {
             clients: 0,
             faults: 0,
             wants_rows: false,
+            moves_data: false,
             cold_data: false,
             buggify: false,
             gc_grace_s: LONG_GC_GRACE_S,

@@ -101,7 +101,7 @@ fn key_in_fullest_vnode<'a>(
 }
 
 /// Returns the record as if an additional write, numbered `change`, had reached only this replica.
-fn changed(record: &Record, change: u64) -> Record {
+pub(crate) fn changed(record: &Record, change: u64) -> Record {
     let host = HostId::from_words(1, 1);
     let data = Some(Row::encode_write([(MARKER, Some("".into()))].into_iter()));
     let mut record = record.clone();

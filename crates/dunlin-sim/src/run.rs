@@ -11,7 +11,7 @@ use crate::oracle::{ElementAssumptions, check_elements, check_watchers};
 use crate::random::RandomPurpose;
 use crate::repair_cost;
 use crate::table_options::{SimCollections, TablePreset};
-use crate::workload::{COLLECTIONS_TABLE, KEYSPACE, SimClient, TABLE, Workload, unpadded};
+use crate::workload::{ALTERED_TABLE, COLLECTIONS_TABLE, KEYSPACE, SimClient, TABLE, Workload, unpadded};
 use dunlin_check::oracle::{
     CheckAssumptions, CheckCounts, FinalValues, KeyId, Rule, Violation, check, check_around,
 };
@@ -334,6 +334,7 @@ impl Scenario {
         cluster.schedule_faults(faults);
         world.sleep(cluster.options.duration).await;
         cluster.heal();
+        cluster.inspect_labels();
         if cluster.options.conditions.is_some_and(|table| table.topology_change.is_some()) {
             cluster.complete_a_topology_change().await;
         }
@@ -365,6 +366,8 @@ impl Scenario {
         } else if cluster.options.checks_availability && !faults.iter().any(|one| one.fault.skews_clocks()) {
             operator().truncate_and_undo().await?;
             operator().check_availability().await?;
+        } else if cluster.options.moves_data && !cluster.options.is_short() {
+            operator().move_data().await?;
         }
         cluster.stop_all().await
     }
@@ -387,6 +390,7 @@ impl Scenario {
         }
         if options.table.alters {
             self.start_client("column changes", extra().alter_columns());
+            self.compact_in_turn(ALTERED_TABLE);
         }
         if options.table.reinserts {
             self.cluster.world.spawn_client("reinserts", extra().reinsert_rows());
@@ -396,8 +400,7 @@ impl Scenario {
                 self.start_client("conditions", extra().send_conditional_statements(table));
             }
             for name in table.names().filter(|_| options.purge_margin_s == 1) {
-                let compactions = self.cluster.clone().compact_in_turn((KEYSPACE, name));
-                self.cluster.world.spawn_on_driver("compactions", compactions);
+                self.compact_in_turn(name);
             }
         }
         if let Some(table) = options.collections {
@@ -405,8 +408,7 @@ impl Scenario {
                 self.start_client("elements", extra().change_elements(table));
             }
             if table.folds {
-                let compactions = self.cluster.clone().compact_in_turn((KEYSPACE, COLLECTIONS_TABLE));
-                self.cluster.world.spawn_on_driver("compactions", compactions);
+                self.compact_in_turn(COLLECTIONS_TABLE);
             }
         }
         if let Some(indexes) = options.indexes {
@@ -416,10 +418,13 @@ impl Scenario {
             self.start_client("watcher", extra().watch_table(table));
         }
         if options.focus.is_some() && options.purges_tombstones() {
-            self.cluster
-                .world
-                .spawn_on_driver("compactions", self.cluster.clone().compact_in_turn((KEYSPACE, TABLE)));
+            self.compact_in_turn(TABLE);
         }
+    }
+
+    fn compact_in_turn(&self, table: &'static str) {
+        let compactions = self.cluster.clone().compact_in_turn((KEYSPACE, table));
+        self.cluster.world.spawn_on_driver("compactions", compactions);
     }
 
     /// Spawns a client, and keeps the violations that it returns.

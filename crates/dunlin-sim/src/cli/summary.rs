@@ -8,6 +8,16 @@ use dunlin_types::time::Nanos;
 use std::collections::BTreeMap;
 use std::fmt;
 
+/// Events for which the runs are counted too, because a few runs could account for any total.
+const COUNTED_BY_RUN: [&str; 6] = [
+    "label_adopted",
+    "records_ingested",
+    "relay_failed",
+    "stream_file_ingested",
+    "stream_relayed",
+    "stream_resumed",
+];
+
 /// Totals accumulated over several runs.
 #[derive(Default)]
 pub struct Summary {
@@ -19,6 +29,8 @@ pub struct Summary {
     reads: [u64; 2],
     reads_checked: u64,
     coverage: BTreeMap<&'static str, u64>,
+    /// Number of runs with each event of [`COUNTED_BY_RUN`].
+    runs_with: [u64; COUNTED_BY_RUN.len()],
     branches: BTreeMap<&'static str, u64>,
     preemptions: BTreeMap<&'static str, PreemptionCounts>,
     /// Seeds whose runs had violations, in ascending order.
@@ -38,6 +50,9 @@ impl Summary {
         for (sums, counts) in [(&mut self.coverage, &report.coverage), (&mut self.branches, &report.branches)]
         {
             counts.iter().for_each(|(what, times)| *sums.entry(what).or_default() += times);
+        }
+        for (runs, event) in self.runs_with.iter_mut().zip(COUNTED_BY_RUN) {
+            *runs += u64::from(report.coverage.contains_key(event));
         }
         for (point, counts) in &report.preemptions {
             let sums = self.preemptions.entry(point).or_default();
@@ -88,6 +103,7 @@ impl fmt::Display for Summary {
         for (point, PreemptionCounts { reached, suspended, interleaved }) in &self.preemptions {
             writeln!(f, "{reached:>10} {suspended:>10} {interleaved:>10} {point}")?;
         }
+        writeln!(f, "runs with:{}", list(COUNTED_BY_RUN.into_iter().zip(self.runs_with)))?;
         let is_code = |what: &str| what.starts_with(|first: char| first.is_ascii_uppercase());
         writeln!(f, "errors:{}", list(self.of(is_code)))?;
         writeln!(f, "watchers:{}", list(self.of(|what| what.starts_with("watch"))))?;

@@ -8,9 +8,9 @@ use dunlin_check::oracle::{Rule, Violation};
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_ring::StagedChange;
 use dunlin_types::record::raw::RecordView;
-use dunlin_types::record::trim::trim_expired;
+use dunlin_types::record::trim::{trim_dropped, trim_expired};
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
-use dunlin_types::{HostId as NodeId, Key, KeyRef, Micros, Record, RecordValue, TableId};
+use dunlin_types::{HostId as NodeId, Key, KeyRef, Micros, Record, RecordValue, TableDef, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -107,6 +107,7 @@ impl SimCluster {
     /// Returns a violation if a node lost track of a hint, has a stale Merkle tree, leaks a task, or still counts
     /// work in progress.
     pub async fn stop_all(self: &Arc<Self>) -> Result<(), Violation> {
+        self.inspect_labels();
         for number in self.active_machines() {
             let Some(running) = self.running(number) else { continue };
             account_for_hints(&running)?;
@@ -314,6 +315,7 @@ async fn equal_records(
                     return not_converged(Rule::NotHealed, format!("{name} cannot read {key:?}: {error}"));
                 }
             };
+            let record = record.map(|record| without_dropped(record, def));
             let bytes = record.as_ref().map(Record::to_bytes).unwrap_or_default();
             // Replicas trim expired cells and siblings at different times.
             let trimmed = trim_expired(&bytes, Micros(purge_before));
@@ -340,6 +342,12 @@ async fn equal_records(
         records.insert(key.clone(), first.and_then(|(_, record, _)| record));
     }
     Ok(records)
+}
+
+/// Returns a record without the data of dropped columns, which replicas remove at different times.
+fn without_dropped(record: Record, def: &TableDef) -> Record {
+    let trimmed = trim_dropped(&record.to_bytes(), &def.columns.dropped());
+    trimmed.and_then(|bytes| Record::decode(&bytes).ok()).unwrap_or(record)
 }
 
 /// Returns the time, in microseconds, before which replicas may have purged tombstones and expired values.

@@ -9,6 +9,7 @@ mod duplicate_node;
 mod inject;
 mod inspect;
 mod machine;
+mod moved;
 mod outage;
 mod paxos_state;
 mod request_faults;
@@ -21,7 +22,7 @@ mod stored_indexes;
 mod topology;
 
 pub use convergence::{ConvergedRecords, NotConverged};
-pub(crate) use outage::Outage;
+pub(crate) use outage::{OUTAGES, Outage};
 pub(crate) use rollback::SERVED_ROLLED_BACK;
 pub use site::Site;
 

@@ -17,7 +17,18 @@ pub(crate) enum Outage {
     Isolation,
 }
 
+/// All ways in which a node goes down.
+pub(crate) const OUTAGES: [Outage; 4] = [Outage::Kill, Outage::PowerLoss, Outage::Pause, Outage::Isolation];
+
 impl SimCluster {
+    /// Takes a machine's node down for a while, if it is running.
+    pub(crate) async fn interrupt(self: &Arc<Self>, machine: u32, outage: Outage, lasts: Nanos) {
+        if self.begin_outage(machine, outage).is_some() {
+            self.world.sleep(lasts).await;
+            self.end_outage(machine, outage);
+        }
+    }
+
     /// Takes a machine's node down, and returns its host id; `None` if it was not running.
     pub(crate) fn begin_outage(&self, machine: u32, outage: Outage) -> Option<HostId> {
         let (id, host) = (self.running(machine)?.node.host(), self.host(machine));

@@ -4,6 +4,7 @@
 use super::SimCluster;
 use bytes::Bytes;
 use dunlin_replication::message::hints::HintsPurpose;
+use dunlin_replication::message::stream::StreamResponse;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_types::time::{MILLISECOND, Nanos};
 
@@ -33,7 +34,7 @@ impl SimCluster {
             }
             ReplicaRequest::Watch(_) => ["watch request delayed", "watch request rejected"],
             ReplicaRequest::IndexStep(_) => ["index request delayed", "index request rejected"],
-            ReplicaRequest::Merge(_) if paxos.is_none() => {
+            ReplicaRequest::Merge(_) | ReplicaRequest::Relay(_) if paxos.is_none() => {
                 ["replica write delayed", "replica write rejected"]
             }
             _ => return None,
@@ -46,11 +47,38 @@ impl SimCluster {
         self.world.trace_event(rejected, &[]);
         Some(rejection())
     }
+
+    /// Sometimes replaces a page of blocks by a rejection, or flips one of its bits. The receiver then ingests what it
+    /// has and pauses, so that even a small table arrives in several files, between which a node can fail.
+    pub(super) fn disturb_blocks(&self, machine: u32, response: Bytes) -> Bytes {
+        let Ok(ReplicaResponse::Stream(mut reply)) = ReplicaResponse::decode(&response) else {
+            return response;
+        };
+        let StreamResponse::Blocks(page) = &mut *reply else { return response };
+        let below = |bound: usize| self.world.random(self.host(machine)) as usize % bound;
+        match below(24) {
+            0 | 1 => {
+                self.world.trace_event("page of blocks rejected", &[]);
+                rejection()
+            }
+            2 if !page.blocks.is_empty() => {
+                self.world.trace_event("page of blocks corrupted", &[]);
+                let mut blocks = page.blocks.to_vec();
+                blocks[below(page.blocks.len())] ^= 1 << below(8);
+                page.blocks = blocks.into();
+                ReplicaResponse::Stream(reply).encode()
+            }
+            _ => response,
+        }
+    }
 }
 
 fn delivers_hints(body: &Bytes) -> bool {
-    let request = Envelope::decode(body).map(|envelope| envelope.request);
-    matches!(request, Ok(ReplicaRequest::Hints(hints)) if hints.purpose == HintsPurpose::Deliver)
+    match Envelope::decode(body).map(|envelope| envelope.request) {
+        Ok(ReplicaRequest::Hints(hints)) => hints.purpose == HintsPurpose::Deliver,
+        Ok(ReplicaRequest::Relay(relay)) => delivers_hints(&relay.request),
+        _ => false,
+    }
 }
 
 fn rejection() -> Bytes {

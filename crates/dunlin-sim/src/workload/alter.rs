@@ -94,7 +94,9 @@ impl SimClient {
         let sees_acknowledged = self.cluster.disks_lost() == 0 && !self.workload.options.sloppy;
         COLUMNS.into_iter().zip(ids).find_map(|(name, id)| {
             let at = columns.iter().position(|column| column == name);
-            let values: Vec<_> = rows.iter().filter_map(|sibling| sibling[at?].to_text()).collect();
+            let mut values: Vec<_> = rows.iter().filter_map(|sibling| sibling[at?].to_text()).collect();
+            // A node that does not know yet that a column was dropped may read the empty cell that remains of it.
+            values.retain(|value| name == COLUMNS[0] || !value.is_empty());
             let known = cells.get(&(row, name)).zip(id.filter(|_| id == self.agreed_id(name)));
             let rule = match known {
                 _ if values.iter().any(|value| **value != format!("{name}{row}")) => Rule::UnwrittenValue,

@@ -6,7 +6,7 @@
 use super::KEYSPACE;
 use super::client::SimClient;
 use super::topology::simple;
-use crate::cluster::{NotConverged, Outage, RunningNode, SimCluster, Site};
+use crate::cluster::{NotConverged, OUTAGES, Outage, RunningNode, SimCluster, Site};
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_types::Token;
 use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
@@ -18,7 +18,6 @@ const COMPLETE_WITHIN: Nanos = 120 * SECOND;
 const NOTICED_WITHIN: Nanos = 20 * SECOND;
 /// Maximum number of outages during one change.
 const OUTAGES_MAX: usize = 3;
-const OUTAGES: [Outage; 4] = [Outage::Kill, Outage::PowerLoss, Outage::Pause, Outage::Isolation];
 /// Number of keys in each table.
 const KEYS: usize = 16;
 /// Number of counters that are incremented while a node moves.

@@ -13,6 +13,8 @@ mod filters;
 mod grace;
 mod index_text;
 mod indexes;
+mod moved_table;
+mod moving;
 mod pipeline;
 mod query;
 mod ranges;

@@ -2,7 +2,12 @@
 
 use super::client::SimClient;
 use dunlin_check::oracle::{Rule, Violation};
+use dunlin_cql::{Body, CqlReply, ReplyCell};
+use dunlin_types::time::{MILLISECOND, Nanos, SECOND};
 use std::collections::BTreeSet;
+
+/// Time for which a failed statement is repeated. It covers an outage, and the recovery from wrong clocks.
+const REPEAT_FOR: Nanos = 120 * SECOND;
 
 impl SimClient {
     /// Picks a random machine that serves clients and is not `avoided`; the first machine if there is none.
@@ -29,6 +34,33 @@ impl SimClient {
     pub(super) async fn query(&mut self, text: &str) -> Result<Vec<String>, Violation> {
         let machine = self.ready_machine(&[]);
         self.query_on(machine, text).await
+    }
+
+    /// Repeats a statement until it succeeds, on `machine` or on random ones. Returns its rows, with nulls as empty cells.
+    pub(super) async fn query_until_done(
+        &mut self,
+        machine: Option<u32>,
+        text: &str,
+    ) -> Result<Vec<Vec<String>>, Violation> {
+        let deadline = self.now() + REPEAT_FOR;
+        let as_text = |cell: &ReplyCell| cell.to_text().map(|text| String::from(&*text)).unwrap_or_default();
+        loop {
+            let machine = machine.unwrap_or_else(|| self.ready_machine(&[]));
+            let reply = match self.cluster.running(machine) {
+                Some(running) => self.execute(running, text).await,
+                None => None,
+            };
+            match &reply {
+                Some(CqlReply { body: Body::Rows { rows, .. }, .. }) => {
+                    return Ok(rows.iter().map(|row| row.iter().map(as_text).collect()).collect());
+                }
+                Some(reply) if reply.code().is_none() => return Ok(Vec::new()),
+                _ if self.now() > deadline => {
+                    return Err(Violation { rule: Rule::NotHealed, message: format!("{text}: {reply:?}") });
+                }
+                _ => self.cluster.world.sleep(200 * MILLISECOND).await,
+            }
+        }
     }
 
     /// Like `query`, for a column of numbers.

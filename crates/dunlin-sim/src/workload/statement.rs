@@ -90,7 +90,7 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
         )
     };
     let (grace, mode) = (format!("gc_grace_seconds = {gc_grace_s}"), format!("conflicts = '{conflicts}'"));
-    let main = match options.table.clustering {
+    let mut main = match options.table.clustering {
         None => table(TABLE, &format!("v text{extra_column}")),
         Some(clustering) => {
             let order = if clustering.order == SortOrder::Ascending { "ASC" } else { "DESC" };
@@ -98,6 +98,9 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
             clustered(TABLE, &columns, format!("CLUSTERING ORDER BY (c {order}) AND {mode} AND {grace}"))
         }
     };
+    if options.planted.is_none() && options.seed % 4 == 2 {
+        main.insert_str(main.len() - 1, &time_windows(1 + options.seed % 3));
+    }
     let mut statements = vec![format!(
         "CREATE KEYSPACE IF NOT EXISTS {KEYSPACE} WITH replication = {} AND sloppy_quorum = {sloppy};",
         replication(*copies)
@@ -122,6 +125,12 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
         statements.extend(indexes.map(|(index, form)| index.create(form)));
     }
     statements
+}
+
+/// Returns a further table option that selects time windows of a length.
+pub(super) fn time_windows(seconds: u64) -> String {
+    let window = format!("'compaction_window_unit': 'SECONDS', 'compaction_window_size': {seconds}");
+    format!(" AND compaction = {{'class': 'TimeWindowCompactionStrategy', {window}}}")
 }
 
 /// Returns the statements that create the tables of registers and counters.

@@ -29,6 +29,7 @@ fn statements_on_collections_succeed_in_both_conflict_modes_and_protocols() {
             fault_kinds: Vec::new(),
             extreme_changes: false,
             checks_availability: false,
+            moves_data: false,
             ..SimOptions::draw(1, None)
         };
         let report = run(&SimPlan { options, faults: Vec::new() });

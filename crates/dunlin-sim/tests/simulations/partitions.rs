@@ -26,6 +26,7 @@ fn statements_on_partitions_succeed_in_both_conflict_modes_and_protocols() {
             fault_kinds: Vec::new(),
             extreme_changes: false,
             checks_availability: false,
+            moves_data: false,
             ..SimOptions::draw(1, None)
         };
         let report = run(&SimPlan { options, faults: Vec::new() });

@@ -17,6 +17,7 @@ fn plan(seed: u64, fault: SimFault) -> SimPlan {
         sloppy: false,
         gentle: false,
         hints_only: false,
+        moves_data: false,
         duration: 20 * SECOND,
         write_levels: vec![(dunlin_types::Consistency::Quorum, 1)],
         ..SimOptions::draw(seed, None)

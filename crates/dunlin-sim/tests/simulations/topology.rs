@@ -2,6 +2,7 @@
 //! other.
 
 use crate::script;
+use dunlin_check::oracle::TableMode;
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_sim::cli::run_all;
 use dunlin_sim::cluster::SimCluster;
@@ -73,6 +74,42 @@ fn requests_succeed_while_a_node_moves_between_two_data_centers() {
         !has_moved
     });
     assert!(has_moved);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo xtask check`"]
+fn new_replicas_equal_their_sources_after_every_kind_of_transfer() {
+    let plan = |seed: u64| {
+        let (nodes, replicas) = if seed.is_multiple_of(3) { (6, [3, 3]) } else { (4, [3, 0]) };
+        SimPlan::from_options(SimOptions {
+            seed,
+            nodes,
+            replicas,
+            mode: if seed.is_multiple_of(2) { TableMode::Siblings } else { TableMode::LastWriteWins },
+            moves_data: true,
+            vnodes: 16,
+            fault_kinds: Vec::new(),
+            ..SimOptions::idle(SECOND)
+        })
+    };
+    let mut missing = BTreeSet::from([
+        "data moved by a join",
+        "data moved by a replacement",
+        "data moved by a decommission",
+        "data moved by a removal",
+        "data moved by a higher factor",
+        "data moved to a new data center",
+        "page of blocks corrupted",
+        "records_ingested",
+        "stream_relayed",
+        "stream_resumed",
+    ]);
+    run_all(1..=80, 2, plan, |seed, report| {
+        assert_eq!(report.violations, [], "seed {seed}");
+        missing.retain(|event| !report.coverage.contains_key(event));
+        !missing.is_empty()
+    });
+    assert!(missing.is_empty(), "these events never occurred: {missing:?}");
 }
 
 /// Fault duration longer than the test.

@@ -49,6 +49,7 @@ impl CheckedHandler {
             return self.inner.clone().handle(incoming).await;
         };
         let complete = self.oldest_allowed_layout(cluster, &running);
+        let may_disturb = cluster.options.moves_data && incoming.lane == Lane::Bulk;
         let retired = layout_version_of(&incoming.body).filter(|version| Some(*version) < complete);
         let mut response = self.inner.clone().handle(incoming);
         let response = match poll_immediate(&mut response).await {
@@ -76,7 +77,7 @@ impl CheckedHandler {
                 );
             }
         }
-        response
+        if may_disturb { cluster.disturb_blocks(self.machine, response) } else { response }
     }
 
     /// Returns the version of the oldest ring layout under which the node may serve requests.

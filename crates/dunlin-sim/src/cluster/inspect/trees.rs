@@ -1,4 +1,5 @@
-//! Merkle tree check: every leaf that a node takes for valid must match the node's records.
+//! Merkle tree check: every leaf that a node takes for valid must match the node's records, and leaves with equal
+//! labels must have equal records on all nodes.
 
 use crate::cluster::SimCluster;
 use dunlin_check::oracle::{Rule, Violation};
@@ -8,8 +9,48 @@ use dunlin_repair::merkle::tree::{RecordHasher, slice};
 use dunlin_repair::merkle::tree_cache::TreeReadPlan;
 use dunlin_storage::{Engine, ReadMode};
 use dunlin_types::{Position, TokenRange};
+use std::collections::BTreeMap;
 
 impl SimCluster {
+    /// Checks that leaves with equal labels have equal sums. Convergence does not show that, because verification
+    /// resets the labels.
+    pub(crate) fn inspect_labels(&self) {
+        let nodes = self.running_all();
+        let mut sums = BTreeMap::new();
+        for node in
+            nodes.iter().map(|running| &running.node).filter(|node| node.ranges.untrusted().is_empty())
+        {
+            let view = node.view();
+            let Some(layout) = view.newest_layout() else { continue };
+            let hasher = RecordHasher::new(layout.partitioner_key);
+            // Replicas remove the data of dropped columns at different times.
+            for table in view.tables().filter(|table| table.def.columns.dropped().is_empty()) {
+                let id = table.def.id;
+                let floor = |range| nodes.iter().map(|other| other.node.ranges.floor(id, range)).max();
+                let plan = |range| node.repairer.trees().plan(id, range, floor(range)?);
+                for plan in view.owned(table).iter().filter_map(|vnode| plan(vnode.range)) {
+                    for (leaf, label) in (0u32..).zip(plan.labels()) {
+                        let tokens = slice(plan.range, plan.leaves_log2, leaf);
+                        let Some(label) = label else { continue };
+                        let Some(read) = read_leaf(node.store.engine(), &plan, tokens, &hasher) else {
+                            continue;
+                        };
+                        let name = &node.config.node.name;
+                        let key = (id, tokens.first, tokens.last, label.digest());
+                        let (other, sum) = *sums.entry(key).or_insert((name, read.sum));
+                        if sum != read.sum {
+                            let table = view.name_of_table(id);
+                            let message = format!(
+                                "{other} and {name} have one label for different records in {tokens:?} of {table}"
+                            );
+                            self.report_violation(Rule::TreeStale, message);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
     /// Checks the trees of the nodes that have started since the last call.
     pub(super) fn inspect_restored_trees(&self) {
         for number in 0..self.len() {
