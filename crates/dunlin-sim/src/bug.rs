@@ -36,6 +36,10 @@ bugs! {
     CellCleared => 1,
     /// Nodes purge by the new time as soon as all clocks have stepped forward.
     StepBelievedAtOnce => 1,
+    /// A load that is sent again takes a new time, and hides the writes in between.
+    LoadRetryNewTime => 1,
+    /// Flushes and compactions remove the data of a column that was not dropped.
+    LiveColumnTrimmed => 1,
     /// A write with an unknown outcome is reported as definitely not applied.
     UnknownReportedRejected => 2,
     /// Recovery does not verify the commit log's checksums.
@@ -86,6 +90,10 @@ bugs! {
     TimeoutAcknowledges => 5,
     /// A replica that rejects a write counts towards the consistency level.
     RejectionAcknowledges => 5,
+    /// A relay acknowledges a write for all replicas of its data centre, without passing it on.
+    RelayAcknowledgesForAll => 5,
+    /// A relay reports its own response for the other replicas, whether they have failed or not.
+    RelayHidesFailures => 5,
     /// A replica whose read fails is treated as not having the key.
     ReadErrorAsNotFound => 5,
     /// A forwarded write is downgraded to consistency level ONE.
@@ -142,6 +150,12 @@ bugs! {
     CheckpointBeforeSync => 9,
     /// Records are removed without the commit log, but the Merkle trees are saved as if they were there.
     EpochNotRaised => 9,
+    /// The sums of Merkle leaves whose labels differ always seem equal.
+    SumsAlwaysEqual => 9,
+    /// A replica adopts the label of a Merkle leaf although the sums differ.
+    LabelAdoptedUnchecked => 9,
+    /// The hint of a data centre is delivered only to the relay.
+    CenterHintReachesOne => 10,
     /// Hints count as delivered without being sent.
     HintsUnsent => 10,
     /// A repair exchange sends every record of a Merkle leaf that differs.
@@ -152,8 +166,26 @@ bugs! {
     ServesEarly => 12,
     /// A node bootstraps a new cluster without contacting its seeds.
     BootstrapSkipsSeeds => 12,
-    /// Streaming a range to its new owner omits the last record of each listing of records.
+    /// Streaming a range to its new owner omits the last record of each page of blocks or listing of records.
     StreamingTruncated => 12,
+    /// The source of a copy vouches for the other old owners without pulling from them.
+    GatherSkipped => 12,
+    /// Pages of blocks lack the tombstones.
+    ExportOmitsTombstones => 12,
+    /// A new owner ingests blocks in which a bit has flipped.
+    IngestsCorruptBlock => 12,
+    /// A page that its source has rejected counts as empty.
+    RejectedPageSkipped => 12,
+    /// A new owner that resumes after a restart takes the remaining pieces for copied.
+    ResumeSkipsPiece => 12,
+    /// A new owner does not inherit the purge horizons of its sources.
+    HorizonNotInherited => 12,
+    /// A node of a new data centre takes the ranges that its relay has not copied yet for empty.
+    RelayNotAwaited => 12,
+    /// An owner acknowledges a load without its last page.
+    IngestDropsPage => 12,
+    /// The secondary indexes of a streamed SSTable are empty.
+    IngestedFileUnindexed => 18,
     /// A replica serves requests that were routed with an outdated version of the token ring.
     FenceIgnored => 12,
     /// Workers other than the main one have their own copy of the token ring, which is updated late.
@@ -213,6 +245,8 @@ bugs! {
     ShardsShareRegister => 20,
     /// A replica does not report to watchers the records that it got by repair or streaming.
     RepairUnreported => 22,
+    /// A replica reports no changes to the watchers of a table that was loaded.
+    IngestionUnreported => 22,
     /// A watcher reads the changes of a new owner from the present instead of from the beginning.
     NewOwnerReadFromNow => 22,
     /// A cursor passes changes that did not fit in the page.

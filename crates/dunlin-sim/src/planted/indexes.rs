@@ -43,23 +43,26 @@ impl FirstCandidates {
     }
 }
 
-/// Makes the indexes of a node list the records that have no term, for [`Bug::DeletedRowsIndexed`].
-pub(super) fn index_deleted_rows(node: &Node) {
+/// Makes the indexes of a node list the records that have no term, for [`Bug::DeletedRowsIndexed`], or no record.
+pub(super) fn alter_terms(bug: Bug, node: &Node) {
     for table in node.view().schema.tables() {
-        let indexes = term_extractors(table).into_iter().map(|index| Arc::new(AtLeastOneTerm(index)) as _);
+        let indexes = term_extractors(table).into_iter().map(|index| Arc::new(AlteredTerms(index, bug)) as _);
         // A table that was dropped meanwhile needs no indexes.
         let _ = node.store.engine().set_indexes(table.id, indexes.collect());
     }
 }
 
-struct AtLeastOneTerm(Arc<dyn TermExtractor>);
+struct AlteredTerms(Arc<dyn TermExtractor>, Bug);
 
-impl TermExtractor for AtLeastOneTerm {
+impl TermExtractor for AlteredTerms {
     fn id(&self) -> IndexId {
         self.0.id()
     }
 
     fn terms(&self, key: &[u8], record: &[u8], emit: &mut dyn FnMut(&[u8])) {
+        if self.1 != Bug::DeletedRowsIndexed {
+            return;
+        }
         let mut is_listed = false;
         self.0.terms(key, record, &mut |term| {
             is_listed = true;

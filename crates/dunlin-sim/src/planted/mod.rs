@@ -1,12 +1,13 @@
 //! Planted bugs, which prove that the checkers detect real faults.
 //!
 //! They are injected where the simulator connects to a node: in client requests and responses (`edge`), in
-//! internode messages (`wire`, `partitions`, `paxos`, `watch`, `indexes`) and their handling (`handler`, `updates`),
-//! and in the node's configuration and disk (`node`). The production code contains none of them.
+//! internode messages (`wire`, `partitions`, `paxos`, `watch`, `indexes`, `moving`) and their handling (`handler`,
+//! `updates`), and in the node's configuration and disk (`node`). The production code contains none of them.
 
 pub mod edge;
 pub(crate) mod handler;
 mod indexes;
+mod moving;
 pub(crate) mod node;
 mod partitions;
 mod paxos;
@@ -31,6 +32,9 @@ const DIVERGENCE_FAULTS: &[&str] = &["one-way", "cut", "loss", "delay"];
 /// faults or consistency levels gets only those.
 pub fn options(seed: u64, bug: Bug) -> SimOptions {
     let drawn = SimOptions::draw(seed, Some(bug));
+    if let Some(options) = moving_options(&drawn, bug) {
+        return options;
+    }
     let under = |names: &[&str]| with_faults(&drawn, names);
     let one = || vec![(Consistency::One, 1)];
     match bug {
@@ -96,6 +100,61 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
     }
 }
 
+/// Like [`options`], for the bugs in streaming, bulk load and relayed writes; `None` for any other bug.
+fn moving_options(drawn: &SimOptions, bug: Bug) -> Option<SimOptions> {
+    let quiet = SimOptions {
+        joiners: 0,
+        vnodes: 16,
+        sloppy: false,
+        gc_grace_s: LONG_GC_GRACE_S,
+        ..with_faults(drawn, &[])
+    };
+    let moving = SimOptions {
+        moves_data: true,
+        nodes: 4,
+        replicas: [3, 0],
+        repair_interval_s: 20,
+        duration: SECOND,
+        ..quiet.clone()
+    };
+    let relaying = SimOptions {
+        nodes: 6,
+        replicas: [3, 3],
+        write_levels: vec![(Consistency::EachQuorum, 1)],
+        read_levels: vec![(Consistency::LocalQuorum, 1)],
+        buffered: 0.0,
+        duration: 10 * SECOND,
+        ..quiet
+    };
+    Some(match bug {
+        Bug::GatherSkipped
+        | Bug::ExportOmitsTombstones
+        | Bug::IngestsCorruptBlock
+        | Bug::IngestedFileUnindexed
+        | Bug::RejectedPageSkipped
+        | Bug::ResumeSkipsPiece
+        | Bug::IngestDropsPage
+        | Bug::IngestionUnreported
+        | Bug::LoadRetryNewTime => moving,
+        Bug::HorizonNotInherited => SimOptions { repair_interval_s: 5, ..moving },
+        Bug::RelayNotAwaited => SimOptions { nodes: 6, replicas: [3, 3], ..moving },
+        Bug::RelayAcknowledgesForAll => relaying,
+        Bug::RelayHidesFailures => SimOptions {
+            focus: Some(SimFocus { request_fault_percent: 50, topology_change: None }),
+            ..relaying
+        },
+        Bug::CenterHintReachesOne => SimOptions {
+            hints_only: true,
+            repair_interval_s: 0,
+            internode_requests: 16_384,
+            write_levels: vec![(Consistency::LocalQuorum, 1)],
+            keys: 200,
+            ..with_faults(&relaying, &["split"])
+        },
+        _ => return None,
+    })
+}
+
 /// Like [`options`], for the bugs in a replica's storage.
 fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
     let under = |names: &[&str]| with_faults(&drawn, names);
@@ -140,13 +199,26 @@ fn storage_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             replicas: [3, 0],
             buffered: 1.0,
             repair_interval_s: 5,
-            ..under(&["power", "power-all"])
+            ..with_trees(under(&["power", "power-all"]))
         },
         Bug::StepBelievedAtOnce => SimOptions {
             clock_step_hold_s: crate::options::CLOCK_STEP_HOLD_S,
             ..with_fast_purge(under(&["clock-all"]))
         },
-        Bug::EpochNotRaised => SimOptions { replicas: [3, 0], repair_interval_s: 2, ..under(&["power"]) },
+        Bug::EpochNotRaised => {
+            SimOptions { replicas: [3, 0], repair_interval_s: 2, ..with_trees(under(&["power"])) }
+        }
+        // Hints expire, so that only repair makes the replicas converge.
+        Bug::SumsAlwaysEqual | Bug::LabelAdoptedUnchecked => SimOptions {
+            replicas: [3, 0],
+            gc_grace_s: 0,
+            sloppy: false,
+            repair_interval_s: 5,
+            ..with_trees(under(&["isolate"]))
+        },
+        Bug::LiveColumnTrimmed => {
+            SimOptions { mode: TableMode::LastWriteWins, keys: 64, ..under(&["compact"]) }
+        }
         _ => partition_options(drawn, bug),
     }
 }
@@ -339,6 +411,11 @@ fn with_faults(options: &SimOptions, names: &[&str]) -> SimOptions {
         hints_only: false,
         ..options.clone()
     }
+}
+
+/// Adjusts run options so that the main table is soon too large to be repaired without Merkle trees.
+fn with_trees(options: SimOptions) -> SimOptions {
+    SimOptions { keys: 200, clients: 6, think_time: 50 * MILLISECOND, ..options }
 }
 
 /// Adjusts run options so that tombstones are purged within seconds.

@@ -9,7 +9,8 @@ use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::fuzzing::reseal_log;
 use dunlin_storage::snapshot::RESTORED;
-use dunlin_storage::{Engine, EngineOptions, PurgeRule, file_digests};
+use dunlin_storage::{Engine, EngineOptions, PurgeRule, TableOptions, file_digests};
+use dunlin_store::table_options;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::time::MILLISECOND;
 use dunlin_types::{Micros, NotReadyReason, TokenRange};
@@ -70,7 +71,7 @@ pub fn conceal_log_corruption(planted: Option<Bug>, fs: &MemFs) -> bool {
 }
 
 /// Just before a node receives a client statement, alters its state if [`Bug::ServesEarly`],
-/// [`Bug::DeletedRowsIndexed`] or [`Bug::DotsReused`] is planted.
+/// [`Bug::DeletedRowsIndexed`], [`Bug::LiveColumnTrimmed`] or [`Bug::DotsReused`] is planted.
 pub fn before_statement(planted: Option<Bug>, node: &Node) {
     let is_not_alone =
         |view: Arc<View>| view.peers.keys().any(|host| *host != view.me && view.is_alive(*host));
@@ -78,7 +79,15 @@ pub fn before_statement(planted: Option<Bug>, node: &Node) {
         node.readiness.clear(NotReadyReason::Starting);
     }
     if planted == Some(Bug::DeletedRowsIndexed) {
-        super::indexes::index_deleted_rows(node);
+        super::indexes::alter_terms(Bug::DeletedRowsIndexed, node);
+    }
+    if planted == Some(Bug::LiveColumnTrimmed)
+        && let Some(def) = node.view().schema.table("sim", "t")
+    {
+        let dropped_columns = Vec::from_iter(def.column("v").map(|column| column.id));
+        // A failure leaves the options as they were.
+        let _ =
+            node.store.engine().create_table(def.id, TableOptions { dropped_columns, ..table_options(def) });
     }
     let dots = &node.coordinator().core().dots;
     if planted == Some(Bug::DotsReused) && dots.load(Ordering::Relaxed) >= DOTS_MAX {

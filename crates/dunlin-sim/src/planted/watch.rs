@@ -78,6 +78,7 @@ pub(super) fn alter_response(bug: Bug, request: &ReplicaRequest, response: &mut 
             Ok(Record::Siblings(set)) => set.values().iter().any(|(dot, _)| dot.actor.host == call.to),
             _ => true,
         }),
+        Bug::IngestionUnreported => page.entries.clear(),
         // The cursor is right unless the limit leaves a part of the replica's page for the next poll.
         Bug::CursorAhead => page.entries.iter_mut().for_each(|entry| entry.position = page.next.position),
         Bug::ResetAfterRestart if has_restarted => page.gap = Some(ChangeGap::Lost),

@@ -1,7 +1,7 @@
 //! Bugs planted in internode traffic: a response is faked without sending the request, or the request or
 //! response is altered.
 
-use super::{indexes, partitions, paxos, watch};
+use super::{indexes, moving, partitions, paxos, watch};
 use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_cluster::message::{HistoryMessage, MembershipMessage};
@@ -33,18 +33,21 @@ pub type OwnNode = Arc<dyn Fn() -> Option<Arc<Node>> + Send + Sync>;
 pub fn wrap_transport(inner: Arc<dyn Transport>, bug: Option<Bug>, node: OwnNode) -> Arc<dyn Transport> {
     match bug {
         Some(bug) => {
-            Arc::new(BuggyTransport { inner, bug, node, polled: Arc::default(), listed: Arc::default() })
+            let (polled, listed, resumed) = Default::default();
+            Arc::new(BuggyTransport { inner, bug, node, polled, listed, resumed })
         }
         None => inner,
     }
 }
 
+#[derive(Clone)]
 struct BuggyTransport {
     inner: Arc<dyn Transport>,
     bug: Bug,
     node: OwnNode,
     polled: Arc<watch::PolledKeys>,
     listed: Arc<indexes::FirstCandidates>,
+    resumed: Arc<moving::ResumedCopy>,
 }
 
 impl Transport for BuggyTransport {
@@ -63,8 +66,7 @@ impl Transport for BuggyTransport {
         if lane == Lane::Gossip {
             return self.inner.call(to, lane, body, timeout);
         }
-        let (inner, bug, node, polled, listed) =
-            (self.inner.clone(), self.bug, self.node.clone(), self.polled.clone(), self.listed.clone());
+        let BuggyTransport { inner, bug, node, polled, listed, resumed } = self.clone();
         Box::pin(async move {
             let mut envelope =
                 Envelope::decode(&body).expect("a request from a node of this build must decode");
@@ -74,7 +76,9 @@ impl Transport for BuggyTransport {
             {
                 return Ok(response.encode());
             }
+            let unaltered = envelope.request.clone();
             alter_request(bug, &mut envelope.request);
+            moving::alter_request(bug, &mut envelope.request);
             partitions::alter_request(bug, &mut envelope.request);
             indexes::alter_request(bug, &mut envelope.request);
             paxos::alter_request(bug, &mut envelope.request);
@@ -104,6 +108,9 @@ impl Transport for BuggyTransport {
                 paxos::alter_response(bug, &envelope.request, response);
                 watch::alter_response(bug, &envelope.request, response);
                 listed.alter_response(bug, response);
+                if let Some(node) = node() {
+                    resumed.alter_response(bug, &node, &unaltered, response);
+                }
                 partitions::alter_response(bug, response);
                 if let Some(node) = node().filter(|_| partitions::needs_own_response(bug, &envelope.request))
                 {

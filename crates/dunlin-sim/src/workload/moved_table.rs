@@ -6,6 +6,7 @@
 
 use super::client::SimClient;
 use super::statement::time_windows;
+use crate::bug::Bug;
 use crate::cluster::{ConvergedRecords, OUTAGES};
 use crate::repair_cost::changed;
 use dunlin_check::oracle::{Rule, TableMode, Violation};
@@ -79,7 +80,7 @@ impl<'a> MovedTable<'a> {
         let (delay, lasts) = (rng.heavy_tail(0, 200 * MILLISECOND), rng.below(2 * SECOND));
         let victim = self.client.ready_machine(&[]);
         let (_, token) = self.watch_until_caught_up("NOW".to_owned()).await?;
-        let records = self.encode(&rows).await?;
+        let mut records = self.encode(&rows).await?;
         let interruption = async {
             if let Some(outage) = outage {
                 cluster.world.sleep(delay).await;
@@ -99,6 +100,9 @@ impl<'a> MovedTable<'a> {
         }
 
         self.write("UPDATE", "SET v = 'later' WHERE k = 1 AND c = 0").await?;
+        if cluster.options.planted == Some(Bug::LoadRetryNewTime) {
+            records = self.encode(&rows).await?;
+        }
         self.load(&records).await?;
         let select = format!("SELECT v FROM moved.t WHERE k = 1 AND c = 0 {AT_ALL};");
         let found = self.client.query_until_done(None, &select).await?;

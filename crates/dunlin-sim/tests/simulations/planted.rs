@@ -113,6 +113,16 @@ caught! {
     detects_unbuilt_index_treated_as_empty: Bug::MissingIndexMeansEmpty,
     detects_candidate_from_one_sstable: Bug::CandidateFromOneSource,
     detects_postings_of_deleted_rows: Bug::DeletedRowsIndexed,
+    detects_source_that_pulls_from_no_other_owner: Bug::GatherSkipped,
+    detects_pages_without_tombstones: Bug::ExportOmitsTombstones,
+    detects_ingested_corrupt_block: Bug::IngestsCorruptBlock,
+    detects_skipped_page: Bug::RejectedPageSkipped,
+    detects_horizon_that_is_not_inherited: Bug::HorizonNotInherited,
+    detects_unindexed_ingested_file: Bug::IngestedFileUnindexed,
+    detects_load_without_its_last_page: Bug::IngestDropsPage,
+    detects_load_that_no_watcher_receives: Bug::IngestionUnreported,
+    detects_repeated_load_that_hides_a_write: Bug::LoadRetryNewTime,
+    detects_relay_that_passes_nothing_on: Bug::RelayAcknowledgesForAll,
 }
 
 const WRITE: &str =
