@@ -163,7 +163,7 @@ impl Repairer {
             }
             started.push((range, horizon));
         }
-        let roots = self.reader.roots(hasher, params.table, &started).await?;
+        let roots = self.reader.roots(hasher, params.table, params.purpose, &started).await?;
         let sized = started.into_iter().zip(roots).map(|((range, horizon), (root, leaves_log2))| {
             (RangeRoot { range, horizon, root: Some(root) }, estimated_records(leaves_log2))
         });

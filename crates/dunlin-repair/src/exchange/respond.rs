@@ -232,7 +232,8 @@ impl Responder {
         let mut roots = Vec::new().into_iter();
         if !wanted.is_empty() {
             let (hasher, _permit) = self.begin_hashing()?;
-            roots = self.reader.roots(&hasher, table, &wanted).await.map_err(store_rejection)?.into_iter();
+            let read = self.reader.roots(&hasher, table, purpose, &wanted).await;
+            roots = read.map_err(store_rejection)?.into_iter();
         }
         let (mut compared, mut differing) = (u32::try_from(ranges.len()).unwrap_or(u32::MAX), Vec::new());
         for (index, horizon, purged, is_later) in started {

@@ -107,7 +107,7 @@ impl Repairer {
         let counter = match scanned {
             Ok(_) => {
                 run.clone()
-                    .for_each(|leaf| self.trees().reset_label(table, slice(range, leaves_log2, leaf).first));
+                    .for_each(|leaf| self.trees().reset_labels(table, slice(range, leaves_log2, leaf)));
                 &self.stats.leaves_verified
             }
             // The store reports the corrupt file. Repair must not vouch for records that cannot be read.

@@ -193,14 +193,18 @@ impl CachedTree {
         is_changed
     }
 
-    /// Sets the label of the leaf that contains `token` to its sum, or invalidates the leaf if it is written.
-    pub(super) fn reset_label(&mut self, token: Token) {
-        let Some(index) = self.index_of(token) else { return };
-        let CachedLeaf { sum, writes, .. } = self.leaves[index];
-        if writes == 0 {
-            self.adopt(index, sum, sum);
-        } else {
-            self.write(token, || None);
+    /// Sets the label of each leaf that overlaps `tokens` to its sum, or invalidates the leaf if it is written. Does
+    /// nothing unless the tree covers all of `tokens`.
+    pub(super) fn reset_labels(&mut self, tokens: TokenRange) {
+        let Some((first, last)) = self.index_of(tokens.first).zip(self.index_of(tokens.last)) else { return };
+        for index in first..=last {
+            let CachedLeaf { sum, writes, invalidations, .. } = self.leaves[index];
+            if writes == 0 {
+                self.adopt(index, sum, sum);
+            } else {
+                self.leaves[index] = CachedLeaf { invalidations, ..CachedLeaf::INVALID };
+                self.unsaved[index] = true;
+            }
         }
     }
 

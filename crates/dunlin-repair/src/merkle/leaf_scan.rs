@@ -5,7 +5,9 @@ use super::leaf::LeafRead;
 use super::read::RepairReader;
 use super::tree::{self, HashSum, MerkleTree, RecordHasher};
 use super::tree_cache::TreeReadPlan;
-use dunlin_replication::message::repair::{KeySlice, ROOTS_RECORDS_MAX, RepairDigest, TokenTail};
+use dunlin_replication::message::repair::{
+    KeySlice, ROOTS_RECORDS_MAX, RepairDigest, RepairPurpose, TokenTail,
+};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::{Micros, RecordPage, TableId, Token, TokenRange};
 use std::ops::Range;
@@ -26,6 +28,7 @@ impl RepairReader {
         &self,
         hasher: &RecordHasher,
         table: TableId,
+        purpose: RepairPurpose,
         ranges: &[(TokenRange, Micros)],
     ) -> Result<Vec<(RepairDigest, u8)>, StoreError> {
         let small = self.small_roots(hasher, table, ranges).await;
@@ -34,6 +37,10 @@ impl RepairReader {
             if let Some(root) = small {
                 roots.push((root, 0));
                 continue;
+            }
+            // A replica that has just received a range has sums as labels, so any other label would differ.
+            if !matches!(purpose, RepairPurpose::Repair | RepairPurpose::Preview) {
+                self.trees.reset_labels(table, range);
             }
             let (tree, read) = self.tree(hasher, table, range, horizon).await?;
             roots.push((tree.root(), tree.leaves_log2()));

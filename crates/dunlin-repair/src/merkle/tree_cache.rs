@@ -222,9 +222,9 @@ impl TreeCache {
         self.change_tree(table, token, |tree| tree.write(token, || None));
     }
 
-    /// Makes the label of the leaf that contains `token` depend on its stored records alone, and not on past writes.
-    pub(crate) fn reset_label(&self, table: TableId, token: Token) {
-        self.change_tree(table, token, |tree| tree.reset_label(token));
+    /// Makes the labels of some tokens of one tree depend on their stored records alone, and not on past writes.
+    pub(crate) fn reset_labels(&self, table: TableId, tokens: TokenRange) {
+        self.change_tree(table, tokens.first, |tree| tree.reset_labels(tokens));
     }
 
     /// Changes the only tree that may contain `token`, if there is one.

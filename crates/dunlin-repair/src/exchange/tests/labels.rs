@@ -10,6 +10,7 @@ use dunlin_testkit::run;
 use dunlin_types::record::SiblingSet;
 use dunlin_types::{
     Actor, Context, Durability, Generation, HostId, KeyRef, Micros, Record, RecordBytes, RecordValue, Token,
+    TokenRange,
 };
 use proptest::prelude::*;
 use std::sync::atomic::Ordering;
@@ -112,8 +113,19 @@ fn lost_write_is_repaired_once_its_label_is_reset() {
     let ((token, key), record) = b.contents().into_iter().find(|((token, _), _)| *token == Token(5)).unwrap();
     a.reader.trees.written(KeyRef::new(TABLE, token, &key), &record.to_bytes());
     assert_eq!(repair(&a, &b), (RepairOutcome::default(), 1, 0));
-    a.reader.trees.reset_label(TABLE, token);
+    a.reader.trees.reset_labels(TABLE, TokenRange::single(token));
     assert_eq!(repair(&a, &b).0.records_received, 1);
+}
+
+#[test]
+fn new_replica_with_the_same_records_needs_one_request() {
+    let (new, source) = (RepairTestNode::new(1000), replica(1, 5));
+    (0..200).for_each(|key| put(&source, key, 2));
+    (0..200).for_each(|key| put(&new, key, 2));
+    let (outcome, requests) = exchange(&new, &source, RANGE, RepairPurpose::Transfer);
+    assert_eq!((outcome.unwrap(), requests.len()), (RepairOutcome::default(), 1));
+    [&new, &source].into_iter().for_each(|node| put(node, 7, 3));
+    assert_eq!(repair(&new, &source), (RepairOutcome::default(), 1, 0));
 }
 
 proptest! {
