@@ -106,3 +106,17 @@ fn verification_replaces_a_wrong_leaf_and_discards_its_repair_times() {
         assert_eq!((is_repaired(ranges[0]), is_repaired(ranges[1])), (false, true));
     });
 }
+
+#[test]
+fn verification_resets_the_label_of_a_written_leaf_to_its_sum() {
+    run(async {
+        let (_hub, _disks, nodes, table) = repaired(1).await;
+        ok(&nodes[0], "INSERT INTO dunlin.kv (key, value) VALUES ('0', 'w') USING CONSISTENCY ALL").await;
+        let trees = nodes[0].repairer.trees();
+        let is_reset = |range| {
+            let plan = trees.plan(table, range, Micros(0)).expect("a tree");
+            plan.cached().map(|leaf| leaf.map(|leaf| leaf.sum)).eq(plan.labels())
+        };
+        until("all labels are sums", || trees.ranges(table).into_iter().all(is_reset)).await;
+    });
+}

@@ -118,6 +118,20 @@ fn lost_write_is_repaired_once_its_label_is_reset() {
 }
 
 #[test]
+fn same_write_is_repaired_if_only_one_replica_has_purged_its_tombstone() {
+    let (a, b) = (replica(0, 5), replica(1, 5));
+    for node in [&a, &b] {
+        node.delete(scattered_token(7), 7, 10);
+        node.purged(20);
+    }
+    a.store.purge(TABLE);
+    [&a, &b].into_iter().for_each(|node| put(node, 7, 8));
+    assert_ne!(a.contents(), b.contents());
+    repair(&a, &b);
+    assert_eq!(a.contents(), b.contents());
+}
+
+#[test]
 fn new_replica_with_the_same_records_needs_one_request() {
     let (new, source) = (RepairTestNode::new(1000), replica(1, 5));
     (0..200).for_each(|key| put(&source, key, 2));
