@@ -41,6 +41,8 @@ pub(super) struct RangeCopier<'a> {
     reporter: &'a TransferReporter<'a>,
     /// Estimated size of each range, by its table and first token.
     sizes: BTreeMap<(TableId, Token), u64>,
+    /// Ranges that are left to an exchange, because this node has most of their data already.
+    stored: BTreeSet<(TableId, Token)>,
     failures: BTreeMap<HostId, SourceFailures>,
     /// Sources that have failed in the current pass.
     failed: Mutex<BTreeSet<HostId>>,
@@ -58,8 +60,8 @@ impl<'a> RangeCopier<'a> {
         lost: &'a BTreeSet<HostId>,
         reporter: &'a TransferReporter<'a>,
     ) -> RangeCopier<'a> {
-        let (sizes, failures) = (BTreeMap::new(), BTreeMap::new());
-        RangeCopier { repairer, layout, lost, reporter, sizes, failures, failed: Mutex::default() }
+        let (sizes, stored, failures) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        RangeCopier { repairer, layout, lost, reporter, sizes, stored, failures, failed: Mutex::default() }
     }
 
     /// Makes one pass over the gained ranges, which are sorted by table and token. Returns those of which nothing is
@@ -72,7 +74,10 @@ impl<'a> RangeCopier<'a> {
         let (unfinished, _) = self.divide(view, gains);
         if !unfinished.is_empty() {
             let sizes = self.fetch_sizes(view, &unfinished).await;
+            let stored = self.find_stored(&unfinished, &sizes).await;
+            self.stored.extend(stored);
             self.sizes.extend(sizes);
+            let (unfinished, _) = self.divide(view, gains);
             let left = self.report_left(&unfinished);
             if left > 0 {
                 // The sources may still store much that was overwritten.
@@ -103,6 +108,7 @@ impl<'a> RangeCopier<'a> {
                 // An owner that only moves to another data centre has most of the data.
                 let is_copied = !view.is_paxos_table(gain.table)
                     && !view.is_read_from(gain.table, gain.range.first, view.me)
+                    && !self.stored.contains(&(gain.table, gain.range.first))
                     && gain.owners.iter().any(|owner| !self.lost.contains(owner));
                 let missing = pulled.missing(gain.range);
                 if is_copied && !missing.is_empty() {
@@ -159,6 +165,28 @@ impl<'a> RangeCopier<'a> {
             sizes.extend(found.into_iter().map(|(first, size)| ((table, first), size)));
         }
         sizes
+    }
+
+    /// Returns the ranges with one of `sizes` of which this node stores at least half before their copy has begun, as
+    /// after a copy for a layout that was replaced. Less than a page is cheaper to copy than to compare.
+    async fn find_stored(
+        &self,
+        unfinished: &[(GainedRange, TokenRanges)],
+        sizes: &BTreeMap<(TableId, Token), u64>,
+    ) -> Vec<(TableId, Token)> {
+        let core = &self.repairer.core;
+        let mut found = Vec::new();
+        for (gain, missing) in unfinished {
+            let key = (gain.table, gain.range.first);
+            let size = sizes.get(&key).copied().unwrap_or(0);
+            if size >= core.config.repair.stream_page_bytes as u64 && missing.first() == Some(&gain.range) {
+                let stored = core.local.store.stored_bytes(gain.table, vec![gain.range]).await;
+                if stored.is_ok_and(|stored| stored.iter().sum::<u64>() >= size / 2) {
+                    found.push(key);
+                }
+            }
+        }
+        found
     }
 
     /// Returns the old owners of a range that can be pulled from.

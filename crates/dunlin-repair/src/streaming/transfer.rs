@@ -37,12 +37,13 @@ use crate::exchange::initiator::{ExchangePeer, RangeRepairResult, RepairError};
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use dunlin_ranges::RangeEvent;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
+use dunlin_replication::message::stream::PulledTokens;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::view::View;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::consistency::majority;
 use dunlin_types::runtime::BoxFuture;
-use dunlin_types::{HostId, TableId, Token, TokenRange};
+use dunlin_types::{HostId, TableId, Token, TokenRange, TokenRanges};
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -263,6 +264,11 @@ impl Transfer<'_> {
         if let Err(error) = self.repairer.inherit_purged(params, if is_paxos { &done } else { &copied }).await
         {
             return (Vec::new(), Err(error));
+        }
+        if result.is_ok() && !is_paxos {
+            // The exchange has fsynced these. Other new owners may be waiting for this node to relay them.
+            let added = PulledTokens([(source, done.iter().copied().collect::<TokenRanges>())].into());
+            self.repairer.streams.record(core, self.layout, table, &added);
         }
         // An earlier run of this node may have copied them.
         copied.iter().for_each(|range| self.reporter.range_copied(table, *range));

@@ -3,9 +3,10 @@
 use super::cluster::{RepairTestCluster, TABLE, address, host, member};
 use super::purged;
 use dunlin_repair::Repairer;
+use dunlin_repair::streaming::source;
 use dunlin_repair::streaming::transfer::{TransferProgress, sync_layout};
 use dunlin_replication::message::ReplicaRequest;
-use dunlin_replication::message::stream::StreamAction;
+use dunlin_replication::message::stream::{StreamAction, StreamRequest};
 use dunlin_ring::{LayoutStamp, Member};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::record::LwwRecord;
@@ -220,4 +221,29 @@ fn relay_that_is_down_or_not_streaming_is_replaced_by_an_old_owner() {
     cluster.set_down(1);
     cluster.sync(3).unwrap();
     assert!(cluster.contents(3) == cluster.contents(0));
+}
+
+/// Returns a cluster in which node 1 has copied 4 MiB for a layout that was then replaced.
+fn pair_with_replaced_layout() -> RepairTestCluster {
+    let mut cluster = pair_with_large_values(Token);
+    cluster.sync(1).unwrap();
+    cluster.layouts[1] = Arc::new(cluster.layouts[0].next(4, vec![member(0), member(1)], vec![]));
+    (0..2).for_each(|node| cluster.refresh_view(node));
+    cluster.net.calls.lock().unwrap().clear();
+    cluster
+}
+
+#[test]
+fn copy_for_a_replaced_layout_is_compared_and_can_be_relayed() {
+    let cluster = pair_with_replaced_layout();
+    assert_eq!(cluster.sync(1).unwrap().outcome.bytes, 0);
+    assert!(exported(&cluster, 0).is_empty());
+    assert!(serves_blocks(&cluster, 1));
+}
+
+/// Returns whether a node responds to a request for the blocks of the first token.
+fn serves_blocks(cluster: &RepairTestCluster, node: usize) -> bool {
+    let action = StreamAction::Blocks { range: TokenRange::single(Token(0)), after: None, bytes: 1 };
+    let request = StreamRequest { layout: LayoutStamp::of(&cluster.layouts[1]), table: TABLE, action };
+    cluster.sim.run(source::serve(&cluster.nodes[node].repairer, request)).is_ok()
 }
