@@ -85,6 +85,12 @@ impl StreamSource<'_> {
     ) -> Result<StreamResponse, ReplicaRejection> {
         let streams = &self.repairer.streams;
         self.check(&[range])?;
+        // Invariant L12: a new owner can send only what it has pulled.
+        if !self.core.views.peek().is_read_from(self.table, range.first, self.core.me())
+            && !streams.pulled(self.core, self.layout, self.table).missing(range).is_empty()
+        {
+            return Err(ReplicaRejection::Failed("it has not streamed the range yet".to_owned()));
+        }
         let _permit = streams.pages.try_acquire().map_err(|_| self.reject(StoreError::Overloaded))?;
         let page =
             self.core.local.store.export(self.table, range, after, bytes.clamp(1, PAGE_BYTES_MAX)).await;
@@ -101,6 +107,9 @@ impl StreamSource<'_> {
     ) -> Result<StreamResponse, ReplicaRejection> {
         self.check(ranges)?;
         let (view, streams) = (self.core.views.load(), &self.repairer.streams);
+        if with.len() > view.peers.len() {
+            return Err(ReplicaRejection::Malformed);
+        }
         // This node is an old owner of these. It can only relay the others.
         let own = self.owned_by(&view, view.me, ranges);
         if !own.is_empty() && !with.is_empty() {

@@ -247,3 +247,12 @@ fn serves_blocks(cluster: &RepairTestCluster, node: usize) -> bool {
     let request = StreamRequest { layout: LayoutStamp::of(&cluster.layouts[1]), table: TABLE, action };
     cluster.sim.run(source::serve(&cluster.nodes[node].repairer, request)).is_ok()
 }
+
+#[test]
+fn source_rejects_a_range_that_it_lacks_and_too_many_owners() {
+    let cluster = pair_with_large_values(Token);
+    assert_eq!([0, 1].map(|node| serves_blocks(&cluster, node)), [true, false]);
+    let action = StreamAction::Gather { ranges: Vec::new(), with: vec![host(1); 3] };
+    let request = StreamRequest { layout: LayoutStamp::of(&cluster.layouts[1]), table: TABLE, action };
+    assert!(cluster.sim.run(source::serve(&cluster.nodes[0].repairer, request)).is_err());
+}

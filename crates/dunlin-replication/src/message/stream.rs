@@ -24,7 +24,8 @@ pub enum StreamAction {
     Gather {
         /// The vnodes; at most [`ROOTS_MAX`](super::repair::ROOTS_MAX).
         ranges: Vec<TokenRange>,
-        /// Owners to pull from. Without any, the request only asks for sizes and for what was pulled before.
+        /// Owners to pull from; at most as many as the cluster has members. Without any, the request only asks for
+        /// sizes and for what was pulled before.
         with: Vec<HostId>,
     },
     /// Reads a page of blocks. Response: `Blocks`.
