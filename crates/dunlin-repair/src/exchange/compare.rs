@@ -255,7 +255,7 @@ impl Repairer {
         lacking: Option<&dyn LackingHandler>,
         batch: &mut RangeDiffBatch,
     ) -> Result<(), RepairError> {
-        let peer = self.peer(params.host);
+        let peer = self.exchange_peer(params);
         let ExchangeParams { table, purpose, .. } = params;
         let exchange = Exchange {
             reader: &self.reader,

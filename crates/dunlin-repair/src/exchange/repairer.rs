@@ -194,7 +194,13 @@ impl Repairer {
 
     /// Returns a handle for sending repair requests to `host`.
     pub(crate) fn peer(&self, host: HostId) -> RemoteExchangePeer<'_> {
-        RemoteExchangePeer { core: &self.core, host, bytes: &self.stats.message_bytes }
+        RemoteExchangePeer { core: &self.core, host, bytes: &self.stats.message_bytes, streams: None }
+    }
+
+    /// Returns a handle for the requests of an exchange. Those of a topology change keep to the rate of streaming.
+    pub(super) fn exchange_peer(&self, params: ExchangeParams) -> RemoteExchangePeer<'_> {
+        let is_streaming = matches!(params.purpose, RepairPurpose::Transfer | RepairPurpose::Handover);
+        RemoteExchangePeer { streams: is_streaming.then_some(&self.streams), ..self.peer(params.host) }
     }
 
     /// Returns how messages name a table's records. Naming by key suits every table, so it is used for one that
@@ -272,6 +278,8 @@ pub(crate) struct RemoteExchangePeer<'a> {
     core: &'a ReplicationCore,
     host: HostId,
     bytes: &'a AtomicU64,
+    /// Set if the messages count towards the rate of streaming.
+    streams: Option<&'a StreamState>,
 }
 
 impl RemoteExchangePeer<'_> {
@@ -286,8 +294,11 @@ impl RemoteExchangePeer<'_> {
         let timeout = self.core.config.repair.timeout;
         let sent = body.len();
         let response = self.core.transport.call(peer.address, Lane::Bulk, body, timeout).await;
-        self.bytes
-            .fetch_add((sent + response.as_ref().map_or(0, bytes::Bytes::len)) as u64, Ordering::Relaxed);
+        let total = sent + response.as_ref().map_or(0, bytes::Bytes::len);
+        self.bytes.fetch_add(total as u64, Ordering::Relaxed);
+        if let Some(streams) = self.streams {
+            streams.pace_exchange(self.core, total).await;
+        }
         match decode_response(response) {
             Ok(
                 ReplicaResponse::Repair(RepairResponse::Rejected(rejection))

@@ -256,3 +256,15 @@ fn source_rejects_a_range_that_it_lacks_and_too_many_owners() {
     let request = StreamRequest { layout: LayoutStamp::of(&cluster.layouts[1]), table: TABLE, action };
     assert!(cluster.sim.run(source::serve(&cluster.nodes[0].repairer, request)).is_err());
 }
+
+#[test]
+fn exchange_of_a_transfer_keeps_to_the_configured_rate() {
+    let cluster = pair_with_replaced_layout();
+    for ((token, key), record) in cluster.contents(0).into_iter().take(48) {
+        cluster.nodes[0].store.load(KeyRef::new(TABLE, Token(token.0 + 1000), &key), &record);
+    }
+    cluster.nodes[1].core.config.repair.stream_rate.set(1 << 20);
+    let started = cluster.sim.now_ms();
+    assert_eq!(cluster.sync(1).unwrap().outcome.records_received, 48);
+    assert!(cluster.sim.now_ms() - started >= 1400);
+}
