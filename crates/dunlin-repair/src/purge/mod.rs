@@ -251,7 +251,10 @@ impl TombstonePurger {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_testcluster::{RequestTestCluster, host};
     use dunlin_testkit::executor::{SimRuntime, SimWorld};
+    use dunlin_types::schema::{Compaction, TimeWindow};
+    use dunlin_types::{TableDef, Token};
     use futures::FutureExt;
 
     #[test]
@@ -265,6 +268,25 @@ mod tests {
             assert!(margin.settled_before(at(now)) <= at(200), "{now}");
         }
         assert_eq!(margin.settled_before(at(5016)), at(5000));
+    }
+
+    #[test]
+    fn tokens_without_a_limit_get_zero_only_with_time_windows() {
+        let mut cluster = RequestTestCluster::new(1, 1);
+        let compaction = Compaction::TimeWindow(TimeWindow::DAY);
+        let table = TableDef { compaction, ..TableDef::clone(&cluster.latest) };
+        let (id, name) = (table.id, table.name.clone());
+        Arc::make_mut(&mut cluster.schema).set_table("ks", &name, (Micros(2), host(0)), Some(table));
+        let view = View::build(cluster.parts(0, &[]), None);
+        let given = (TokenRange { first: Token(0), last: Token(99) }, Micros(5));
+        let mut limits = vec![given];
+        add_missing_limits(&view, cluster.siblings.id, &mut limits);
+        assert_eq!(limits, [given]);
+        add_missing_limits(&view, id, &mut limits);
+        let zero: TokenRanges =
+            limits.iter().filter(|(_, at)| *at == Micros(0)).map(|(range, _)| *range).collect();
+        assert_eq!(zero.first(), Some(&TokenRange { first: Token(100), last: Token(u64::MAX) }));
+        assert!(PurgeRule::new(Micros(9), limits).is_some(), "the ranges are disjoint");
     }
 
     #[test]

@@ -25,8 +25,8 @@ use dunlin_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 pub const TABLE: TableId = TableId(7);
 
@@ -49,6 +49,8 @@ pub struct StreamFaults {
     /// First token of the requests that it rejects.
     pub fails_from: AtomicU64,
     pub corrupts_pages: AtomicBool,
+    /// A node whose repair requests it rejects.
+    pub cut_from: OnceLock<HostId>,
 }
 
 impl StreamFaults {
@@ -107,6 +109,10 @@ pub fn member(i: usize) -> Member {
 }
 
 pub fn schema(tables: &[TableId]) -> Arc<Schema> {
+    schema_with(tables, ConflictMode::LastWriteWins)
+}
+
+pub fn schema_with(tables: &[TableId], conflicts: ConflictMode) -> Arc<Schema> {
     let stamp = (Micros(1), host(0));
     let mut schema = Schema::default();
     let keyspace = KeyspaceDef {
@@ -119,8 +125,7 @@ pub fn schema(tables: &[TableId]) -> Arc<Schema> {
     schema.set_keyspace("ks", stamp, Some(keyspace));
     for id in tables {
         let name = format!("t{id}");
-        let table =
-            TableDef { gc_grace_s: 0, ..TableDef::key_value(*id, "ks", &name, ConflictMode::LastWriteWins) };
+        let table = TableDef { gc_grace_s: 0, ..TableDef::key_value(*id, "ks", &name, conflicts) };
         schema.set_table("ks", &name, stamp, Some(table));
     }
     Arc::new(schema)
@@ -274,7 +279,11 @@ fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
     let responders = [(); 2].map(|()| Arc::new(Responder::of(&repairer)));
     let restarts = Arc::new(AtomicBool::new(false));
     let is_restarting = Arc::clone(&restarts);
-    let stream_faults = Arc::new(StreamFaults { fails_from: u64::MAX.into(), corrupts_pages: false.into() });
+    let stream_faults = Arc::new(StreamFaults {
+        fails_from: u64::MAX.into(),
+        corrupts_pages: false.into(),
+        cut_from: OnceLock::new(),
+    });
     let stream = (Arc::clone(&stream_faults), Arc::clone(&repairer));
     node.serve(move |replica, Envelope { from, fence, request }, _| {
         let has_restarted = is_restarting.load(Ordering::Relaxed)
@@ -283,6 +292,9 @@ fn node(i: usize, net: &RecordingNetwork, view: View) -> RepairClusterNode {
         let (faults, repairer) = stream.clone();
         async move {
             match request {
+                ReplicaRequest::Repair(_) if faults.cut_from.get() == Some(&from) => {
+                    Err(ReplicaRejection::Failed("test".to_owned()))
+                }
                 ReplicaRequest::Repair(request) => {
                     responder.serve(replica.coordinator().core(), (from, fence), request).await
                 }

@@ -1,6 +1,6 @@
 //! The copy of gained ranges as SSTable blocks.
 
-use super::cluster::{RepairTestCluster, TABLE, address, host, member};
+use super::cluster::{RepairTestCluster, TABLE, address, host, member, schema_with};
 use super::purged;
 use dunlin_repair::Repairer;
 use dunlin_repair::streaming::source;
@@ -9,11 +9,13 @@ use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::message::stream::{StreamAction, StreamRequest};
 use dunlin_ring::{LayoutStamp, Member};
 use dunlin_testkit::network::LinkState;
-use dunlin_types::record::LwwRecord;
+use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::runtime::timeout;
 use dunlin_types::schema::Replication;
 use dunlin_types::time::SECOND;
-use dunlin_types::{KeyRef, Micros, Record, RecordValue, Token, TokenRange};
+use dunlin_types::{
+    Actor, ConflictMode, Context, Generation, KeyRef, Micros, Record, RecordValue, Token, TokenRange,
+};
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -267,4 +269,37 @@ fn exchange_of_a_transfer_keeps_to_the_configured_rate() {
     let started = cluster.sim.now_ms();
     assert_eq!(cluster.sync(1).unwrap().outcome.records_received, 48);
     assert!(cluster.sim.now_ms() - started >= 1400);
+}
+
+#[test]
+fn new_owner_gets_the_siblings_of_all_owners() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    cluster.schema = schema_with(&[TABLE], ConflictMode::Siblings);
+    cluster.grow(&[0, 1, 2, 3]);
+    for node in 0..3 {
+        let value = RecordValue { written: Micros(1), expires: None, data: Some("value".into()) };
+        let mut set = SiblingSet::default();
+        set.write(&Context::new(), Actor { host: host(node), generation: Generation(1) }, 1, value);
+        let record = Record::Siblings(set);
+        for vnode in 0..16u64 {
+            cluster.nodes[node]
+                .store
+                .load(KeyRef::new(TABLE, Token(vnode << 60), &vnode.to_be_bytes()), &record);
+        }
+    }
+    let progress = cluster.sync(3).unwrap();
+    let copied = cluster.contents(3);
+    assert!(progress.outcome.records_received == 0 && !copied.is_empty(), "{progress:?}");
+    assert!(copied.values().all(|record| matches!(record, Record::Siblings(set) if set.values().len() == 3)));
+}
+
+#[test]
+fn owner_that_the_source_cannot_reach_is_pulled_from_directly() {
+    let mut cluster = RepairTestCluster::new(4, 3);
+    (0..600).for_each(|key| cluster.put(key as usize % 3, key, 1));
+    cluster.grow(&[0, 1, 2, 3]);
+    cluster.nodes[0].stream_faults.cut_from.set(host(1)).unwrap();
+    cluster.nodes[1].stream_faults.cut_from.set(host(0)).unwrap();
+    assert!(cluster.sync(3).unwrap().outcome.records_received > 0);
+    cluster.assert_complete(3, 600);
 }
