@@ -109,7 +109,7 @@ impl Engine {
         let bytes = job.bytes_total;
         // A trivial move writes no SSTable, so it needs no free space. Expired SSTables are what frees a full disk.
         if !choice.trivial_move
-            && choice.reason != CompactionReason::Expired
+            && (choice.reason != CompactionReason::Expired || jobs.keeping_expired.contains(&table.id))
             && let Err(error) = self.check_space(bytes)
         {
             let EngineError::DiskFull(_) = error else { return Err(error) };
@@ -122,22 +122,8 @@ impl Engine {
             return Ok(None);
         }
         jobs.deferred.retain(|id| *id != table.id);
+        jobs.keeping_expired.remove(&table.id);
         Ok(Some(jobs.add(job)))
-    }
-
-    /// Checks that `bytes` can be written while leaving the configured free space margin.
-    ///
-    /// # Errors
-    ///
-    /// Fails with [`EngineError::DiskFull`] if they cannot, or if the file system cannot be queried.
-    pub fn check_space(&self, bytes: u64) -> Result<(), EngineError> {
-        let space = self.fs.space().map_err(|e| EngineError::io("query free disk space", &e))?;
-        let needed = bytes.saturating_add(self.options.compaction.margin_bytes);
-        if space.free_bytes >= needed {
-            return Ok(());
-        }
-        let free = space.free_bytes;
-        Err(EngineError::DiskFull(format!("new SSTables need {needed} bytes, but only {free} are free")))
     }
 
     pub(super) fn candidates(&self, table: &LsmTable, jobs: &BackgroundJobs) -> Vec<CompactionCandidate> {

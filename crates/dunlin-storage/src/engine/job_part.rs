@@ -144,6 +144,11 @@ impl JobPart {
         Ok(true)
     }
 
+    /// Returns the size of the files that the part has open.
+    pub(super) fn open_bytes(&self) -> u64 {
+        self.writers.values().map(|(_, writer)| writer.stored_bytes()).sum()
+    }
+
     fn count(&self, bytes: u64) {
         self.job.bytes_done.fetch_add(bytes, Ordering::Relaxed);
     }

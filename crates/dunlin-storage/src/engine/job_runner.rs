@@ -5,6 +5,7 @@ use super::job::{BackgroundJob, BackgroundJobKind};
 use super::job_part::JobPart;
 use super::jobs::BackgroundJobs;
 use super::table::JobContext;
+use crate::compaction::CompactionReason;
 use crate::error::EngineError;
 use parking_lot::MutexGuard;
 use std::ops::ControlFlow;
@@ -45,6 +46,21 @@ pub struct EngineProgress {
 pub type EngineProgressCallback<'a> = &'a mut dyn FnMut(EngineProgress) -> ControlFlow<()>;
 
 impl Engine {
+    /// Checks that `bytes` can be written while leaving the configured free space margin.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`EngineError::DiskFull`] if they cannot, or if the file system cannot be queried.
+    pub fn check_space(&self, bytes: u64) -> Result<(), EngineError> {
+        let space = self.fs.space().map_err(|e| EngineError::io("query free disk space", &e))?;
+        let needed = bytes.saturating_add(self.options.compaction.margin_bytes);
+        if space.free_bytes >= needed {
+            return Ok(());
+        }
+        let free = space.free_bytes;
+        Err(EngineError::DiskFull(format!("new SSTables need {needed} bytes, but only {free} are free")))
+    }
+
     /// Aborts the long-running calls in progress (flush, compaction, verification) after their current step.
     /// Background work needs no interrupt: it stops when [`Engine::maintenance`] is no longer called.
     pub fn interrupt(&self) {
@@ -95,9 +111,23 @@ impl Engine {
         Ok(jobs)
     }
 
+    /// Interrupts a compaction of expired SSTables, which starts without free space, if it keeps many records and has
+    /// reached the margin. It then waits for space like any other.
+    fn check_expired_output(&self, part: &JobPart) -> Result<(), EngineError> {
+        if part.job.has_reason(CompactionReason::Expired)
+            && part.open_bytes() > self.options.compaction.file_bytes / 4
+            && self.check_space(0).is_err()
+        {
+            self.jobs.lock().keeping_expired.insert(part.job.table.id);
+            return Err(EngineError::Interrupted);
+        }
+        Ok(())
+    }
+
     /// Runs one step of a queued part of a flush or compaction, then requeues or finishes the part.
     pub(super) fn step_part(&self, mut part: JobPart) -> Result<MaintenanceStep, EngineError> {
-        match part.step(&self.job_context()) {
+        let step = part.step(&self.job_context());
+        match step.and_then(|step| self.check_expired_output(&part).map(|()| step)) {
             Ok((bytes, false)) => {
                 let mut jobs = self.jobs.lock();
                 // Checked under the lock: `cancel` only collects queued parts, so it has missed this one.

@@ -4,7 +4,7 @@ use super::job::{BackgroundJob, BackgroundJobKind};
 use super::job_part::JobPart;
 use crate::compaction::{CompactionCandidate, CompactionReason, SstExpiry};
 use dunlin_types::TableId;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -37,6 +37,8 @@ pub(crate) struct BackgroundJobs {
     waiting: VecDeque<JobPart>,
     /// Tables whose next compaction is deferred for lack of disk space.
     pub(crate) deferred: Vec<TableId>,
+    /// Tables whose expired SSTables have too many records to keep for a compaction without free space.
+    pub(crate) keeping_expired: BTreeSet<TableId>,
     /// Tables to which an ingested SSTable is being added. None of their compactions may start (invariant D9).
     pub(crate) ingesting: Vec<TableId>,
 }

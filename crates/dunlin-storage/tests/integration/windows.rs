@@ -99,6 +99,21 @@ fn expired_sstable_waits_for_all_its_tokens_and_needs_no_free_space() {
 }
 
 #[test]
+fn expired_sstables_whose_keys_were_overwritten_wait_for_free_space() {
+    let driver = start(time_windows(WINDOW), u64::MAX);
+    for window in [1, 500] {
+        for n in 0..400 {
+            write(&driver, latest, n, window);
+            if n % 50 == 49 {
+                driver.engine().flush(None).expect("flush");
+            }
+        }
+    }
+    purge(&driver, [2 * TTL; 2]);
+    assert_eq!((all(driver.engine()).len(), driver.engine().stats().bytes_compacted), (400, 0));
+}
+
+#[test]
 fn row_with_a_much_longer_ttl_does_not_keep_its_window() {
     let driver = start(time_windows(WINDOW), 0);
     write(&driver, |value| latest(RecordValue { expires: Some(Micros(100_000 * WINDOW)), ..value }), 30, 1);
