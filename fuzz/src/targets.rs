@@ -17,6 +17,7 @@ use dunlin_native::request::DecodedRequest;
 use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_replication::hints::segment::{HEADER_BYTES, HintSegmentReader, header, put_hint};
 use dunlin_replication::message::hints::Hint;
+use dunlin_replication::message::relay::RelayRequest;
 use dunlin_replication::message::scan::{
     IndexStepRequest, ScanBatch, ScanFilter, ScanOutput, ScanSource, ScanStepReply, ScanStepRequest,
 };
@@ -287,6 +288,9 @@ fn message_seeds() -> Vec<Vec<u8>> {
     }));
     requests.extend(scan_steps(table, token, &key()));
     let envelope = |request| Envelope { from: HostId([1; 16]), fence: Fence::default(), request };
+    let request = envelope(requests[2].clone()).encode();
+    let relay = RelayRequest { others: vec![HostId([2; 16])], wait_ms: 20, sent: Micros(4), request };
+    requests.push(ReplicaRequest::Relay(relay.into()));
     let mut seeds: Vec<_> = requests.into_iter().map(|r| envelope(r).encode().to_vec()).collect();
     seeds.extend(
         records()
@@ -295,7 +299,9 @@ fn message_seeds() -> Vec<Vec<u8>> {
     );
     let batch = Some(ScanBatch { last: Some((token, key())), more: true, ..ScanBatch::default() });
     seeds.push(ReplicaResponse::ScanStep(ScanStepReply { digest: [7; 16], batch }.into()).encode().to_vec());
-    seeds.push(ReplicaResponse::Digest(Some([7; 16])).encode().to_vec());
+    let digest = ReplicaResponse::Digest(Some([7; 16])).encode();
+    seeds.push(digest.to_vec());
+    seeds.push(ReplicaResponse::Relayed(vec![Some(digest), None]).encode().to_vec());
     seeds
 }
 
