@@ -231,9 +231,10 @@ impl HintStore {
                 // Saved after every batch, so that a retry after a failure does not resend the whole segment.
                 self.with_queue(host, |queue| queue.set_progress(number, &progress));
                 core.runtime.event("hints_delivered", host.short(), batch.len() as u64);
-                self.with_queue(host, |queue| queue.rate_bytes = sent.rate_bytes);
+                let rate_bytes = sent.rate_bytes.map(|granted| granted / self.sharing_queues(&view, host));
+                self.with_queue(host, |queue| queue.rate_bytes = rate_bytes);
                 // Sleep long enough to stay within the rate that the receiver granted.
-                if let Some(rate) = sent.rate_bytes {
+                if let Some(rate) = rate_bytes {
                     let whole = Duration::from_micros(sent.bytes.saturating_mul(1_000_000) / rate.max(1));
                     core.runtime.sleep(whole.saturating_sub(core.runtime.mono().since(started))).await;
                 }
@@ -297,6 +298,18 @@ impl HintStore {
         let waiting = targets.iter().filter(|(_, target)| target.has_segments() && !target.paused);
         let hosts = waiting.map(|(host, _)| *host);
         hosts.filter(|host| leaving || is_target_up(view, *host)).collect()
+    }
+
+    /// Returns the number of deliverable queues that have a receiver in common with that of `target`, including it.
+    /// They share one rate, because a receiver grants it to this node as a whole.
+    fn sharing_queues(&self, view: &View, target: HostId) -> u64 {
+        let receivers: Vec<HostId> =
+            view.alive.iter().copied().filter(|host| view.is_hint_receiver(*host, target)).collect();
+        let mut others = self.deliverable(view);
+        others.retain(|other| {
+            *other != target && receivers.iter().any(|host| view.is_hint_receiver(*host, *other))
+        });
+        1 + others.len() as u64
     }
 
     /// Returns the oldest segment's number, delivery progress and hints. Corrupt hints are omitted. Blocks on

@@ -73,7 +73,7 @@ pub struct HintStats {
     pub dropped: HintsDropped,
     /// Whether an operator has paused delivery to this host.
     pub paused: bool,
-    /// Delivery rate last granted by the target, in bytes per second; `None` while no delivery is running.
+    /// This queue's share of the rate last granted, in bytes per second; `None` while no delivery is running.
     pub rate_bytes: Option<u64>,
     /// Estimated delivery time once the target is up, at the granted rate or else at this node's configured
     /// rate.

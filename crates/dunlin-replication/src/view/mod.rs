@@ -310,6 +310,12 @@ impl View {
         self.far_center(center_queue(target))
     }
 
+    /// Returns whether the hints that are stored for `target` are for `host`, alone or with others in its data centre.
+    pub fn is_hint_receiver(&self, host: HostId, target: HostId) -> bool {
+        target == host
+            || self.center_of_queue(target).is_some_and(|center| self.far_center(host) == Some(center))
+    }
+
     /// Returns a node's name, or its host id if it is not a member. A [`center_queue`] has its node's name and a `+`.
     pub fn name_of(&self, host: HostId) -> String {
         let of_queue = || self.peers.get(&center_queue(host)).map(|peer| format!("{}+", peer.name));

@@ -2,14 +2,14 @@
 
 use crate::hints::{is_accounted_for, start_delivery};
 use dunlin_replication::coordinator::GetRequest;
-use dunlin_replication::message::hints::{HintsPurpose, HintsRequest};
+use dunlin_replication::message::hints::{Hint, HintsPurpose, HintsRequest};
 use dunlin_replication::message::relay::RelayRequest;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_replication::view::center_queue;
 use dunlin_testcluster::{RequestTestCluster, context, host, key, member_in, visible_values};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::{Consistency, HostId};
+use dunlin_types::{Consistency, HostId, KeyAddress};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -217,5 +217,27 @@ fn hint_of_a_data_center_is_delivered_after_its_first_replica_has_left() {
         start_delivery(&cluster, 0);
         cluster.pause(1000).await;
         assert_eq!(holders(&cluster), staying);
+    });
+}
+
+#[test]
+fn queues_with_a_common_receiver_share_its_rate() {
+    const RATE: u64 = 120 << 10;
+    let cluster = two_centers();
+    cluster.nodes.iter().for_each(|node| node.hints.config.rate_bytes.set(RATE));
+    cluster.sim.run(async {
+        // At that rate, each queue waits for more than half a second after it has sent this value.
+        cluster.put(0, cluster.write(&key("k"), &"v".repeat(90_000), Consistency::All)).await.unwrap();
+        let token = cluster.layout.token(&cluster.siblings, &key("k"));
+        let at = KeyAddress { table: cluster.siblings.id, token, key: key("k") };
+        let record = cluster.nodes[0].store.peek(&key("k")).unwrap();
+        let hint = Hint { created: cluster.wall(), epoch: 0, at, record };
+        for target in [host(1), host(3), host(4), center_queue(host(3))] {
+            assert!(cluster.nodes[0].hints.add(target, hint.clone()));
+        }
+        start_delivery(&cluster, 0);
+        cluster.pause(500).await;
+        let rates: Vec<_> = cluster.nodes[0].hints.stats().iter().map(|stats| stats.rate_bytes).collect();
+        assert_eq!(rates, [RATE, RATE / 2, RATE / 2, RATE / 3].map(Some));
     });
 }
