@@ -135,7 +135,7 @@ pub struct KeyReplica {
     pub is_behind: bool,
     /// Reason the replica's record could not be read, if any.
     pub error: Option<String>,
-    /// Number of hints, for any key, that the queried node stores for this replica.
+    /// Number of hints, for any key, that the queried node stores for this replica or for its data centre.
     pub hints: u64,
     /// Seconds since repair last found the key's range equal on this replica and the queried node. `None` if
     /// the queried node is not another replica of the key, or the two have not repaired the range yet.

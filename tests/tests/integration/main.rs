@@ -6,6 +6,7 @@ mod alerts;
 mod backup;
 mod cluster;
 mod compare_and_set;
+mod data_centers;
 mod differential;
 mod docker;
 mod fuzz;

@@ -94,7 +94,13 @@ fn replica(node: &Node, view: &View, route: &KeyRoute, table: TableId, owner: &R
         rack: owner.rack.clone(),
         why: owner.why.to_owned(),
         up: view.is_alive(host),
-        hints: node.hints.stats().iter().filter(|hints| hints.target == host).map(|hints| hints.count).sum(),
+        hints: node
+            .hints
+            .stats()
+            .iter()
+            .filter(|hints| view.is_hint_receiver(host, hints.target))
+            .map(|hints| hints.count)
+            .sum(),
         repaired_s_ago: equal.map(since),
         ..KeyReplica::default()
     }
