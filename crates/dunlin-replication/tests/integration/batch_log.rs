@@ -1,5 +1,6 @@
 //! Logged batches. A node replays batches only once a test has started its hint delivery.
 
+use crate::data_centers::{relays, two_centers};
 use crate::hints::start_delivery;
 use dunlin_replication::batch::BatchError;
 use dunlin_replication::coordinator::PutRequest;
@@ -33,10 +34,10 @@ fn logged(cluster: &RequestTestCluster) -> Vec<u64> {
     cluster.nodes.iter().map(|node| node.hints.batches.count()).collect()
 }
 
-/// Drops node 0's coordination of a batch as soon as the other nodes have logged it.
+/// Drops node 0's coordination of a batch as soon as nodes 1 and 2 have logged it.
 async fn abandon(cluster: &RequestTestCluster, value: &str) {
     let mut batch = put_logged(cluster, pair(cluster, value));
-    while logged(cluster).contains(&0) {
+    while logged(cluster)[..3].contains(&0) {
         assert!(
             timeout(&*cluster.nodes[0].core.runtime, Duration::from_micros(500), &mut batch).await.is_none()
         );
@@ -122,6 +123,19 @@ fn replay_does_not_undo_later_writes_and_deletions() {
             assert_eq!(cluster.partition_texts("p").await, ["later"]);
             assert!(cluster.partition_texts("q").await.is_empty());
         });
+    }
+}
+
+#[test]
+fn replay_crosses_to_another_data_center_once() {
+    for cluster in MODES.map(|mode| two_centers().with_wide_table(mode)) {
+        cluster.sim.run(async {
+            abandon(&cluster, "a").await;
+            start_delivery(&cluster, 1);
+            cluster.pause(REPLAY_MS).await;
+        });
+        assert_eq!(relays(&cluster).len(), 1);
+        (0..6).for_each(|node| assert_eq!(cluster.stored_texts(node), ["a", "a"]));
     }
 }
 

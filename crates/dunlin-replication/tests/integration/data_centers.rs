@@ -1,22 +1,29 @@
 //! Requests that cross between two data centres, or must not.
 
 use crate::hints::{is_accounted_for, start_delivery};
-use dunlin_replication::coordinator::GetRequest;
+use crate::scan::scan;
+use dunlin_replication::coordinator::{GetRequest, PutRequest};
 use dunlin_replication::message::hints::{Hint, HintsPurpose, HintsRequest};
 use dunlin_replication::message::relay::RelayRequest;
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::view::center_queue;
+use dunlin_replication::view::{View, ViewParts, center_queue};
+use dunlin_ring::Member;
 use dunlin_testcluster::{RequestTestCluster, context, host, key, member_in, visible_values};
 use dunlin_testkit::network::LinkState;
 use dunlin_types::error::WriteApplied;
-use dunlin_types::{Consistency, HostId, KeyAddress};
+use dunlin_types::{Consistency, HostId, KeyAddress, Micros};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Returns a cluster in which every node is a replica. For node 0, nodes 3 to 5 are far, and it prefers 4 as a relay.
-fn two_centers() -> RequestTestCluster {
+pub fn two_centers() -> RequestTestCluster {
     RequestTestCluster::in_centers(&["a", "a", "a", "b", "b", "b"], 3)
+}
+
+/// Returns some of those nodes as the members of a layout.
+fn members(nodes: impl Iterator<Item = usize>) -> Vec<Member> {
+    nodes.map(|node| member_in(if node < 3 { "a" } else { "b" }, node)).collect()
 }
 
 #[test]
@@ -25,6 +32,26 @@ fn local_read_does_not_speculate_in_another_data_center() {
     (1..3).for_each(|node| cluster.link(node, LinkState::RequestLost));
     cluster.sim.run(cluster.get(0, cluster.read(&key("k"), Consistency::LocalQuorum))).unwrap_err();
     assert_eq!(cluster.net.calls.lock().unwrap().len(), 2);
+}
+
+#[test]
+fn slow_local_read_repair_and_scan_stay_in_their_data_center() {
+    let cluster = two_centers();
+    cluster.sim.run(async {
+        cluster.mark_down(0, &[1, 2, 3, 4, 5]);
+        cluster.put(0, cluster.blind_write(&key("k"), "v", Consistency::One)).await.unwrap();
+        cluster.mark_down(0, &[]);
+        (1..3).for_each(|node| cluster.link(node, LinkState::Slow(150)));
+        let read = GetRequest {
+            timeout: Duration::from_secs(2),
+            ..cluster.read(&key("k"), Consistency::LocalQuorum)
+        };
+        assert_eq!(visible_values(cluster.get(0, read).await.unwrap()), ["v"]);
+        (1..3).for_each(|node| cluster.link(node, LinkState::RequestLost));
+        assert!(scan(&cluster, 0, Consistency::LocalQuorum, None, 10).await.is_err());
+    });
+    let calls = cluster.net.calls.lock().unwrap();
+    assert!(calls.iter().all(|(to, _)| cluster.nodes[..3].iter().any(|node| node.address == *to)));
 }
 
 #[test]
@@ -40,7 +67,7 @@ fn local_read_finds_the_write_of_its_context_in_another_data_center() {
 }
 
 /// Returns the nodes that were called as relays, in order.
-fn relays(cluster: &RequestTestCluster) -> Vec<usize> {
+pub fn relays(cluster: &RequestTestCluster) -> Vec<usize> {
     let calls = cluster.net.calls.lock().unwrap();
     let relayed = calls.iter().filter(|(_, sent)| matches!(sent.request, ReplicaRequest::Relay(_)));
     relayed.map(|(to, _)| cluster.nodes.iter().position(|node| node.address == *to).unwrap()).collect()
@@ -103,6 +130,44 @@ fn replica_counts_only_by_its_own_response() {
         cluster.link(5, LinkState::Up);
         cluster.mark_down(4, &[5]);
         cluster.put(0, cluster.blind_write(&key("k"), "v", Consistency::All)).await.unwrap();
+    });
+    assert_eq!(holders(&cluster).len(), 6);
+}
+
+#[test]
+fn write_supersedes_a_later_timestamp_behind_the_relay() {
+    let cluster = two_centers();
+    let write = |value: &str, level| PutRequest {
+        table: Arc::clone(&cluster.latest),
+        ..cluster.write(&key("k"), value, level)
+    };
+    cluster.sim.run(async {
+        cluster.nodes[3].core.clock.observe(Micros(cluster.wall().0 + 30_000_000), cluster.wall());
+        cluster.mark_down(3, &[0, 1, 2, 4]);
+        cluster.put(3, write("ahead", Consistency::LocalQuorum)).await.unwrap();
+        cluster.put(0, write("v", Consistency::All)).await.unwrap();
+        cluster.pause(600).await;
+    });
+    assert_eq!(holders(&cluster).len(), 6);
+}
+
+#[test]
+fn coordinator_learns_of_a_newer_layout_behind_the_relay() {
+    let cluster = two_centers();
+    let next = Arc::new(cluster.layout.next(3, members(0..6), Vec::new()));
+    let activate = |node: usize| cluster.set_layouts(node, &[&cluster.layout, &next], 2);
+    activate(5);
+    cluster.sim.run(async {
+        let learn = async {
+            cluster.pause(50).await;
+            assert!(
+                cluster.nodes[0].peer_sync.layouts.lock().unwrap().iter().any(|(peer, _)| *peer == host(5))
+            );
+            (0..5).for_each(activate);
+        };
+        let write = cluster.put(0, cluster.blind_write(&key("k"), "v", Consistency::All));
+        let (outcome, ()) = futures::join!(write, learn);
+        outcome.unwrap();
     });
     assert_eq!(holders(&cluster).len(), 6);
 }
@@ -210,9 +275,7 @@ fn hint_of_a_data_center_is_delivered_after_its_first_replica_has_left() {
     cluster.sim.run(async {
         let first = write_while_cut(&cluster).await;
         let staying: Vec<usize> = (0..6).filter(|node| host(*node) != first).collect();
-        let members =
-            staying.iter().map(|node| member_in(if *node < 3 { "a" } else { "b" }, *node)).collect();
-        let next = Arc::new(cluster.layout.next(3, members, Vec::new()));
+        let next = Arc::new(cluster.layout.next(3, members(staying.iter().copied()), Vec::new()));
         (0..6).for_each(|node| cluster.set_layouts(node, &[&next], 3));
         start_delivery(&cluster, 0);
         cluster.pause(1000).await;
@@ -240,4 +303,22 @@ fn queues_with_a_common_receiver_share_its_rate() {
         let rates: Vec<_> = cluster.nodes[0].hints.stats().iter().map(|stats| stats.rate_bytes).collect();
         assert_eq!(rates, [RATE, RATE / 2, RATE / 2, RATE / 3].map(Some));
     });
+}
+
+#[test]
+fn leaving_node_hands_over_the_hint_of_a_data_center_that_is_down() {
+    let cluster = two_centers();
+    cluster.sim.run(async {
+        write_while_cut(&cluster).await;
+        let next = Arc::new(cluster.layout.next(3, members(1..6), Vec::new()));
+        (1..6).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+        let parts = ViewParts { layouts: vec![next], read_version: 3, ..cluster.parts(0, &[3, 4, 5]) };
+        cluster.nodes[0].views.set(View::build(parts, None));
+        start_delivery(&cluster, 0);
+        cluster.pause(2000).await;
+        assert_eq!((cluster.nodes[0].hints.count(), holders(&cluster)), (0, vec![0, 1, 2]));
+        (1..3).for_each(|node| start_delivery(&cluster, node));
+        cluster.pause(1000).await;
+    });
+    assert_eq!(holders(&cluster).len(), 6);
 }

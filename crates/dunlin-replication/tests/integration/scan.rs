@@ -9,7 +9,7 @@ use dunlin_types::{ClusterError, Consistency, ErrorCode, Key, ReplicaOutcome, To
 use std::sync::Arc;
 use std::time::Duration;
 
-async fn scan(
+pub async fn scan(
     cluster: &RequestTestCluster,
     node: usize,
     level: Consistency,
