@@ -111,6 +111,14 @@ struct WarningOccurrences {
     host: MachineId,
     times: u64,
     last: Nanos,
+    /// Whether it was logged too long after an earlier end of the faults.
+    is_late: bool,
+}
+
+impl WarningOccurrences {
+    fn is_in_time(&self, healed: Option<Nanos>) -> bool {
+        !self.is_late && healed.is_none_or(|healed| self.last <= healed + QUIET_AFTER)
+    }
 }
 
 impl WarningCollector {
@@ -124,6 +132,14 @@ impl WarningCollector {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), f)
     }
 
+    /// Marks the messages that were logged too long after `healed`, so that a later end of further faults does not
+    /// excuse them.
+    pub fn mark_late(&self, healed: Option<Nanos>) {
+        for logged in self.0.lock().values_mut() {
+            logged.is_late = !logged.is_in_time(healed);
+        }
+    }
+
     /// Returns a violation for each message that no fault explains. `was_injected` reports whether a fault
     /// kind occurred; `healed` is the time at which faults ended, if they did.
     pub fn violations(&self, was_injected: impl Fn(&str) -> bool, healed: Option<Nanos>) -> Vec<Violation> {
@@ -131,8 +147,7 @@ impl WarningCollector {
         let explained = |message: &str, logged: &WarningOccurrences| {
             let lasting = EXPLAINED_AT_ANY_TIME.iter().find(|(part, _)| message.contains(part));
             let rule = lasting.or_else(|| EXPLAINED.iter().find(|(part, _)| message.contains(part)));
-            let in_time =
-                lasting.is_some() || healed.is_none_or(|healed| logged.last <= healed + QUIET_AFTER);
+            let in_time = lasting.is_some() || logged.is_in_time(healed);
             rule.is_some_and(|(_, faults)| {
                 faults.is_empty() || (in_time && faults.iter().any(|fault| was_injected(fault)))
             })
@@ -155,8 +170,13 @@ impl WarningCollector {
         let (now, host) = current_time_and_machine();
         let mut logged = self.0.lock();
         if logged.len() < KINDS_MAX || logged.contains_key(&message) {
-            let entry =
-                logged.entry(message).or_insert(WarningOccurrences { at: now, host, times: 0, last: now });
+            let entry = logged.entry(message).or_insert(WarningOccurrences {
+                at: now,
+                host,
+                times: 0,
+                last: now,
+                is_late: false,
+            });
             entry.times += 1;
             entry.last = now;
         }

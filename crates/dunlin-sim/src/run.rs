@@ -171,11 +171,15 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     let workload = Arc::new(Mutex::new(None));
     let findings = Arc::new(Mutex::new(ScenarioFindings::default()));
     world.spawn_on_driver("supervisor", cluster.clone().supervise());
-    let scenario =
-        Scenario { cluster: cluster.clone(), workload: workload.clone(), findings: findings.clone() };
+    let warnings = WarningCollector::default();
+    let scenario = Scenario {
+        cluster: cluster.clone(),
+        workload: workload.clone(),
+        findings: findings.clone(),
+        warnings: warnings.clone(),
+    };
     world.spawn_on_driver("scenario", scenario.play(plan.faults.clone()));
     let ended = findings.clone();
-    let warnings = WarningCollector::default();
     let stopped = warnings.collect(|| world.run(RUN_MAX, || ended.lock().over));
     let mut report = SimReport {
         hash: world.trace().hash(),
@@ -292,6 +296,7 @@ struct Scenario {
     cluster: Arc<SimCluster>,
     workload: Arc<Mutex<Option<Arc<Workload>>>>,
     findings: Arc<Mutex<ScenarioFindings>>,
+    warnings: WarningCollector,
 }
 
 impl Scenario {
@@ -367,6 +372,7 @@ impl Scenario {
             operator().truncate_and_undo().await?;
             operator().check_availability().await?;
         } else if cluster.options.moves_data && !cluster.options.is_short() {
+            self.warnings.mark_late(cluster.healed_at());
             operator().move_data().await?;
         }
         cluster.stop_all().await

@@ -2,7 +2,8 @@
 
 use dunlin_check::oracle::Rule;
 use dunlin_sim::log_check::WarningCollector;
-use dunlin_types::time::Nanos;
+use dunlin_testkit::executor::SimWorld;
+use dunlin_types::time::{Nanos, SECOND};
 
 fn violated_rules(injected: &[&str], healed: Option<Nanos>) -> Vec<Rule> {
     let warnings = WarningCollector::default();
@@ -27,4 +28,20 @@ fn warning_is_a_violation_unless_a_fault_explains_it() {
     let warnings = WarningCollector::default();
     warnings.collect(|| tracing::error!("something new"));
     assert_eq!(warnings.violations(|_| true, None).len(), 1);
+}
+
+#[test]
+fn late_warning_is_not_excused_by_a_later_end_of_faults() {
+    let (world, warnings) = (SimWorld::new(1), WarningCollector::default());
+    let clock = world.clone();
+    world.spawn_on_driver("late warning", async move {
+        clock.sleep(100 * SECOND).await;
+        tracing::warn!("failed to write hints to disk");
+    });
+    warnings.collect(|| world.run(200 * SECOND, || false));
+    world.close();
+    for (healed, violations) in [(50 * SECOND, 0), (30 * SECOND, 1)] {
+        warnings.mark_late(Some(healed));
+        assert_eq!(warnings.violations(|_| true, Some(200 * SECOND)).len(), violations);
+    }
 }
