@@ -51,7 +51,12 @@ impl SimClient {
     ///
     /// Returns a violation if a replica, an index or a watcher misses a row, or the cluster does not recover.
     pub async fn move_data(mut self) -> Result<(), Violation> {
-        let (cluster, view) = (self.cluster.clone(), self.healthy_view().await?);
+        let (cluster, mut view) = (self.cluster.clone(), self.healthy_view().await?);
+        // A change that is only staged could begin later, and be mistaken for the one that is made here.
+        if cluster.is_changing() {
+            self.abort_changes().await?;
+            view = self.healthy_view().await?;
+        }
         let Some((replication, change)) = self.draw_move(&view) else { return Ok(()) };
         cluster.world.trace_event("fault topology", &[]);
         self.query_until_done(None, &format!("DROP KEYSPACE IF EXISTS {KEYSPACE};")).await?;
@@ -92,11 +97,12 @@ impl SimClient {
                 self.check_moved_index(machine).await?;
             }
         }
-        cluster
-            .abort_all_changes()
-            .await
-            .map(drop)
-            .map_err(|why| Violation { rule: why.rule, message: why.message })
+        self.abort_changes().await
+    }
+
+    async fn abort_changes(&self) -> Result<(), Violation> {
+        let healthy = self.cluster.abort_all_changes().await;
+        healthy.map(drop).map_err(|why| Violation { rule: why.rule, message: why.message })
     }
 
     /// Draws the table's replication and a change that the cluster allows; `None` if there is none.
