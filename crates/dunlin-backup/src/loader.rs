@@ -10,7 +10,7 @@ use dunlin_admin::client::AdminClient;
 use dunlin_admin::{LoadParams, SnapshotTableDef};
 use dunlin_storage::EngineError;
 use dunlin_storage::snapshot::{self, SstFile, UnreadableSstRanges};
-use dunlin_types::{Key, Token};
+use dunlin_types::{Key, Micros, Token};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -19,14 +19,29 @@ use std::collections::BTreeMap;
 pub struct RestoreCheckpoint {
     /// Id of the destination table; if the table is recreated, its restore starts over.
     pub id: String,
-    /// Time at which the restore first defined that table, in microseconds since the Unix epoch.
+    /// Time from which the restore undoes no deletion in that table, in microseconds since the Unix epoch.
     pub started_us: u64,
+    /// Whether records may have been sent.
+    pub has_begun: bool,
     /// Position from which to resume. The input is measured in tokens of the source cluster's ring.
     pub position: LoadPosition,
     /// Whether all records of the table have been loaded.
     pub done: bool,
     /// The snapshots from which the table is being restored.
     pub parts: SnapshotTimes,
+}
+
+impl RestoreCheckpoint {
+    /// Notes that records are about to be sent to a table, which was searched for rows after `now`.
+    ///
+    /// A table that has got no record and holds no row is in the state that a new restore accepts, so its start moves
+    /// to `now`. Otherwise a client may have deleted a row that it had seen, and the start stays.
+    fn begin(&mut self, now: Micros, holds_rows: bool) {
+        if !self.has_begun && !holds_rows {
+            self.started_us = now.0;
+        }
+        self.has_begun = true;
+    }
 }
 
 /// Snapshot time of each host in a backup, in microseconds since the Unix epoch.
@@ -69,13 +84,15 @@ impl RestoreRun<'_> {
     ) -> anyhow::Result<u64> {
         let mut count = 0;
         if !table.files.is_empty() {
+            let loader = BulkLoader::new(&self.options.node, &table.name, self.space, self.out).await?;
+            checkpoint.begin(loader.time, loader.holds_rows);
+            self.save_checkpoint(table, &checkpoint)?;
             let request = LoadParams {
                 table: table.name.clone(),
                 of: Some(table.source.id.clone()),
                 into: checkpoint.id.clone(),
                 started_us: (!self.options.merge).then_some(checkpoint.started_us),
             };
-            let loader = BulkLoader::new(&self.options.node, &table.name, self.space, self.out).await?;
             let mut next = Some(checkpoint.position);
             let mut save = |position: LoadPosition| {
                 checkpoint.position = position;
@@ -121,5 +138,27 @@ impl RestoreRun<'_> {
 
     fn save_checkpoint(&self, table: &RestoreTable, checkpoint: &RestoreCheckpoint) -> anyhow::Result<()> {
         if self.has_checkpoints { self.store.write(&table.checkpoint_path, checkpoint) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn start_moves_only_once_and_only_for_an_empty_table() {
+        for (holds_rows, started_us) in [(false, 2), (true, 1)] {
+            let mut checkpoint = RestoreCheckpoint {
+                id: String::new(),
+                started_us: 1,
+                has_begun: false,
+                position: LoadPosition::default(),
+                done: false,
+                parts: SnapshotTimes::new(),
+            };
+            checkpoint.begin(Micros(2), holds_rows);
+            checkpoint.begin(Micros(3), false);
+            assert_eq!(checkpoint.started_us, started_us);
+        }
     }
 }

@@ -154,6 +154,7 @@ impl RestoreRun<'_> {
         Ok(RestoreCheckpoint {
             id: defined.id,
             started_us: defined.time_us,
+            has_begun: false,
             position: LoadPosition::default(),
             done: false,
             parts: snapshot_times.clone(),

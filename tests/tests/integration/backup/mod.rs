@@ -167,8 +167,9 @@ fn lost_cluster_is_restored_onto_a_different_number_of_nodes() {
         (json!({ "from": half, "token": half }), json!({}), KEYS..KEYS + 1),
     ] {
         // No purge horizon is later than that start.
-        let reached =
-            json!({ "id": id, "started_us": i64::MAX, "position": position, "done": false, "parts": parts });
+        let reached = json!({
+            "id": id, "started_us": i64::MAX, "has_begun": true, "position": position, "done": false, "parts": parts
+        });
         std::fs::write(&checkpoint, reached.to_string()).expect("a file");
         let output =
             backup_ok(&["restore", "tuesday", "--from", store, "--host", &host, "--table", "shop.people"]);

@@ -384,7 +384,7 @@ impl RestoreCalls {
         let (horizon, silent) = self.latest_horizon(&table).await;
         if horizon > started {
             return Err(RestoreWriteError::Incompatible(format!(
-                "{table} may have purged the tombstones of rows that were deleted since this command was first run, \
+                "{table} may have purged the tombstones of rows that were deleted since its restore or load began, \
                  so it was stopped: these rows {outcome}. Repeat it with --merge to accept that"
             )));
         }
