@@ -9,10 +9,18 @@ use anyhow::Context;
 use dunlin_admin::client::AdminClient;
 use dunlin_admin::{LoadParams, SnapshotTableDef};
 use dunlin_storage::EngineError;
+use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{self, SstFile, UnreadableSstRanges};
 use dunlin_types::{Key, Micros, Token};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+/// Size in bytes at which a [`MergedChunk`] ends.
+const CHUNK_BYTES: usize = 256 << 10;
+/// Maximum number of chunks that wait to be sorted.
+const CHUNKS_WAITING_MAX: usize = 16;
 
 /// Checkpoint of one table's restore, saved in the backup store so that an interrupted restore can resume.
 #[derive(Clone, Serialize, Deserialize)]
@@ -114,19 +122,15 @@ impl RestoreRun<'_> {
     /// tombstones of a partition are applied to all its rows.
     fn read_pass(&self, table: &RestoreTable, from: Token, pass: &mut SortPass<'_>) -> anyhow::Result<()> {
         let lost = self.options.partial.then(UnreadableSstRanges::default);
-        let mut has_room = Ok(true);
-        let read =
-            snapshot::visit(&*self.store.fs, &table.files, from, lost.as_ref(), &mut |token, key, record| {
-                let malformed = |_| EngineError::Malformed { what: "a key in the backup", offset: 0 };
-                has_room = pass.push(token.0, &Key::new(key.to_vec()).map_err(malformed)?, record);
-                if matches!(has_room, Ok(true)) { Ok(()) } else { Err(EngineError::Interrupted) }
-            });
-        if has_room? {
-            read.context(
-                "cannot read the whole backup: `dunlin backup verify` lists all problems, and --partial restores \
-                 the readable data",
-            )?;
-        }
+        let (fs, files, unreadable) = (&*self.store.fs, &table.files, lost.as_ref());
+        std::thread::scope(|scope| {
+            let (chunks, ready) = sync_channel(CHUNKS_WAITING_MAX);
+            let reader = scope.spawn(move || read_chunks(fs, files, from, unreadable, &chunks));
+            let has_room = sort_chunks(ready, pass);
+            let read = reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            // The reader is ahead, so an error after the end of this pass belongs to a later one.
+            if has_room? { read } else { Ok(()) }
+        })?;
         for (path, range) in lost.iter().flat_map(|lost| lost.lock().clone()) {
             self.out.warn(&format!(
                 "{path} is corrupt: rows or tombstones of {} with tokens {} to {} may be missing",
@@ -139,6 +143,55 @@ impl RestoreRun<'_> {
     fn save_checkpoint(&self, table: &RestoreTable, checkpoint: &RestoreCheckpoint) -> anyhow::Result<()> {
         if self.has_checkpoints { self.store.write(&table.checkpoint_path, checkpoint) } else { Ok(()) }
     }
+}
+
+/// Consecutive merged records of a backup.
+#[derive(Default)]
+struct MergedChunk {
+    /// The token and key of each record, and its place in `records`.
+    entries: Vec<(Token, Key, Range<usize>)>,
+    records: Vec<u8>,
+}
+
+/// Merges SSTables from the token `from`, and sends their records to the channel. Fails if that is closed.
+fn read_chunks(
+    fs: &dyn Fs,
+    files: &[SstFile],
+    from: Token,
+    lost: Option<&UnreadableSstRanges>,
+    chunks: &SyncSender<MergedChunk>,
+) -> anyhow::Result<()> {
+    let (mut chunk, mut bytes) = (MergedChunk::default(), 0);
+    let send = |chunk: MergedChunk| chunks.send(chunk).map_err(|_| EngineError::Interrupted);
+    let read = snapshot::visit(fs, files, from, lost, &mut |token, key, record| {
+        let malformed = |_| EngineError::Malformed { what: "a key in the backup", offset: 0 };
+        let place = chunk.records.len()..chunk.records.len() + record.len();
+        chunk.entries.push((token, Key::new(key.to_vec()).map_err(malformed)?, place));
+        chunk.records.extend_from_slice(record);
+        bytes += key.len() + record.len();
+        if bytes >= CHUNK_BYTES {
+            bytes = 0;
+            send(std::mem::take(&mut chunk))?;
+        }
+        Ok(())
+    });
+    read.context(
+        "cannot read the whole backup: `dunlin backup verify` lists all problems, and --partial restores the \
+         readable data",
+    )?;
+    Ok(send(chunk)?)
+}
+
+/// Adds records to a pass, and then closes their channel. Returns whether the pass has taken all.
+fn sort_chunks(chunks: Receiver<MergedChunk>, pass: &mut SortPass<'_>) -> anyhow::Result<bool> {
+    for MergedChunk { entries, records } in chunks {
+        for (token, key, place) in entries {
+            if !pass.push(token.0, &key, &records[place])? {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 #[cfg(test)]

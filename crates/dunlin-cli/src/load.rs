@@ -3,7 +3,7 @@
 use crate::atomic_file::AtomicFile;
 use crate::backup::TerminalOutput;
 use crate::copy::records::{CsvReader, CsvRecord};
-use crate::copy::{self, CopyProgress, CopyStatement, CsvEncoder};
+use crate::copy::{self, CopyProgress, CopyStatement, CsvEncoder, EncodedLine};
 use crate::sort_directory::{SortArgs, SortDirectory};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use tokio::fs::File;
+use tokio::task::JoinHandle;
 
 /// Maximum number of lines that are encoded together.
 const CHUNK_LINES: usize = 8192;
@@ -171,7 +173,8 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let start = checkpoint.position;
     let mut save = |position: LoadPosition| checkpoint.save(&path, position);
     save(start)?;
-    let sent = send_lines(&loader, &request, (&mut lines, &encoder, &rejects), start, &mut save).await;
+    let sent =
+        send_lines(&loader, &request, (&mut lines, &Arc::new(encoder), &rejects), start, &mut save).await;
     sent.with_context(|| format!("the load of {name} is incomplete: run the same command to resume it"))?;
     for line in rejects.report_rejects()? {
         errln!("{}", printable(&line));
@@ -191,23 +194,17 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
 async fn send_lines(
     loader: &BulkLoader<'_>,
     request: &LoadParams,
-    (lines, encoder, rejects): (&mut CsvReader<File>, &CsvEncoder, &CopyProgress),
+    (lines, encoder, rejects): (&mut CsvReader<File>, &Arc<CsvEncoder>, &CopyProgress),
     start: LoadPosition,
     save: &mut dyn FnMut(LoadPosition) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut pass = loader.begin_pass(start)?;
-    loop {
-        let (mut chunk, end) = (Vec::new(), lines.position() + CHUNK_BYTES);
-        while chunk.len() < CHUNK_LINES
-            && lines.position() < end
-            && let Some(line) = lines.next().await?
-        {
-            chunk.push(line);
-        }
-        if chunk.is_empty() {
-            return loader.send(pass, request, save).await.map(drop);
-        }
-        for (CsvRecord { line, raw, .. }, encoded) in chunk.iter().zip(encoder.encode_all(&chunk)) {
+    let mut encoding = start_encoding(lines, encoder).await?;
+    while let Some(current) = encoding {
+        // The next chunk is encoded while this one is sorted.
+        encoding = start_encoding(lines, encoder).await?;
+        let (results, chunk) = current.await?;
+        for (CsvRecord { line, raw, .. }, encoded) in chunk.iter().zip(results) {
             if let Err(reason) = &encoded {
                 rejects.reject(*line, &reason.to_string(), raw)?;
             }
@@ -219,6 +216,29 @@ async fn send_lines(
             }
         }
     }
+    loader.send(pass, request, save).await.map(drop)
+}
+
+/// The result of encoding each line of a chunk, and those lines.
+type EncodedChunk = (Vec<anyhow::Result<EncodedLine>>, Vec<CsvRecord>);
+
+/// Reads a chunk of lines, and encodes it in the background. Returns `None` at the end of the file.
+async fn start_encoding(
+    lines: &mut CsvReader<File>,
+    encoder: &Arc<CsvEncoder>,
+) -> anyhow::Result<Option<JoinHandle<EncodedChunk>>> {
+    let (mut chunk, end) = (Vec::new(), lines.position() + CHUNK_BYTES);
+    while chunk.len() < CHUNK_LINES
+        && lines.position() < end
+        && let Some(line) = lines.next().await?
+    {
+        chunk.push(line);
+    }
+    if chunk.is_empty() {
+        return Ok(None);
+    }
+    let encoder = Arc::clone(encoder);
+    Ok(Some(tokio::task::spawn_blocking(move || (encoder.encode_all(&chunk), chunk))))
 }
 
 fn schema_of(table: &TableDef) -> TableSchema {

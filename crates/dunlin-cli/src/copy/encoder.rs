@@ -12,7 +12,7 @@ use dunlin_types::{BoundValue, Key, KeyspaceDef, Micros, TableDef};
 use std::num::NonZero;
 
 /// The keys and encoded records of one line: its static values and its row.
-type EncodedLine = [Option<(Key, Bytes)>; 2];
+pub type EncodedLine = [Option<(Key, Bytes)>; 2];
 
 /// Encodes the lines of one file for one table.
 pub struct CsvEncoder {

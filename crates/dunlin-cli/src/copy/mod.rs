@@ -22,7 +22,7 @@ mod statement;
 mod unload;
 pub mod values;
 
-pub use encoder::CsvEncoder;
+pub use encoder::{CsvEncoder, EncodedLine};
 pub use load::{Source, load, read_mapping};
 pub use progress::{CopyProgress, STALL_TIMEOUT, start_progress};
 pub use statement::{CopyDirection, CopyStatement, parse};
