@@ -12,7 +12,9 @@ use crate::sort::{LoadPosition, SortPass, SortSpace, SortedPass};
 use anyhow::Context;
 use bytes::Bytes;
 use dunlin_admin::client::{AdminClient, InvalidAdminRequest};
-use dunlin_admin::{LoadParams, LoadResponse, LoadTargetParams, LoadTargetResponse, endpoint as api};
+use dunlin_admin::{
+    InfoResponse, LoadParams, LoadResponse, LoadTargetParams, LoadTargetResponse, endpoint as api,
+};
 use dunlin_ring::Partitioner;
 use dunlin_storage::EngineError;
 use dunlin_storage::fs::Fs;
@@ -44,6 +46,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Interval between two checkpoints.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
+/// A connection that carries one batch at a time.
+struct BatchConnection {
+    client: AdminClient,
+    /// Admin address of its node, unless that is the named one.
+    peer: Option<String>,
+    /// Whether a failure has moved it to the named node.
+    is_diverted: bool,
+}
+
 /// Loads records into one table, a [pass](SortPass) at a time.
 pub struct BulkLoader<'a> {
     /// Keyspace of the table.
@@ -57,6 +68,7 @@ pub struct BulkLoader<'a> {
     partitioner: (Partitioner, PartitionerKey),
     /// The node that the operator has named.
     node: &'a AdminOptions,
+    info: InfoResponse,
     /// Admin addresses of the others.
     peers: Vec<String>,
     space: &'a SortSpace,
@@ -77,8 +89,10 @@ impl<'a> BulkLoader<'a> {
         space: &'a SortSpace,
         out: &'a dyn BackupOutput,
     ) -> anyhow::Result<BulkLoader<'a>> {
+        let mut client = node.connect().await?;
+        let info = client.call(api::Info, &()).await?.read()?;
         let LoadTargetResponse { holds_rows, time_us, nodes, target } =
-            load_target(&mut node.connect().await?, table).await?;
+            load_target(&mut client, table).await?;
         let (partitioner, secret, keyspace, table) = codec::decode(&Bytes::from(target))
             .context("cannot decode the table's definition: use the `dunlin` of the nodes' version")?;
         Ok(BulkLoader {
@@ -88,6 +102,7 @@ impl<'a> BulkLoader<'a> {
             holds_rows,
             partitioner: (partitioner, secret),
             node,
+            info,
             peers: nodes,
             space,
             out,
@@ -157,21 +172,13 @@ impl<'a> BulkLoader<'a> {
     }
 
     /// Connects to the named node and, with `in_parallel`, to the others that accept batches.
-    async fn connect(&self, table: &str, in_parallel: bool) -> anyhow::Result<VecDeque<AdminClient>> {
-        let mut first = self.node.connect().await?;
+    async fn connect(&self, table: &str, in_parallel: bool) -> anyhow::Result<VecDeque<BatchConnection>> {
+        let to_named = |client: AdminClient| BatchConnection { client, peer: None, is_diverted: false };
+        let (first, info) = (to_named(self.node.connect().await?), &self.info);
         if !in_parallel {
             return Ok([first].into());
         }
-        let info = first.call(api::Info, &()).await?.read()?;
-        let cluster = &info.cluster_id;
-        let try_peer = |address: String| async move {
-            let options = AdminOptions { host: Some(address), ..self.node.clone() };
-            let mut client = options.connect().await.ok()?;
-            // A loopback address leads to another node than the member. Only this cluster may see the token.
-            let peer = client.call(api::Info, &()).await.ok()?.read().ok()?;
-            let is_usable = peer.cluster_id == *cluster && load_target(&mut client, table).await.is_ok();
-            is_usable.then_some((peer.host_id, client))
-        };
+        let try_peer = |address: String| self.connect_peer(address, table);
         let peers = join_all(self.peers.iter().take(NODES_MAX - 1).cloned().map(try_peer)).await;
         let mut clients: BTreeMap<_, _> = peers.into_iter().flatten().collect();
         clients.insert(info.host_id.clone(), first);
@@ -183,23 +190,41 @@ impl<'a> BulkLoader<'a> {
                     info.name
                 ));
             }
-            clients.push_back(self.node.connect().await?);
+            clients.push_back(to_named(self.node.connect().await?));
         }
         Ok(clients)
     }
 
+    /// Connects to another node, and returns its host id too. Returns `None` unless it accepts batches.
+    async fn connect_peer(&self, address: String, table: &str) -> Option<(String, BatchConnection)> {
+        let options = AdminOptions { host: Some(address), ..self.node.clone() };
+        let mut client = options.connect().await.ok()?;
+        // A loopback address leads to another node than the member. Only this cluster may see the token.
+        let peer = client.call(api::Info, &()).await.ok()?.read().ok()?;
+        let is_usable =
+            peer.cluster_id == self.info.cluster_id && load_target(&mut client, table).await.is_ok();
+        is_usable
+            .then_some((peer.host_id, BatchConnection { client, peer: options.host, is_diverted: false }))
+    }
+
     /// Sends a batch, and repeats it through the named node for up to `RETRY_TIMEOUT`, because a node may be briefly
-    /// down or overloaded.
+    /// down or overloaded. The next batch tries the connection's own node again.
     async fn send_batch(
         &self,
-        client: &mut AdminClient,
+        connection: &mut BatchConnection,
         request: &LoadParams,
         body: Bytes,
     ) -> anyhow::Result<()> {
+        if connection.is_diverted
+            && let Some(address) = connection.peer.clone()
+            && let Some((_, own)) = self.connect_peer(address, &request.table).await
+        {
+            *connection = own;
+        }
         let mut until = None;
         let LoadResponse { fallback, .. } = loop {
             // Resending is safe even if the batch was applied, because records keep their versions.
-            let error = match client.upload(api::Load, request, body.clone()).await {
+            let error = match connection.client.upload(api::Load, request, body.clone()).await {
                 Ok(reply) => break reply.read()?,
                 Err(error) => error,
             };
@@ -209,7 +234,7 @@ impl<'a> BulkLoader<'a> {
             }
             tokio::time::sleep(RETRY_DELAY).await;
             if let Ok(connected) = self.node.connect().await {
-                *client = connected;
+                (connection.client, connection.is_diverted) = (connected, true);
             }
         };
         if let Some(reason) = fallback
