@@ -6,14 +6,17 @@ use crate::support::{
     three_disks, until, warns,
 };
 use dunlin_node::Node;
-use dunlin_node::maintenance::restore::{RestoreParams, TableRestore, load_records};
+use dunlin_node::maintenance::restore::{RestoreParams, RestoreWriteError, TableRestore, load_records};
 use dunlin_ranges::RangeEvent;
 use dunlin_server::AdminApi;
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::record::LwwRecord;
+use dunlin_types::limits::SIBLINGS_MAX;
 use dunlin_types::record::row::encode_cells;
-use dunlin_types::{Key, Micros, Record, ScannedRecord, TableId, TokenRange};
+use dunlin_types::record::{LwwRecord, SiblingSet};
+use dunlin_types::{
+    Actor, Context, Dot, Generation, HostId, Key, Micros, Record, ScannedRecord, TableId, TokenRange,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,6 +78,17 @@ async fn stored(node: &Node) -> Vec<ScannedRecord> {
             return all;
         }
     }
+}
+
+async fn stored_records(node: &Node) -> Vec<(Key, Record)> {
+    let decode = |entry: ScannedRecord| (entry.key, entry.record.decode().expect("a record"));
+    stored(node).await.into_iter().map(decode).collect()
+}
+
+/// Loads a batch into `dunlin.t` as `dunlin load --merge` does, and returns the reason if it was not ingested.
+async fn load_batch(node: &Node, records: Vec<(Key, Record)>) -> Result<Option<String>, RestoreWriteError> {
+    let table = node.view().schema.shared_table("dunlin", "t").cloned().expect("the table");
+    load_records(node.coordinator().clone(), node.store.clone(), &table, None, records, None).await
 }
 
 fn sstables(node: &Node) -> u64 {
@@ -144,6 +158,28 @@ fn batch_of_several_requests_becomes_one_sstable() {
 }
 
 #[test]
+fn load_adds_no_sibling_beyond_the_limit() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        fill(&nodes[0], "").await;
+        let (key, Record::Siblings(set)) = stored_records(&nodes[0]).await.remove(0) else {
+            panic!("the table keeps siblings")
+        };
+        let sibling = |number: usize| {
+            let actor = Actor { host: HostId([9; 16]), generation: Generation(number as u64) };
+            let (dot, value) = (Dot { actor, counter: 1 }, set.values()[0].1.clone());
+            (key.clone(), Record::Siblings(SiblingSet::detached(&Context::new(), dot, value)))
+        };
+        load_batch(&nodes[0], (1..SIBLINGS_MAX).map(sibling).collect()).await.expect("they fit");
+        load_batch(&nodes[0], vec![sibling(1)]).await.expect("a repeated batch adds nothing");
+        let rejected = load_batch(&nodes[0], vec![sibling(SIBLINGS_MAX)]).await.expect_err("the row is full");
+        assert!(format!("{rejected:?}").contains("has 100 siblings"), "{rejected:?}");
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
 fn deleted_rows_stay_deleted_when_a_late_node_returns() {
     for mode in ["siblings", "last_write_wins"] {
         run(async {
@@ -203,8 +239,7 @@ fn batch_of_a_backup_is_rejected_once_a_deletion_since_its_start_may_be_purged()
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, fast_purge_config).await;
         fill(&nodes[0], "WITH gc_grace_seconds = 0").await;
-        let decode = |entry: ScannedRecord| (entry.key, entry.record.decode().expect("a record"));
-        let records: Vec<_> = stored(&nodes[0]).await.into_iter().map(decode).collect();
+        let records = stored_records(&nodes[0]).await;
         let table = nodes[0].view().schema.shared_table("dunlin", "t").cloned().expect("the table");
         let load = |started| {
             let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());

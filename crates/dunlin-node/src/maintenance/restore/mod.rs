@@ -23,14 +23,14 @@ use dunlin_store::StoreHandle;
 use dunlin_transport::Lane;
 use dunlin_types::runtime::{blocking, timeout};
 use dunlin_types::{
-    Consistency, HostId, Key, Micros, MonoTime, Record, ScannedRecord, TableDef, TableId, Token,
+    ConflictMode, Consistency, HostId, Key, Micros, MonoTime, Record, ScannedRecord, TableDef, TableId, Token,
 };
 use futures::future::join_all;
 use parts::{RestorePart, RestoreParts};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use write::{STEP_TIMEOUT, split_group};
+use write::{STEP_TIMEOUT, check_siblings, split_group};
 
 /// Maximum number of attempts to read a page or to write a batch.
 const ATTEMPTS_MAX: u32 = 20;
@@ -500,7 +500,8 @@ impl RestoreCalls {
 ///
 /// # Errors
 ///
-/// Fails like [`write_records`] at ALL, and if the table may have purged a tombstone from after `started`.
+/// Fails like [`write_records`] at ALL, if the table may have purged a tombstone from after `started`, and if a bulk
+/// load would add a sibling to a row that has too many.
 pub async fn load_records(
     coordinator: Coordinator,
     store: Arc<StoreHandle>,
@@ -511,6 +512,10 @@ pub async fn load_records(
 ) -> Result<Option<String>, RestoreWriteError> {
     let (calls, records) = (RestoreCalls { coordinator, store }, Arc::new(records));
     calls.check_load(table, started, "would come back").await?;
+    // A load with a start time has found the table empty, so siblings of earlier loads cannot have accumulated.
+    if from.is_none() && started.is_none() && table.conflicts == ConflictMode::Siblings {
+        check_siblings(&calls.coordinator, table, &records).await?;
+    }
     let fallback = ingest_records(&calls.coordinator, table, from, Arc::clone(&records)).await.err();
     if fallback.is_some() {
         write_records(&calls.coordinator, table, from, &records, Consistency::All).await?;

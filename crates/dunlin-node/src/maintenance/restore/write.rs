@@ -1,10 +1,15 @@
 //! The two ways in which restored or loaded records reach their owners: as SSTable blocks, or one by one.
 
 use dunlin_query::yield_budget::KeyYieldBudget;
-use dunlin_replication::coordinator::{Coordinator, ScanRequest};
+use dunlin_replication::coordinator::{Coordinator, GetRequest, ScanRequest};
+use dunlin_replication::write::large_siblings::SiblingSetSize;
+use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::record::raw::floor_max;
 use dunlin_types::runtime::blocking;
-use dunlin_types::{ConflictMode, Consistency, Key, Record, TableDef, TableId, Token, TokenRange};
+use dunlin_types::{
+    ConflictMode, Consistency, Key, Record, ScannedRecord, TableDef, TableId, Token, TokenRange,
+};
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +19,8 @@ use std::time::Duration;
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of records that are written concurrently.
 const WRITES_IN_PARALLEL: usize = 256;
+/// Maximum number of stored rows whose siblings are read concurrently.
+const READS_IN_PARALLEL: usize = 32;
 /// Size in bytes at which a group of records ends, from which those are taken.
 const GROUP_BYTES: usize = 256 << 10;
 /// Number of records in a page of the search for stored rows.
@@ -71,15 +78,7 @@ async fn write_foldable(
     records: Arc<Vec<(Key, Record)>>,
 ) -> Result<Arc<Vec<(Key, Record)>>, String> {
     let core = coordinator.core();
-    let layout =
-        core.views.load().newest_layout().cloned().ok_or("this node is not part of a cluster yet")?;
-    let (def, all) = (Arc::clone(table), Arc::clone(&records));
-    let span = move || {
-        let tokens: Vec<Token> = all.iter().map(|(key, _)| layout.token(&def, key)).collect();
-        Some(TokenRange { first: *tokens.iter().min()?, last: *tokens.iter().max()? })
-    };
-    let Some(range) = blocking(&*core.runtime, span).await.ok_or(STOPPING)? else { return Ok(records) };
-    let stored = stored_keys(coordinator, table, range, records.len() * EXAMINED_PER_RECORD_MAX).await?;
+    let stored = stored_keys(coordinator, table, Arc::clone(&records), |_| true).await?;
     let split = move || -> (Vec<_>, Vec<_>) {
         records
             .iter()
@@ -95,13 +94,86 @@ async fn write_foldable(
     }
 }
 
-/// Returns the keys that any owner has in `range`. Fails if they far exceed `examined_max` records.
+/// Fails if one of `records` would add a sibling to a row that has reached a limit on siblings.
+pub(super) async fn check_siblings(
+    coordinator: &Coordinator,
+    table: &Arc<TableDef>,
+    records: &Arc<Vec<(Key, Record)>>,
+) -> Result<(), RestoreWriteError> {
+    let is_wanted = |entry: &ScannedRecord| entry.record.decode().is_ok_and(|stored| is_full(&stored));
+    // Without a scan, every row is read.
+    let full = stored_keys(coordinator, table, Arc::clone(records), is_wanted).await.ok();
+    if full.as_ref().is_some_and(BTreeSet::is_empty) {
+        return Ok(());
+    }
+    let yield_budget = KeyYieldBudget::default();
+    for group in records.chunks(READS_IN_PARALLEL) {
+        let mut checks = Vec::new();
+        for (key, record) in group {
+            yield_budget.consume(&*coordinator.core().runtime).await;
+            if full.as_ref().is_none_or(|full| full.contains(key)) {
+                checks.push(check_row(coordinator, table, key, record));
+            }
+        }
+        try_join_all(checks).await?;
+    }
+    Ok(())
+}
+
+async fn check_row(
+    coordinator: &Coordinator,
+    table: &Arc<TableDef>,
+    key: &Key,
+    record: &Record,
+) -> Result<(), RestoreWriteError> {
+    let read = GetRequest {
+        table: Arc::clone(table),
+        key: key.clone(),
+        slice: None,
+        consistency: Consistency::All,
+        timeout: STEP_TIMEOUT,
+        after: None,
+    };
+    let stored =
+        coordinator.get(&read).await.map_err(|error| RestoreWriteError::Unacknowledged(error.message))?;
+    let Some(mut row) = stored.and_then(|bytes| bytes.decode().ok()).filter(is_full) else { return Ok(()) };
+    let siblings = SiblingSetSize::of(&row).siblings;
+    row.merge(record);
+    if SiblingSetSize::of(&row).siblings <= siblings {
+        return Ok(());
+    }
+    Err(RestoreWriteError::Incompatible(format!(
+        "the row with the stored key \"{}\" in {}.{} has {siblings} siblings, too many or too large to add another: \
+         read it, merge its siblings and write the result",
+        key.as_bytes().escape_ascii(),
+        table.keyspace,
+        table.name
+    )))
+}
+
+fn is_full(record: &Record) -> bool {
+    let size = SiblingSetSize::of(record);
+    size.siblings >= SIBLINGS_MAX || size.bytes >= SIBLINGS_BYTES_MAX
+}
+
+/// Returns the wanted keys that any owner has in the span of tokens of `records`. Fails if the span has far more.
 async fn stored_keys(
     coordinator: &Coordinator,
     table: &Arc<TableDef>,
-    range: TokenRange,
-    examined_max: usize,
+    records: Arc<Vec<(Key, Record)>>,
+    is_wanted: fn(&ScannedRecord) -> bool,
 ) -> Result<BTreeSet<Key>, String> {
+    let core = coordinator.core();
+    let layout =
+        core.views.load().newest_layout().cloned().ok_or("this node is not part of a cluster yet")?;
+    let (def, examined_max) = (Arc::clone(table), records.len() * EXAMINED_PER_RECORD_MAX);
+    let span = move || {
+        let tokens: Vec<Token> = records.iter().map(|(key, _)| layout.token(&def, key)).collect();
+        Some(TokenRange { first: *tokens.iter().min()?, last: *tokens.iter().max()? })
+    };
+    let Some(range) = blocking(&*core.runtime, span).await.ok_or(STOPPING)? else {
+        return Ok(BTreeSet::new());
+    };
     let (mut keys, mut after, mut examined) = (BTreeSet::new(), None, 0);
     while examined <= examined_max {
         let step = ScanRequest {
@@ -114,7 +186,7 @@ async fn stored_keys(
             timeout: STEP_TIMEOUT,
         };
         let page = coordinator.scan(step).await.map_err(|error| error.message)?;
-        keys.extend(page.entries.iter().map(|entry| entry.key.detached()));
+        keys.extend(page.entries.iter().filter(|entry| is_wanted(entry)).map(|entry| entry.key.detached()));
         if !page.more {
             return Ok(keys);
         }
