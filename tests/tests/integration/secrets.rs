@@ -79,6 +79,7 @@ fn use_admin_port(cluster: &LocalCluster) -> String {
     endpoints.map(|endpoint| ask("GET", &format!("/api/v1/{endpoint}"), TOKEN, 200)).concat()
         + &ask("GET", "/metrics", TOKEN, 200)
         + &ask("POST", "/api/v1/reloadcerts", "hush7x-wrong", 401)
+        + &ask("POST", "/api/v1/loadtarget?table=dunlin.kv", "hush7x-wrong", 401)
         + &ask("POST", "/api/v1/reloadcerts", TOKEN, 200)
 }
 

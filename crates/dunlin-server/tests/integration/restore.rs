@@ -17,6 +17,7 @@ use dunlin_types::record::{LwwRecord, SiblingSet};
 use dunlin_types::{
     Actor, Context, Dot, Generation, HostId, Key, Micros, Record, ScannedRecord, TableId, TokenRange,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -162,7 +163,7 @@ fn load_adds_no_sibling_beyond_the_limit() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());
         let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
-        fill(&nodes[0], "").await;
+        fill(&nodes[0], "WITH conflicts = 'siblings'").await;
         let (key, Record::Siblings(set)) = stored_records(&nodes[0]).await.remove(0) else {
             panic!("the table keeps siblings")
         };
@@ -177,6 +178,54 @@ fn load_adds_no_sibling_beyond_the_limit() {
         assert!(format!("{rejected:?}").contains("has 100 siblings"), "{rejected:?}");
         stop_all(&nodes).await;
     });
+}
+
+#[test]
+fn batch_is_written_one_by_one_if_an_owner_has_lost_its_range() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        fill(&nodes[0], "WITH conflicts = 'last_write_wins'").await;
+        let records = stored_records(&nodes[0]).await;
+        remove(&nodes, "TRUNCATE").await;
+        nodes[2].ranges.apply(table_id(&nodes[2]), RangeEvent::Corrupted(&[TokenRange::ALL]));
+        let fallback = load_batch(&nodes[2], records).await.expect("all owners are up");
+        assert!(fallback.as_ref().is_some_and(|reason| reason.contains("n3 did not ingest")), "{fallback:?}");
+        assert_rows(&nodes[0], ROWS).await;
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
+fn index_and_watcher_see_ingested_rows() {
+    for mode in ["siblings", "last_write_wins"] {
+        run(async {
+            let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+            let nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+            fill(&nodes[0], &format!("WITH conflicts = '{mode}'")).await;
+            let records = stored_records(&nodes[0]).await;
+            remove(&nodes, "TRUNCATE").await;
+            ok(&nodes[0], "CREATE INDEX ON dunlin.t (v) USING 'sai'").await;
+            // Until every node has the index, and has built it.
+            sleep(Duration::from_secs(5)).await;
+            let mut page = ok(&nodes[1], "WATCH * FROM dunlin.t USING SINCE NOW").await;
+            assert_eq!(load_batch(&nodes[0], records).await.expect("all owners are up"), None);
+
+            let found = ok(&nodes[1], "SELECT COUNT(*) FROM dunlin.t WHERE v = 'v'").await;
+            assert!(found.contains(&format!("ROW\t{ROWS}\n")), "{mode}: {found}");
+            let mut seen = BTreeSet::new();
+            for _ in 0..ROWS {
+                let last = page.lines().rfind(|line| line.starts_with("ROW")).expect("a row with a token");
+                let (_, token) = last.rsplit_once('\t').expect("a token");
+                let poll = format!("WATCH * FROM dunlin.t USING WAIT 1s AND SINCE '{token}'");
+                page = ok(&nodes[1], &poll).await;
+                let rows = page.lines().filter(|line| line.starts_with("ROW"));
+                seen.extend(rows.filter_map(|line| Some(line.split_once("\tv\t")?.0.to_owned())));
+            }
+            assert_eq!(seen.len(), ROWS, "{mode}: {seen:?}");
+            stop_all(&nodes).await;
+        });
+    }
 }
 
 #[test]

@@ -64,3 +64,27 @@ fn load_gives_the_rows_of_copy_and_resumes_without_undoing_later_writes() {
         assert!(output.contains("already holds rows"), "{output}");
     }
 }
+
+#[test]
+fn large_load_needs_the_token_and_goes_to_several_nodes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (token, path) = (dir.path().join("token"), dir.path().join("large.csv"));
+    std::fs::write(&token, "the-token-of-the-admin-port").expect("a file");
+    // Two batches.
+    let lines: Vec<_> = (0..140).map(|key| format!("{key},{}\n", "v".repeat(256 << 10))).collect();
+    std::fs::write(&path, lines.concat()).expect("a file");
+    let (token, file) = (token.to_str().expect("UTF-8"), path.to_str().expect("UTF-8"));
+    let cluster =
+        LocalCluster::start_with(&dir.path().join("cluster"), 2, &[("DUNLIN_ADMIN__TOKEN_FILE", token)]);
+    let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
+    run(&mut connection, "CREATE TABLE dunlin.large (k int PRIMARY KEY, v text)");
+    let admin = format!("127.0.0.1:{}", cluster.admin_port(1));
+    let load = ["load", file, "--table", "dunlin.large", "--host", &admin];
+
+    let (status, output) = dunlin(&load);
+    assert!(status == Some(1) && output.contains("missing admin token"), "{output}");
+    let (status, output) = dunlin(&[&load[..], &["--token-file", token]].concat());
+    assert!(status == Some(0) && output.contains("140 keys") && !output.contains("gets batches"), "{output}");
+    let count = run(&mut connection, "SELECT COUNT(*) FROM dunlin.large USING CONSISTENCY ALL");
+    assert!(count.contains("ROW\t140\n"), "{count}");
+}
