@@ -238,8 +238,9 @@ impl TreeCache {
     /// Invalidates the leaves and chunks of a tree that may include a tombstone or a value with an expiry time.
     pub(crate) fn invalidate_purgeable(&self, table: TableId, range: TokenRange) {
         let Some(plan) = self.plan(table, range, Micros(0)) else { return };
-        for (leaf, cached) in (0u32..).zip(plan.cached()) {
-            if cached.is_none_or(|cached| cached.may_include_purged(Micros(u64::MAX))) {
+        for (leaf, cached) in (0u32..).zip(&plan.leaves) {
+            // The label decides, so that a leaf which was only written since its last read is kept.
+            if [Micros(0), Micros(u64::MAX)].into_iter().any(|at| cached.label_at(at, at).is_none()) {
                 let tokens = slice(range, plan.leaves_log2, leaf);
                 self.chunks.evict(table, tokens);
                 self.invalidate_leaf(table, tokens.first);

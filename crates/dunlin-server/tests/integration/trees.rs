@@ -72,16 +72,23 @@ fn a_leaf_with_a_tombstone_is_not_restored_without_its_horizon() {
     run(async {
         let (hub, disks, mut nodes, table) = repaired(0).await;
         ok(&nodes[0], "DELETE FROM dunlin.kv USING CONSISTENCY ALL WHERE key = '0'").await;
-        nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}).await;
-        let before = leaves(&nodes[0], table);
-        let expected: Vec<_> =
-            before.iter().map(|leaf| leaf.filter(|leaf| leaf.upto == Micros(u64::MAX))).collect();
-        assert_ne!(expected, before);
+        for k in 0..8 {
+            let insert =
+                format!("INSERT INTO dunlin.kv (key, value) VALUES ('new{k}', 'v') USING CONSISTENCY ALL");
+            ok(&nodes[0], &insert).await;
+        }
+        let labels = |node: &Node, horizon: Micros| {
+            let trees = node.repairer.trees();
+            let plans = trees.ranges(table).into_iter().filter_map(|range| trees.plan(table, range, horizon));
+            plans.flat_map(|plan| plan.labels().collect::<Vec<_>>()).collect::<Vec<_>>()
+        };
+        let expected = labels(&nodes[0], Micros(u64::MAX));
+        assert_ne!(expected, labels(&nodes[0], Micros(0)));
         // As if the ranges had been given away after the last checkpoint.
         nodes[0].repairer.core().ranges.apply(table, RangeEvent::Pruned(&|_| false, &|_| true));
         stop(nodes.remove(0)).await;
         let restarted = start(&hub, &disks[0], manual_repair(1, 0), 1);
-        assert_eq!(leaves(&restarted, table), expected);
+        assert_eq!(labels(&restarted, Micros(0)), expected);
     });
 }
 
