@@ -1,6 +1,6 @@
 //! The files in which the state of the ranges is saved (`docs/formats.md`). Every function blocks on disk I/O.
 
-use super::horizon::CommonRestores;
+use super::horizon::{CommonRestores, LoweredHorizons};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{RESTORED, restore_times};
 use dunlin_storage::state_file::StateFile;
@@ -66,8 +66,8 @@ pub struct VnodeRepairRecord {
     pub with: Vec<(HostId, Micros)>,
     /// Purge horizon: tombstones written before it may have been purged.
     pub horizon: Micros,
-    /// Highest horizon that was lowered because it lay in the future; normally zero.
-    pub ahead: Micros,
+    /// Horizons that were lowered because they lay in the future; normally none.
+    pub lowered: LoweredHorizons,
     /// The epochs of the clocks to which these times belong.
     pub epochs: VnodeEpochs,
 }
@@ -77,9 +77,8 @@ pub struct VnodeRepairRecord {
 pub struct VnodeEpochs {
     /// Epoch for which the horizon was last corrected.
     pub current: u64,
-    /// First epoch whose writes came after all that was purged under a horizon that has since been lowered.
-    pub after_floor: u64,
-    /// Whether the replica missed the start of that epoch, and no repair has followed. It may lack all its writes.
+    /// Whether the replica missed the start of an epoch that lowered its horizon, and no repair has followed. It may
+    /// lack all the writes since.
     pub is_unrepaired: bool,
 }
 

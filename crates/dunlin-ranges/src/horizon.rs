@@ -42,6 +42,50 @@ impl PurgeTime {
     }
 }
 
+/// The horizons that a vnode had before steps back of the clocks, each with the first epoch that followed it. The
+/// latest comes first, and an earlier one is kept only if it is higher. Unused entries are zero.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct LoweredHorizons([(u64, Micros); 4]);
+
+impl LoweredHorizons {
+    /// Adds a horizon that was lowered before `epoch`. If there is no room, the earliest two become one, with the later
+    /// epoch and the higher horizon.
+    #[must_use]
+    pub fn with(self, epoch: u64, horizon: Micros) -> LoweredHorizons {
+        let mut all = self.0.to_vec();
+        all.push((epoch, horizon));
+        all.sort_unstable();
+        let (mut kept, mut count) = (LoweredHorizons::default(), 0);
+        for (epoch, horizon) in all.into_iter().rev() {
+            if horizon > kept.highest() {
+                if count < kept.0.len() {
+                    kept.0[count].0 = epoch;
+                    count += 1;
+                }
+                kept.0[count - 1].1 = horizon;
+            }
+        }
+        kept
+    }
+
+    /// Returns the horizons of both.
+    #[must_use]
+    pub fn union(self, other: LoweredHorizons) -> LoweredHorizons {
+        other.0.into_iter().fold(self, |all, (epoch, horizon)| all.with(epoch, horizon))
+    }
+
+    /// Returns the highest horizon; zero if none was lowered.
+    pub fn highest(self) -> Micros {
+        self.0.into_iter().map(|(_, horizon)| horizon).max().unwrap_or_default()
+    }
+
+    /// Returns the highest horizon under which a deletion from `epoch` or later may have been purged.
+    pub fn since(self, epoch: u64) -> Micros {
+        let later = self.0.into_iter().filter(|(next, _)| *next > epoch);
+        later.map(|(_, horizon)| horizon).max().unwrap_or_default()
+    }
+}
+
 /// Bounds of what a replica has purged in a vnode, as reported to a peer. The three times are equal unless the clocks
 /// were once ahead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -52,6 +96,8 @@ pub struct Purged {
     pub deleted_before: Micros,
     /// The highest purge horizon that the vnode has ever had.
     pub floor: Micros,
+    /// The horizons that were lowered.
+    pub lowered: LoweredHorizons,
 }
 
 impl Purged {
@@ -62,6 +108,7 @@ impl Purged {
             horizon: self.horizon.max(other.horizon),
             deleted_before: self.deleted_before.max(other.deleted_before),
             floor: self.floor.max(other.floor),
+            lowered: self.lowered.union(other.lowered),
         }
     }
 

@@ -26,7 +26,7 @@
 //! step. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
 
 use super::files::{RepairRecords, SaveStatus, VnodeEpochs, VnodeRepairRecord};
-use super::horizon::{CopiedValue, DeferredWrite, PurgeTime, Purged};
+use super::horizon::{CopiedValue, DeferredWrite, LoweredHorizons, PurgeTime, Purged};
 use dunlin_types::runtime::CLOCK_ERROR_MAX;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,9 +106,9 @@ struct VnodeState {
     saving: Micros,
     /// Horizon in the last write of the file that has succeeded.
     saved: Micros,
-    /// Highest horizon that was lowered, here or on a replica from which the data came.
-    ahead: Micros,
-    ahead_status: SaveStatus,
+    /// Horizons that were lowered, here or on a replica from which the data came.
+    lowered: LoweredHorizons,
+    lowered_status: SaveStatus,
     epochs: VnodeEpochs,
 }
 
@@ -124,8 +124,8 @@ impl VnodeState {
             horizon: Micros(0),
             saving: Micros(0),
             saved: Micros(0),
-            ahead: Micros(0),
-            ahead_status: SaveStatus::Saved,
+            lowered: LoweredHorizons::default(),
+            lowered_status: SaveStatus::Saved,
             epochs: VnodeEpochs { current: epoch, ..VnodeEpochs::default() },
         }
     }
@@ -148,12 +148,12 @@ impl VnodeState {
     }
 
     fn floor(&self) -> Micros {
-        self.horizon.max(self.ahead)
+        self.horizon.max(self.lowered.highest())
     }
 
-    fn raise_floor(&mut self, floor: Micros) {
-        self.ahead = self.ahead.max(floor);
-        self.ahead_status = SaveStatus::Unsaved;
+    fn set_lowered(&mut self, lowered: LoweredHorizons) {
+        self.lowered = lowered;
+        self.lowered_status = SaveStatus::Unsaved;
     }
 
     fn invalidate(&mut self) {
@@ -169,28 +169,25 @@ impl VnodeState {
         // Invariant T3: the horizon stays before all writes since the steps, however long this node has been away.
         let mut is_lowered = false;
         for (epoch, start) in time.epoch.starts_after(self.epochs.current) {
-            if self.step_back(PurgeTime { now: start, ..time }) {
-                // Nothing was purged here between the steps, so the first one counts.
-                if !is_lowered {
-                    self.epochs.after_floor = epoch;
-                }
+            if self.step_back(PurgeTime { now: start, ..time }, epoch) {
                 self.epochs.is_unrepaired |= start < time.now.before(CLOCK_ERROR_MAX);
                 is_lowered = true;
             }
         }
         self.epochs.current = self.epochs.current.max(time.epoch.number);
-        // A small step begins no epoch.
-        let is_lowered_again = self.step_back(time);
+        // A small step begins no epoch, so only the next one is known to follow it.
+        let is_lowered_again = self.step_back(time, self.epochs.current.saturating_add(1));
         is_lowered || is_lowered_again
     }
 
     /// Discards or lowers the times that are too late for `time`, and returns whether the horizon was among them.
-    fn step_back(&mut self, time: PurgeTime) -> bool {
+    /// `epoch` is the first that follows the step.
+    fn step_back(&mut self, time: PurgeTime, epoch: u64) -> bool {
         self.repair_times.retain(|_, at| !time.is_future(*at));
         self.running.retain(|(_, at)| !time.is_future(*at));
         let (is_too_late, settled) = (time.is_too_late(self.horizon_to_save()), time.settled());
         if is_too_late {
-            self.raise_floor(self.horizon_to_save());
+            self.set_lowered(self.lowered.with(epoch, self.horizon_to_save()));
             // No lower, because what was written before the clocks went ahead may have been deleted and purged.
             self.horizon = settled;
             self.saving = self.saving.min(settled);
@@ -223,14 +220,14 @@ impl PurgeState {
     pub(super) fn new(records: RepairRecords) -> PurgeState {
         let mut state = PurgeState::default();
         for (table, records) in records {
-            for VnodeRepairRecord { range, with, horizon, ahead, epochs } in records {
+            for VnodeRepairRecord { range, with, horizon, lowered, epochs } in records {
                 state.epoch = state.epoch.max(epochs.current);
                 state.latest = with.iter().map(|(_, time)| *time).fold(state.latest, Micros::max);
                 state.highest = state.highest.max(horizon);
                 let Some(vnode) = state.entry(table, range) else { continue };
                 vnode.repair_times = with.into_iter().collect();
                 [vnode.horizon, vnode.saving, vnode.saved] = [vnode.horizon.max(horizon); 3];
-                vnode.ahead = vnode.ahead.max(ahead);
+                vnode.lowered = lowered;
                 vnode.epochs = epochs;
             }
         }
@@ -342,13 +339,14 @@ impl PurgeState {
         }
     }
 
-    pub(super) fn inherit_floor(&mut self, table: TableId, range: TokenRange, floor: Micros) {
-        if floor > self.floor(table, range)
+    pub(super) fn inherit_floor(&mut self, table: TableId, range: TokenRange, lowered: LoweredHorizons) {
+        let own = self.get(table, range).map(|vnode| vnode.lowered).unwrap_or_default();
+        let all = own.union(lowered);
+        if all != own
             && let Some(vnode) = self.entry(table, range)
         {
-            vnode.raise_floor(floor);
-            vnode.epochs.after_floor = vnode.epochs.current;
-            self.highest_floor = self.highest_floor.max(floor);
+            vnode.set_lowered(all);
+            self.highest_floor = self.highest_floor.max(all.highest());
             self.status = SaveStatus::Unsaved;
         }
     }
@@ -421,7 +419,7 @@ impl PurgeState {
         self.status.begin();
         for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
             vnode.saving = vnode.horizon_to_save();
-            vnode.ahead_status.begin();
+            vnode.lowered_status.begin();
             debug_assert!(vnode.saving >= vnode.saved, "invariant R13: the horizon on disk covers the limit");
         }
         // Repair times are left out while the node runs, because a crash would invalidate them.
@@ -435,7 +433,7 @@ impl PurgeState {
         for (table, vnodes) in &mut self.tables {
             let mut has_risen = false;
             for vnode in vnodes.values_mut() {
-                vnode.ahead_status.end();
+                vnode.lowered_status.end();
                 has_risen |= vnode.raise(|vnode| vnode.saved = vnode.saving);
                 self.highest_floor = self.highest_floor.max(vnode.floor());
             }
@@ -449,7 +447,7 @@ impl PurgeState {
             range: vnode.range,
             with: vnode.repair_times.iter().filter(|_| with_times).map(|(peer, at)| (*peer, *at)).collect(),
             horizon: vnode.horizon_to_save(),
-            ahead: vnode.ahead,
+            lowered: vnode.lowered,
             epochs: vnode.epochs,
         };
         self.tables().map(|table| (table, self.vnodes(table).map(record).collect())).collect()
@@ -457,7 +455,7 @@ impl PurgeState {
 
     pub(super) fn are_horizons_saved(&self, table: TableId) -> bool {
         self.vnodes(table)
-            .all(|vnode| vnode.horizon <= vnode.saved && vnode.ahead_status == SaveStatus::Saved)
+            .all(|vnode| vnode.horizon <= vnode.saved && vnode.lowered_status == SaveStatus::Saved)
     }
 
     pub(super) fn limits(&self, table: TableId) -> PurgeLimits {
@@ -518,10 +516,13 @@ impl PurgeState {
     pub(super) fn may_have_purged(&self, table: TableId, write: DeferredWrite, time: PurgeTime) -> bool {
         let deleted = write.deleted_from(time);
         self.containing(table, write.token).is_some_and(|vnode| {
-            // The epochs start again from zero if every node has lost its record of them.
-            let after_floor = vnode.epochs.after_floor.min(time.epoch.number);
-            let is_before_step = write.epoch < after_floor || time.is_future(deleted);
-            deleted < vnode.horizon_to_save() || (is_before_step && deleted < vnode.ahead)
+            let is_below_floor = if write.epoch < time.epoch.number {
+                deleted < vnode.lowered.since(write.epoch)
+            } else {
+                // Only its date can show a step that began no epoch, or whose record every node has lost.
+                time.is_future(deleted) && deleted < vnode.lowered.highest()
+            };
+            deleted < vnode.horizon_to_save() || is_below_floor
         })
     }
 
@@ -549,7 +550,7 @@ impl PurgeState {
         let repaired = vnode.repair_times.get(&peer).map_or(Micros(0), |at| at.before(time.margin));
         let is_passed = floor <= time.settled() && !vnode.epochs.is_unrepaired;
         let deleted_before = if is_passed { floor } else { horizon.max(repaired).min(floor) };
-        Purged { horizon, deleted_before, floor }
+        Purged { horizon, deleted_before, floor, lowered: vnode.lowered }
     }
 
     pub(super) fn tables(&self) -> impl Iterator<Item = TableId> {

@@ -265,7 +265,7 @@ impl Ranges {
     /// Records that a vnode's data came from a replica that has purged this much.
     pub fn inherit(&self, table: TableId, range: TokenRange, purged: Purged) {
         self.apply(table, RangeEvent::HorizonInherited(range, purged.horizon));
-        self.apply(table, RangeEvent::FloorInherited(range, purged.floor));
+        self.apply(table, RangeEvent::FloorInherited(range, purged.lowered));
     }
 
     /// Returns [`RangeStates::repaired_at`].

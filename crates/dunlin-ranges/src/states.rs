@@ -6,8 +6,8 @@
 use super::backdated::{BackdatedWrite, BackdatedWrites};
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
 use super::horizon::{
-    CommonRestores, CopiedValue, DeferredWrite, PurgeTime, Purged, RestoredTableTimes, TableRestores,
-    WriteAdmission,
+    CommonRestores, CopiedValue, DeferredWrite, LoweredHorizons, PurgeTime, Purged, RestoredTableTimes,
+    TableRestores, WriteAdmission,
 };
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
@@ -68,8 +68,8 @@ pub enum RangeEvent<'a> {
     PurgeAllowed(&'a [(&'a OwnedVnode, Micros)]),
     /// A vnode's data came from a replica with this purge horizon, and so lacks the tombstones before it.
     HorizonInherited(TokenRange, Micros),
-    /// A vnode's data came from a replica with this floor.
-    FloorInherited(TokenRange, Micros),
+    /// A vnode's data came from a replica that has lowered these horizons, so the floor is at least the highest.
+    FloorInherited(TokenRange, LoweredHorizons),
     /// A majority confirms this time. Horizons in the range that are a little too late for it are lowered.
     TimeSeen(TokenRange, PurgeTime),
     /// This epoch of the clocks has begun. New vnodes start in it, even without a confirmed time.
@@ -194,7 +194,7 @@ impl RangeStates {
                 }
             }
             RangeEvent::HorizonInherited(range, horizon) => self.purge.inherit(table, range, horizon),
-            RangeEvent::FloorInherited(range, floor) => self.purge.inherit_floor(table, range, floor),
+            RangeEvent::FloorInherited(range, lowered) => self.purge.inherit_floor(table, range, lowered),
             RangeEvent::TimeSeen(range, time) => {
                 have_limits_changed = self.purge.see_time(table, range, time)
             }

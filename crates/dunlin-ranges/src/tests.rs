@@ -1,6 +1,6 @@
 //! Tests of the state of ranges with its files. `tests/range_model` checks every order of events.
 
-use super::horizon::{AmbiguousDecision, DeferredWrite, PurgeTime, Purged, WriteAdmission};
+use super::horizon::{AmbiguousDecision, DeferredWrite, LoweredHorizons, PurgeTime, Purged, WriteAdmission};
 use super::purge::{ExchangeId, ExchangeRole, OwnedVnode, PurgeLimits, VnodeRepairStatus};
 use super::trust::{LOST_RANGES_MAX, LostMark};
 use super::*;
@@ -284,6 +284,45 @@ fn deferred_write_from_between_two_missed_steps_back_is_admitted() {
 }
 
 #[test]
+fn deferred_write_is_compared_only_with_the_horizons_since_its_epoch() {
+    let node = TestNode::new();
+    node.allow(&[], 8000 * SECOND);
+    node.ranges.update(|states| states.correct_horizons(after_step(1000)));
+    node.allow(&[], 2000 * SECOND);
+    let epoch = after_step(0).epoch.followed_at(time(500).now);
+    let second_step = PurgeTime { epoch, ..time(500) };
+    node.ranges.update(|states| states.correct_horizons(second_step));
+    node.ranges.save(&node.fs).unwrap();
+    let new_owner = TestNode::new();
+    new_owner.apply(RangeEvent::EpochSeen(2));
+    new_owner.ranges.inherit(
+        TABLE,
+        RANGE,
+        node.ranges.purged(TABLE, RANGE, host(1), Some(second_step)).unwrap(),
+    );
+    for node in [&node, &node.reopen(LastRun::Unclean), &new_owner] {
+        // The dates are in the future, and then in the past.
+        for now in [500, 4000] {
+            let admit = |(created, written_in): (u64, u64)| {
+                let (token, created) = (RANGE.first, time(created).now);
+                let write =
+                    DeferredWrite { token, created, since: created, epoch: written_in, knows_horizon: true };
+                node.ranges.admit(TABLE, write, PurgeTime { epoch, ..time(now) }) == WriteAdmission::Apply
+            };
+            assert_eq!([(3000, 1), (1500, 1), (3000, 0)].map(admit), [true, false, false], "at {now}");
+        }
+    }
+}
+
+#[test]
+fn earliest_lowered_horizons_are_merged_into_the_higher_one() {
+    let lowered = (1..=5).fold(LoweredHorizons::default(), |all, epoch| all.with(epoch, Micros(100 - epoch)));
+    assert_eq!([0, 1, 2, 3, 4, 5].map(|epoch| lowered.since(epoch).0), [99, 99, 97, 96, 95, 0]);
+    assert_eq!(lowered.union(lowered), lowered);
+    assert_eq!(lowered.with(6, Micros(99)), LoweredHorizons::default().with(6, Micros(99)));
+}
+
+#[test]
 fn discarded_write_is_reported_if_it_followed_a_step_back() {
     let node = TestNode::new();
     node.allow(&[], 8000 * SECOND);
@@ -304,7 +343,7 @@ fn highest_floor_follows_the_vnodes() {
     assert_eq!(node.ranges.highest_purge_floor(), Micros(50));
     node.apply(RangeEvent::HorizonInherited(range(20, 29), Micros(60)));
     assert_eq!(node.ranges.highest_purge_floor(), Micros(60));
-    node.apply(RangeEvent::FloorInherited(range(20, 29), Micros(70)));
+    node.apply(RangeEvent::FloorInherited(range(20, 29), LoweredHorizons::default().with(1, Micros(70))));
     assert_eq!(node.ranges.highest_purge_floor(), Micros(70));
     assert_eq!(node.reopen(LastRun::Unclean).ranges.highest_purge_floor(), Micros(70));
     node.apply(RangeEvent::Pruned(&|owned| owned == RANGE, &|_| true));
@@ -338,7 +377,7 @@ fn former_members_are_discarded_and_the_purge_limit_stays() {
         range: RANGE,
         with: vec![(host(1), Micros(100))],
         horizon: Micros(40),
-        ahead: Micros(0),
+        lowered: LoweredHorizons::default(),
         epochs: VnodeEpochs::default(),
     };
     assert_eq!(node.ranges.read(RangeStates::records)[&TABLE], [record]);
@@ -381,7 +420,7 @@ fn a_record_that_cannot_be_restored_does_not_hide_later_ones() {
         range: range(first, last),
         with: Vec::new(),
         horizon: Micros(7),
-        ahead: Micros(0),
+        lowered: LoweredHorizons::default(),
         epochs: VnodeEpochs::default(),
     };
     let horizons = [(TABLE, vec![record(0, 4), record(0, 9), record(10, 19)])].into();

@@ -121,13 +121,13 @@ async fn check_recreated(
 /// Checks that every batch is present completely or not at all.
 async fn check_batches(cluster: &Arc<SimCluster>, workload: &Workload) -> Result<(), Violation> {
     let table = ConvergedTable::wait_for(cluster, BATCHES_TABLE).await?;
-    let (sees_acknowledged, is_intact) = (quorum_writes_survive(cluster), cluster.disks_lost() == 0);
-    let has_discarded = (0..cluster.len())
-        .any(|machine| cluster.tables_with_discarded_writes(machine).contains(&table.def.id));
+    let guarantees = BatchGuarantees {
+        sees_acknowledged: quorum_writes_survive(cluster),
+        is_isolated: cluster.disks_lost() == 0,
+    };
     workload.batches().iter().try_for_each(|batch| {
-        let is_isolated = is_intact && !(batch.is_logged && has_discarded);
         let present = batch_rows(batch).filter(|row| !table.values(&row.stored_key(), "v").is_empty());
-        batch.check(present.count(), BatchGuarantees { sees_acknowledged, is_isolated })
+        batch.check(present.count(), guarantees)
     })
 }
 

@@ -496,7 +496,12 @@ mod tests {
 
     #[test]
     fn missing_value_between_the_horizon_and_the_floor_is_ambiguous() {
-        let purged = Purged { horizon: HORIZON, deleted_before: HORIZON, floor: Micros(900_000_000) };
+        let purged = Purged {
+            horizon: HORIZON,
+            deleted_before: HORIZON,
+            floor: Micros(900_000_000),
+            ..Purged::default()
+        };
         let time = PurgeTime { now: Micros(500), epoch: ClockEpoch::default(), margin: Duration::ZERO };
         let is_ambiguous = |mine: &Record, theirs: Option<&Record>, is_new: bool| {
             lacks_ambiguous_value(mine, theirs, purged, time, &|_| is_new, || dot(9))

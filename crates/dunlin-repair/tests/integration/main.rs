@@ -577,7 +577,11 @@ fn new_owner_gets_expiring_rows_although_the_horizon_was_in_the_future() {
     cluster.assert_complete(3, 50);
     let records = &cluster.nodes[3].core.ranges.read(|states| states.records())[&TABLE];
     assert!(!records.is_empty());
-    assert!(records.iter().all(|record| record.horizon < now && record.ahead.0 == now.0 + 8 * HOUR_US));
+    assert!(
+        records
+            .iter()
+            .all(|record| record.horizon < now && record.lowered.highest().0 == now.0 + 8 * HOUR_US)
+    );
 }
 
 #[test]

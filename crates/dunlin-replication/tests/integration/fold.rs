@@ -2,6 +2,7 @@
 
 use crate::hints::start_delivery;
 use dunlin_ranges::RangeEvent;
+use dunlin_ranges::horizon::LoweredHorizons;
 use dunlin_testcluster::wide_table::suffix;
 use dunlin_testcluster::{RequestTestCluster, key};
 use dunlin_types::mutation::{Cells, Change, ChangeKind, ElementChange, ElementOperation};
@@ -183,7 +184,8 @@ fn hints_acknowledge_no_element_while_a_fold_may_lie_in_the_future() {
         for was_ahead in [false, true] {
             if was_ahead {
                 let floor = Micros(cluster.wall().0 + 8 * 3_600_000_000);
-                let inherited = RangeEvent::FloorInherited(TokenRange::ALL, floor);
+                let inherited =
+                    RangeEvent::FloorInherited(TokenRange::ALL, LoweredHorizons::default().with(1, floor));
                 cluster.nodes[0].core.ranges.apply(cluster.rows.id, inherited);
             }
             // The coordinator is no replica of some of these partitions.

@@ -6,13 +6,10 @@ use crate::native::SimClientPort;
 use crate::random::RandomPurpose;
 use dunlin_cluster::JoinMode;
 use dunlin_node::Node;
-use dunlin_ranges::horizon::AmbiguousDecision;
 use dunlin_repair::merkle::tree_cache::TreeCache;
 use dunlin_testkit::executor::{MachineId, SimWorld};
-use dunlin_types::TableId;
 use dunlin_types::random::SeededRng;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(super) struct Machine {
@@ -31,8 +28,6 @@ pub(super) struct Machine {
     pub retired: Mutex<bool>,
     /// Whether the machine has ever lost fsynced data.
     pub lost_data: Mutex<bool>,
-    /// See [`Machine::note_discarded_writes`].
-    discarded_writes: Mutex<BTreeSet<TableId>>,
     /// Whether the machine needs an offline scrub before the next start.
     pub needs_offline_scrub: Mutex<bool>,
     /// Whether the node's SSTables still need an online scrub.
@@ -69,7 +64,6 @@ impl Machine {
             leaving: Mutex::new(false),
             retired: Mutex::new(false),
             lost_data: Mutex::new(false),
-            discarded_writes: Mutex::default(),
             needs_offline_scrub: Mutex::new(false),
             needs_scrub: Mutex::new(false),
             had_corrupt_sstable: Mutex::new(false),
@@ -81,18 +75,5 @@ impl Machine {
             site: Mutex::default(),
             trees: Mutex::default(),
         }
-    }
-
-    /// Records the tables for which the node warns that it has discarded a hint or a part of a logged batch after a
-    /// step back of the clocks. Returns them with those that were recorded for earlier processes.
-    pub fn note_discarded_writes(&self) -> BTreeSet<TableId> {
-        let decisions = self.node.lock().as_ref().map(|(_, node, _)| node.ranges.ambiguous_decisions());
-        let mut tables = self.discarded_writes.lock();
-        for (table, decision) in decisions.unwrap_or_default() {
-            if decision == AmbiguousDecision::WriteDiscarded {
-                tables.insert(table);
-            }
-        }
-        tables.clone()
     }
 }

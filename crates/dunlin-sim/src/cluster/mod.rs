@@ -42,7 +42,6 @@ use dunlin_types::random::SeededRng;
 use dunlin_types::time::Nanos;
 use machine::Machine;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Simulated cluster of numbered machines. The first ones are the seed nodes, and the last one is a spare.
@@ -213,24 +212,9 @@ impl SimCluster {
         *self.machine(number).retired.lock() = true;
     }
 
-    /// Returns the number of machines that have lost fsynced data. Where hints count as acknowledgements, that includes
-    /// the machines that had to discard some because of wrong clocks.
+    /// Returns the number of machines that have lost fsynced data.
     pub fn disks_lost(&self) -> usize {
-        let counts_hints = self.options.may_store_only_hints();
-        let lost_hints = |number: u32| counts_hints && !self.tables_with_discarded_writes(number).is_empty();
-        (0..self.len())
-            .filter(|number| lost_hints(*number) || *self.machine(*number).lost_data.lock())
-            .count()
-    }
-
-    /// Returns the tables in which a machine has discarded hints or parts of logged batches, if a documented limitation
-    /// explains that: the cluster has purged while its clocks were ahead, and they were wrong again afterwards.
-    pub(crate) fn tables_with_discarded_writes(&self, machine: u32) -> BTreeSet<TableId> {
-        if self.options.is_born_ahead && self.wrong_time.lock().is_some() {
-            self.machine(machine).note_discarded_writes()
-        } else {
-            BTreeSet::new()
-        }
+        self.machines.iter().filter(|machine| *machine.lost_data.lock()).count()
     }
 
     /// Ends a machine's process and disconnects it from the network. With `power`, the disk also suffers a
@@ -244,7 +228,6 @@ impl SimCluster {
         } else {
             machine.disk.lose_process();
         }
-        machine.note_discarded_writes();
         let node = machine.node.lock().take();
         drop(node);
         *machine.reaped.lock() = true;
