@@ -5,14 +5,12 @@
 
 use crate::core::ReplicationCore;
 use crate::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse};
-use crate::message::repair::RepairRequest;
-use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use crate::message::{ReplicaRequest, ReplicaResponse};
 use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::replica::store::StoreError;
 use crate::view::View;
 use bytes::Bytes;
-use dunlin_ring::{Fence, FenceMismatch};
-use dunlin_types::{HostId, Micros, TableId, Token, TokenRange};
+use dunlin_types::{Micros, TableId, Token, TokenRange};
 use std::future::Ready;
 
 impl Call for PaxosRequest {
@@ -56,27 +54,4 @@ pub fn purge_floor(core: &ReplicationCore, table: TableId, token: Token) -> Micr
     let view = core.views.peek();
     let vnode = view.newest_layout().map(|layout| layout.range_of(layout.vnode_of(token)));
     vnode.map_or(Micros(0), |vnode| core.ranges.floor(table, vnode))
-}
-
-/// Rejects the request that completes a repair of a Paxos table, unless both nodes have the same newest layout.
-/// Otherwise one could purge a register while a new owner, unknown to it, holds a superseded proposal.
-///
-/// # Errors
-///
-/// Fails with `StaleLayout` or `Behind`, depending on which node has the older layout.
-pub fn check_repair_layout(
-    core: &ReplicationCore,
-    sender: (HostId, Fence),
-    request: &RepairRequest,
-) -> Result<(), ReplicaRejection> {
-    let RepairRequest::Ended { tables } = request else { return Ok(()) };
-    let view = core.views.peek();
-    if !tables.iter().any(|ended| view.is_paxos_table(ended.table)) {
-        return Ok(());
-    }
-    core.views.check(&view, sender, |mine, theirs| match theirs.newest {
-        newest if newest == mine.newest => Ok(()),
-        newest if newest.version > mine.newest.version => Err(FenceMismatch::ReplicaBehind),
-        _ => Err(FenceMismatch::SenderStale),
-    })
 }

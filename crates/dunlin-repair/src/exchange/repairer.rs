@@ -12,9 +12,8 @@ use dunlin_replication::core::{ReplicationCore, decode_response};
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::paxos_table::check_repair_layout;
 use dunlin_replication::view::current::Views;
-use dunlin_ring::{Fence, LayoutStamp};
+use dunlin_ring::{Fence, FenceMismatch, LayoutStamp};
 use dunlin_transport::Lane;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, Micros, NotReadyReason, PartitionerKey, TableId, Token, TokenRange};
@@ -232,14 +231,23 @@ impl Responder {
     ///
     /// # Errors
     ///
-    /// Fails if the request completes the repair of a Paxos table, and the nodes have different layouts.
+    /// Fails if the request ends an exchange, and the nodes have different newest layouts.
     pub async fn serve(
         &self,
         core: &ReplicationCore,
         sender: (HostId, Fence),
         request: RepairRequest,
     ) -> Result<ReplicaResponse, ReplicaRejection> {
-        check_repair_layout(core, sender, &request)?;
+        // Invariant R8: otherwise one node could purge a tombstone or a Paxos register while a new owner, unknown to
+        // it, gets the deleted value or a superseded proposal from the other.
+        if matches!(request, RepairRequest::Ended { .. }) {
+            let view = core.views.peek();
+            core.views.check(&view, sender, |mine, theirs| match theirs.newest {
+                newest if newest == mine.newest => Ok(()),
+                newest if newest.version > mine.newest.version => Err(FenceMismatch::ReplicaBehind),
+                _ => Err(FenceMismatch::SenderStale),
+            })?;
+        }
         Ok(ReplicaResponse::Repair(self.handle(sender.0, request).await))
     }
 }

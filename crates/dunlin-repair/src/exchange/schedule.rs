@@ -3,6 +3,7 @@
 use super::initiator::{RangeRepairResult, RepairError};
 use super::repairer::{Divergence, ExchangeParams, PairOutcome, Repairer};
 use dunlin_ranges::purge::OwnedVnode;
+use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{ENDED_MAX, RepairPurpose};
 use dunlin_replication::view::{TableView, View};
 use dunlin_types::{HostId, TableId, TokenRange};
@@ -14,7 +15,8 @@ use std::time::Duration;
 /// Maximum time that the scheduler sleeps when there is nothing to repair.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Number of attempts to reach a peer that is marked up but unreachable, in an operator-requested repair.
+/// Number of attempts to reach a peer that is marked up but unreachable or has another ring layout, in an
+/// operator-requested repair.
 const REACH_TRIES: u32 = 8;
 
 /// Time after which the exchanges of several tables are ended, and a waiting resynchronisation may start.
@@ -103,6 +105,12 @@ fn initiates(me: HostId, other: HostId) -> bool {
     (me < other) != odd
 }
 
+/// Returns whether an operator-requested repair is tried again after this error.
+fn is_transient(error: &RepairError) -> bool {
+    use ReplicaRejection::{Behind, StaleLayout};
+    matches!(error, RepairError::Unreachable(_) | RepairError::Rejected(Behind(_) | StaleLayout(_)))
+}
+
 impl Repairer {
     /// Repairs everything in `scope` and waits for completion. Peers that are down are skipped and reported
     /// as such. A peer that is marked up but unreachable, such as one that has just restarted, is retried for
@@ -159,10 +167,8 @@ impl Repairer {
                 advanced(done);
             };
             let results = self.repair_tables(peer, purpose, &tables, &mut finished).await;
-            let reached = results
-                .iter()
-                .take_while(|result| !matches!(result, Err(RepairError::Unreachable(_))))
-                .count();
+            let reached =
+                results.iter().take_while(|result| !result.as_ref().is_err_and(is_transient)).count();
             if reached > 0 {
                 return results.into_iter().take(reached).map(Some).collect();
             }

@@ -184,7 +184,7 @@ impl TombstonePurger {
         settled: Micros,
         paxos: &PaxosPurgeLimits,
     ) {
-        let ReplicationCore { runtime, ranges, config, .. } = self.node.core();
+        let ReplicationCore { runtime, ranges, config, views, .. } = self.node.core();
         let mut coverage = BTreeMap::new();
         let mut steps: BTreeMap<TableId, Vec<(&OwnedVnode, Micros)>> = BTreeMap::new();
         for table in view.tables() {
@@ -218,6 +218,10 @@ impl TombstonePurger {
         }
         for (table, vnodes) in steps {
             runtime.preemption_point("purge_limit_raised");
+            // Invariant R8: the repairs may have ended under a newer layout, with owners that `view` lacks.
+            if views.peek().fence.newest != view.fence.newest {
+                return;
+            }
             ranges.apply(table, RangeEvent::PurgeAllowed(&vnodes));
             vnodes
                 .iter()

@@ -43,3 +43,23 @@ fn tables_share_the_end_of_their_exchanges_and_fail_with_it() {
         assert_eq!([(0, 1), (1, 0), (0, 2), (2, 0)].map(is_repaired), [false, false, true, true]);
     }
 }
+
+#[test]
+fn repair_does_not_count_while_one_owner_lacks_the_newest_layout() {
+    let mut cluster = RepairTestCluster::new(3, 2);
+    cluster.grow(&[0, 2]);
+    let range = cluster.layouts[0].range_of(cluster.layouts[0].vnode_of(Token(0)));
+    let is_repaired = |node: usize| {
+        cluster.nodes[node].core.ranges.repaired_at(TABLE, range, &[host(1 - node)].into()).is_ok()
+    };
+    let repair = |node: usize| {
+        let report = cluster.sim.run(cluster.nodes[node].repairer.run_once(&RepairScope::default(), &|_| {}));
+        report.iter().all(|pair| matches!(pair.result, Some(Ok(_))))
+    };
+    // Node 1 would purge without regard to node 2, which may be copying a deleted value from node 0.
+    assert_eq!([0, 1].map(repair), [false; 2]);
+    assert_eq!([0, 1].map(is_repaired), [false; 2]);
+    cluster.refresh_view(1);
+    assert!(repair(1));
+    assert_eq!([0, 1].map(is_repaired), [true; 2]);
+}
