@@ -12,8 +12,12 @@ use std::time::{Duration, Instant};
 /// Timeout for any wait in these tests; generous because test machines are slow and shared.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running `dunlin local`. Dropping it stops every process.
+/// A running `dunlin local`. Dropping it stops every process and gives its ports to other tests. The nodes'
+/// files name these ports, so a test that runs a node from them again must keep this value: see
+/// [`LocalCluster::stop`] and [`LocalCluster::relaunch`].
 pub struct LocalCluster {
+    /// Starts the launcher.
+    command: Command,
     launcher: Child,
     /// Client port of the first node; node i has base_port + 10 i.
     pub base_port: u16,
@@ -21,7 +25,7 @@ pub struct LocalCluster {
     pub dir: PathBuf,
     /// Node processes that the test added, or restarted after killing them.
     restarted: Vec<Child>,
-    /// Released when the nodes have stopped: all tests run in one process, and there are only 100 blocks.
+    /// Released on drop: all tests run in one process, and there are only 100 blocks.
     _ports: PortReservation,
 }
 
@@ -36,18 +40,22 @@ impl LocalCluster {
     pub fn start_with(dir: &Path, nodes: u16, environment: &[(&str, &str)]) -> LocalCluster {
         let ports = reserve_port_block(10 * (nodes + 1));
         let base_port = ports.first;
-        let mut launcher = Command::new(&binaries().dunlin)
+        let mut command = Command::new(&binaries().dunlin);
+        command
             .args(["local", "--nodes", &nodes.to_string(), "--base-port", &base_port.to_string(), "--dir"])
             .arg(dir)
             .envs(environment.iter().copied())
             .stdout(Stdio::piped())
-            .stderr(Stdio::inherit())
-            .spawn()
-            .expect("dunlin local starts");
-        let out = launcher.stdout.take().expect("stdout is piped");
-        let mut cluster =
-            LocalCluster { launcher, base_port, dir: dir.to_owned(), restarted: Vec::new(), _ports: ports };
-        let mut lines = BufReader::new(out).lines();
+            .stderr(Stdio::inherit());
+        let launcher = command.spawn().expect("dunlin local starts");
+        let (dir, restarted) = (dir.to_owned(), Vec::new());
+        let mut cluster = LocalCluster { command, launcher, base_port, dir, restarted, _ports: ports };
+        cluster.await_launcher();
+        cluster
+    }
+
+    fn await_launcher(&mut self) {
+        let mut lines = BufReader::new(self.launcher.stdout.take().expect("stdout is piped")).lines();
         let ready = lines.by_ref().map_while(Result::ok).any(|line| line.trim() == "ready");
         // Keep reading, or the launcher blocks on a full pipe.
         std::thread::Builder::new()
@@ -55,10 +63,37 @@ impl LocalCluster {
             .spawn(move || lines.for_each(drop))
             .expect("a thread starts");
         if !ready {
-            let status = cluster.launcher.wait();
+            let status = self.launcher.wait();
             panic!("dunlin local exited before it was ready: {status:?}");
         }
-        cluster
+    }
+
+    /// Stops every process, and keeps the ports reserved.
+    pub fn stop(&mut self) {
+        for mut child in self.restarted.drain(..) {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        // The id of a launcher that has been waited for may belong to another process by now.
+        if matches!(self.launcher.try_wait(), Ok(None)) {
+            let _ = Command::new("kill").args(["-TERM", &self.launcher.id().to_string()]).status();
+        }
+        let deadline = Instant::now() + Duration::from_secs(15);
+        while Instant::now() < deadline {
+            if matches!(self.launcher.try_wait(), Ok(Some(_))) {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        let _ = self.launcher.kill();
+        let _ = self.launcher.wait();
+    }
+
+    /// Stops every process, and starts the cluster again with the same directory, ports and environment.
+    pub fn relaunch(&mut self) {
+        self.stop();
+        self.launcher = self.command.spawn().expect("dunlin local starts");
+        self.await_launcher();
     }
 
     /// Returns the client address of node `i`, counted from 1.
@@ -199,20 +234,7 @@ impl LocalCluster {
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        for child in &mut self.restarted {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-        let _ = Command::new("kill").args(["-TERM", &self.launcher.id().to_string()]).status();
-        let deadline = Instant::now() + Duration::from_secs(15);
-        while Instant::now() < deadline {
-            if matches!(self.launcher.try_wait(), Ok(Some(_))) {
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        let _ = self.launcher.kill();
-        let _ = self.launcher.wait();
+        self.stop();
     }
 }
 

@@ -28,7 +28,9 @@ fn collect(collector: &TcpListener) -> Vec<(String, Value)> {
 
 #[test]
 fn a_trace_shows_every_replica() {
-    let collector = TcpListener::bind("127.0.0.1:0").expect("a port");
+    // The nodes still connect to this port after the collector has closed it.
+    let port = dunlin_testkit::reserve_port_block(1);
+    let collector = TcpListener::bind(("127.0.0.1", port.first)).expect("the port is free");
     collector.set_nonblocking(true).expect("a socket");
     let address = collector.local_addr().expect("an address").to_string();
     let dir = tempfile::tempdir().expect("a directory");

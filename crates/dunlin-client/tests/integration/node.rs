@@ -131,10 +131,9 @@ pub fn metadata_reply(statement: &str) -> Option<&'static str> {
     None
 }
 
-/// Returns an address on which nothing listens.
-pub async fn closed_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().to_string()
+/// Returns an address on which nothing listens. A port that was merely free could go to another test's mock node.
+pub fn closed_address() -> String {
+    "127.0.0.1:1".to_owned()
 }
 
 pub fn t() -> TableName {

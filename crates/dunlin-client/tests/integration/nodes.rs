@@ -85,7 +85,7 @@ async fn failed_node_is_avoided_for_a_while() {
 #[tokio::test]
 async fn discovered_peers_are_used() {
     let (second, seen) = always(Some(ROWS)).await;
-    let away = closed_address().await;
+    let away = closed_address();
     let peers = format!(
         "COLUMNS\tname\tclient_address\tis_up\nROW\tn2\t{second}\ttrue\nROW\tn3\t{away}\tfalse\n\
          ROW\tn4\t0.0.0.0:9041\ttrue\nROW\tn5\tnonsense\ttrue\nROW\tn6\t\\N\ttrue\nEND\trows=5\n"

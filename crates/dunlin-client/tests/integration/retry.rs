@@ -23,7 +23,7 @@ fn builder(nodes: [String; 2]) -> ClientBuilder {
 #[tokio::test]
 async fn unreachable_node_is_skipped() {
     let (good, statements) = always(OK).await;
-    let client = client([closed_address().await, good]);
+    let client = client([closed_address(), good]);
     for _ in 0..5 {
         client.put(&t(), "k", "v").await.unwrap();
     }
@@ -117,7 +117,7 @@ async fn unreachable_node_does_not_hide_the_error_of_a_live_one() {
         })
     })
     .await;
-    let client = client([live, closed_address().await]);
+    let client = client([live, closed_address()]);
     let failed = client.get(&t(), "k").consistency(Consistency::All).await.unwrap_err();
     let ClientError::Failed(failure) = &failed else { panic!("{failed}") };
     assert_eq!(failure.kind(), Some(ErrorCode::Unavailable));

@@ -37,10 +37,11 @@ fn session(cluster: &LocalCluster, user: &str, password: &str) -> impl FnMut(&st
 
 /// Creates a schema with a role, rows in SSTables and in the commit log, siblings, a tombstone, a snapshot
 /// and hints. Also an altered table with range tombstones, a batch, collections, a user type, a counter and an index.
-fn populate(dir: &Path) {
-    // Some files are written only by a clean shutdown.
-    drop(start(dir));
+/// Returns the cluster with all its nodes killed.
+fn populate(dir: &Path) -> LocalCluster {
     let mut cluster = start(dir);
+    // Some files are written only by a clean shutdown.
+    cluster.relaunch();
     let mut ask = session(&cluster, "admin", SUPERUSER);
     ask("CREATE TABLE carts (k text PRIMARY KEY, v text)");
     ask("CREATE TABLE wide (k int PRIMARY KEY, a text, b decimal) WITH conflicts = 'last_write_wins'");
@@ -90,6 +91,7 @@ fn populate(dir: &Path) {
     ask("INSERT INTO carts (k, v) VALUES ('hinted', 'x') USING CONSISTENCY ONE");
     wait_until("hints are stored", || formats(dir).iter().any(|format| format.starts_with("DNLHNT")));
     cluster.kill(1);
+    cluster
 }
 
 /// Returns all files under a directory, with their contents.
@@ -121,13 +123,13 @@ fn formats(dir: &Path) -> BTreeSet<String> {
 #[test]
 fn killed_nodes_serve_from_their_files() {
     let dir = tempfile::tempdir().unwrap();
-    populate(dir.path());
+    let mut cluster = populate(dir.path());
     let binary = ["DCAT", "DLOG", "DMAN", "DSNP", "DSST"].map(|magic| format!(r"{magic}\x01\x00\x00\x00"));
     let text = ["DNLHNT01", "dunlin layouts 1", "dunlin requests 1", "dunlin schema 1"].map(String::from);
     let expected: BTreeSet<_> = binary.into_iter().chain(text).collect();
     assert_eq!(formats(dir.path()), expected, "a file's version has changed: raise FORMAT (docs/upgrade.md)");
 
-    let cluster = start(dir.path());
+    cluster.relaunch();
     let mut ask = session(&cluster, "reader", "of the reader");
     let rows =
         ["carts", "wide"].map(|table| ask(&format!("SELECT * FROM {table} USING CONSISTENCY ALL"))).concat();
@@ -181,7 +183,8 @@ fn check_collections(cluster: &LocalCluster) {
 #[test]
 fn directories_of_other_formats_are_rejected_and_left_unchanged() {
     let dir = tempfile::tempdir().unwrap();
-    drop(start(dir.path()));
+    let mut cluster = start(dir.path());
+    cluster.stop();
     let data = dir.path().join("n1/data");
     let node = std::fs::read_to_string(data.join("node.toml")).unwrap();
     let newer = node.replace(&format!("format = {FORMAT}"), "format = 999");

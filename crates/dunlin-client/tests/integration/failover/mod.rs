@@ -16,7 +16,7 @@ fn session(nodes: &[&str]) -> FailoverConnection {
 #[tokio::test]
 async fn settings_are_replayed_on_the_next_reachable_node() {
     let (addr, seen) = always(Some("OK\n")).await;
-    let mut session = session(&[&closed_address().await, &addr]);
+    let mut session = session(&[&closed_address(), &addr]);
     session.record_setting("CONSISTENCY", "CONSISTENCY ONE");
     session.record_setting("USE", "USE shop");
     session.record_setting("CONSISTENCY", "CONSISTENCY ALL");

@@ -71,7 +71,7 @@ async fn watch_resumes_on_a_discovered_node_after_any_temporary_failure() {
 
 #[tokio::test]
 async fn watch_outlasts_an_outage_of_all_nodes() {
-    let client = Client::builder().nodes([closed_address().await]).build().unwrap();
+    let client = Client::builder().nodes([closed_address()]).build().unwrap();
     let mut updates = client.watch(&t()).stream();
     for _ in 0..4 {
         assert!(matches!(updates.next().await, Some(Ok(WatchUpdate::Retrying(_)))));
