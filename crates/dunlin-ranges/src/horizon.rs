@@ -124,24 +124,30 @@ impl Purged {
     }
 }
 
-/// A decision by date that may have been wrong, because the clocks have stepped back.
+/// A decision by date that may have lost a write or kept a deleted one, of which the operator is told.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum AmbiguousDecision {
+pub enum ReportedDecision {
     /// A [`DeferredWrite`] from after a step back was discarded.
     WriteDiscarded,
+    /// A [`DeferredWrite`] from before a restore was discarded.
+    WriteUndone,
     /// A resynchronisation kept or deleted a value that [`Purged::is_ambiguous`].
     Resynchronised,
 }
 
-impl AmbiguousDecision {
+impl ReportedDecision {
     /// Returns a warning for the operator, which does not name the table.
     pub fn warning(self) -> &'static str {
         match self {
-            AmbiguousDecision::WriteDiscarded => {
+            ReportedDecision::WriteDiscarded => {
                 "hints or logged batches from after a step back of the clocks were discarded, because they are dated \
                  before a purge or a restore: run `nodetool repair`, and repeat the writes that no replica had received"
             }
-            AmbiguousDecision::Resynchronised => {
+            ReportedDecision::WriteUndone => {
+                "discarding hints from before a restore or rollback; if no other replica accepts them, the \
+                 writes at ANY among them are lost, and `nodetool status` says so"
+            }
+            ReportedDecision::Resynchronised => {
                 "a resynchronisation found rows that only this node had, with dates that the clocks have shown twice, \
                  so it may have kept deleted rows or deleted new ones: check the rows from the time of the wrong clocks"
             }
@@ -199,8 +205,10 @@ impl DeferredWrite {
 pub enum WriteAdmission {
     /// It merges the write.
     Apply,
-    /// It discards the write, which may have been deleted and purged, or precedes a restore.
+    /// It discards the write, which may have been deleted and purged.
     Obsolete,
+    /// It discards the write, which precedes a restore.
+    Undone,
     /// It cannot tell yet, so the sender keeps the write.
     Later,
 }

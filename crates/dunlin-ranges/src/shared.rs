@@ -2,7 +2,7 @@
 
 use super::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use super::files::{FileContent, RangeFile, RangesByTable};
-use super::horizon::{AmbiguousDecision, CopiedValue, DeferredWrite, PurgeTime, Purged, WriteAdmission};
+use super::horizon::{CopiedValue, DeferredWrite, PurgeTime, Purged, ReportedDecision, WriteAdmission};
 use super::purge::PurgeLimits;
 use super::states::{RangeEffects, RangeEvent, RangeStates};
 use super::trust::{IncompleteRanges, UntrustedRanges};
@@ -38,9 +38,8 @@ pub struct Ranges {
     states: Mutex<RangeStates>,
     receiver: OnceLock<OnPurgeLimits>,
     last_backdated: AtomicU64,
-    ambiguous: Mutex<BTreeSet<(TableId, AmbiguousDecision)>>,
-    /// For each table, the number of deferred writes that were discarded because they precede a restore.
-    undone: Mutex<BTreeMap<TableId, u64>>,
+    /// Number of decisions of each kind in each table since the node started.
+    decisions: Mutex<BTreeMap<(TableId, ReportedDecision), u64>>,
     /// Held while a file is written. Lock order: before `states`.
     writing: Mutex<()>,
     /// Number of calls of [`Ranges::save`], and the highest of those numbers whose call has succeeded.
@@ -73,8 +72,7 @@ impl Ranges {
             states: Mutex::new(states),
             receiver: OnceLock::new(),
             last_backdated: AtomicU64::new(0),
-            ambiguous: Mutex::new(BTreeSet::new()),
-            undone: Mutex::new(BTreeMap::new()),
+            decisions: Mutex::new(BTreeMap::new()),
             writing: Mutex::new(()),
             saves_begun: AtomicU64::new(0),
             saves_ended: AtomicU64::new(0),
@@ -227,39 +225,29 @@ impl Ranges {
             (admission, effects) = states.admit(table, write, time);
             effects
         });
-        if admission == WriteAdmission::Obsolete && write.epoch > 0 {
-            self.note_ambiguous(table, AmbiguousDecision::WriteDiscarded);
+        if matches!(admission, WriteAdmission::Obsolete | WriteAdmission::Undone) && write.epoch > 0 {
+            self.count_decision(table, ReportedDecision::WriteDiscarded);
         }
         admission
     }
 
-    /// Records a decision for [`Ranges::ambiguous_decisions`], and returns whether it is the table's first of its kind.
-    pub fn note_ambiguous(&self, table: TableId, decision: AmbiguousDecision) -> bool {
-        self.ambiguous.lock().insert((table, decision))
-    }
-
-    /// Returns the kinds of ambiguous decision in each table since the node started.
-    pub fn ambiguous_decisions(&self) -> Vec<(TableId, AmbiguousDecision)> {
-        self.ambiguous.lock().iter().copied().collect()
-    }
-
-    /// Counts an obsolete write if it precedes a restore. Returns whether it is the first such write of its table.
-    pub fn count_undone(&self, table: TableId, write: DeferredWrite, time: PurgeTime) -> bool {
-        if !self.read(|states| states.precedes_restore(table, write, time)) {
-            return false;
-        }
-        let mut undone = self.undone.lock();
-        let count = undone.entry(table).or_default();
+    /// Counts a decision for [`Ranges::decisions`], and returns whether it is the table's first of its kind.
+    pub fn count_decision(&self, table: TableId, decision: ReportedDecision) -> bool {
+        let mut decisions = self.decisions.lock();
+        let count = decisions.entry((table, decision)).or_default();
         *count += 1;
         *count == 1
     }
 
-    /// Returns the counts of [`Ranges::count_undone`] since the start, for the tables with a range of which all owners
-    /// were restored. Elsewhere another replica accepts those writes.
-    pub fn undone_on_all_owners(&self) -> BTreeMap<TableId, u64> {
-        let mut undone = self.undone.lock().clone();
-        undone.retain(|table, _| self.read(|states| !states.restores(*table).common.is_empty()));
-        undone
+    /// Returns the number of decisions of each kind in each table since the node started. Undone writes count only in a
+    /// table with a range of which all owners were restored. Elsewhere another replica accepts them.
+    pub fn decisions(&self) -> BTreeMap<(TableId, ReportedDecision), u64> {
+        let mut decisions = self.decisions.lock().clone();
+        decisions.retain(|(table, decision), _| {
+            *decision != ReportedDecision::WriteUndone
+                || self.read(|states| !states.restores(*table).common.is_empty())
+        });
+        decisions
     }
 
     /// Records that a vnode's data came from a replica that has purged this much.

@@ -230,8 +230,9 @@ impl RangeStates {
         let mut have_limits_changed = self.purge.see_time(table, range, time);
         let admission = if self.awaits_correction(time) {
             WriteAdmission::Later
-        } else if self.precedes_restore(table, write, time) || self.purge.may_have_purged(table, write, time)
-        {
+        } else if self.precedes_restore(table, write, time) {
+            WriteAdmission::Undone
+        } else if self.purge.may_have_purged(table, write, time) {
             WriteAdmission::Obsolete
         } else if !write.knows_horizon && deleted < time.settled() {
             WriteAdmission::Later
@@ -245,7 +246,7 @@ impl RangeStates {
 
     /// Returns whether a write is from before a restore, and would undo it. A time from a clock that was ahead does not
     /// count, because it would discard later writes.
-    pub fn precedes_restore(&self, table: TableId, write: DeferredWrite, time: PurgeTime) -> bool {
+    fn precedes_restore(&self, table: TableId, write: DeferredWrite, time: PurgeTime) -> bool {
         let (restores, range) = (&self.trust.restores, TokenRange::single(write.token));
         let common = restores.common.get(&table).into_iter().flatten();
         let common = common.filter(|(_, ranges)| ranges.overlaps(range)).map(|(at, _)| at);

@@ -1,6 +1,6 @@
 //! Tests of the state of ranges with its files. `tests/range_model` checks every order of events.
 
-use super::horizon::{AmbiguousDecision, DeferredWrite, LoweredHorizons, PurgeTime, Purged, WriteAdmission};
+use super::horizon::{DeferredWrite, LoweredHorizons, PurgeTime, Purged, ReportedDecision, WriteAdmission};
 use super::purge::{ExchangeId, ExchangeRole, OwnedVnode, PurgeLimits, VnodeRepairStatus};
 use super::trust::{LOST_RANGES_MAX, LostMark};
 use super::*;
@@ -328,11 +328,11 @@ fn discarded_write_is_reported_if_it_followed_a_step_back() {
     node.allow(&[], 8000 * SECOND);
     // The node has missed five steps, and the second write followed the first, which is no longer recorded.
     let now = PurgeTime { epoch: ClockEpoch { number: 5, starts: [time(3000).now; 4] }, ..time(9000) };
-    for (epoch, reported) in [(0, None), (1, Some((TABLE, AmbiguousDecision::WriteDiscarded)))] {
+    for (epoch, reported) in [(0, None), (1, Some(((TABLE, ReportedDecision::WriteDiscarded), 1)))] {
         let created = time(2000).now;
         let write = DeferredWrite { token: RANGE.first, created, since: created, epoch, knows_horizon: true };
         assert_eq!(node.ranges.admit(TABLE, write, now), WriteAdmission::Obsolete);
-        assert_eq!(node.ranges.ambiguous_decisions(), Vec::from_iter(reported));
+        assert_eq!(node.ranges.decisions(), BTreeMap::from_iter(reported));
     }
 }
 
@@ -550,10 +550,10 @@ fn restore_that_a_wrong_clock_has_dated_discards_no_later_writes() {
         states.admit(TableId(1), write, time).0
     };
     for own in [20, 50, 80] {
-        assert_eq!(admission(own, own, 49), WriteAdmission::Obsolete, "{own}");
+        assert_eq!(admission(own, own, 49), WriteAdmission::Undone, "{own}");
         assert_eq!(admission(own, own, 51), WriteAdmission::Apply, "{own}");
         // Restores that earlier starts have found.
-        assert_eq!(admission(40, own, 39), WriteAdmission::Obsolete, "{own}");
+        assert_eq!(admission(40, own, 39), WriteAdmission::Undone, "{own}");
         assert_eq!(admission(40, own, 41), WriteAdmission::Apply, "{own}");
         assert_eq!(admission(70, own, 49), WriteAdmission::Apply, "{own}");
     }
@@ -573,7 +573,7 @@ fn inherited_restore_discards_earlier_writes_in_its_ranges() {
         let write = DeferredWrite { token, created, since: created, epoch: 0, knows_horizon: true };
         states.admit(TableId(1), write, time(100)).0
     };
-    assert_eq!(admission(9, 39), WriteAdmission::Obsolete);
+    assert_eq!(admission(9, 39), WriteAdmission::Undone);
     assert_eq!(admission(10, 39), WriteAdmission::Apply, "another range");
     assert_eq!(admission(9, 41), WriteAdmission::Apply, "a time in the future is not inherited");
 }

@@ -366,7 +366,8 @@ impl World {
             });
         }
         if created == self.now {
-            self.require(admission != WriteAdmission::Obsolete, "R13: a new hint is not discarded");
+            let is_kept = matches!(admission, WriteAdmission::Apply | WriteAdmission::Later);
+            self.require(is_kept, "R13: a new hint is not discarded");
         } else if admission == WriteAdmission::Apply {
             // The peer may have purged anything that is older than the margin.
             self.require(!self.is_stale || created > self.now, "R14: a stale replica takes no old hint");

@@ -28,7 +28,7 @@ use crate::exchange::probe::PeerRestores;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
 use crate::exchange::schedule::co_replicas;
 use crate::merkle::read::unconfirmed_time;
-use dunlin_ranges::horizon::{AmbiguousDecision, PurgeTime, Purged};
+use dunlin_ranges::horizon::{PurgeTime, Purged, ReportedDecision};
 use dunlin_ranges::{BackdatedWrite, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairResponse};
@@ -315,9 +315,9 @@ impl DeletionCheck<'_> {
         let is_old = |written| self.evidence.purged.was_deleted(written, time) && !is_new(written);
         let record = mine.record.decode().map_err(StoreError::from)?;
         if lacks_ambiguous_value(&record, theirs, self.evidence.purged, time, &is_new, new_dot)
-            && core.ranges.note_ambiguous(self.table, AmbiguousDecision::Resynchronised)
+            && core.ranges.count_decision(self.table, ReportedDecision::Resynchronised)
         {
-            tracing::warn!(table = %self.table, "{}", AmbiguousDecision::Resynchronised.warning());
+            tracing::warn!(table = %self.table, "{}", ReportedDecision::Resynchronised.warning());
         }
         Ok(redelete(record, theirs, &is_old, &|written| time.is_future(written), new_dot))
     }

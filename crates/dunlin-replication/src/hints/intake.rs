@@ -7,7 +7,7 @@ use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsReq
 use crate::replica::backdated::note_hint;
 use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
-use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, WriteAdmission};
+use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, ReportedDecision, WriteAdmission};
 use dunlin_ring::Fence;
 use dunlin_types::{Durability, HostId, RecordBytes, TokenRange};
 use futures::future::join_all;
@@ -96,13 +96,10 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
         DeferredWrite { token, created: hint.created, since: hint.since(), epoch: hint.epoch, knows_horizon };
     match core.ranges.admit(table, write, time) {
         WriteAdmission::Apply => {}
-        WriteAdmission::Obsolete => {
-            if core.ranges.count_undone(table, write, time) {
-                tracing::warn!(
-                    %table,
-                    "discarding hints from before a restore or rollback; if no other replica accepts them, the \
-                     writes at ANY among them are lost, and `nodetool status` says so"
-                );
+        WriteAdmission::Obsolete => return HintOutcome::Obsolete,
+        WriteAdmission::Undone => {
+            if core.ranges.count_decision(table, ReportedDecision::WriteUndone) {
+                tracing::warn!(%table, "{}", ReportedDecision::WriteUndone.warning());
             }
             return HintOutcome::Obsolete;
         }

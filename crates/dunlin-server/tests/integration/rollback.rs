@@ -5,7 +5,7 @@ use crate::support::{
     config, is_converged, ok, sleep, start, start_cluster, stop, stop_all, three_disks, until, warns,
 };
 use dunlin_node::Node;
-use dunlin_ranges::horizon::{DeferredWrite, PurgeTime};
+use dunlin_ranges::horizon::{DeferredWrite, PurgeTime, ReportedDecision, WriteAdmission};
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::snapshot;
 use dunlin_testkit::fs::{FsFault, MemFs};
@@ -126,7 +126,10 @@ fn hints_that_a_restore_of_all_owners_discards_are_reported() {
         for (created, is_undone) in [(time.now, false), (Micros(1), true)] {
             let write =
                 DeferredWrite { token: Token(1), created, since: created, epoch: 0, knows_horizon: true };
-            assert_eq!(nodes[0].ranges.count_undone(table, write, time), is_undone);
+            assert_eq!(nodes[0].ranges.admit(table, write, time) == WriteAdmission::Undone, is_undone);
+            if is_undone {
+                assert!(nodes[0].ranges.count_decision(table, ReportedDecision::WriteUndone));
+            }
             assert_eq!(warns(&nodes[0], "hints for dunlin.kv from before a restore"), is_undone);
         }
         stop_all(&nodes).await;

@@ -5,6 +5,7 @@ use dunlin_cluster::message::announced_revision;
 use dunlin_cluster::schema::too_few_nodes;
 use dunlin_gossip::key;
 use dunlin_node::Node;
+use dunlin_ranges::horizon::ReportedDecision;
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_storage::ReadMode;
 use dunlin_storage::snapshot::HINTS;
@@ -32,7 +33,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         super::changes::warnings,
         corrupt_or_lost_data,
         replaced_files,
-        undone_writes,
+        decisions,
         backlog,
         orphaned_tables,
         archive,
@@ -40,7 +41,6 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         schema,
         clocks,
         clocks_were_ahead,
-        ambiguous_decisions,
         siblings,
         large_partitions,
     ];
@@ -83,18 +83,22 @@ fn replaced_files(node: &Node) -> Vec<String> {
     hints.into_iter().chain(others).collect()
 }
 
-/// Warns, until the next start, about discarded hints that no replica accepts because all were restored.
-fn undone_writes(node: &Node) -> Vec<String> {
+/// Warns, until the next start, about decisions by date that may have lost writes or kept deleted rows.
+fn decisions(node: &Node) -> Vec<String> {
     let view = node.view();
-    let undone = node.ranges.undone_on_all_owners().into_iter().filter(|(id, _)| view.table(*id).is_some());
-    undone.map(|(id, count)| {
+    let current = node.ranges.decisions().into_iter().filter(|((id, _), _)| view.table(*id).is_some());
+    let lines = current.map(|((id, decision), count)| {
         let (keyspace, table) = name_of(&view, id);
-        format!(
-            "hints for {keyspace}.{table} from before a restore or rollback of all replicas were discarded \
-             ({count}): writes at ANY from before the replicas started again are lost; repeat those that the \
-             rollback was not meant to undo; a restart clears this warning"
-        )
-    }).collect()
+        if decision == ReportedDecision::WriteUndone {
+            return format!(
+                "hints for {keyspace}.{table} from before a restore or rollback of all replicas were discarded \
+                 ({count}): writes at ANY from before the replicas started again are lost; repeat those that the \
+                 rollback was not meant to undo; a restart clears this warning"
+            );
+        }
+        format!("in {keyspace}.{table}, {}; a restart of this node ends this warning", decision.warning())
+    });
+    lines.collect()
 }
 
 fn blocked_worker_ports(node: &Node) -> Vec<String> {
@@ -265,16 +269,6 @@ fn clocks_were_ahead(node: &Node) -> Vec<String> {
          token than its last holder had; other writes are not affected, and no action is needed"
     );
     Vec::from_iter((ahead_s > 0).then_some(line))
-}
-
-fn ambiguous_decisions(node: &Node) -> Vec<String> {
-    let view = node.view();
-    let current = node.ranges.ambiguous_decisions().into_iter().filter(|(id, _)| view.table(*id).is_some());
-    let lines = current.map(|(id, decision)| {
-        let (keyspace, table) = name_of(&view, id);
-        format!("in {keyspace}.{table}, {}; a restart of this node ends this warning", decision.warning())
-    });
-    lines.collect()
 }
 
 fn clocks(node: &Node) -> Vec<String> {
