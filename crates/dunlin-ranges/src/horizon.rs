@@ -213,13 +213,22 @@ pub enum WriteAdmission {
     Later,
 }
 
-/// A live value that was read from one replica, and is about to be merged into another.
+/// A record that was read from one replica, and is about to be merged into another.
 #[derive(Clone, Copy, Debug)]
-pub struct CopiedValue {
+pub struct CopiedRecord {
     /// Token of its key.
     pub token: Token,
-    /// Earliest write time in its record.
-    pub written: Micros,
+    /// Its earliest write time; `None` for a tombstone.
+    pub written: Option<Micros>,
     /// Time at which the source was asked for it.
     pub read_at: Micros,
+}
+
+/// Reason why a replica does not merge a [`CopiedRecord`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CopyRejection {
+    /// It was read before the purge horizon.
+    Outdated,
+    /// Its source may have lacked a tombstone that deletes it, and that this replica no longer has.
+    Stale,
 }

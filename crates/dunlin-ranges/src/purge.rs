@@ -26,7 +26,7 @@
 //! step. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
 
 use super::files::{RepairRecords, SaveStatus, VnodeEpochs, VnodeRepairRecord};
-use super::horizon::{CopiedValue, DeferredWrite, LoweredHorizons, PurgeTime, Purged};
+use super::horizon::{CopiedRecord, CopyRejection, DeferredWrite, LoweredHorizons, PurgeTime, Purged};
 use dunlin_types::runtime::CLOCK_ERROR_MAX;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -531,12 +531,13 @@ impl PurgeState {
         made < horizon && horizon <= now
     }
 
-    pub(super) fn is_stale_copy(&self, table: TableId, copy: CopiedValue, now: Micros) -> bool {
-        self.containing(table, copy.token).is_some_and(|vnode| {
-            let horizon = vnode.horizon_to_save();
-            let was_read_before = |time: Micros| copy.read_at < time && time <= now;
-            copy.written < horizon && (was_read_before(vnode.stale_before) || was_read_before(horizon))
-        })
+    pub(super) fn check_copy(&self, id: TableId, copy: CopiedRecord, now: Micros) -> Option<CopyRejection> {
+        if self.is_outdated(id, copy.token, copy.read_at, now) {
+            return Some(CopyRejection::Outdated);
+        }
+        let vnode = self.containing(id, copy.token)?;
+        let was_read_before = copy.read_at < vnode.stale_before && vnode.stale_before <= now;
+        (was_read_before && copy.written? < vnode.horizon_to_save()).then_some(CopyRejection::Stale)
     }
 
     fn max_of(&self, time: fn(&VnodeState) -> Micros) -> Micros {

@@ -2,7 +2,9 @@
 
 use super::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use super::files::{FileContent, RangeFile, RangesByTable};
-use super::horizon::{CopiedValue, DeferredWrite, PurgeTime, Purged, ReportedDecision, WriteAdmission};
+use super::horizon::{
+    CopiedRecord, CopyRejection, DeferredWrite, PurgeTime, Purged, ReportedDecision, WriteAdmission,
+};
 use super::purge::PurgeLimits;
 use super::states::{RangeEffects, RangeEvent, RangeStates};
 use super::trust::{IncompleteRanges, UntrustedRanges};
@@ -149,21 +151,23 @@ impl Ranges {
         }
     }
 
-    /// Returns [`RangeStates::is_stale_copy`] for a record. Takes no lock unless it is live and before a horizon.
-    pub fn is_stale_copy(
+    /// Returns [`RangeStates::check_copy`] for a record. Takes no lock unless it was read, or is live and was written,
+    /// before some horizon.
+    pub fn check_copy(
         &self,
         table: TableId,
         token: Token,
         record: &RecordBytes,
         read_at: Micros,
         now: impl FnOnce() -> Micros,
-    ) -> bool {
-        let Ok(view) = record.view() else { return false };
-        let written = view.written_min;
-        !view.tombstone && written.0 < self.published.highest_horizon.load(Ordering::Relaxed) && {
-            let now = now();
-            self.states.lock().is_stale_copy(table, CopiedValue { token, written, read_at }, now)
+    ) -> Option<CopyRejection> {
+        let written = record.view().ok().filter(|view| !view.tombstone).map(|view| view.written_min);
+        let earliest = written.map_or(read_at, |written| written.min(read_at));
+        if earliest.0 >= self.published.highest_horizon.load(Ordering::Relaxed) {
+            return None;
         }
+        let now = now();
+        self.states.lock().check_copy(table, CopiedRecord { token, written, read_at }, now)
     }
 
     /// Returns [`RangeStates::highest_floor`]. Costs one atomic load.

@@ -6,8 +6,8 @@
 use super::backdated::{BackdatedWrite, BackdatedWrites};
 use super::files::{FileContent, RangeFile, RepairRecords, SaveStatus, StoredRanges};
 use super::horizon::{
-    CommonRestores, CopiedValue, DeferredWrite, LoweredHorizons, PurgeTime, Purged, RestoredTableTimes,
-    TableRestores, WriteAdmission,
+    CommonRestores, CopiedRecord, CopyRejection, DeferredWrite, LoweredHorizons, PurgeTime, Purged,
+    RestoredTableTimes, TableRestores, WriteAdmission,
 };
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
@@ -442,10 +442,10 @@ impl RangeStates {
         self.purge.is_outdated(table, token, made, now)
     }
 
-    /// Invariant R14: returns whether the source of a copy may have lacked a tombstone that deletes it, and that this
-    /// replica no longer has. The source must then be read again. Times in the future do not count.
-    pub fn is_stale_copy(&self, table: TableId, copy: CopiedValue, now: Micros) -> bool {
-        self.purge.is_stale_copy(table, copy, now)
+    /// Invariant R14: returns why a copy must not be merged, if so. Its source must then be read again. Times in the
+    /// future do not count.
+    pub fn check_copy(&self, table: TableId, copy: CopiedRecord, now: Micros) -> Option<CopyRejection> {
+        self.purge.check_copy(table, copy, now)
     }
 
     /// Records the time of the node's start, which stands in for the ends of earlier exchanges.

@@ -14,6 +14,7 @@ use crate::view::peer::PeerNode;
 use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
 use dunlin_ranges::Ranges;
+use dunlin_ranges::horizon::CopyRejection;
 use dunlin_transport::{Lane, Transport, TransportError};
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::runtime::SharedRuntime;
@@ -232,9 +233,10 @@ impl ReplicationCore {
         decode_response(response)
     }
 
-    /// Invariant R14: returns whether the record of a repair must be read again before this replica may merge it.
-    pub(crate) fn is_stale_copy(&self, MergeRequest { at, record, made, .. }: &MergeRequest) -> bool {
-        self.ranges.is_stale_copy(at.table, at.token, record, *made, || self.runtime.wall())
+    /// Invariant R14: returns why the record of a repair must be read again before this replica may merge it, if so.
+    pub(crate) fn check_copy(&self, request: &MergeRequest) -> Option<CopyRejection> {
+        let MergeRequest { at, record, made, .. } = request;
+        self.ranges.check_copy(at.table, at.token, record, *made, || self.runtime.wall())
     }
 
     /// Returns the time before which the timestamp of a write that was made at `made` counts as backdated.

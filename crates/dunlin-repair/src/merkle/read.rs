@@ -121,11 +121,8 @@ impl RepairReader {
     ) -> Result<(), ReplicaRejection> {
         let now = self.runtime.wall();
         for entry in entries {
-            if self.ranges.is_outdated(table, entry.token, read_at, || now) {
-                return Err(ReplicaRejection::outdated_record());
-            }
-            if self.ranges.is_stale_copy(table, entry.token, &entry.record, read_at, || now) {
-                return Err(ReplicaRejection::StaleCopy);
+            if let Some(reason) = self.ranges.check_copy(table, entry.token, &entry.record, read_at, || now) {
+                return Err(ReplicaRejection::of_copy(reason));
             }
         }
         Ok(())

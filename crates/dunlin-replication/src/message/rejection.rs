@@ -1,5 +1,6 @@
 //! Reasons for which a replica rejects a request.
 
+use dunlin_ranges::horizon::CopyRejection;
 use dunlin_ring::LayoutStamp;
 use dunlin_types::{Hlc, NotReadyReason};
 use serde::{Deserialize, Serialize};
@@ -64,5 +65,13 @@ impl ReplicaRejection {
         let why = "the record was delayed for so long that it may have been deleted and purged: check the clocks, or \
                    raise repair.purge_margin_s";
         ReplicaRejection::Failed(why.to_owned())
+    }
+
+    /// Returns the rejection of a record that a repair has copied from another replica.
+    pub fn of_copy(reason: CopyRejection) -> ReplicaRejection {
+        match reason {
+            CopyRejection::Outdated => ReplicaRejection::outdated_record(),
+            CopyRejection::Stale => ReplicaRejection::StaleCopy,
+        }
     }
 }

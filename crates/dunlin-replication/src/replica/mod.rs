@@ -299,7 +299,11 @@ impl Replica {
             check_write(&self.core, &view, sender, table, token)?;
             view.fence.newest
         };
-        if self.core.ranges.is_outdated(table, token, request.made, || self.core.runtime.wall()) {
+        if *reason == MergeReason::Repair {
+            if let Some(rejection) = self.core.check_copy(&request) {
+                return Err(ReplicaRejection::of_copy(rejection));
+            }
+        } else if self.core.ranges.is_outdated(table, token, request.made, || self.core.runtime.wall()) {
             return Err(ReplicaRejection::outdated_record());
         }
         let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
@@ -312,8 +316,6 @@ impl Replica {
         if *reason != MergeReason::Repair {
             local.check_space_for(&times).map_err(|error| store_rejection(&self.core, error))?;
             backdated::note_write(&self.core, &request);
-        } else if self.core.is_stale_copy(&request) {
-            return Err(ReplicaRejection::StaleCopy);
         }
         let merged = local.merge_request(&request, &times, self.core.floor_needed_before(&request, &times));
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));

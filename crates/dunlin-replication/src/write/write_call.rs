@@ -86,9 +86,9 @@ impl Call for MergeRequest {
 
     /// A client's write is subject to limits and may be applied here already, so `replicate` starts that.
     fn local(&self, core: &Arc<ReplicationCore>) -> Option<PendingWrite> {
-        (self.reason == MergeReason::Repair).then(|| match core.is_stale_copy(self) {
-            true => PendingWrite::StaleCopy,
-            false => PendingWrite::Local(core.local.merge(self.at.borrowed(), &self.record, self.durability)),
+        (self.reason == MergeReason::Repair).then(|| match core.check_copy(self) {
+            Some(_) => PendingWrite::StaleCopy,
+            None => PendingWrite::Local(core.local.merge(self.at.borrowed(), &self.record, self.durability)),
         })
     }
 
