@@ -161,6 +161,10 @@ impl VnodeState {
         // A running exchange may have compared the data that was lost, so it must not set a time.
         self.running.clear();
         self.allowed = Micros(0);
+        self.mark_copies_stale();
+    }
+
+    fn mark_copies_stale(&mut self) {
         self.stale_before = self.proved_at;
     }
 
@@ -237,7 +241,8 @@ impl PurgeState {
 
     pub(super) fn set_start_time(&mut self, now: Micros) {
         for vnode in self.tables.values_mut().flat_map(BTreeMap::values_mut) {
-            (vnode.proved_at, vnode.stale_before) = (now, now);
+            vnode.proved_at = now;
+            vnode.mark_copies_stale();
         }
     }
 
@@ -256,7 +261,7 @@ impl PurgeState {
         self.highest = self.highest.max(allowed);
         let Some(vnode) = self.entry(table, owned.range) else { return false };
         if allowed > vnode.allowed {
-            vnode.stale_before = vnode.proved_at;
+            vnode.mark_copies_stale();
         }
         let has_risen = vnode.raise(|vnode| vnode.allowed = vnode.allowed.max(allowed));
         let floor = vnode.floor();

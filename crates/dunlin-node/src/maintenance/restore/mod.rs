@@ -105,8 +105,6 @@ struct FoundRestoreParts {
     parts: Vec<RestorePart>,
     /// Latest purge horizon of any member in the table that now has the name.
     horizon: Micros,
-    /// For each member's host id, the reason to report if it has no part.
-    absences: BTreeMap<String, String>,
     /// The members that did not respond, with the reasons.
     silent: BTreeMap<HostId, String>,
 }
@@ -133,14 +131,23 @@ impl TableRestore {
     ) -> Result<TableRestore, String> {
         let RestoreParams { name, table, allow_missing_nodes, include_stale, merge } = params;
         let calls = RestoreCalls { coordinator, store };
-        let FoundRestoreParts { parts, horizon, absences, silent } = calls.find_parts(name, table).await?;
+        let FoundRestoreParts { parts, horizon, silent } = calls.find_parts(name, table).await?;
         let mut parts = RestoreParts::select(parts).ok_or_else(|| {
             format!(
                 "no node that responded has a snapshot {name} with the table {table}: `nodetool listsnapshots` \
                  lists the snapshots, and their tables as KEYSPACE.TABLE"
             )
         })?;
-        let lacking = parts.lacking(name, &absences);
+        let view = calls.coordinator.core().views.load();
+        let lacking = parts.lacking(name, |id| {
+            let host = view.peers.keys().find(|host| host.to_string() == id)?;
+            Some(
+                silent
+                    .get(host)
+                    .cloned()
+                    .unwrap_or_else(|| format!("{} does not have it", view.name_of(*host))),
+            )
+        });
         let warning = if parts.is_complete() {
             lacking.map(|lacking| {
                 format!("not every snapshot was used: {lacking}. Writes that reached no other node are not restored")
@@ -288,11 +295,7 @@ impl RestoreCalls {
         let mut found = FoundRestoreParts::default();
         for (host, reply) in hosts.into_iter().zip(replies) {
             let node = view.name_of(host);
-            let absence = reply.as_ref().err().cloned();
-            found.silent.extend(absence.clone().map(|reason| (host, reason)));
-            found
-                .absences
-                .insert(host.to_string(), absence.unwrap_or_else(|| format!("{node} does not have it")));
+            found.silent.extend(reply.as_ref().err().map(|reason| (host, reason.clone())));
             let Ok(RestoreReply::Parts { parts, horizon }) = reply else { continue };
             found.horizon = found.horizon.max(horizon);
             for stored in parts {

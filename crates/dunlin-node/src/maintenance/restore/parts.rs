@@ -90,11 +90,11 @@ impl RestoreParts {
         Some(RestoreParts { all, taken, missing })
     }
 
-    /// Describes the nodes whose data is not restored; `None` if all of it is. `absences` says, by host id, why a
+    /// Describes the nodes whose data is not restored; `None` if all of it is. `absence` says, by host id, why a
     /// present member has no part.
-    pub fn lacking(&self, snapshot: &str, absences: &BTreeMap<String, String>) -> Option<String> {
+    pub fn lacking(&self, snapshot: &str, absence: impl Fn(&str) -> Option<String>) -> Option<String> {
         let missing = self.missing.iter().map(|SnapshotMember { name, host_id, .. }| {
-            absences.get(host_id).cloned().unwrap_or_else(|| {
+            absence(host_id).unwrap_or_else(|| {
                 format!(
                     "{name} has left the cluster (copy snapshots/{snapshot} from its data directory to \
                      snapshots/{snapshot}-{name} on a member)"
@@ -127,7 +127,7 @@ impl RestoreParts {
     pub fn is_complete(&self) -> bool {
         // A new owner's part may be unfinished, so it cannot stand in for another.
         let in_transition = self.all.iter().any(|part| part.about.in_transition);
-        if self.has_mixed_layouts() || in_transition && self.lacking("", &BTreeMap::new()).is_some() {
+        if self.has_mixed_layouts() || in_transition && self.lacking("", |_| None).is_some() {
             return false;
         }
         let mut lacking: BTreeMap<&str, i64> = BTreeMap::new();
