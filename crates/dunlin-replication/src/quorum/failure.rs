@@ -71,8 +71,10 @@ pub(super) struct ReplicaReport {
 pub struct RetryReasons {
     /// Replica that reported a ring layout unknown to this node, and that layout's version and digest.
     pub(super) newer: Option<(HostId, LayoutStamp)>,
-    /// Whether a replica has an older ring layout or schema than this node, or needs a repair to be read again.
+    /// Whether a replica has an older ring layout or schema than this node.
     pub(super) behind: bool,
+    /// Whether a replica needs a repair to be read again.
+    pub(super) stale_copy: bool,
     /// Replica that does not know the table.
     pub(super) unknown: Option<HostId>,
 }
@@ -91,7 +93,8 @@ impl RetryReasons {
                     false => self.newer = Some((host, *stamp)),
                 }
             }
-            ReplicaRejection::Behind(_) | ReplicaRejection::StaleCopy => self.behind = true,
+            ReplicaRejection::Behind(_) => self.behind = true,
+            ReplicaRejection::StaleCopy => self.stale_copy = true,
             ReplicaRejection::UnknownTable => self.unknown = Some(host),
             _ => {}
         }
@@ -105,7 +108,7 @@ impl RetryReasons {
 
     /// Returns whether a replica has an older ring layout or schema than this node, or needs a repair to be read again.
     pub fn has_lagging_replica(&self) -> bool {
-        self.behind
+        self.behind || self.stale_copy
     }
 }
 

@@ -62,11 +62,18 @@ impl<'a> LayoutRetry<'a> {
         }
         let now = views.load();
         let has_newer_view = now.supersedes(old);
-        if left.is_zero() || !(has_newer_view || reasons.behind || reasons.newer.is_some()) {
+        let is_mismatch = has_newer_view || reasons.behind || reasons.newer.is_some();
+        if left.is_zero() || !(is_mismatch || reasons.stale_copy) {
             return None;
         }
-        count(&self.core.stats.stale_layouts);
-        self.core.runtime.event("request_stale_layout", old.fence.newest.version, u64::from(reasons.behind));
+        if is_mismatch {
+            count(&self.core.stats.stale_layouts);
+            self.core.runtime.event(
+                "request_stale_layout",
+                old.fence.newest.version,
+                u64::from(reasons.behind),
+            );
+        }
         if has_newer_view {
             return Some(now);
         }
