@@ -13,6 +13,8 @@ mod route;
 mod statements;
 mod voters;
 
+pub use evaluation::RECEIPT_LIFETIME_US;
+
 use crate::request::CasEvaluator;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;

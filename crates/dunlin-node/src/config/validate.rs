@@ -108,12 +108,12 @@ impl Config {
                  limits.value_size_max"
             ));
         }
-        if self.repair.clock_step_hold_s < 300 {
-            notes.push(
-                "repair.clock_step_hold_s is below 300: if the clocks step forward, a retried increment or \
+        let receipt_s = dunlin_cas::RECEIPT_LIFETIME_US / 1_000_000;
+        if self.repair.clock_step_hold_s < receipt_s {
+            notes.push(format!(
+                "repair.clock_step_hold_s is below {receipt_s}: if the clocks step forward, a retried increment or \
                  conditional statement can be applied twice"
-                    .to_owned(),
-            );
+            ));
         }
         if self.log.level.eq_ignore_ascii_case("off") {
             notes.push("log.level is off: not even errors are logged".to_owned());
