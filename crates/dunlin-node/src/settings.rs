@@ -29,17 +29,18 @@ const INLINE_CACHE_DIVISOR: u64 = 256;
 /// Returns the storage engine's options. The simulator's store (`StoreMode::Inline`) gets small sizes, so
 /// that simulation reaches every size limit.
 pub fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
+    let archive_bytes_max = if config.storage.archive { config.storage.archive_size_max.0 } else { 0 };
     match mode {
         StoreMode::Inline => {
             let small = EngineOptions::small();
             let block_cache_bytes =
                 small.block_cache_bytes.min(config.storage.block_cache_size.0 / INLINE_CACHE_DIVISOR);
-            EngineOptions { block_cache_bytes, slice_tombstone_bytes: 64, ..small }
+            EngineOptions { archive_bytes_max, block_cache_bytes, slice_tombstone_bytes: 64, ..small }
         }
         StoreMode::Threads => EngineOptions {
             log_segment_bytes: config.storage.log_segment_size.0,
             log_bytes_max: config.storage.log_size_max.0,
-            archive_bytes_max: if config.storage.archive { config.storage.archive_size_max.0 } else { 0 },
+            archive_bytes_max,
             memtable_bytes: config.storage.memtable_size.0,
             memtables_bytes_max: config.storage.memtables_size_max.0,
             block_cache_bytes: config.storage.block_cache_size.0,
