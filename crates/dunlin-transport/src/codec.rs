@@ -9,6 +9,7 @@ use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::{Cell, RefCell};
+use std::io;
 
 /// Version of the encoding that this build writes and reads.
 pub const VERSION: u8 = 2;
@@ -69,7 +70,7 @@ pub fn encode_with_prefix<T: Serialize + ?Sized>(prefix: &[u8], value: &T) -> By
     out.clear();
     out.push(VERSION);
     out.extend_from_slice(prefix);
-    bincode::serde::encode_into_std_write(value, &mut out, bincode::config::standard())
+    bincode::serde::encode_into_std_write(value, &mut MessageWriter(&mut out), bincode::config::standard())
         .expect("writing to memory cannot fail, and the protocol's types serialise");
     if out.len() > SMALL_BYTES {
         return Bytes::from(out);
@@ -83,6 +84,29 @@ pub fn encode_with_prefix<T: Serialize + ?Sized>(prefix: &[u8], value: &T) -> By
     });
     SCRATCH.set(out);
     bytes
+}
+
+/// Writer that leaves room after a large field. The next small one would otherwise double the buffer and copy it.
+struct MessageWriter<'a>(&'a mut Vec<u8>);
+
+impl io::Write for MessageWriter<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > SMALL_BYTES {
+            self.0.reserve(bytes.len() + SHARED_BYTES);
+        }
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 thread_local! {
@@ -183,6 +207,12 @@ mod tests {
             let value = Bytes::from(vec![0; bytes]);
             assert!(decode::<Bytes>(&encode(&value)) == Ok(value), "{bytes} bytes");
         }
+    }
+
+    #[test]
+    fn field_after_a_large_one_does_not_double_the_buffer() {
+        let message = BytesMut::from(encode(&(Bytes::from(vec![0; 1 << 20]), Some(7u8))));
+        assert!(message.capacity() <= message.len() + SHARED_BYTES);
     }
 
     proptest! {

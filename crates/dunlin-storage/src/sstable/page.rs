@@ -16,7 +16,7 @@ use bytes::Bytes;
 use dunlin_types::record::raw;
 use dunlin_types::schema::Compression;
 use dunlin_types::{Position, Record, Token, TokenRange};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::ops::Range;
 
 /// Salt of the checksums in every page.
@@ -28,9 +28,15 @@ const LENGTH_BYTES: usize = size_of::<u32>();
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BlockPage {
     /// The blocks with their checksums; empty if there is no record.
+    #[serde(deserialize_with = "copy_borrowed")]
     pub blocks: Bytes,
     /// Position after which the next page starts, if the exported range has more records.
     pub resume: Option<Position>,
+}
+
+/// Deserialises bytes without zeroing their buffer first.
+fn copy_borrowed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    <&[u8]>::deserialize(deserializer).map(Bytes::copy_from_slice)
 }
 
 impl BlockPage {
@@ -147,6 +153,8 @@ impl BlockPageBuilder {
         let end = index.read_ahead_end(blocks.start, blocks.end - 1, bytes);
         let mut stored = vec![0; (end - start) as usize];
         sstable.read_at(start, &mut stored)?;
+        // Includes room for the lengths, and for the merged blocks that usually end a page.
+        self.out.bytes.reserve(stored.len() + stored.len() / 64 + 4 * self.block_bytes);
         let mut last = (Token(0), Vec::new());
         let places = blocks.map_while(|number| Some((number, index.location(number)?)));
         for (number, (offset, length)) in places.take_while(|(_, (offset, _))| *offset < end) {

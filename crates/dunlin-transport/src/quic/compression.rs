@@ -12,7 +12,7 @@ pub(super) const PIECE_COMPRESSED_MAX: usize = PIECE_PLAIN_MAX + PIECE_PLAIN_MAX
 /// Zstandard level: the fastest that has entropy coding, from which a lone small message gains most.
 const LEVEL: i32 = 1;
 /// Size of the sample from which the compressibility of a large message is estimated, in bytes.
-const SAMPLE_BYTES: usize = 16 << 10;
+const SAMPLE_BYTES: usize = 4 << 10;
 
 thread_local! {
     static COMPRESSOR: RefCell<Compressor<'static>> =

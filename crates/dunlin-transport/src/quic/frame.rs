@@ -187,6 +187,11 @@ fn split_frame(buffer: &mut BytesMut, length_max: usize) -> Result<Option<Bytes>
     Ok(Some(buffer.split_to(length).freeze()))
 }
 
+/// Returns the size that the first frame or piece declares, with its length field; zero if that is incomplete.
+pub(super) fn first_length(bytes: &[u8]) -> usize {
+    bytes.first_chunk::<4>().map_or(0, |field| 4 + (u32::from_le_bytes(*field) & !PIECE) as usize)
+}
+
 /// Extracts the single frame from the complete contents of a dedicated stream.
 pub(super) fn only_frame(content: Vec<u8>) -> Result<Bytes, MalformedFrame> {
     let received = BytesMut::from(Bytes::from(content));

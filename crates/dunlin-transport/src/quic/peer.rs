@@ -43,6 +43,8 @@ const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 const UNSENT_BYTES_MAX: usize = 16 << 20;
 /// Buffer space reserved for reading from a stream, in bytes.
 const READ_BYTES: usize = 64 << 10;
+/// Maximum buffer space reserved for a large message before its bytes have arrived.
+const RESERVED_BYTES_MAX: usize = 2 << 20;
 
 impl OutboundPeer {
     /// Queues a call to this peer and returns a channel that receives the response or error. `state` is
@@ -350,6 +352,22 @@ pub(super) fn reserve_read_space(buffer: &mut BytesMut) {
     }
 }
 
+/// Reads a dedicated stream to its end. Returns `None` if it fails or is too long. Unlike `read_to_end`, this does not
+/// zero the buffer, and copies each packet while it is in the CPU cache.
+pub(super) async fn read_dedicated(stream: &mut RecvStream) -> Option<Vec<u8>> {
+    let mut content = Vec::new();
+    while let Some(chunk) = stream.read_chunk(usize::MAX, true).await.ok()? {
+        if content.len() + chunk.bytes.len() > OWN_STREAM_MAX {
+            return None;
+        }
+        if content.is_empty() {
+            content.reserve(frame::first_length(&chunk.bytes).min(RESERVED_BYTES_MAX));
+        }
+        content.extend_from_slice(&chunk.bytes);
+    }
+    Some(content)
+}
+
 pub(super) fn close_malformed(connection: &Connection, error: &frame::MalformedFrame) {
     tracing::warn!(peer = %connection.remote_address(), %error, "closing the connection after a malformed frame");
     connection.close(VarInt::from_u32(1), error.to_string().as_bytes());
@@ -361,7 +379,7 @@ async fn receive_large_responses(session: OutboundSession) {
     while let Ok(mut stream) = session.connection.accept_uni().await {
         let own = session.clone();
         session.shared.runtime.spawn(async move {
-            let Ok(content) = stream.read_to_end(OWN_STREAM_MAX).await else { return };
+            let Some(content) = read_dedicated(&mut stream).await else { return };
             match frame::only_frame(content).and_then(frame::parse_response) {
                 Ok(response) => own.complete_with(response),
                 Err(error) => close_malformed(&own.connection, &error),
@@ -385,7 +403,7 @@ async fn send_large(session: OutboundSession, large: LargeRequest) {
         // The request is complete, so disarm the guard: a reset now could discard data still in transit.
         sending.0 = None;
         drop(sending);
-        let content = receive.read_to_end(OWN_STREAM_MAX).await.ok()?;
+        let content = read_dedicated(&mut receive).await?;
         frame::only_frame(content).and_then(frame::parse_response).ok().filter(|response| response.id == id)
     };
     match timeout_at(deadline, exchange).await {

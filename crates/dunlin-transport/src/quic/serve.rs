@@ -7,11 +7,10 @@
 
 use super::dial::{Cause, ConnectionFailure, chain};
 use super::frame::{
-    self, FrameBatch, FrameReader, LANE_BODY_MAX, LANE_FRAME_MAX, OWN_STREAM_MAX, RequestFrame,
-    ResponseStatus,
+    self, FrameBatch, FrameReader, LANE_BODY_MAX, LANE_FRAME_MAX, RequestFrame, ResponseStatus,
 };
 use super::log_limiter::PeerLogLimiter;
-use super::peer::{close_malformed, reserve_read_space};
+use super::peer::{close_malformed, read_dedicated, reserve_read_space};
 use super::send::{write_batch, write_only_frame};
 use super::state::TransportShared;
 use super::stats::TransportCounters;
@@ -276,7 +275,7 @@ impl InboundSession {
 
 /// Serves the single call on a dedicated stream and responds on the same stream.
 async fn serve_large(session: Arc<InboundSession>, lane: Lane, send: SendStream, mut receive: RecvStream) {
-    let Ok(content) = receive.read_to_end(OWN_STREAM_MAX).await else { return };
+    let Some(content) = read_dedicated(&mut receive).await else { return };
     match frame::only_frame(content).and_then(frame::parse_request) {
         Ok(request) => {
             let id = request.id;

@@ -92,7 +92,7 @@ impl<'de> Deserializer<'de> for SpecimenDeserializer<'_> {
         deserialize_u64() => visitor.visit_u64(u64::from(self.number()) << 16),
         deserialize_i64() => visitor.visit_i64(-i64::from(self.number())),
         deserialize_string() => visitor.visit_string(self.text()),
-        deserialize_bytes() => visitor.visit_bytes(&opaque(self.of_type)),
+        deserialize_bytes() => visitor.visit_borrowed_bytes(opaque(self.of_type).leak()),
         deserialize_byte_buf() => self.deserialize_bytes(visitor),
         deserialize_option() => visitor.visit_some(self),
         deserialize_seq() => visitor.visit_seq(self.parts([0])),
