@@ -10,6 +10,10 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// Number of packets that a peer may leave unacknowledged until its timer expires.
+pub(super) const ACK_THRESHOLD: u32 = 10;
+/// Minimum window of a near path, in packets. Below [`ACK_THRESHOLD`], every round trip would wait for that timer.
+const NEAR_PACKETS_MIN: u64 = ACK_THRESHOLD as u64 + 3;
 /// Base round-trip time from which a path is far.
 const FAR_RTT: Duration = Duration::from_millis(5);
 /// Maximum window of a near path for each started millisecond of its round trip, in bytes. More would only wait in
@@ -25,9 +29,11 @@ const WINDOW_BYTES_MAX: u64 = 16 << 20;
 const GROWTH_BYTES: u64 = 6 << 10;
 /// Queueing delay that is tolerated on any far path. A longer path tolerates a quarter of its round trip.
 const QUEUE_TARGET_MIN: Duration = Duration::from_millis(8);
-/// Loss in one round that means congestion: a share above this percentage, and (below) at least so many bytes.
+/// Loss in one round that means congestion: a share above this percentage, and (below) at least so many bytes
+/// and full packets.
 const CONGESTED_LOSS_PERCENT: u64 = 2;
 const CONGESTED_LOSS_BYTES: u64 = 4 << 10;
+const CONGESTED_LOSS_PACKETS: u64 = 3;
 /// Period after which older round-trip times are forgotten, so that the base follows a change of route.
 const BASE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -38,7 +44,7 @@ impl ControllerFactory for PathControllerFactory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         Box::new(PathController {
             near: Cubic::new(Arc::default(), now, current_mtu),
-            far: FarWindow::new(now),
+            far: FarWindow::new(now, u64::from(current_mtu)),
         })
     }
 }
@@ -65,12 +71,14 @@ impl Controller for PathController {
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
         self.near.on_mtu_update(new_mtu);
+        self.far.packet_bytes = u64::from(new_mtu);
     }
 
     fn window(&self) -> u64 {
         let base = self.far.base_rtt();
         if base < FAR_RTT {
-            self.near.window().min(NEAR_BYTES_PER_MS * u64::from(1 + base.subsec_millis()))
+            let window = self.near.window().max(NEAR_PACKETS_MIN * self.far.packet_bytes);
+            window.min(NEAR_BYTES_PER_MS * u64::from(1 + base.subsec_millis()))
         } else {
             self.far.bytes
         }
@@ -93,6 +101,8 @@ impl Controller for PathController {
 #[derive(Clone)]
 struct FarWindow {
     bytes: u64,
+    /// Current MTU of the path.
+    packet_bytes: u64,
     round: AckRound,
     /// Whether the window was reduced after the packets of this round had been sent.
     is_recovering: bool,
@@ -118,16 +128,18 @@ impl AckRound {
         AckRound { start, acked_bytes: 0, lost_bytes: 0, is_marked: false, least_rtt: Duration::MAX }
     }
 
-    fn is_congested(&self) -> bool {
+    fn is_congested(&self, packet_bytes: u64) -> bool {
         let is_lossy = self.lost_bytes * 100 > (self.acked_bytes + self.lost_bytes) * CONGESTED_LOSS_PERCENT;
-        self.is_marked || (is_lossy && self.lost_bytes >= CONGESTED_LOSS_BYTES)
+        let lost_min = CONGESTED_LOSS_BYTES.max(CONGESTED_LOSS_PACKETS * packet_bytes);
+        self.is_marked || (is_lossy && self.lost_bytes >= lost_min)
     }
 }
 
 impl FarWindow {
-    fn new(now: Instant) -> FarWindow {
+    fn new(now: Instant, packet_bytes: u64) -> FarWindow {
         FarWindow {
             bytes: INITIAL_BYTES,
+            packet_bytes,
             round: AckRound::new(now),
             is_recovering: false,
             least_rtts: [Duration::MAX; 2],
@@ -176,7 +188,7 @@ impl FarWindow {
         if self.is_recovering {
             return window;
         }
-        if round.is_congested() {
+        if round.is_congested(self.packet_bytes) {
             return window * 7 / 10;
         }
         // A sender that leaves most of its window unused has neither tested a larger one nor caused the queue.
@@ -221,7 +233,7 @@ mod tests {
         fn new() -> ModelLink {
             let now = tokio::time::Instant::now().into_std();
             ModelLink {
-                window: FarWindow::new(now),
+                window: FarWindow::new(now, PACKET_BYTES),
                 now,
                 rtt_ms: 50,
                 loss_percent: 0,
@@ -281,6 +293,19 @@ mod tests {
         assert_eq!(link.window.bytes, INITIAL_BYTES * 7 / 10);
         link.window.on_loss(PACKET_BYTES, true);
         assert_eq!(link.window.bytes, WINDOW_BYTES_MIN);
+    }
+
+    #[test]
+    fn near_window_holds_enough_packets_for_an_immediate_acknowledgement() {
+        let now = tokio::time::Instant::now().into_std();
+        let mut path =
+            PathController { near: Cubic::new(Arc::default(), now, 1200), far: FarWindow::new(now, 1200) };
+        path.far.on_ack(now, now, 1200);
+        for mtu in [1200, 6500] {
+            path.on_mtu_update(mtu);
+            path.on_congestion_event(now, now, true, 1200);
+            assert!(path.window() > u64::from(ACK_THRESHOLD + 1) * u64::from(mtu));
+        }
     }
 
     #[test]

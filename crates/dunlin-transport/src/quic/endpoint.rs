@@ -1,12 +1,12 @@
 //! QUIC endpoint setup: the socket and all transport parameters that Dunlin sets.
 
-use super::congestion::PathControllerFactory;
-use super::runtime::TransportSpawner;
+use super::congestion::{ACK_THRESHOLD, PathControllerFactory};
+use super::runtime::{PACKET_BYTES_MAX, TransportSpawner};
 use crate::tls::{PeerCertVerifier, TlsIdentity, TlsIdentityError};
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
-    AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, ServerConfig, TransportConfig,
-    VarInt,
+    AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
+    ServerConfig, TransportConfig, VarInt,
 };
 use quinn_proto::RandomConnectionIdGenerator;
 use std::net::SocketAddr;
@@ -77,6 +77,7 @@ pub(super) fn open(
     // The library's default ids carry a per-process checksum, which would prevent stateless resets for packets
     // addressed to an earlier process.
     config.cid_generator(|| Box::new(RandomConnectionIdGenerator::new(8)));
+    config.max_udp_payload_size(PACKET_BYTES_MAX).expect("QUIC allows packets of this size");
     Endpoint::new(config, Some(server_config), socket, Arc::new(tasks.clone()))
         .map_err(|source| QuicError::Bind { listen, source })
 }
@@ -101,7 +102,10 @@ pub(super) fn client_config(tls: &TlsIdentity) -> Result<(ClientConfig, Arc<Peer
 
 fn transport_config(keep_alive: Option<Duration>) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
-    acks.ack_eliciting_threshold(VarInt::from_u32(10)).max_ack_delay(Some(Duration::from_millis(5)));
+    acks.ack_eliciting_threshold(VarInt::from_u32(ACK_THRESHOLD))
+        .max_ack_delay(Some(Duration::from_millis(5)));
+    let mut discovery = MtuDiscoveryConfig::default();
+    discovery.upper_bound(PACKET_BYTES_MAX);
     let mut config = TransportConfig::default();
     config
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
@@ -113,6 +117,7 @@ fn transport_config(keep_alive: Option<Duration>) -> TransportConfig {
         .keep_alive_interval(keep_alive)
         .initial_rtt(INITIAL_RTT)
         .ack_frequency_config(Some(acks))
+        .mtu_discovery_config(Some(discovery))
         .congestion_controller_factory(Arc::new(PathControllerFactory))
         .datagram_receive_buffer_size(None);
     config

@@ -17,6 +17,10 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+/// Maximum UDP payload of a packet, which MTU discovery reaches with jumbo frames and on loopback. quinn hands ten
+/// packets to the kernel at once, and together they must fit the 65,507 bytes of one datagram.
+pub(super) const PACKET_BYTES_MAX: u16 = 6500;
+
 /// Hooks that are notified of every poll of the transport's tasks, for instrumentation.
 #[derive(Clone)]
 pub struct TransportObservers {
@@ -137,7 +141,8 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.state.gro_segments()
+        // quinn sizes its buffers for so many packets of the maximum size, but the kernel joins at most 64 KiB.
+        self.state.gro_segments().min((64usize << 10).div_ceil(usize::from(PACKET_BYTES_MAX)))
     }
 
     fn may_fragment(&self) -> bool {
