@@ -189,7 +189,8 @@ impl Handler for NodeHandler {
             let response = dispatcher.replica.respond(call, move || dispatcher.serve(call)).await;
             let now = self.runtime.mono();
             self.metrics.replica_request(lane, now.since(started));
-            if lane == Lane::Request {
+            // A topology change sends pings, which must not throttle its own streaming as if clients were active.
+            if lane == Lane::Request && !Envelope::is_ping(&incoming.body) {
                 parts.dispatcher.core.foreground.record_latency(now, now.since(started));
             }
             response
