@@ -32,6 +32,7 @@ pub(crate) use guard::host_names;
 
 use crate::admin::AdminError;
 use crate::admin::handlers::AdminApi;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
@@ -43,6 +44,7 @@ use dunlin_admin::endpoint::{Define, Endpoint as _, Load, LoadRole, PREFIX};
 use dunlin_admin::params::Params;
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use dunlin_types::runtime::{TaskObserver, instrumented};
+use futures::StreamExt as _;
 use guard::AdminCaller;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -229,11 +231,33 @@ fn uploads() -> Router<Arc<AdminServer>> {
     [Define::PATH, Load::PATH, LoadRole::PATH].into_iter().fold(Router::new(), |router, name| {
         let upload = move |State(admin): State<Arc<AdminServer>>,
                            Query(params): Query<Params>,
-                           body: Bytes| async move {
-            json_response(admin.api.upload(name, &params, body).await)
+                           body: Body| async move {
+            match read_upload(body).await {
+                Ok(body) => json_response(admin.api.upload(name, &params, body).await),
+                Err((status, error)) => error_response(status, &error),
+            }
         };
-        router.route(&format!("{PREFIX}{name}"), post(upload).layer(DefaultBodyLimit::max(RECORDS_BYTES_MAX)))
+        router.route(&format!("{PREFIX}{name}"), post(upload))
     })
+}
+
+/// Reads a body, and copies each chunk as it arrives. Joining them at the end would block the worker, and need twice the
+/// memory.
+async fn read_upload(body: Body) -> Result<Bytes, (StatusCode, String)> {
+    let mut bytes = Vec::with_capacity(body.size_hint().lower().min(RECORDS_BYTES_MAX as u64) as usize);
+    let mut chunks = body.into_data_stream();
+    while let Some(chunk) = chunks.next().await {
+        let chunk =
+            chunk.map_err(|error| (StatusCode::BAD_REQUEST, format!("cannot read the body: {error}")))?;
+        if bytes.len() + chunk.len() > RECORDS_BYTES_MAX {
+            return Err((
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("the body exceeds {RECORDS_BYTES_MAX} bytes"),
+            ));
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(bytes.into())
 }
 
 fn json_response(result: Result<Value, AdminError>) -> Response {
