@@ -17,8 +17,8 @@ use dunlin_admin::{
 };
 use dunlin_ring::Partitioner;
 use dunlin_storage::EngineError;
+use dunlin_storage::archive::SortedRecords;
 use dunlin_storage::fs::Fs;
-use dunlin_storage::snapshot::{self, SstFile};
 use dunlin_terminal::ProgressReporter;
 use dunlin_transport::codec;
 use dunlin_types::codec::put_bytes;
@@ -130,21 +130,21 @@ impl<'a> BulkLoader<'a> {
     ///
     /// # Errors
     ///
-    /// Fails if the temporary files cannot be written or read, the nodes keep rejecting a batch, or `save` fails.
+    /// Fails if the temporary files cannot be read, the nodes keep rejecting a batch, or `save` fails.
     pub async fn send(
         &self,
         pass: SortPass<'_>,
         request: &LoadParams,
         save: &mut dyn FnMut(LoadPosition) -> anyhow::Result<()>,
     ) -> anyhow::Result<Option<LoadPosition>> {
-        let SortedPass { files, mut position, bytes } = pass.finish()?;
+        let SortedPass { records, mut position, bytes } = pass.finish();
         // Only now, because a node closes a connection that is idle for long.
         let clients = self.connect(&request.table, bytes >= PARALLEL_FROM_BYTES).await?;
         let (in_flight, idle) = (clients.len(), &RefCell::new(clients));
         let (batches, mut ready) = mpsc::channel(1);
         let (fs, from) = (Arc::clone(&self.space.fs), Token(position.token));
         let reader = std::thread::Builder::new().name("load".to_owned());
-        let reader = reader.spawn(move || read_batches(&*fs, &files, from, &batches))?;
+        let reader = reader.spawn(move || read_batches(&*fs, records, from, &batches))?;
         let send = |batch: RecordBatch| async move {
             let mut client = idle.borrow_mut().pop_front().expect("each batch in flight has a client");
             let sent = self.send_batch(&mut client, request, batch.body.into()).await;
@@ -166,7 +166,7 @@ impl<'a> BulkLoader<'a> {
             }
         }
         // The channel also closes when the reader fails.
-        reader.join().map_err(|_| anyhow::anyhow!("the SSTable reader thread panicked"))??;
+        reader.join().map_err(|_| anyhow::anyhow!("the reader thread panicked"))??;
         let next = position.to.map(|from| LoadPosition { from, to: None, token: 0 });
         next.map(save).transpose().map(|_| next)
     }
@@ -261,21 +261,25 @@ struct RecordBatch {
     token: u64,
 }
 
-/// Reads records from the SSTables, starting at token `from`, and sends them to the channel in batches.
+/// Reads the sorted records, starting at token `from`, and sends them to the channel in batches.
 fn read_batches(
     fs: &dyn Fs,
-    files: &[SstFile],
+    records: SortedRecords,
     from: Token,
     batches: &mpsc::Sender<RecordBatch>,
 ) -> anyhow::Result<()> {
     let mut batch = RecordBatch::default();
     // A closed channel means that sending has failed, which reports its own error.
     let gone = |_| EngineError::Interrupted;
-    let read = snapshot::visit(fs, files, from, None, &mut |token, key, record| {
+    let read = records.visit(fs, from, &mut |token, key, record| {
         // SSTables that share a token overlap, so a partition is cut only if it would double the batch.
         let factor: usize = if token.0 == batch.token { 2 } else { 1 };
         if batch.body.len() / factor >= BATCH_BYTES || batch.count / factor as u64 >= BATCH_RECORDS {
             batches.blocking_send(std::mem::take(&mut batch)).map_err(gone)?;
+        }
+        if batch.body.is_empty() {
+            // Includes room for the record that ends the batch, because growing would copy it all.
+            batch.body.reserve(BATCH_BYTES + BATCH_BYTES / 16);
         }
         put_bytes(&mut batch.body, key);
         put_bytes(&mut batch.body, record);

@@ -5,9 +5,8 @@
 
 use anyhow::Context;
 use dunlin_ring::Partitioner;
-use dunlin_storage::archive::RecordSorter;
+use dunlin_storage::archive::{RecordSorter, SortedRecords};
 use dunlin_storage::fs::{Fs, OsFs, remove_tree};
-use dunlin_storage::snapshot::SstFile;
 use dunlin_terminal::ProgressReporter;
 use dunlin_types::{Key, KeyRef, PartitionerKey, TableDef};
 use serde::{Deserialize, Serialize};
@@ -77,9 +76,9 @@ pub struct SortPass<'a> {
     progress: ProgressReporter,
 }
 
-/// The records of one pass, as SSTables in the temporary space.
+/// The records of one pass, in memory and as SSTables in the temporary space.
 pub struct SortedPass {
-    pub files: Vec<SstFile>,
+    pub records: SortedRecords,
     pub position: LoadPosition,
     /// Size of the records in bytes.
     pub bytes: u64,
@@ -127,11 +126,10 @@ impl<'a> SortPass<'a> {
         Ok(true)
     }
 
-    /// Writes the remaining records.
-    pub(crate) fn finish(self) -> anyhow::Result<SortedPass> {
-        let SortPass { space, sorter, position, bytes, .. } = self;
-        let files = sorter.finish().map_err(|error| space.explain(error))?;
-        Ok(SortedPass { files, position, bytes })
+    /// Ends the pass.
+    pub(crate) fn finish(self) -> SortedPass {
+        let SortPass { table, sorter, position, bytes, .. } = self;
+        SortedPass { records: sorter.into_records(table.id), position, bytes }
     }
 }
 
@@ -153,7 +151,7 @@ mod tests {
             let partitioner = (Partitioner::Murmur3, PartitionerKey([0; 16]));
             let mut pass = SortPass::begin(&space, &table, partitioner, position).unwrap();
             assert_eq!((1..9).find(|at| !pass.push(*at, &key, &record).unwrap()), Some(end));
-            assert_eq!(pass.finish().unwrap().position, LoadPosition { to: Some(end), ..position });
+            assert_eq!(pass.finish().position, LoadPosition { to: Some(end), ..position });
         }
     }
 }

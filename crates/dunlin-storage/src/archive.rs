@@ -14,6 +14,6 @@ mod sorter;
 mod spool;
 
 pub use chunk::{ArchiveChunk, DIR, list_chunks, path as chunk_path};
-pub use sorter::RecordSorter;
+pub use sorter::{RecordSorter, SortedRecords};
 pub(crate) use spool::ArchiveSpool;
 pub use spool::ArchiveStats;

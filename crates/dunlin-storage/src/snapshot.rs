@@ -7,8 +7,8 @@
 mod files;
 mod restore;
 
-pub(crate) use files::visit_from;
 pub use files::{SstFile, UnreadableSstRanges, visit};
+pub(crate) use files::{visit_from, visit_with};
 pub use restore::{HINTS, mark_restored, restore, restore_times};
 pub(crate) use restore::{REPLACED, finish, resume};
 

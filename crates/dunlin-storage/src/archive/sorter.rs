@@ -3,11 +3,11 @@
 use super::chunk::{ArchiveChunk, read_record};
 use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
-use crate::error::EngineError;
+use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, create_dirs};
 use crate::manifest::sstable_path;
 use crate::memtable::{ChunkPool, Memtable, MemtableCursor};
-use crate::snapshot::SstFile;
+use crate::snapshot::{SstFile, visit_with};
 use crate::sstable::writer::SstWriter;
 use dunlin_types::codec::{ByteReader, DecodeError};
 use dunlin_types::schema::Compression;
@@ -75,6 +75,12 @@ impl<'a> RecordSorter<'a> {
         Ok(self.files)
     }
 
+    /// Returns the records of one table. Unlike [`RecordSorter::finish`], it leaves the remaining ones in memory.
+    pub fn into_records(mut self, table: TableId) -> SortedRecords {
+        self.files.retain(|file| file.table == table);
+        SortedRecords { files: self.files, unwritten: self.buffered.remove(&table) }
+    }
+
     fn spill(&mut self) -> Result<(), EngineError> {
         create_dirs(self.fs, self.dir).map_err(|e| EngineError::io(format!("create {}", self.dir), &e))?;
         for (table, memtable) in std::mem::take(&mut self.buffered).into_iter().filter(|(_, m)| !m.is_empty())
@@ -94,6 +100,32 @@ impl<'a> RecordSorter<'a> {
         }
         self.bytes = 0;
         Ok(())
+    }
+}
+
+/// The records of one table that a [`RecordSorter`] has taken.
+pub struct SortedRecords {
+    files: Vec<SstFile>,
+    unwritten: Option<Memtable>,
+}
+
+impl SortedRecords {
+    /// Visits the merged records from the token `from`, as [`crate::snapshot::visit`] does. `fs` must be the sorter's.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `visitor` fails, or an SSTable cannot be read.
+    pub fn visit(
+        self,
+        fs: &dyn Fs,
+        from: Token,
+        visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
+    ) -> Result<(), OpenError> {
+        let from = SeekPosition::start_of(from);
+        let cursor = |memtable: Memtable| {
+            MemtableCursor::new(Arc::new(memtable), from.clone(), Token(u64::MAX), usize::MAX)
+        };
+        visit_with(fs, &self.files, self.unwritten.map(cursor), &from, None, visitor)
     }
 }
 
@@ -125,6 +157,32 @@ mod tests {
             .unwrap();
         assert_eq!(sorter.finish().unwrap().len(), 1);
         fs.statistics().operations[&FsOperationKind::Sync]
+    }
+
+    #[test]
+    fn unwritten_records_are_merged_with_spilled_ones() {
+        let record = |time: u64| {
+            Record::Latest(LwwRecord::new(HostId([1; 16]), RecordValue::tombstone(Micros(time)))).to_bytes()
+        };
+        let (fs, table) = (MemFs::new(), TableId(1));
+        let mut sorter = RecordSorter::new(&fs, "sorted", usize::MAX);
+        for (token, time) in [(1, 1), (3, 2), (4, 1), (5, 1)] {
+            sorter.push(KeyRef::new(table, Token(token), "k"), &record(time)).unwrap();
+        }
+        sorter.spill().unwrap();
+        for (token, time) in [(4, 2), (3, 1), (2, 1), (0, 1)] {
+            sorter.push(KeyRef::new(table, Token(token), "k"), &record(time)).unwrap();
+        }
+        let mut seen = Vec::new();
+        let visited = sorter.into_records(table).visit(&fs, Token(2), &mut |token, _, bytes| {
+            seen.push((token.0, bytes.to_vec()));
+            Ok(())
+        });
+        visited.unwrap();
+        assert_eq!(
+            seen,
+            [(2, 1), (3, 2), (4, 2), (5, 1)].map(|(token, time)| (token, record(time).to_vec()))
+        );
     }
 
     #[test]

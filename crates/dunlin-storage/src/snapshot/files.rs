@@ -7,6 +7,7 @@ use crate::entry::MergingCursor;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode, read_exact_at};
 use crate::manifest;
+use crate::memtable::MemtableCursor;
 use crate::range_filter::RangeFilter;
 use crate::sstable::verify::SstVerifier;
 use crate::sstable::{BlockReadMode, FOOTER_BYTES, SsTable, SstCursor, SstShared};
@@ -119,6 +120,18 @@ pub(crate) fn visit_from(
     lost: Option<&UnreadableSstRanges>,
     visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
 ) -> Result<(), OpenError> {
+    visit_with(fs, files, None, from, lost, visitor)
+}
+
+/// Like [`visit_from`], but also merges the records of `unwritten`, which must start at `from`.
+pub(crate) fn visit_with(
+    fs: &dyn Fs,
+    files: &[SstFile],
+    unwritten: Option<MemtableCursor>,
+    from: &SeekPosition,
+    lost: Option<&UnreadableSstRanges>,
+    visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
+) -> Result<(), OpenError> {
     let shared = Arc::new(SstShared::new(0, BLOCK_BYTES));
     let mut sstables = Vec::new();
     for file in files {
@@ -149,7 +162,11 @@ pub(crate) fn visit_from(
     let cursor = |run: Vec<SstSelection>| {
         Box::new(ConcatCursor::new(run.into_iter().flat_map(open), report)) as Box<dyn Cursor>
     };
-    let mut merge = MergingCursor::new(runs(sstables).into_iter().map(cursor).collect())?;
+    let mut cursors: Vec<Box<dyn Cursor + '_>> = runs(sstables).into_iter().map(cursor).collect();
+    if let Some(unwritten) = unwritten {
+        cursors.push(Box::new(unwritten));
+    }
+    let mut merge = MergingCursor::new(cursors)?;
     // A restore must not write a covered row and rely on its tombstone, which may be purged before the row arrives.
     let mut filter = RangeFilter::default();
     while merge.advance()? {
