@@ -111,6 +111,11 @@ impl<'a> BulkLoader<'a> {
         })
     }
 
+    /// Returns the id of the destination cluster.
+    pub fn cluster_id(&self) -> &str {
+        self.info.cluster_id.as_deref().unwrap_or_default()
+    }
+
     /// Returns the number of keys that all their owners have acknowledged.
     pub fn keys_sent(&self) -> u64 {
         self.keys_sent.get()

@@ -72,6 +72,8 @@ impl LoadArgs {
 /// The progress of a load, as stored in its checkpoint file.
 #[derive(Serialize, Deserialize)]
 struct LoadCheckpoint {
+    /// Id of the cluster.
+    cluster: String,
     /// The table, as `KEYSPACE.TABLE`.
     target: String,
     /// Id of the table. If that is truncated or re-created, the load starts again.
@@ -108,6 +110,11 @@ impl LoadCheckpoint {
         if let Some(other) = saved.as_ref().map(|saved| &saved.target).filter(|other| **other != target) {
             bail!("{name} belongs to an unfinished load into {other}: delete it, or use --checkpoint");
         }
+        let cluster = loader.cluster_id().to_owned();
+        ensure!(
+            saved.as_ref().is_none_or(|saved| saved.cluster == cluster),
+            "{name} belongs to an unfinished load into another cluster: check --host, delete it, or use --checkpoint"
+        );
         if let Some(saved) = saved.filter(|saved| saved.table == table) {
             ensure!(
                 saved.input == input,
@@ -121,7 +128,14 @@ impl LoadCheckpoint {
             merge || !loader.holds_rows,
             "{target} already holds rows, so nothing was loaded: use --merge, or COPY in `dunlin shell`"
         );
-        Ok(LoadCheckpoint { target, table, input, time_us: loader.time.0, position: LoadPosition::default() })
+        Ok(LoadCheckpoint {
+            cluster,
+            target,
+            table,
+            input,
+            time_us: loader.time.0,
+            position: LoadPosition::default(),
+        })
     }
 
     fn save(&mut self, path: &Path, position: LoadPosition) -> anyhow::Result<()> {
@@ -140,7 +154,8 @@ impl LoadCheckpoint {
 ///
 /// # Errors
 ///
-/// Fails if the file does not fit the table, a file cannot be read or written, or the cluster keeps rejecting rows.
+/// Fails if the file does not fit the table or changes, a file cannot be read or written, or the cluster keeps
+/// rejecting rows.
 pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let (statement, name) = (args.statement()?, args.file.display().to_string());
     let cannot_read = || format!("cannot read {name}");
@@ -151,6 +166,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     );
     let file = File::open(&args.file).await.with_context(cannot_read)?;
     let metadata = file.metadata().await.with_context(cannot_read)?;
+    let watched = file.try_clone().await.with_context(cannot_read)?;
     // All files of a pass are open at the same time.
     dunlin_server::process::raise_descriptors();
     let directory = SortDirectory::create(&args.sort)?;
@@ -161,8 +177,8 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let (mut lines, rejects) = (CsvReader::new(file, statement.dialect), copy::start_progress(&statement)?);
     let mapping = copy::read_mapping(&statement, &schema_of(&loader.table), &mut lines, &rejects).await;
     let mapping = mapping.with_context(|| name.clone())?;
-    let of_file =
-        (metadata.len(), metadata.modified()?, statement.dialect, statement.header, &mapping.fields);
+    let version = (metadata.len(), metadata.modified()?);
+    let of_file = (args.file.file_name(), version, statement.dialect, statement.header, &mapping.fields);
     let input = format!("{of_file:?} {:?} {}", loader.table.columns(), loader.table.default_time_to_live_s);
     let path = args.checkpoint.clone().unwrap_or_else(|| args.file.with_added_extension("load"));
     let mut checkpoint = LoadCheckpoint::open(&path, &loader, input, args.merge)?;
@@ -179,6 +195,13 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     for line in rejects.report_rejects()? {
         errln!("{}", printable(&line));
     }
+    let after = watched.metadata().await.with_context(cannot_read)?;
+    ensure!(
+        (after.len(), after.modified()?) == version,
+        "{name} changed while it was loaded, so rows may be missing or cut short: when it is complete, delete {}, \
+         and load it again with --merge",
+        path.display()
+    );
     std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
     let (keys, rejected) = (loader.keys_sent(), rejects.rejected());
     let summary = format!("{table}: {keys} key{}", if keys == 1 { "" } else { "s" });

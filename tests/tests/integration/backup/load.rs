@@ -3,7 +3,10 @@
 use super::{rows, run};
 use dunlin_tests::binaries::binaries;
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection};
+use std::fs::File;
+use std::io::Write as _;
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 const COLUMNS: &str = "p, c, s, v, m, TTL(v)";
 /// Has a repeated static list, nulls, a TTL, a repeated key, an invalid line, and a partition without rows.
@@ -87,4 +90,60 @@ fn large_load_needs_the_token_and_goes_to_several_nodes() {
     assert!(status == Some(0) && output.contains("140 keys") && !output.contains("gets batches"), "{output}");
     let count = run(&mut connection, "SELECT COUNT(*) FROM dunlin.large USING CONSISTENCY ALL");
     assert!(count.contains("ROW\t140\n"), "{count}");
+}
+
+#[test]
+fn load_notices_a_growing_file_another_file_and_another_cluster() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
+    let clusters = ["first", "second"].map(|name| LocalCluster::start(&dir.path().join(name), 1));
+    for cluster in &clusters {
+        let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
+        run(&mut connection, "CREATE TABLE dunlin.t (k int PRIMARY KEY, v text)");
+    }
+    let admins = clusters.each_ref().map(|cluster| format!("127.0.0.1:{}", cluster.admin_port(1)));
+    let load = |file: &str, admin: &str, rejects: &str| {
+        let (file, checkpoint, with) = (path(file), path("checkpoint"), format!("rejects = '{rejects}'"));
+        dunlin(&[
+            "load",
+            &file,
+            "--table",
+            "dunlin.t",
+            "--host",
+            admin,
+            "--checkpoint",
+            &checkpoint,
+            "--with",
+            &with,
+        ])
+        .1
+    };
+    let write = |name: &str, key: u8| {
+        std::fs::write(path(name), format!("{key},a\nx,{}\n", "v".repeat(2 << 20))).expect("a file");
+        let file = File::options().append(true).open(path(name)).expect("the file");
+        file.set_modified(UNIX_EPOCH).expect("a time");
+        file
+    };
+    let (mut first, _second) = (write("a.csv", 1), write("b.csv", 2));
+
+    let output = load("a.csv", &admins[0], "/dev/full");
+    assert!(output.contains("cannot write /dev/full"), "{output}");
+    let output = load("b.csv", &admins[0], "/dev/null");
+    assert!(output.contains("have changed since the load was interrupted"), "{output}");
+    let output = load("a.csv", &admins[1], "/dev/null");
+    assert!(output.contains("into another cluster"), "{output}");
+
+    // The rejected line does not fit into the pipe, so the load cannot end before that is read. The other end of the
+    // pipe opens after the load has noted the file's size.
+    let pipe = path("pipe");
+    assert!(Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs").success());
+    let source = pipe.clone();
+    let writer = std::thread::spawn(move || {
+        let mut rejects = File::open(source).expect("the pipe");
+        first.write_all(b"3,c\n").expect("a line");
+        std::io::copy(&mut rejects, &mut std::io::sink()).expect("the rejected line");
+    });
+    let output = load("a.csv", &admins[0], &pipe);
+    assert!(output.contains("changed while it was loaded"), "{output}");
+    writer.join().expect("no panic");
 }
