@@ -17,6 +17,7 @@
 mod archive;
 mod bulk;
 mod catalog;
+mod checkpoint_lock;
 mod completeness;
 mod create;
 mod forward;
@@ -37,6 +38,7 @@ mod testkit;
 
 pub use archive::archive;
 pub use bulk::BulkLoader;
+pub use checkpoint_lock::CheckpointLock;
 pub use create::create;
 pub use maintenance::{list, prune, verify};
 pub use options::{AdminOptions, RestoreOptions};

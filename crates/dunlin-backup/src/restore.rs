@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 /// # Errors
 ///
 /// Fails if the backup is missing or incomplete (without `--partial`), a destination table holds rows
-/// (without `--merge`), or a request to the store or the cluster fails.
+/// (without `--merge`), another process is restoring it, or a request to the store or the cluster fails.
 pub async fn restore(
     store: &BackupStore,
     options: &RestoreOptions,
@@ -56,6 +56,8 @@ pub async fn restore(
     // Some object stores limit the length of names.
     let sorted = format!("restoring/{}", &blake3::hash(sorted.as_bytes()).to_hex()[..16]);
     let mut tables = tables(options, schema, &backup, &checkpoint_prefix)?;
+    let locks = tables.iter().map(|table| store.lock_checkpoint(&table.checkpoint_path));
+    let _locks = locks.collect::<anyhow::Result<Vec<_>>>()?;
     let mut snapshot_times: SnapshotTimes =
         parts.iter().map(|part| (part.of.host_id.clone(), part.created_us)).collect();
     let mut run = RestoreRun { store, options, space, out, admin, has_checkpoints: false };

@@ -12,6 +12,7 @@
 //! A `TAG` is random, so no two writes of a part or an SSTable use the same name, and nothing needs a lock
 //! (invariant D5).
 
+use crate::checkpoint_lock::CheckpointLock;
 use crate::object_storage::ObjectStorage;
 use anyhow::{Context, bail};
 use dunlin_storage::fs::{
@@ -72,6 +73,21 @@ impl BackupStore {
         }
         let fs = OsFs::new(url).with_context(|| format!("cannot open backup store {location}"))?;
         Ok(BackupStore { fs: Arc::new(fs), objects: None, location })
+    }
+
+    /// Locks the checkpoint at `path`. Object storage has no locks, so a local file then stands in for it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another process holds the lock.
+    pub(crate) fn lock_checkpoint(&self, path: &str) -> anyhow::Result<Option<CheckpointLock>> {
+        if self.objects.is_some() {
+            let name = format!("dunlin-restore-{}", blake3::hash(path.as_bytes()).to_hex());
+            return CheckpointLock::take(&std::env::temp_dir().join(name));
+        }
+        // The store may be read-only.
+        let _ = create_dirs(&*self.fs, parent(path));
+        CheckpointLock::take(&Path::new(&self.location).join(path))
     }
 
     /// Durably copies the file `source` to the unused name `path`, calling `on_progress` with the size of

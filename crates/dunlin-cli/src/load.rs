@@ -8,7 +8,7 @@ use crate::sort_directory::{SortArgs, SortDirectory};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use dunlin_admin::LoadParams;
-use dunlin_backup::{AdminOptions, BulkLoader, LoadPosition};
+use dunlin_backup::{AdminOptions, BulkLoader, CheckpointLock, LoadPosition};
 use dunlin_client::{ColumnSchema, TableName, TableSchema};
 use dunlin_terminal::{errln, outln, printable};
 use dunlin_types::schema::ColumnDef;
@@ -154,8 +154,8 @@ impl LoadCheckpoint {
 ///
 /// # Errors
 ///
-/// Fails if the file does not fit the table or changes, a file cannot be read or written, or the cluster keeps
-/// rejecting rows.
+/// Fails if the file does not fit the table or changes, a file cannot be read or written, another load has the
+/// checkpoint, or the cluster keeps rejecting rows.
 pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let (statement, name) = (args.statement()?, args.file.display().to_string());
     let cannot_read = || format!("cannot read {name}");
@@ -167,6 +167,8 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let file = File::open(&args.file).await.with_context(cannot_read)?;
     let metadata = file.metadata().await.with_context(cannot_read)?;
     let watched = file.try_clone().await.with_context(cannot_read)?;
+    let path = args.checkpoint.clone().unwrap_or_else(|| args.file.with_added_extension("load"));
+    let _lock = CheckpointLock::take(&path)?;
     // All files of a pass are open at the same time.
     dunlin_server::process::raise_descriptors();
     let directory = SortDirectory::create(&args.sort)?;
@@ -180,7 +182,6 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let version = (metadata.len(), metadata.modified()?);
     let of_file = (args.file.file_name(), version, statement.dialect, statement.header, &mapping.fields);
     let input = format!("{of_file:?} {:?} {}", loader.table.columns(), loader.table.default_time_to_live_s);
-    let path = args.checkpoint.clone().unwrap_or_else(|| args.file.with_added_extension("load"));
     let mut checkpoint = LoadCheckpoint::open(&path, &loader, input, args.merge)?;
     let encoder = CsvEncoder::new(mapping, &loader.keyspace, &loader.table, Micros(checkpoint.time_us))?;
     let started_us = (!args.merge).then_some(checkpoint.time_us);

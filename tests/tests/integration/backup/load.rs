@@ -20,6 +20,22 @@ fn dunlin(args: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
+fn second_load_is_refused_before_it_touches_the_rejects() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (file, rejects) = (dir.path().join("a.csv"), dir.path().join("bad.csv"));
+    for path in [&file, &rejects] {
+        std::fs::write(path, "1,a\n").expect("a file");
+    }
+    let lock = File::create(dir.path().join("a.csv.load.lock")).expect("a file");
+    lock.try_lock().expect("the lock");
+    let with = format!("rejects = '{}'", rejects.display());
+    let (status, output) =
+        dunlin(&["load", file.to_str().expect("UTF-8"), "--table", "dunlin.t", "--with", &with]);
+    assert!(status == Some(1) && output.contains("another load or restore is running"), "{output}");
+    assert_eq!(std::fs::read_to_string(&rejects).expect("the file"), "1,a\n");
+}
+
+#[test]
 fn load_gives_the_rows_of_copy_and_resumes_without_undoing_later_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = LocalCluster::start(&dir.path().join("cluster"), 3);

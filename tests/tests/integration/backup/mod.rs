@@ -46,6 +46,15 @@ fn backup_err(args: &[&str]) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
+/// Asserts that a restore fails while one of its checkpoints is locked. Leaves the file, as a killed process does.
+fn assert_locked_restore_is_refused(checkpoint: &Path, args: &[&str]) {
+    let lock = std::fs::File::create(checkpoint.with_added_extension("lock")).expect("a file");
+    lock.try_lock().expect("the lock");
+    let output = backup_err(args);
+    assert!(output.contains("another load or restore is running"), "{output}");
+    lock.unlock().expect("the lock is held");
+}
+
 fn run(connection: &mut RawTextConnection, statement: &str) -> String {
     let reply = connection.statement(statement).expect("a reply");
     assert!(!reply.contains("ERROR\t"), "{statement}: {reply}");
@@ -159,6 +168,7 @@ fn lost_cluster_is_restored_onto_a_different_number_of_nodes() {
     let about: Value = serde_json::from_slice(&about).expect("JSON");
     let (cluster, id) = (about["cluster_id"].as_str().expect("an id"), &about["tables"]["shop.people"]["id"]);
     let checkpoint = Path::new(store).join(format!("restoring/{cluster}-tuesday-shop.people.json"));
+    assert_locked_restore_is_refused(&checkpoint, &["restore", "tuesday", "--from", store, "--host", &host]);
     // If the backup's parts differ from those in the checkpoint, the restore starts over.
     let (half, parts) = (1_u64 << 63, snapshots_of(store, "tuesday"));
     for (position, parts, expected) in [

@@ -291,6 +291,7 @@ fn files_are_accessed_only_through_the_fs_trait() {
         "crates/dunlin-server/src/observability/log.rs",
         "crates/dunlin-server/src/observability/process_metrics.rs",
         "crates/dunlin-server/src/admin/http",
+        "crates/dunlin-backup/src/checkpoint_lock.rs",
         "crates/dunlin-check/src/real/nodes.rs",
         "crates/dunlin-cli/",
         "crates/dunlin-migrate/",
