@@ -269,4 +269,6 @@ pub struct LocalStreaming {
     pub seconds: f64,
     /// Names of the nodes whose data is still needed.
     pub waiting_for: Vec<String>,
+    /// The latest failure, with the node at fault, while streaming is being retried.
+    pub last_error: Option<String>,
 }

@@ -32,11 +32,22 @@ use dunlin_types::{
 };
 use futures::FutureExt;
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Longest time for which the simulator delays an update after its record was read, in microseconds.
 const SLOW_PIN_US: u64 = 200_000;
+
+/// Converts an error of an ingestion. A failure of this node keeps its reason, and is not taken for a corrupt page.
+fn ingest_error(error: EngineError) -> StoreError {
+    match error {
+        EngineError::Io { .. }
+        | EngineError::OutOfFileDescriptors(_)
+        | EngineError::Rejected(_)
+        | EngineError::Interrupted => StoreError::IngestFailed(error.to_string()),
+        other => other.into(),
+    }
+}
 
 impl ReplicaStore for StoreHandle {
     fn read(
@@ -200,21 +211,27 @@ impl ReplicaStore for StoreHandle {
             return Box::pin(ready(Err(StoreError::Overloaded)));
         }
         let mut pace = self.core.reads.pacer();
-        let append = move |engine: &Engine, _: ReadMode| engine.append_blocks(table, open, &page, &mut pace);
-        Box::pin(self.core.reads.run(ReadPriority::Background, append))
+        let append =
+            move |engine: &Engine, _: ReadMode| Ok(engine.append_blocks(table, open, &page, &mut pace));
+        let appended = self.core.reads.run(ReadPriority::Background, append);
+        Box::pin(async move { appended.await?.map_err(ingest_error) })
     }
 
     fn ingest(&self, file: Ingestion, note: Bytes, check: IngestCheck) -> StoreFuture<()> {
         let ranges = Arc::clone(&self.core.ranges);
+        let reason = Arc::new(OnceLock::<EngineError>::new());
+        let noted = Arc::clone(&reason);
         // No job runs after the store has closed, when the repair times are saved.
-        self.run(Box::new(move |engine| {
-            engine.ingest(file, &note, check, &mut |table, added| {
+        let done = self.run(Box::new(move |engine| {
+            let added = engine.ingest(file, &note, check, &mut |table, added| {
                 // Invariants D9 and R8: the file may have tombstones of any age, which no repair has seen here.
                 ranges.apply(table, RangeEvent::Invalidated(added));
                 // Invariant S3: the ranges may have been given away since the check.
                 ranges.apply(table, RangeEvent::UnownedWrite);
-            })
-        }))
+            });
+            added.map_err(|error| noted.get_or_init(|| error).clone())
+        }));
+        Box::pin(async move { done.await.map_err(|error| reason.get().cloned().map_or(error, ingest_error)) })
     }
 
     fn ingest_note(&self, table: TableId) -> Bytes {
@@ -415,5 +432,20 @@ impl TokenRecords for LockedRecords<'_> {
         self.position = position;
         self.core.row_sizes.note_write(at, record.len());
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_failure_of_an_ingestion_keeps_its_reason() {
+        let write = EngineError::Io { what: "write a file".to_owned(), reason: "I/O error".to_owned() };
+        for error in [write, EngineError::OutOfFileDescriptors("cannot create a file".to_owned())] {
+            assert_eq!(ingest_error(error.clone()), StoreError::IngestFailed(error.to_string()));
+        }
+        let page = EngineError::Malformed { what: "key", offset: 0 };
+        assert!(matches!(ingest_error(page), StoreError::Corrupt(_)));
     }
 }

@@ -264,9 +264,7 @@ impl<'a> RangeCopier<'a> {
         while let Some(result) = runs.next().await {
             match result {
                 Err(RepairError::Store(error)) if is_fatal(&error) => return Err(error),
-                Err(RepairError::Store(error)) => {
-                    tracing::debug!(%error, "ingesting copied blocks failed and will be retried");
-                }
+                Err(RepairError::Store(error)) => self.reporter.failed(None, &error),
                 _ => {}
             }
         }

@@ -292,8 +292,10 @@ impl TableCopy<'_> {
                     *file = PendingFile { ingestion: Some(ingestion), ..pending };
                     break;
                 }
-                Err(StoreError::Overloaded) if attempt < tries => {}
-                Err(error @ StoreError::Corrupt(_)) => return Err(self.blame(source, error.into())),
+                Err(error @ StoreError::Overloaded) if attempt < tries => self.reporter.failed(None, &error),
+                Err(StoreError::Corrupt(_)) => {
+                    return Err(self.blame(source, RepairError::Protocol("corrupt page of blocks")));
+                }
                 Err(error) => return Err(error.into()),
             }
             core.runtime.sleep(core.config.repair.retry_pause).await;
@@ -338,7 +340,9 @@ impl TableCopy<'_> {
                 Ok(_) => {
                     return Err(self.blame(source, RepairError::Protocol("wrong response type for Stream")));
                 }
-                Err(error) if error.is_transient() && attempt < TRIES_MAX => {}
+                Err(error) if error.is_transient() && attempt < TRIES_MAX => {
+                    self.reporter.failed(Some(source), &error)
+                }
                 Err(error) => return Err(self.blame(source, error)),
             }
             core.runtime.sleep(core.config.repair.retry_pause).await;
@@ -352,7 +356,7 @@ impl TableCopy<'_> {
 
     /// Records that a source has caused `error`, and returns the error.
     fn blame(self, source: HostId, error: RepairError) -> RepairError {
-        tracing::debug!(peer = %source, table = %self.table, %error, "copying blocks failed and will be retried");
+        self.reporter.failed(Some(source), &error);
         self.failed.lock().insert(source);
         error
     }

@@ -17,6 +17,7 @@
 //! The losing replica cannot gain unique data afterwards: once it knows the new layout it rejects writes and
 //! hints sent without it, and all others go to the owners in both layouts.
 
+use super::progress::TransferReporter;
 use super::{OwnershipChange, ownership_changes};
 use crate::exchange::initiator::RangeRepairResult;
 use crate::exchange::repairer::{ExchangeParams, Repairer};
@@ -84,12 +85,13 @@ pub(crate) struct Handover {
 impl Handover {
     /// Pushes the data of ranges that this node is losing to those new owners that are up and still need it.
     /// After a failure, the next call prefers the owners that have failed least often.
-    pub(crate) async fn advance(
+    pub(super) async fn advance(
         &mut self,
         repairer: &Repairer,
         view: &View,
         losses: &[LostOwnership],
         version: u64,
+        reporter: &TransferReporter<'_>,
     ) {
         let mut work: BTreeMap<(HostId, TableId), Vec<TokenRange>> = BTreeMap::new();
         for loss in losses.iter().filter(|loss| !self.is_done(loss)) {
@@ -126,9 +128,7 @@ impl Handover {
             match result.map(|sent| sent.outcome.records_sent) {
                 Ok(0) => {}
                 Ok(records) => repairer.core.runtime.event("range_sent_to_new_owner", version, records),
-                Err(error) => {
-                    tracing::debug!(peer = %owner, version, %error, "sending a range to its new owner failed and will be retried");
-                }
+                Err(error) => reporter.exchange_failed(owner, &error),
             }
         }
     }

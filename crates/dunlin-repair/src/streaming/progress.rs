@@ -1,9 +1,17 @@
 //! Progress of a range transfer.
 
-use crate::exchange::initiator::RepairOutcome;
-use dunlin_types::{HostId, TableId, Token, TokenRange};
+use crate::exchange::initiator::{RepairError, RepairOutcome};
+use dunlin_replication::core::ReplicationCore;
+use dunlin_types::{HostId, LogLimiter, MonoTime, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::time::Duration;
+
+/// Time for which a transfer fails before that is logged. Brief failures are normal while a layout spreads.
+const WARN_AFTER: Duration = Duration::from_secs(10);
+/// Minimum time between two warnings of a transfer.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Progress of a range transfer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -23,6 +31,15 @@ pub struct TransferProgress {
     /// Nodes that the transfer is waiting for: old owners that must still be pulled from to reach a majority,
     /// and new owners that have not yet received a range that this node loses.
     pub waiting_for: BTreeSet<HostId>,
+    /// The latest failure, with the node at fault. Cleared by a pass over the ranges in which nothing fails.
+    pub last_error: Option<String>,
+}
+
+/// The failures of consecutive passes.
+struct FailureStreak {
+    since: MonoTime,
+    is_in_this_pass: bool,
+    warnings: LogLimiter,
 }
 
 /// Keeps the progress of a transfer, and reports each change.
@@ -30,10 +47,53 @@ pub(super) struct TransferReporter<'a> {
     pub(super) progress: Mutex<TransferProgress>,
     /// Ranges received from at least one node.
     pub(super) copied: Mutex<BTreeSet<(TableId, Token)>>,
-    pub(super) on_progress: &'a (dyn Fn(&TransferProgress) + Send + Sync),
+    core: &'a ReplicationCore,
+    streak: Mutex<Option<FailureStreak>>,
+    on_progress: &'a (dyn Fn(&TransferProgress) + Send + Sync),
 }
 
-impl TransferReporter<'_> {
+impl<'a> TransferReporter<'a> {
+    pub(super) fn new(
+        core: &'a ReplicationCore,
+        version: u64,
+        on_progress: &'a (dyn Fn(&TransferProgress) + Send + Sync),
+    ) -> TransferReporter<'a> {
+        let progress = Mutex::new(TransferProgress { version, ..TransferProgress::default() });
+        TransferReporter { progress, copied: Mutex::default(), core, streak: Mutex::default(), on_progress }
+    }
+
+    /// Reports a failure of `peer`, or of this node if that is `None`.
+    pub(super) fn failed(&self, peer: Option<HostId>, error: &impl Display) {
+        let node = peer.map_or_else(|| "this node".to_owned(), |peer| self.core.views.load().name_of(peer));
+        let (error, now) = (format!("{node}: {error}"), self.core.runtime.mono());
+        let is_logged = {
+            let mut streak = self.streak.lock();
+            let warnings = LogLimiter::every(WARN_INTERVAL);
+            let streak = streak.get_or_insert(FailureStreak { since: now, is_in_this_pass: true, warnings });
+            streak.is_in_this_pass = true;
+            now.since(streak.since) >= WARN_AFTER && streak.warnings.record(now).is_some()
+        };
+        if is_logged {
+            tracing::warn!(%error, "streaming failed; retrying");
+        } else {
+            tracing::debug!(%error, "streaming failed; retrying");
+        }
+        self.update(|progress| progress.last_error = Some(error));
+    }
+
+    /// Reports the failure of an exchange with `peer`, which is not at fault if the local store has failed.
+    pub(super) fn exchange_failed(&self, peer: HostId, error: &RepairError) {
+        self.failed((!matches!(error, RepairError::Store(_))).then_some(peer), error);
+    }
+
+    /// Ends a pass, and forgets the failures if it had none.
+    pub(super) fn end_pass(&self) {
+        let ended = self.streak.lock().take_if(|streak| !std::mem::take(&mut streak.is_in_this_pass));
+        if ended.is_some() {
+            self.update(|progress| progress.last_error = None);
+        }
+    }
+
     pub(super) fn update(&self, change: impl FnOnce(&mut TransferProgress)) {
         let progress = {
             let mut progress = self.progress.lock();

@@ -45,7 +45,6 @@ use dunlin_types::consistency::majority;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, TableId, Token, TokenRange, TokenRanges};
 use futures::stream::{FuturesUnordered, StreamExt};
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of failed pulls after which an old owner is skipped, if a majority of the old owners can be pulled
@@ -189,7 +188,7 @@ impl Transfer<'_> {
                         return Err(TransferError::Store(error));
                     }
                     Err(error) => {
-                        tracing::debug!(peer = %source, version = self.layout.version, %error, "streaming ranges from a previous owner failed and will be retried");
+                        self.reporter.exchange_failed(source, &error);
                         *failures.entry(source).or_default() += 1;
                         sources.remove(&source);
                     }
@@ -298,10 +297,10 @@ pub async fn sync_layout(
     let mut pulled = CompletedPulls::default();
     let mut handover = Handover::default();
     let mut failures: BTreeMap<HostId, u32> = BTreeMap::new();
-    let progress = Mutex::new(TransferProgress { version, ..TransferProgress::default() });
-    let reporter = TransferReporter { progress, copied: Mutex::default(), on_progress };
+    let reporter = TransferReporter::new(core, version, on_progress);
     let transfer = Transfer { repairer, layout, lost, reporter: &reporter };
     let mut copier = RangeCopier::new(repairer, layout, lost, &reporter);
+    let report = |error: &TransferError| reporter.failed(None, error);
     let _running = repairer.streams.begin(layout);
     loop {
         let view = core.views.load();
@@ -310,10 +309,11 @@ pub async fn sync_layout(
         }
         let gains = gains(&view, layout);
         transfer.recompute(&gains, &pulled);
-        let ready = copier.copy_all(&view, &gains).await.map_err(TransferError::Store)?;
-        transfer.pull_all(&view, &gains, &ready, &mut pulled, &mut failures).await?;
+        let ready = copier.copy_all(&view, &gains).await.map_err(TransferError::Store).inspect_err(report)?;
+        transfer.pull_all(&view, &gains, &ready, &mut pulled, &mut failures).await.inspect_err(report)?;
         let losses = losses(&view, layout);
-        handover.advance(repairer, &view, &losses, version).await;
+        handover.advance(repairer, &view, &losses, version, &reporter).await;
+        reporter.end_pass();
         transfer.recompute(&gains, &pulled);
         reporter.update(|progress| progress.waiting_for.extend(handover.waiting_for(&losses)));
         let state = reporter.progress.lock().clone();

@@ -127,6 +127,31 @@ fn interrupted_copy_resumes_after_a_restart_and_inherits_no_horizon_early() {
 }
 
 #[test]
+fn stalled_copy_reports_the_reason_and_the_node_at_fault() {
+    for (is_local, reason) in [(true, "the store is overloaded"), (false, "corrupt page of blocks")] {
+        let mut cluster = RepairTestCluster::new(2, 1);
+        (0..50).for_each(|key| cluster.put(0, key, 20));
+        cluster.grow(&[0, 1]);
+        let node = &cluster.nodes[1];
+        let fault =
+            if is_local { &node.store.overloaded } else { &cluster.nodes[0].stream_faults.corrupts_pages };
+        fault.store(true, Relaxed);
+        let seen = std::sync::Mutex::new(None);
+        let repair = |progress: &TransferProgress| {
+            if progress.last_error.is_some() {
+                seen.lock().unwrap().clone_from(&progress.last_error);
+                fault.store(false, Relaxed);
+            }
+        };
+        let (layout, lost) = (LayoutStamp::of(&cluster.layouts[1]), BTreeSet::new());
+        let transfer = sync_layout(&node.repairer, layout, &lost, &repair);
+        cluster.sim.run(timeout(&*node.core.runtime, Duration::from_secs(60), transfer)).unwrap().unwrap();
+        let error: String = seen.into_inner().unwrap().unwrap();
+        assert!(error.ends_with(reason) && error.starts_with("this node") == is_local, "{error}");
+    }
+}
+
+#[test]
 fn source_of_corrupt_pages_is_replaced() {
     let mut cluster = RepairTestCluster::new(4, 3);
     cluster.write_at_majorities(600);

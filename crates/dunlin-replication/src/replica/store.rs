@@ -56,6 +56,9 @@ pub enum StoreError {
     /// A read failed or found corruption; the data must be read from another replica.
     #[error("read failed: {0}")]
     Corrupt(String),
+    /// An SSTable of received blocks cannot be written, for a reason on this node. Nothing was applied.
+    #[error("{0}")]
+    IngestFailed(String),
     /// An update needs a record that is not in memory. Call [`ReplicaStore::pin`], then repeat the update.
     #[error("the record is not in memory")]
     NotInMemory,
@@ -451,7 +454,7 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// Fails, and abandons the file, if the table is unknown, the page is corrupt or out of order, or the disk is full
     /// or fails. A file cannot begin in a table of Paxos state, or while compaction is behind
-    /// ([`StoreError::Overloaded`]).
+    /// ([`StoreError::Overloaded`]). [`StoreError::Corrupt`] is about the page, never about this node.
     fn append_blocks(
         &self,
         table: TableId,
@@ -466,7 +469,8 @@ pub trait ReplicaStore: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Fails with [`StoreError::Overloaded`] if `check` returns `false`. Otherwise fails like [`ReplicaStore::merge`].
+    /// Fails with [`StoreError::Overloaded`] if `check` returns `false`. Otherwise fails like [`ReplicaStore::merge`],
+    /// or with [`StoreError::IngestFailed`].
     fn ingest(&self, file: Ingestion, note: Bytes, check: IngestCheck) -> StoreFuture<()>;
 
     /// Returns the note of the table's last ingestion, without blocking. It survives a restart, and is empty once a

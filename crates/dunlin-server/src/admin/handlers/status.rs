@@ -226,6 +226,7 @@ pub(super) fn layout(node: &Node) -> LayoutResponse {
             bytes: transfer.outcome.bytes,
             seconds: node.runtime.mono().since(p.started).as_secs_f64(),
             waiting_for: transfer.waiting_for.iter().map(|host| view.name_of(*host)).collect(),
+            last_error: transfer.last_error,
         }
     });
     LayoutResponse {
