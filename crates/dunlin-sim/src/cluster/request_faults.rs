@@ -2,10 +2,11 @@
 //! and rarely give consecutive rounds different quorums.
 
 use super::SimCluster;
+use crate::bug::Bug;
 use bytes::Bytes;
 use dunlin_replication::message::hints::HintsPurpose;
 use dunlin_replication::message::stream::StreamResponse;
-use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use dunlin_replication::message::{Envelope, MergeReason, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use dunlin_types::time::{MILLISECOND, Nanos};
 
 /// Maximum delay of a request.
@@ -23,6 +24,10 @@ impl SimCluster {
         }
         // Hints would otherwise repair most rows before an index query finds that their replicas differ.
         if self.options.indexes.is_some() && percent > 0 && delivers_hints(body) {
+            return Some(rejection());
+        }
+        // This bug shows only if two replicas lack different writes to a row, and most reads would repair the first.
+        if self.options.planted == Some(Bug::AllPredicatesAtReplica) && is_read_repair(body) {
             return Some(rejection());
         }
         if below(100) >= percent {
@@ -79,6 +84,11 @@ fn delivers_hints(body: &Bytes) -> bool {
         Ok(ReplicaRequest::Relay(relay)) => delivers_hints(&relay.request),
         _ => false,
     }
+}
+
+fn is_read_repair(body: &Bytes) -> bool {
+    let request = Envelope::decode(body).map(|envelope| envelope.request);
+    matches!(request, Ok(ReplicaRequest::Merge(merge)) if merge.reason == MergeReason::Repair)
 }
 
 fn rejection() -> Bytes {

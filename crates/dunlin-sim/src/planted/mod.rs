@@ -72,9 +72,7 @@ pub fn options(seed: u64, bug: Bug) -> SimOptions {
         Bug::AfterIgnored => {
             SimOptions { write_levels: one(), read_levels: one(), ..under(DIVERGENCE_FAULTS) }
         }
-        Bug::RepairNotAwaited => {
-            SimOptions { write_levels: one(), double_reads: 0.3, ..under(DIVERGENCE_FAULTS) }
-        }
+        Bug::RepairNotAwaited => read_repair_options(drawn),
         Bug::ScanOmitsTombstones => SimOptions { scans: 0.3, ..under(DIVERGENCE_FAULTS) },
         Bug::RequestIdIgnored => SimOptions { gentle: true, repeated: 1.0, ..under(&["delay", "slow-node"]) },
         // With a single replica, no other replica can mask these two bugs.
@@ -340,6 +338,20 @@ fn single_replica(drawn: SimOptions) -> SimOptions {
     }
 }
 
+/// Adjusts run options so that many writes reach only one replica, and quorum reads come in pairs.
+fn read_repair_options(drawn: SimOptions) -> SimOptions {
+    SimOptions {
+        focus: Some(SimFocus { request_fault_percent: 50, topology_change: None }),
+        mode: TableMode::LastWriteWins,
+        nodes: 5,
+        joiners: 0,
+        replicas: [3, 0],
+        write_levels: vec![(Consistency::One, 1)],
+        double_reads: 1.0,
+        ..with_faults(&single_replica(drawn), &[])
+    }
+}
+
 /// Like [`options`], for the bugs in indexes.
 fn index_options(drawn: SimOptions, bug: Bug) -> SimOptions {
     let indexes = |change_interval| Some(SimIndexes { is_initial: true, change_interval });
@@ -359,7 +371,8 @@ fn index_options(drawn: SimOptions, bug: Bug) -> SimOptions {
     match bug {
         Bug::SilentIndexReplicaUnasked => SimOptions { nodes: 3, ..diverging },
         Bug::AllPredicatesAtReplica => {
-            let options = SimOptions { nodes: 5, think_time: MILLISECOND, ..diverging };
+            let options =
+                SimOptions { nodes: 5, think_time: MILLISECOND, repair_interval_s: 20, ..diverging };
             SimOptions { clients: 0, duration: 8 * SECOND, ..options.with_collections() }
         }
         Bug::MissingIndexMeansEmpty => SimOptions { indexes: indexes(SECOND / 4), cold_data: true, ..base },
