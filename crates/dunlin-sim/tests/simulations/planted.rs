@@ -123,6 +123,12 @@ caught! {
     detects_load_that_no_watcher_receives: Bug::IngestionUnreported,
     detects_repeated_load_that_hides_a_write: Bug::LoadRetryNewTime,
     detects_relay_that_passes_nothing_on: Bug::RelayAcknowledgesForAll,
+    detects_relay_that_hides_failures: Bug::RelayHidesFailures,
+    detects_copy_from_an_empty_relay: Bug::RelayNotAwaited,
+    detects_hint_that_reaches_only_the_relay: Bug::CenterHintReachesOne,
+    detects_differing_sums_taken_for_equal: Bug::SumsAlwaysEqual,
+    detects_label_adopted_despite_differing_sums: Bug::LabelAdoptedUnchecked,
+    detects_trimmed_live_column: Bug::LiveColumnTrimmed,
 }
 
 const WRITE: &str =
