@@ -56,6 +56,12 @@ impl StreamProgress {
         StreamProgress { ranges, copied, done, bytes, left, rate }
     }
 
+    /// Returns whether `progress` is to be announced, `age` after this one. The number of ranges is announced at once,
+    /// because nothing more is reported while the sources compare their first ranges.
+    fn is_outdated(self, progress: &TransferProgress, age: Duration) -> bool {
+        age >= PROGRESS_INTERVAL || (self.ranges == 0 && progress.ranges > 0)
+    }
+
     /// Returns the progress that follows this one after `took`, with a smoothed rate.
     fn next(self, progress: &TransferProgress, took: Duration) -> StreamProgress {
         let next = StreamProgress::new(progress, self.bytes, took);
@@ -136,7 +142,7 @@ impl RangeStreamer {
                 *self.progress.lock() = Some(SyncProgress { version, started, transfer: Some(p.clone()) });
                 let now = self.core.runtime.mono();
                 let (at, last) = *last_announced.lock();
-                if now.since(at) >= PROGRESS_INTERVAL {
+                if last.is_outdated(p, now.since(at)) {
                     let next = last.next(p, now.since(at));
                     *last_announced.lock() = (now, next);
                     self.announce_progress(next);
@@ -255,5 +261,21 @@ impl RangeStreamer {
         let digest = layout.digest();
         let task = self.core.runtime.spawn("transfer", Box::pin(Arc::clone(self).sync(layout)));
         state.syncing = Some((digest, task));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_progress_is_announced_at_once_and_later_progress_at_intervals() {
+        let (none, progress) =
+            (StreamProgress::default(), TransferProgress { ranges: 8, ..TransferProgress::default() });
+        assert!(!none.is_outdated(&TransferProgress::default(), Duration::ZERO));
+        assert!(none.is_outdated(&progress, Duration::ZERO));
+        let first = none.next(&progress, Duration::ZERO);
+        assert!(!first.is_outdated(&progress, PROGRESS_INTERVAL / 2));
+        assert!(first.is_outdated(&progress, PROGRESS_INTERVAL));
     }
 }

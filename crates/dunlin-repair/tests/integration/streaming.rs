@@ -127,6 +127,21 @@ fn interrupted_copy_resumes_after_a_restart_and_inherits_no_horizon_early() {
 }
 
 #[test]
+fn progress_of_a_copy_advances_steadily() {
+    let cluster = pair_with_large_values(|number| Token(number << 57));
+    let seen = std::sync::Mutex::new(Vec::new());
+    let note = |progress: &TransferProgress| seen.lock().unwrap().push(progress.clone());
+    let (layout, lost) = (LayoutStamp::of(&cluster.layouts[1]), BTreeSet::new());
+    cluster.sim.run(sync_layout(&cluster.nodes[1].repairer, layout, &lost, &note)).unwrap();
+    let seen: Vec<TransferProgress> = seen.into_inner().unwrap();
+    let advances = |of: fn(&TransferProgress) -> u64| {
+        seen.iter().map(of).is_sorted() && seen.iter().map(of).collect::<BTreeSet<u64>>().len() >= 8
+    };
+    assert!(advances(|progress| progress.ranges_copied));
+    assert!(advances(|progress| progress.outcome.bytes));
+}
+
+#[test]
 fn stalled_copy_reports_the_reason_and_the_node_at_fault() {
     for (is_local, reason) in [(true, "the store is overloaded"), (false, "corrupt page of blocks")] {
         let mut cluster = RepairTestCluster::new(2, 1);
