@@ -261,7 +261,7 @@ pub struct LocalStreaming {
     pub ranges_copied: u64,
     /// Number of ranges also repaired.
     pub ranges_done: u64,
-    /// Number of records received one by one, and not in SSTable blocks.
+    /// Number of records received, in SSTable blocks or one by one.
     pub records_received: u64,
     /// Bytes transferred.
     pub bytes: u64,

@@ -283,6 +283,7 @@ impl TableCopy<'_> {
         }
         self.repairer.streams.pace(core, bytes).await;
         let mut pending = std::mem::take(file);
+        let records_before = pending.ingestion.as_ref().map_or(0, Ingestion::records);
         let tries = if pending.ingestion.is_none() { TRIES_MAX } else { 1 };
         for attempt in 1.. {
             let appended =
@@ -301,7 +302,11 @@ impl TableCopy<'_> {
             core.runtime.sleep(core.config.repair.retry_pause).await;
         }
         self.repairer.stats.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.reporter.update(|progress| progress.outcome.bytes += bytes as u64);
+        let records = file.ingestion.as_ref().map_or(0, Ingestion::records) - records_before;
+        self.reporter.update(|progress| {
+            progress.outcome.bytes += bytes as u64;
+            progress.records_copied += records;
+        });
         Ok(())
     }
 

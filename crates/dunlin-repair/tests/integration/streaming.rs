@@ -139,6 +139,8 @@ fn progress_of_a_copy_advances_steadily() {
     };
     assert!(advances(|progress| progress.ranges_copied));
     assert!(advances(|progress| progress.outcome.bytes));
+    assert!(advances(|progress| progress.records_copied));
+    assert_eq!(seen.last().unwrap().records_copied, 128);
 }
 
 #[test]

@@ -36,6 +36,11 @@ impl Ingestion {
         self.writer.as_ref().map_or(0, SstWriter::stored_bytes)
     }
 
+    /// Returns the number of records in the file so far.
+    pub fn records(&self) -> u64 {
+        self.writer.as_ref().map_or(0, SstWriter::entries)
+    }
+
     /// Returns whether the file has reached [`CompactionOptions::file_bytes`], and should be ingested.
     pub fn is_full(&self) -> bool {
         self.bytes() >= self.file_bytes
