@@ -13,6 +13,7 @@
 //! workers and saves it.
 
 mod backdated;
+mod exchanges;
 mod files;
 pub mod horizon;
 mod ownership;

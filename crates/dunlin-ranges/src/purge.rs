@@ -25,12 +25,15 @@
 //! A horizon that was set before the clocks stepped back would cover later writes, so it is lowered to the time of the
 //! step. The *floor* of a vnode is the highest horizon that it has ever had. In a Paxos table it is the ballot floor.
 
+use super::exchanges::RepairTimes;
 use super::files::{RepairRecords, SaveStatus, VnodeEpochs, VnodeRepairRecord};
 use super::horizon::{CopiedRecord, CopyRejection, DeferredWrite, LoweredHorizons, PurgeTime, Purged};
 use dunlin_types::runtime::CLOCK_ERROR_MAX;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+
+pub use super::exchanges::{ExchangeId, ExchangeRole};
 
 /// Maximum number of (table, vnode) pairs tracked. Further vnodes are not tracked, so their tombstones are
 /// not purged.
@@ -69,30 +72,10 @@ impl VnodeRepairStatus {
     }
 }
 
-/// Role of this node in a repair exchange.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum ExchangeRole {
-    /// This node started the exchange.
-    Initiator,
-    /// The peer started the exchange.
-    Responder,
-}
-
-/// Identifier of a repair exchange.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct ExchangeId {
-    /// The other node in the exchange.
-    pub peer: HostId,
-    /// Role of this node.
-    pub side: ExchangeRole,
-    /// Exchange number chosen by the initiator.
-    pub number: u64,
-}
-
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct VnodeState {
     range: TokenRange,
-    repair_times: BTreeMap<HostId, Micros>,
+    repair_times: RepairTimes,
     /// Exchanges in progress, each with the repair time that it will establish.
     running: Vec<(ExchangeId, Micros)>,
     /// Time that meets conditions 1 to 4 of the rule.
@@ -116,7 +99,7 @@ impl VnodeState {
     fn new(range: TokenRange, epoch: u64) -> VnodeState {
         VnodeState {
             range,
-            repair_times: BTreeMap::new(),
+            repair_times: RepairTimes::default(),
             running: Vec::new(),
             allowed: Micros(0),
             proved_at: Micros(0),
@@ -157,7 +140,7 @@ impl VnodeState {
     }
 
     fn invalidate(&mut self) {
-        self.repair_times.clear();
+        self.repair_times = RepairTimes::default();
         // A running exchange may have compared the data that was lost, so it must not set a time.
         self.running.clear();
         self.allowed = Micros(0);
@@ -187,7 +170,7 @@ impl VnodeState {
     /// Discards or lowers the times that are too late for `time`, and returns whether the horizon was among them.
     /// `epoch` is the first that follows the step.
     fn step_back(&mut self, time: PurgeTime, epoch: u64) -> bool {
-        self.repair_times.retain(|_, at| !time.is_future(*at));
+        self.repair_times.retain(|_, at| !time.is_future(at));
         self.running.retain(|(_, at)| !time.is_future(*at));
         let (is_too_late, settled) = (time.is_too_late(self.horizon_to_save()), time.settled());
         if is_too_late {
@@ -229,7 +212,7 @@ impl PurgeState {
                 state.latest = with.iter().map(|(_, time)| *time).fold(state.latest, Micros::max);
                 state.highest = state.highest.max(horizon);
                 let Some(vnode) = state.entry(table, range) else { continue };
-                vnode.repair_times = with.into_iter().collect();
+                with.into_iter().for_each(|(peer, time)| vnode.repair_times.raise(peer, time));
                 [vnode.horizon, vnode.saving, vnode.saved] = [vnode.horizon.max(horizon); 3];
                 vnode.lowered = lowered;
                 vnode.epochs = epochs;
@@ -283,6 +266,7 @@ impl PurgeState {
         let Some(vnode) = self.entry(table, range) else { return };
         // An exchange that failed never ends, so its entry would otherwise stay forever.
         vnode.running.retain(|(other, _)| (other.peer, other.side) != (exchange.peer, exchange.side));
+        vnode.running.reserve_exact(1);
         vnode.running.push((exchange, now));
     }
 
@@ -299,9 +283,8 @@ impl PurgeState {
         let (_, since) = vnode.running.swap_remove(at);
         vnode.epochs.is_unrepaired = false;
         vnode.proved_at = now;
-        let repair_time = vnode.repair_times.entry(exchange.peer).or_default();
         // Exchanges in the two roles may overlap, and the one that started earlier may end later.
-        *repair_time = since.max(*repair_time);
+        vnode.repair_times.raise(exchange.peer, since);
         debug_assert!(
             since <= self.latest,
             "invariant R8: a tombstone before a repair time must count as late"
@@ -315,7 +298,7 @@ impl PurgeState {
         };
         // A running exchange may already have read past this key, so it proves nothing for the tombstone.
         let running = vnode.running.iter_mut().map(|(_, since)| since);
-        vnode.repair_times.values_mut().chain(running).for_each(|time| *time = written.min(*time));
+        vnode.repair_times.times_mut().chain(running).for_each(|time| *time = written.min(*time));
         let is_lowered = written < vnode.limit();
         vnode.allowed = vnode.allowed.min(written);
         is_lowered
@@ -450,7 +433,7 @@ impl PurgeState {
     pub(super) fn records(&self, with_times: bool) -> RepairRecords {
         let record = |vnode: &VnodeState| VnodeRepairRecord {
             range: vnode.range,
-            with: vnode.repair_times.iter().filter(|_| with_times).map(|(peer, at)| (*peer, *at)).collect(),
+            with: if with_times { vnode.repair_times.to_vec() } else { Vec::new() },
             horizon: vnode.horizon_to_save(),
             lowered: vnode.lowered,
             epochs: vnode.epochs,
@@ -485,7 +468,7 @@ impl PurgeState {
         peers: &BTreeSet<HostId>,
     ) -> Result<Micros, HostId> {
         let vnode = self.get(table, range);
-        let with = |peer: &HostId| vnode.and_then(|vnode| vnode.repair_times.get(peer)).copied().ok_or(*peer);
+        let with = |peer: &HostId| vnode.and_then(|vnode| vnode.repair_times.get(*peer)).ok_or(*peer);
         peers.iter().try_fold(Micros(u64::MAX), |at, peer| Ok(at.min(with(peer)?)))
     }
 
@@ -553,7 +536,7 @@ impl PurgeState {
         let Some(vnode) = self.get(table, range) else { return Purged::default() };
         let (horizon, floor) = (vnode.horizon, vnode.floor());
         // Below a floor in the future there are new writes too. Only those that a repair has covered must be here.
-        let repaired = vnode.repair_times.get(&peer).map_or(Micros(0), |at| at.before(time.margin));
+        let repaired = vnode.repair_times.get(peer).map_or(Micros(0), |at| at.before(time.margin));
         let is_passed = floor <= time.settled() && !vnode.epochs.is_unrepaired;
         let deleted_before = if is_passed { floor } else { horizon.max(repaired).min(floor) };
         Purged { horizon, deleted_before, floor, lowered: vnode.lowered }
