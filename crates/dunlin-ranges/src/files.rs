@@ -4,7 +4,7 @@ use super::horizon::{CommonRestores, LoweredHorizons};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{RESTORED, restore_times};
 use dunlin_storage::state_file::StateFile;
-use dunlin_types::{HostId, Micros, TableId, TokenRange, TokenRanges};
+use dunlin_types::{HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -57,11 +57,14 @@ pub struct HeldRanges {
 /// Repair records of all tracked vnodes, by table.
 pub type RepairRecords = BTreeMap<TableId, Vec<VnodeRepairRecord>>;
 
-/// Repair times and purge horizon of a vnode, as they are saved.
+/// Repair times and purge horizon of a vnode, or of a run of vnodes, as they are saved.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct VnodeRepairRecord {
     /// Token range of the vnode.
     pub range: TokenRange,
+    /// Number of vnodes that follow it without a gap, and have the same width and the same values.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub more: u16,
     /// Repair time with each peer. Saved only at a clean shutdown.
     pub with: Vec<(HostId, Micros)>,
     /// Purge horizon: tombstones written before it may have been purged.
@@ -70,6 +73,42 @@ pub struct VnodeRepairRecord {
     pub lowered: LoweredHorizons,
     /// The epochs of the clocks to which these times belong.
     pub epochs: VnodeEpochs,
+}
+
+impl VnodeRepairRecord {
+    /// Merges the records of single vnodes into runs.
+    pub(super) fn merge(records: impl Iterator<Item = VnodeRepairRecord>) -> Vec<VnodeRepairRecord> {
+        let mut runs: Vec<VnodeRepairRecord> = Vec::new();
+        let mut expected = None;
+        for record in records {
+            let next = record.following();
+            match runs.last_mut() {
+                Some(run) if run.more < u16::MAX && expected.as_ref() == Some(&record) => run.more += 1,
+                _ => runs.push(record),
+            }
+            expected = next;
+        }
+        runs
+    }
+
+    /// Returns a record for each vnode of the run.
+    pub(super) fn split(self) -> impl Iterator<Item = VnodeRepairRecord> {
+        let count = usize::from(self.more) + 1;
+        let first = VnodeRepairRecord { more: 0, ..self };
+        std::iter::successors(Some(first), VnodeRepairRecord::following).take(count)
+    }
+
+    /// Returns the same record for the next vnode, unless the ring ends.
+    fn following(&self) -> Option<VnodeRepairRecord> {
+        let first = self.range.last.0.checked_add(1)?;
+        let last = first.checked_add(self.range.last.0.checked_sub(self.range.first.0)?)?;
+        let range = TokenRange { first: Token(first), last: Token(last) };
+        Some(VnodeRepairRecord { range, ..self.clone() })
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Relation of a vnode's times to the steps back of the clocks, which begin the numbered epochs.

@@ -207,7 +207,8 @@ impl PurgeState {
     pub(super) fn new(records: RepairRecords) -> PurgeState {
         let mut state = PurgeState::default();
         for (table, records) in records {
-            for VnodeRepairRecord { range, with, horizon, lowered, epochs } in records {
+            let records = records.into_iter().flat_map(VnodeRepairRecord::split);
+            for VnodeRepairRecord { range, with, horizon, lowered, epochs, .. } in records {
                 state.epoch = state.epoch.max(epochs.current);
                 state.latest = with.iter().map(|(_, time)| *time).fold(state.latest, Micros::max);
                 state.highest = state.highest.max(horizon);
@@ -430,15 +431,21 @@ impl PurgeState {
         risen
     }
 
+    /// Returns a record for each vnode with its repair times, or for each run of equal vnodes without them.
     pub(super) fn records(&self, with_times: bool) -> RepairRecords {
         let record = |vnode: &VnodeState| VnodeRepairRecord {
             range: vnode.range,
+            more: 0,
             with: if with_times { vnode.repair_times.to_vec() } else { Vec::new() },
             horizon: vnode.horizon_to_save(),
             lowered: vnode.lowered,
             epochs: vnode.epochs,
         };
-        self.tables().map(|table| (table, self.vnodes(table).map(record).collect())).collect()
+        let of_table = |table: TableId| -> Vec<VnodeRepairRecord> {
+            let records = self.vnodes(table).map(record);
+            if with_times { records.collect() } else { VnodeRepairRecord::merge(records) }
+        };
+        self.tables().map(|table| (table, of_table(table))).collect()
     }
 
     pub(super) fn are_horizons_saved(&self, table: TableId) -> bool {

@@ -375,6 +375,7 @@ fn former_members_are_discarded_and_the_purge_limit_stays() {
     node.apply(RangeEvent::ExchangeEnded(RANGE, exchange(2, 7), Micros(0)));
     let record = VnodeRepairRecord {
         range: RANGE,
+        more: 0,
         with: vec![(host(1), Micros(100))],
         horizon: Micros(40),
         lowered: LoweredHorizons::default(),
@@ -418,6 +419,7 @@ fn repair_times_survive_one_clean_restart_only() {
 fn a_record_that_cannot_be_restored_does_not_hide_later_ones() {
     let record = |first, last| VnodeRepairRecord {
         range: range(first, last),
+        more: 0,
         with: Vec::new(),
         horizon: Micros(7),
         lowered: LoweredHorizons::default(),
@@ -426,6 +428,19 @@ fn a_record_that_cannot_be_restored_does_not_hide_later_ones() {
     let horizons = [(TABLE, vec![record(0, 4), record(0, 9), record(10, 19)])].into();
     let states = RangeStates::new(StoredRanges { horizons, ..StoredRanges::default() });
     assert_eq!(states.records()[&TABLE], [record(0, 4), record(10, 19)]);
+}
+
+#[test]
+fn equal_neighbours_are_saved_as_one_record() {
+    let node = TestNode::new();
+    // A run ends at another horizon, at a gap, and at another width.
+    for (first, last, horizon) in [(0, 4, 7), (5, 9, 7), (10, 14, 7), (15, 19, 8), (25, 29, 8), (30, 39, 8)] {
+        node.apply(RangeEvent::HorizonInherited(range(first, last), Micros(horizon)));
+    }
+    node.ranges.save(&node.fs).unwrap();
+    let stored = StoredRanges::load(&node.fs, LastRun::Unclean).unwrap();
+    assert_eq!(Vec::from_iter(stored.horizons[&TABLE].iter().map(|record| record.more)), [2, 0, 0, 0]);
+    assert_eq!(RangeStates::new(stored).records(), node.ranges.read(RangeStates::records));
 }
 
 #[test]
