@@ -134,8 +134,8 @@ impl Planner<'_> {
         options: Vec<WithOption>,
     ) -> PlanResult<Operation> {
         check_name(&name, "keyspace", NAME_BYTES_MAX)?;
-        if name == system::KEYSPACE || name.starts_with("system_") {
-            return Err(invalid("the keyspace name system and names that start with system_ are reserved"));
+        if system::is_keyspace(&name) {
+            return Err(invalid(format!("the name {name} is reserved for a system keyspace")));
         }
         if !options.iter().any(|option| option.name == "replication") {
             return Err(invalid(

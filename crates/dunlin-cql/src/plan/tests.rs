@@ -460,6 +460,13 @@ fn system_table_reads_filter_and_project_rows() {
     check("COUNT(*)", "WHERE keyspace_name = 'ks' AND (conflicts, table_name) < ('c2', 't3')", "2");
     check("conflicts, COUNT(*), max(table_name)", "GROUP BY conflicts", "c2 2 t3 c1 1 t2");
     check_invalid("SELECT * FROM system_auth.roles", "table roles does not exist in keyspace system_auth");
+    let create = |name| {
+        format!(
+            "CREATE KEYSPACE {name} WITH replication = {{'class': 'SimpleStrategy', 'replication_factor': 1}}"
+        )
+    };
+    check_invalid(&create("system_views"), "the name system_views is reserved for a system keyspace");
+    planned(&create("system_logs")).unwrap();
     check_invalid("DROP KEYSPACE IF EXISTS system_views", "the system_views keyspace is read-only");
     check_invalid("TRUNCATE system_schema.tables", "tables in the system_schema keyspace are read-only");
     check_invalid(
