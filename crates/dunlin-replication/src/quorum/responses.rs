@@ -122,14 +122,19 @@ pub fn is_success(outcome: ReplicaOutcome) -> bool {
 }
 
 impl RequestTarget {
+    /// Returns whether enough replicas are up for the consistency level.
+    pub(crate) fn has_enough_replicas(&self) -> bool {
+        // Level ANY needs no live replica: a hint on this node is enough.
+        self.level == Consistency::Any || self.tally().possible_with(self.reachable())
+    }
+
     /// Checks, before anything is sent, that enough replicas are up for the consistency level.
     ///
     /// # Errors
     ///
     /// Fails with [`FailureCause::Unavailable`] otherwise.
     pub fn check_reachable(&self, core: &ReplicationCore) -> Result<(), Box<Failure>> {
-        // Level ANY needs no live replica: a hint on this node is enough.
-        if self.level == Consistency::Any || self.tally().possible_with(self.reachable()) {
+        if self.has_enough_replicas() {
             return Ok(());
         }
         count(&core.stats.unavailable);

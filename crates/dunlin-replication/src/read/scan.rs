@@ -49,6 +49,11 @@ impl Coordinator {
                     RequestTarget::of_read(Arc::clone(&view), table.clone(), *token, consistency)
                 }));
             let (parts, filter) = (&window.parts, filter.as_ref());
+            // The tokens that cannot be read may not be needed.
+            if parts.len() > 1 && !targets.iter().all(RequestTarget::has_enough_replicas) {
+                density.narrow();
+                continue;
+            }
             let step = StepExecutor { coordinator: self, targets, parts, source, filter, records, deadline };
             let result = step.read().await;
             // Invariant L2: results count only under the layouts that are still in effect.
@@ -61,8 +66,7 @@ impl Coordinator {
                 Err(failure) => {
                     match layout_retry.after(&view, failure).await {
                         Ok(newer) => view = newer,
-                        // The tokens that cannot be read may not be needed, and a replica that has lost some of its
-                        // ranges can still serve the others.
+                        // A replica that has lost some of its ranges can still serve the others.
                         Err(last)
                             if parts.len() > 1
                                 && !last.is_timeout()
