@@ -199,7 +199,7 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
         });
     }
     violations.extend(cluster.take_violations());
-    violations.extend(check_event_counts(&report, &plan.options));
+    violations.extend(check_event_counts(&report));
     let was_injected =
         |kind: &str| report.coverage.keys().any(|what| what.strip_prefix("fault ") == Some(kind));
     violations.extend(warnings.violations(was_injected, cluster.healed_at()));
@@ -277,7 +277,7 @@ fn check_conditions(report: &SimReport, workload: &Workload, main: CheckAssumpti
 }
 
 /// Returns the violations that the numbers of a run's events show.
-fn check_event_counts(report: &SimReport, options: &SimOptions) -> Vec<Violation> {
+fn check_event_counts(report: &SimReport) -> Vec<Violation> {
     let count = |event: &str| report.coverage.get(event).copied().unwrap_or(0);
     let (bootstraps, reordered) = (count("cluster_bootstrapped"), count(UPDATE_REORDERED));
     let mut violations = Vec::new();
@@ -285,8 +285,8 @@ fn check_event_counts(report: &SimReport, options: &SimOptions) -> Vec<Violation
         let message = format!("{bootstraps} clusters were bootstrapped instead of one");
         violations.push(Violation { rule: Rule::NodeHealth, message });
     }
-    // Updates are ordered within a partition (invariant V11), which their events identify by its token.
-    if reordered > 0 && !options.has_colliding_keys() {
+    // Updates are ordered within a partition (invariant V11).
+    if reordered > 0 {
         let message = format!("{reordered} updates were applied after one of their key that began later");
         violations.push(Violation { rule: Rule::UpdatesReordered, message });
     }

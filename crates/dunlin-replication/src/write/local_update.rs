@@ -1,7 +1,7 @@
 //! The read-modify-write of the coordinating replica's own record, which gives a `siblings` write its version.
 //!
 //! It is one synchronous step under the token's mutex. If the record is not in memory, or an earlier update of
-//! the token is waiting, the write first waits in [`super::update_queue`] and is then admitted again.
+//! the partition is waiting, the write first waits in [`super::update_queue`] and is then admitted again.
 
 use super::read_before_write::PriorState;
 use super::sibling_write::PerRow;
@@ -21,6 +21,7 @@ use dunlin_types::{
     ClusterError, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
 };
 use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// If the siblings that a write does not supersede total at least this many bytes, the write is stored and
 /// sent without them, to avoid rewriting them.
@@ -245,7 +246,7 @@ impl CoordinatedWrite<'_> {
         core.runtime.preemption_point("local_update");
         let error = match (core.local.store.update(at, &mut attempt, request.durability), attempt.version) {
             (Ok(updated), Some(version)) => {
-                core.runtime.event("update_applied", self.target.token.0, number);
+                core.runtime.event("update_applied", xxh3_64(self.partition_key()), number);
                 return Ok(Some((updated, version)));
             }
             (Ok(_), None) => StoreError::Unconfirmed("the store did not call the update function".into()),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Names of the node events whose arguments the simulator keeps, for the check of repair cost.
 const RECORDED: [&str; 1] = ["repair_exchange"];
-/// Name under which the trace counts the updates that a worker applied after a later one of the same token.
+/// Name under which the trace counts the updates that a worker applied after a later one of the same partition.
 pub const UPDATE_REORDERED: &str = "update reordered";
 
 /// Runtime of one worker of a simulated process. After the process has ended, it spawns no tasks, runs no
@@ -21,7 +21,7 @@ pub struct SimRuntime {
     host: MachineId,
     process: u32,
     worker: usize,
-    /// Number of the last update that this worker applied, by token. Updates are numbered as they begin.
+    /// Number of the last update that this worker applied, by hash of the partition key. Updates are numbered as they begin.
     last_updates: Mutex<BTreeMap<u64, u64>>,
 }
 
@@ -47,10 +47,15 @@ impl SimRuntime {
         Arc::new(SimRuntime { world: self.world.clone(), worker, last_updates: Mutex::default(), ..*self })
     }
 
-    fn check_update_order(&self, token: u64, number: u64) {
-        let last = self.last_updates.lock().insert(token, number);
+    fn check_update_order(&self, partition: u64, number: u64) {
+        let last = self.last_updates.lock().insert(partition, number);
         if last.is_some_and(|last| last > number) {
-            tracing::info!(machine = self.host.0, worker = self.worker, token, "update applied out of order");
+            tracing::info!(
+                machine = self.host.0,
+                worker = self.worker,
+                partition,
+                "update applied out of order"
+            );
             self.world.trace_event(UPDATE_REORDERED, &[]);
         }
     }
