@@ -161,13 +161,24 @@ impl RequestTarget {
     /// layout that serves reads, then responsive replicas, then this node, then the local data centre and the lowest
     /// latency.
     pub(crate) fn read_order(&self, core: &ReplicationCore, now: MonoTime) -> SmallVec<[usize; 6]> {
+        self.read_order_by(core, now, |host, latency| (host != self.view.me, latency))
+    }
+
+    /// Like [`Self::read_order`], but equally suitable replicas are ordered by the `cost` of their host and its latency
+    /// in nanoseconds.
+    pub(crate) fn read_order_by<K: Ord>(
+        &self,
+        core: &ReplicationCore,
+        now: MonoTime,
+        cost: impl Fn(HostId, u64) -> K,
+    ) -> SmallVec<[usize; 6]> {
         let RequestTarget { view, replicas, .. } = self;
         let me = core.me();
         let mut order = replicas.live_by(|index, host| {
             let peer = view.peers.get(&host).filter(|_| host != me);
             let is_silent = peer.is_some_and(|peer| peer.health.should_avoid(now));
             let (is_far, latency) = view.distance(host);
-            (replicas.read_mask() & 1 << index == 0, is_silent, host != me, is_far, latency)
+            (replicas.read_mask() & 1 << index == 0, is_silent, is_far && host != me, cost(host, latency))
         });
         if view.has_far_peers {
             let readable = self.readable();

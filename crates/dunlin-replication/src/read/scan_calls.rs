@@ -54,20 +54,41 @@ impl UnsentCalls {
     }
 }
 
+/// Returns for each target the order in which its replicas are called, such that the nodes should finish at about the
+/// same time: each gets a number of targets that is inversely proportional to its latency.
+fn balanced_orders(core: &ReplicationCore, targets: &[RequestTarget]) -> Vec<SmallVec<[usize; 6]>> {
+    let (me, now) = (core.me(), core.runtime.mono());
+    let mut assigned = BTreeMap::<HostId, u64>::new();
+    let order_of = |target: &RequestTarget| {
+        // This node has no measured latency, and is taken to be as fast as the fastest peer.
+        let fastest = target.peers(target.replicas.alive).map(|peer| peer.health.latency.nanos()).min();
+        let order = target.read_order_by(core, now, |host, latency| {
+            let latency = if host == me { fastest.unwrap_or(0) } else { latency };
+            (latency.max(1).saturating_mul(1 + assigned.get(&host).unwrap_or(&0)), host != me)
+        });
+        for host in target.hosts(target.tally().choose(order.iter().copied())) {
+            *assigned.entry(host).or_default() += 1;
+        }
+        order
+    };
+    targets.iter().map(order_of).collect()
+}
+
 /// Calls replicas until their replies meet the consistency level of every target, and returns each reply with its
 /// node and the targets for which that was called. The targets must be of one table and view.
 ///
-/// A replica counts as slow after `delay_factor` times the table's delay for speculative retries.
+/// `size` is the work in multiples of the largest part. A replica counts as slow after so many times the table's delay
+/// for speculative retries. Above 1, the work is spread over the replicas instead of going to the nearest.
 pub(super) async fn gather<C: Call>(
     core: &Arc<ReplicationCore>,
     targets: &[RequestTarget],
     deadline: MonoTime,
-    delay_factor: u32,
+    size: u32,
     request: impl Fn(&ScanAssignment) -> C,
 ) -> Result<Vec<(HostId, TargetPositions, C::Reply)>, Box<Failure>> {
     let mut kept = KeptRecords::default();
     let replies = loop {
-        match gather_once(core, targets, deadline, delay_factor, &request, &mut kept).await {
+        match gather_once(core, targets, deadline, size, &request, &mut kept).await {
             Err(_) if kept.lacks_memory() => {}
             result => break result?,
         }
@@ -87,19 +108,21 @@ async fn gather_once<C: Call>(
     core: &Arc<ReplicationCore>,
     targets: &[RequestTarget],
     deadline: MonoTime,
-    delay_factor: u32,
+    size: u32,
     request: &impl Fn(&ScanAssignment) -> C,
     kept: &mut KeptRecords,
 ) -> Result<Vec<(HostId, TargetPositions, C::Reply)>, Box<Failure>> {
     let Some(RequestTarget { view, table, .. }) = targets.first() else { return Ok(Vec::new()) };
     targets.iter().try_for_each(|target| target.check_reachable(core))?;
-    let orders: Vec<_> = targets.iter().map(|target| target.read_order(core, core.runtime.mono())).collect();
+    let orders = match size > 1 {
+        true => balanced_orders(core, targets),
+        false => targets.iter().map(|target| target.read_order(core, core.runtime.mono())).collect(),
+    };
     let mut unsent = UnsentCalls::first(targets, &orders);
     let first: SmallVec<[HostId; 6]> = unsent.0.keys().map(|(host, _)| *host).collect();
     let mut fanout = RangeFanout::new(core, view, targets, deadline);
     let mut replies = Vec::new();
-    let delay =
-        table.speculative_retry.scan_delay(core.config.speculative_after).saturating_mul(delay_factor);
+    let delay = table.speculative_retry.scan_delay(core.config.speculative_after).saturating_mul(size);
     let mut timer = core.runtime.sleep(delay.min(core.remaining(deadline)));
     loop {
         let all = fanout.responses();

@@ -76,8 +76,8 @@ impl StepExecutor<'_> {
         let records_max = if core.runtime.buggify("scan_short_step") { 3 } else { u32::MAX };
         let is_compared = !self.targets.iter().all(needs_any_one_replica);
         let call = |assignment: &ScanAssignment| self.call(assignment, records_max, is_compared);
-        let delay_factor = self.records.div_ceil(ScanStepRequest::RECORDS_MAX);
-        let replies = gather(core, self.targets, self.deadline, delay_factor, call).await?;
+        let size = self.records.div_ceil(ScanStepRequest::RECORDS_MAX);
+        let replies = gather(core, self.targets, self.deadline, size, call).await?;
         let next = replies.iter().filter_map(|(_, _, reply)| reply.unread).chain(end).min();
         let mut asked = vec![0; self.targets.len()];
         let mut listed = BTreeMap::<Token, Vec<ScanPartReply>>::new();

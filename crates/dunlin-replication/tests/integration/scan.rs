@@ -86,6 +86,20 @@ fn small_table_takes_one_round_trip_with_at_most_one_call_to_each_node() {
 }
 
 #[test]
+fn large_step_is_spread_over_all_nodes() {
+    let cluster = RequestTestCluster::new(6, 3);
+    cluster.sim.run(async {
+        let keys = fill(&cluster, 50).await;
+        let mut called = Vec::new();
+        for limit in [60_000, 5000] {
+            assert_eq!(scan_all(&cluster, 0, Consistency::One, limit).await, keys);
+            called.push(take_calls(&cluster).0.len());
+        }
+        assert!(called[0] == 5 && called[1] < 5, "other nodes that were called: {called:?}");
+    });
+}
+
+#[test]
 fn first_row_of_a_dense_table_is_read_from_one_set_of_replicas() {
     let cluster = RequestTestCluster::new(8, 2);
     cluster.sim.run(async {
