@@ -1,0 +1,71 @@
+#!/usr/bin/env bash
+# Apache Cassandra 5.0.9 (Maven Central; needs Maven and Java 17) and cassandra-driver 3.30.1 (PyPI)
+#
+# Expected: a SASI index finds what ALLOW FILTERING finds without an index.
+# What happens: an index on the static column s omits a partition that has only a static row. For s = 1, filtering
+#   returns the (k, c) pairs [(1, 1), (2, None)], and the index returns [(1, 1)]. SASI is experimental and must be enabled.
+# Why it matters: partitions are missing without an error, so a compatible store cannot use the result as a reference.
+set -euo pipefail
+dir=$(mktemp -d)
+server=
+trap '[ -z "$server" ] || { kill -9 "$server"; wait "$server"; } 2>/dev/null || true; rm -rf "$dir"' EXIT
+cd "$dir"
+cat >pom.xml <<'XML'
+<project><modelVersion>4.0.0</modelVersion><groupId>local</groupId><artifactId>finding</artifactId><version>1</version>
+<dependencies><dependency><groupId>org.apache.cassandra</groupId><artifactId>cassandra-all</artifactId>
+<version>5.0.9</version></dependency></dependencies></project>
+XML
+{ mvn -q -B dependency:copy-dependencies -DoutputDirectory=jars &&
+  python3 -m pip install --quiet --disable-pip-version-check --no-deps --target lib cassandra-driver==3.30.1 \
+    geomet==1.1.0 click==8.5.1 Deprecated==1.3.1 wrapt==2.5.2; } >install.log 2>&1 \
+  || { cat install.log; echo "could not install the packages"; exit 2; }
+
+ip=127.77.$((RANDOM % 250)).1
+cat >cassandra.yaml <<YAML
+partitioner: Murmur3Partitioner
+endpoint_snitch: SimpleSnitch
+commitlog_sync: batch
+sasi_indexes_enabled: true
+listen_address: $ip
+rpc_address: $ip
+seed_provider: [{class_name: org.apache.cassandra.locator.SimpleSeedProvider, parameters: [{seeds: $ip}]}]
+YAML
+echo '<configuration><root level="OFF"/></configuration>' >logback.xml
+java=$(compgen -G '/usr/lib/jvm/java-17-*/bin/java' | head -1) || java=java
+"$java" --add-opens=java.base/{java.{io,lang,lang.reflect,math,net,nio,util,util.concurrent,util.concurrent.atomic},jdk.internal.{misc,ref},sun.nio.ch}=ALL-UNNAMED \
+  -javaagent:"$(echo jars/jamm-*.jar)" -Xmx512m -XX:TieredStopAtLevel=1 -Dcassandra-foreground=yes -Dcassandra.storagedir="$dir" \
+  -Dcassandra.skip_wait_for_gossip_to_settle=0 -cp '.:jars/*' org.apache.cassandra.service.CassandraDaemon >server.log 2>&1 &
+server=$!
+deadline=$((SECONDS + 300))
+until (: <"/dev/tcp/$ip/9042") 2>/dev/null; do
+  kill -0 "$server" && ((SECONDS < deadline)) || { tail server.log; echo "Cassandra did not start"; exit 2; }
+  sleep 1
+done
+
+PYTHONPATH=lib python3 - "$ip" <<'PY'
+import sys
+import time
+
+from cassandra.cluster import Cluster
+
+with Cluster([sys.argv[1]], protocol_version=4, connect_timeout=60, control_connection_timeout=60,
+             schema_metadata_enabled=False) as cluster:
+    session = cluster.connect()
+    session.default_timeout = 60
+    session.execute("CREATE KEYSPACE ks WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}")
+    for table in "plain", "indexed":
+        session.execute(f"CREATE TABLE ks.{table} (k int, c int, s int STATIC, PRIMARY KEY (k, c))")
+    session.execute("CREATE CUSTOM INDEX ON ks.indexed (s) USING 'org.apache.cassandra.index.sasi.SASIIndex'")
+    time.sleep(10)
+    for table in "plain", "indexed":
+        session.execute(f"INSERT INTO ks.{table} (k, c, s) VALUES (1, 1, 1)")
+        session.execute(f"INSERT INTO ks.{table} (k, s) VALUES (2, 1)")
+    results = []
+    for source in "ks.plain WHERE s = 1 ALLOW FILTERING", "ks.indexed", "ks.indexed WHERE s = 1":
+        query = f"SELECT k, c FROM {source}"
+        results.append(sorted(tuple(row) for row in session.execute(query)))
+        print(f"{query}: {results[-1]}")
+both = [(1, 1), (2, None)]
+if results != [both, both, [(1, 1)]]:
+    sys.exit("CHANGED: expected partition 2 to be missing, in the query that uses the index only")
+PY
