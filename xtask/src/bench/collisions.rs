@@ -14,6 +14,7 @@ use std::path::Path;
 const PARTS: u64 = 3;
 const READ_STATEMENTS: u64 = 2000;
 const KEYS_PER_READ: u64 = 20;
+const OVERLAPPING_ROWS: u64 = 100;
 const DIFFERING_ROWS: u64 = 10;
 const MEASUREMENTS: [&str; 5] =
     ["writes", "reads, half of absent keys", "compaction", "first repair", "repair of a few differing rows"];
@@ -70,6 +71,12 @@ impl CollisionsBench {
         };
         let selects = (0..READ_STATEMENTS).map(select).collect::<Vec<_>>().join("\n");
         let reads = timed(|| cluster.execute(&selects))?;
+        // Automatic compactions may have left nothing to merge. These rows overlap every SSTable.
+        let updates = (0..OVERLAPPING_ROWS).map(|row| {
+            format!("UPDATE t SET v = 'again' WHERE k = {};", key(row * self.keys / OVERLAPPING_ROWS))
+        });
+        cluster.execute(&updates.collect::<Vec<_>>().join("\n"))?;
+        cluster.nodetool(1, "flush").read()?;
         let compaction = timed(|| cluster.nodetool(1, "compact dunlin t").read())?;
         let first_repair = timed(|| repair(&cluster))?;
 
