@@ -1,5 +1,5 @@
-//! The endpoints of the admin API. The node's router and every client take the path, the method and the types of a
-//! command from here.
+//! The endpoints of the admin API. The node's router and every client take the path, the method, the access level
+//! and the types of a command from here.
 
 use crate::changes::{LayoutResponse, PlanResponse, StagedResponse};
 use crate::node::*;
@@ -16,13 +16,27 @@ use serde::de::DeserializeOwned;
 /// The start of the path of every endpoint.
 pub const PREFIX: &str = "/api/v1/";
 
+/// Who may call an endpoint. An *operator* is a caller with the admin token. If no token is configured, it is any
+/// caller on the node's machine, or any caller at all with `admin.allow_open`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Anyone. The endpoint changes nothing, and reveals no key, value, statement or role name, not even in an error.
+    Public,
+    /// Only an operator, if clients must log in. The endpoint changes nothing.
+    Sensitive,
+    /// Only an operator.
+    Change,
+}
+
 /// One command of the admin API.
 pub trait Endpoint: Copy + 'static {
     /// The path below [`PREFIX`]. Endpoints that share a name and a method differ in one parameter: `NAME?p=value`
     /// takes the requests with that value, `NAME?p` those with any value, and `NAME` the rest.
     const PATH: &'static str;
-    /// Whether the command changes anything. It then uses POST instead of GET, and needs the admin token.
-    const IS_POST: bool;
+    /// Who may call the command.
+    const ACCESS: Access;
+    /// Whether the command changes anything. It then uses POST instead of GET.
+    const IS_POST: bool = matches!(Self::ACCESS, Access::Change);
     /// The parameters, which are sent in the query string ([`crate::params`]).
     type Request: Serialize + DeserializeOwned + Send + 'static;
     /// The JSON body of a successful response.
@@ -36,39 +50,49 @@ pub trait TaskEndpoint: Endpoint<Response = TaskStatus> {
 }
 
 macro_rules! endpoints {
-    (@is_post GET) => { false };
-    (@is_post POST) => { true };
-    ($($name:ident: $method:ident $path:literal, $request:ty => $response:ty $(, then $result:ty)?;)*) => {$(
-        #[doc = concat!("`", stringify!($method), " /api/v1/", $path, "`")]
-        #[derive(Clone, Copy, Debug)]
-        pub struct $name;
+    (@access GET Public) => { Access::Public };
+    (@access GET Sensitive) => { Access::Sensitive };
+    (@access GET) => { compile_error!("state who may read it: GET(Public) or GET(Sensitive)") };
+    (@access POST) => { Access::Change };
+    ($(
+        $name:ident: $method:ident $(($access:ident))? $path:literal,
+        $request:ty => $response:ty $(, then $result:ty)?;
+    )*) => {
+        /// The path and the access level of every endpoint.
+        pub const ALL: &[(&str, Access)] = &[$(($path, $name::ACCESS)),*];
 
-        impl Endpoint for $name {
-            const PATH: &'static str = $path;
-            const IS_POST: bool = endpoints!(@is_post $method);
-            type Request = $request;
-            type Response = $response;
-        }
+        $(
+            #[doc = concat!("`", stringify!($method), " /api/v1/", $path, "`")]
+            #[derive(Clone, Copy, Debug)]
+            pub struct $name;
 
-        $(impl TaskEndpoint for $name { type Result = $result; })?
-    )*};
+            impl Endpoint for $name {
+                const PATH: &'static str = $path;
+                const ACCESS: Access = endpoints!(@access $method $($access)?);
+                type Request = $request;
+                type Response = $response;
+            }
+
+            $(impl TaskEndpoint for $name { type Result = $result; })?
+        )*
+    };
 }
 
 endpoints! {
     // The cluster.
-    Status: GET "status", () => StatusResponse;
-    DescribeCluster: GET "describecluster", () => ClusterDescription;
-    Gossip: GET "gossipinfo", () => GossipInfo;
-    FailureDetector: GET "failuredetector", () => FailureDetectorResponse;
-    Version: GET "version", () => VersionResponse;
-    Ring: GET "ring", () => RingResponse;
-    Replicas: GET "getendpoints", KeyParams => EndpointsResponse;
-    Sstables: GET "getsstables", KeyParams => SstablesResponse;
-    Explain: GET "explain", KeyParams => ExplainResponse;
+    Status: GET(Sensitive) "status", () => StatusResponse;
+    DescribeCluster: GET(Public) "describecluster", () => ClusterDescription;
+    Gossip: GET(Public) "gossipinfo", () => GossipInfo;
+    FailureDetector: GET(Public) "failuredetector", () => FailureDetectorResponse;
+    Version: GET(Public) "version", () => VersionResponse;
+    Ring: GET(Public) "ring", () => RingResponse;
+    Replicas: GET(Sensitive) "getendpoints", KeyParams => EndpointsResponse;
+    Sstables: GET(Sensitive) "getsstables", KeyParams => SstablesResponse;
+    Explain: GET(Sensitive) "explain", KeyParams => ExplainResponse;
 
     // Topology changes.
-    Layouts: GET "layout", () => LayoutResponse;
-    Plan: GET "plan", PlanParams => PlanResponse;
+    Layouts: GET(Public) "layout", () => LayoutResponse;
+    Plan: GET(Public) "plan", PlanParams => PlanResponse;
     Join: POST "join", ChangeParams => StagedResponse;
     Replace: POST "replace", ChangeParams => StagedResponse;
     Decommission: POST "decommission", ChangeParams => StagedResponse;
@@ -76,30 +100,30 @@ endpoints! {
     Abort: POST "abort", ChangeParams => StagedResponse;
 
     // The node. The whole configuration has the sections and keys of the configuration file.
-    Info: GET "info", () => InfoResponse;
-    AllSettings: GET "config", () => serde_json::Value;
-    GetSetting: GET "config?key", SettingKey => Setting;
+    Info: GET(Public) "info", () => InfoResponse;
+    AllSettings: GET(Sensitive) "config", () => serde_json::Value;
+    GetSetting: GET(Sensitive) "config?key", SettingKey => Setting;
     SetSetting: POST "config", SettingChange => Setting;
     SetLoggingLevel: POST "setlogginglevel", LevelParams => LoggingLevel;
     ReloadCerts: POST "reloadcerts", () => CertificateList;
-    Hints: GET "hints", () => HintStatusResponse;
+    Hints: GET(Public) "hints", () => HintStatusResponse;
     ControlHints: POST "hints", HintParams => HintStatusResponse;
     Drain: POST "drain", () => DrainResponse;
     Stop: POST "stopdaemon", () => StopResponse;
 
     // Statistics.
-    NetStats: GET "netstats", () => NetworkStats;
-    TpStats: GET "tpstats", () => ThreadPoolStats;
+    NetStats: GET(Public) "netstats", () => NetworkStats;
+    TpStats: GET(Public) "tpstats", () => ThreadPoolStats;
     ResetTpStats: POST "tpstats", () => ThreadPoolStats;
-    CompactionStats: GET "compactionstats", () => CompactionReport;
-    TableStats: GET "tablestats", TableScope => TableReport;
-    Tombstones: GET "tombstones", TableScope => TombstoneReport;
-    Indexes: GET "indexes", () => Vec<IndexStatus>;
-    ClientStats: GET "clientstats", () => ClientStatsResponse;
-    HotPartitions: GET "toppartitions", TopParams => TopPartitions;
-    PaxosStats: GET "paxosstats", TopParams => PaxosStatsResponse;
-    ProxyLatencies: GET "proxyhistograms", () => ProxyHistograms;
-    TableLatencies: GET "tablehistograms", TableParams => TableHistograms;
+    CompactionStats: GET(Public) "compactionstats", () => CompactionReport;
+    TableStats: GET(Sensitive) "tablestats", TableScope => TableReport;
+    Tombstones: GET(Public) "tombstones", TableScope => TombstoneReport;
+    Indexes: GET(Public) "indexes", () => Vec<IndexStatus>;
+    ClientStats: GET(Sensitive) "clientstats", () => ClientStatsResponse;
+    HotPartitions: GET(Sensitive) "toppartitions", TopParams => TopPartitions;
+    PaxosStats: GET(Sensitive) "paxosstats", TopParams => PaxosStatsResponse;
+    ProxyLatencies: GET(Public) "proxyhistograms", () => ProxyHistograms;
+    TableLatencies: GET(Public) "tablehistograms", TableParams => TableHistograms;
 
     // Maintenance. `Tasks` and `Cancel` include repairs.
     Flush: POST "flush", TableScope => FlushResponse;
@@ -107,17 +131,17 @@ endpoints! {
     Verify: POST "verify", TableScope => TaskStatus, then VerifyResult;
     Scrub: POST "scrub", TableScope => TaskStatus, then ScrubResult;
     Cleanup: POST "cleanup", TableScope => TaskStatus, then CleanupResult;
-    Task: GET "task?id", TaskParams => TaskStatus;
-    MaintenanceTasks: GET "task", () => TaskList;
-    Tasks: GET "tasks", () => TaskList;
+    Task: GET(Sensitive) "task?id", TaskParams => TaskStatus;
+    MaintenanceTasks: GET(Sensitive) "task", () => TaskList;
+    Tasks: GET(Sensitive) "tasks", () => TaskList;
     Cancel: POST "cancel", TaskParams => CancelResponse;
     StartRepair: POST "repair", RepairParams => RepairStatus;
     CancelRepairs: POST "repair?cancel=true", CancelRepairParams => CancelResponse;
-    Repair: GET "repair?id", TaskParams => RepairStatus;
-    Repairs: GET "repair", () => RepairList;
+    Repair: GET(Sensitive) "repair?id", TaskParams => RepairStatus;
+    Repairs: GET(Sensitive) "repair", () => RepairList;
 
     // Snapshots and backups. The last three have a body.
-    Snapshots: GET "listsnapshots", () => SnapshotList;
+    Snapshots: GET(Public) "listsnapshots", () => SnapshotList;
     Snapshot: POST "snapshot", SnapshotParams => SnapshotSummary;
     SnapshotCluster: POST "snapshot?cluster=true", SnapshotParams => ClusterSnapshot;
     ClearSnapshot: POST "clearsnapshot", ClearSnapshotParams => SnapshotsCleared;
@@ -131,4 +155,12 @@ endpoints! {
 /// Returns the name in an endpoint's path.
 pub fn name(path: &str) -> &str {
     path.split_once('?').map_or(path, |(name, _)| name)
+}
+
+/// Returns whether every GET endpoint at the path of a URL is [`Access::Public`]. An unknown path is not, so another
+/// spelling of a name cannot lower its level.
+pub fn is_public(url_path: &str) -> bool {
+    let wanted = url_path.strip_prefix(PREFIX);
+    let has = |level| ALL.iter().any(|(path, access)| *access == level && Some(name(path)) == wanted);
+    has(Access::Public) && !has(Access::Sensitive)
 }

@@ -14,7 +14,7 @@ mod options;
 
 pub use options::AdminAddress;
 
-use crate::endpoint::{self, Endpoint};
+use crate::endpoint::{self, Access, Endpoint};
 use crate::http::{self, HttpConnection};
 use crate::params::url;
 use anyhow::{Context, anyhow, bail};
@@ -81,7 +81,7 @@ impl<T: DeserializeOwned> AdminReply<T> {
 pub struct AdminClient {
     address: String,
     connection: HttpConnection,
-    /// File with the admin token; read only for mutating requests.
+    /// File with the admin token; not read for public endpoints.
     token_file: Option<PathBuf>,
     /// Deadline for all requests of this client together, if `--timeout` was given.
     deadline: Option<Instant>,
@@ -225,7 +225,7 @@ impl AdminClient {
         let at = &self.address;
         let method = if E::IS_POST { Method::POST } else { Method::GET };
         let mut request = Request::builder().method(method).uri(url(endpoint, request));
-        if E::IS_POST
+        if E::ACCESS != Access::Public
             && let Some(token) = options::find_token(self.token_file.as_deref())?
         {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));

@@ -155,9 +155,10 @@ pub struct AdminSection {
     pub address: String,
     /// Host names accepted in the `Host` header, in addition to the node's own names.
     pub names: Vec<String>,
-    /// File containing the admin token that mutating requests must present; if empty, no token is required.
+    /// File containing the admin token that changes and, with logins, sensitive reads must present; if empty, no token
+    /// is required.
     pub token_file: PathBuf,
-    /// Allows a wildcard address, and mutating requests from other machines, without a token.
+    /// Allows a wildcard address, and all requests from other machines, without a token.
     pub allow_open: bool,
 }
 

@@ -76,6 +76,11 @@ impl AdminApi {
         self.stop.notified().await;
     }
 
+    /// Returns whether clients must log in.
+    pub(crate) fn requires_login(&self) -> bool {
+        self.node.main().clients.requires_login()
+    }
+
     /// Checks that the node is serving clients.
     ///
     /// # Errors

@@ -1,6 +1,5 @@
-//! Access control for the admin port. Any client that reaches the port may read, except third-party web pages
-//! in an operator's browser. A mutating request needs the admin token or, if none is configured, must come
-//! from the local machine unless `admin.allow_open` is set.
+//! Access control for the admin port. Each request has an [`Access`] level, which says whether the caller must be
+//! an operator. Third-party web pages in an operator's browser get no access at any level.
 //!
 //! A browser sends the origin of the requesting page (`Origin`) and the name under which it reached the node
 //! (`Host`). A page from another site has a different origin, and a page that pointed its own name at this
@@ -9,6 +8,8 @@
 
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Method, StatusCode, header};
+use data_encoding::BASE64;
+use dunlin_admin::endpoint::{self, Access};
 use dunlin_node::config::Config;
 use dunlin_query::FileSecret;
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ pub struct AdminGuard {
     names: BTreeSet<String>,
     /// Admin token read from `admin.token_file`.
     token: Option<FileSecret>,
-    /// Whether remote clients may send mutating requests when no token is configured.
+    /// Whether remote clients are operators when no token is configured.
     allow_open: bool,
 }
 
@@ -59,15 +60,15 @@ impl AdminGuard {
         self.token.as_ref().map_or(Ok(()), FileSecret::reload)
     }
 
-    /// Checks whether a request is allowed.
+    /// Checks whether a request of the level `access` is allowed.
     ///
     /// # Errors
     ///
-    /// Returns 421 for an unknown `Host`, 403 for a foreign `Origin` or a remote change that is not allowed,
+    /// Returns 421 for an unknown `Host`, 403 for a foreign `Origin` or a remote caller who cannot be an operator,
     /// and 401 for a missing or wrong token.
     pub(super) fn check(
         &self,
-        method: &Method,
+        access: Access,
         headers: &HeaderMap,
         caller: AdminCaller,
     ) -> Result<(), AccessDenied> {
@@ -91,18 +92,18 @@ impl AdminGuard {
                 return reject(StatusCode::FORBIDDEN, why);
             }
         }
-        if [Method::GET, Method::HEAD].contains(method) {
+        if access == Access::Public {
             return Ok(());
         }
         if self.token.is_none() && !self.allow_open && !caller.is_local {
-            let why = "the admin port does not accept changes from remote machines: set admin.token_file, or set \
-                 admin.allow_open = true to allow any client";
+            let why = "the admin port does not accept this request from remote machines: set admin.token_file, or \
+                 set admin.allow_open = true to allow any client";
             return reject(StatusCode::FORBIDDEN, why.to_owned());
         }
         if let Some(token) = &self.token {
             let presented =
-                text(header::AUTHORIZATION).next().and_then(|presented| presented.strip_prefix("Bearer "));
-            if presented.is_none_or(|presented| !token.matches(presented)) {
+                text(header::AUTHORIZATION).next().and_then(|value| presented_token(access, value));
+            if presented.as_ref().is_none_or(|presented| !token.matches(presented)) {
                 let what = if presented.is_some() { "invalid admin token" } else { "missing admin token" };
                 let why = format!(
                     "{what}: this request requires the token in admin.token_file (nodetool --token-file FILE)"
@@ -119,6 +120,30 @@ impl AdminGuard {
             || bare == "localhost"
             || bare.ends_with(".localhost")
             || self.names.contains(&bare)
+    }
+}
+
+/// Returns the access level of a request. Without logins, sensitive data is public, as it is on the client ports.
+pub(super) fn access_level(method: &Method, path: &str, requires_login: bool) -> Access {
+    if ![Method::GET, Method::HEAD].contains(method) {
+        Access::Change
+    } else if !requires_login || path == "/metrics" || endpoint::is_public(path) {
+        Access::Public
+    } else {
+        Access::Sensitive
+    }
+}
+
+/// Returns the token in an `Authorization` header: a bearer token, or the password of basic authentication (RFC 7617),
+/// for which a browser prompts. A browser repeats that password by itself, so it is not accepted for changes.
+fn presented_token(access: Access, authorization: &str) -> Option<String> {
+    match authorization.split_once(' ')? {
+        ("Bearer", token) => Some(token.to_owned()),
+        ("Basic", encoded) if access != Access::Change => {
+            let credentials = String::from_utf8(BASE64.decode(encoded.as_bytes()).ok()?).ok()?;
+            Some(credentials.split_once(':')?.1.to_owned())
+        }
+        _ => None,
     }
 }
 
@@ -146,7 +171,7 @@ mod tests {
         let headers: HeaderMap =
             headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
         guard
-            .check(&method, &headers, AdminCaller { is_local: true })
+            .check(access_level(&method, "/", false), &headers, AdminCaller { is_local: true })
             .map_or_else(|rejected| rejected.status.as_u16(), |()| 200)
     }
 
@@ -215,10 +240,27 @@ mod tests {
     }
 
     #[test]
+    fn basic_authentication_is_accepted_only_for_reading() {
+        let header = format!("Basic {}", BASE64.encode(b"anyone:a:token"));
+        assert_eq!(presented_token(Access::Sensitive, &header).as_deref(), Some("a:token"));
+        assert_eq!(presented_token(Access::Change, &header), None);
+        assert_eq!(presented_token(Access::Sensitive, "Basic ?"), None);
+    }
+
+    #[test]
+    fn unknown_paths_and_other_spellings_are_sensitive() {
+        assert_eq!(access_level(&Method::GET, "/api/v1/ring", true), Access::Public);
+        for path in ["/", "/api/v1/%74oppartitions", "/api/v1/ring/../status", "/api/v1/flush", "/other"] {
+            assert_eq!(access_level(&Method::HEAD, path, true), Access::Sensitive, "{path}");
+        }
+    }
+
+    #[test]
     fn without_a_token_only_local_clients_may_make_changes() {
         let (closed, open) = (guard(""), guard("[admin]\nallow_open = true\n"));
         let status = |guard: &AdminGuard, method: Method, is_local: bool| {
-            let checked = guard.check(&method, &HeaderMap::new(), AdminCaller { is_local });
+            let checked =
+                guard.check(access_level(&method, "/", false), &HeaderMap::new(), AdminCaller { is_local });
             checked.map_or_else(|rejected| rejected.status.as_u16(), |()| 200)
         };
         for (method, is_local, expected) in

@@ -40,7 +40,7 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use bytes::Bytes;
-use dunlin_admin::endpoint::{Define, Endpoint as _, Load, LoadRole, PREFIX};
+use dunlin_admin::endpoint::{Access, Define, Endpoint as _, Load, LoadRole, PREFIX};
 use dunlin_admin::params::Params;
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use dunlin_types::runtime::{TaskObserver, instrumented};
@@ -68,6 +68,8 @@ const QUERIES_MAX: usize = 4;
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// Maximum body size of `define`, `load` and `loadrole` requests.
 const RECORDS_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
+/// The challenge that makes a browser ask for the admin token.
+const BROWSER_CHALLENGE: &str = "Basic realm=\"Dunlin: any user name, and the admin token as the password\"";
 
 struct AdminServer {
     api: Arc<AdminApi>,
@@ -116,7 +118,7 @@ pub async fn serve(
         .route(&format!("{PREFIX}{{name}}"), get(show).post(execute))
         .layer(middleware::from_fn_with_state(Arc::clone(&admin), limit_requests))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(middleware::from_fn_with_state(guard, check_access))
+        .layer(middleware::from_fn_with_state((guard, admin.api.clone()), check_access))
         // Health probes bypass the request limit and the `Host` check, because load balancers send arbitrary
         // host names.
         .route("/health/live", get(|| async { "live\n" }))
@@ -161,16 +163,18 @@ pub async fn serve(
 }
 
 async fn check_access(
-    State(guard): State<Arc<AdminGuard>>,
+    State((guard, api)): State<(Arc<AdminGuard>, Arc<AdminApi>)>,
     Extension(caller): Extension<AdminCaller>,
     request: Request,
     next: Next,
 ) -> Response {
-    match guard.check(request.method(), request.headers(), caller) {
+    let access = guard::access_level(request.method(), request.uri().path(), api.requires_login());
+    match guard.check(access, request.headers(), caller) {
         Ok(()) => next.run(request).await,
         Err(rejected) => {
-            let wanted = (rejected.status == StatusCode::UNAUTHORIZED)
-                .then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+            let scheme = if access == Access::Change { "Bearer" } else { BROWSER_CHALLENGE };
+            let wanted =
+                (rejected.status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, scheme)]);
             (wanted, error_response(rejected.status, &rejected.reason)).into_response()
         }
     }
