@@ -47,7 +47,7 @@ pub(crate) fn are_nearly_exhausted(connection: &impl AsFd) -> bool {
     u64::try_from(connection.as_fd().as_raw_fd()).is_ok_and(|number| number >= for_clients(limit()))
 }
 
-/// Returns the maximum number of admin connections: a quarter of the reserved descriptors.
+/// Returns the maximum number of connections of each HTTP port: a quarter of the reserved descriptors.
 pub fn admin_connections_max() -> usize {
     let limit = limit();
     usize::try_from((limit - for_clients(limit)) / 4).unwrap_or(usize::MAX)

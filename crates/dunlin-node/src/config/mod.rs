@@ -10,7 +10,8 @@ mod validate;
 pub use level::parse_log_levels;
 pub use sections::{
     AdminSection, ClientSection, ClusterSection, GossipSection, InternodeSection, LimitsSection, LogFormat,
-    LogSection, NodeSection, RepairSection, ReplicationSection, StorageSection, TracingSection,
+    LogSection, MetricsSection, NodeSection, RepairSection, ReplicationSection, StorageSection,
+    TracingSection,
 };
 pub use size::Size;
 
@@ -30,6 +31,8 @@ pub struct Config {
     pub client: ClientSection,
     /// Admin HTTP settings.
     pub admin: AdminSection,
+    /// Settings of the port for metrics and health probes.
+    pub metrics: MetricsSection,
     /// Storage engine settings.
     pub storage: StorageSection,
     /// Request timeouts and hinted handoff.

@@ -153,6 +153,8 @@ impl Default for ClientSection {
 pub struct AdminSection {
     /// TCP address to listen on.
     pub address: String,
+    /// Enables TLS, with the certificate of the client ports.
+    pub tls: bool,
     /// Host names accepted in the `Host` header, in addition to the node's own names.
     pub names: Vec<String>,
     /// File containing the admin token that changes and, with logins, sensitive reads must present; if empty, no token
@@ -166,11 +168,20 @@ impl Default for AdminSection {
     fn default() -> Self {
         AdminSection {
             address: "127.0.0.1:7199".into(),
+            tls: false,
             names: Vec::new(),
             token_file: PathBuf::new(),
             allow_open: false,
         }
     }
+}
+
+/// `[metrics]`: an HTTP port that serves only metrics and health probes.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct MetricsSection {
+    /// TCP address to listen on; if empty, the port is not opened.
+    pub address: String,
 }
 
 /// `[storage]`: storage engine settings.

@@ -70,6 +70,7 @@ impl Config {
         let optional = [
             ("internode.advertise", &self.internode.advertise),
             ("client.advertise", &self.client.advertise),
+            ("metrics.address", &self.metrics.address),
             ("tracing.otlp_address", &self.tracing.otlp_address),
         ];
         for (key, address) in optional.into_iter().filter(|(_, address)| !address.is_empty()) {

@@ -4,5 +4,5 @@ mod handlers;
 mod http;
 
 pub use handlers::{AdminApi, AdminError};
-pub(crate) use http::host_names;
-pub use http::{AdminGuard, serve};
+pub use http::AdminGuard;
+pub(crate) use http::{HttpListener, admin_routes, host_names, metrics_routes};

@@ -149,6 +149,8 @@ fn seeds(config: &Config, report: &mut ConfigReport) -> Vec<SocketAddr> {
 fn addresses(config: &Config, runs: bool, report: &mut ConfigReport) {
     let _client = bind("client.address", &config.client.address, runs, report, TcpListener::bind);
     let _admin = bind("admin.address", &config.admin.address, runs, report, TcpListener::bind);
+    let metrics = Some(&config.metrics.address).filter(|address| !address.is_empty());
+    let _metrics = metrics.map(|address| bind("metrics.address", address, runs, report, TcpListener::bind));
     if let (false, Ok(client)) = (runs, resolve(&config.client.address))
         && let Some(addr) = settings::cql(config, client)
         && let Err(error) = TcpListener::bind(addr)

@@ -16,7 +16,7 @@ mod workers;
 pub use check::{ConfigReport, check};
 pub use dunlin_frontend::descriptors::raise_descriptors;
 
-use crate::admin::{self, AdminApi, AdminGuard};
+use crate::admin::{self, AdminApi, AdminGuard, HttpListener};
 use crate::config::effective_values;
 use crate::observability::log;
 use anyhow::Context;
@@ -39,6 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tls::Credentials;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use workers::WorkerThreads;
 
@@ -112,7 +113,7 @@ async fn run(file: &Path, mut config: Config, until_input_ends: bool, entry: Joi
     Ok(())
 }
 
-/// A running node together with its internode, client and admin ports.
+/// A running node together with its internode, client, admin and metrics ports.
 pub struct Server {
     /// The running node.
     pub node: Arc<Node>,
@@ -122,9 +123,12 @@ pub struct Server {
     pub cql_addr: Option<SocketAddr>,
     /// Bound address of the admin port.
     pub admin_addr: SocketAddr,
+    /// Bound address of the metrics port, if it is open.
+    pub metrics_addr: Option<SocketAddr>,
     /// The text protocol's listener, and the native protocol's if its port is open.
     listeners: Vec<ClientListener>,
-    admin: tokio::net::TcpListener,
+    admin: HttpListener,
+    metrics: Option<HttpListener>,
     guard: Arc<AdminGuard>,
     workers: WorkerThreads,
 }
@@ -147,15 +151,17 @@ impl Server {
         };
         let credentials = Credentials::read(&config).map_err(|wrong| anyhow::anyhow!(wrong.join("\n")))?;
         let (client_tls, resolver) = credentials.clients.map(tls::acceptor).transpose()?.unzip();
+        let client_tls = client_tls.filter(|_| config.client.tls);
+        let admin_tls = resolver.clone().filter(|_| config.admin.tls).map(tls::admin_acceptor).transpose()?;
         let guard = Arc::new(AdminGuard::new(&config)?);
         let superuser = superuser(&config)?;
         let client: SocketAddr = parse("client.address", &config.client.address)?;
-        let admin_address: SocketAddr = parse("admin.address", &config.admin.address)?;
         let workers = WorkerThreads::start(&config, internode, advertise, credentials.identity)?;
-        let admin = std::net::TcpListener::bind(admin_address)
-            .with_context(|| format!("cannot listen on admin.address {admin_address}"))?;
-        admin.set_nonblocking(true)?;
-        let admin = tokio::net::TcpListener::from_std(admin)?;
+        let admin = HttpListener::bind("admin.address", &config.admin.address, admin_tls)?;
+        let metrics = match config.metrics.address.as_str() {
+            "" => None,
+            address => Some(HttpListener::bind("metrics.address", address, None)?),
+        };
         let certificates = tls::reloadable(&config, credentials.loaded, resolver, &workers.transports[0]);
         let node = Node::start(NodeParts {
             config,
@@ -177,26 +183,44 @@ impl Server {
             ClientListener::bind(client, client_services(&node), Protocol::Text, client_tls.clone())
                 .with_context(|| format!("cannot listen on client.address {client}"))?;
         let cql = listen_cql(&node, client, client_tls)?;
-        let (client_addr, admin_addr) = (listener.local_addr()?, admin.local_addr()?);
+        let (client_addr, admin_addr) = (listener.local_addr()?, admin.address);
+        let metrics_addr = metrics.as_ref().map(|metrics| metrics.address);
         let cql_addr = cql.as_ref().map(ClientListener::local_addr).transpose()?;
         let worker_ports = dunlin_node::worker_ports::ranges(&node.routes.ports());
         tracing::info!(
-            client = %client_addr, cql = ?cql_addr, admin = %admin_addr, internode = %internode,
-            workers = node.workers.len(), worker_ports, "ports are open"
+            client = %client_addr, cql = ?cql_addr, admin = %admin_addr, metrics = ?metrics_addr,
+            internode = %internode, workers = node.workers.len(), worker_ports, "ports are open"
         );
         otlp::start(&node);
         let listeners = std::iter::once(listener).chain(cql).collect();
-        Ok(Server { node, client_addr, cql_addr, admin_addr, listeners, admin, guard, workers })
+        Ok(Server {
+            node,
+            client_addr,
+            cql_addr,
+            admin_addr,
+            metrics_addr,
+            listeners,
+            admin,
+            metrics,
+            guard,
+            workers,
+        })
     }
 
     /// Serves until `stop` completes or an operator requests a shutdown, then drains the clients and stops
     /// the node.
     pub async fn serve_until(self, stop: impl Future<Output = ()>) {
-        let Server { node, listeners, admin, guard, workers, .. } = self;
+        let Server { node, listeners, admin, metrics, guard, workers, .. } = self;
         let admin_api = AdminApi::new(node.clone(), workers.runtimes.clone(), workers.transports.clone());
         let requests_max = node.config.limits.admin_requests;
         let observer = workers.runtimes[0].watch("admin");
-        let admin = tokio::spawn(admin::serve(admin, admin_api.clone(), guard, requests_max, observer));
+        let mut http = JoinSet::new();
+        http.spawn(
+            admin.serve(admin::admin_routes(admin_api.clone(), guard, requests_max), observer.clone()),
+        );
+        if let Some(metrics) = metrics {
+            http.spawn(metrics.serve(admin::metrics_routes(admin_api.clone(), requests_max), observer));
+        }
         let (drain, draining) = watch::channel(false);
         let serve = |listener: ClientListener| tokio::spawn(listener.serve(draining.clone(), DRAIN_TIMEOUT));
         let clients: Vec<_> = listeners.into_iter().map(serve).collect();
@@ -216,8 +240,8 @@ impl Server {
         // The listeners have finished first, because their in-flight statements need the store and the peers.
         node.stop().await;
         workers.stop().await;
-        // The admin port stays open until the end, so that health probes and nodetool work during the drain.
-        admin.abort();
+        // The HTTP ports stay open until the end, so that health probes and nodetool work during the drain.
+        http.abort_all();
     }
 }
 

@@ -34,6 +34,7 @@ pub(super) async fn addresses(mut config: Config) -> anyhow::Result<Config> {
         ("client.address", &mut config.client.address),
         ("client.advertise", &mut config.client.advertise),
         ("admin.address", &mut config.admin.address),
+        ("metrics.address", &mut config.metrics.address),
     ] {
         if !value.is_empty() {
             *value = resolve(value).await.with_context(|| key.to_owned())?.to_string();

@@ -74,9 +74,11 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("client.allow_plaintext", "true", OPEN_CLIENT),
     ("client.superuser_file", "'nowhere'", Start(&[])),
     ("admin.address", "'127.0.0.2:0'", Start(&[])),
+    ("admin.tls", "true", Start(&[("client.key", "'nowhere'")])),
     ("admin.names", "['metrics.example']", Start(&[])),
     ("admin.token_file", "'nowhere'", Start(&[])),
     ("admin.allow_open", "true", OPEN_ADMIN),
+    ("metrics.address", "'127.0.0.1:0'", Start(&[])),
     ("storage.memtable_size", "'32 MiB'", Settings),
     ("storage.memtables_size_max", "'1 GiB'", Settings),
     ("storage.log_segment_size", "'32 MiB'", Settings),
@@ -174,6 +176,7 @@ fn check_config_reports_the_same_problems_as_startup() {
     for (key, value, expected) in [
         ("client.address", &*taken, "client.address"),
         ("admin.address", &*taken, "admin.address"),
+        ("metrics.address", &*taken, "metrics.address"),
         ("internode.address", &*taken_udp, "internode.address"),
         ("client.advertise", "'n..1:9041'", "client.advertise"),
         ("node.data_dir", &*format!("'{certs}/ca.crt/data'"), "node.data_dir"),
@@ -366,6 +369,7 @@ fn start(certs: &str, set: &[(&str, &str)]) -> String {
         let ports = server.node.routes.ports();
         seen += &format!(" {} {}", ports.len(), ports.contains(&10_900));
         seen += if server.cql_addr.is_some() { " cql" } else { "" };
+        seen += if server.metrics_addr.is_some() { " metrics" } else { "" };
         seen += &format!(
             " {} {}",
             dir.path().join("data").exists(),

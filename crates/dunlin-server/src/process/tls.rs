@@ -19,7 +19,7 @@ use tokio_rustls::rustls::{self, crypto::aws_lc_rs};
 /// Certificates and keys that were loaded successfully.
 pub(super) struct Credentials {
     pub identity: TlsIdentity,
-    /// Certificate and key of the client ports, if they use TLS.
+    /// Certificate and key of the client ports and the admin port, if any of them uses TLS.
     pub clients: Option<Arc<CertifiedKey>>,
     pub loaded: LoadedCertificates,
 }
@@ -62,7 +62,7 @@ impl Credentials {
             }
         };
         let mut clients = None;
-        if config.client.tls {
+        if config.client.tls || config.admin.tls {
             let pick = |own: &PathBuf, shared: &PathBuf| {
                 if own.as_os_str().is_empty() { shared.clone() } else { own.clone() }
             };
@@ -145,14 +145,29 @@ pub(super) fn acceptor(
     certified: Arc<CertifiedKey>,
 ) -> anyhow::Result<(TlsAcceptor, Arc<ClientCertResolver>)> {
     let resolver = Arc::new(ClientCertResolver(RwLock::new(certified)));
-    let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
         .with_cert_resolver(resolver.clone());
-    // Disable session resumption: a resumed session would skip checking the certificate and its dates.
+    Ok((without_resumption(config), resolver))
+}
+
+/// Builds the TLS acceptor of the admin port, which presents the certificate of the client ports and asks for none.
+///
+/// # Errors
+///
+/// Fails if the crypto provider does not support TLS 1.3.
+pub(super) fn admin_acceptor(resolver: Arc<ClientCertResolver>) -> anyhow::Result<TlsAcceptor> {
+    let builder = rustls::ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_protocol_versions(&[&rustls::version::TLS13])?;
+    Ok(without_resumption(builder.with_no_client_auth().with_cert_resolver(resolver)))
+}
+
+/// Disables session resumption: a resumed session would skip checking the certificate and its dates.
+fn without_resumption(mut config: rustls::ServerConfig) -> TlsAcceptor {
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok((TlsAcceptor::from(Arc::new(config)), resolver))
+    TlsAcceptor::from(Arc::new(config))
 }
 
 /// Builds the node's [`Certificates`], with a callback that reloads them for the client ports and the

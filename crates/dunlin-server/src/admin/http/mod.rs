@@ -11,6 +11,8 @@
 //! | `POST /api/v1/loadrole` | creates the role in the body, unless one of that name exists |
 //! | `GET /` | the status page, one self-contained file |
 //!
+//! The metrics port serves only the first three.
+//!
 //! Tokens are sent as strings, as is any integer that a JSON parser might round ([`stringify`]).
 //!
 //! An error is `{"error": "..."}` with status 400 (invalid request), 404 (unknown endpoint), 409 (not
@@ -25,10 +27,12 @@
 )]
 
 mod guard;
+mod listener;
 mod metrics_format;
 
 pub use guard::AdminGuard;
 pub(crate) use guard::host_names;
+pub(crate) use listener::HttpListener;
 
 use crate::admin::AdminError;
 use crate::admin::handlers::AdminApi;
@@ -43,25 +47,17 @@ use bytes::Bytes;
 use dunlin_admin::endpoint::{Access, Define, Endpoint as _, Load, LoadRole, PREFIX};
 use dunlin_admin::params::Params;
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
-use dunlin_types::runtime::{TaskObserver, instrumented};
 use futures::StreamExt as _;
 use guard::AdminCaller;
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use serde_json::{Number, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 use uuid::Uuid;
 
 /// Timeout for an admin request; long enough to flush or drain a large amount of data.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-/// Time after which a connection that sends no request is closed.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// Maximum number of read-only queries that run at once; further ones wait.
 const QUERIES_MAX: usize = 4;
 /// Maximum body size of an ordinary admin request.
@@ -79,6 +75,14 @@ struct AdminServer {
 }
 
 impl AdminServer {
+    fn new(api: AdminApi, requests_max: usize) -> Arc<AdminServer> {
+        Arc::new(AdminServer {
+            api: Arc::new(api),
+            request_permits: Semaphore::new(requests_max),
+            query_permits: Arc::new(Semaphore::new(QUERIES_MAX)),
+        })
+    }
+
     /// Runs a query, which may wait for the disk, on a blocking thread.
     async fn query<T: Send + 'static>(
         &self,
@@ -94,22 +98,10 @@ impl AdminServer {
     }
 }
 
-/// Serves the admin requests that `guard` allows, until the future is dropped. Connection tasks are reported
-/// to `watch`. Beyond `requests_max` concurrent requests the status is 503, and connections beyond the admin port's
-/// share of the file descriptors are closed immediately.
-pub async fn serve(
-    listener: TcpListener,
-    api: AdminApi,
-    guard: Arc<AdminGuard>,
-    requests_max: usize,
-    watch: Arc<dyn TaskObserver>,
-) {
-    let admin = Arc::new(AdminServer {
-        api: Arc::new(api),
-        request_permits: Semaphore::new(requests_max),
-        query_permits: Arc::new(Semaphore::new(QUERIES_MAX)),
-    });
-    let app = Router::new()
+/// Returns the routes of the admin port, behind `guard`. Beyond `requests_max` concurrent requests the status is 503.
+pub(crate) fn admin_routes(api: AdminApi, guard: Arc<AdminGuard>, requests_max: usize) -> Router {
+    let admin = AdminServer::new(api, requests_max);
+    Router::new()
         .route("/", get(page))
         .route("/metrics", get(metrics))
         .merge(uploads())
@@ -119,47 +111,24 @@ pub async fn serve(
         .layer(middleware::from_fn_with_state(Arc::clone(&admin), limit_requests))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state((guard, admin.api.clone()), check_access))
-        // Health probes bypass the request limit and the `Host` check, because load balancers send arbitrary
-        // host names.
-        .route("/health/live", get(|| async { "live\n" }))
-        .route("/health/ready", get(ready))
-        .with_state(admin);
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-    let connections_max = dunlin_frontend::descriptors::admin_connections_max();
-    let mut connections = JoinSet::new();
-    let mut is_full = false;
-    loop {
-        let accepted = listener.accept().await;
-        // Reap finished connections so that they do not count against the limit.
-        while connections.try_join_next().is_some() {}
-        let (stream, peer) = match accepted {
-            Ok(accepted) => accepted,
-            // Out of file descriptors, or the peer disconnected. Back off to avoid spinning.
-            Err(_) => {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        if connections.len() >= connections_max {
-            // Warn once per episode, not for every closed connection.
-            if !std::mem::replace(&mut is_full, true) {
-                tracing::warn!(
-                    connections_max,
-                    "admin port: connection limit reached; closing new connections"
-                );
-            }
-            continue;
-        }
-        is_full = false;
-        let own = stream.local_addr().map(|own| own.ip());
-        let caller =
-            AdminCaller { is_local: peer.ip().is_loopback() || own.is_ok_and(|own| own == peer.ip()) };
-        let service = TowerToHyperService::new(app.clone().layer(Extension(caller)));
-        let serving = http.serve_connection(TokioIo::new(stream), service);
-        // Connection errors concern only the peer, so they are ignored.
-        connections.spawn(instrumented(watch.clone(), async move { drop(serving.await) }));
-    }
+        .merge(health_probes())
+        .with_state(admin)
+}
+
+/// Returns the routes of the metrics port. It has limits of its own, so that its callers cannot keep operators out.
+pub(crate) fn metrics_routes(api: AdminApi, requests_max: usize) -> Router {
+    let server = AdminServer::new(api, requests_max);
+    Router::new()
+        .route("/metrics", get(metrics))
+        .layer(middleware::from_fn_with_state(Arc::clone(&server), limit_requests))
+        .merge(health_probes())
+        .with_state(server)
+}
+
+/// Returns the routes of the health probes. They bypass the request limit and the `Host` check, because load
+/// balancers send arbitrary host names.
+fn health_probes() -> Router<Arc<AdminServer>> {
+    Router::new().route("/health/live", get(|| async { "live\n" })).route("/health/ready", get(ready))
 }
 
 async fn check_access(
