@@ -190,8 +190,10 @@ mod tests {
         request("put", Consistency::One, 3);
         request("put", Consistency::Quorum, 3);
         request("get", Consistency::One, 1);
+        request("slice", Consistency::One, 1);
         let (recent, over) = metrics.recent_latencies(at(125));
         assert_eq!((recent["put"].count(), recent["get"].count(), over), (2, 1, Duration::from_secs(65)));
+        assert_eq!(recent["slice"].count(), 1);
         let mut expected = LatencyBuckets::default();
         expected.add(Duration::from_millis(3), 2);
         assert_eq!(recent["put"], expected);

@@ -15,10 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Values of the `operation` label. The last is for statements rejected before their kind was known.
-const OPERATIONS: [&str; 13] = [
+const OPERATIONS: [&str; 14] = [
     "get",
     "put",
     "delete",
+    "slice",
     "get_many",
     "scan",
     "batch",

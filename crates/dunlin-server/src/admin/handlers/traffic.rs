@@ -111,12 +111,12 @@ pub(super) fn proxy_histograms(node: &Node) -> ProxyHistograms {
     };
     ProxyHistograms {
         over_s: over.as_secs(),
-        read_us: all(&["get", "get_many"]),
+        read_us: all(&["get", "slice", "get_many"]),
         write_us: all(&["put", "delete", "batch"]),
         range_us: all(&["scan"]),
         cas_read_us: all(&["serial_read"]),
         cas_write_us: all(&["cas", "counter"]),
-        reads_total: total(&["get", "get_many", "scan", "serial_read"]),
+        reads_total: total(&["get", "slice", "get_many", "scan", "serial_read"]),
         writes_total: total(&["put", "delete", "batch", "cas", "counter"]),
     }
 }
