@@ -394,6 +394,7 @@ impl StatusReporter {
             // thread.
             let snapshots = self.snapshot_bytes.clone();
             let view = self.membership.views().load();
+            self.metrics.retain_tables(&view.schema.tables().map(|table| table.lineage).collect());
             let keep = self.keep_dropped;
             let now = core.runtime.steady_for(keep).unwrap_or_default();
             let is_full =

@@ -9,6 +9,7 @@ use crate::request_budget::Metering;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
+use crate::table_access::TableAccess;
 use crate::{cas, routing, schema, select, system, watch, write};
 use dunlin_cql::Operation;
 use dunlin_cql::operation::Partitions;
@@ -31,6 +32,7 @@ pub async fn run(
     tracing: bool,
 ) -> QueryResponse {
     let ((name, consistency), started) = (name_of(&prepared.operation), prepared.started);
+    let mut access = TableAccess::of(&prepared.operation);
     let mut diagnostics = StatementDiagnostics::new(started, tracing);
     diagnostics.trace(services, || format!("parsed and planned as {name}"));
     let traced = diagnostics::begin(services, &prepared.operation, (name, consistency), started, tracing);
@@ -43,7 +45,8 @@ pub async fn run(
         traced.end(services, code, diagnostics.lines.as_mut());
     }
     diagnostics.trace(services, || "response ready".to_owned());
-    services.backend.observe(name, consistency, services.runtime().mono().since(started), code);
+    access.tombstones = prepared.budget.tombstones();
+    services.backend.observe(name, consistency, services.runtime().mono().since(started), code, &access);
     QueryResponse { outcome, warnings: diagnostics.warnings, trace: diagnostics.lines.unwrap_or_default() }
 }
 

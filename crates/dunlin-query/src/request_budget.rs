@@ -42,6 +42,7 @@ pub struct RequestBudget {
     /// Size of the values that were bound or read.
     held: AtomicUsize,
     worked: AtomicU64,
+    tombstones: AtomicU64,
     reservation: Mutex<Option<BudgetReservation>>,
 }
 
@@ -88,6 +89,11 @@ impl RequestBudget {
         let bytes = std::mem::take(&mut self.text_bytes);
         self.shrink(services);
         bytes
+    }
+
+    /// Returns the number of deleted or expired rows that the request has skipped.
+    pub(crate) fn tombstones(&self) -> u64 {
+        self.tombstones.load(Ordering::Relaxed)
     }
 
     fn shrink(&self, services: &ClientServices) {
@@ -186,6 +192,11 @@ impl<'a> Metering<'a> {
     #[inline]
     pub(crate) fn spend_on_record(&self, record: &[u8]) {
         self.spend(RECORD_UNITS + record.len() as u64);
+    }
+
+    /// Counts a row that was skipped because it is deleted or has expired.
+    pub(crate) fn count_tombstone(&self) {
+        self.budget.tombstones.store(self.budget.tombstones() + 1, Ordering::Relaxed);
     }
 
     /// Makes the connection yield, although the request has done no work.

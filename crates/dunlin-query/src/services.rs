@@ -9,6 +9,7 @@ use crate::connected::ConnectionRegistry;
 use crate::context_token::ContextTokens;
 use crate::error::QueryError;
 use crate::passwords::Passwords;
+use crate::table_access::TableAccess;
 use crate::trace_export::TraceExportQueue;
 use dunlin_cas::Proposer;
 use dunlin_cql::operation::SchemaChange;
@@ -69,6 +70,7 @@ pub trait ClientBackend: Send + Sync {
         _consistency: Option<Consistency>,
         _took: Duration,
         _code: Option<ErrorCode>,
+        _access: &TableAccess,
     ) {
     }
 

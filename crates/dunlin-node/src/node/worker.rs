@@ -10,6 +10,7 @@ use dunlin_cql::operation::SchemaChange;
 use dunlin_frontend::text::TextSession;
 use dunlin_query::ClientBackend;
 use dunlin_query::ClientServices;
+use dunlin_query::TableAccess;
 use dunlin_query::quota::Quota;
 use dunlin_repair::{Repairer, Responder};
 use dunlin_replication::coordinator::Coordinator;
@@ -158,8 +159,9 @@ impl ClientBackend for NodeBackend {
         consistency: Option<Consistency>,
         took: Duration,
         code: Option<ErrorCode>,
+        access: &TableAccess,
     ) {
-        self.metrics.client_request(operation, consistency, took, code);
+        self.metrics.client_request(operation, consistency, took, code, access);
     }
 
     fn record_rejection(&self, code: ErrorCode) {

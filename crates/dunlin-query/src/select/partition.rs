@@ -374,8 +374,9 @@ impl<'a> PartitionReader<'a> {
             true => clustering_values(source.table, &key_buffer.slice_ref(suffix)).map_err(corrupt_record)?,
             false => KeyValues::new(),
         };
-        let failure = Cell::new(None);
+        let (failure, is_live) = (Cell::new(None), Cell::new(false));
         let matches = |cells: &LiveCells| {
+            is_live.set(true);
             let version = VersionSource { partition: source, suffix, clustering, row: source.statics, cells };
             meter.allow(cells.bytes(), FILTER_UNITS_PER_BYTE);
             page.filters.accepts(|kind| !is_of_partition(kind), &version, meter).unwrap_or_else(|error| {
@@ -391,6 +392,9 @@ impl<'a> PartitionReader<'a> {
         self.report_context(page, source, &row);
         if row.versions.is_empty() {
             page.dead += 1;
+            if !is_live.get() {
+                page.metering.count_tombstone();
+            }
             return Ok(true);
         }
         if request.distinct {

@@ -5,19 +5,21 @@
 //! units. Series that alerts may use are created at startup with value 0, because Prometheus would miss the
 //! first event of a series that appears only with that event.
 
+mod histogram;
 mod requests;
 mod sample;
 
-pub use requests::{ByOperation, RequestMetrics};
+pub use histogram::RequestHistogram;
+pub use requests::{ByOperation, RequestMetrics, TableRequests};
 pub use sample::{MetricSample, SampleValue, SampleWriter};
 
 use dunlin_store::Meters;
-use dunlin_types::MonoTime;
+use dunlin_types::{MonoTime, TableId};
 use parking_lot::Mutex;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::registry::{Registry, Unit};
 use requests::Recorded;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,11 +95,22 @@ impl Metrics {
     pub fn latencies(&self) -> ByOperation {
         Recorded::sum(&self.workers).by_operation()
     }
+
+    /// Returns the statements on each table since the node started, by the table's lineage.
+    pub fn table_requests(&self) -> BTreeMap<TableId, TableRequests> {
+        TableRequests::sum(&self.workers)
+    }
+
+    /// Frees the metrics of dropped tables, given the lineages of all others. Call it every few seconds.
+    pub fn retain_tables(&self, lineages: &BTreeSet<TableId>) {
+        self.workers.iter().for_each(|worker| worker.retain_tables(lineages));
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_query::TableAccess;
     use dunlin_replication::load::latencies::LatencyBuckets;
     use dunlin_transport::Lane;
     use dunlin_types::{Consistency, ErrorCode};
@@ -113,9 +126,22 @@ mod tests {
         meters.batch.observe(3.0);
         let workers = [Arc::<RequestMetrics>::default(), Arc::default()];
         let metrics = Metrics::new(&meters, workers.to_vec());
+        let no_table = TableAccess::default();
         for worker in &workers {
-            worker.client_request("put", Some(Consistency::Quorum), Duration::from_millis(2), None);
-            worker.client_request("get", None, Duration::from_millis(1), Some(ErrorCode::Unavailable));
+            worker.client_request(
+                "put",
+                Some(Consistency::Quorum),
+                Duration::from_millis(2),
+                None,
+                &no_table,
+            );
+            worker.client_request(
+                "get",
+                None,
+                Duration::from_millis(1),
+                Some(ErrorCode::Unavailable),
+                &no_table,
+            );
         }
         workers[1].replica_request(Lane::Request, Duration::from_millis(1));
         let mut node = Vec::new();
@@ -145,6 +171,27 @@ mod tests {
         assert_eq!(text.matches("# TYPE dunlin_hints gauge").count(), 1);
         assert_eq!(text.matches("# EOF").count(), 1);
         assert!(text.ends_with("# EOF\n"));
+    }
+
+    #[test]
+    fn requests_of_a_table_are_summed_over_workers_until_it_is_dropped() {
+        let workers = [Arc::<RequestMetrics>::default(), Arc::default()];
+        let metrics = Metrics::new(&Meters::default(), workers.to_vec());
+        let (one, two) = (TableId(1), TableId(2));
+        let batch = TableAccess { tables: vec![one, two].into(), is_write: true, tombstones: 0 };
+        let read = TableAccess { tables: vec![one].into(), is_write: false, tombstones: 3 };
+        for (worker, ms) in workers.iter().zip([1, 3]) {
+            let took = Duration::from_millis(ms);
+            worker.client_request("batch", None, took, None, &batch);
+            worker.client_request("scan", None, took, Some(ErrorCode::ReadTimeout), &read);
+        }
+        let tables = metrics.table_requests();
+        let TableRequests { reads, writes, read_errors, write_errors, tombstones } = tables[&one];
+        assert_eq!((reads.buckets.count(), writes.buckets.count(), reads.mean_us()), (2, 2, Some(2000)));
+        assert_eq!((read_errors, write_errors, tombstones), (2, 0, 6));
+        assert_eq!((tables[&two].writes.buckets.count(), tables[&two].reads.mean_us()), (2, None));
+        metrics.retain_tables(&BTreeSet::from([two]));
+        assert_eq!(Vec::from_iter(metrics.table_requests().into_keys()), [two]);
     }
 
     #[test]
@@ -179,7 +226,13 @@ mod tests {
         let metrics = Metrics::new(&Meters::default(), vec![worker.clone()]);
         let at = |second| MonoTime(0).after(Duration::from_secs(second));
         let request = |operation, level, ms| {
-            worker.client_request(operation, Some(level), Duration::from_millis(ms), None);
+            worker.client_request(
+                operation,
+                Some(level),
+                Duration::from_millis(ms),
+                None,
+                &TableAccess::default(),
+            );
         };
         metrics.checkpoint(at(0));
         request("put", Consistency::Quorum, 60_000);

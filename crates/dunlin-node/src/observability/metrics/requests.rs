@@ -1,15 +1,17 @@
 //! Latency histograms and error counters of requests. Each worker records its own, and they are summed when
 //! they are read.
 
-use dunlin_replication::load::latencies::{BOUNDS_US, LatencyBuckets, seconds};
+use super::histogram::RequestHistogram;
+use dunlin_query::TableAccess;
+use dunlin_replication::load::latencies::LatencyBuckets;
 use dunlin_transport::Lane;
-use dunlin_types::{Consistency, ErrorCode};
+use dunlin_types::{Consistency, ErrorCode, TableId};
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,22 +48,66 @@ pub type ByOperation = BTreeMap<String, LatencyBuckets>;
 /// Latency histograms and error counters of the requests that one worker has completed.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub struct RequestMetrics(Mutex<Recorded>);
+pub struct RequestMetrics(Mutex<WorkerRequests>);
+
+#[derive(Debug, Default)]
+struct WorkerRequests {
+    all: Recorded,
+    /// Statements by the lineage of their table. Only a table's first statement allocates.
+    tables: BTreeMap<TableId, TableRequests>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Recorded {
     /// Latencies of statements, indexed by operation and consistency level.
-    statements: Box<[[Histogram; LEVELS]; OPERATIONS.len()]>,
+    statements: Box<[[RequestHistogram; LEVELS]; OPERATIONS.len()]>,
     /// Number of failed statements, by operation and name of the error code.
     errors: BTreeMap<(&'static str, &'static str), u64>,
     /// Latencies of requests from other nodes in the `Request` and in the `Bulk` traffic class.
-    calls: [Histogram; 2],
+    calls: [RequestHistogram; 2],
 }
 
-#[derive(Debug, Default)]
-struct Histogram {
-    buckets: LatencyBuckets,
-    sum: Duration,
+/// The statements on one table that a node has coordinated.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TableRequests {
+    /// Latencies of the reads, including those that failed.
+    pub reads: RequestHistogram,
+    /// Latencies of the writes, including those that failed. A batch counts once.
+    pub writes: RequestHistogram,
+    /// Number of reads that failed.
+    pub read_errors: u64,
+    /// Number of writes that failed.
+    pub write_errors: u64,
+    /// Number of deleted or expired rows that reads skipped.
+    pub tombstones: u64,
+}
+
+impl TableRequests {
+    /// Returns the sum of what the workers have recorded, by the lineage of each table.
+    pub(super) fn sum(workers: &[Arc<RequestMetrics>]) -> BTreeMap<TableId, TableRequests> {
+        let mut all = BTreeMap::<TableId, TableRequests>::new();
+        for worker in workers {
+            for (table, part) in &worker.0.lock().tables {
+                let sum = all.entry(*table).or_default();
+                sum.reads.join(&part.reads);
+                sum.writes.join(&part.writes);
+                sum.read_errors += part.read_errors;
+                sum.write_errors += part.write_errors;
+                sum.tombstones += part.tombstones;
+            }
+        }
+        all
+    }
+
+    fn record(&mut self, access: &TableAccess, took: Duration, has_failed: bool) {
+        let (latencies, errors) = match access.is_write {
+            true => (&mut self.writes, &mut self.write_errors),
+            false => (&mut self.reads, &mut self.read_errors),
+        };
+        latencies.observe(took);
+        *errors += u64::from(has_failed);
+        self.tombstones += access.tombstones;
+    }
 }
 
 impl RequestMetrics {
@@ -72,9 +118,14 @@ impl RequestMetrics {
         consistency: Option<Consistency>,
         took: Duration,
         code: Option<ErrorCode>,
+        access: &TableAccess,
     ) {
         let row = OPERATIONS.iter().position(|known| *known == operation).unwrap_or(OPERATIONS.len() - 2);
-        let mut recorded = self.0.lock();
+        let mut worker = self.0.lock();
+        for table in &access.tables {
+            worker.tables.entry(*table).or_default().record(access, took, code.is_some());
+        }
+        let recorded = &mut worker.all;
         if operation != WATCH {
             recorded.statements[row][consistency.map_or(LEVELS - 1, |level| level as usize)].observe(took);
         }
@@ -85,14 +136,18 @@ impl RequestMetrics {
 
     /// Counts a client statement that was rejected before execution.
     pub fn client_rejected(&self, code: ErrorCode) {
-        *self.0.lock().errors.entry((REJECTED, code.name())).or_default() += 1;
+        *self.0.lock().all.errors.entry((REJECTED, code.name())).or_default() += 1;
     }
 
     /// Records the latency of a handled request from another node. Gossip is not measured.
     pub fn replica_request(&self, lane: Lane, took: Duration) {
         if lane != Lane::Gossip {
-            self.0.lock().calls[usize::from(lane == Lane::Bulk)].observe(took);
+            self.0.lock().all.calls[usize::from(lane == Lane::Bulk)].observe(took);
         }
+    }
+
+    pub(super) fn retain_tables(&self, lineages: &BTreeSet<TableId>) {
+        self.0.lock().tables.retain(|table, _| lineages.contains(table));
     }
 }
 
@@ -101,11 +156,10 @@ impl Recorded {
     pub(super) fn sum(workers: &[Arc<RequestMetrics>]) -> Recorded {
         let mut all = Recorded::default();
         for worker in workers {
-            let recorded = worker.0.lock();
+            let recorded = &worker.0.lock().all;
             let sums = all.statements.iter_mut().flatten().chain(&mut all.calls);
             for (sum, part) in sums.zip(recorded.statements.iter().flatten().chain(&recorded.calls)) {
-                sum.buckets.join(&part.buckets);
-                sum.sum = sum.sum.saturating_add(part.sum);
+                sum.join(part);
             }
             for (labels, count) in &recorded.errors {
                 *all.errors.entry(*labels).or_default() += count;
@@ -177,18 +231,5 @@ impl Collector for Recorded {
         self.encode_statements(&mut encoder)?;
         self.encode_errors(&mut encoder)?;
         self.encode_calls(&mut encoder)
-    }
-}
-
-impl Histogram {
-    fn observe(&mut self, took: Duration) {
-        self.buckets.add(took, 1);
-        self.sum = self.sum.saturating_add(took);
-    }
-
-    fn encode(&self, metric: &mut MetricEncoder<'_>) -> fmt::Result {
-        let bounds = BOUNDS_US.into_iter().map(seconds).chain([f64::INFINITY]);
-        let buckets: Vec<(f64, u64)> = bounds.zip(self.buckets.counts()).collect();
-        metric.encode_histogram::<NoLabelSet>(self.sum.as_secs_f64(), self.buckets.count(), &buckets, None)
     }
 }

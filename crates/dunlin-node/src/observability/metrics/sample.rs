@@ -1,5 +1,6 @@
 //! Point-in-time metric values, collected at scrape time and encoded for Prometheus.
 
+use super::histogram::RequestHistogram;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Current value of one counter or gauge series.
+/// Current value of one counter, gauge or histogram.
 #[derive(Debug)]
 pub struct MetricSample {
     /// Metric name without the prefix; `_total` is appended for counters.
@@ -20,13 +21,15 @@ pub struct MetricSample {
     value: SampleValue,
 }
 
-/// Numeric value of a metric sample.
-#[derive(Clone, Copy, PartialEq, Debug)]
+/// Value of a metric sample.
+#[derive(Clone, PartialEq, Debug)]
 pub enum SampleValue {
     /// An exact integer, such as a count.
     Integer(u64),
     /// A floating-point value, such as seconds or a ratio.
     Float(f64),
+    /// A histogram of latencies.
+    Latencies(Box<RequestHistogram>),
 }
 
 impl From<u64> for SampleValue {
@@ -82,6 +85,11 @@ impl<'a> SampleWriter<'a> {
         self.append(MetricType::Gauge, name, help, value.into());
     }
 
+    /// Appends a histogram of latencies, whose `name` ends in `_seconds`.
+    pub fn histogram(&mut self, name: &'static str, help: &'static str, latencies: &RequestHistogram) {
+        self.append(MetricType::Histogram, name, help, SampleValue::Latencies(Box::new(*latencies)));
+    }
+
     fn append(&mut self, kind: MetricType, name: &'static str, help: &'static str, value: SampleValue) {
         self.samples.push(MetricSample { name, help, kind, labels: self.labels.clone(), value });
     }
@@ -95,6 +103,7 @@ impl MetricSample {
             SampleValue::Float(x) if is_counter => encoder.encode_counter::<NoLabelSet, _, u64>(&x, None),
             SampleValue::Integer(n) => encoder.encode_gauge(&n),
             SampleValue::Float(x) => encoder.encode_gauge(&x),
+            SampleValue::Latencies(ref latencies) => latencies.encode(encoder),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The samples of `/metrics`, other than those of hints, repair, topology changes, Paxos and watchers.
+//! The samples of `/metrics`, other than those of tables, hints, repair, topology changes, Paxos and watchers.
 
 use super::stats;
 use super::warnings::archive_lag_s;
@@ -231,6 +231,7 @@ fn engine(node: &Node, out: &mut SampleWriter<'_>) {
     out.gauge("block_cache_bytes", "Bytes in the block cache", stats.cache_bytes);
     out.counter("block_cache_hits", "Block reads served from the cache", stats.cache_hits);
     out.counter("block_cache_misses", "Blocks read from a file into the cache", stats.cache_misses);
+    super::table_metrics::samples(node, &stats.tables, out);
 }
 
 fn store(node: &Node, out: &mut SampleWriter<'_>) {

@@ -16,6 +16,7 @@ mod restore;
 mod stats;
 mod status;
 mod storage;
+mod table_metrics;
 mod tasks;
 mod tombstones;
 mod topology;
