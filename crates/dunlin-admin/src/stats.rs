@@ -266,6 +266,18 @@ pub struct TableSizes {
     pub pending_bytes: u64,
     /// Memory that the SSTables keep outside the block cache.
     pub pinned_bytes: u64,
+    /// Reads that the node has coordinated since it started.
+    pub reads: u64,
+    /// Their mean latency; `None` before the first.
+    pub read_latency_us: Option<u64>,
+    /// Writes that the node has coordinated since it started.
+    pub writes: u64,
+    /// Their mean latency; `None` before the first.
+    pub write_latency_us: Option<u64>,
+    /// Reads and writes that returned an error.
+    pub failed_requests: u64,
+    /// Deleted or expired rows that the reads skipped.
+    pub tombstones_read: u64,
     /// The largest partitions; `None` without clustering columns.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub largest_partitions: Option<Vec<LargePartition>>,

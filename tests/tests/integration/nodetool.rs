@@ -15,6 +15,25 @@ fn query(cluster: &LocalCluster, text: &str) -> String {
     statement(cluster.client(1), text).expect("a reply")
 }
 
+/// Checks the metrics of the table `wide`, which has had five writes and is flushed.
+fn requests_are_counted_until_the_table_is_dropped(cluster: &LocalCluster) {
+    query(cluster, "DELETE FROM wide WHERE p = 'p' AND q = 0 AND c = 2");
+    query(cluster, "SELECT * FROM wide WHERE p = 'p' AND q = 0");
+    let counts = || {
+        let stats = &cluster.nodetool_json(1, &["tablestats", "dunlin", "wide"])["tables"][0];
+        ["reads", "writes", "tombstones_read", "failed_requests"].map(|name| stats[name].as_u64())
+    };
+    assert_eq!(counts(), [1, 6, 1, 0].map(Some));
+    let writes = "dunlin_table_request_seconds_count{table=\"dunlin.wide\",operation=\"write\"} 6\n";
+    let metrics = scrape(cluster, 1);
+    assert!(metrics.contains(writes) && metrics.contains("dunlin_table_sstables{table=\"dunlin.wide\"} 1\n"));
+    query(cluster, "TRUNCATE wide");
+    assert!(scrape(cluster, 1).contains(writes));
+    query(cluster, "DROP TABLE wide");
+    let is_of_wide = |line: &str| line.starts_with("dunlin_table_") && line.contains("dunlin.wide");
+    assert!(!scrape(cluster, 1).lines().any(is_of_wide));
+}
+
 #[test]
 fn consistency_check_passes_on_a_healthy_cluster_and_detects_forged_values() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -177,6 +196,7 @@ fn hint_sstable_and_log_subcommands_work() {
         largest[0]["key"] == "p:0" && largest[0]["records"] == 3 && largest[1]["key"] == "p:1",
         "{largest}"
     );
+    requests_are_counted_until_the_table_is_dropped(&cluster);
 
     let hints = |cluster: &LocalCluster| cluster.nodetool_json(1, &["hints"])["targets"][0].clone();
     let keep_one = |cluster: &LocalCluster| {

@@ -16,6 +16,8 @@ pub const TABLES: Labels = &[
     ("sstable_entries", "Number of rows (estimate)"),
     ("memtable_entries", "Memtable cell count"),
     ("memtable_bytes", "Memtable data size_bytes"),
+    ("reads", "Read count"),
+    ("writes", "Write count"),
     ("sstables_level0", "SSTables in level 0"),
     ("sstables_corrupt", "Corrupt SSTables"),
 ];

@@ -166,14 +166,17 @@ fn percent(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| ratio(part * 100, whole))
 }
 
-/// Handles `tablestats`: sizes and SSTable counts of the given tables, and node-wide cache and filter
+/// Handles `tablestats`: sizes, SSTable counts and requests of the given tables, and node-wide cache and filter
 /// statistics.
 pub(super) fn tables(node: &Node, wanted: &[TableId]) -> TableReport {
     let view = node.view();
     let stats = node.store.engine().stats();
+    let requests = node.metrics.table_requests();
     let tables = stats.tables.iter().filter(|t| wanted.contains(&t.table)).map(|t| {
         let def = view.table(t.table).map(|table| &*table.def);
-        let clustered = def.filter(|def| def.is_clustered() && !view.is_paxos_table(def.id));
+        let user_table = def.filter(|def| !view.is_paxos_table(def.id));
+        let clustered = user_table.filter(|def| def.is_clustered());
+        let served = user_table.and_then(|def| requests.get(&def.lineage)).copied().unwrap_or_default();
         TableSizes {
             table: view.name_of_table(t.table),
             compaction: def.map(|def| def.compaction.name().to_owned()),
@@ -189,6 +192,12 @@ pub(super) fn tables(node: &Node, wanted: &[TableId]) -> TableReport {
             write_amplification: amplification(t.bytes_flushed, t.bytes_compacted),
             pending_bytes: t.bytes_pending,
             pinned_bytes: t.pinned_bytes,
+            reads: served.reads.buckets.count(),
+            read_latency_us: served.reads.mean_us(),
+            writes: served.writes.buckets.count(),
+            write_latency_us: served.writes.mean_us(),
+            failed_requests: served.read_errors + served.write_errors,
+            tombstones_read: served.tombstones,
             largest_partitions: clustered.map(|def| largest_partitions(node, def)),
         }
     });
