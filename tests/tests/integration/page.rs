@@ -142,6 +142,7 @@ fn page_tracks_the_cluster_on_any_screen_size() {
             && page.count(".chart path:not(.errors)[d*=L]") == 6
             && page.count("#matrix .itself") == 6
     });
+    assert!(page.shows("tables", "dunlin.kv") && page.shows("tables", "dunlin.users"));
     assert!(page.count("#ring .share") == 3 && page.shows("layout", "256 vnodes"));
     assert!(page.fits((1280, 800), "light") > 200);
     cluster.nodetool_json(1, &["repair"]);
