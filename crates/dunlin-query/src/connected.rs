@@ -7,8 +7,8 @@ use dunlin_types::runtime::{Runtime, timeout};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 /// Maximum length in characters of a stored driver name or driver version.
@@ -21,6 +21,8 @@ pub struct ConnectedClient {
     pub pacer: Pacer,
     /// The statements in progress.
     pub running: RunningStatements,
+    /// The address of the client; not set for a session without a socket.
+    pub peer: OnceLock<SocketAddr>,
     statements: AtomicU64,
     /// The keyspace of the session, and its version of the native protocol.
     session: Mutex<(String, Option<u8>)>,
@@ -161,6 +163,7 @@ impl ConnectionRegistry {
         let number = self.next_id.fetch_add(1, Ordering::Relaxed);
         // Show IPv4 clients as IPv4 even if they connected to an IPv6 socket.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+        client.peer.get_or_init(|| peer);
         self.open.lock().insert(number, OpenConnection { peer, protocol, is_tls, client });
         ConnectionRegistration { connected: self, number }
     }

@@ -16,6 +16,7 @@ pub mod error;
 pub mod execute;
 mod list_editor;
 pub mod load;
+mod login_throttle;
 pub mod logins;
 pub mod pacer;
 mod passwords;

@@ -5,16 +5,19 @@
 //! statement, so changes also apply to open connections. A login is valid only while the password that it
 //! used is current.
 
+use crate::connected::ConnectedClient;
 use crate::error::QueryError;
 use crate::services::ClientServices;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{RoleDef, SUPERUSER, Secret};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Delay before a failed login is reported, to slow down password guessing.
+/// Time from the start of a password check until its failure is reported. The check is part of this time, so that the
+/// response does not reveal the kind or the cost of the stored hash.
 const FAILED_LOGIN_DELAY: Duration = Duration::from_secs(1);
 
 /// The authenticated user of a session.
@@ -58,12 +61,21 @@ impl ClientServices {
     ///
     /// # Errors
     ///
-    /// Returns an error if the credentials are wrong, the node is not serving, or too many password
-    /// checks are queued.
-    pub async fn login(&self, name: String, password: Secret) -> Result<Arc<AuthenticatedUser>, QueryError> {
+    /// Returns an error if the credentials are wrong, the node is not serving, too many logins have failed, or too many
+    /// password checks are queued.
+    pub async fn login(
+        &self,
+        client: &ConnectedClient,
+        name: String,
+        password: Secret,
+    ) -> Result<Arc<AuthenticatedUser>, QueryError> {
         // A node that is not serving may have stale role definitions.
         self.check_serving()?;
         let runtime = &**self.runtime();
+        let address = client.peer.get().map_or(Ipv4Addr::UNSPECIFIED.into(), SocketAddr::ip);
+        let admitted = self.throttle.admit_attempt(runtime, address, &name, &password).await;
+        let attempt = admitted.inspect_err(|error| self.backend.record_rejection(error.code))?;
+        let started = runtime.mono();
         let schema = Arc::clone(&self.view().schema);
         let superuser = self.superuser.get().filter(|_| name == SUPERUSER);
         let credential = match superuser {
@@ -78,10 +90,11 @@ impl ClientServices {
             }
         };
         if let Some(credential) = credential {
+            self.throttle.record_success(attempt);
             return Ok(Arc::new(AuthenticatedUser { name, credential }));
         }
         self.backend.record_rejection(ErrorCode::Unauthenticated);
-        runtime.sleep(FAILED_LOGIN_DELAY).await;
+        runtime.sleep(FAILED_LOGIN_DELAY.saturating_sub(runtime.mono().since(started))).await;
         Err(QueryError::not_applied(ErrorCode::Unauthenticated, "wrong user or password"))
     }
 

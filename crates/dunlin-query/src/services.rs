@@ -8,6 +8,7 @@ use crate::concurrency_limit::ConcurrencyLimitSettings;
 use crate::connected::ConnectionRegistry;
 use crate::context_token::ContextTokens;
 use crate::error::QueryError;
+use crate::login_throttle::LoginThrottle;
 use crate::passwords::Passwords;
 use crate::table_access::TableAccess;
 use crate::trace_export::TraceExportQueue;
@@ -236,6 +237,7 @@ pub struct ClientServices {
     pub configuration: Arc<OnceLock<SettingsReader>>,
     pub(crate) catalog_reads: Arc<Semaphore>,
     pub(crate) passwords: Arc<Passwords>,
+    pub(crate) throttle: Arc<LoginThrottle>,
     tokens: OnceLock<ContextTokens>,
 }
 
@@ -268,6 +270,7 @@ impl ClientServices {
             superuser: Arc::default(),
             configuration: Arc::default(),
             passwords,
+            throttle: Arc::default(),
             tokens: OnceLock::new(),
         })
     }
@@ -299,6 +302,7 @@ impl ClientServices {
             superuser: self.superuser.clone(),
             configuration: self.configuration.clone(),
             passwords: self.passwords.clone(),
+            throttle: self.throttle.clone(),
             tokens: OnceLock::new(),
         })
     }

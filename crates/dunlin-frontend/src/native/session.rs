@@ -258,7 +258,7 @@ impl NativeSession {
         };
         let session = self.clone();
         Ok(RequestOutcome::Running(Box::pin(async move {
-            match session.services.login(name, password).await {
+            match session.services.login(&session.client, name, password).await {
                 Ok(login) => {
                     session.client.set_user(&session.user.get_or_init(|| login).name);
                     NativeResponse::Authenticated.into()

@@ -229,7 +229,7 @@ impl TextSession {
                 .push("authentication is not enabled on this server; LOGIN has no effect".to_owned());
             return reply;
         }
-        match self.services.login(user, password).await {
+        match self.services.login(&self.client, user, password).await {
             Ok(login) => {
                 self.client.set_user(&login.name);
                 self.login = Some(login);

@@ -12,6 +12,7 @@ mod full_disk;
 mod hub;
 mod large_collections;
 mod lifecycle;
+mod logins;
 mod operate;
 mod partitioner;
 mod process;
