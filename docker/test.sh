@@ -41,8 +41,9 @@ await "three containers form a cluster" three_nodes_are_up
 for n in n1 n2 n3; do await "the health check of $n passes" is_healthy $n; done
 inside n1 dunlin put alice "3 apples"
 reads n2 alice "3 apples" || { echo "n2 does not read what n1 wrote"; exit 1; }
-# The admin port is reachable from other containers, as Prometheus needs.
-inside n1 nodetool --host n2:7199 ready
+# The metrics port is reachable from other containers, as Prometheus needs. It has no admin API.
+reply=$(inside n1 nodetool --host n2:9180 version 2>&1) && { echo "the metrics port serves the admin API"; exit 1; }
+grep -q "has no endpoint version" <<<"$reply" || { echo "the metrics port does not respond: $reply"; exit 1; }
 docker kill "${container[n3]}" >/dev/null
 inside n1 dunlin put bob "1 pear"
 reads n2 bob "1 pear" || { echo "QUORUM fails with one node down"; exit 1; }

@@ -4,6 +4,7 @@
 use crate::hub::run_in_real_time;
 use crate::support::{is_converged, ok, until};
 use bytes::Bytes;
+use dunlin_admin::endpoint;
 use dunlin_admin::http::{HttpConnection, read_body};
 use dunlin_cluster::JoinMode;
 use dunlin_node::config::Config;
@@ -430,6 +431,32 @@ fn admin_port_rejects_cross_site_requests_and_missing_tokens() {
             let (own, foreign) = (format!("origin: http://{admin}"), "origin: http://other.example");
             assert_eq!(status("POST", "/api/v1/flush", &[&host, authorization, &own]).await, "200");
             assert_eq!(status("POST", "/api/v1/flush", &[&host, authorization, foreign]).await, "403");
+        })
+        .await;
+    });
+}
+
+#[test]
+fn metrics_port_serves_only_metrics_and_health() {
+    run_in_real_time(async {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut config = config(dir.path(), 1, &free_addresses(1));
+        config.metrics.address = "127.0.0.1:0".into();
+        let server = Server::start(config, JoinMode::Discover).expect("the node starts");
+        let port = server.metrics_addr.expect("the port is open");
+        while_serving(server, async {
+            for (path, shown) in
+                [("/metrics", "dunlin_"), ("/health/live", "live"), ("/health/ready", "ready")]
+            {
+                let (head, body) = http_with_headers(port, "GET", path, &["host: any"]).await;
+                assert!(head.contains("200 OK") && body.contains(shown), "{path}: {head} {body}");
+            }
+            let endpoints = endpoint::ALL.iter().map(|(path, _)| format!("{}{path}", endpoint::PREFIX));
+            for path in endpoints.chain(["/".to_owned()]) {
+                for method in ["GET", "POST"] {
+                    assert!(http(port, method, &path).await.0.contains("404"), "{method} {path}");
+                }
+            }
         })
         .await;
     });
