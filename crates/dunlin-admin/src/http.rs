@@ -1,4 +1,4 @@
-//! Minimal HTTP/1 client without TLS, used for the admin API and for trace export. The caller sets timeouts.
+//! Minimal HTTP/1 client, used for the admin API and for trace export. The caller sets timeouts.
 
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: runs on tokio, never in the simulator")]
 
@@ -9,6 +9,8 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{HOST, HeaderValue};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use std::net::SocketAddr;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 /// Maximum size of a response body.
@@ -22,15 +24,22 @@ pub struct HttpConnection {
 }
 
 impl HttpConnection {
-    /// Connects to `HOST:PORT`.
+    /// Connects to `HOST:PORT` without TLS.
     ///
     /// # Errors
     ///
     /// Fails if the name cannot be resolved or the connection cannot be established.
     pub async fn open(address: &str) -> anyhow::Result<HttpConnection> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let host = HeaderValue::try_from(stream.peer_addr()?.to_string())?;
+        let stream = connect(address).await?;
+        HttpConnection::over(stream.peer_addr()?, stream).await
+    }
+
+    /// Starts HTTP on a stream to the server at `peer`.
+    pub(crate) async fn over(
+        peer: SocketAddr,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) -> anyhow::Result<HttpConnection> {
+        let host = HeaderValue::try_from(peer.to_string())?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
         tokio::spawn(async move {
             // A closed connection surfaces as a failed request.
@@ -49,6 +58,19 @@ impl HttpConnection {
         request.headers_mut().entry(HOST).or_insert_with(|| self.host.clone());
         self.sender.send_request(request.map(Full::new)).await
     }
+
+    /// Sends `GET path` to the server at `address`, and returns the status code and the body.
+    pub(crate) async fn get(&mut self, address: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
+        let response = self.send(Request::get(path).body(Bytes::new())?).await?;
+        Ok((response.status().as_u16(), read_body(address, response).await?))
+    }
+}
+
+/// Opens a TCP connection that sends small writes at once.
+pub(crate) async fn connect(address: &str) -> std::io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 /// Reads the body of a response from the server at `address`.
@@ -69,7 +91,5 @@ pub async fn read_body(address: &str, response: Response<Incoming>) -> anyhow::R
 pub async fn get(address: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
     let mut connection =
         HttpConnection::open(address).await.with_context(|| format!("cannot connect to {address}"))?;
-    let response = connection.send(Request::get(path).body(Bytes::new())?).await?;
-    let status = response.status().as_u16();
-    Ok((status, read_body(address, response).await?))
+    connection.get(address, path).await
 }

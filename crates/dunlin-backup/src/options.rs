@@ -1,7 +1,7 @@
 //! Options of the backup operations, which are also the arguments of `dunlin backup`.
 
 use clap::Args;
-use dunlin_admin::client::{AdminAddress, AdminClient};
+use dunlin_admin::client::{AdminAddress, AdminClient, AdminCredentials};
 use std::path::PathBuf;
 
 /// Parses the value of `--until` into microseconds since the Unix epoch; `latest` gives `u64::MAX`.
@@ -64,17 +64,15 @@ pub struct AdminOptions {
     /// DUNLIN_ADMIN_PORT]
     #[arg(long, value_name = "HOST[:PORT]")]
     pub host: Option<String>,
-    /// File with the admin token, which the node requires for requests that change state (admin.token_file in
-    /// its configuration) [default: the variable DUNLIN_ADMIN_TOKEN, or the file named by
-    /// DUNLIN_ADMIN_TOKEN_FILE]
-    #[arg(long, value_name = "FILE")]
-    pub token_file: Option<PathBuf>,
+    #[allow(missing_docs, reason = "clap takes the help from the fields of the flattened type")]
+    #[command(flatten)]
+    pub credentials: AdminCredentials,
 }
 
 impl AdminOptions {
     /// Connects to the node's admin API.
     pub(crate) async fn connect(&self) -> anyhow::Result<AdminClient> {
         let address = AdminAddress::from_options(self.host.as_deref(), None)?;
-        AdminClient::connect(&address, None, self.token_file.clone()).await
+        AdminClient::connect(&address, None, &self.credentials).await
     }
 }

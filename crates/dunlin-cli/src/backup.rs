@@ -74,7 +74,7 @@ pub enum BackupCommand {
         #[arg(long, value_name = "DIR|URL")]
         to: String,
         /// Read the snapshot from this data directory without contacting a node. Use for a stopped node
-        #[arg(long, value_name = "DIR", conflicts_with_all = ["host", "token_file"])]
+        #[arg(long, value_name = "DIR", conflicts_with_all = ["host", "token_file", "tls_ca"])]
         data_dir: Option<PathBuf>,
         #[command(flatten)]
         node: AdminOptions,

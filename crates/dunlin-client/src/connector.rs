@@ -99,7 +99,7 @@ impl Connector {
         stream.set_nodelay(true).map_err(fail)?;
         let stream: MaybeTlsStream = match &self.tls {
             None => Box::new(stream),
-            Some(tls) => Box::new(handshake(tls, &node, stream).await?),
+            Some(tls) => Box::new(tls_handshake(tls, &node, stream).await?),
         };
         let mut connection = Connection::new(node, stream, self.tls.is_some(), self.timeout);
         if let Some(login) = &self.login {
@@ -111,7 +111,13 @@ impl Connector {
     }
 }
 
-async fn handshake(
+/// Starts TLS on a connection to `node`, and verifies its certificate. [`Connector`] does this itself; the function is
+/// for a node's other ports.
+///
+/// # Errors
+///
+/// Returns [`ClientError::Handshake`], with a remedy where there is one, if the handshake fails or times out.
+pub async fn tls_handshake(
     tls: &ClientTls,
     node: &NodeAddress,
     stream: TcpStream,

@@ -56,7 +56,7 @@ pub use call::{
 };
 pub use client::Client;
 pub use connection::Connection;
-pub use connector::{Connector, LONG_QUERY_TIMEOUT};
+pub use connector::{Connector, LONG_QUERY_TIMEOUT, tls_handshake};
 pub use convert::FromCqlValue;
 pub use dunlin_cql::syntax::name::TableName;
 pub use dunlin_cql::syntax::statement::Comparison;

@@ -1,7 +1,7 @@
 //! Command-line arguments of `nodetool`.
 
 use clap::{Parser, Subcommand, ValueEnum};
-use dunlin_admin::client::AdminAddress;
+use dunlin_admin::client::{AdminAddress, AdminCredentials};
 use dunlin_admin::{
     KeyParams, LevelParams, SettingChange, SettingKey, SnapshotParams, TableParams, TableScope,
 };
@@ -26,11 +26,8 @@ pub struct NodetoolCli {
     /// repair or compact are awaited as long as the node is up]
     #[arg(long, value_name = "SECONDS", value_parser = seconds, global = true)]
     pub timeout: Option<Duration>,
-    /// File with the admin token, required for commands that change anything (admin.token_file in the node's
-    /// configuration) [default: the variable DUNLIN_ADMIN_TOKEN, or the file named by
-    /// DUNLIN_ADMIN_TOKEN_FILE]
-    #[arg(long, value_name = "FILE", global = true)]
-    pub token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub credentials: AdminCredentials,
     /// Run on every node, through each node's admin port. Supported by read-only subcommands, config set,
     /// setlogginglevel, hints, flush and reloadcerts. Exit status 1 if any node fails
     #[arg(long, global = true)]
@@ -311,7 +308,7 @@ pub struct SelftestArgs {
     pub seconds: u64,
     /// Connect to the client ports with TLS, trusting this CA certificate (PEM)
     #[arg(long, value_name = "FILE")]
-    pub tls_ca: Option<PathBuf>,
+    pub client_tls_ca: Option<PathBuf>,
     /// Log in as this user, who must be allowed to create keyspaces, with the password in DUNLIN_PASSWORD
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,

@@ -104,10 +104,9 @@ async fn run_on_all_nodes(cli: &NodetoolCli) -> anyhow::Result<()> {
     if !commands::supports_all(&cli.subcommand) {
         bail!("{} does not support --all: run it on one node at a time with --host", cli.subcommand.name());
     }
-    let members = Members::fetch(
-        &mut AdminClient::connect(&cli.address()?, cli.timeout, cli.token_file.clone()).await?,
-    )
-    .await?;
+    let members =
+        Members::fetch(&mut AdminClient::connect(&cli.address()?, cli.timeout, &cli.credentials).await?)
+            .await?;
     let execute = async |admin, _| {
         commands::execute(cli, NodeSession { admin, progress: ProgressReporter::silent() }).await
     };

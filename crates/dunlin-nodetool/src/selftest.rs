@@ -31,7 +31,7 @@ pub async fn run(session: &mut NodeSession, args: &SelftestArgs) -> anyhow::Resu
     if let Some(node) = nodes.iter().find(|node| !node.up) {
         bail!("{} is down, but the test must read every replica: see `nodetool status`", node.name);
     }
-    let connector = connector(args.tls_ca.as_deref(), args.user.as_deref())?;
+    let connector = connector(args.client_tls_ca.as_deref(), args.user.as_deref())?;
     let mut hosts = Vec::new();
     // Check each port first, because the test clients would silently avoid a closed one.
     for node in &nodes {
@@ -39,7 +39,9 @@ pub async fn run(session: &mut NodeSession, args: &SelftestArgs) -> anyhow::Resu
             node.client.clone().with_context(|| format!("{} does not advertise a client port", node.name))?;
         // Only a statement reveals that the port requires TLS or a login.
         let probe = async { connector.connect(&host).await?.execute("SELECT * FROM system.local;").await };
-        probe.await.with_context(|| format!("cannot connect to the client port of {}", node.name))?;
+        probe.await.with_context(|| {
+            format!("cannot connect to the client port of {} (for TLS there, use --client-tls-ca)", node.name)
+        })?;
         hosts.push(host);
     }
     let options = CheckOptions {

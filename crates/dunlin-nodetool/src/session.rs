@@ -35,7 +35,7 @@ impl NodeSession {
         let began = Instant::now();
         loop {
             let left = cli.timeout.map(|limit| limit.saturating_sub(began.elapsed()));
-            match AdminClient::connect(&address, left, cli.token_file.clone()).await {
+            match AdminClient::connect(&address, left, &cli.credentials).await {
                 Err(error) if retries && left.is_none_or(|left| left > POLL_EVERY) => {
                     progress.show(&format!("waiting for a node: {error}"), None);
                     sleep(POLL_EVERY).await;
@@ -103,7 +103,7 @@ impl Members {
                     None,
                 )?,
             };
-            let mut admin = AdminClient::connect(&address, limit, cli.token_file.clone()).await?;
+            let mut admin = AdminClient::connect(&address, limit, &cli.credentials).await?;
             let info = admin.call(api::Info, &()).await?.read()?;
             // A node that advertises a loopback address would be confused with whichever node runs on this
             // machine.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests use real time, files and threads")]
 
+mod admin_tls;
 mod alerts;
 mod backup;
 mod cluster;

@@ -12,12 +12,13 @@
 
 mod options;
 
-pub use options::AdminAddress;
+pub use options::{AdminAddress, AdminCredentials};
 
 use crate::endpoint::{self, Access, Endpoint};
 use crate::http::{self, HttpConnection};
 use crate::params::url;
 use anyhow::{Context, anyhow, bail};
+use dunlin_client::{ClientTls, NodeAddress, tls_handshake};
 use dunlin_terminal::ProgressReporter;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
@@ -79,7 +80,8 @@ impl<T: DeserializeOwned> AdminReply<T> {
 
 /// Client for the admin API of one node.
 pub struct AdminClient {
-    address: String,
+    address: AdminAddress,
+    tls: Option<ClientTls>,
     connection: HttpConnection,
     /// File with the admin token; not read for public endpoints.
     token_file: Option<PathBuf>,
@@ -98,12 +100,26 @@ impl AdminClient {
     pub async fn connect(
         address: &AdminAddress,
         limit: Option<Duration>,
+        credentials: &AdminCredentials,
+    ) -> anyhow::Result<AdminClient> {
+        AdminClient::connect_with(address, limit, credentials.tls()?, credentials.token_file.clone()).await
+    }
+
+    /// Connects like [`AdminClient::connect`], with a TLS configuration that does not depend on the environment.
+    ///
+    /// # Errors
+    ///
+    /// As [`AdminClient::connect`].
+    pub async fn connect_with(
+        address: &AdminAddress,
+        limit: Option<Duration>,
+        tls: Option<ClientTls>,
         token_file: Option<PathBuf>,
     ) -> anyhow::Result<AdminClient> {
-        let at = address.to_string();
         let until = limit.map(|limit| Instant::now() + limit);
-        let connection = open(&at, soonest(CONNECT_TIMEOUT, until)).await?;
-        let mut admin = AdminClient { address: at, connection, token_file, deadline: until };
+        let connection = open(address, tls.as_ref(), soonest(CONNECT_TIMEOUT, until)).await?;
+        let mut admin =
+            AdminClient { address: address.clone(), tls, connection, token_file, deadline: until };
         let response = admin.call(endpoint::Version, &()).await?;
         if response.read().map_or(true, |version| version.version.is_empty()) {
             bail!(
@@ -160,9 +176,9 @@ impl AdminClient {
         progress: &mut ProgressReporter,
     ) -> AdminResult<E::Response> {
         let at = self.address.clone();
-        let until = self.deadline;
+        let (tls, until) = (self.tls.clone(), self.deadline);
         let work = self.exchange(endpoint, request, Bytes::new());
-        let gone = wait_until_unresponsive(&at);
+        let gone = wait_until_unresponsive(&at, tls.as_ref());
         tokio::pin!(work, gone);
         let what = endpoint::name(E::PATH);
         loop {
@@ -178,6 +194,19 @@ impl AdminClient {
                 bail!("{what} did not finish within --timeout; it continues on {at}");
             }
         }
+    }
+
+    /// Requests `/health/ready`, and returns the reason if the node is not ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a timeout or a connection error.
+    pub async fn not_ready_reason(&mut self) -> anyhow::Result<Option<String>> {
+        let (at, until) = (self.address.to_string(), soonest(RESPONSE_TIMEOUT, self.deadline));
+        let response = timeout_at(until, self.connection.get(&at, "/health/ready")).await;
+        let (status, body) =
+            response.with_context(|| format!("{at} did not respond to a health probe"))??;
+        Ok((status != 200).then(|| String::from_utf8_lossy(&body).trim().to_owned()))
     }
 
     /// Returns whether the time limit for all requests of this client (`--timeout`) has passed.
@@ -222,7 +251,7 @@ impl AdminClient {
         request: &E::Request,
         body: Bytes,
     ) -> AdminResult<E::Response> {
-        let at = &self.address;
+        let at = &self.address.to_string();
         let method = if E::IS_POST { Method::POST } else { Method::GET };
         let mut request = Request::builder().method(method).uri(url(endpoint, request));
         if E::ACCESS != Access::Public
@@ -244,23 +273,32 @@ fn soonest(within: Duration, until: Option<Instant>) -> Instant {
     until.map_or(soon, |until| until.min(soon))
 }
 
-async fn open(at: &str, until: Instant) -> anyhow::Result<HttpConnection> {
+async fn open(at: &AdminAddress, tls: Option<&ClientTls>, until: Instant) -> anyhow::Result<HttpConnection> {
     let hint = || {
         format!(
             "no node responds at {at}: check that it is running and that this is its [admin] address \
              (--host, --port)"
         )
     };
-    let opened = timeout_at(until, HttpConnection::open(at)).await;
-    opened.unwrap_or_else(|_| Err(anyhow!("the connection attempt timed out"))).with_context(hint)
+    let opened = timeout_at(until, http::connect(&at.to_string())).await;
+    let stream = opened.map_err(|_| anyhow!("the connection attempt timed out")).with_context(hint)?;
+    let stream = stream.with_context(hint)?;
+    let peer = stream.peer_addr().with_context(hint)?;
+    let Some(tls) = tls else { return HttpConnection::over(peer, stream).await };
+    let node = NodeAddress::new(&at.host, at.port);
+    let secured = timeout_at(until, tls_handshake(tls, &node, stream)).await;
+    let stream = secured.map_err(|_| anyhow!("the TLS handshake with {at} timed out: check admin.tls"))??;
+    HttpConnection::over(peer, stream).await
 }
 
 /// Probes the node's liveness and returns an error once it has failed several probes in a row.
-async fn wait_until_unresponsive(at: &str) -> anyhow::Error {
+async fn wait_until_unresponsive(at: &AdminAddress, tls: Option<&ClientTls>) -> anyhow::Error {
     let mut missed = 0;
     loop {
         sleep(PROBE_EVERY).await;
-        match timeout_at(Instant::now() + PROBE_EVERY, http::get(at, "/health/live")).await {
+        let until = Instant::now() + PROBE_EVERY;
+        let probe = async { open(at, tls, until).await?.get(&at.to_string(), "/health/live").await };
+        match timeout_at(until, probe).await {
             Ok(Ok(_)) => missed = 0,
             _ => missed += 1,
         }
@@ -274,8 +312,8 @@ async fn wait_until_unresponsive(at: &str) -> anyhow::Error {
 fn no_response_error(at: &str, error: &hyper::Error) -> anyhow::Error {
     if error.is_parse() {
         return anyhow!(
-            "{at} does not speak HTTP, so it is not an admin port (it may be a TLS port, or the client port \
-             9041): check [admin] in the node's configuration"
+            "{at} does not speak HTTP: pass --tls-ca if the node sets admin.tls. Otherwise it is not an admin port \
+             (it may be the client port 9041): check [admin] in the node's configuration"
         );
     }
     if error.is_incomplete_message() || error.is_canceled() || error.is_closed() {

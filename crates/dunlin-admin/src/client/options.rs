@@ -1,8 +1,10 @@
-//! The address of the admin port and the admin token (`admin.token_file`), from options or the environment.
+//! The address of the admin port, the admin token (`admin.token_file`) and the TLS settings, from options or the environment.
 
 use anyhow::{Context, bail, ensure};
+use dunlin_client::ClientTls;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 /// Default host of the admin port; `DEFAULT_PORT` is its default port.
 const DEFAULT_HOST: &str = "127.0.0.1";
@@ -14,8 +16,8 @@ const PORT_VARIABLE: &str = "DUNLIN_ADMIN_PORT";
 /// Host and port of a node's admin API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminAddress {
-    host: String,
-    port: u16,
+    pub(super) host: String,
+    pub(super) port: u16,
 }
 
 impl fmt::Display for AdminAddress {
@@ -79,6 +81,51 @@ fn split(text: &str) -> anyhow::Result<(&str, Option<u16>)> {
     }
     let port = port.map(|port| port.parse().with_context(|| format!("{port:?} is not a valid port")));
     Ok((host, port.transpose()?))
+}
+
+/// Options with which a tool and a node's admin port authenticate each other.
+#[derive(clap::Args, Clone, Debug)]
+pub struct AdminCredentials {
+    /// File with the admin token (admin.token_file in the node's configuration), required for changes and, with
+    /// logins, for whatever shows keys, statements or role names [default: the variable DUNLIN_ADMIN_TOKEN, or the
+    /// file named by DUNLIN_ADMIN_TOKEN_FILE]
+    #[arg(long, value_name = "FILE", global = true)]
+    pub token_file: Option<PathBuf>,
+    /// Use TLS on the admin port (admin.tls), and trust node certificates issued by this CA (PEM) [default: the
+    /// variable DUNLIN_ADMIN_TLS_CA]
+    #[arg(long, value_name = "FILE", global = true)]
+    pub tls_ca: Option<PathBuf>,
+    /// Name to verify node certificates against, if it differs from the host [default: the variable
+    /// DUNLIN_ADMIN_TLS_SERVER_NAME]
+    #[arg(long, value_name = "NAME", global = true)]
+    pub tls_server_name: Option<String>,
+}
+
+impl AdminCredentials {
+    /// Returns the TLS configuration, or `None` for plain HTTP.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the CA certificate is unusable, or a server name is invalid or given without a CA.
+    pub(super) fn tls(&self) -> anyhow::Result<Option<ClientTls>> {
+        let ca = or_variable(self.tls_ca.clone(), "DUNLIN_ADMIN_TLS_CA")?;
+        let name = or_variable(self.tls_server_name.clone(), "DUNLIN_ADMIN_TLS_SERVER_NAME")?;
+        Ok(match (ca, name) {
+            (None, None) => None,
+            (None, Some(_)) => {
+                bail!("a TLS server name needs the CA certificate: give it with --tls-ca FILE")
+            }
+            (Some(ca), None) => Some(ClientTls::from_ca_file(ca)?),
+            (Some(ca), Some(name)) => Some(ClientTls::from_ca_file(ca)?.with_server_name(&name)?),
+        })
+    }
+}
+
+fn or_variable<T>(option: Option<T>, variable: &'static str) -> anyhow::Result<Option<T>>
+where
+    T: FromStr<Err: fmt::Display>,
+{
+    Ok(if option.is_some() { option } else { dunlin_terminal::variable(variable)? })
 }
 
 /// Environment variables used without `--token-file`: the token itself, or a file that contains it.

@@ -11,9 +11,10 @@ pub use plan::LocalArgs;
 
 use crate::signals::Signals;
 use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
 use comfy_table::{Table, presets};
-use dunlin_admin::{StatusResponse, endpoint, http, params};
+use dunlin_admin::client::{AdminAddress, AdminClient};
+use dunlin_admin::endpoint;
+use dunlin_client::ClientTls;
 use dunlin_terminal::{ProgressReporter, errln, outln};
 use plan::{LocalClusterPlan, NodePlan};
 use process::NodeProcess;
@@ -153,35 +154,33 @@ async fn wait_until_ready(
 /// Fails with the first reason why the cluster is not ready yet.
 async fn check_ready(plan: &LocalClusterPlan) -> anyhow::Result<()> {
     for node @ NodePlan { name, .. } in &plan.nodes {
-        let (status, body) = admin_get(node, "/health/ready").await.with_context(|| name.clone())?;
-        ensure!(status == 200, "{name} is not ready ({status}: {})", String::from_utf8_lossy(&body).trim());
-    }
-    for node @ NodePlan { name, .. } in &plan.nodes {
         let up = nodes_seen_up(node).await.with_context(|| name.clone())?;
         ensure!(up >= plan.nodes.len(), "{name} sees {up} of {} nodes joined and up", plan.nodes.len());
     }
     Ok(())
 }
 
-/// Returns how many nodes `node` reports as joined and up; zero while a topology change is in progress.
+/// Returns how many nodes `node` reports as joined and up; zero while a topology change is in progress. Fails if the
+/// node is not ready.
 async fn nodes_seen_up(node: &NodePlan) -> anyhow::Result<usize> {
-    let address = node.admin;
-    let path = params::url(endpoint::Status, &());
-    let (code, body) = admin_get(node, &path).await?;
-    ensure!(code == 200, "{address} returned HTTP status {code} for {path}");
-    let status: StatusResponse = serde_json::from_slice(&body)
-        .with_context(|| format!("cannot decode the response from {address} for {path}"))?;
+    let mut admin = connect(node).await?;
+    if let Some(reason) = admin.not_ready_reason().await? {
+        bail!("not ready: {reason}");
+    }
+    let status = admin.call(endpoint::Status, &()).await?.read()?;
     if status.layout.active > 1 {
         return Ok(0);
     }
     Ok(status.nodes.iter().filter(|n| n.up && n.state == "normal").count())
 }
 
-/// Sends `GET path` to a node's admin API, and returns the status code and the body.
-async fn admin_get(node: &NodePlan, path: &str) -> anyhow::Result<(u16, Bytes)> {
-    let address = node.admin.to_string();
-    let response = tokio::time::timeout(ADMIN_TIMEOUT, http::get(&address, path)).await;
-    response.with_context(|| format!("admin API request to {address} timed out"))?
+/// Connects to a node's admin port, for which the environment may have enabled a token or TLS.
+async fn connect(node: &NodePlan) -> anyhow::Result<AdminClient> {
+    let config = dunlin_server::config::load(&node.config_file())?;
+    let tls = config.admin.tls.then(|| ClientTls::from_ca_file(&config.internode.ca)).transpose()?;
+    let token_file = Some(config.admin.token_file).filter(|file| !file.as_os_str().is_empty());
+    let address = AdminAddress::from_options(Some(&node.admin.to_string()), None)?;
+    AdminClient::connect_with(&address, Some(ADMIN_TIMEOUT), tls, token_file).await
 }
 
 fn table(plan: &LocalClusterPlan, nodes: &[NodeProcess], took: Duration) -> String {

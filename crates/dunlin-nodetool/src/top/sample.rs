@@ -57,7 +57,7 @@ pub struct ClusterSampler<'a> {
 }
 
 async fn members(cli: &NodetoolCli, limit: Option<Duration>) -> anyhow::Result<Members> {
-    Members::fetch(&mut AdminClient::connect(&cli.address()?, limit, cli.token_file.clone()).await?).await
+    Members::fetch(&mut AdminClient::connect(&cli.address()?, limit, &cli.credentials).await?).await
 }
 
 async fn fetch_stats(
