@@ -106,6 +106,7 @@ endpoints! {
     SetSetting: POST "config", SettingChange => Setting;
     SetLoggingLevel: POST "setlogginglevel", LevelParams => LoggingLevel;
     ReloadCerts: POST "reloadcerts", () => CertificateList;
+    DisableLogins: POST "disablelogins", () => LoginStatus;
     Hints: GET(Public) "hints", () => HintStatusResponse;
     ControlHints: POST "hints", HintParams => HintStatusResponse;
     Drain: POST "drain", () => DrainResponse;

@@ -39,6 +39,8 @@ pub struct InfoResponse {
     pub host_id: String,
     /// Cluster name.
     pub cluster_name: String,
+    /// Whether clients must log in on this node.
+    pub requires_logins: bool,
     /// Cluster id; `None` until the node belongs to a cluster.
     pub cluster_id: Option<String>,
     /// Data centre of the node.
@@ -178,6 +180,14 @@ pub struct DrainResponse {
 pub struct StopResponse {
     /// Always `true`.
     pub stopping: bool,
+}
+
+/// Response to `disablelogins`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoginStatus {
+    /// Whether clients must log in.
+    pub requires_logins: bool,
 }
 
 /// Response to `reloadcerts`.

@@ -87,6 +87,8 @@ pub struct SnapshotMetadata {
     pub tables: BTreeMap<String, SnapshotTableDef>,
     /// Roles, with their password hashes and grants.
     pub roles: Vec<SnapshotRole>,
+    /// Whether clients had to log in.
+    pub requires_logins: bool,
     /// Ids of tables in which the node had lost data that was not yet recovered. Its replica of these tables
     /// lacks writes, and may contain deleted rows whose tombstones the other replicas have purged.
     pub tables_stale: Vec<String>,

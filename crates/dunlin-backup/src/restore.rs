@@ -79,6 +79,12 @@ pub async fn restore(
         }
         // Restore roles before rows, so that the rows are never readable without the logins that protected them.
         run.restore_roles(schema).await?;
+        if schema.requires_logins && !run.admin.call(api::Info, &()).await?.read()?.requires_logins {
+            out.warn(
+                "the backup's cluster required logins, but this one does not: any client can read the restored rows \
+                 until a node has client.superuser_file",
+            );
+        }
         run.load_tables(&tables, checkpoints).await
     };
     let loaded = load.await;

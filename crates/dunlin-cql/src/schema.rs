@@ -74,6 +74,12 @@ pub fn apply(
     let context = ChangeContext { schema, if_needed, stamp, id };
     match change {
         SchemaChange::Role(change) => roles::apply(context, change),
+        SchemaChange::RequireLogins(is_on) if schema.requires_logins() == is_on => {
+            Ok(SchemaOutcome::Unchanged(None))
+        }
+        SchemaChange::RequireLogins(is_on) => {
+            Ok(context.changed(|next| next.set_requires_logins(stamp, is_on)))
+        }
         SchemaChange::Type(change) => user_types::apply(context, &change),
         SchemaChange::CreatedBy(role, change) => {
             let created = roles::created_resource(&change);

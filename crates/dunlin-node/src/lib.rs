@@ -8,6 +8,7 @@
 pub mod certificates;
 pub mod config;
 pub mod handler;
+pub mod logins;
 pub mod maintenance;
 mod node;
 pub mod observability;

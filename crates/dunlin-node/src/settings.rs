@@ -146,6 +146,7 @@ pub fn membership(config: &Config, entry: JoinMode, is_new: bool) -> MembershipS
         join_mode: entry,
         is_new,
         default_replication_factor: config.cluster.default_replication_factor,
+        requires_logins: config.client.has_superuser(),
         gossip_interval: Duration::from_millis(config.gossip.interval_ms),
         phi_threshold: config.gossip.phi_threshold,
         clock_step_hold: Duration::from_secs(config.repair.clock_step_hold_s),

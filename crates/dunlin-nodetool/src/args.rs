@@ -211,6 +211,8 @@ pub enum NodetoolCommand {
     Setlogginglevel(LevelParams),
     /// Reload this node's certificates without a restart; new connections use them
     Reloadcerts,
+    /// Let clients use the whole cluster without a login. First remove client.superuser_file from every node
+    Disablelogins,
     /// Preview a topology change without applying it: which data moves to which node, and the resulting
     /// replica placement. Without a subcommand, show the changes that are staged or in progress
     Plan {

@@ -103,6 +103,7 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
             let set = node.admin.call(api::SetLoggingLevel, level).await?;
             Report::new(set, |LoggingLevel { level, was }| format!("log.level is now {level} (was {was})\n"))
         }
+        Command::Disablelogins => Report::fields(node.admin.call(api::DisableLogins, &()).await?),
         Command::Reloadcerts => Report::fields(node.admin.call(api::ReloadCerts, &()).await?),
         Command::Hints { subcommand: Some(subcommand) } => hints::run(node, subcommand).await?,
         Command::Hints { .. } | Command::Listpendinghints => hints::run(node, &HintsCommand::List).await?,

@@ -1,7 +1,9 @@
 //! Authentication and authorisation for both client protocols.
 //!
-//! Clients must log in if `client.superuser_file` is set or any role exists, so a node that lacks the setting
-//! cannot be used to bypass authentication. Permissions are looked up in the committed schema for every
+//! Clients must log in if the schema says so, and so a node that lacks `client.superuser_file` cannot be used to
+//! bypass authentication. A node that has the file does not wait for the schema.
+//!
+//! Permissions are looked up in the committed schema for every
 //! statement, so changes also apply to open connections. A login is valid only while the password that it
 //! used is current.
 
@@ -54,7 +56,7 @@ impl ClientServices {
     /// Returns whether clients must log in.
     pub fn requires_login(&self) -> bool {
         let view = self.coordinator.core().views.peek();
-        self.superuser.get().is_some() || view.schema.roles().next().is_some()
+        self.superuser.get().is_some() || view.schema.requires_logins()
     }
 
     /// Authenticates a user by name and password.

@@ -27,6 +27,9 @@ pub use table::{
     TimeWindow,
 };
 
+/// Name of the setting that says whether clients must log in.
+const REQUIRES_LOGINS: &str = "requires_logins";
+
 /// Replication strategy of a keyspace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Replication {
@@ -87,6 +90,8 @@ pub struct Schema {
     tables: KeyspaceRegisters<TableDef>,
     roles: RegisterMap<RoleDef>,
     types: KeyspaceRegisters<UserType>,
+    /// Settings of the whole cluster, by name.
+    settings: RegisterMap<bool>,
     /// Cached schema version: the timestamp and host of the latest change.
     #[serde(skip)]
     latest: Option<SchemaStamp>,
@@ -102,11 +107,12 @@ struct Registers {
     tables: KeyspaceRegisters<TableDef>,
     roles: RegisterMap<RoleDef>,
     types: KeyspaceRegisters<UserType>,
+    settings: RegisterMap<bool>,
 }
 
 impl From<Registers> for Schema {
-    fn from(Registers { keyspaces, tables, roles, types }: Registers) -> Schema {
-        let mut schema = Schema { keyspaces, tables, roles, types, latest: None };
+    fn from(Registers { keyspaces, tables, roles, types, settings }: Registers) -> Schema {
+        let mut schema = Schema { keyspaces, tables, roles, types, settings, latest: None };
         schema.latest = schema.stamps().max();
         schema
     }
@@ -239,8 +245,23 @@ impl Schema {
         set(self.types.entry(keyspace.to_owned()).or_default(), name.to_owned(), Register { stamp, value });
     }
 
-    /// Sets a role definition, or drops it if `value` is `None`.
+    /// Returns whether clients must log in on every node.
+    pub fn requires_logins(&self) -> bool {
+        self.settings.get(REQUIRES_LOGINS).is_some_and(|register| register.value == Some(true))
+    }
+
+    /// Sets whether clients must log in on every node.
+    pub fn set_requires_logins(&mut self, stamp: SchemaStamp, is_on: bool) {
+        self.latest = self.latest.max(Some(stamp));
+        set(&mut self.settings, REQUIRES_LOGINS.to_owned(), Register { stamp, value: Some(is_on) });
+    }
+
+    /// Sets a role definition, or drops it if `value` is `None`. A new role turns logins on, so that restored rows are
+    /// protected by the restored roles.
     pub fn set_role(&mut self, name: &str, stamp: SchemaStamp, value: Option<RoleDef>) {
+        if value.is_some() && self.role(name).is_none() && !self.requires_logins() {
+            self.set_requires_logins(stamp, true);
+        }
         self.latest = self.latest.max(Some(stamp));
         set(&mut self.roles, name.to_owned(), Register { stamp, value });
     }
@@ -278,6 +299,7 @@ impl Schema {
             tables: set_since_by_keyspace(&self.tables, version),
             roles: set_since(&self.roles, version),
             types: set_since_by_keyspace(&self.types, version),
+            settings: set_since(&self.settings, version),
             latest: self.latest.filter(|latest| *latest > version),
         }
     }
@@ -287,6 +309,7 @@ impl Schema {
         self.latest = self.latest.max(other.latest);
         join(&mut self.keyspaces, &other.keyspaces);
         join(&mut self.roles, &other.roles);
+        join(&mut self.settings, &other.settings);
         for (keyspace, types) in &other.types {
             join(self.types.entry(keyspace.clone()).or_default(), types);
         }
@@ -317,7 +340,8 @@ impl Schema {
         let tables = self.tables.values().flat_map(BTreeMap::values).map(|r| r.stamp);
         let types = self.types.values().flat_map(BTreeMap::values).map(|r| r.stamp);
         let roles = self.roles.values().map(|r| r.stamp);
-        self.keyspaces.values().map(|r| r.stamp).chain(tables).chain(types).chain(roles)
+        let settings = self.settings.values().map(|r| r.stamp);
+        self.keyspaces.values().map(|r| r.stamp).chain(tables).chain(types).chain(roles).chain(settings)
     }
 }
 

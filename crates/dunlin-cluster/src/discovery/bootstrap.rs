@@ -256,8 +256,11 @@ impl Bootstrap {
         let layout = Layout::bootstrap(cluster, name, PartitionerKey(partitioner), vnodes, member);
         let chain = LayoutChain::bootstrap(layout.with_partitioner(self.core.settings.partitioner));
         let stamp = (self.core.clock.tick(self.core.runtime.wall()), self.core.me());
-        let first =
-            Arc::new(default_schema(stamp, random() | 1, self.core.settings.default_replication_factor));
+        let mut first = default_schema(stamp, random() | 1, self.core.settings.default_replication_factor);
+        if self.core.settings.requires_logins {
+            first.set_requires_logins(stamp, true);
+        }
+        let first = Arc::new(first);
         let core = self.core.clone();
         let distributor = self.distributor.clone();
         let enter = async move {

@@ -72,6 +72,8 @@ pub struct MembershipSettings {
     pub is_new: bool,
     /// Replication factor of the default keyspace `dunlin`.
     pub default_replication_factor: u32,
+    /// Whether a cluster that this node bootstraps requires logins.
+    pub requires_logins: bool,
     /// Interval between gossip rounds.
     pub gossip_interval: Duration,
     /// Phi value at which the failure detector marks a node as down.

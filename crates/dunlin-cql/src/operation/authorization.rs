@@ -88,6 +88,7 @@ fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequirement> {
             };
             (permission, Resource::Keyspace(change.planned().keyspace.clone()))
         }
+        SchemaChange::RequireLogins(_) => return vec![AuthRequirement::Superuser],
         SchemaChange::CreatedBy(_, change) => return schema_change_requirements(change),
         SchemaChange::Role(RoleChange::Set(_) | RoleChange::Drop(_) | RoleChange::Restore(_)) => {
             return vec![AuthRequirement::Superuser];

@@ -67,6 +67,8 @@ pub enum SchemaChange {
     Type(TypeChange),
     /// Changes a role.
     Role(RoleChange),
+    /// Sets whether clients must log in on every node.
+    RequireLogins(bool),
     /// Creation of a keyspace or table by the named role, which receives all permissions on it.
     CreatedBy(String, Box<SchemaChange>),
 }

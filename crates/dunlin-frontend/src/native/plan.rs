@@ -224,7 +224,10 @@ fn schema_change_notice(change: &SchemaChange) -> Option<response::SchemaChangeN
         SchemaChange::Type(TypeChange::Create(def)) => (Created, user_type(def)),
         SchemaChange::Type(TypeChange::Alter { def, .. }) => (Updated, user_type(def)),
         SchemaChange::Type(TypeChange::Drop(def)) => (Dropped, user_type(def)),
-        SchemaChange::Truncate(_) | SchemaChange::Role(_) | SchemaChange::CreatedBy(..) => return None,
+        SchemaChange::Truncate(_)
+        | SchemaChange::Role(_)
+        | SchemaChange::RequireLogins(_)
+        | SchemaChange::CreatedBy(..) => return None,
     };
     Some(response::SchemaChangeNotice { change_type, keyspace, target })
 }

@@ -65,6 +65,8 @@ pub struct NativeSession {
     trace_read: Arc<tokio::sync::Mutex<()>>,
     /// `AUTHENTICATE` was sent, and one `AUTH_RESPONSE` is expected.
     awaits_credentials: bool,
+    /// `STARTUP` succeeded while no login was required.
+    is_anonymous: bool,
     /// `STARTUP` was received.
     is_started: bool,
     /// Whether the driver continues after an empty page.
@@ -131,6 +133,7 @@ impl NativeSession {
             aliases: Arc::default(),
             trace_read: Arc::default(),
             awaits_credentials: false,
+            is_anonymous: false,
             is_started: false,
             allows_empty_pages: true,
             format: FrameFormat::default(),
@@ -158,10 +161,13 @@ impl NativeSession {
         !self.registered.is_empty()
     }
 
-    /// Returns whether the session's login was revoked. Drivers log in only when they connect, so the caller
-    /// then closes the connection.
+    /// Returns whether the session's login was revoked, or logins were turned on since it started. Drivers log in only
+    /// when they connect, so the caller then closes the connection.
     pub fn is_login_revoked(&self) -> bool {
-        self.user().is_some_and(|user| self.services.is_revoked(user))
+        match self.user() {
+            Some(user) => self.services.is_revoked(user),
+            None => self.is_anonymous && self.services.requires_login(),
+        }
     }
 
     /// Returns the maximum request size in bytes, which is lower until the client has logged in.
@@ -231,6 +237,7 @@ impl NativeSession {
             self.format.compression = Some(algorithm);
         }
         self.awaits_credentials = !self.is_started && self.services.requires_login();
+        self.is_anonymous |= !self.is_started && !self.awaits_credentials;
         self.is_started = true;
         self.client.set_protocol_version(self.format.version().number());
         Ok(if self.awaits_credentials {

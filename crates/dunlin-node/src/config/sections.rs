@@ -122,12 +122,19 @@ pub struct ClientSection {
     pub key: PathBuf,
     /// Allows unencrypted connections on an address other than loopback.
     pub allow_plaintext: bool,
-    /// File containing the password of the superuser `admin`. If set, clients must log in.
+    /// File containing the password of the superuser `admin`. If set on any node, clients must log in on all.
     pub superuser_file: PathBuf,
     /// Seconds allowed for receiving a complete statement before the connection is closed.
     pub receive_timeout_s: u64,
     /// Seconds without a statement after which a connection is closed; 0 disables the timeout.
     pub idle_timeout_s: u64,
+}
+
+impl ClientSection {
+    /// Returns whether `superuser_file` is set.
+    pub fn has_superuser(&self) -> bool {
+        !self.superuser_file.as_os_str().is_empty()
+    }
 }
 
 impl Default for ClientSection {

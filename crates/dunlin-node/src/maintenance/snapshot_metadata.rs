@@ -33,6 +33,7 @@ pub fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, Snapshot
     let mut metadata = SnapshotMetadata {
         schema_version: Some(format!("{:020}-{changed_by}", changed_at.0)),
         roles: view.schema.roles().map(export_role).collect(),
+        requires_logins: view.schema.requires_logins(),
         cluster_name: config.cluster.name.clone(),
         node: config.node.name.clone(),
         host_id: view.me.to_string(),

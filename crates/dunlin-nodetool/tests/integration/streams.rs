@@ -21,7 +21,7 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
         "compactionstats" | "tablestats" | "flush" | "compact" | "verify" | "scrub" | "cleanup" => &[],
         "snapshot" | "listsnapshots" | "repair" | "tombstones" | "listpendinghints" | "drain" => &[],
         "config" | "failuredetector" | "decommission" | "plan" | "plan decommission" | "wait" | "version"
-        | "ready" | "reloadcerts" => &[],
+        | "ready" | "reloadcerts" | "disablelogins" => &[],
         "hints" | "hints list" | "hints wait" | "hints pause" | "hints resume" | "hints truncate" => &[],
         "join" | "plan join" | "tasks" | "clientstats" | "paxosstats" | "toppartitions"
         | "proxyhistograms" | "indexes" => &[],

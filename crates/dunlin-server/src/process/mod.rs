@@ -176,9 +176,7 @@ impl Server {
         let weak = Arc::downgrade(&node);
         let values = move || weak.upgrade().as_deref().map(effective_values).unwrap_or_default();
         node.main().clients.configuration.get_or_init(|| Box::new(values));
-        if let Some(password) = superuser {
-            node.main().clients.superuser.get_or_init(|| password);
-        }
+        dunlin_node::logins::configure(&node, superuser);
         let listener =
             ClientListener::bind(client, client_services(&node), Protocol::Text, client_tls.clone())
                 .with_context(|| format!("cannot listen on client.address {client}"))?;

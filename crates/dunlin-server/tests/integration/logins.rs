@@ -1,8 +1,10 @@
 //! Integration tests of logins, in virtual time.
 
 use crate::hub::{Hub, run};
-use crate::support::{config, is_converged, start, until};
-use dunlin_node::Node;
+use crate::support::{
+    config, is_converged, start, start_cluster, three_disks, until, wait_until_unlocked, warns,
+};
+use dunlin_node::{Node, logins};
 use dunlin_query::FileSecret;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::ErrorCode;
@@ -23,10 +25,14 @@ fn secret() -> FileSecret {
 }
 
 async fn node_with_logins() -> Arc<Node> {
-    let nodes = vec![start(&Arc::new(Hub::default()), &MemFs::new(), config(1, 1), 1)];
-    nodes[0].main().clients.superuser.get_or_init(secret);
-    until("the node serves", || is_converged(&nodes, 1) && nodes[0].readiness.summary().is_none()).await;
-    nodes[0].clone()
+    let node = start_cluster(&Arc::new(Hub::default()), &[MemFs::new()], |i| config(i, 1)).await.remove(0);
+    logins::configure(&node, Some(secret()));
+    node
+}
+
+/// Returns the error code of a read without a login.
+async fn anonymous_read(node: &Node) -> Option<ErrorCode> {
+    node.session().execute("SELECT * FROM kv WHERE key = 'a' USING CONSISTENCY ONE").await.code()
 }
 
 /// Logs in from the address 10.0.0.`host`. Returns the error code, and the time taken in whole seconds.
@@ -95,5 +101,57 @@ fn unknown_user_is_rejected_and_limited_like_a_known_one() {
         assert_eq!(seen[0], [&[(WRONG, 1); 10][..], &[(WRONG, 2)]].concat());
         assert_eq!(seen[1], seen[0]);
         node.stop().await;
+    });
+}
+
+/// Asserts that a node that has just started serves no anonymous read, at any time until it is ready.
+async fn assert_never_open(node: &Arc<Node>) {
+    for _ in 0..10_000 {
+        let code = anonymous_read(node).await;
+        assert!([WRONG, Some(ErrorCode::NotReady)].contains(&code), "{code:?}");
+        if node.readiness.not_ready_reason().is_none() {
+            assert_eq!(anonymous_read(node).await, WRONG);
+            return assert!(warns(node, "this node has no client.superuser_file"));
+        }
+        node.runtime.sleep(Duration::from_millis(5)).await;
+    }
+    panic!("the node does not become ready");
+}
+
+#[test]
+fn one_superuser_file_turns_logins_on_for_running_restarted_and_new_nodes() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let mut nodes = start_cluster(&hub, &disks, |i| config(i, 3)).await;
+        assert_eq!(anonymous_read(&nodes[2]).await, None);
+        nodes.pop().unwrap().stop().await;
+        wait_until_unlocked(&disks[2..]).await;
+        logins::configure(&nodes[0], Some(secret()));
+        until("the second node requires logins", || nodes[1].main().clients.requires_login()).await;
+        assert_never_open(&nodes[1]).await;
+        for (disk, i) in [(&disks[2], 3), (&MemFs::new(), 4)] {
+            let node = start(&hub, disk, config(i, 3), i);
+            assert_never_open(&node).await;
+            nodes.push(node);
+            until("all nodes in one layout", || is_converged(&nodes, i.into())).await;
+        }
+        join_all(nodes.iter().map(|node| node.stop())).await;
+    });
+}
+
+#[test]
+fn logins_are_turned_off_only_by_an_operator_and_once_no_node_has_the_file() {
+    run(async {
+        let nodes = start_cluster(&Arc::new(Hub::default()), &three_disks(), |i| config(i, 3)).await;
+        logins::configure(&nodes[2], Some(secret()));
+        until("logins are on", || nodes.iter().all(|node| node.view().schema.requires_logins())).await;
+        assert!(logins::disable(&nodes[2]).await.unwrap_err().contains("logins stay on"));
+        assert!(logins::disable(&nodes[0]).await.unwrap_err().contains("turned logins on again"));
+        nodes[2].stop().await;
+        until("the third node is down", || nodes[0].view().alive.len() == 2).await;
+        assert_eq!(anonymous_read(&nodes[1]).await, WRONG);
+        logins::disable(&nodes[0]).await.unwrap();
+        assert_eq!(anonymous_read(&nodes[1]).await, None);
+        join_all(nodes.iter().map(|node| node.stop())).await;
     });
 }

@@ -132,10 +132,8 @@ impl SimCluster {
             Ok(node) if self.world.is_running(machine.host, process) => {
                 self.world.trace_event("node started", &[u64::from(number), addresses.len() as u64]);
                 if self.options.clients_use == Protocols::BothWithLogins {
-                    node.main()
-                        .clients
-                        .superuser
-                        .get_or_init(|| FileSecret::fixed("client.superuser_file", PASSWORD));
+                    let secret = FileSecret::fixed("client.superuser_file", PASSWORD);
+                    dunlin_node::logins::configure(&node, Some(secret));
                 }
                 let in_progress = Arc::default();
                 for (worker, address) in addresses.into_iter().enumerate() {

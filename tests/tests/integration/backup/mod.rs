@@ -466,4 +466,11 @@ fn roles_grants_and_empty_keyspaces_are_restored_and_existing_roles_are_kept() {
     let again = backup(&restore);
     assert!(again.status.success() && String::from_utf8_lossy(&again.stderr).contains("role shop exists"));
     login(&fresh, "shop", "the second password");
+    drop(fresh);
+
+    let open = LocalCluster::start_with(&dir.path().join("open"), 1, &[]);
+    let host = format!("127.0.0.1:{}", open.admin_port(1));
+    let exposed =
+        backup(&["restore", "night", "--from", store, "--host", &host, "--merge", "--without-roles"]);
+    assert!(String::from_utf8_lossy(&exposed.stderr).contains("required logins, but this one does not"));
 }

@@ -171,6 +171,24 @@ fn unauthenticated_client_has_small_frame_limit() {
 }
 
 #[test]
+fn anonymous_connection_is_closed_when_logins_are_turned_on() {
+    run(async {
+        let node = TestNode::start().await;
+        let (address, _drain, _) = listen(&node);
+        let mut wire = connect(address).await;
+        wire.send(0, STARTUP, &[0, 0]).await;
+        assert_eq!(wire.next_response().await.unwrap().1, 2, "READY");
+        node.enable_authentication();
+        let mut query = Vec::new();
+        put_bytes(&mut query, Some(b"SELECT * FROM system.local"));
+        TestParameters::default().put(&mut query);
+        wire.send(1, QUERY, &query).await;
+        assert_eq!(wire.next_response().await.unwrap().1, 0, "an error");
+        assert_eq!(wire.next_response().await, None);
+    });
+}
+
+#[test]
 fn connection_is_closed_after_password_change() {
     run(async {
         let node = TestNode::start().await;

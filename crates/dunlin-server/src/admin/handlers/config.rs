@@ -2,7 +2,9 @@
 
 use crate::admin::AdminError;
 use crate::config::{reload_key, reloadable_keys, value_of, with_value};
-use dunlin_admin::{CertificateEntry, CertificateList, LevelParams, LoggingLevel, Setting, SettingChange};
+use dunlin_admin::{
+    CertificateEntry, CertificateList, LevelParams, LoggingLevel, LoginStatus, Setting, SettingChange,
+};
 use dunlin_node::Node;
 use dunlin_node::config::Config;
 
@@ -37,6 +39,12 @@ pub(super) fn set_logging_level(LevelParams { level }: LevelParams) -> Result<Lo
         .map_err(|error| AdminError::BadRequest(format!("{error:#}")))?;
     tracing::info!(from = was, to = level, "log level changed by an operator");
     Ok(LoggingLevel { level, was })
+}
+
+/// Handles `disablelogins`.
+pub(super) async fn disable_logins(node: &Node) -> Result<LoginStatus, AdminError> {
+    dunlin_node::logins::disable(node).await.map_err(AdminError::Conflict)?;
+    Ok(LoginStatus { requires_logins: false })
 }
 
 /// Handles `reloadcerts`: reloads the certificate files and lists the certificates now in effect.

@@ -250,6 +250,7 @@ impl AdminRoutes {
             .run(api::Abort, |a, change, _| async move { topology::abort(&a.node, &change).await })
             .run(api::SetSetting, |a, change, _| async move { config::set(&a.node, &change) })
             .run(api::SetLoggingLevel, |_, level, _| async move { config::set_logging_level(level) })
+            .run(api::DisableLogins, |a, (), _| async move { config::disable_logins(&a.node).await })
             .run(api::ReloadCerts, |a, (), _| async move {
                 off_worker(&a.node, |node| config::reload_certificates(node)).await
             })

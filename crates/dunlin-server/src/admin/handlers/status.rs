@@ -83,6 +83,7 @@ pub(super) fn info(node: &Node) -> InfoResponse {
         name: node.config.node.name.clone(),
         host_id: node.host().to_string(),
         cluster_name: node.config.cluster.name.clone(),
+        requires_logins: node.main().clients.requires_login(),
         cluster_id: layout.map(|l| l.cluster.to_string()),
         data_center: view.data_center.clone(),
         rack: node.config.node.rack.clone(),

@@ -30,6 +30,7 @@ pub(super) fn lines(node: &Node) -> Vec<String> {
         builds,
         serving,
         certificates,
+        logins,
         super::changes::warnings,
         corrupt_or_lost_data,
         replaced_files,
@@ -157,6 +158,10 @@ fn serving(node: &Node) -> Vec<String> {
             Some(format!("{} {what}: {}", n.name, obstacle.name()))
         });
     own.chain(others).collect()
+}
+
+fn logins(node: &Node) -> Vec<String> {
+    dunlin_node::logins::mismatch(node).map(str::to_owned).into_iter().collect()
 }
 
 fn certificates(node: &Node) -> Vec<String> {
