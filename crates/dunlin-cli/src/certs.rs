@@ -1,4 +1,4 @@
-//! `dunlin certs init` and `dunlin certs issue`: create a certificate authority and node certificates.
+//! `dunlin certs init` and `dunlin certs issue`: create a certificate authority, and node and client certificates.
 
 use clap::{Args, Subcommand};
 use dunlin_terminal::outln;
@@ -6,7 +6,7 @@ use dunlin_transport::certs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Creates the CA or issues a node certificate, and prints how to use the files.
+/// Creates the CA or issues a certificate, and prints how to use the files.
 ///
 /// # Errors
 ///
@@ -22,7 +22,14 @@ pub fn run(args: CertsArgs) -> anyhow::Result<ExitCode> {
             )?;
             outln!("next: dunlin certs issue NAME --dir {}", dir.display())?;
         }
-        CertsCommand::Issue { name, sans, dir } => {
+        CertsCommand::Issue { name, client: true, dir, .. } => {
+            let files = certs::issue_client(&dir, &name)?;
+            let (ca, cert, key) = (files.ca.display(), files.cert.display(), files.key.display());
+            outln!("created {cert} and {key}")?;
+            outln!("in each node's configuration:\n[client]\ntls = true\nca = {:?}", files.ca)?;
+            outln!("to log in as role {name}: dunlin shell --tls-ca {ca} --tls-cert {cert} --tls-key {key}")?;
+        }
+        CertsCommand::Issue { name, sans, dir, client: false } => {
             let files = certs::issue(&dir, &name, &sans)?;
             outln!("created {} and {}", files.cert.display(), files.key.display())?;
             outln!("in {name}'s configuration:\n[internode]")?;
@@ -49,14 +56,17 @@ pub enum CertsCommand {
         #[arg(long, default_value = "certs")]
         dir: PathBuf,
     },
-    /// Issue a node certificate and key, signed by the CA in --dir
+    /// Issue the certificate and key of a node or a client, signed by the CA in --dir
     Issue {
-        /// The node's name, as in [node] name of its configuration
+        /// The node's name, as in [node] name of its configuration; with --client, a role
         name: String,
+        /// Issue a certificate with which a client logs in as the role NAME
+        #[arg(long, conflicts_with = "sans")]
+        client: bool,
         /// Additional host names or IP addresses for which the certificate is valid
         #[arg(long = "san", value_name = "NAME|IP")]
         sans: Vec<String>,
-        /// Directory with ca.crt and ca.key; the node's certificate and key are written there too
+        /// Directory with ca.crt and ca.key; the new certificate and key are written there too
         #[arg(long, default_value = "certs")]
         dir: PathBuf,
     },

@@ -181,7 +181,7 @@ pub struct ConnectArgs {
     /// Use TLS and trust node certificates issued by this CA (PEM) [env: DUNLIN_TLS_CA]
     #[arg(long, visible_alias = "tls", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// Client certificate (PEM), for nodes that require one [env: DUNLIN_TLS_CERT]
+    /// Client certificate (PEM), which logs in as the role that it names [env: DUNLIN_TLS_CERT]
     #[arg(long, value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
     /// Private key of the client certificate (PEM) [env: DUNLIN_TLS_KEY]

@@ -74,8 +74,8 @@ impl ClientTls {
         Ok(ClientTls { authority, config: Arc::new(config), server_name: None })
     }
 
-    /// Adds a client certificate chain and its private key, both in PEM files, for nodes that require client
-    /// authentication.
+    /// Adds a client certificate chain and its private key, both in PEM files. Nodes with `client.ca` log the
+    /// client in as the role in the certificate's common name, without a password.
     ///
     /// # Errors
     ///
@@ -160,6 +160,14 @@ pub(crate) fn explain_error(error: &std::io::Error, name: &str) -> Option<String
         rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the server requires a client certificate: pass --tls-cert and --tls-key".to_owned()
         }
+        rustls::Error::AlertReceived(
+            alert @ (AlertDescription::UnknownCA
+            | AlertDescription::DecryptError
+            | AlertDescription::CertificateExpired),
+        ) => format!(
+            "the server rejected the client certificate ({alert:?}): it must be valid now, and issued by a CA in the \
+             node's client.ca"
+        ),
         rustls::Error::AlertReceived(alert) => format!("the server rejected the TLS connection ({alert:?})"),
         other => format!("TLS failed: {other}"),
     })

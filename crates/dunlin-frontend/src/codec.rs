@@ -6,6 +6,7 @@ use crate::timeouts::{ConnectionTimeouts, ExpiredTimeout};
 use bytes::BytesMut;
 use dunlin_query::ClientServices;
 use dunlin_query::connected::ConnectedClient;
+use dunlin_query::logins::AuthenticatedUser;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -105,6 +106,9 @@ pub(crate) trait Codec: Send {
 
     /// Returns the identity and statistics of the connected client.
     fn client(&self) -> &Arc<ConnectedClient>;
+
+    /// Passes the login of the client's certificate to the session, before its first request.
+    fn set_certificate(&mut self, user: Arc<AuthenticatedUser>);
 
     /// Returns the input buffer, with spare capacity to read into.
     fn read_buffer(&mut self) -> &mut BytesMut;

@@ -9,6 +9,7 @@ use crate::stream::{self, ClientStream, LINGER};
 use crate::timeouts::PeerAction;
 use dunlin_query::ClientServices;
 use dunlin_query::connected::ConnectedClient;
+use dunlin_query::logins::AuthenticatedUser;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{boxed, timeout};
 use std::future::poll_fn;
@@ -48,6 +49,14 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
             unacknowledged: false,
             reset_check_at: MonoTime(0),
         }
+    }
+
+    /// Sets the login of the client's certificate, if it presented one.
+    pub fn with_certificate(mut self, user: Option<Arc<AuthenticatedUser>>) -> ConnectionDriver<S, C> {
+        if let Some(user) = user {
+            self.codec.set_certificate(user);
+        }
+        self
     }
 
     /// Returns the identity and statistics of the connected client.

@@ -2,6 +2,7 @@
 //!
 //! A connection never moves to another worker, so one task orders its statements.
 
+use crate::acceptor::SharedAcceptor;
 use crate::descriptors;
 use crate::native::connection::NativeConnection;
 use crate::native::{NativeServices, overloaded};
@@ -11,6 +12,8 @@ use crate::stream::{self, ClientStream, LINGER};
 use crate::text::connection::TextConnection;
 use dunlin_cql::CqlReply;
 use dunlin_query::ClientServices;
+use dunlin_query::logins::AuthenticatedUser;
+use dunlin_transport::tls::ClientSubject;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{ErrorCode, LogLimiter, MonoTime};
 use parking_lot::Mutex;
@@ -23,7 +26,6 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Notify, watch};
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::{debug, info, warn};
 
@@ -69,7 +71,7 @@ pub struct ClientListener {
 
 /// TLS state of a client port.
 struct ListenerTls {
-    acceptor: TlsAcceptor,
+    acceptor: SharedAcceptor,
     /// Handshakes in progress, oldest first, each with the notifier that aborts it.
     handshakes: Mutex<BTreeMap<u64, Arc<Notify>>>,
     /// Maximum number of handshakes in progress; a new one aborts the oldest. Peers that never finish their
@@ -80,6 +82,8 @@ struct ListenerTls {
     started: AtomicU64,
     /// Log limiter for peers that connect without TLS, which indicates a misconfigured client.
     plaintext_log: Mutex<LogLimiter>,
+    /// Log limiter for handshakes that fail because of a TLS version or a certificate.
+    failure_log: Mutex<LogLimiter>,
 }
 
 impl ClientListener {
@@ -94,7 +98,7 @@ impl ClientListener {
         address: SocketAddr,
         workers: Vec<Arc<ClientServices>>,
         protocol: Protocol,
-        tls: Option<TlsAcceptor>,
+        tls: Option<SharedAcceptor>,
     ) -> io::Result<ClientListener> {
         let services =
             workers.first().cloned().ok_or_else(|| io::Error::other("no worker serves clients"))?;
@@ -112,6 +116,7 @@ impl ClientListener {
                 handshakes_max: (services.settings.connections / 4).max(HANDSHAKES_MIN),
                 started: AtomicU64::new(0),
                 plaintext_log: Mutex::new(LogLimiter::every(LOG_INTERVAL)),
+                failure_log: Mutex::new(LogLimiter::every(LOG_INTERVAL)),
             })
         });
         Ok(ClientListener {
@@ -258,27 +263,33 @@ impl ConnectionSetup {
     ) -> io::Result<Option<ForeignProtocol>> {
         let stream = TcpStream::from_std(stream)?;
         stream.set_nodelay(true)?;
-        let Some(tls) = tls else { return self.run(stream, false).await };
+        let Some(tls) = tls else { return self.run(stream, false, None).await };
         // Boxed, so that the future of a plaintext connection does not reserve space for TLS state.
         let accepted = boxed(accept_tls(stream, self.peer, &self.services, tls)).await?;
-        match accepted {
-            Some(stream) => boxed(self.run(stream, true)).await,
-            None => Ok(None),
-        }
+        let Some(stream) = accepted else { return Ok(None) };
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let user = certificate.and_then(ClientSubject::of_certificate).map(AuthenticatedUser::of_subject);
+        boxed(self.run(stream, true, user)).await
     }
 
-    async fn run(self, stream: impl ClientStream, is_tls: bool) -> io::Result<Option<ForeignProtocol>> {
+    async fn run(
+        self,
+        stream: impl ClientStream,
+        is_tls: bool,
+        certified: Option<Arc<AuthenticatedUser>>,
+    ) -> io::Result<Option<ForeignProtocol>> {
         let ConnectionSetup { services, protocol, peer, receiving, drain } = self;
         let all = Arc::clone(&services);
         let enter = |protocol, client| all.connected.register(peer, protocol, is_tls, client);
         match protocol {
             Protocol::Text => {
-                let connection = TextConnection::new(stream, services, receiving);
+                let connection = TextConnection::new(stream, services, receiving).with_certificate(certified);
                 let _entered = enter("text", connection.client());
                 boxed(connection.run(drained(drain))).await
             }
             Protocol::Native(native) => {
-                let connection = NativeConnection::new(stream, services, native, receiving);
+                let connection =
+                    NativeConnection::new(stream, services, native, receiving).with_certificate(certified);
                 let _entered = enter("native", connection.client());
                 boxed(connection.run(drained(drain))).await
             }
@@ -303,7 +314,16 @@ async fn accept_tls(
             reject_plaintext(stream, &first[..n], peer, services, &tls).await?;
             return Ok(None);
         }
-        tls.acceptor.accept(stream).await.map(Some)
+        let accepted = tls.acceptor.current().accept(stream).await;
+        // Other kinds of errors are those of the socket.
+        if let Err(error) = &accepted
+            && error.kind() == io::ErrorKind::InvalidData
+            && let Some(connections) = occurrences_to_log(&tls.failure_log, runtime.mono())
+        {
+            let hint = "check the certificates on both sides; TLS 1.2 needs client.allow_tls_1_2";
+            warn!(%peer, %error, connections, "a client's TLS handshake failed: {hint}");
+        }
+        accepted.map(Some)
     };
     let result = timeout(&*runtime, HANDSHAKE_TIMEOUT, boxed(accept));
     let stream = tokio::select! {

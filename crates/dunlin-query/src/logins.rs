@@ -1,16 +1,16 @@
 //! Authentication and authorisation for both client protocols.
 //!
-//! Clients must log in if the schema says so, and so a node that lacks `client.superuser_file` cannot be used to
-//! bypass authentication. A node that has the file does not wait for the schema.
+//! Clients must log in if the schema says so, which a node that lacks `client.superuser_file` therefore cannot bypass.
+//! A node that has the file does not wait for the schema.
 //!
-//! Permissions are looked up in the committed schema for every
-//! statement, so changes also apply to open connections. A login is valid only while the password that it
-//! used is current.
+//! Permissions are looked up in the committed schema for every statement, so changes also apply to open connections. A
+//! login is valid only while the password that it used is current, or until its certificate expires.
 
 use crate::connected::ConnectedClient;
 use crate::error::QueryError;
 use crate::services::ClientServices;
 use dunlin_cql::operation::authorization::AuthRequirement;
+use dunlin_transport::tls::ClientSubject;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{RoleDef, SUPERUSER, Secret};
@@ -29,24 +29,32 @@ pub struct AuthenticatedUser {
     credential: Credential,
 }
 
-/// The stored credential that a login's password was verified against.
+/// The credential on which a login depends.
 enum Credential {
     /// The fingerprint of the secret in `client.superuser_file`.
     Superuser(blake3::Hash),
     /// A role's id and password hash. The hash is salted, so every `ALTER ROLE ... PASSWORD` changes it.
     Role { id: u64, password: Secret },
+    /// A client certificate that names the role, and its last valid second in Unix time.
+    Certificate { until_s: i64 },
 }
 
 impl AuthenticatedUser {
-    /// Returns whether the user is a role rather than the superuser from the configuration.
-    pub(crate) fn is_role(&self) -> bool {
-        self.password_hash().is_some()
+    /// Returns the login of a client whose certificate the TLS handshake has verified. It grants nothing unless the
+    /// role exists and may log in.
+    pub fn of_subject(ClientSubject { role, until_s }: ClientSubject) -> Arc<AuthenticatedUser> {
+        Arc::new(AuthenticatedUser { name: role, credential: Credential::Certificate { until_s } })
     }
 
-    /// Returns the hash of the role's password at the time of the login.
+    /// Returns whether the user is a role rather than the superuser from the configuration.
+    pub(crate) fn is_role(&self) -> bool {
+        !matches!(self.credential, Credential::Superuser(_))
+    }
+
+    /// Returns the hash of the role's password at the time of the login, if the login used a password.
     pub(crate) fn password_hash(&self) -> Option<&Secret> {
         match &self.credential {
-            Credential::Superuser(_) => None,
+            Credential::Superuser(_) | Credential::Certificate { .. } => None,
             Credential::Role { password, .. } => Some(password),
         }
     }
@@ -112,6 +120,9 @@ impl ClientServices {
             Credential::Superuser(fingerprint) => {
                 (None, self.superuser.get().is_some_and(|secret| secret.is_current(fingerprint)))
             }
+            Credential::Certificate { until_s } => {
+                return self.certified_role(&login.name, *until_s, schema).map(Some);
+            }
             Credential::Role { id, password } => {
                 // The id is compared because a role that was dropped and created again has the same name.
                 let Some(role) = schema.role(&login.name).filter(|role| role.id == *id && role.login) else {
@@ -128,6 +139,26 @@ impl ClientServices {
             return Err(QueryError::not_applied(ErrorCode::Unauthenticated, message));
         }
         Ok(role)
+    }
+
+    /// Returns the role that a client certificate names. Fails if the certificate has expired or the role may not log in.
+    fn certified_role<'s>(
+        &self,
+        name: &str,
+        until_s: i64,
+        schema: &'s Schema,
+    ) -> Result<&'s RoleDef, QueryError> {
+        let is_expired = (self.runtime().wall().0 / 1_000_000).cast_signed() > until_s;
+        let message = match schema.role(name).filter(|role| role.login) {
+            _ if is_expired => {
+                format!("the client certificate of {name} has expired: connect again with a new one")
+            }
+            Some(role) => return Ok(role),
+            None => format!("the client certificate is for {name}, which is not a role that may log in"),
+        };
+        // A node that is not serving may not know the role yet.
+        self.check_serving()?;
+        Err(QueryError::not_applied(ErrorCode::Unauthenticated, message))
     }
 
     /// Returns whether a login was revoked by a password change or by dropping or disabling its role.

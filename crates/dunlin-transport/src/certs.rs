@@ -1,14 +1,16 @@
-//! Creation of the cluster's certificate authority (CA) and of node certificates, as PEM files in one
-//! directory.
+//! Creation of the cluster's certificate authority (CA) and of node and client certificates, as PEM files in
+//! one directory.
 //!
 //! `ca.crt` is distributed to every node; `ca.key` stays on the machine that issues certificates.
 //! `<name>.crt` and `<name>.key` belong to the node with that name, which is the certificate's first DNS
-//! name. Keys are ECDSA P-256, in files readable only by their owner.
+//! name. `<role>.client.crt` and `<role>.client.key` belong to a client; without a DNS name, no node accepts them
+//! from a peer. Keys are ECDSA P-256, in files readable only by their owner.
 
 // This is operator tooling, not part of a running node: it needs the real clock and file system.
 #![allow(clippy::disallowed_methods)]
 
 use crate::tls::Validity;
+use dunlin_types::schema::role::SUPERUSER;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rcgen::{ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType};
 use std::fs::OpenOptions;
@@ -22,7 +24,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Validity period of a new CA certificate (ten years).
 pub const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// Validity period of a new node certificate (two years).
+/// Validity period of a new node or client certificate (two years).
 pub const NODE_VALIDITY: Duration = Duration::from_secs(2 * 365 * 24 * 3600);
 /// Permissions of a private key, and of a certificate before the umask applies.
 const SECRET_MODE: u32 = 0o600;
@@ -51,6 +53,12 @@ pub enum CertsError {
          digit, and not `ca`"
     )]
     Name(String),
+    /// The role cannot have a certificate from this module.
+    #[error(
+        "cannot issue a certificate for role {0:?}: use 1 to 63 letters, digits, `-` or `_`, and not `admin`, which logs \
+         in only with its password"
+    )]
+    Role(String),
     /// A host is not valid as a subject alternative name.
     #[error("{0:?} is neither an IP address nor a valid host name")]
     Host(String),
@@ -59,7 +67,7 @@ pub enum CertsError {
     Make(#[from] rcgen::Error),
 }
 
-/// Paths of the TLS files that a node needs.
+/// Paths of the TLS files that a node or a client needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeFiles {
     /// Path of the cluster's CA certificate.
@@ -117,10 +125,6 @@ pub fn issue_valid(
     valid: Range<SystemTime>,
 ) -> Result<NodeFiles, CertsError> {
     check_name(name)?;
-    let ca = dir.join("ca.crt");
-    let ca_key = KeyPair::from_pem(&read(&dir.join("ca.key"))?)?;
-    let issuer = Issuer::from_ca_cert_pem(&read(&ca)?, ca_key)?;
-
     let mut params = params_valid(valid);
     params.distinguished_name.push(DnType::CommonName, name);
     params.subject_alt_names.push(dns_name(name)?);
@@ -133,10 +137,34 @@ pub fn issue_valid(
             params.subject_alt_names.push(san);
         }
     }
-    params.use_authority_key_identifier_extension = true;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    sign(dir, name, params)
+}
+
+/// Issues or renews a certificate with which a client logs in as `role`, signed by the CA in `dir`.
+///
+/// # Errors
+///
+/// Fails if the role's name is unsuitable, the CA cannot be read, or the certificate cannot be signed or written.
+pub fn issue_client(dir: &Path, role: &str) -> Result<NodeFiles, CertsError> {
+    let is_plain = role.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
+    if !is_plain || !(1..=63).contains(&role.len()) || role == SUPERUSER {
+        return Err(CertsError::Role(role.to_owned()));
+    }
+    let mut params = params_valid(from_now(NODE_VALIDITY));
+    params.distinguished_name.push(DnType::CommonName, role);
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    sign(dir, &format!("{role}.client"), params)
+}
+
+/// Writes a new key and its certificate, signed by the CA in `dir`, to `<name>.key` and `<name>.crt` there.
+fn sign(dir: &Path, name: &str, mut params: CertificateParams) -> Result<NodeFiles, CertsError> {
+    let ca = dir.join("ca.crt");
+    let ca_key = KeyPair::from_pem(&read(&dir.join("ca.key"))?)?;
+    let issuer = Issuer::from_ca_cert_pem(&read(&ca)?, ca_key)?;
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let key = KeyPair::generate()?;
     let cert = params.signed_by(&key, &issuer)?;
 
@@ -267,6 +295,9 @@ mod tests {
         init_ca(dir.path()).unwrap();
         for bad in ["", "ca", "CA", "../x", "a b", "-a", "a..b", "é", &"x".repeat(64)] {
             assert!(matches!(issue(dir.path(), bad, &[]), Err(CertsError::Name(_))), "{bad:?}");
+        }
+        for bad in ["", "admin", "../x"] {
+            assert!(matches!(issue_client(dir.path(), bad), Err(CertsError::Role(_))), "{bad:?}");
         }
         assert!(matches!(issue(dir.path(), "ok", &["not a host".into()]), Err(CertsError::Host(_))));
     }

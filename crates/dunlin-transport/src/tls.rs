@@ -11,10 +11,10 @@ mod certificates;
 mod verifier;
 
 pub(crate) use certificates::peer_name;
-pub use certificates::{ExpiryStage, TlsIdentityError, Validity};
+pub use certificates::{ClientSubject, ExpiryStage, TlsIdentityError, Validity, read_certificates};
 pub(crate) use verifier::{PeerCertVerifier, PeerRole};
 
-use certificates::{date, read_certificates, unreadable, unusable};
+use certificates::{date, unreadable, unusable};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
@@ -168,6 +168,23 @@ impl TlsIdentity {
 mod tests {
     use super::*;
     use crate::certs;
+
+    #[test]
+    fn client_certificate_names_a_role_and_is_not_accepted_as_a_node() {
+        let dir = tempfile::tempdir().unwrap();
+        certs::init_ca(dir.path()).unwrap();
+        let node = certs::issue(dir.path(), "n1", &[]).unwrap();
+        let identity = TlsIdentity::from_files(&node.ca, &node.cert, &node.key).unwrap();
+        let chain =
+            read_certificates("certificate", &certs::issue_client(dir.path(), "n1").unwrap().cert).unwrap();
+        let subject = ClientSubject::of_certificate(&chain[0]).unwrap();
+        assert_eq!(subject.role, "n1");
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(subject.until_s.cast_unsigned() - 3600));
+        for peer in [PeerRole::Dialled, PeerRole::Dialling] {
+            assert_eq!(identity.verify_peer(peer, &identity.chain, now), Ok(()));
+            assert!(identity.verify_peer(peer, &chain, now).is_err());
+        }
+    }
 
     #[test]
     fn mismatched_or_missing_files_are_reported() {

@@ -144,3 +144,32 @@ fn client_config_file_provides_connection_settings() {
     let (status, _, err) = get(&[]);
     assert!(status == 1 && err.contains("client.toml:4: unknown key \"tls.authority\""), "{err}");
 }
+
+#[test]
+fn client_certificate_logs_in_as_its_role() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    for arguments in [&["certs", "init"][..], &["certs", "issue", "--client", "shop"]] {
+        assert_eq!(outcome(&dunlin(&[arguments, &["--dir", &path("")]].concat())).0, 0);
+    }
+    let secret = path("secret");
+    std::fs::write(&secret, "the-secret-of-the-superuser").unwrap();
+    let node =
+        ServerProcess::start(&format!("tls = true\nca = {:?}\nsuperuser_file = {secret:?}", path("ca.crt")));
+    let ca = node.certificate("ca.crt");
+    let to = ["--host", node.host.as_str(), "--tls-ca", ca.as_str()];
+    for statement in ["CREATE ROLE IF NOT EXISTS shop WITH LOGIN = true", "GRANT MODIFY ON kv TO shop"] {
+        let shell = ["shell", "-e", statement, "--user", "admin", "--password-file", &secret];
+        retry_until_success(&[&shell[..], &to].concat());
+    }
+    let with = |command: &[&str], cert: &str, key: &str| {
+        outcome(&dunlin(&[command, &to, &["--tls-cert", cert, "--tls-key", key]].concat()))
+    };
+    let (cert, key) = (path("shop.client.crt"), path("shop.client.key"));
+    let (status, _, err) = with(&["put", "k", "v"], &cert, &key);
+    assert_eq!(status, 0, "{err}");
+    let (_, _, err) = with(&["shell", "-e", "SELECT * FROM kv"], &cert, &key);
+    assert!(err.contains("role shop has no SELECT permission"), "{err}");
+    let (status, _, err) = with(&["put", "k", "v"], &node.certificate("n1.crt"), &node.certificate("n1.key"));
+    assert_ne!(status, 0, "a certificate from another CA is rejected: {err}");
+}

@@ -16,6 +16,7 @@ use dunlin_native::response::{NativeErrorKind, NativeEvent};
 use dunlin_native::{NativeFrame, NativeFrameError, NativeResponse};
 use dunlin_query::ClientServices;
 use dunlin_query::connected::ConnectedClient;
+use dunlin_query::logins::AuthenticatedUser;
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{BoxFuture, Tagged};
 use futures::FutureExt;
@@ -88,6 +89,10 @@ impl Codec for NativeCodec {
 
     fn client(&self) -> &Arc<ConnectedClient> {
         self.session.client()
+    }
+
+    fn set_certificate(&mut self, user: Arc<AuthenticatedUser>) {
+        self.session.accept_certificate(user);
     }
 
     fn read_buffer(&mut self) -> &mut BytesMut {

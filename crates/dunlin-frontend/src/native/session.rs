@@ -60,6 +60,8 @@ pub struct NativeSession {
     client: Arc<ConnectedClient>,
     /// The user, set by successful authentication.
     user: Arc<OnceLock<Arc<AuthenticatedUser>>>,
+    /// The login of the client's certificate, until `STARTUP`.
+    certificate: Option<Arc<AuthenticatedUser>>,
     aliases: Arc<StatementAliases>,
     /// Held by a read of `system_traces`, so that a connection fetches the traces of one read at a time.
     trace_read: Arc<tokio::sync::Mutex<()>>,
@@ -130,6 +132,7 @@ impl NativeSession {
             number,
             client: Arc::default(),
             user: Arc::default(),
+            certificate: None,
             aliases: Arc::default(),
             trace_read: Arc::default(),
             awaits_credentials: false,
@@ -144,6 +147,12 @@ impl NativeSession {
     /// Returns the identity and statistics of the session's client.
     pub fn client(&self) -> &Arc<ConnectedClient> {
         &self.client
+    }
+
+    /// Makes `STARTUP` log the session in with its client's certificate. If that names no role that may log in, the
+    /// client is asked for a password instead.
+    pub fn accept_certificate(&mut self, user: Arc<AuthenticatedUser>) {
+        self.certificate = Some(user);
     }
 
     /// Returns the format of the connection's segments, once `STARTUP` has succeeded in a version that has them.
@@ -236,8 +245,14 @@ impl NativeSession {
             }
             self.format.compression = Some(algorithm);
         }
-        self.awaits_credentials = !self.is_started && self.services.requires_login();
-        self.is_anonymous |= !self.is_started && !self.awaits_credentials;
+        let requires_login = self.services.requires_login();
+        if let Some(login) =
+            self.certificate.take().filter(|login| requires_login && !self.services.is_revoked(login))
+        {
+            self.client.set_user(&self.user.get_or_init(|| login).name);
+        }
+        self.awaits_credentials = !self.is_started && requires_login && self.user().is_none();
+        self.is_anonymous |= !self.is_started && !requires_login;
         self.is_started = true;
         self.client.set_protocol_version(self.format.version().number());
         Ok(if self.awaits_credentials {

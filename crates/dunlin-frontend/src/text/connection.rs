@@ -19,6 +19,7 @@ use crate::timeouts::ExpiredTimeout;
 use bytes::BytesMut;
 use dunlin_cql::{Body, CqlReply};
 use dunlin_query::connected::ConnectedClient;
+use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::{ClientServices, PlannedStatement, QueryError};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{boxed, boxed_in_place, reschedule};
@@ -80,6 +81,10 @@ impl Codec for TextCodec {
 
     fn client(&self) -> &Arc<ConnectedClient> {
         self.session.client()
+    }
+
+    fn set_certificate(&mut self, user: Arc<AuthenticatedUser>) {
+        self.session.accept_certificate(user);
     }
 
     fn read_buffer(&mut self) -> &mut BytesMut {

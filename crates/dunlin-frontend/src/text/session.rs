@@ -23,7 +23,7 @@ const DATA_KEYWORDS: [&str; 6] = ["SELECT", "WATCH", "INSERT", "UPDATE", "DELETE
 pub struct TextSession {
     services: Arc<ClientServices>,
     state: SessionState,
-    /// The user, set by a successful `LOGIN`.
+    /// The user, set by a client certificate or a successful `LOGIN`.
     login: Option<Arc<AuthenticatedUser>>,
     /// Session id, used for fair queueing in admission control.
     number: u64,
@@ -48,6 +48,14 @@ impl TextSession {
     /// Returns the identity and statistics of the session's client.
     pub fn client(&self) -> &Arc<ConnectedClient> {
         &self.client
+    }
+
+    /// Logs the session in with its client's certificate. `LOGIN` can still change the user.
+    pub fn accept_certificate(&mut self, user: Arc<AuthenticatedUser>) {
+        if !self.services.is_revoked(&user) {
+            self.client.set_user(&user.name);
+        }
+        self.login = Some(user);
     }
 
     /// Returns whether `QUIT` was executed.

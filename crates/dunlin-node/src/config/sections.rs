@@ -120,6 +120,13 @@ pub struct ClientSection {
     pub certificate: PathBuf,
     /// Path of the private key for the client ports (PEM); if empty, that of `[internode]`.
     pub key: PathBuf,
+    /// Path of the CA certificates (PEM) that issue client certificates; if empty, none is requested. A client with such
+    /// a certificate is logged in as the role in its common name.
+    pub ca: PathBuf,
+    /// Rejects connections without a client certificate.
+    pub require_certificate: bool,
+    /// Accepts TLS 1.2 on the client ports, in addition to TLS 1.3.
+    pub allow_tls_1_2: bool,
     /// Allows unencrypted connections on an address other than loopback.
     pub allow_plaintext: bool,
     /// File containing the password of the superuser `admin`. If set on any node, clients must log in on all.
@@ -146,6 +153,9 @@ impl Default for ClientSection {
             tls: false,
             certificate: PathBuf::new(),
             key: PathBuf::new(),
+            ca: PathBuf::new(),
+            require_certificate: false,
+            allow_tls_1_2: false,
             allow_plaintext: false,
             superuser_file: PathBuf::new(),
             receive_timeout_s: 600,

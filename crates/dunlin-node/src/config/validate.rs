@@ -81,6 +81,7 @@ impl Config {
         check_workers(self, &mut found);
         check_storage(&self.storage, &mut found);
         check_client_exposure(&self.client, &mut found);
+        check_client_tls(&self.client, &mut found);
         check_admin_exposure(&self.admin, &mut found);
         found.0
     }
@@ -215,6 +216,15 @@ fn check_storage(storage: &StorageSection, found: &mut InvalidValues) {
     let message =
         "must be at least 1 MiB, or 0 for no limit: SSTables would accumulate until writes are rejected";
     found.require("storage.compaction_bytes_per_second", rate == 0 || rate >= MIB, message);
+}
+
+/// Rejects TLS settings that would have no effect.
+fn check_client_tls(client: &ClientSection, found: &mut InvalidValues) {
+    let has_ca = !client.ca.as_os_str().is_empty();
+    found.require("client.ca", client.tls || !has_ca, "needs client.tls = true");
+    found.require("client.allow_tls_1_2", client.tls || !client.allow_tls_1_2, "needs client.tls = true");
+    let message = "needs client.ca, the CA that issues the clients' certificates";
+    found.require("client.require_certificate", has_ca || !client.require_certificate, message);
 }
 
 /// Rejects an unencrypted client port on a non-loopback address unless it is explicitly allowed.

@@ -22,7 +22,7 @@ use crate::observability::log;
 use anyhow::Context;
 use dunlin_cluster::{JoinMode, identity};
 use dunlin_frontend::native::NativeServices;
-use dunlin_frontend::{ClientListener, Protocol, descriptors};
+use dunlin_frontend::{ClientListener, Protocol, SharedAcceptor, descriptors};
 use dunlin_node::config::Config;
 use dunlin_node::runtime::run_worker;
 use dunlin_node::{Node, NodeParts, settings};
@@ -37,10 +37,9 @@ use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::Credentials;
+use tls::{Credentials, PortAcceptors};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio_rustls::TlsAcceptor;
 use workers::WorkerThreads;
 
 /// Maximum wait at shutdown for clients' in-flight statements.
@@ -150,9 +149,7 @@ impl Server {
             address => Some(parse("internode.advertise", address)?),
         };
         let credentials = Credentials::read(&config).map_err(|wrong| anyhow::anyhow!(wrong.join("\n")))?;
-        let (client_tls, resolver) = credentials.clients.map(tls::acceptor).transpose()?.unzip();
-        let client_tls = client_tls.filter(|_| config.client.tls);
-        let admin_tls = resolver.clone().filter(|_| config.admin.tls).map(tls::admin_acceptor).transpose()?;
+        let PortAcceptors { clients: client_tls, admin: admin_tls } = credentials.ports.clone();
         let guard = Arc::new(AdminGuard::new(&config)?);
         let superuser = superuser(&config)?;
         let client: SocketAddr = parse("client.address", &config.client.address)?;
@@ -162,7 +159,8 @@ impl Server {
             "" => None,
             address => Some(HttpListener::bind("metrics.address", address, None)?),
         };
-        let certificates = tls::reloadable(&config, credentials.loaded, resolver, &workers.transports[0]);
+        let certificates =
+            tls::reloadable(&config, credentials.loaded, credentials.ports, &workers.transports[0]);
         let node = Node::start(NodeParts {
             config,
             certificates: Arc::new(certificates),
@@ -252,7 +250,7 @@ fn client_services(node: &Node) -> Vec<Arc<ClientServices>> {
 fn listen_cql(
     node: &Arc<Node>,
     client: SocketAddr,
-    tls: Option<TlsAcceptor>,
+    tls: Option<SharedAcceptor>,
 ) -> anyhow::Result<Option<ClientListener>> {
     let Some(address) = settings::cql(&node.config, client) else { return Ok(None) };
     let native = Arc::new(NativeServices::default());

@@ -1,27 +1,36 @@
 //! Loads the configured TLS certificates, at startup and whenever an operator requests a reload.
 
 use anyhow::anyhow;
+use dunlin_frontend::SharedAcceptor;
 use dunlin_node::certificates::{Certificate, CertificateRole, Certificates, LoadedCertificates};
-use dunlin_node::config::Config;
+use dunlin_node::config::{ClientSection, Config};
 use dunlin_node::runtime::system_time;
 use dunlin_transport::quic::QuicTransport;
-use dunlin_transport::tls::{TlsIdentity, Validity};
-use parking_lot::RwLock;
+use dunlin_transport::tls::{TlsIdentity, Validity, read_certificates};
+use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
-use tokio_rustls::rustls::sign::CertifiedKey;
-use tokio_rustls::rustls::{self, crypto::aws_lc_rs};
+use tokio_rustls::rustls::crypto::aws_lc_rs;
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
+use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::version::{TLS12, TLS13};
+use tokio_rustls::rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
 
 /// Certificates and keys that were loaded successfully.
 pub(super) struct Credentials {
     pub identity: TlsIdentity,
-    /// Certificate and key of the client ports and the admin port, if any of them uses TLS.
-    pub clients: Option<Arc<CertifiedKey>>,
+    pub ports: PortAcceptors,
     pub loaded: LoadedCertificates,
+}
+
+/// The TLS acceptors of the ports that use TLS over TCP. Internode TLS is set up by the transport.
+#[derive(Clone, Default)]
+pub(super) struct PortAcceptors {
+    pub clients: Option<SharedAcceptor>,
+    pub admin: Option<SharedAcceptor>,
 }
 
 impl Credentials {
@@ -61,16 +70,18 @@ impl Credentials {
                 None
             }
         };
-        let mut clients = None;
+        let mut ports = PortAcceptors::default();
         if config.client.tls || config.admin.tls {
             let pick = |own: &PathBuf, shared: &PathBuf| {
                 if own.as_os_str().is_empty() { shared.clone() } else { own.clone() }
             };
             let certificate = pick(&config.client.certificate, &paths.certificate);
             let key = pick(&config.client.key, &paths.key);
-            match load_client_certificate(&certificate, &key) {
-                Ok((certified, validity)) => {
-                    clients = Some(Arc::new(certified));
+            let read = load_client_certificate(&certificate, &key)
+                .and_then(|(certified, validity)| Ok((acceptors(config, &Arc::new(certified))?, validity)));
+            match read {
+                Ok((acceptors, validity)) => {
+                    ports = acceptors;
                     if certificate != paths.certificate {
                         loaded.certificates.push(Certificate { holder: CertificateRole::Clients, validity });
                         loaded.notes.extend(readable_by_others(&key).filter(|_| key != paths.key));
@@ -80,7 +91,7 @@ impl Credentials {
             }
         }
         match identity {
-            Some(identity) if errors.is_empty() => Ok(Credentials { identity, clients, loaded }),
+            Some(identity) if errors.is_empty() => Ok(Credentials { identity, ports, loaded }),
             _ => Err(errors),
         }
     }
@@ -112,10 +123,7 @@ fn readable_by_others(key: &Path) -> Option<String> {
 
 fn load_client_certificate(certificate: &Path, key: &Path) -> anyhow::Result<(CertifiedKey, Validity)> {
     let validity = Validity::read("certificate", certificate)?;
-    let chain =
-        CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(
-            |error| anyhow!("cannot read the certificate from {}: {error}", certificate.display()),
-        )?;
+    let chain = read_certificates("certificate", certificate)?;
     let secret = PrivateKeyDer::from_pem_file(key)
         .map_err(|error| anyhow!("cannot read the key from {}: {error}", key.display()))?;
     let certified =
@@ -125,63 +133,59 @@ fn load_client_certificate(certificate: &Path, key: &Path) -> anyhow::Result<(Ce
     Ok((certified, validity))
 }
 
-/// Certificate presented to new client connections; replaceable at runtime.
-#[derive(Debug)]
-pub(super) struct ClientCertResolver(RwLock<Arc<CertifiedKey>>);
+/// Builds the acceptors of the ports that use TLS. All present `certified`; only the client ports ask for a
+/// certificate or accept TLS 1.2.
+fn acceptors(config: &Config, certified: &Arc<CertifiedKey>) -> anyhow::Result<PortAcceptors> {
+    let build = |versions: &[&'static SupportedProtocolVersion], verifier: Arc<dyn ClientCertVerifier>| {
+        let mut tls = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+            .with_protocol_versions(versions)?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified.clone())));
+        // Disable session resumption: a resumed session would skip checking the certificates and their dates.
+        tls.session_storage = Arc::new(NoServerSessionStorage {});
+        tls.send_tls13_tickets = 0;
+        anyhow::Ok(SharedAcceptor::new(TlsAcceptor::from(Arc::new(tls))))
+    };
+    let versions = if config.client.allow_tls_1_2 { vec![&TLS13, &TLS12] } else { vec![&TLS13] };
+    let verifier = client_verifier(&config.client)?;
+    Ok(PortAcceptors {
+        clients: config.client.tls.then(|| build(&versions, verifier)).transpose()?,
+        admin: config
+            .admin
+            .tls
+            .then(|| build(&[&TLS13], WebPkiClientVerifier::no_client_auth()))
+            .transpose()?,
+    })
+}
 
-impl ResolvesServerCert for ClientCertResolver {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.read().clone())
+/// Builds the verifier of client certificates from `client.ca`.
+fn client_verifier(client: &ClientSection) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
+    if client.ca.as_os_str().is_empty() {
+        return Ok(WebPkiClientVerifier::no_client_auth());
     }
+    let mut roots = RootCertStore::empty();
+    for authority in read_certificates("CA", &client.ca)? {
+        roots
+            .add(authority)
+            .map_err(|error| anyhow!("cannot use the CA in {}: {error}", client.ca.display()))?;
+    }
+    let builder =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(aws_lc_rs::default_provider()));
+    Ok(if client.require_certificate { builder } else { builder.allow_unauthenticated() }.build()?)
 }
 
-/// Builds the TLS acceptor of the client ports, and the handle for replacing its certificate. Internode TLS is set
-/// up by the transport.
-///
-/// # Errors
-///
-/// Fails if the crypto provider does not support TLS 1.3.
-pub(super) fn acceptor(
-    certified: Arc<CertifiedKey>,
-) -> anyhow::Result<(TlsAcceptor, Arc<ClientCertResolver>)> {
-    let resolver = Arc::new(ClientCertResolver(RwLock::new(certified)));
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_no_client_auth()
-        .with_cert_resolver(resolver.clone());
-    Ok((without_resumption(config), resolver))
-}
-
-/// Builds the TLS acceptor of the admin port, which presents the certificate of the client ports and asks for none.
-///
-/// # Errors
-///
-/// Fails if the crypto provider does not support TLS 1.3.
-pub(super) fn admin_acceptor(resolver: Arc<ClientCertResolver>) -> anyhow::Result<TlsAcceptor> {
-    let builder = rustls::ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_protocol_versions(&[&rustls::version::TLS13])?;
-    Ok(without_resumption(builder.with_no_client_auth().with_cert_resolver(resolver)))
-}
-
-/// Disables session resumption: a resumed session would skip checking the certificate and its dates.
-fn without_resumption(mut config: rustls::ServerConfig) -> TlsAcceptor {
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    TlsAcceptor::from(Arc::new(config))
-}
-
-/// Builds the node's [`Certificates`], with a callback that reloads them for the client ports and the
+/// Builds the node's [`Certificates`], with a callback that reloads them for the `open` ports and the
 /// main worker's transport, whose certificates the other workers share.
 pub(super) fn reloadable(
     config: &Config,
     loaded: LoadedCertificates,
-    resolver: Option<Arc<ClientCertResolver>>,
+    open: PortAcceptors,
     transport: &Arc<QuicTransport>,
 ) -> Certificates {
     let config = config.clone();
     let transport = transport.clone();
     let reload = move |before: &LoadedCertificates| {
-        let Credentials { identity, clients, loaded } =
+        let Credentials { identity, ports, loaded } =
             Credentials::read(&config).map_err(|errors| errors.join("; "))?;
         // Ignore problems that the current certificates have too, so that they do not block a partial
         // fix.
@@ -192,8 +196,10 @@ pub(super) fn reloadable(
             return Err(rejections.join("; "));
         }
         transport.reload(identity).map_err(|error| error.to_string())?;
-        if let (Some(resolver), Some(clients)) = (&resolver, clients) {
-            *resolver.0.write() = clients;
+        for (port, new) in [(&open.clients, ports.clients), (&open.admin, ports.admin)] {
+            if let (Some(port), Some(new)) = (port, new) {
+                port.replace(new.current());
+            }
         }
         Ok(loaded)
     };

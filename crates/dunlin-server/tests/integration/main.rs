@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod cleanup;
+mod client_tls;
 mod corruption;
 mod data_loss;
 mod disk_waits;

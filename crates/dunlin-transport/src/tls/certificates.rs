@@ -64,7 +64,32 @@ pub(crate) fn peer_name(chain: &[CertificateDer<'_>]) -> Option<Arc<str>> {
     })
 }
 
-pub(super) fn read_certificates(
+/// The subject of a client's certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientSubject {
+    /// The subject's common name (CN), which names a role.
+    pub role: String,
+    /// Last valid second of the certificate, in Unix time.
+    pub until_s: i64,
+}
+
+impl ClientSubject {
+    /// Reads the subject of a certificate that has been verified. Returns `None` unless it has exactly one common name.
+    pub fn of_certificate(certificate: &CertificateDer<'_>) -> Option<ClientSubject> {
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        let mut names = parsed.subject().iter_common_name();
+        let role = names.next()?.as_str().ok()?.to_owned();
+        let until_s = parsed.validity().not_after.timestamp();
+        names.next().is_none().then_some(ClientSubject { role, until_s })
+    }
+}
+
+/// Reads all certificates of a PEM file. `what` names the file's role in error messages.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable or contains no certificate.
+pub fn read_certificates(
     what: &'static str,
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, TlsIdentityError> {

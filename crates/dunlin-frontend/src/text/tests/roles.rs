@@ -231,6 +231,31 @@ fn password_change_revokes_existing_logins() {
 }
 
 #[test]
+fn certificate_login_ends_when_it_expires_or_its_role_may_not_log_in() {
+    run(async {
+        let (node, mut admin, _) = node_with_roles().await;
+        let certified = |role: &str, until_s| {
+            let mut shell = TestShell::new(&node);
+            let subject = dunlin_transport::tls::ClientSubject { role: role.to_owned(), until_s };
+            shell.session.accept_certificate(dunlin_query::logins::AuthenticatedUser::of_subject(subject));
+            shell
+        };
+        let (select, mut ann) = ("SELECT * FROM kv", certified("ann", i64::MAX));
+        assert_eq!(ann.reply(select).await.code(), Some(ErrorCode::Unauthorized));
+        admin.check("GRANT SELECT ON kv TO ann", "OK\n").await;
+        admin.check("ALTER ROLE ann WITH PASSWORD = 'new'", "OK\n").await;
+        assert_eq!(ann.reply(select).await.code(), None);
+        assert!(certified("ann", 0).text(select).await.contains("has expired"));
+        admin.check("ALTER ROLE ann WITH LOGIN = false", "OK\n").await;
+        for mut shell in [ann, certified("admin", i64::MAX), certified("nobody", i64::MAX)] {
+            assert!(shell.text(select).await.contains("not a role that may log in"));
+            shell.check(&format!("LOGIN 'admin' '{SUPERUSER_PASSWORD}'"), "OK\n").await;
+            assert_eq!(shell.reply(select).await.code(), None);
+        }
+    });
+}
+
+#[test]
 fn superuser_file_change_revokes_existing_logins() {
     run(async {
         let node = TestNode::start().await;

@@ -3,6 +3,7 @@
 use super::guard::AdminCaller;
 use anyhow::Context;
 use axum::{Extension, Router};
+use dunlin_frontend::SharedAcceptor;
 use dunlin_types::runtime::{TaskObserver, instrumented};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -14,7 +15,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 
 /// Time after which a connection that sends no request is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
@@ -26,7 +26,7 @@ pub(crate) struct HttpListener {
     /// The bound address.
     pub(crate) address: SocketAddr,
     socket: TcpListener,
-    tls: Option<TlsAcceptor>,
+    tls: Option<SharedAcceptor>,
 }
 
 impl HttpListener {
@@ -35,7 +35,11 @@ impl HttpListener {
     /// # Errors
     ///
     /// Fails if the address is not an IP address with a port, or cannot be bound.
-    pub(crate) fn bind(key: &str, address: &str, tls: Option<TlsAcceptor>) -> anyhow::Result<HttpListener> {
+    pub(crate) fn bind(
+        key: &str,
+        address: &str,
+        tls: Option<SharedAcceptor>,
+    ) -> anyhow::Result<HttpListener> {
         let address: SocketAddr = address.parse().with_context(|| format!("{key} = {address:?}"))?;
         let socket = std::net::TcpListener::bind(address)
             .with_context(|| format!("cannot listen on {key} {address}"))?;
@@ -78,11 +82,11 @@ impl HttpListener {
 }
 
 /// Serves one connection. Its errors concern only the peer, so they are ignored.
-async fn serve_connection(stream: TcpStream, tls: Option<TlsAcceptor>, routes: Router) {
+async fn serve_connection(stream: TcpStream, tls: Option<SharedAcceptor>, routes: Router) {
     let Some(tls) = tls else { return serve_requests(stream, routes).await };
     // A response is several TLS records, of which the last must not wait for an acknowledgement.
     let _ = stream.set_nodelay(true);
-    if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+    if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, tls.current().accept(stream)).await {
         serve_requests(stream, routes).await;
     }
 }
