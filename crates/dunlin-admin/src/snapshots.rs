@@ -194,35 +194,27 @@ pub struct SnapshotTableDef {
     pub replicas: u32,
 }
 
-/// A role, as recorded in snapshot metadata; also the request body of `loadrole`.
+/// A role, as recorded in snapshot metadata. The request body of `loadrole` is a list of these.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotRole {
     /// Role name.
     pub name: String,
-    /// Password hash, as a PHC string.
+    /// Password hash, in Argon2id or bcrypt.
     pub password_hash: Option<String>,
     /// Whether the role may log in.
     pub login: bool,
     /// Whether the role has every permission.
     pub superuser: bool,
-    /// Permissions granted to the role.
-    pub grants: Vec<SnapshotGrant>,
+    /// Permissions granted to the role, spelled as in `GRANT`, by resource, such as `data/shop/orders`.
+    pub grants: BTreeMap<String, Vec<String>>,
+    /// Roles that were granted to the role.
+    pub member_of: Vec<String>,
+    /// Entries of the role's `OPTIONS`.
+    pub options: BTreeMap<String, String>,
 }
 
-/// One permission of a role on one resource.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SnapshotGrant {
-    /// The permission, spelled as in `GRANT`.
-    pub permission: String,
-    /// The keyspace; `None` for all keyspaces.
-    pub keyspace: Option<String>,
-    /// The table in that keyspace; `None` for all its tables.
-    pub table: Option<String>,
-}
-
-/// Response to `define` and `loadrole`, which recreate a table or a role from a backup.
+/// Response to `define` and `loadrole`, which recreate a table or the roles from a backup.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DefineResponse {

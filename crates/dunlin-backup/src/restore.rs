@@ -16,7 +16,7 @@ use crate::store::BackupStore;
 use anyhow::{Context, bail};
 use dunlin_admin::client::AdminReply;
 use dunlin_admin::{
-    DefineParams, DefineResponse, SnapshotGrant, SnapshotMetadata, SnapshotTableDef, endpoint as api,
+    DefineParams, DefineResponse, SnapshotMetadata, SnapshotRole, SnapshotTableDef, endpoint as api,
 };
 use dunlin_cql::syntax::name::TableName;
 use dunlin_storage::archive::RecordSorter;
@@ -64,6 +64,7 @@ pub async fn restore(
     let _locks = locks.collect::<anyhow::Result<Vec<_>>>()?;
     let mut snapshot_times: SnapshotTimes =
         parts.iter().map(|part| (part.of.host_id.clone(), part.created_us)).collect();
+    let roles = roles_to_restore(options, schema, out);
     let mut run = RestoreRun { store, options, space, out, admin, has_checkpoints: false };
     let load = async {
         if let Some(forward) = &forward {
@@ -78,7 +79,7 @@ pub async fn restore(
             checkpoints.push(run.prepare(table, &snapshot_times).await?);
         }
         // Restore roles before rows, so that the rows are never readable without the logins that protected them.
-        run.restore_roles(schema).await?;
+        run.restore_roles(roles).await?;
         if schema.requires_logins && !run.admin.call(api::Info, &()).await?.read()?.requires_logins {
             out.warn(
                 "the backup's cluster required logins, but this one does not: any client can read the restored rows \
@@ -101,6 +102,31 @@ pub async fn restore(
     // Checkpoints are removed only now: without its checkpoint, a resumed restore would reject a finished
     // table for holding rows.
     tables.iter().try_for_each(|table| store.remove(&table.checkpoint_path))
+}
+
+/// Returns the roles to restore. Warns, before anything is changed, of what they change or of the grants that are lost.
+fn roles_to_restore<'s>(
+    options: &RestoreOptions,
+    schema: &'s SnapshotMetadata,
+    out: &dyn BackupOutput,
+) -> &'s [SnapshotRole] {
+    if let Some(table) = &options.table {
+        let resource = format!("data/{}", table.replacen('.', "/", 1));
+        for SnapshotRole { name, .. } in
+            schema.roles.iter().filter(|role| role.grants.contains_key(&resource))
+        {
+            out.warn(&format!("role {name} had grants on {table}: --table restores no roles and no grants"));
+        }
+    }
+    if options.table.is_some() || options.without_roles || schema.roles.is_empty() {
+        return &[];
+    }
+    out.warn(&format!(
+        "this restore brings back {}, with the passwords and permissions of the backup. From then on every client must \
+         log in, and admin can do so only on nodes with client.superuser_file. --without-roles restores no roles",
+        format_count(schema.roles.len() as u64, "role")
+    ));
+    &schema.roles
 }
 
 impl RestoreRun<'_> {
@@ -173,36 +199,16 @@ impl RestoreRun<'_> {
         })
     }
 
-    /// Creates the backup's roles and grants, or warns why they are skipped. Existing roles are left unchanged.
-    async fn restore_roles(&mut self, schema: &SnapshotMetadata) -> anyhow::Result<()> {
-        let RestoreRun { options, out, .. } = *self;
-        if let Some(table) = &options.table {
-            let name = table.split_once('.');
-            let is_on_it =
-                |grant: &SnapshotGrant| grant.keyspace.as_deref().zip(grant.table.as_deref()) == name;
-            for role in schema.roles.iter().filter(|role| role.grants.iter().any(is_on_it)) {
-                out.warn(&format!(
-                    "role {} had grants on {table}: --table restores no roles and no grants",
-                    role.name
-                ));
-            }
+    /// Creates the backup's roles with their grants. Existing roles are left unchanged.
+    async fn restore_roles(&mut self, roles: &[SnapshotRole]) -> anyhow::Result<()> {
+        if roles.is_empty() {
             return Ok(());
         }
-        if options.without_roles {
-            return Ok(());
-        }
-        for role in &schema.roles {
-            let defined = self.admin.upload(api::LoadRole, &(), serde_json::to_vec(role)?.into()).await;
-            let defined = defined.and_then(|reply| self.warn_of(&reply));
-            let context = || format!("cannot restore role {} (--without-roles skips all roles)", role.name);
-            if defined.with_context(context)?.warning.is_none() {
-                out.line(&format!(
-                    "role {}: {}",
-                    role.name,
-                    format_count(role.grants.len() as u64, "grant")
-                ))?;
-            }
-        }
+        let defined = self.admin.upload(api::LoadRole, &(), serde_json::to_vec(roles)?.into()).await;
+        let defined = defined.and_then(|reply| self.warn_of(&reply));
+        defined.context("cannot restore the roles (--without-roles skips them)")?;
+        self.out
+            .line(&format!("the cluster has the backup's {}", format_count(roles.len() as u64, "role")))?;
         Ok(())
     }
 

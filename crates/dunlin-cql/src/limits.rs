@@ -29,8 +29,10 @@ pub const CONDITION_BYTES_MAX: usize = 64 << 20;
 pub const VALUE_TEXT_BYTES_MAX: usize = 128 << 20;
 /// Maximum total number of fields that the tuples and user-defined types of one statement omit.
 pub const OMITTED_FIELDS_MAX: usize = 1 << 20;
-/// Maximum length of a keyspace or role name, in bytes.
+/// Maximum length of a keyspace name, in bytes.
 pub const NAME_BYTES_MAX: usize = 48;
+/// Maximum length of a role name, in bytes. Tools that issue credentials generate long names.
+pub const ROLE_NAME_BYTES_MAX: usize = 256;
 /// Maximum length of a table name, in bytes, as in Cassandra. It fits a directory name of 255 bytes with a suffix.
 pub const TABLE_NAME_BYTES_MAX: usize = 222;
 /// Maximum length of the name of a column, user type or field, in bytes.

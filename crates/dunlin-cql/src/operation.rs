@@ -49,7 +49,7 @@ pub enum Operation {
     Session(SessionStatement),
     /// `CREATE ROLE`, `ALTER ROLE`.
     SetRole {
-        /// Requested role attributes, except the password.
+        /// Requested role attributes. A hash in them is from `HASHED PASSWORD`, and not yet validated.
         role: SetRole,
         /// Plaintext password from the statement. The server hashes it into [`SetRole::password`].
         password: Option<Secret>,
@@ -58,17 +58,23 @@ pub enum Operation {
     },
     /// `LIST ROLES`.
     ListRoles {
-        /// If set, list only this role.
+        /// If set, list only this role and those of which it is a member.
         of: Option<String>,
+        /// Whether indirect memberships count.
+        is_recursive: bool,
     },
+    /// `LIST USERS`.
+    ListUsers,
     /// `LIST ... PERMISSIONS`.
     ListPermissions {
         /// Permissions to list.
         permissions: Vec<Permission>,
         /// If set, list only permissions that apply to this resource.
         on: Option<Resource>,
-        /// If set, list only the permissions of this role.
+        /// If set, list only the permissions that this role has or inherits.
         of: Option<String>,
+        /// Whether grants on the resources that contain `on` count.
+        is_recursive: bool,
     },
     /// `DESCRIBE`, with a target that is known to exist.
     Describe(Describe),

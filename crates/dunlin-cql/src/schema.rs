@@ -12,9 +12,10 @@ mod test_support;
 mod user_types;
 
 pub use context::SchemaOutcome;
+pub use roles::existing_role;
 
 use crate::error::{PlanError, PlanResult, invalid};
-use crate::operation::{ColumnChange, SchemaChange};
+use crate::operation::{ColumnChange, RoleChange, SchemaChange};
 use context::ChangeContext;
 use dunlin_types::schema::{ColumnError, Replication, Schema, SchemaStamp};
 use dunlin_types::{ConflictMode, ErrorCode, KeyspaceDef, TableDef, TableId};
@@ -41,10 +42,13 @@ pub(crate) fn new_keyspace(name: String, replication_factor: u32) -> KeyspaceDef
     KeyspaceDef { name, replication, sloppy_quorum: false, durable_writes: true, id: 0 }
 }
 
-/// Returns whether `schema` shows the effect of a change to columns, fields or indexes. A proposer that retries
-/// needs this, because a concurrent change to the same table or type overwrites the stamp of its earlier attempt.
+/// Returns whether `schema` shows the effect of a change to columns, fields, indexes or memberships. A proposer that
+/// retries needs this, because a concurrent change to the same object overwrites the stamp of its earlier attempt.
 pub fn is_applied(schema: &Schema, change: &SchemaChange) -> bool {
-    match change {
+    match change.inner() {
+        SchemaChange::Role(RoleChange::Membership { is_grant, role, member }) => {
+            schema.role(member).is_some_and(|member| member.member_of.contains(role) == *is_grant)
+        }
         SchemaChange::AlterColumns { table, change, .. } => schema
             .table(&table.keyspace, &table.name)
             .is_some_and(|present| change.is_applied(table, present)),
@@ -63,7 +67,7 @@ pub fn is_applied(schema: &Schema, change: &SchemaChange) -> bool {
 ///
 /// Fails with `AlreadyExists` if the object to create exists, and with `Invalid` if an object that the change
 /// refers to no longer exists, or is a table that has since been recreated. A role change also
-/// fails if it exceeds the grant limit or its author's login has ended.
+/// fails if it exceeds the grant limit, makes a cycle, or its author may not make it.
 pub fn apply(
     schema: &Schema,
     change: SchemaChange,
@@ -81,7 +85,8 @@ pub fn apply(
             Ok(context.changed(|next| next.set_requires_logins(stamp, is_on)))
         }
         SchemaChange::Type(change) => user_types::apply(context, &change),
-        SchemaChange::CreatedBy(role, change) => {
+        SchemaChange::RequestedBy(role, change) => {
+            roles::check_author(schema, &role, &change)?;
             let created = roles::created_resource(&change);
             let applied = apply(schema, *change, if_needed, stamp, id)?;
             roles::grant_to_creator(context, applied, created, &role)
@@ -212,7 +217,7 @@ fn table_label(def: &TableDef) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operation::{RoleChange, SetRole};
+    use crate::operation::SetRole;
     use dunlin_types::schema::role::{Permission, Resource};
     use dunlin_types::{HostId, Micros};
 

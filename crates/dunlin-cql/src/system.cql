@@ -44,6 +44,23 @@ CREATE TABLE system.table_estimates (
     mean_partition_size bigint, partitions_count bigint,
     PRIMARY KEY (keyspace_name, table_name, range_type, range_start, range_end));
 
+-- The roles, with their password hashes
+CREATE TABLE system_auth.roles (
+    role text PRIMARY KEY, can_login boolean, is_superuser boolean, member_of set<text>, salted_hash text);
+
+-- The direct members of each role
+CREATE TABLE system_auth.role_members (role text, member text, PRIMARY KEY (role, member));
+
+-- The permissions that were granted to each role
+CREATE TABLE system_auth.role_permissions (
+    role text, resource text, permissions set<text>, PRIMARY KEY (role, resource));
+
+-- The roles that were granted a permission on each resource
+CREATE TABLE system_auth.resource_role_permissons_index (resource text, role text, PRIMARY KEY (resource, role));
+
+-- Always empty: a role may use every data centre
+CREATE TABLE system_auth.network_permissions (role text PRIMARY KEY, dcs frozen<set<text>>);
+
 -- Keyspaces
 CREATE TABLE system_schema.keyspaces (
     keyspace_name text PRIMARY KEY, durable_writes boolean, replication frozen<map<text, text>>);

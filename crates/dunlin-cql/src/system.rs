@@ -1,11 +1,9 @@
 //! The names of the system keyspaces and tables. The server supplies their rows.
 
+pub use dunlin_types::schema::role::SYSTEM_KEYSPACES as KEYSPACES;
+
 /// The keyspace of the built-in functions, and of the tables that describe the cluster.
 pub const KEYSPACE: &str = "system";
-
-/// The system keyspaces, sorted. `system_auth` has no tables, but cqlsh lists no roles unless it exists.
-pub const KEYSPACES: [&str; 6] =
-    [KEYSPACE, "system_auth", "system_schema", "system_traces", "system_views", "system_virtual_schema"];
 
 /// The definitions of the system tables, separated by empty lines: a one-line comment and a `CREATE TABLE` statement
 /// that declares the columns in the order of `SELECT *`. The first column is the partition key.

@@ -9,6 +9,7 @@ use crate::request_budget::Metering;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
+use crate::system::roles;
 use crate::table_access::TableAccess;
 use crate::{cas, routing, schema, select, system, watch, write};
 use dunlin_cql::Operation;
@@ -204,9 +205,21 @@ async fn execute_other(
         }
         Operation::Nothing => return Ok(QueryResult::Done),
         Operation::System(query) => system::read(services, query, login, |rows| rows).await?,
-        Operation::ListRoles { of } => schema::list_roles(services, login, of),
-        Operation::ListPermissions { permissions, on, of } => {
-            schema::list_permissions(services, login, &permissions, on, of)
+        Operation::ListRoles { of, is_recursive } => {
+            let of = of.or_else(|| roles::restricted_to(services, login));
+            system::read_catalog(services, move |services| roles::list_roles(services, of, is_recursive))
+                .await?
+        }
+        Operation::ListUsers => {
+            let of = roles::restricted_to(services, login);
+            system::read_catalog(services, move |services| roles::list_users(services, of)).await?
+        }
+        Operation::ListPermissions { permissions, on, of, is_recursive } => {
+            roles::check_visible_role(services, login, on.as_ref())?;
+            let list = move |services: &ClientServices| {
+                roles::list_permissions(services, &permissions, on, of, is_recursive)
+            };
+            return system::read_catalog(services, list).await;
         }
         Operation::Describe(what) => {
             system::read_catalog(services, move |services| Ok(schema::describe(services, what))).await?

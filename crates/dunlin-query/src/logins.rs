@@ -13,7 +13,7 @@ use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_transport::tls::ClientSubject;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
-use dunlin_types::schema::role::{RoleDef, SUPERUSER, Secret};
+use dunlin_types::schema::role::{Permission, Resource, RoleDef, SUPERUSER, Secret};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -167,11 +167,6 @@ impl ClientServices {
             && self.current_role(login, &self.coordinator.core().views.peek().schema).is_err()
     }
 
-    /// Returns whether the user is a superuser, as everyone is if authentication is disabled.
-    pub(crate) fn is_superuser(&self, login: Option<&AuthenticatedUser>) -> bool {
-        self.authorize(login, || vec![AuthRequirement::Superuser]).is_ok()
-    }
-
     /// Checks that the user has all permissions that `needs` returns. Always succeeds if authentication is
     /// disabled.
     ///
@@ -199,21 +194,38 @@ impl ClientServices {
         let unauthorized = |message: String| Err(QueryError::not_applied(ErrorCode::Unauthorized, message));
         // Only the superuser from the configuration has no role, and it has every permission.
         let Some(role) = self.current_role(login, &view.schema)? else { return Ok(()) };
-        match needs.iter().find(|need| !satisfies(role, need)) {
+        match needs.iter().find(|need| !satisfies(&view.schema, role, need)) {
             None => Ok(()),
-            Some(AuthRequirement::Permission(permission, on)) => {
-                unauthorized(format!("role {} has no {} permission on {on}", role.name, permission.name()))
-            }
-            Some(_) => unauthorized(format!("role {} is not a superuser", role.name)),
+            Some(need) => unauthorized(format!("role {} {}", role.name, lack_of(need))),
         }
     }
 }
 
-fn satisfies(role: &RoleDef, need: &AuthRequirement) -> bool {
+fn satisfies(schema: &Schema, role: &RoleDef, need: &AuthRequirement) -> bool {
     match need {
         AuthRequirement::Login => true,
-        AuthRequirement::Permission(permission, on) => role.has_permission(*permission, on),
-        AuthRequirement::Role(name) => role.superuser || role.name == *name,
-        AuthRequirement::Superuser => role.superuser,
+        AuthRequirement::Permission(permission, on) => schema.has_permission(role, *permission, on),
+        AuthRequirement::Role(name) => {
+            role.name == *name
+                || schema.has_permission(role, Permission::Alter, &Resource::Role(name.clone()))
+        }
+        AuthRequirement::Member(name, on) => {
+            schema.has_role(role, name) || schema.has_permission(role, Permission::Describe, on)
+        }
+        AuthRequirement::Superuser => schema.is_superuser(role),
+    }
+}
+
+/// Describes a role that does not meet `need`. The text does not depend on whether another role exists.
+fn lack_of(need: &AuthRequirement) -> String {
+    match need {
+        AuthRequirement::Permission(permission, on) => {
+            format!("has no {} permission on {on}", permission.name())
+        }
+        AuthRequirement::Role(name) => format!("has no ALTER permission on role {name}"),
+        AuthRequirement::Member(name, on) => {
+            format!("is not a member of {name}, and has no DESCRIBE permission on {on}")
+        }
+        AuthRequirement::Login | AuthRequirement::Superuser => "is not a superuser".to_owned(),
     }
 }

@@ -5,10 +5,13 @@
 //! guessing costs a node at most 38 MiB and two threads. A driver may reopen thousands of connections at once
 //! with one password, so a verified password is cached as a fast hash under a per-process key, as in MySQL's
 //! `caching_sha2_password`.
+//!
+//! Hashes from Cassandra are bcrypt. They are verified, but never created.
 
 use crate::error::QueryError;
-use argon2::{Argon2, PasswordHasher, PasswordVerifier};
+use argon2::{Argon2, PasswordHash, PasswordHasher, PasswordVerifier};
 use dunlin_cql::limits::PASSWORD_BYTES_MAX;
+use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{Runtime, blocking, timeout};
 use dunlin_types::schema::role::{RoleDef, Secret};
 use parking_lot::Mutex;
@@ -22,6 +25,11 @@ const CONCURRENT_HASHES_MAX: usize = 2;
 const WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of roles in the cache of verified passwords.
 const CACHED_ROLES_MAX: usize = 10_000;
+
+/// Maximum cost of a bcrypt hash. Cassandra's default is 10, and each step doubles the work of every login attempt.
+const BCRYPT_COST_MAX: u32 = 12;
+/// Start of the hashes that [`Passwords::hash`] creates: the algorithm and its parameters.
+const ARGON2_PREFIX: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 
 /// Password hasher and verifier with a cache of verified passwords.
 pub struct Passwords {
@@ -82,8 +90,7 @@ impl Passwords {
         if is_cached() {
             return Ok(true);
         }
-        let verify =
-            move || Argon2::default().verify_password(password.0.as_bytes(), stored.0.as_str()).is_ok();
+        let verify = move || matches_hash(&password, stored);
         let is_valid = blocking(runtime, verify).await.ok_or_else(QueryError::stopping)?;
         // Only successes are cached, so that every wrong guess costs a full Argon2 computation.
         if is_valid {
@@ -115,6 +122,33 @@ impl Passwords {
             }
         }
     }
+}
+
+/// Returns a hash that a client has supplied, if it can be verified with a bounded amount of work.
+pub(crate) fn supported_hash(hash: Secret) -> Result<Secret, QueryError> {
+    let is_supported = match hash.0.parse::<bcrypt::HashParts>() {
+        Ok(parts) => (4..=BCRYPT_COST_MAX).contains(&parts.get_cost()),
+        Err(_) => {
+            hash.0.starts_with(ARGON2_PREFIX)
+                && PasswordHash::new(&hash.0).is_ok_and(|parts| parts.hash.is_some())
+        }
+    };
+    if is_supported {
+        return Ok(hash);
+    }
+    let message = format!(
+        "HASHED PASSWORD must be a bcrypt hash with a cost of 4 to {BCRYPT_COST_MAX}, such as '$2a$10$...', or a hash \
+         from Dunlin's system_auth.roles"
+    );
+    Err(QueryError::not_applied(ErrorCode::Invalid, message))
+}
+
+/// Returns whether `stored` is a hash of `password`. Its cost is checked again, because it may be from a backup.
+fn matches_hash(password: &Secret, stored: Secret) -> bool {
+    supported_hash(stored).is_ok_and(|Secret(stored)| match stored.starts_with(ARGON2_PREFIX) {
+        true => Argon2::default().verify_password(password.0.as_bytes(), stored.as_str()).is_ok(),
+        false => bcrypt::verify(&password.0, &stored).unwrap_or(false),
+    })
 }
 
 fn hash(password: &Secret, salt: &[u8]) -> Secret {

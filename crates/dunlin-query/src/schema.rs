@@ -1,18 +1,16 @@
-//! Execution of the statements that change or list keyspaces, tables, indexes, user types and roles.
+//! Execution of the statements that change or describe the schema, which includes the roles.
 
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
+use crate::passwords::supported_hash;
 use crate::result::{QueryResult, QueryRows};
 use crate::services::ClientServices;
-use bytes::Bytes;
 use dunlin_cluster::schema::{expand_replication, too_few_nodes};
-use dunlin_cql::ReplyCell;
 use dunlin_cql::operation::{Describe, RoleChange, SchemaChange, SetRole};
 use dunlin_cql::schema::{describe, system_tables};
 use dunlin_types::ErrorCode;
-use dunlin_types::schema::role::{Permission, Resource, RoleDef, SUPERUSER, Secret};
-use dunlin_types::schema::{ColumnType, Schema};
+use dunlin_types::schema::role::Secret;
 
 const CDC_WARNING: &str = "cdc = true has no effect: to follow the changes of any table, use WATCH";
 const EXACT_SEARCH_WARNING: &str = "vector searches are exact: ANN OF reads every row that its WHERE clause \
@@ -32,7 +30,7 @@ pub(crate) async fn role_change(
     }
     let password = match password {
         Some(password) => Some(services.passwords.hash(&**services.runtime(), password).await?),
-        None => None,
+        None => role.password.clone().map(supported_hash).transpose()?,
     };
     // The login may be revoked during hashing and consensus. Attach its credentials, so that this change
     // cannot undo the one that revoked it.
@@ -40,12 +38,15 @@ pub(crate) async fn role_change(
     Ok(SchemaChange::Role(RoleChange::Set(SetRole { password, requested_by: by, ..role })))
 }
 
-/// Records the logged-in role as the creator in a `CREATE KEYSPACE` or `CREATE TABLE` change, so that it gets
-/// all permissions on the new object. The superuser from the configuration has no role.
-fn with_creator(login: Option<&AuthenticatedUser>, change: SchemaChange) -> SchemaChange {
-    let creates = matches!(change, SchemaChange::CreateKeyspace(_) | SchemaChange::CreateTable(_));
-    match login.filter(|login| creates && login.is_role()) {
-        Some(login) => SchemaChange::CreatedBy(login.name.clone(), Box::new(change)),
+/// Records the logged-in role in a change whose effect depends on it. The superuser from the configuration has no
+/// role.
+fn with_author(login: Option<&AuthenticatedUser>, change: SchemaChange) -> SchemaChange {
+    let depends = matches!(
+        change,
+        SchemaChange::CreateKeyspace(_) | SchemaChange::CreateTable(_) | SchemaChange::Role(_)
+    );
+    match login.filter(|login| depends && login.is_role()) {
+        Some(login) => SchemaChange::RequestedBy(login.name.clone(), Box::new(change)),
         None => change,
     }
 }
@@ -63,7 +64,7 @@ pub(crate) async fn change_schema(
         expand_replication(&mut change, layout)
             .map_err(|error| QueryError::not_applied(ErrorCode::Config, error.to_string()))?;
     }
-    let change = with_creator(login, change);
+    let change = with_author(login, change);
     let advice = match change.inner() {
         SchemaChange::CreateKeyspace(def) | SchemaChange::AlterKeyspace { to: def, .. } => {
             let view = services.coordinator.core().views.load();
@@ -150,63 +151,4 @@ fn cluster(services: &ClientServices) -> QueryRows {
         }
     }
     QueryRows::of_texts(["item", "value"], rows)
-}
-
-/// The columns of `LIST ROLES`.
-pub const ROLE_COLUMNS: [(&str, ColumnType); 3] =
-    [("role", ColumnType::Text), ("super", ColumnType::Boolean), ("login", ColumnType::Boolean)];
-
-/// Returns the result of `LIST ROLES`.
-pub(crate) fn list_roles(
-    services: &ClientServices,
-    login: Option<&AuthenticatedUser>,
-    of: Option<String>,
-) -> QueryRows {
-    let row = |name: &str, is_super: bool, login: bool| {
-        let boolean = |is: bool| ReplyCell::Value(ColumnType::Boolean, Bytes::copy_from_slice(&[is.into()]));
-        vec![ReplyCell::text(name), boolean(is_super), boolean(login)]
-    };
-    let view = services.view();
-    let configured = services.superuser.get().is_some() && of.is_none() && services.is_superuser(login);
-    let mut rows: Vec<_> = configured.then(|| row(SUPERUSER, true, true)).into_iter().collect();
-    rows.extend(
-        visible_roles(services, &view.schema, login, of)
-            .map(|role| row(&role.name, role.superuser, role.login)),
-    );
-    QueryRows::new(ROLE_COLUMNS.map(|(name, _)| name.to_owned()).to_vec(), rows)
-}
-
-/// Returns the result of `LIST ... PERMISSIONS`.
-pub(crate) fn list_permissions(
-    services: &ClientServices,
-    login: Option<&AuthenticatedUser>,
-    wanted: &[Permission],
-    on: Option<Resource>,
-    of: Option<String>,
-) -> QueryRows {
-    let view = services.view();
-    let mut rows = Vec::new();
-    for role in visible_roles(services, &view.schema, login, of) {
-        let grants = role.grants.iter().filter(|(resource, permission)| {
-            wanted.contains(permission) && on.as_ref().is_none_or(|on| resource.covers(on))
-        });
-        rows.extend(
-            grants.map(|(on, permission)| [role.name.clone(), on.to_string(), permission.name().to_owned()]),
-        );
-    }
-    QueryRows::of_texts(["role", "resource", "permission"], rows)
-}
-
-/// Returns the roles that the user may see, restricted to the role `of` if that is given. Superusers see all roles;
-/// other users see only their own.
-fn visible_roles<'s>(
-    services: &ClientServices,
-    schema: &'s Schema,
-    login: Option<&AuthenticatedUser>,
-    of: Option<String>,
-) -> impl Iterator<Item = &'s RoleDef> {
-    let own = if services.is_superuser(login) { None } else { login.map(|login| login.name.clone()) };
-    let is_wanted =
-        |wanted: &Option<String>, role: &RoleDef| wanted.as_ref().is_none_or(|name| *name == role.name);
-    schema.roles().filter(move |role| is_wanted(&own, role) && is_wanted(&of, role))
 }

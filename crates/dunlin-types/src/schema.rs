@@ -8,14 +8,15 @@
 mod column;
 mod column_type;
 mod index;
+mod permission;
 pub mod role;
 mod table;
 
 use crate::ids::{HostId, TableId};
 use crate::time::Hlc;
-use role::{Resource, RoleDef};
+use role::{Permission, Resource, RoleDef};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use table::merge_option;
 
@@ -178,6 +179,31 @@ impl Schema {
         self.roles.values().filter_map(|r| r.value.as_ref())
     }
 
+    /// Returns `role`, and then each role of which it is a member, directly or through others, once.
+    pub fn with_inherited<'s>(&'s self, role: &'s RoleDef) -> impl Iterator<Item = &'s RoleDef> {
+        let (mut pending, mut seen) = (Vec::new(), BTreeSet::new());
+        std::iter::successors(Some(role), move |&last: &&'s RoleDef| {
+            let unseen = last.member_of.iter().filter(|name| seen.insert(*name));
+            pending.extend(unseen.filter_map(|name| self.role(name)));
+            pending.pop()
+        })
+    }
+
+    /// Returns whether `role` is the role `name`, or a direct or indirect member of it.
+    pub fn has_role(&self, role: &RoleDef, name: &str) -> bool {
+        self.with_inherited(role).any(|role| role.name == name)
+    }
+
+    /// Returns whether `role` has or inherits `permission` on the resource `on`.
+    pub fn has_permission(&self, role: &RoleDef, permission: Permission, on: &Resource) -> bool {
+        self.with_inherited(role).any(|role| role.has_permission(permission, on))
+    }
+
+    /// Returns whether `role` has or inherits superuser status.
+    pub fn is_superuser(&self, role: &RoleDef) -> bool {
+        self.with_inherited(role).any(|role| role.superuser)
+    }
+
     /// Returns the existing keyspaces, sorted by name.
     pub fn keyspaces(&self) -> impl Iterator<Item = &KeyspaceDef> {
         self.keyspaces.values().filter_map(|r| r.value.as_ref())
@@ -256,25 +282,30 @@ impl Schema {
         set(&mut self.settings, REQUIRES_LOGINS.to_owned(), Register { stamp, value: Some(is_on) });
     }
 
-    /// Sets a role definition, or drops it if `value` is `None`. A new role turns logins on, so that restored rows are
-    /// protected by the restored roles.
+    /// Sets a role definition, or drops it if `value` is `None`. A drop also revokes the grants on the role, and
+    /// removes its members. A new role turns logins on, so that restored rows are protected by the restored roles.
     pub fn set_role(&mut self, name: &str, stamp: SchemaStamp, value: Option<RoleDef>) {
         if value.is_some() && self.role(name).is_none() && !self.requires_logins() {
             self.set_requires_logins(stamp, true);
         }
+        let is_dropped = value.is_none();
         self.latest = self.latest.max(Some(stamp));
         set(&mut self.roles, name.to_owned(), Register { stamp, value });
+        // Not earlier: a role with a grant on itself would get this stamp, and then not be replaced.
+        if is_dropped {
+            self.revoke_all(&Resource::Role(name.to_owned()), stamp);
+        }
     }
 
-    /// Revokes all grants on a dropped resource, so that they do not apply to a later keyspace or table with
-    /// the same name.
+    /// Revokes all grants on a dropped resource, so that they do not apply to a later one with the same name.
     fn revoke_all(&mut self, on: &Resource, stamp: SchemaStamp) {
         for register in self.roles.values_mut().filter(|register| register.stamp < stamp) {
             let Some(role) = &mut register.value else { continue };
             let before = role.grants.len();
-            role.grants.retain(|(resource, _)| !on.covers(resource));
+            role.grants.retain(|resource, _| !on.covers(resource));
+            let was_member = matches!(on, Resource::Role(name) if role.member_of.remove(name));
             // Restamp only the roles that changed, so that `since` includes them in the delta.
-            if role.grants.len() < before {
+            if was_member || role.grants.len() < before {
                 register.stamp = stamp;
             }
         }

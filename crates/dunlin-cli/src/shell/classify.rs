@@ -56,6 +56,7 @@ impl StatementClass {
                             | RoleStatement::Alter { .. }
                             | RoleStatement::Drop { .. }
                             | RoleStatement::Grant { .. }
+                            | RoleStatement::Membership { .. }
                     )
             );
         let is_text = match &statement {
@@ -117,6 +118,7 @@ mod tests {
             ("TRUNCATE kv", true),
             ("DROP TABLE kv", true),
             ("GRANT SELECT ON kv TO ann", true),
+            ("GRANT readers TO ann", true),
             ("LIST ROLES", false),
             ("FROBNICATE", true),
         ] {

@@ -12,8 +12,10 @@ pub enum AuthRequirement {
     Login,
     /// The client must have this permission on this resource.
     Permission(Permission, Resource),
-    /// The client must be logged in as this role or as a superuser.
+    /// The client must be logged in as this role, or have `ALTER` on it.
     Role(String),
+    /// The client's role must be this role or a member of it, or have `DESCRIBE` on this resource.
+    Member(String, Resource),
     /// The client must be a superuser.
     Superuser,
 }
@@ -37,21 +39,33 @@ pub fn requirements(operation: &Operation) -> Vec<AuthRequirement> {
         Operation::Watch(watch) => vec![select_permission(&watch.select.table)],
         Operation::Explain { table, .. } => vec![select_permission(table)],
         Operation::Schema(change) | Operation::SchemaIfNeeded(change) => schema_change_requirements(change),
-        // A role may change its own password; every other role change requires a superuser.
-        Operation::SetRole {
-            role: SetRole { name, is_new: false, login: None, superuser: None, .. },
-            ..
-        } => {
-            vec![AuthRequirement::Role(name.clone())]
+        Operation::SetRole { role, .. } => vec![set_role(role)],
+        Operation::ListRoles { of: Some(name), .. } => {
+            vec![AuthRequirement::Member(name.clone(), Resource::AllRoles)]
         }
-        Operation::SetRole { .. } => vec![AuthRequirement::Superuser],
+        Operation::ListPermissions { of: Some(name), .. } => {
+            vec![AuthRequirement::Member(name.clone(), Resource::Role(name.clone()))]
+        }
+        Operation::ListPermissions { of: None, .. } => {
+            vec![AuthRequirement::Permission(Permission::Describe, Resource::AllRoles)]
+        }
         Operation::System(_)
         | Operation::Nothing
         | Operation::Use(_)
         | Operation::Describe(_)
-        | Operation::ListRoles { .. }
-        | Operation::ListPermissions { .. } => vec![AuthRequirement::Login],
+        | Operation::ListRoles { of: None, .. }
+        | Operation::ListUsers => vec![AuthRequirement::Login],
         Operation::Session(_) | Operation::ShowVersion | Operation::Help(_) => Vec::new(),
+    }
+}
+
+/// Returns the requirement of `CREATE ROLE` or `ALTER ROLE`. The rules that depend on the roles' definitions are
+/// checked when the change is applied.
+fn set_role(role: &SetRole) -> AuthRequirement {
+    match (role.is_new, role.superuser) {
+        (true, Some(true)) | (false, Some(_)) => AuthRequirement::Superuser,
+        (true, _) => AuthRequirement::Permission(Permission::Create, Resource::AllRoles),
+        (false, None) => AuthRequirement::Role(role.name.clone()),
     }
 }
 
@@ -73,7 +87,7 @@ fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequirement> {
         SchemaChange::CreateKeyspace(_) => (Permission::Create, Resource::AllKeyspaces),
         SchemaChange::AlterKeyspace { to, .. } => (Permission::Alter, Resource::Keyspace(to.name.clone())),
         SchemaChange::DropKeyspace(name) => (Permission::Drop, Resource::Keyspace(name.clone())),
-        SchemaChange::CreateTable(def) => (Permission::Create, Resource::Keyspace(def.keyspace.clone())),
+        SchemaChange::CreateTable(def) => (Permission::Create, Resource::AllTables(def.keyspace.clone())),
         SchemaChange::AlterTable { from, .. }
         | SchemaChange::AlterColumns { table: from, .. }
         | SchemaChange::CreateIndex { table: from, .. }
@@ -86,12 +100,15 @@ fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequirement> {
                 TypeChange::Alter { .. } => Permission::Alter,
                 TypeChange::Drop(_) => Permission::Drop,
             };
-            (permission, Resource::Keyspace(change.planned().keyspace.clone()))
+            (permission, Resource::AllTables(change.planned().keyspace.clone()))
         }
         SchemaChange::RequireLogins(_) => return vec![AuthRequirement::Superuser],
-        SchemaChange::CreatedBy(_, change) => return schema_change_requirements(change),
-        SchemaChange::Role(RoleChange::Set(_) | RoleChange::Drop(_) | RoleChange::Restore(_)) => {
-            return vec![AuthRequirement::Superuser];
+        SchemaChange::RequestedBy(_, change) => return schema_change_requirements(change),
+        SchemaChange::Role(RoleChange::Set(role)) => return vec![set_role(role)],
+        SchemaChange::Role(RoleChange::Restore(_)) => return vec![AuthRequirement::Superuser],
+        SchemaChange::Role(RoleChange::Drop(name)) => (Permission::Drop, Resource::Role(name.clone())),
+        SchemaChange::Role(RoleChange::Membership { role, .. }) => {
+            (Permission::Authorize, Resource::Role(role.clone()))
         }
         SchemaChange::Role(RoleChange::Grant { permissions, on, .. }) => {
             // Granting or revoking requires AUTHORIZE and each of the affected permissions.

@@ -6,6 +6,7 @@ use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
 use dunlin_types::schema::{
     ColumnDef, ColumnError, ColumnType, Columns, FieldDef, IndexDef, KeyspaceDef, TableDef, UserType,
 };
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Planned change to a keyspace, table, index, user type or role.
@@ -69,15 +70,16 @@ pub enum SchemaChange {
     Role(RoleChange),
     /// Sets whether clients must log in on every node.
     RequireLogins(bool),
-    /// Creation of a keyspace or table by the named role, which receives all permissions on it.
-    CreatedBy(String, Box<SchemaChange>),
+    /// A change whose effect depends on the named role, which requested it. That role receives all permissions on a
+    /// keyspace, table or role that it creates, and is limited in the roles that it may change.
+    RequestedBy(String, Box<SchemaChange>),
 }
 
 impl SchemaChange {
-    /// Returns the underlying change, without the creating role.
+    /// Returns the underlying change, without the requesting role.
     pub fn inner(&self) -> &SchemaChange {
         match self {
-            SchemaChange::CreatedBy(_, change) => change.inner(),
+            SchemaChange::RequestedBy(_, change) => change.inner(),
             change => change,
         }
     }
@@ -205,9 +207,18 @@ pub enum RoleChange {
     Set(SetRole),
     /// Drops a role.
     Drop(String),
-    /// Restores a role from a backup, with its password hash and all grants, in one step. The role gets a new
-    /// id.
-    Restore(RoleDef),
+    /// Restores the roles of a backup that do not exist, with new ids. It is one step, because they refer to each
+    /// other.
+    Restore(Vec<RoleDef>),
+    /// Grants a role to another, or revokes it.
+    Membership {
+        /// `true` for `GRANT`, `false` for `REVOKE`.
+        is_grant: bool,
+        /// Role that is granted or revoked.
+        role: String,
+        /// Role that gains or loses it.
+        member: String,
+    },
     /// Grants or revokes permissions.
     Grant {
         /// `true` for `GRANT`, `false` for `REVOKE`.
@@ -235,6 +246,8 @@ pub struct SetRole {
     pub login: Option<bool>,
     /// Whether the role has all permissions.
     pub superuser: Option<bool>,
+    /// New `OPTIONS`, which replace all earlier ones.
+    pub options: Option<BTreeMap<String, String>>,
     /// Name and password hash of the role making the change. The change fails if that role's password has
     /// changed since.
     pub requested_by: Option<(String, Secret)>,

@@ -1,100 +1,116 @@
 //! Planning of role and permission statements: `CREATE ROLE`, `GRANT`, `LIST` and related ones.
+//!
+//! Planning precedes authorisation, so it never looks at the roles: its errors would reveal which exist.
 
-use super::planner::Planner;
+use super::planner::{Planner, system_table};
 use super::schema::change;
-use super::schema::with::check_options;
-use crate::error::{PlanResult, already_exists, hint, invalid};
-use crate::limits::{NAME_BYTES_MAX, PASSWORD_BYTES_MAX};
+use super::schema::with::{check_options, map, syntax};
+use crate::error::{PlanError, PlanResult, invalid};
+use crate::limits::{PASSWORD_BYTES_MAX, ROLE_NAME_BYTES_MAX};
 use crate::operation::{Operation, RoleChange, SchemaChange, SetRole};
 use crate::syntax::literal::Literal;
-use crate::syntax::name::Quoted;
-use crate::syntax::statement::{OptionValue, RoleStatement, Scope, WithOption};
-use dunlin_types::schema::role::{Resource, SUPERUSER, Secret};
+use crate::syntax::statement::{HASHED_PASSWORD, OptionValue, RoleStatement, Scope, WithOption};
+use crate::system;
+use dunlin_types::ErrorCode;
+use dunlin_types::schema::role::{Permission, Resource, SUPERUSER, Secret};
+use std::collections::BTreeMap;
 
-const ROLE_OPTIONS: [&str; 3] = ["password", "login", "superuser"];
+const ROLE_OPTIONS: [&str; 5] = ["password", HASHED_PASSWORD, "login", "superuser", "options"];
 
 impl Planner<'_> {
     pub fn role_statement(&self, statement: RoleStatement) -> PlanResult<Operation> {
-        match statement {
+        let role_change = |if_needed, planned| change(if_needed, SchemaChange::Role(planned));
+        Ok(match statement {
             RoleStatement::Create { if_not_exists, name, options } => {
-                check_role_name(&name)?;
-                if !if_not_exists && self.schema.role(&name).is_some() {
-                    return Err(already_exists(format!("role {}", Quoted(&name))));
-                }
-                set_role(name, true, options, if_not_exists)
+                set_role(role_name(name)?, true, options, if_not_exists)?
             }
-            RoleStatement::Alter { name, options } => {
-                self.check_role(&name)?;
-                if options.is_empty() {
-                    return Err(invalid(
-                        "ALTER ROLE requires an option: WITH PASSWORD = '...', LOGIN = ... or SUPERUSER = ...",
-                    ));
-                }
-                set_role(name, false, options, false)
+            RoleStatement::Alter { options, .. } if options.is_empty() => {
+                return Err(invalid(
+                    "ALTER ROLE requires an option: WITH PASSWORD = '...', LOGIN = ... or SUPERUSER = ...",
+                ));
+            }
+            RoleStatement::Alter { if_exists, name, options } => {
+                set_role(role_name(name)?, false, options, if_exists)?
             }
             RoleStatement::Drop { if_exists, name } => {
-                if if_exists && name != SUPERUSER && self.schema.role(&name).is_none() {
-                    return Ok(Operation::Nothing);
-                }
-                self.check_role(&name)?;
-                Ok(change(if_exists, SchemaChange::Role(RoleChange::Drop(name))))
+                role_change(if_exists, RoleChange::Drop(role_name(name)?))
             }
             RoleStatement::Grant { is_grant, permissions, on, role } => {
-                self.check_role(&role)?;
                 let on = self.resource(on)?;
-                Ok(change(false, SchemaChange::Role(RoleChange::Grant { is_grant, permissions, on, role })))
+                let permissions = grantable(permissions, &on)?;
+                role_change(false, RoleChange::Grant { is_grant, permissions, on, role: role_name(role)? })
             }
-            RoleStatement::List { of } => {
-                of.iter().try_for_each(|name| self.check_role(name))?;
-                Ok(Operation::ListRoles { of })
+            RoleStatement::Membership { is_grant, role, member } => {
+                let (role, member) = (role_name(role)?, role_name(member)?);
+                role_change(false, RoleChange::Membership { is_grant, role, member })
             }
-            RoleStatement::ListPermissions { permissions, on, of } => {
-                of.iter().try_for_each(|name| self.check_role(name))?;
+            RoleStatement::List { of, is_recursive } => {
+                Operation::ListRoles { of: of.map(role_name).transpose()?, is_recursive }
+            }
+            RoleStatement::ListUsers => Operation::ListUsers,
+            RoleStatement::ListPermissions { permissions, on, of, is_recursive } => {
                 let on = on.map(|on| self.resource(on)).transpose()?;
-                Ok(Operation::ListPermissions { permissions, on, of })
+                Operation::ListPermissions {
+                    permissions,
+                    on,
+                    of: of.map(role_name).transpose()?,
+                    is_recursive,
+                }
             }
-        }
-    }
-
-    /// Checks that a role exists in the schema. The superuser from the node configuration is not a role and
-    /// is rejected.
-    fn check_role(&self, name: &str) -> PlanResult<()> {
-        if name == SUPERUSER {
-            return Err(invalid(format!(
-                "{SUPERUSER} is not a role: it is the superuser defined in the node configuration \
-                 (client.superuser_file)"
-            )));
-        }
-        if self.schema.role(name).is_some() {
-            return Ok(());
-        }
-        let names = self.schema.roles().map(|role| role.name.as_str());
-        Err(invalid(format!("role {} does not exist{}", Quoted(name), hint(name, names))))
+        })
     }
 
     fn resource(&self, scope: Scope) -> PlanResult<Resource> {
+        let keyspace = |name: String| match system::is_keyspace(&name) {
+            true => Ok(name),
+            false => self.keyspace(&name).map(|_| name),
+        };
         Ok(match scope {
             Scope::AllKeyspaces => Resource::AllKeyspaces,
-            Scope::Keyspace(name) => Resource::Keyspace(self.keyspace(&name)?.name.clone()),
+            Scope::Keyspace(name) => Resource::Keyspace(keyspace(name)?),
+            Scope::AllTables(name) => Resource::AllTables(keyspace(name)?),
             Scope::Table(name) => {
-                let table = self.table(&name)?;
+                let table = match self.keyspace_of(&name) {
+                    keyspace if system::is_keyspace(keyspace) => system_table(keyspace, &name.table)?,
+                    _ => self.table(&name)?,
+                };
                 Resource::Table(table.keyspace.clone(), table.name.clone())
             }
+            Scope::AllRoles => Resource::AllRoles,
+            Scope::Role(name) => Resource::Role(role_name(name)?),
         })
     }
 }
 
-fn check_role_name(name: &str) -> PlanResult<()> {
+/// Returns those of `permissions` that apply to the resource `on`, of which there must be one.
+fn grantable(mut permissions: Vec<Permission>, on: &Resource) -> PlanResult<Vec<Permission>> {
+    permissions.retain(|permission| on.supports(*permission));
+    if permissions.is_empty() {
+        return Err(syntax(format!("none of these permissions applies to {on}: see HELP GRANT")));
+    }
+    // Cassandra has virtual tables that can be written, so it accepts every grant on those.
+    let is_restricted =
+        on.keyspace().is_some_and(|name| system::is_keyspace(name) && !system::is_virtual(name));
+    if is_restricted && permissions != [Permission::Select] {
+        let message = format!("{on} is read-only: only SELECT can be granted on it");
+        return Err(PlanError { code: ErrorCode::Unauthorized, message });
+    }
+    Ok(permissions)
+}
+
+/// Returns `name` if a role can have it.
+fn role_name(name: String) -> PlanResult<String> {
     if name == SUPERUSER {
         return Err(invalid(format!(
-            "the role name {SUPERUSER} is reserved for the superuser defined in the node configuration"
+            "{SUPERUSER} is not a role: the name is reserved for the superuser defined in the node configuration \
+             (client.superuser_file)"
         )));
     }
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control) {
-        return Ok(());
+    if (1..=ROLE_NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control) {
+        return Ok(name);
     }
     Err(invalid(format!(
-        "a role name must be 1 to {NAME_BYTES_MAX} bytes long and contain no control characters"
+        "a role name must be 1 to {ROLE_NAME_BYTES_MAX} bytes long and contain no control characters"
     )))
 }
 
@@ -110,11 +126,29 @@ fn set_role(name: String, is_new: bool, options: Vec<WithOption>, if_needed: boo
                 }
                 password = Some(Secret(given));
             }
-            ("password", _) => return Err(invalid("password must be a string in single quotes")),
+            (HASHED_PASSWORD, OptionValue::Literal(Literal::Text(hash))) => {
+                role.password = Some(Secret(hash))
+            }
+            ("password" | HASHED_PASSWORD, _) => {
+                return Err(invalid("password must be a string in single quotes"));
+            }
+            ("options", value) => role.options = Some(custom_options(value)?),
             ("login", OptionValue::Literal(Literal::Boolean(is_on))) => role.login = Some(is_on),
             (_, OptionValue::Literal(Literal::Boolean(is_on))) => role.superuser = Some(is_on),
             _ => return Err(invalid(format!("{name} must be true or false"))),
         }
     }
+    if password.is_some() && role.password.is_some() {
+        return Err(syntax("give either PASSWORD or HASHED PASSWORD, not both".to_owned()));
+    }
     Ok(Operation::SetRole { role, password, if_needed })
+}
+
+/// Returns the validated entries of `OPTIONS`.
+fn custom_options(value: OptionValue) -> PlanResult<BTreeMap<String, String>> {
+    let entries = map("options", value)?;
+    match entries.keys().next() {
+        Some(name) => Err(invalid(format!("unknown entry {name:?} in the OPTIONS of a role"))),
+        None => Ok(entries),
+    }
 }

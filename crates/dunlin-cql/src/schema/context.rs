@@ -48,7 +48,7 @@ impl ChangeContext<'_> {
 
     /// Like [`Self::already_exists`], but fails with `INVALID`, because the native protocol's `ALREADY_EXISTS` can name
     /// only keyspaces and tables.
-    pub fn index_or_type_exists(self, what: String, differs: Option<String>) -> PlanResult<SchemaOutcome> {
+    pub fn other_object_exists(self, what: String, differs: Option<String>) -> PlanResult<SchemaOutcome> {
         self.already_exists(what, Vec::from_iter(differs)).map_err(|error| invalid(error.message))
     }
 

@@ -22,11 +22,11 @@ pub(super) fn create(
     if let Some((owner, present)) = context.schema.index(&table.keyspace, &index.name) {
         let differs = owner.name != table.name || !present.is_duplicate_of(&index);
         let differs = differs.then(|| format!("has another definition: {}", describe::index(owner, present)));
-        return context.index_or_type_exists(label(table, present), differs);
+        return context.other_object_exists(label(table, present), differs);
     }
     if let Some(present) = table.indexes.iter().find(|present| present.is_duplicate_of(&index)) {
         let differs = (!index.name.is_empty()).then(|| format!("{} was not created", index.name));
-        return context.index_or_type_exists(format!("the equal {}", label(table, present)), differs);
+        return context.other_object_exists(format!("the equal {}", label(table, present)), differs);
     }
     check_fits(table, &index)
         .map_err(|error| error.prefixed(format!("cannot index table {}.{}: ", table.keyspace, table.name)))?;

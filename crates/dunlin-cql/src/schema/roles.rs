@@ -3,71 +3,65 @@
 use super::context::{ChangeContext, SchemaOutcome};
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::operation::{RoleChange, SchemaChange, SetRole};
+use crate::system;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef};
-use std::collections::BTreeSet;
 
-/// Maximum number of grants per role. Limited because the grants are searched for every statement.
+/// Maximum number of resources and roles that are granted to one role. Limited because they are searched for every
+/// statement.
 const GRANTS_MAX: usize = 1000;
 
 /// Applies a role change to the schema; see [`super::apply`].
 pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResult<SchemaOutcome> {
-    let ChangeContext { schema, stamp, id, .. } = context;
-    let (RoleChange::Set(SetRole { name, .. })
-    | RoleChange::Drop(name)
-    | RoleChange::Restore(RoleDef { name, .. })
-    | RoleChange::Grant { role: name, .. }) = &change;
-    let name = name.clone();
+    let ChangeContext { schema, stamp, id, if_needed } = context;
     check_login(schema, &change)?;
-    let present = schema.role(&name).cloned();
-    let next = match (change, present) {
-        (RoleChange::Set(SetRole { is_new: true, .. }), Some(_)) => {
-            return context.already_exists(format!("role {name}"), Vec::new());
+    let next = match change {
+        RoleChange::Set(SetRole { name, is_new: true, .. }) if schema.role(&name).is_some() => {
+            return context.other_object_exists(format!("role {name}"), None);
         }
-        (RoleChange::Set(set), present) if set.is_new || present.is_some() => {
-            Some(updated_role(set, present, id))
+        RoleChange::Set(SetRole { name, is_new: false, .. }) | RoleChange::Drop(name)
+            if if_needed && schema.role(&name).is_none() =>
+        {
+            return Ok(SchemaOutcome::Unchanged(None));
         }
-        (RoleChange::Restore(role), None) => Some(restored(schema, RoleDef { id, ..role })?),
-        // A restore must not undo a password change or a revocation made since the backup.
-        (RoleChange::Restore(role), Some(present)) => {
-            let differs = RoleDef { id: present.id, ..role } != present;
-            let warning = format!(
-                "role {name} exists and was left unchanged, but differs from the backup in its password, options or \
-                 grants: to restore it, DROP ROLE first"
-            );
-            return Ok(SchemaOutcome::Unchanged(differs.then_some(warning)));
+        RoleChange::Set(set @ SetRole { is_new: true, .. }) => {
+            updated_role(RoleDef { name: set.name.clone(), id, ..RoleDef::default() }, set)
         }
-        (RoleChange::Drop(_), Some(_)) => None,
-        (RoleChange::Grant { is_grant: true, permissions, on, .. }, Some(mut role)) => {
-            // The resource existed when the change was planned; the grant must not apply to a later one with
-            // the same name.
-            if !resource_exists(schema, &on) {
-                return Err(invalid(format!("{on} no longer exists")));
-            }
-            role.grants.extend(permissions.into_iter().map(|permission| (on.clone(), permission)));
-            if role.grants.len() > GRANTS_MAX {
-                return Err(invalid(format!(
-                    "a role can have at most {GRANTS_MAX} permissions: grant on the keyspace instead"
-                )));
-            }
-            Some(role)
+        RoleChange::Set(set) => updated_role(existing_role(schema, &set.name)?.clone(), set),
+        RoleChange::Drop(name) => {
+            existing_role(schema, &name)?;
+            return Ok(context.changed(|next| next.set_role(&name, stamp, None)));
         }
-        (RoleChange::Grant { is_grant: false, permissions, on, .. }, Some(mut role)) => {
-            let before = role.grants.len();
-            role.grants.retain(|(resource, permission)| *resource != on || !permissions.contains(permission));
-            if role.grants.len() == before {
-                let message = format!(
-                    "role {name} was not granted any of these permissions directly on {on}: LIST ALL \
-                     PERMISSIONS OF {name} shows its permissions"
+        RoleChange::Restore(roles) => return restore(context, roles),
+        RoleChange::Membership { is_grant, role, member } => {
+            with_membership(schema, is_grant, &role, existing_role(schema, &member)?.clone())?
+        }
+        RoleChange::Grant { is_grant, permissions, on, role } => {
+            let present = existing_role(schema, &role)?;
+            check_resource(schema, &on)?;
+            let next = with_permissions(present.clone(), is_grant, &permissions, &on);
+            if next == *present {
+                let warning = format!(
+                    "role {role} was not granted any of these permissions directly on {on}: LIST ALL \
+                     PERMISSIONS OF {role} shows its permissions"
                 );
-                return Ok(SchemaOutcome::Unchanged(Some(message)));
+                return Ok(SchemaOutcome::Unchanged((!is_grant).then_some(warning)));
             }
-            Some(role)
+            next
         }
-        _ => return context.no_longer_exists(format!("role {name}")),
     };
-    Ok(context.changed(|schema| schema.set_role(&name, stamp, next)))
+    check_size(&next)?;
+    Ok(context.changed(|schema| schema.set_role(&next.name.clone(), stamp, Some(next))))
+}
+
+/// Returns the role with the given name.
+///
+/// # Errors
+///
+/// Fails if there is none. The error names no other role.
+pub fn existing_role<'s>(schema: &'s Schema, name: &str) -> Result<&'s RoleDef, PlanError> {
+    schema.role(name).ok_or_else(|| invalid(format!("role {name} does not exist")))
 }
 
 /// Checks that the role that requested `change`, if any, can still log in with the same password.
@@ -81,37 +75,147 @@ fn check_login(schema: &Schema, change: &RoleChange) -> PlanResult<()> {
     Ok(())
 }
 
-/// Checks a role from a backup against the rules that `GRANT` enforces.
-fn restored(schema: &Schema, role: RoleDef) -> PlanResult<RoleDef> {
-    let name = &role.name;
-    if let Some((on, _)) = role.grants.iter().find(|(on, _)| !resource_exists(schema, on)) {
-        return Err(invalid(format!("role {name} has a grant on {on}, which does not exist")));
+/// Checks the rules for a role change by `author` that depend on the definitions of roles. The permission that the
+/// change requires has already been checked.
+///
+/// Unlike in Cassandra, only a superuser may alter or grant a superuser: either would let the author become one.
+pub(super) fn check_author(schema: &Schema, author: &str, change: &SchemaChange) -> PlanResult<()> {
+    let SchemaChange::Role(change) = change else { return Ok(()) };
+    let unauthorized = |what: &str| {
+        Err(PlanError { code: ErrorCode::Unauthorized, message: format!("role {author} may not {what}") })
+    };
+    let Some(by) = schema.role(author) else { return unauthorized("change roles: it was dropped") };
+    match change {
+        RoleChange::Drop(name) if name == author => {
+            Err(invalid(format!("role {author} cannot drop itself: log in as another role")))
+        }
+        RoleChange::Set(SetRole { name, is_new: false, superuser: Some(_), .. })
+            if schema.has_role(by, name) =>
+        {
+            unauthorized("alter the superuser status of itself or of a role of which it is a member")
+        }
+        _ if schema.is_superuser(by) => Ok(()),
+        RoleChange::Set(SetRole { name, is_new: false, login, options, .. })
+            if name == author && (login.is_some() || options.is_some()) =>
+        {
+            unauthorized("alter itself, except for its password")
+        }
+        RoleChange::Set(SetRole { name, is_new: false, .. })
+        | RoleChange::Drop(name)
+        | RoleChange::Membership { role: name, .. }
+            if schema.role(name).is_some_and(|role| schema.is_superuser(role)) =>
+        {
+            unauthorized("alter, drop, grant or revoke a superuser")
+        }
+        _ => Ok(()),
     }
-    if role.grants.len() > GRANTS_MAX {
-        return Err(invalid(format!("role {name} has more than {GRANTS_MAX} permissions")));
-    }
-    Ok(role)
 }
 
-fn resource_exists(schema: &Schema, on: &Resource) -> bool {
-    match on {
-        Resource::AllKeyspaces => true,
-        Resource::Keyspace(name) => schema.keyspace(name).is_some(),
+/// Returns the role with the options in `set` applied; unspecified options keep their values.
+fn updated_role(present: RoleDef, set: SetRole) -> RoleDef {
+    RoleDef {
+        password: set.password.or(present.password),
+        login: set.login.unwrap_or(present.login),
+        superuser: set.superuser.unwrap_or(present.superuser),
+        options: set.options.unwrap_or(present.options),
+        ..present
+    }
+}
+
+fn with_permissions(mut role: RoleDef, is_grant: bool, permissions: &[Permission], on: &Resource) -> RoleDef {
+    let held = role.grants.entry(on.clone()).or_default();
+    match is_grant {
+        true => held.extend(permissions),
+        false => held.retain(|permission| !permissions.contains(permission)),
+    }
+    role.grants.retain(|_, held| !held.is_empty());
+    role
+}
+
+fn with_membership(schema: &Schema, is_grant: bool, role: &str, mut member: RoleDef) -> PlanResult<RoleDef> {
+    existing_role(schema, role)?;
+    let name = &member.name;
+    if is_grant {
+        check_no_cycle(schema, role, name)?;
+        // As in Cassandra, an indirect membership counts too.
+        if schema.has_role(&member, role) {
+            return Err(invalid(format!("role {name} is already a member of {role}")));
+        }
+        member.member_of.insert(role.to_owned());
+    } else if !member.member_of.remove(role) {
+        return Err(invalid(format!("role {name} is not a direct member of {role}")));
+    }
+    Ok(member)
+}
+
+/// Checks that `role` exists, and is not itself `member` or a member of that.
+fn check_no_cycle(schema: &Schema, role: &str, member: &str) -> PlanResult<()> {
+    if schema.has_role(existing_role(schema, role)?, member) {
+        return Err(invalid(format!("granting {role} to {member} would make {member} a member of itself")));
+    }
+    Ok(())
+}
+
+fn check_size(role: &RoleDef) -> PlanResult<()> {
+    if role.grants.len() + role.member_of.len() > GRANTS_MAX {
+        return Err(invalid(format!(
+            "role {} would have more than {GRANTS_MAX} grants of resources and roles: grant on the keyspace or on ALL \
+             ROLES instead",
+            role.name
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that a resource exists, so that a grant cannot apply to a later one with the same name.
+fn check_resource(schema: &Schema, on: &Resource) -> PlanResult<()> {
+    let exists = match on {
+        Resource::AllKeyspaces | Resource::AllRoles => true,
+        Resource::Keyspace(name) | Resource::AllTables(name) => schema.keyspace(name).is_some(),
         Resource::Table(keyspace, name) => schema.table(keyspace, name).is_some(),
+        Resource::Role(name) => schema.role(name).is_some(),
+    };
+    if exists || on.keyspace().is_some_and(system::is_keyspace) {
+        return Ok(());
     }
+    Err(invalid(format!("{on} does not exist")))
 }
 
-/// Returns the keyspace or table that a change creates, if any.
-pub(crate) fn created_resource(change: &SchemaChange) -> Option<Resource> {
+/// Adds the roles of a backup, and checks them against the rules that `GRANT` enforces. Existing roles are kept: a
+/// restore must not undo a password change or a revocation made since the backup.
+fn restore(context: ChangeContext<'_>, mut roles: Vec<RoleDef>) -> PlanResult<SchemaOutcome> {
+    roles.retain(|role| context.schema.role(&role.name).is_none());
+    if roles.is_empty() {
+        return Ok(SchemaOutcome::Unchanged(None));
+    }
+    let mut next = context.schema.clone();
+    for (role, index) in roles.iter().zip(0..) {
+        let id = context.id.wrapping_add(index);
+        next.set_role(&role.name, context.stamp, Some(RoleDef { id, ..role.clone() }));
+    }
+    for role in &roles {
+        check_size(role)
+            .and_then(|()| role.grants.keys().try_for_each(|on| check_resource(&next, on)))
+            .and_then(|()| role.member_of.iter().try_for_each(|of| check_no_cycle(&next, of, &role.name)))
+            .map_err(|error| error.prefixed(format!("cannot restore role {}: ", role.name)))?;
+    }
+    Ok(SchemaOutcome::Changed(next))
+}
+
+/// Returns the keyspace, table or role that a change creates, if any.
+pub(super) fn created_resource(change: &SchemaChange) -> Option<Resource> {
     match change {
         SchemaChange::CreateKeyspace(def) => Some(Resource::Keyspace(def.name.clone())),
         SchemaChange::CreateTable(def) => Some(Resource::Table(def.keyspace.clone(), def.name.clone())),
+        SchemaChange::Role(RoleChange::Set(SetRole { name, is_new: true, .. })) => {
+            Some(Resource::Role(name.clone()))
+        }
         _ => None,
     }
 }
 
-/// Adds to the result of a `CREATE` (`applied`) a grant to `role`, its author, of every permission on the
-/// `created` keyspace or table.
+/// Adds to the result of a `CREATE` (`applied`) a grant to `role`, its author, of every permission on the `created`
+/// resource.
 pub(super) fn grant_to_creator(
     context: ChangeContext<'_>,
     applied: SchemaOutcome,
@@ -120,21 +224,15 @@ pub(super) fn grant_to_creator(
 ) -> PlanResult<SchemaOutcome> {
     let (Some(on), SchemaOutcome::Changed(next)) = (created, &applied) else { return Ok(applied) };
     let Some(present) = next.role(role) else { return Ok(applied) };
-    let permissions =
-        Permission::ALL.into_iter().filter(|permission| !present.has_permission(*permission, &on)).collect();
-    let grant = RoleChange::Grant { is_grant: true, permissions, on, role: role.to_owned() };
-    apply(ChangeContext { schema: next, ..context }, grant)
-}
-
-/// Returns the role with the options in `set` applied; unspecified options keep their values.
-fn updated_role(set: SetRole, present: Option<RoleDef>, id: u64) -> RoleDef {
-    let SetRole { name, is_new: _, password, login, superuser, requested_by: _ } = set;
-    let new = RoleDef { name, id, password: None, login: false, superuser: false, grants: BTreeSet::new() };
-    let present = present.unwrap_or(new);
-    RoleDef {
-        password: password.or(present.password),
-        login: login.unwrap_or(present.login),
-        superuser: superuser.unwrap_or(present.superuser),
-        ..present
+    let permissions: Vec<_> =
+        Permission::ALL.into_iter().filter(|permission| on.supports(*permission)).collect();
+    // Redundant grants must not take a role that creates many objects to the limit.
+    let is_redundant = || permissions.iter().all(|permission| next.has_permission(present, *permission, &on));
+    if present.grants.len() + present.member_of.len() >= GRANTS_MAX / 2 && is_redundant() {
+        return Ok(applied);
     }
+    let granted = with_permissions(present.clone(), true, &permissions, &on);
+    check_size(&granted)?;
+    Ok(ChangeContext { schema: next, ..context }
+        .changed(|next| next.set_role(role, context.stamp, Some(granted))))
 }

@@ -26,7 +26,7 @@ pub(super) fn apply(context: ChangeContext<'_>, change: &TypeChange) -> PlanResu
     let what = format!("type {keyspace}.{name}");
     let (verb, next) = match (change, schema.user_type(keyspace, name)) {
         (TypeChange::Create(def), Some(present)) => {
-            return context.index_or_type_exists(what, describe::type_difference(present, def));
+            return context.other_object_exists(what, describe::type_difference(present, def));
         }
         (TypeChange::Create(_), None) if schema.keyspace(keyspace).is_none() => {
             return Err(invalid(format!("keyspace {keyspace} no longer exists")));

@@ -7,6 +7,7 @@
 
 mod data;
 pub(crate) mod options;
+mod role;
 mod schema;
 mod session;
 mod term;

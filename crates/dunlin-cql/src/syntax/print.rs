@@ -164,6 +164,9 @@ impl Display for Scope {
             Scope::AllKeyspaces => f.write_str("ALL KEYSPACES"),
             Scope::Keyspace(name) => write!(f, "KEYSPACE {}", Quoted(name)),
             Scope::Table(name) => write!(f, "TABLE {name}"),
+            Scope::AllTables(keyspace) => write!(f, "ALL TABLES IN KEYSPACE {}", Quoted(keyspace)),
+            Scope::AllRoles => f.write_str("ALL ROLES"),
+            Scope::Role(name) => write!(f, "ROLE {}", Quoted(name)),
         }
     }
 }
@@ -174,8 +177,8 @@ impl Display for RoleStatement {
             RoleStatement::Create { if_not_exists, name, options } => {
                 write!(f, "CREATE ROLE {}{}{}", not_exists(*if_not_exists), Quoted(name), with(options))
             }
-            RoleStatement::Alter { name, options } => {
-                write!(f, "ALTER ROLE {}{}", Quoted(name), with(options))
+            RoleStatement::Alter { if_exists, name, options } => {
+                write!(f, "ALTER ROLE {}{}{}", exists(*if_exists), Quoted(name), with(options))
             }
             RoleStatement::Drop { if_exists, name } => {
                 write!(f, "DROP ROLE {}{}", exists(*if_exists), Quoted(name))
@@ -184,16 +187,24 @@ impl Display for RoleStatement {
                 let (keyword, to) = if *is_grant { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
                 write!(f, "{keyword} {} ON {on} {to} {}", permission_names(permissions), Quoted(role))
             }
-            RoleStatement::List { of } => {
-                write!(f, "LIST ROLES{}", optional(" OF ", of.as_deref().map(Quoted)))
+            RoleStatement::Membership { is_grant, role, member } => {
+                let (keyword, to) = if *is_grant { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
+                write!(f, "{keyword} {} {to} {}", Quoted(role), Quoted(member))
             }
-            RoleStatement::ListPermissions { permissions, on, of } => {
-                let on = optional(" ON ", on.as_ref());
-                let of = optional(" OF ", of.as_deref().map(Quoted));
+            RoleStatement::List { of, is_recursive } => {
+                write!(f, "LIST ROLES{}", of_role(of.as_deref(), *is_recursive))
+            }
+            RoleStatement::ListUsers => f.write_str("LIST USERS"),
+            RoleStatement::ListPermissions { permissions, on, of, is_recursive } => {
+                let (on, of) = (optional(" ON ", on.as_ref()), of_role(of.as_deref(), *is_recursive));
                 write!(f, "LIST {} PERMISSIONS{on}{of}", permission_names(permissions))
             }
         }
     }
+}
+
+fn of_role(of: Option<&str>, is_recursive: bool) -> String {
+    format!("{}{}", optional(" OF ", of.map(Quoted)), if is_recursive { "" } else { " NORECURSIVE" })
 }
 
 fn permission_names(permissions: &[Permission]) -> String {

@@ -86,10 +86,13 @@ pub enum SessionStatement {
     Quit,
 }
 
+/// Name of the option that `HASHED PASSWORD` sets.
+pub(crate) const HASHED_PASSWORD: &str = "hashed password";
+
 /// Parsed role or permission statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RoleStatement {
-    /// `CREATE ROLE`.
+    /// `CREATE ROLE` or `CREATE USER`.
     Create {
         /// `IF NOT EXISTS`: do nothing if the role exists.
         if_not_exists: bool,
@@ -98,14 +101,16 @@ pub enum RoleStatement {
         /// `WITH ...`.
         options: Vec<WithOption>,
     },
-    /// `ALTER ROLE`.
+    /// `ALTER ROLE` or `ALTER USER`.
     Alter {
+        /// `IF EXISTS`: do nothing if the role does not exist.
+        if_exists: bool,
         /// Role name.
         name: String,
         /// `WITH ...`.
         options: Vec<WithOption>,
     },
-    /// `DROP ROLE`.
+    /// `DROP ROLE` or `DROP USER`.
     Drop {
         /// `IF EXISTS`: do nothing if the role does not exist.
         if_exists: bool,
@@ -123,19 +128,34 @@ pub enum RoleStatement {
         /// Role that gains or loses the permissions.
         role: String,
     },
+    /// `GRANT role TO member`, and `REVOKE role FROM member`.
+    Membership {
+        /// `true` for `GRANT`, `false` for `REVOKE`.
+        is_grant: bool,
+        /// Role that is granted or revoked.
+        role: String,
+        /// Role that gains or loses it.
+        member: String,
+    },
     /// `LIST ROLES`.
     List {
-        /// `OF`: list only this role.
+        /// `OF`: list only this role and those of which it is a member.
         of: Option<String>,
+        /// `false` for `NORECURSIVE`: omit indirect memberships.
+        is_recursive: bool,
     },
+    /// `LIST USERS`.
+    ListUsers,
     /// `LIST ... PERMISSIONS`.
     ListPermissions {
         /// Permissions to list.
         permissions: Vec<Permission>,
         /// `ON`: list only permissions that apply to this resource.
         on: Option<Scope>,
-        /// `OF`: list only the permissions of this role.
+        /// `OF`: list only the permissions that this role has or inherits.
         of: Option<String>,
+        /// `false` for `NORECURSIVE`: omit grants on the resources that contain `on`.
+        is_recursive: bool,
     },
 }
 
@@ -146,8 +166,14 @@ pub enum Scope {
     AllKeyspaces,
     /// `KEYSPACE ks`.
     Keyspace(String),
+    /// `ALL TABLES IN KEYSPACE ks`.
+    AllTables(String),
     /// `[TABLE] t`.
     Table(TableName),
+    /// `ALL ROLES`.
+    AllRoles,
+    /// `ROLE r`.
+    Role(String),
 }
 
 /// Parsed `DESCRIBE` statement.

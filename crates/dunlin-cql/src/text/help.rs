@@ -252,28 +252,36 @@ ALTER TABLE t WITH option = value [AND ...]
   HELP PARTITIONS explains primary keys, and HELP TYPES lists the types.",
     ),
     (
-        &["create role", "alter role", "drop role", "role", "roles"],
+        &["create role", "alter role", "drop role", "role", "roles", "create user", "alter user", "drop user"],
         "\
 CREATE ROLE [IF NOT EXISTS] name [WITH option = value [AND ...]]
-ALTER ROLE name WITH option = value [AND ...]
+ALTER ROLE [IF EXISTS] name WITH option = value [AND ...]
 DROP ROLE [IF EXISTS] name
-LIST ROLES [OF name]
-  password    a string
-  login       true: the role can log in
-  superuser   true: the role has all permissions
+LIST ROLES [OF name] [NORECURSIVE]
+  password          a string
+  hashed password   a bcrypt hash, as Cassandra stores it
+  login             true: the role can log in
+  superuser         true: the role has all permissions
+  CREATE USER, ALTER USER, DROP USER and LIST USERS are an older spelling for roles that can log in.
   Roles apply when client authentication is enabled. See HELP GRANT for permissions.
   CREATE ROLE shop WITH PASSWORD = 'a long one' AND LOGIN = true;",
     ),
     (
         &["grant", "revoke", "list", "permissions"],
         "\
-GRANT ALL | permission, ... ON ALL KEYSPACES | KEYSPACE ks | [TABLE] t TO role
-REVOKE ALL | permission, ... ON ALL KEYSPACES | KEYSPACE ks | [TABLE] t FROM role
-LIST ALL | permission, ... PERMISSIONS [ON ...] [OF role]
-  SELECT      read
-  MODIFY      write and truncate
-  CREATE  ALTER  DROP
-  AUTHORIZE   GRANT and REVOKE permissions that the role itself has
+GRANT ALL | permission, ... ON resource TO role
+REVOKE ALL | permission, ... ON resource FROM role
+GRANT role TO member
+REVOKE role FROM member
+LIST ALL | permission, ... PERMISSIONS [ON resource] [OF role] [NORECURSIVE]
+  resource    ALL KEYSPACES | KEYSPACE ks | ALL TABLES IN KEYSPACE ks | [TABLE] t | ALL ROLES | ROLE r
+  SELECT      read data
+  MODIFY      write data and truncate
+  CREATE      not on a single table or role
+  ALTER  DROP
+  AUTHORIZE   GRANT and REVOKE permissions that the role itself has; on a role, also that role
+  DESCRIBE    list roles and their permissions
+  A member inherits the permissions and the superuser status of its roles.
   GRANT SELECT, MODIFY ON KEYSPACE shop TO shop;",
     ),
     (

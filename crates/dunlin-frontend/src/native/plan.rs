@@ -12,7 +12,7 @@ use dunlin_native::request::Parameters;
 use dunlin_native::response::{self, SchemaChangeTarget, SchemaChangeType, WriteType};
 use dunlin_query::QueryError;
 use dunlin_query::error::ErrorDetail;
-use dunlin_query::schema::ROLE_COLUMNS;
+use dunlin_query::system::roles::{role_columns, user_columns};
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::schema::{Schema, UserType};
 use dunlin_types::{BoundValue, ConflictMode, Micros, TableDef};
@@ -128,8 +128,9 @@ fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseForm
             ResponseFormat { only_context, is_paged: select.page_rows.is_some(), ..shape }
         }
         Operation::Watch(watch) => ResponseFormat { is_paged: watch.is_paged, ..shape },
-        Operation::ListRoles { .. } => {
-            let columns = ROLE_COLUMNS.iter().map(|(name, ty)| (*name, ty.clone()));
+        Operation::ListRoles { .. } | Operation::ListUsers => {
+            let columns =
+                if matches!(operation, Operation::ListUsers) { user_columns() } else { role_columns() };
             let specs = ColumnSpecs::new("system_auth", "roles", columns);
             ResponseFormat { columns: Some(Arc::new(specs)), ..shape }
         }
@@ -227,7 +228,7 @@ fn schema_change_notice(change: &SchemaChange) -> Option<response::SchemaChangeN
         SchemaChange::Truncate(_)
         | SchemaChange::Role(_)
         | SchemaChange::RequireLogins(_)
-        | SchemaChange::CreatedBy(..) => return None,
+        | SchemaChange::RequestedBy(..) => return None,
     };
     Some(response::SchemaChangeNotice { change_type, keyspace, target })
 }

@@ -2,7 +2,7 @@
 //! cluster is lost.
 
 use crate::config::Config;
-use dunlin_admin::{SnapshotGrant, SnapshotMember, SnapshotMetadata, SnapshotRole, SnapshotTableDef};
+use dunlin_admin::{SnapshotMember, SnapshotMetadata, SnapshotRole, SnapshotTableDef};
 use dunlin_cql::schema::describe;
 use dunlin_replication::view::View;
 use dunlin_ring::Member;
@@ -113,40 +113,34 @@ fn min_replication_factor(replication: &Replication) -> u32 {
 }
 
 fn export_role(role: &RoleDef) -> SnapshotRole {
-    let grant = |(on, permission): &(Resource, Permission)| {
-        let (keyspace, table) = match on.clone() {
-            Resource::AllKeyspaces => (None, None),
-            Resource::Keyspace(keyspace) => (Some(keyspace), None),
-            Resource::Table(keyspace, table) => (Some(keyspace), Some(table)),
-        };
-        SnapshotGrant { permission: permission.name().to_owned(), keyspace, table }
-    };
+    let RoleDef { name, id: _, password, login, superuser, grants, member_of, options } = role.clone();
+    let names =
+        |held: BTreeSet<Permission>| held.iter().map(|permission| permission.name().to_owned()).collect();
     SnapshotRole {
-        name: role.name.clone(),
-        password_hash: role.password.clone().map(|hash| hash.0),
-        login: role.login,
-        superuser: role.superuser,
-        grants: role.grants.iter().map(grant).collect(),
+        name,
+        password_hash: password.map(|hash| hash.0),
+        login,
+        superuser,
+        grants: grants.into_iter().map(|(on, held)| (on.into(), names(held))).collect(),
+        member_of: member_of.into_iter().collect(),
+        options,
     }
 }
 
 /// Converts a role from snapshot metadata back to a role definition with id 0. Fails on an invalid name or
 /// grant.
 pub fn import_role(role: SnapshotRole) -> Result<RoleDef, String> {
-    let SnapshotRole { name, password_hash, login, superuser, grants } = role;
+    let SnapshotRole { name, password_hash, login, superuser, grants, member_of, options } = role;
     if name.is_empty() || name == SUPERUSER {
         return Err(format!("{name:?} is not a valid role name"));
     }
-    let grant = |SnapshotGrant { permission, keyspace, table }| {
-        let on = match (keyspace, table) {
-            (None, None) => Resource::AllKeyspaces,
-            (Some(keyspace), None) => Resource::Keyspace(keyspace),
-            (Some(keyspace), Some(table)) => Resource::Table(keyspace, table),
-            (None, Some(table)) => return Err(format!("role {name}: table {table} has no keyspace")),
-        };
-        let known = Permission::ALL.into_iter().find(|known| known.name() == permission);
-        Ok((on, known.ok_or_else(|| format!("role {name}: unknown permission {permission:?}"))?))
+    let permission =
+        |name: &String| Permission::from_name(name).ok_or(format!("unknown permission {name:?}"));
+    let grant = |(path, names): (String, Vec<String>)| -> Result<(Resource, BTreeSet<Permission>), String> {
+        Ok((Resource::try_from(path)?, names.iter().map(permission).collect::<Result<_, _>>()?))
     };
-    let grants = grants.into_iter().map(grant).collect::<Result<_, _>>()?;
-    Ok(RoleDef { name, id: 0, password: password_hash.map(Secret), login, superuser, grants })
+    let grants = grants.into_iter().filter(|(_, names)| !names.is_empty()).map(grant);
+    let grants = grants.collect::<Result<_, _>>().map_err(|error| format!("role {name}: {error}"))?;
+    let (password, member_of) = (password_hash.map(Secret), member_of.into_iter().collect());
+    Ok(RoleDef { name, id: 0, password, login, superuser, grants, member_of, options })
 }

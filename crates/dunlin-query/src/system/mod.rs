@@ -4,6 +4,7 @@
 
 mod cluster;
 mod estimates;
+pub mod roles;
 mod schema;
 mod source;
 mod traces;
@@ -19,6 +20,7 @@ use crate::result::QueryRows;
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::InMemoryQuery;
+use dunlin_cql::operation::authorization::select_permission;
 use dunlin_types::runtime::blocking;
 use source::{SystemRows, SystemSource};
 use std::sync::Arc;
@@ -47,6 +49,9 @@ pub async fn read_catalog<T: Send + 'static>(
 /// Reads a system table as `user`, who must be logged in if authentication is enabled. `finish` converts the result,
 /// also on another thread than the worker's.
 ///
+/// Without `SELECT` on the table, the user sees only its own connections, statements and traces, and can read neither
+/// `system_auth` nor the settings.
+///
 /// # Errors
 ///
 /// Fails if the user may not read the table, a selected function fails, or the read needs too much work or memory.
@@ -56,7 +61,12 @@ pub async fn read<T: Send + 'static>(
     user: Option<&AuthenticatedUser>,
     finish: impl FnOnce(QueryRows) -> T + Send + 'static,
 ) -> Result<T, QueryError> {
-    let role = user.filter(|_| !services.is_superuser(user)).map(|user| user.name.clone());
+    let table = query.table;
+    let role = match services.authorize(user, || vec![select_permission(table)]) {
+        Ok(()) => None,
+        Err(error) if table.keyspace == "system_auth" || table.name == "settings" => return Err(error),
+        Err(_) => user.map(|user| user.name.clone()),
+    };
     let traces = traces::fetch_traces(services, &query).await;
     let work = move |services: &ClientServices| -> Result<T, QueryError> {
         let (view, role) = (services.view(), role.as_deref());
@@ -88,6 +98,10 @@ fn generate(source: &SystemSource<'_>) -> Result<SystemRows, QueryError> {
         ("system", "IndexInfo") => views::built_indexes(source),
         ("system", "size_estimates") => estimates::rows(source, false)?,
         ("system", "table_estimates") => estimates::rows(source, true)?,
+        ("system_auth", "roles") => roles::definitions(source),
+        ("system_auth", "role_members") => roles::members(source),
+        ("system_auth", "role_permissions") => roles::permissions(source),
+        ("system_auth", "resource_role_permissons_index") => roles::grantees(source),
         ("system_schema", "keyspaces") => schema::keyspaces(source),
         ("system_virtual_schema", "keyspaces") => schema::virtual_keyspaces(),
         ("system_schema" | "system_virtual_schema", "tables") => schema::tables(source),
@@ -100,7 +114,7 @@ fn generate(source: &SystemSource<'_>) -> Result<SystemRows, QueryError> {
         ("system_views", "clients") => views::clients(source),
         ("system_views", "queries") => views::queries(source),
         ("system_views", "sai_column_indexes") => views::indexes(source),
-        ("system_views", "settings") => views::settings(source)?,
+        ("system_views", "settings") => views::settings(source),
         // The others describe features that Dunlin lacks.
         _ => Vec::new(),
     })

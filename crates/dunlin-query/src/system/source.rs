@@ -18,13 +18,13 @@ pub(super) struct SystemSource<'a> {
     /// The traces that a read of `system_traces` has fetched.
     pub traces: &'a [Arc<TraceSession>],
     pub view: Arc<View>,
-    /// The requesting role, unless it is a superuser or authentication is disabled.
+    /// The requesting role, unless it has `SELECT` on the table or authentication is disabled.
     pub role: Option<&'a str>,
 }
 
 impl SystemSource<'_> {
     /// Returns whether the requesting role may see the connections and statements of `user`. Statements contain data
-    /// values, so superusers see all and other roles only their own.
+    /// values, so a role without that permission sees only its own.
     pub fn may_see(&self, user: &str) -> bool {
         self.role.is_none_or(|role| role == user)
     }

@@ -2,8 +2,6 @@
 
 use super::source::{SystemCell, SystemRows, SystemSource, bigint, boolean, inet, int, sorted, text};
 use crate::connected::OpenConnection;
-use crate::error::QueryError;
-use dunlin_types::ErrorCode;
 use dunlin_types::schema::ColumnType;
 
 fn visible(source: &SystemSource<'_>) -> impl Iterator<Item = OpenConnection> {
@@ -59,14 +57,9 @@ pub(super) fn queries(source: &SystemSource<'_>) -> SystemRows {
 }
 
 /// Secrets are in files, of which the configuration has only the paths.
-pub(super) fn settings(source: &SystemSource<'_>) -> Result<SystemRows, QueryError> {
-    if let Some(role) = source.role {
-        let message =
-            format!("role {role} is not a superuser: only superusers may read system_views.settings");
-        return Err(QueryError::not_applied(ErrorCode::Unauthorized, message));
-    }
+pub(super) fn settings(source: &SystemSource<'_>) -> SystemRows {
     let settings = source.services.configuration.get().into_iter().flat_map(|current| current());
-    Ok(sorted(settings.map(|(name, value)| vec![text(name), text(value)])))
+    sorted(settings.map(|(name, value)| vec![text(name), text(value)]))
 }
 
 /// An index can be queried while it is being built: the SSTables that lack it are scanned.

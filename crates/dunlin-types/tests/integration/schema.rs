@@ -22,8 +22,8 @@ fn in_shop(table: &str) -> Resource {
 }
 
 fn reader(name: &str, of: &[Resource]) -> RoleDef {
-    let grants = of.iter().map(|resource| (resource.clone(), Permission::Select)).collect();
-    RoleDef { name: name.into(), id: 1, password: None, login: true, superuser: false, grants }
+    let grants = of.iter().map(|resource| (resource.clone(), [Permission::Select].into())).collect();
+    RoleDef { name: name.into(), id: 1, login: true, grants, ..RoleDef::default() }
 }
 
 /// Builds a schema from five changes at times 1 to 5.
@@ -56,6 +56,45 @@ fn grant_covers_only_its_resource_and_nested_resources() {
             );
         }
     }
+}
+
+#[test]
+fn resources_have_cassandras_paths_and_hierarchy() {
+    let paths = [
+        "data",
+        "data/shop",
+        "data/shop/*",
+        "data/shop/carts",
+        "data/system_auth/roles",
+        "roles",
+        "roles/a/b",
+    ];
+    let covered: [&[usize]; 7] = [&[0, 1, 2, 3], &[1, 2, 3], &[2, 3], &[3], &[4], &[5, 6], &[6]];
+    let all = paths.map(|path| Resource::try_from(path.to_owned()).unwrap());
+    assert_eq!(all.clone().map(String::from), paths);
+    for (granted, covered) in all.iter().zip(covered) {
+        let found: Vec<_> = (0..all.len()).filter(|index| granted.covers(&all[*index])).collect();
+        assert_eq!(found, covered, "{granted}");
+    }
+    assert!(Resource::try_from("functions/shop".to_owned()).is_err());
+}
+
+#[test]
+fn dropping_a_role_removes_its_members_and_the_grants_on_it() {
+    let mut schema = shop();
+    let on_group = [Resource::Role("group".into())];
+    let member = |name: &str, of: &[&str]| RoleDef {
+        member_of: of.iter().map(|name| (*name).to_owned()).collect(),
+        ..reader(name, &on_group)
+    };
+    schema.set_role("group", at(6), Some(member("group", &["ann", "bob"])));
+    schema.set_role("cat", at(7), Some(member("cat", &["group", "bob"])));
+    let inherited = |schema: &Schema| schema.with_inherited(schema.role("cat").unwrap()).count();
+    assert_eq!(inherited(&schema), 4, "a role that is inherited twice counts once");
+    schema.set_role("group", at(8), None);
+    assert_eq!((schema.role("group"), inherited(&schema)), (None, 2));
+    let left = RoleDef { member_of: ["bob".to_owned()].into(), ..reader("cat", &[]) };
+    assert_eq!(schema.since(at(7)).roles().collect::<Vec<_>>(), [&left]);
 }
 
 #[test]

@@ -443,11 +443,14 @@ fn roles_grants_and_empty_keyspaces_are_restored_and_existing_roles_are_kept() {
         "GRANT SELECT ON dunlin.kv TO shop",
         "GRANT CREATE ON KEYSPACE bare TO shop",
         "GRANT ALTER ON ALL KEYSPACES TO shop",
+        "GRANT shop TO boss",
+        "GRANT DROP ON ROLE boss TO shop",
     ] {
         run(&mut admin, statement);
     }
-    let roles =
-        |admin: &mut RawTextConnection| ["LIST ROLES", "LIST ALL PERMISSIONS"].map(|list| run(admin, list));
+    let roles = |admin: &mut RawTextConnection| {
+        ["LIST ROLES", "LIST ROLES OF boss", "LIST ALL PERMISSIONS"].map(|list| run(admin, list))
+    };
     let before = roles(&mut admin);
     backup_ok(&["create", "night", "--to", store, "--host", &format!("127.0.0.1:{}", lost.admin_port(1))]);
     drop(lost);
@@ -457,8 +460,9 @@ fn roles_grants_and_empty_keyspaces_are_restored_and_existing_roles_are_kept() {
     let host = format!("127.0.0.1:{}", fresh.admin_port(1));
     let restore = ["restore", "night", "--from", store, "--host", &host, "--merge"];
     backup_ok(&[&restore[..], &["--without-roles"]].concat());
-    assert!(!roles(&mut admin).concat().contains("shop"));
-    backup_ok(&restore);
+    assert!(!run(&mut admin, "LIST ROLES").contains("shop"));
+    let first = backup(&restore);
+    assert!(first.status.success() && String::from_utf8_lossy(&first.stderr).contains("brings back 2 roles"));
     assert_eq!(roles(&mut admin), before);
     assert!(rows(&mut login(&fresh, "shop", "the first password"), "dunlin.kv").contains("a\tb"));
 

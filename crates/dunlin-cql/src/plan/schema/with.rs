@@ -19,7 +19,7 @@ pub(super) fn config(message: impl Into<String>) -> PlanError {
     PlanError { code: ErrorCode::Config, message: message.into() }
 }
 
-pub(super) fn syntax(message: String) -> PlanError {
+pub(crate) fn syntax(message: String) -> PlanError {
     PlanError { code: ErrorCode::Syntax, message }
 }
 
@@ -54,7 +54,7 @@ pub(super) fn scalar(name: &str, value: OptionValue) -> PlanResult<String> {
     Ok(text)
 }
 
-pub(super) fn map(name: &str, value: OptionValue) -> PlanResult<SubOptions> {
+pub(crate) fn map(name: &str, value: OptionValue) -> PlanResult<SubOptions> {
     let OptionValue::Map(entries) = value else {
         return Err(syntax(format!("{name} must be a map: {{'name': value, ...}}")));
     };

@@ -2,23 +2,7 @@
 
 use super::*;
 use crate::operation::authorization::{AuthRequirement, requirements};
-use dunlin_types::schema::role::{RoleDef, Secret};
-use std::collections::BTreeSet;
-
-/// Like [`super::planned`], but with a role `ann` in the schema.
-fn planned(statement: &str) -> Result<Operation, PlanError> {
-    let mut schema = schema();
-    let ann = RoleDef {
-        name: "ann".to_owned(),
-        id: 1,
-        password: None,
-        login: true,
-        superuser: false,
-        grants: BTreeSet::new(),
-    };
-    schema.set_role("ann", (Micros(1 << 40), HostId([1; 16])), Some(ann));
-    plan(parse(statement).unwrap_or_else(|e| panic!("{statement}: {e}")), &schema, &SessionState::default())
-}
+use dunlin_types::schema::role::Secret;
 
 /// Returns the statement's authorization requirements as a comma-separated list.
 fn describe_requirements(statement: &str) -> String {
@@ -50,25 +34,31 @@ fn each_statement_kind_requires_its_permission() {
         ),
         ("ALTER KEYSPACE fast WITH durable_writes = true", "ALTER on keyspace fast"),
         ("DROP KEYSPACE IF EXISTS fast", "DROP on keyspace fast"),
-        ("CREATE TABLE IF NOT EXISTS fast.t (k text PRIMARY KEY)", "CREATE on keyspace fast"),
+        ("CREATE TABLE IF NOT EXISTS fast.t (k text PRIMARY KEY)", "CREATE on all tables in fast"),
         ("ALTER TABLE kv WITH comment = 'x'", "ALTER on table dunlin.kv"),
         ("DROP TABLE kv", "DROP on table dunlin.kv"),
         ("DROP TABLE IF EXISTS nothing", "Login"),
         ("SELECT * FROM system.local", "Login"),
         ("USE fast", "Login"),
         ("DESCRIBE SCHEMA", "Login"),
-        ("CREATE ROLE bob", "Superuser"),
+        ("CREATE ROLE bob", "CREATE on all roles"),
+        ("CREATE USER bob SUPERUSER", "Superuser"),
         ("ALTER ROLE ann WITH PASSWORD = 'x'", "Role(\"ann\")"),
         ("ALTER ROLE ann WITH PASSWORD = 'x' AND SUPERUSER = true", "Superuser"),
-        ("ALTER ROLE ann WITH LOGIN = false", "Superuser"),
-        ("DROP ROLE ann", "Superuser"),
+        ("ALTER ROLE ann WITH LOGIN = false", "Role(\"ann\")"),
+        ("DROP ROLE IF EXISTS ann", "DROP on role ann"),
+        ("GRANT readers TO ann", "AUTHORIZE on role readers"),
+        ("GRANT CREATE, DROP ON ROLE bob TO ann", "AUTHORIZE on role bob, DROP on role bob"),
         (
             "GRANT SELECT, MODIFY ON kv TO ann",
             "AUTHORIZE on table dunlin.kv, SELECT on table dunlin.kv, MODIFY on table dunlin.kv",
         ),
         ("REVOKE DROP ON ALL KEYSPACES FROM ann", "AUTHORIZE on all keyspaces, DROP on all keyspaces"),
         ("LIST ROLES", "Login"),
-        ("LIST ALL PERMISSIONS OF ann", "Login"),
+        ("LIST USERS", "Login"),
+        ("LIST ROLES OF ann", "Member(\"ann\", AllRoles)"),
+        ("LIST ALL PERMISSIONS", "DESCRIBE on all roles"),
+        ("LIST ALL PERMISSIONS OF ann", "Member(\"ann\", Role(\"ann\"))"),
         ("LOGIN 'ann' 'x'", ""),
         ("HELP", ""),
         ("CONSISTENCY ONE", ""),
@@ -92,20 +82,31 @@ fn role_options_are_parsed_and_validated() {
     );
     assert_eq!((password, if_needed), (Some(Secret("pw".to_owned())), true));
     for (statement, expected) in [
-        ("CREATE ROLE ann", "ALREADY_EXISTS: role ann already exists"),
         (
             "CREATE ROLE admin",
-            "INVALID: the role name admin is reserved for the superuser defined in the node configuration",
+            "INVALID: admin is not a role: the name is reserved for the superuser defined in the node configuration \
+             (client.superuser_file)",
         ),
-        ("ALTER ROLE anne WITH LOGIN = true", "INVALID: role anne does not exist; did you mean ann?"),
+        (
+            "GRANT CREATE ON kv TO ann",
+            "SYNTAX: none of these permissions applies to table dunlin.kv: see HELP GRANT",
+        ),
+        (
+            "GRANT MODIFY ON system.local TO ann",
+            "UNAUTHORIZED: table system.local is read-only: only SELECT can be granted on it",
+        ),
+        (
+            "CREATE ROLE bob WITH PASSWORD = 'a' AND HASHED PASSWORD = 'b'",
+            "SYNTAX: give either PASSWORD or HASHED PASSWORD, not both",
+        ),
         (
             "ALTER ROLE ann",
             "INVALID: ALTER ROLE requires an option: WITH PASSWORD = '...', LOGIN = ... or SUPERUSER = ...",
         ),
         ("CREATE ROLE bob WITH LOGIN = 'yes'", "INVALID: login must be true or false"),
         (
-            "CREATE ROLE bob WITH options = {}",
-            "SYNTAX: unknown option options; valid options: password, login, superuser",
+            "CREATE ROLE bob WITH colour = 1",
+            "SYNTAX: unknown option colour; valid options: password, hashed password, login, superuser, options",
         ),
         ("CREATE ROLE bob WITH PASSWORD = ''", "INVALID: a password must be 1 to 1024 bytes long"),
         (
@@ -118,8 +119,36 @@ fn role_options_are_parsed_and_validated() {
 }
 
 #[test]
+fn other_spellings_are_the_same_statements() {
+    for (other, plain) in [
+        (
+            "CREATE USER Bob WITH PASSWORD 'p' NOSUPERUSER",
+            "CREATE ROLE 'Bob' WITH PASSWORD = 'p' AND SUPERUSER = false AND LOGIN = true",
+        ),
+        (
+            "ALTER USER IF EXISTS 'bob' WITH HASHED PASSWORD 'h'",
+            "ALTER ROLE IF EXISTS bob WITH HASHED PASSWORD = 'h'",
+        ),
+        ("DROP USER IF EXISTS bob", "DROP ROLE IF EXISTS Bob"),
+        ("CREATE ROLE bob WITH ACCESS TO ALL DATACENTERS AND ACCESS FROM ALL CIDRS", "CREATE ROLE bob"),
+        ("GRANT MODIFY PERMISSION, SELECT ON role TO bob", "GRANT SELECT, MODIFY ON TABLE role TO bob"),
+    ] {
+        assert_eq!(parse(other).unwrap(), parse(plain).unwrap(), "{other}");
+    }
+    for unsupported in
+        ["CREATE ROLE bob WITH ACCESS TO DATACENTERS {'a'}", "GRANT EXECUTE ON ALL FUNCTIONS TO bob"]
+    {
+        assert!(parse(unsupported).unwrap_err().message.ends_with("are not supported"), "{unsupported}");
+    }
+}
+
+#[test]
 fn passwords_are_redacted_in_debug_output() {
-    for statement in ["CREATE ROLE bob WITH PASSWORD = 'hidden'", "LOGIN 'ann' 'hidden'"] {
+    for statement in [
+        "CREATE ROLE bob WITH PASSWORD = 'hidden'",
+        "CREATE USER bob WITH HASHED PASSWORD 'hidden'",
+        "LOGIN 'ann' 'hidden'",
+    ] {
         let shown = format!("{:?}", planned(statement));
         assert!(!shown.contains("hidden"), "{shown}");
     }

@@ -122,6 +122,6 @@ fn changes_need_a_permission_on_the_keyspace() {
         ("DROP TYPE box", Permission::Drop),
     ] {
         let required = requirements(&planned(&schema_of(ITEM_AND_BOX), text).unwrap());
-        assert_eq!(required, [AuthRequirement::Permission(permission, Resource::Keyspace("dunlin".into()))]);
+        assert_eq!(required, [AuthRequirement::Permission(permission, Resource::AllTables("dunlin".into()))]);
     }
 }

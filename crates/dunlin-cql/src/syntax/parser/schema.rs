@@ -12,13 +12,12 @@ use crate::syntax::statement::{
 use dunlin_types::schema::{IndexTarget, SortOrder};
 
 /// Keywords after `CREATE`, `ALTER` or `DROP` that start an unsupported statement, with the missing feature.
-const UNSUPPORTED_OBJECTS: [(&str, &str); 6] = [
+const UNSUPPORTED_OBJECTS: [(&str, &str); 5] = [
     ("MATERIALIZED", "materialized views"),
     ("FUNCTION", "user-defined functions"),
     ("AGGREGATE", "user-defined aggregates"),
     ("OR", "user-defined functions and aggregates"),
     ("TRIGGER", "triggers"),
-    ("USER", "USER statements (use ROLE)"),
 ];
 
 /// The unsupported kinds of object that `DROP ... IF EXISTS` accepts.
@@ -38,6 +37,7 @@ enum ObjectKind {
     Role,
     Table,
     Type,
+    User,
 }
 
 impl StatementParser<'_> {
@@ -47,6 +47,7 @@ impl StatementParser<'_> {
         }
         Ok(Statement::Schema(match self.object_kind()? {
             ObjectKind::Role => return self.create_role(),
+            ObjectKind::User => return self.create_user(),
             ObjectKind::Type => SchemaStatement::CreateType(self.create_type()?),
             ObjectKind::Table => SchemaStatement::CreateTable(self.create_table()?),
             ObjectKind::Keyspace => {
@@ -61,6 +62,7 @@ impl StatementParser<'_> {
     pub(super) fn alter(&mut self) -> ParseResult<Statement> {
         Ok(Statement::Schema(match self.object_kind()? {
             ObjectKind::Role => return self.alter_role(),
+            ObjectKind::User => return self.alter_user(),
             ObjectKind::Type => {
                 let if_exists = self.if_exists()?;
                 let name = self.user_type_name()?;
@@ -95,6 +97,7 @@ impl StatementParser<'_> {
         }
         Ok(Statement::Schema(match self.object_kind()? {
             ObjectKind::Role => return self.drop_role(),
+            ObjectKind::User => return self.drop_user(),
             ObjectKind::Type => {
                 SchemaStatement::DropType { if_exists: self.if_exists()?, name: self.user_type_name()? }
             }
@@ -132,6 +135,9 @@ impl StatementParser<'_> {
         }
         if self.accept_keyword("ROLE")? {
             return Ok(ObjectKind::Role);
+        }
+        if self.accept_unlisted_keyword("USER")? {
+            return Ok(ObjectKind::User);
         }
         if self.accept_either("TABLE", "COLUMNFAMILY")? {
             return Ok(ObjectKind::Table);

@@ -281,7 +281,10 @@ fn role() -> BoxedStrategy<Statement> {
         prop_oneof![
             Just(Scope::AllKeyspaces),
             name().prop_map(Scope::Keyspace),
+            name().prop_map(Scope::AllTables),
             table().prop_map(Scope::Table),
+            Just(Scope::AllRoles),
+            name().prop_map(Scope::Role),
         ]
     };
     let of = || prop::option::of(name());
@@ -289,14 +292,27 @@ fn role() -> BoxedStrategy<Statement> {
         (any::<bool>(), name(), options(0)).prop_map(|(if_not_exists, name, options)| {
             RoleStatement::Create { if_not_exists, name, options }
         }),
-        (name(), options(0)).prop_map(|(name, options)| RoleStatement::Alter { name, options }),
+        (any::<bool>(), name(), options(0)).prop_map(|(if_exists, name, options)| RoleStatement::Alter {
+            if_exists,
+            name,
+            options
+        }),
         (any::<bool>(), name()).prop_map(|(if_exists, name)| RoleStatement::Drop { if_exists, name }),
         (any::<bool>(), permissions(), scope(), name()).prop_map(|(is_grant, permissions, on, role)| {
             RoleStatement::Grant { is_grant, permissions, on, role }
         }),
-        of().prop_map(|of| RoleStatement::List { of }),
-        (permissions(), prop::option::of(scope()), of())
-            .prop_map(|(permissions, on, of)| RoleStatement::ListPermissions { permissions, on, of }),
+        (any::<bool>(), name(), name()).prop_map(|(is_grant, role, member)| RoleStatement::Membership {
+            is_grant,
+            role,
+            member
+        }),
+        (of(), any::<bool>()).prop_map(|(of, is_recursive)| RoleStatement::List { of, is_recursive }),
+        Just(RoleStatement::ListUsers),
+        (permissions(), prop::option::of(scope()), of(), any::<bool>()).prop_map(
+            |(permissions, on, of, is_recursive)| {
+                RoleStatement::ListPermissions { permissions, on, of, is_recursive }
+            }
+        ),
     ]
     .prop_map(Statement::Role)
     .boxed()

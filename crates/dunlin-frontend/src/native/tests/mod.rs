@@ -542,7 +542,10 @@ fn driver_logs_in_and_is_limited_to_role_permissions() {
         );
         assert!(matches!(ann.execute(&known.id, with).await.message, NativeResponse::Rows(_)));
         let roles = ann.rows("LIST ROLES", TestParameters::default()).await;
-        assert_eq!(cells(&roles), [&b"ann"[..], &[0], &[1]].map(|cell| Some(Bytes::from_static(cell))));
+        assert_eq!(
+            cells(&roles),
+            [&b"ann"[..], &[0], &[1], &[0; 4], b"ALL"].map(|cell| Some(Bytes::from_static(cell)))
+        );
         assert_eq!(
             admin.query("DROP ROLE ann", TestParameters::default()).await.message,
             NativeResponse::Void

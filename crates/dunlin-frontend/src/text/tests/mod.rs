@@ -9,6 +9,7 @@ mod elements;
 mod limits;
 pub(crate) mod pipe;
 mod queries;
+mod role_management;
 mod roles;
 mod rows;
 mod scan;

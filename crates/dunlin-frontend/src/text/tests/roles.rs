@@ -48,7 +48,12 @@ fn unauthenticated_client_learns_nothing() {
         shell.check("LOGIN 'nobody' 'secret'", wrong).await;
         shell.check("LIST ROLES", rejected).await;
         shell.check(&format!("LOGIN 'admin' '{SUPERUSER_PASSWORD}'"), "OK\n").await;
-        shell.check("LIST ROLES", "COLUMNS·role·super·login\nROW·admin·true·true\nEND·rows=1\n").await;
+        shell
+            .check(
+                "LIST ROLES",
+                "COLUMNS·role·super·login·options·datacenters\nROW·admin·true·true·{}·ALL\nEND·rows=1\n",
+            )
+            .await;
     });
 }
 
@@ -68,7 +73,7 @@ fn each_statement_kind_requires_its_permission() {
             ("BEGIN BATCH DELETE FROM kv WHERE key = 'a'; APPLY BATCH", "MODIFY", "table dunlin.kv"),
             ("TRUNCATE kv", "MODIFY", "table dunlin.kv"),
             ("ALTER TABLE kv WITH comment = 'x'", "ALTER", "table dunlin.kv"),
-            ("CREATE TABLE t (k text PRIMARY KEY)", "CREATE", "keyspace dunlin"),
+            ("CREATE TABLE t (k text PRIMARY KEY)", "CREATE", "all tables in dunlin"),
             ("ALTER KEYSPACE dunlin WITH durable_writes = true", "ALTER", "keyspace dunlin"),
             (
                 "CREATE KEYSPACE ks WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
@@ -79,7 +84,7 @@ fn each_statement_kind_requires_its_permission() {
             ("DROP KEYSPACE dunlin", "DROP", "keyspace dunlin"),
         ] {
             ann.check(statement, &none(permission, on)).await;
-            let on = on.replace("all keyspaces", "ALL KEYSPACES");
+            let on = on.replace("tables in", "tables in keyspace");
             admin.check(&format!("GRANT {permission} ON {on} TO ann"), "OK\n").await;
             let done = ann.reply(statement).await;
             assert_eq!(done.code(), None, "{statement}: {done:?}");
@@ -90,12 +95,12 @@ fn each_statement_kind_requires_its_permission() {
             // Any logged-in user is told whether an object exists, so repeating CREATE or DROP gives a
             // different error.
             if !["CREATE", "DROP"].contains(&permission) {
-                ann.check(statement, &none(permission, &on.to_lowercase())).await;
+                ann.check(statement, &none(permission, &on)).await;
             }
         }
         // The role created this keyspace.
         ann.check("DROP KEYSPACE ks", "OK\n").await;
-        admin.check("LIST ALL PERMISSIONS OF ann", "COLUMNS·role·resource·permission\nEND·rows=0\n").await;
+        admin.check("LIST ALL PERMISSIONS OF ann", "OK\n").await;
     });
 }
 
@@ -115,11 +120,15 @@ fn keyspace_permission_covers_its_tables() {
         admin
             .check(
                 "LIST SELECT PERMISSION ON kv",
-                "COLUMNS·role·resource·permission\nROW·ann·keyspace dunlin·SELECT\nROW·bob·table dunlin.kv·SELECT\nEND·rows=2\n",
+                "COLUMNS·role·username·resource·permission\nROW·ann·ann·<keyspace dunlin>·SELECT\nROW·bob·bob·<table dunlin.kv>·SELECT\nEND·rows=2\n",
             )
             .await;
-        ann.check("LIST ROLES", "COLUMNS·role·super·login\nROW·ann·false·true\nEND·rows=1\n").await;
-        ann.check("LIST ROLES OF bob", "COLUMNS·role·super·login\nEND·rows=0\n").await;
+        ann.check(
+            "LIST ROLES",
+            "COLUMNS·role·super·login·options·datacenters\nROW·ann·false·true·{}·ALL\nEND·rows=1\n",
+        )
+        .await;
+        assert_eq!(ann.reply("LIST ROLES OF bob").await.code(), Some(ErrorCode::Unauthorized));
     });
 }
 
@@ -138,7 +147,8 @@ fn role_gets_all_permissions_only_on_objects_it_creates() {
         ann.check("CREATE TABLE IF NOT EXISTS kv (key text PRIMARY KEY, value text)", "OK\n").await;
         assert_eq!(ann.reply("SELECT * FROM kv").await.code(), Some(ErrorCode::Unauthorized));
         ann.check("DROP TABLE mine", "OK\n").await;
-        let left = "COLUMNS·role·resource·permission\nROW·ann·keyspace dunlin·CREATE\nEND·rows=1\n";
+        let left =
+            "COLUMNS·role·username·resource·permission\nROW·ann·ann·<keyspace dunlin>·CREATE\nEND·rows=1\n";
         admin.check("LIST ALL PERMISSIONS OF ann", left).await;
     });
 }
@@ -147,9 +157,14 @@ fn role_gets_all_permissions_only_on_objects_it_creates() {
 fn role_can_change_only_its_own_password() {
     run(async {
         let (node, mut admin, mut ann) = node_with_roles().await;
-        let no_superuser = "ERROR·UNAUTHORIZED·role ann is not a superuser·applied=no\n";
-        for statement in ["ALTER ROLE ann WITH SUPERUSER = true", "CREATE ROLE eve", "DROP ROLE ann"] {
-            ann.check(statement, no_superuser).await;
+        for statement in [
+            "ALTER ROLE ann WITH SUPERUSER = true",
+            "ALTER ROLE ann WITH LOGIN = true",
+            "ALTER ROLE ann WITH OPTIONS = {}",
+            "CREATE ROLE eve",
+            "DROP ROLE ann",
+        ] {
+            assert_eq!(ann.reply(statement).await.code(), Some(ErrorCode::Unauthorized), "{statement}");
         }
         ann.check("ALTER ROLE ann WITH PASSWORD = 'other'", "OK\n").await;
         let mut again = TestShell::new(&node);
@@ -192,7 +207,7 @@ fn roles_require_authentication_to_be_enabled() {
         let mut shell = TestShell::new(&node);
         let reply = shell.text("CREATE ROLE ann WITH LOGIN = true").await;
         assert!(reply.contains("client.superuser_file"), "{reply}");
-        shell.check("LIST ROLES", "COLUMNS·role·super·login\nEND·rows=0\n").await;
+        shell.check("LIST ROLES", "COLUMNS·role·super·login·options·datacenters\nEND·rows=0\n").await;
     });
 }
 

@@ -3,7 +3,7 @@
 use super::work::failed;
 use crate::admin::AdminError;
 use dunlin_admin::params::required;
-use dunlin_admin::{DefineParams, DefineResponse};
+use dunlin_admin::{DefineParams, DefineResponse, SnapshotRole};
 use dunlin_cluster::schema::{check_data_centers, too_few_nodes};
 use dunlin_cql::operation::{RoleChange, SchemaChange, TypeChange};
 use dunlin_cql::schema::describe;
@@ -17,6 +17,7 @@ use dunlin_replication::coordinator::ScanRequest;
 use dunlin_replication::write::confirmed_time::wait_for_time;
 use dunlin_storage::{Engine, EngineError};
 use dunlin_store::run_job;
+use dunlin_types::schema::role::RoleDef;
 use dunlin_types::schema::{FieldDef, INDEXES_MAX, Schema, SchemaStamp, UserType};
 use dunlin_types::{Consistency, KeyspaceDef, Micros, TableDef, TableId, TokenRange};
 use std::collections::BTreeSet;
@@ -88,14 +89,29 @@ pub(super) async fn table(
     }
 }
 
-/// Creates the role in `body`, a [`dunlin_admin::SnapshotRole`] as JSON, with all its grants. An existing
-/// role of that name stays unchanged, with a warning if it differs. The role is sent in the body to keep its
-/// password hash out of URLs.
+/// Creates the roles in `body`, a JSON list of [`SnapshotRole`], with their grants and memberships. Existing roles stay
+/// unchanged, with a warning if they differ. The roles are sent in the body to keep their password hashes out of URLs.
 pub(super) async fn role(node: &Arc<Node>, body: &[u8]) -> Result<DefineResponse, AdminError> {
-    let role = serde_json::from_slice(body).map_err(|e| format!("the request body is not a valid role: {e}"));
-    let role = role.and_then(import_role).map_err(AdminError::BadRequest)?;
-    let warning = change(node, SchemaChange::Role(RoleChange::Restore(role))).await?;
-    Ok(DefineResponse { warning, ..DefineResponse::default() })
+    let roles: Vec<SnapshotRole> = serde_json::from_slice(body)
+        .map_err(|e| AdminError::BadRequest(format!("the request body is not a valid list of roles: {e}")))?;
+    let roles: Vec<_> =
+        roles.into_iter().map(import_role).collect::<Result<_, _>>().map_err(AdminError::BadRequest)?;
+    let schema = Arc::clone(&node.view().schema);
+    let differs = |role: &&RoleDef| {
+        schema.role(&role.name).is_some_and(|present| RoleDef { id: role.id, ..present.clone() } != **role)
+    };
+    let warning = |RoleDef { name, .. }: &RoleDef| {
+        format!(
+            "role {name} exists and was left unchanged, but differs from the backup in its password, options or \
+             grants: to restore it, DROP ROLE first"
+        )
+    };
+    let warnings: Vec<_> = roles.iter().filter(differs).map(warning).collect();
+    change(node, SchemaChange::Role(RoleChange::Restore(roles))).await?;
+    Ok(DefineResponse {
+        warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
+        ..DefineResponse::default()
+    })
 }
 
 fn not_a_definition(text: &str) -> AdminError {

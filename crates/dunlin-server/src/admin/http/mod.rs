@@ -8,7 +8,7 @@
 //! | `GET /api/v1/ENDPOINT?name=value` | read-only query; returns JSON |
 //! | `POST /api/v1/ENDPOINT?name=value` | runs an operation; responds when it has finished or (repair) started |
 //! | `POST /api/v1/load?table=...&of=...&into=...` | merges the records in the body into a table |
-//! | `POST /api/v1/loadrole` | creates the role in the body, unless one of that name exists |
+//! | `POST /api/v1/loadrole` | creates those roles in the body that do not exist |
 //! | `GET /` | the status page, one self-contained file |
 //!
 //! The metrics port serves only the first three.

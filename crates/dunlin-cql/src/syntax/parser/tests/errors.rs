@@ -42,19 +42,7 @@ fn errors_report_expected_syntax_and_position() {
     check_error("SELECT * FROM kv; SELECT", 1, 19, "expected the end of the statement, found SELECT");
     check_error("INSERT INTO kv (key value) VALUES ('a')", 1, 21, "expected , or ), found value");
     check_error("CREATE TABEL", 1, 8, "expected INDEX, KEYSPACE, ROLE, TABLE or TYPE, found TABEL");
-    check_error(
-        "GRANT ann TO bob",
-        1,
-        7,
-        "granting a role to another role is not supported: use GRANT permissions ON a keyspace or table TO \
-         each role",
-    );
-    check_error(
-        "GRANT EXECUTE ON kv TO ann",
-        1,
-        7,
-        "expected ALL, CREATE, ALTER, DROP, SELECT, MODIFY or AUTHORIZE, found EXECUTE",
-    );
+    check_error("GRANT ALL ON ALL USERS TO bob", 1, 18, "expected KEYSPACES, TABLES or ROLES, found USERS");
     check_error(
         "CREATE TABLE table (k text)",
         1,

@@ -1,0 +1,206 @@
+//! Parsing of the statements about roles and permissions. A `USER` statement becomes the equivalent `ROLE` statement.
+
+use super::{ParseResult, StatementParser};
+use crate::limits::OPTIONS_MAX;
+use crate::syntax::error::ExpectedSyntax;
+use crate::syntax::lexer::TokenKind;
+use crate::syntax::literal::Literal;
+use crate::syntax::name::is_reserved;
+use crate::syntax::statement::{HASHED_PASSWORD, OptionValue, RoleStatement, Scope, Statement, WithOption};
+use dunlin_types::schema::role::Permission;
+
+/// The keywords of the permissions and resources that Dunlin lacks.
+const FUNCTIONS_AND_MBEANS: [&str; 3] = ["EXECUTE", "FUNCTIONS", "MBEANS"];
+
+impl StatementParser<'_> {
+    /// Parses the rest of a `CREATE ROLE` statement.
+    pub(super) fn create_role(&mut self) -> ParseResult<Statement> {
+        let (if_not_exists, name) = (self.if_not_exists()?, self.role()?);
+        Ok(Statement::Role(RoleStatement::Create { if_not_exists, name, options: self.role_options()? }))
+    }
+
+    /// Parses the rest of an `ALTER ROLE` statement.
+    pub(super) fn alter_role(&mut self) -> ParseResult<Statement> {
+        let (if_exists, name) = (self.if_exists()?, self.role()?);
+        Ok(Statement::Role(RoleStatement::Alter { if_exists, name, options: self.role_options()? }))
+    }
+
+    /// Parses the rest of a `DROP ROLE` statement.
+    pub(super) fn drop_role(&mut self) -> ParseResult<Statement> {
+        Ok(Statement::Role(RoleStatement::Drop { if_exists: self.if_exists()?, name: self.role()? }))
+    }
+
+    /// Parses the rest of a `CREATE USER` statement.
+    pub(super) fn create_user(&mut self) -> ParseResult<Statement> {
+        let (if_not_exists, name) = (self.if_not_exists()?, self.user()?);
+        let mut options = self.user_options()?;
+        options.push(option("login", Literal::Boolean(true)));
+        Ok(Statement::Role(RoleStatement::Create { if_not_exists, name, options }))
+    }
+
+    /// Parses the rest of an `ALTER USER` statement.
+    pub(super) fn alter_user(&mut self) -> ParseResult<Statement> {
+        let (if_exists, name) = (self.if_exists()?, self.user()?);
+        Ok(Statement::Role(RoleStatement::Alter { if_exists, name, options: self.user_options()? }))
+    }
+
+    /// Parses the rest of a `DROP USER` statement.
+    pub(super) fn drop_user(&mut self) -> ParseResult<Statement> {
+        Ok(Statement::Role(RoleStatement::Drop { if_exists: self.if_exists()?, name: self.user()? }))
+    }
+
+    fn role_options(&mut self) -> ParseResult<Vec<WithOption>> {
+        if !self.accept_keyword("WITH")? {
+            return Ok(Vec::new());
+        }
+        Ok(self.conjunction(OPTIONS_MAX, "options", Self::role_option)?.into_iter().flatten().collect())
+    }
+
+    /// Parses one option of a role. An `ACCESS` clause that restricts nothing gives `None`.
+    fn role_option(&mut self) -> ParseResult<Option<WithOption>> {
+        let has_two_words = matches!(self.peek(), TokenKind::Word(_));
+        if has_two_words && self.accept_unlisted_keyword("HASHED")? {
+            self.expect_keyword("PASSWORD")?;
+            self.expect_symbol("=")?;
+            return Ok(Some(option(HASHED_PASSWORD, Literal::Text(self.text()?))));
+        }
+        if !(has_two_words && self.accept_unlisted_keyword("ACCESS")?) {
+            return self.with_option().map(Some);
+        }
+        let (first, last) = if self.is_keyword("FROM") { ("FROM", "CIDRS") } else { ("TO", "DATACENTERS") };
+        self.expect_keyword(first)?;
+        self.reject_keyword(last, "roles that are restricted to data centres or addresses")?;
+        self.expect_keyword("ALL")?;
+        self.expect_keyword(last).map(|()| None)
+    }
+
+    /// Parses `[WITH [HASHED] PASSWORD 'text'] [SUPERUSER | NOSUPERUSER]`.
+    fn user_options(&mut self) -> ParseResult<Vec<WithOption>> {
+        let mut options = Vec::new();
+        if self.accept_keyword("WITH")? {
+            let name = if self.accept_keyword("HASHED")? { HASHED_PASSWORD } else { "password" };
+            self.expect_keyword("PASSWORD")?;
+            options.push(option(name, Literal::Text(self.text()?)));
+        }
+        let is_superuser = self.accept_keyword("SUPERUSER")?;
+        if is_superuser || self.accept_keyword("NOSUPERUSER")? {
+            options.push(option("superuser", Literal::Boolean(is_superuser)));
+        }
+        Ok(options)
+    }
+
+    /// Parses the rest of a `GRANT` or `REVOKE` statement.
+    pub(super) fn grant(&mut self, is_grant: bool) -> ParseResult<Statement> {
+        let to = if is_grant { "TO" } else { "FROM" };
+        let precedes_to = matches!(self.peek(), TokenKind::Word(word) if word.eq_ignore_ascii_case(to));
+        if precedes_to && is_role_name(&self.current.kind) {
+            let role = self.role()?;
+            self.expect_keyword(to)?;
+            return Ok(Statement::Role(RoleStatement::Membership { is_grant, role, member: self.role()? }));
+        }
+        let permissions = self.permissions()?;
+        self.expect_keyword("ON")?;
+        let on = self.scope()?;
+        self.expect_keyword(to)?;
+        Ok(Statement::Role(RoleStatement::Grant { is_grant, permissions, on, role: self.role()? }))
+    }
+
+    /// Parses the rest of a `LIST` statement.
+    pub(super) fn list_roles(&mut self) -> ParseResult<Statement> {
+        if self.accept_keyword("ROLES")? {
+            let (of, is_recursive) = self.of_role()?;
+            return Ok(Statement::Role(RoleStatement::List { of, is_recursive }));
+        }
+        if self.accept_keyword("USERS")? {
+            return Ok(Statement::Role(RoleStatement::ListUsers));
+        }
+        self.reject_cassandra_6("SUPERUSERS", "LIST SUPERUSERS statements")?;
+        let permissions = self.permissions()?;
+        let on = if self.accept_keyword("ON")? { Some(self.scope()?) } else { None };
+        let (of, is_recursive) = self.of_role()?;
+        Ok(Statement::Role(RoleStatement::ListPermissions { permissions, on, of, is_recursive }))
+    }
+
+    /// Parses `[OF role] [NORECURSIVE]`. Returns the role, and whether the listing is recursive.
+    fn of_role(&mut self) -> ParseResult<(Option<String>, bool)> {
+        let of = if self.accept_keyword("OF")? { Some(self.role()?) } else { None };
+        Ok((of, !self.accept_keyword("NORECURSIVE")?))
+    }
+
+    /// Parses `ALL`, or a list of permissions, each with an optional `PERMISSION[S]`.
+    fn permissions(&mut self) -> ParseResult<Vec<Permission>> {
+        if self.accept_keyword("ALL")? {
+            self.skip_permission_keyword()?;
+            return Ok(Permission::ALL.to_vec());
+        }
+        let mut permissions = self.separated(OPTIONS_MAX, "permissions", |parser| {
+            parser.reject_functions_and_mbeans()?;
+            let named = Permission::ALL.into_iter().find(|permission| parser.is_keyword(permission.name()));
+            let Some(permission) = named else { return parser.fail(ExpectedSyntax::Keyword("CREATE")) };
+            parser.advance()?;
+            parser.skip_permission_keyword().map(|()| permission)
+        })?;
+        permissions.sort_unstable();
+        permissions.dedup();
+        Ok(permissions)
+    }
+
+    fn skip_permission_keyword(&mut self) -> ParseResult<()> {
+        self.advance_if(self.is_unlisted_keyword("PERMISSION") || self.is_unlisted_keyword("PERMISSIONS"))
+            .map(drop)
+    }
+
+    fn reject_functions_and_mbeans(&self) -> ParseResult<()> {
+        let features = "permissions on functions and MBeans";
+        FUNCTIONS_AND_MBEANS.iter().try_for_each(|keyword| self.reject_keyword(keyword, features))
+    }
+
+    fn scope(&mut self) -> ParseResult<Scope> {
+        if self.accept_keyword("ALL")? {
+            if self.accept_keyword("KEYSPACES")? {
+                return Ok(Scope::AllKeyspaces);
+            }
+            if self.accept_keywords("TABLES", &["IN", "KEYSPACE"])? {
+                return self.name(ExpectedSyntax::Keyspace).map(Scope::AllTables);
+            }
+            self.reject_functions_and_mbeans()?;
+            return self.expect_keyword("ROLES").map(|()| Scope::AllRoles);
+        }
+        if self.accept_keyword("KEYSPACE")? {
+            return self.name(ExpectedSyntax::Keyspace).map(Scope::Keyspace);
+        }
+        // A table may be called `role`.
+        if self.is_keyword("ROLE") && is_role_name(&self.peek()) {
+            self.advance()?;
+            return self.role().map(Scope::Role);
+        }
+        self.accept_either("TABLE", "COLUMNFAMILY")?;
+        self.table().map(Scope::Table)
+    }
+
+    /// Parses a role name, written as an identifier or as a string.
+    fn role(&mut self) -> ParseResult<String> {
+        match self.current.kind {
+            TokenKind::Text(_) => self.text(),
+            _ => self.name(ExpectedSyntax::Role),
+        }
+    }
+
+    /// Parses the name in a `USER` statement. As in Cassandra, it keeps its case without quotes.
+    fn user(&mut self) -> ParseResult<String> {
+        let unquoted =
+            if let TokenKind::Word(word) = self.current.kind { Some(word.to_owned()) } else { None };
+        self.role().map(|name| unquoted.unwrap_or(name))
+    }
+}
+
+fn is_role_name(token: &TokenKind<'_>) -> bool {
+    match token {
+        TokenKind::Word(word) => !is_reserved(&word.to_ascii_lowercase()),
+        other => matches!(other, TokenKind::Text(_) | TokenKind::QuotedName(_)),
+    }
+}
+
+fn option(name: &str, value: Literal) -> WithOption {
+    WithOption { name: name.to_owned(), value: OptionValue::Literal(value) }
+}
