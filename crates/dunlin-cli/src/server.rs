@@ -30,9 +30,13 @@ pub fn run(args: &ConfigArgs) -> ExitCode {
 ///
 /// Fails if standard output cannot be written.
 pub fn check(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
-    let ConfigReport { problems, notes } = dunlin_server::process::check(&args.file, args.text_only);
+    let ConfigReport { problems, warnings, notes } =
+        dunlin_server::process::check(&args.file, args.text_only);
     if problems.is_empty() {
         outln!("{} is valid", args.file.display())?;
+    }
+    for warning in &warnings {
+        errln!("warning: {}", printable(warning));
     }
     for note in &notes {
         errln!("note: {}", printable(note));

@@ -14,6 +14,7 @@ pub use sections::{
     TracingSection,
 };
 pub use size::Size;
+pub use validate::is_loopback;
 
 use serde::{Deserialize, Serialize};
 

@@ -251,7 +251,8 @@ fn check_admin_exposure(admin: &AdminSection, found: &mut InvalidValues) {
     found.require("admin.address", admin.allow_open || has_token || !is_wildcard(address), message);
 }
 
-fn is_loopback(address: &str) -> bool {
+/// Returns whether an address of the configuration, with its port, can be reached only from this machine.
+pub fn is_loopback(address: &str) -> bool {
     host_of(address) == "localhost" || ip_of(address).is_some_and(|ip| ip.is_loopback())
 }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods)]
 
 use super::resolve::{advertised, check_advertised};
+use super::risks;
 use super::tls::Credentials;
 use crate::admin::AdminGuard;
 use crate::config;
@@ -19,7 +20,9 @@ use std::path::Path;
 pub struct ConfigReport {
     /// Problems that would prevent the node from starting or from being a cluster member.
     pub problems: Vec<String>,
-    /// Warnings that do not prevent a start.
+    /// Settings and file modes that are unsafe, but do not prevent a start.
+    pub warnings: Vec<String>,
+    /// Other remarks that do not prevent a start.
     pub notes: Vec<String>,
 }
 
@@ -46,7 +49,9 @@ pub fn check(file: &Path, text_only: bool) -> ConfigReport {
     };
     if report.problems.is_empty() {
         report.notes.extend(config.warnings());
+        report.warnings.extend(risks::of_settings(&config).into_iter().map(str::to_owned));
         if !text_only {
+            report.warnings.extend(risks::of_files(file, &config));
             log_file(&config, &mut report);
             certificates(&config, &mut report);
             let runs = data_dir(&config, &mut report);

@@ -9,6 +9,7 @@
 mod check;
 mod otlp;
 mod resolve;
+mod risks;
 mod signals;
 mod tls;
 mod workers;
@@ -100,6 +101,10 @@ async fn run(file: &Path, mut config: Config, until_input_ends: bool, entry: Joi
     config.admin.names = admin::host_names(&config);
     let Some(config) = stop.unless_stopped(resolve::addresses(config)).await else { return Ok(()) };
     let server = Server::start(config?, entry)?;
+    // Checked after the start, which creates the data directory.
+    let config = &server.node.config;
+    risks::of_settings(config).iter().for_each(|warning| tracing::warn!("{warning}"));
+    risks::of_files(file, config).iter().for_each(|warning| tracing::warn!("{warning}"));
     let hangup = tokio::spawn(hangup.serve(server.node.clone(), server.guard.clone()));
     // The ports are open. The node may not be serving yet, since that can depend on other nodes.
     notify("READY=1");

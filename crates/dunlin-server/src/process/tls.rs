@@ -1,5 +1,6 @@
 //! Loads the configured TLS certificates, at startup and whenever an operator requests a reload.
 
+use super::risks::readable_by_others;
 use anyhow::anyhow;
 use dunlin_frontend::SharedAcceptor;
 use dunlin_node::certificates::{Certificate, CertificateRole, Certificates, LoadedCertificates};
@@ -59,7 +60,7 @@ impl Credentials {
                 for (holder, validity) in [(CertificateRole::Node, own), (CertificateRole::Authority, ca)] {
                     loaded.certificates.push(Certificate { holder, validity });
                 }
-                loaded.notes.extend(readable_by_others(&paths.key));
+                loaded.notes.extend(readable_by_others("the private key", &paths.key));
                 Some(identity)
             }
             Err(error) => {
@@ -84,7 +85,9 @@ impl Credentials {
                     ports = acceptors;
                     if certificate != paths.certificate {
                         loaded.certificates.push(Certificate { holder: CertificateRole::Clients, validity });
-                        loaded.notes.extend(readable_by_others(&key).filter(|_| key != paths.key));
+                        loaded
+                            .notes
+                            .extend(readable_by_others("the private key", &key).filter(|_| key != paths.key));
                     }
                 }
                 Err(error) => errors.push(format!("[client] {error}")),
@@ -103,20 +106,6 @@ fn name_mismatch(config: &Config, certified: &str) -> Option<String> {
     (certified != name).then(|| {
         format!(
             "node.name is {name:?}, but internode.certificate was issued for {certified:?}: the two must match"
-        )
-    })
-}
-
-fn readable_by_others(key: &Path) -> Option<String> {
-    use std::os::unix::fs::MetadataExt;
-    let found = std::fs::metadata(key).ok()?;
-    // Allow group read on root-owned files: that is how a non-root node reads them.
-    let others = if found.uid() == 0 { 0o027 } else { 0o077 };
-    (found.mode() & others != 0).then(|| {
-        format!(
-            "the private key {} is readable by users other than its owner: run chmod 600 on it, and replace \
-             it if it may have been read",
-            key.display()
         )
     })
 }
