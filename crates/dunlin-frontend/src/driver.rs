@@ -11,7 +11,7 @@ use dunlin_query::ClientServices;
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_types::MonoTime;
-use dunlin_types::runtime::{boxed, timeout};
+use dunlin_types::runtime::{BoxFuture, boxed, timeout};
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
@@ -35,6 +35,8 @@ pub(crate) struct ConnectionDriver<S, C> {
     unacknowledged: bool,
     /// Earliest time of the next check for a reset.
     reset_check_at: MonoTime,
+    /// Timer until which no request starts, because the client's role has reached a limit.
+    pause: Option<BoxFuture<'static, ()>>,
 }
 
 impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
@@ -48,6 +50,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
             starts_left: C::STARTS_PER_YIELD,
             unacknowledged: false,
             reset_check_at: MonoTime(0),
+            pause: None,
         }
     }
 
@@ -130,7 +133,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
 
     /// Starts the requests that may start now, until the task has to yield.
     async fn start_requests(&mut self) {
-        while self.codec.may_start(&self.state) {
+        while self.codec.may_start(&self.state) && !self.must_pause() {
             // Invariant E1: connections share one thread, so a client that pipelines without pause must not
             // monopolise it.
             if self.starts_left == 0 || self.codec.client().pacer.is_due() {
@@ -142,6 +145,20 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
                 return;
             }
         }
+    }
+
+    /// Returns whether the connection is paused, and starts the timer of a pause that a statement has requested.
+    fn must_pause(&mut self) -> bool {
+        if self.pause.is_none()
+            && let Some(until) = self.codec.client().take_pause()
+        {
+            let runtime = self.state.services.runtime();
+            let left = until.since(runtime.mono());
+            if !left.is_zero() {
+                self.pause = Some(runtime.sleep(left));
+            }
+        }
+        self.pause.is_some()
     }
 
     /// Sends an immediate TCP ACK for received bytes if no response is about to carry one.
@@ -166,6 +183,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         progress |= self.codec.poll_requests(&mut self.state, context).is_ready();
         self.state.must_yield |= self.codec.client().pacer.is_due();
         progress |= self.send(context)?;
+        progress |= self.pause.take_if(|pause| pause.as_mut().poll(context).is_ready()).is_some();
         self.check_for_reset()?;
         if self.awaits_input()
             && (self.codec.poll_eviction(context).is_ready() || self.poll_read(context)?.is_ready())

@@ -28,6 +28,8 @@ pub struct ConnectedClient {
     session: Mutex<(String, Option<u8>)>,
     identity: Mutex<ReportedIdentity>,
     gone_at: Mutex<Option<MonoTime>>,
+    /// Time in nanoseconds before which the connection takes no further request; 0 if there is none.
+    paused_until: AtomicU64,
     is_draining: AtomicBool,
     /// Notified when `gone_at` or `is_draining` is set.
     closing: Notify,
@@ -48,6 +50,19 @@ impl ConnectedClient {
     /// Counts a statement.
     pub fn count_statement(&self) {
         self.statements.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Makes the connection take no further request before `until`.
+    pub(crate) fn pause_until(&self, until: MonoTime) {
+        self.paused_until.fetch_max(until.0, Ordering::Relaxed);
+    }
+
+    /// Returns the time before which the connection must take no further request, once for each pause. Only the
+    /// connection's task may call it.
+    #[inline]
+    pub fn take_pause(&self) -> Option<MonoTime> {
+        let is_paused = self.paused_until.load(Ordering::Relaxed) != 0;
+        is_paused.then(|| MonoTime(self.paused_until.swap(0, Ordering::Relaxed)))
     }
 
     /// Records that the client no longer waits for responses from time `at` on, which ends its long reads and polls.

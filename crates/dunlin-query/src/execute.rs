@@ -7,6 +7,7 @@ use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
 use crate::request_budget::Metering;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
+use crate::role_limits::StatementCost;
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
 use crate::system::roles;
@@ -84,16 +85,14 @@ async fn dispatch(
     prepared: &mut PlannedStatement,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
-    let operation = &mut prepared.operation;
-    let login = prepared.login.as_deref();
-    if let Some(result) = static_result(operation) {
+    if let Some(result) = static_result(&prepared.operation) {
         return Ok(result);
     }
     // The statement was planned under a schema that may have changed, and the node may be draining.
     services.runtime().preemption_point("statement_planned");
     services.check_serving()?;
-    // Checked before admission, so that unauthorised statements take no permit or place in the queue.
-    services.authorize(login, || requirements(operation))?;
+    check_role(services, prepared).await?;
+    let (operation, login) = (&mut prepared.operation, prepared.login.as_deref());
     let wait = timeout_of(services, operation).map_or(prepared.wait, |timeout| prepared.wait.min(*timeout));
     let permit = services.admission.acquire(prepared.session, wait).await?;
     // Time spent queueing counts against the statement's timeout.
@@ -148,6 +147,21 @@ async fn dispatch(
         permit.record_latency(now, now.since(started));
     }
     outcome
+}
+
+/// Checks the permissions of the statement's role, and waits for its limits. Both precede admission, so that a
+/// statement that may not run takes no permit or place in the queue.
+async fn check_role(services: &ClientServices, prepared: &mut PlannedStatement) -> Result<(), QueryError> {
+    let login = prepared.login.as_deref();
+    services.authorize(login, || requirements(&prepared.operation))?;
+    let (limiters, views) = (&services.role_limiters, &services.coordinator.core().views);
+    let limiter = login.and_then(|login| limiters.limiter(&login.name, &views.peek().schema));
+    if let Some(limiter) = limiter {
+        let cost = StatementCost::of(&prepared.operation);
+        let turn = boxed(limiters.wait_for_turn(&**services.runtime(), limiter, cost, &prepared.client));
+        prepared.budget.role = Some(Box::new(turn.await?));
+    }
+    Ok(())
 }
 
 /// Returns the result of `HELP` or `SHOW VERSION`, which need neither the cluster nor a login, and `None` for

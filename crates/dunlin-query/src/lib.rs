@@ -26,6 +26,7 @@ mod quota_tests;
 mod replan;
 mod request_budget;
 mod result;
+pub mod role_limits;
 pub mod routing;
 pub mod running;
 pub mod schema;

@@ -7,6 +7,7 @@ use crate::budget::BudgetReservation;
 use crate::connected::ConnectedClient;
 use crate::error::QueryError;
 use crate::pacer::UNITS_PER_YIELD;
+use crate::role_limits::RoleUsage;
 use crate::services::ClientServices;
 use dunlin_cql::syntax::lexer::count_terms;
 use dunlin_cql::{MemoryAccount, Meter, Operation, PlanError};
@@ -44,6 +45,8 @@ pub struct RequestBudget {
     worked: AtomicU64,
     tombstones: AtomicU64,
     reservation: Mutex<Option<BudgetReservation>>,
+    /// The request's use of its role's limits, if the role has any.
+    pub(crate) role: Option<Box<RoleUsage>>,
 }
 
 impl RequestBudget {
@@ -197,6 +200,23 @@ impl<'a> Metering<'a> {
     /// Counts a row that was skipped because it is deleted or has expired.
     pub(crate) fn count_tombstone(&self) {
         self.budget.tombstones.store(self.budget.tombstones() + 1, Ordering::Relaxed);
+    }
+
+    /// Counts rows that were read here or on a replica against the limits of the request's role.
+    #[inline]
+    pub(crate) fn count_examined(&self, rows: u64) {
+        if let Some(usage) = &self.budget.role {
+            usage.add_rows(rows);
+        }
+    }
+
+    /// Waits between two steps of a read until the limits of its role allow the next.
+    pub(crate) async fn throttle(&self) {
+        let runtime = self.services.runtime();
+        let delay = self.budget.role.as_ref().map(|usage| usage.step_delay(runtime.mono()));
+        if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+            runtime.sleep(delay).await;
+        }
     }
 
     /// Makes the connection yield, although the request has done no work.

@@ -10,6 +10,7 @@ use crate::context_token::ContextTokens;
 use crate::error::QueryError;
 use crate::login_throttle::LoginThrottle;
 use crate::passwords::Passwords;
+use crate::role_limits::RoleLimiters;
 use crate::table_access::TableAccess;
 use crate::trace_export::TraceExportQueue;
 use dunlin_cas::Proposer;
@@ -221,6 +222,8 @@ pub struct ClientServices {
     pub traces: Arc<TraceExportQueue>,
     /// Admission control for statements.
     pub admission: Arc<Admission>,
+    /// The state of the limits of roles.
+    pub role_limiters: Arc<RoleLimiters>,
     /// Notified when a connection of this worker closes.
     pub connection_closed: Notify,
     /// Memory budget for large statements that are executing or queued, and for results in progress.
@@ -265,6 +268,7 @@ impl ClientServices {
             connected: Arc::default(),
             traces: Arc::default(),
             connection_closed: Notify::new(),
+            role_limiters: Arc::default(),
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             catalog_reads: Arc::new(Semaphore::new(CATALOG_READS_MAX)),
             superuser: Arc::default(),
@@ -296,6 +300,7 @@ impl ClientServices {
             connection_closed: Notify::new(),
             work_budget: self.work_budget.clone(),
             watch_polls: self.watch_polls.clone(),
+            role_limiters: self.role_limiters.clone(),
             long_reads: self.long_reads.clone(),
             catalog_reads: self.catalog_reads.clone(),
             unsent_budget: self.unsent_budget.clone(),

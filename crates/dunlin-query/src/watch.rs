@@ -167,6 +167,7 @@ async fn result_of_page(
     let size =
         |event: &WatchEvent| if let WatchEvent::Row { record, .. } = event { record.length() } else { 0 };
     let fetched: usize = events.iter().map(size).sum();
+    metering.count_examined(events.len() as u64);
     for event in &events {
         metering.pace_keeping(fetched).await?;
         match event {

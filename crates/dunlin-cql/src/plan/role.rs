@@ -12,7 +12,7 @@ use crate::syntax::literal::Literal;
 use crate::syntax::statement::{HASHED_PASSWORD, OptionValue, RoleStatement, Scope, WithOption};
 use crate::system;
 use dunlin_types::ErrorCode;
-use dunlin_types::schema::role::{Permission, Resource, SUPERUSER, Secret};
+use dunlin_types::schema::role::{Permission, Resource, RoleLimits, SUPERUSER, Secret};
 use std::collections::BTreeMap;
 
 const ROLE_OPTIONS: [&str; 5] = ["password", HASHED_PASSWORD, "login", "superuser", "options"];
@@ -147,8 +147,6 @@ fn set_role(name: String, is_new: bool, options: Vec<WithOption>, if_needed: boo
 /// Returns the validated entries of `OPTIONS`.
 fn custom_options(value: OptionValue) -> PlanResult<BTreeMap<String, String>> {
     let entries = map("options", value)?;
-    match entries.keys().next() {
-        Some(name) => Err(invalid(format!("unknown entry {name:?} in the OPTIONS of a role"))),
-        None => Ok(entries),
-    }
+    RoleLimits::from_options(&entries).map_err(invalid)?;
+    Ok(entries)
 }

@@ -262,6 +262,7 @@ LIST ROLES [OF name] [NORECURSIVE]
   hashed password   a bcrypt hash, as Cassandra stores it
   login             true: the role can log in
   superuser         true: the role has all permissions
+  options           limits on each node: {'requests_per_second': n, 'concurrent_scans': n}
   CREATE USER, ALTER USER, DROP USER and LIST USERS are an older spelling for roles that can log in.
   Roles apply when client authentication is enabled. See HELP GRANT for permissions.
   CREATE ROLE shop WITH PASSWORD = 'a long one' AND LOGIN = true;",

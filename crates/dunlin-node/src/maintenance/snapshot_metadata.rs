@@ -8,7 +8,7 @@ use dunlin_replication::view::View;
 use dunlin_ring::Member;
 use dunlin_storage::Engine;
 use dunlin_types::schema::Replication;
-use dunlin_types::schema::role::{Permission, Resource, RoleDef, SUPERUSER, Secret};
+use dunlin_types::schema::role::{Permission, Resource, RoleDef, RoleLimits, SUPERUSER, Secret};
 use dunlin_types::{HostId, Micros, TableDef, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -142,5 +142,6 @@ pub fn import_role(role: SnapshotRole) -> Result<RoleDef, String> {
     let grants = grants.into_iter().filter(|(_, names)| !names.is_empty()).map(grant);
     let grants = grants.collect::<Result<_, _>>().map_err(|error| format!("role {name}: {error}"))?;
     let (password, member_of) = (password_hash.map(Secret), member_of.into_iter().collect());
+    RoleLimits::from_options(&options).map_err(|error| format!("role {name}: {error}"))?;
     Ok(RoleDef { name, id: 0, password, login, superuser, grants, member_of, options })
 }

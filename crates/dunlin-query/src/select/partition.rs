@@ -196,6 +196,7 @@ impl<'a> PartitionReader<'a> {
                 (&only_row, None, None)
             }
         };
+        page.metering.count_examined(rows.len() as u64);
         page.metering.pace_keeping(buffer.len()).await?;
         let mut left = usize::MAX;
         loop {

@@ -59,6 +59,10 @@ impl ScanSteps {
     ) -> Result<Option<ScanBatch>, QueryError> {
         let coordinator = &page.services.coordinator;
         let request = page.request;
+        // Other reads hold an admission permit to their end, so the role's next statement waits instead.
+        if request.is_unbounded() {
+            page.metering.throttle().await;
+        }
         if !request.indexes.is_empty() {
             page.metering.pace().await?;
             page.metering.spend(CONDITION_UNITS * request.filters.len().min(CONDITIONS_PER_YIELD) as u64);
@@ -101,6 +105,7 @@ impl ScanSteps {
             (_, None, _) => Ok(None),
         };
         Ok(step?.inspect(|batch| {
+            page.metering.count_examined(batch.examined.into());
             let left = page.wanted().checked_sub(batch.entries.len() as u64).filter(|left| *left > 0);
             let left = left.unwrap_or_else(|| page.wanted());
             // Candidates are read one by one, so reading ahead saves little.

@@ -21,6 +21,7 @@ mod purge;
 mod replace;
 mod replicas;
 mod restore;
+mod role_limits;
 mod roles;
 mod rollback;
 mod schema;

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::num::NonZeroU32;
 
 pub use super::permission::{Permission, Resource, SYSTEM_KEYSPACES};
 
@@ -38,7 +39,7 @@ pub struct RoleDef {
     pub grants: BTreeMap<Resource, BTreeSet<Permission>>,
     /// Names of the roles that were granted to this one. They all exist, and form no cycle.
     pub member_of: BTreeSet<String>,
-    /// Entries of the role's `OPTIONS`.
+    /// Entries of the role's `OPTIONS`, which are its [`RoleLimits`].
     pub options: BTreeMap<String, String>,
 }
 
@@ -47,5 +48,46 @@ impl RoleDef {
     pub fn has_permission(&self, permission: Permission, on: &Resource) -> bool {
         self.superuser
             || self.grants.iter().any(|(of, granted)| of.covers(on) && granted.contains(&permission))
+    }
+}
+
+/// Limits on the statements of the clients that log in as a role. Each node applies them to what it coordinates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RoleLimits {
+    /// Maximum number of requests per second.
+    pub requests_per_second: Option<NonZeroU32>,
+    /// Maximum number of scans that run at the same time.
+    pub concurrent_scans: Option<NonZeroU32>,
+}
+
+impl RoleLimits {
+    /// Name of the option for [`RoleLimits::requests_per_second`].
+    pub const REQUESTS: &str = "requests_per_second";
+    /// Name of the option for [`RoleLimits::concurrent_scans`].
+    pub const SCANS: &str = "concurrent_scans";
+
+    /// Reads the limits from a role's `OPTIONS`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a message for the user if an entry is unknown, or its value is not a positive 32-bit integer.
+    pub fn from_options(options: &BTreeMap<String, String>) -> Result<RoleLimits, String> {
+        let mut limits = RoleLimits::default();
+        for (name, value) in options {
+            let limit = match name.as_str() {
+                Self::REQUESTS => &mut limits.requests_per_second,
+                Self::SCANS => &mut limits.concurrent_scans,
+                _ => {
+                    let known = [Self::REQUESTS, Self::SCANS].join(" and ");
+                    return Err(format!(
+                        "unknown entry {name:?} in the OPTIONS of a role: there are {known}"
+                    ));
+                }
+            };
+            let invalid =
+                |_| format!("{name} must be an integer from 1 to {}; leave it out for no limit", u32::MAX);
+            *limit = Some(value.parse::<NonZeroU32>().map_err(invalid)?);
+        }
+        Ok(limits)
     }
 }

@@ -88,6 +88,15 @@ fn role_options_are_parsed_and_validated() {
              (client.superuser_file)",
         ),
         (
+            "ALTER ROLE ann WITH OPTIONS = {'requests_per_second': 0}",
+            "INVALID: requests_per_second must be an integer from 1 to 4294967295; leave it out for no limit",
+        ),
+        (
+            "ALTER ROLE ann WITH OPTIONS = {'scans': 1}",
+            "INVALID: unknown entry \"scans\" in the OPTIONS of a role: there are requests_per_second and \
+             concurrent_scans",
+        ),
+        (
             "GRANT CREATE ON kv TO ann",
             "SYNTAX: none of these permissions applies to table dunlin.kv: see HELP GRANT",
         ),

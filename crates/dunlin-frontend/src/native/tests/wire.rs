@@ -189,6 +189,38 @@ fn anonymous_connection_is_closed_when_logins_are_turned_on() {
 }
 
 #[test]
+fn connection_takes_no_requests_after_a_limit_of_its_role_rejected_one() {
+    run(async {
+        let node = TestNode::start().await;
+        node.enable_authentication();
+        let mut admin = TextSession::new(node.services.clone());
+        admin.execute(&format!("LOGIN 'admin' '{SUPERUSER_PASSWORD}'")).await;
+        let options = "LOGIN = true AND OPTIONS = {'requests_per_second': 1}";
+        admin.execute(&format!("CREATE ROLE job WITH PASSWORD = 'secret' AND {options}")).await;
+        admin.execute("GRANT SELECT ON lww TO job").await;
+        let (address, _drain, _) = listen(&node);
+        let mut wire = connect(address).await;
+        let (mut token, mut query) = (Vec::new(), Vec::new());
+        put_bytes(&mut token, Some(b"\0job\0secret"));
+        let keys: Vec<String> = (0..100).map(|key| key.to_string()).collect();
+        let select = format!("SELECT * FROM dunlin.lww WHERE k IN ({})", keys.join(", "));
+        put_bytes(&mut query, Some(select.as_bytes()));
+        TestParameters::default().put(&mut query);
+        for (opcode, body) in [(STARTUP, &[0, 0][..]), (AUTH_RESPONSE, &token), (QUERY, &query)] {
+            wire.send(0, opcode, body).await;
+            assert_ne!(wire.next_response().await.unwrap().1, 0, "no error");
+        }
+        let before = node.services.runtime().mono();
+        for _ in 0..2 {
+            wire.send(1, QUERY, &query).await;
+            let (_, opcode, body) = wire.next_response().await.unwrap();
+            assert_eq!((opcode, &body[..4]), (0, &[0, 0, 0x10, 1][..]), "overloaded");
+        }
+        assert!(node.services.runtime().mono().since(before) >= Duration::from_secs(1));
+    });
+}
+
+#[test]
 fn connection_is_closed_after_password_change() {
     run(async {
         let node = TestNode::start().await;

@@ -173,6 +173,13 @@ fn clients(node: &Node, out: &mut SampleWriter<'_>) {
     out.gauge("client_statements_waiting", "Statements waiting in the admission queue", admission.waiting);
     let help = "Statements rejected as OVERLOADED before execution";
     out.counter("client_statements_refused", help, admission.rejected);
+    let limiters = &node.main().clients.role_limiters;
+    out.counter(
+        "role_limit_delays",
+        "Times that a statement waited for a limit of its role",
+        &limiters.delayed,
+    );
+    out.counter("role_limit_rejections", "Statements rejected by a limit of their role", &limiters.rejected);
 }
 
 fn workers(node: &Node, runtimes: &[Arc<TokioRuntime>], out: &mut SampleWriter<'_>) {
