@@ -110,7 +110,12 @@ impl BenchCluster {
     pub(crate) fn execute(&self, statements: &str) -> Result<String> {
         let file = self.dir.join("statements.cql");
         fs::write(&file, statements)?;
-        command(self.bin.join("dunlin"), &format!("shell {} -f", self.ip(1))).arg(file).read()
+        self.shell().arg("-f").arg(file).read()
+    }
+
+    /// Creates a `dunlin shell` command that connects to node 1.
+    pub(crate) fn shell(&self) -> Command {
+        command(self.bin.join("dunlin"), &format!("shell {}", self.ip(1)))
     }
 
     /// Creates a `curl` command that fetches a node's metrics.

@@ -23,6 +23,7 @@ mod operations;
 mod overload;
 mod report;
 mod restart;
+mod role_limits;
 mod scaling;
 mod series;
 mod stages;
@@ -50,6 +51,7 @@ pub enum Benchmark {
     Restart(restart::RestartBench),
     Watch(watch::WatchBench),
     Overload(overload::OverloadBench),
+    RoleLimits(role_limits::RoleLimitsBench),
     Failures(failures::FailuresBench),
     Away(away::AwayBench),
     Changes(changes::ChangesBench),
@@ -83,6 +85,7 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         Benchmark::Restart(bench) => bench.run(work),
         Benchmark::Watch(bench) => bench.run(work),
         Benchmark::Overload(bench) => bench.run(work),
+        Benchmark::RoleLimits(bench) => bench.run(work),
         Benchmark::Failures(bench) => bench.run(work),
         Benchmark::Away(bench) => bench.run(work),
         Benchmark::Changes(bench) => bench.run(work),
