@@ -5,6 +5,7 @@ use crate::output::{self, StdoutError};
 use crate::{errln, outln, printable};
 use anyhow::Context;
 use clap::Parser;
+use clap::error::ErrorKind;
 use std::ffi::{OsStr, OsString};
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -17,11 +18,40 @@ use std::process::ExitCode;
 /// Returns the exit status after printing the parser's message: 0 for `--help` and `--version` (1 if the
 /// output could not be written), and 2 for a usage error.
 pub fn parse<C: Parser>(arguments: impl IntoIterator<Item = OsString>) -> Result<C, ExitCode> {
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    parse_with_advice(arguments.into_iter().collect(), |_| None)
+}
+
+/// Like [`parse`], but `advice` may replace the message of a usage error.
+///
+/// # Errors
+///
+/// As for [`parse`].
+pub fn parse_with_advice<C: Parser>(
+    arguments: Vec<OsString>,
+    advice: impl FnOnce(&clap::Error) -> Option<String>,
+) -> Result<C, ExitCode> {
     C::try_parse_from(&arguments).map_err(|error| {
-        let command = C::command();
-        report_parse_error(command.get_name(), &error, requests_json(arguments.into_iter()))
+        let message =
+            misplaced_request(error.kind(), &arguments).map(str::to_owned).or_else(|| advice(&error));
+        let error = message.map_or(error, |message| clap::Error::raw(ErrorKind::UnknownArgument, message));
+        report_parse_error(C::command().get_name(), &error, requests_json(arguments.into_iter()))
     })
+}
+
+/// Returns an error if `-h` or the request for the version is followed by arguments. The parser would ignore them, and
+/// a script that meant `-h HOST` would succeed without doing anything.
+fn misplaced_request(kind: ErrorKind, arguments: &[OsString]) -> Option<&'static str> {
+    let is_last = |flag: &str| arguments.last().is_some_and(|last| last == flag);
+    let names_help = arguments.iter().any(|argument| argument == "--help" || argument == "help");
+    match kind {
+        ErrorKind::DisplayHelp if !names_help && !is_last("-h") => {
+            Some("-h requests help and takes no value, so nothing was done: name a node with --host")
+        }
+        ErrorKind::DisplayVersion if !is_last("-V") && !is_last("--version") => {
+            Some("--version cannot be followed by other arguments, so nothing was done")
+        }
+        _ => None,
+    }
 }
 
 fn report_parse_error(command: &str, error: &clap::Error, json: bool) -> ExitCode {
@@ -121,6 +151,21 @@ mod tests {
         let asked = |line: &str| requests_json(line.split(' ').map(OsString::from));
         assert!(asked("nodetool --format json frobnicate") && asked("nodetool x --format=json"));
         assert!(!asked("nodetool json --format") && !asked("nodetool --format text json"));
+    }
+
+    #[test]
+    fn help_or_version_followed_by_arguments_is_a_usage_error() {
+        let is_error = |kind, line: &str| {
+            misplaced_request(kind, &line.split(' ').map(OsString::from).collect::<Vec<_>>()).is_some()
+        };
+        for line in ["dunlin shell -h n1 -f x", "dunlin shell -hn1", "dunlin -h n1 backup"] {
+            assert!(is_error(ErrorKind::DisplayHelp, line), "{line}");
+        }
+        for line in ["dunlin shell -h", "dunlin --help shell", "nodetool -h n1 help repair"] {
+            assert!(!is_error(ErrorKind::DisplayHelp, line), "{line}");
+        }
+        assert!(is_error(ErrorKind::DisplayVersion, "nodetool -V drain"));
+        assert!(!is_error(ErrorKind::DisplayVersion, "nodetool --version"));
     }
 
     #[test]

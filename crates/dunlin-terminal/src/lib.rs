@@ -17,7 +17,7 @@ mod environment;
 mod output;
 mod progress;
 
-pub use command_line::{Format, explain, finish_as, parse, write_manpages};
+pub use command_line::{Format, explain, finish_as, parse, parse_with_advice, write_manpages};
 pub use environment::{InvalidVariable, variable};
 pub use output::{
     BufferedStdout, StdoutError, is_bidi_control, printable, write_error_line, write_line, write_output,
