@@ -89,8 +89,9 @@ pub use compaction::CompactionReason;
 pub use compaction::purge::PurgeRule;
 pub use engine::{
     Backlog, ChangeSource, ChangeWait, ChangesRead, Engine, EngineProgress, EngineProgressCallback,
-    EngineStats, IndexLookup, IndexStats, Ingestion, LockedToken, MaintenanceLane, MaintenanceStep,
-    RecordPin, RecordStats, RunningJob, SstScrubReport, TableContents, TableStats, WriteTimeLookup,
+    EngineStats, FinishedCompaction, IndexLookup, IndexStats, Ingestion, LockedToken, MaintenanceLane,
+    MaintenanceStep, RecordPin, RecordStats, RunningJob, SstScrubReport, TableContents, TableStats,
+    WriteTimeLookup,
 };
 pub use error::{EngineError, OpenError};
 pub use observer::{ObserverState, TableObserver};

@@ -46,7 +46,8 @@ pub struct EngineOptions {
     pub step_bytes: u64,
     /// Worker threads for commit log replay.
     pub parallel: Arc<dyn Parallel>,
-    /// Clock for [`LogStatistics::append_lock_ns`](crate::LogStatistics::append_lock_ns). Nothing else depends on it.
+    /// Clock for [`LogStatistics::append_lock_ns`](crate::LogStatistics::append_lock_ns) and the history of compactions. No
+    /// decision depends on it.
     pub stopwatch: Option<Stopwatch>,
     /// Observer of all changes to the tables' records, whose state the engine saves and restores.
     pub observer: Option<Arc<dyn TableObserver>>,

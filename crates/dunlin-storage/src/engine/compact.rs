@@ -4,7 +4,7 @@ use super::Engine;
 use super::job::BackgroundJob;
 use super::job_part::JobPart;
 use super::job_runner::MaintenanceStep;
-use super::jobs::BackgroundJobs;
+use super::jobs::{BackgroundJobs, FinishedCompaction};
 use super::table::LsmTable;
 use crate::compaction::windows::purge_delay;
 use crate::compaction::{
@@ -13,8 +13,8 @@ use crate::compaction::{
 use crate::error::EngineError;
 use crate::options::CompactionOptions;
 use crate::sstable::{SsTable, SstStatistics};
-use dunlin_types::Micros;
 use dunlin_types::schema::Compaction;
+use dunlin_types::{Micros, TableId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -27,6 +27,26 @@ enum NextCompaction {
 }
 
 impl Engine {
+    /// Enables or disables the automatic compaction of tables, until the engine is reopened. Compactions that have
+    /// started continue. A disabled table is still compacted to build an index, and once it is halfway to a write stall.
+    pub fn set_auto_compaction(&self, tables: &[TableId], is_enabled: bool) {
+        let mut jobs = self.jobs.lock();
+        let existing = self.tables.load();
+        jobs.disabled.extend(tables);
+        jobs.disabled.retain(|id| existing.contains_key(id) && !(is_enabled && tables.contains(id)));
+    }
+
+    /// Returns the tables whose automatic compaction is disabled. May wait for the disk.
+    pub fn auto_compaction_disabled(&self) -> Vec<TableId> {
+        let existing = self.tables.load();
+        self.jobs.lock().disabled.iter().copied().filter(|id| existing.contains_key(id)).collect()
+    }
+
+    /// Returns the last 100 compactions that rewrote SSTables, newest first. May wait for the disk.
+    pub fn compaction_history(&self) -> Vec<FinishedCompaction> {
+        self.jobs.lock().history.iter().copied().collect()
+    }
+
     pub(super) fn compaction_step(&self) -> Result<MaintenanceStep, EngineError> {
         match self.next_compaction()? {
             NextCompaction::Part(part) => self.step_part(part),
@@ -42,9 +62,9 @@ impl Engine {
         // The table closest to a write stall comes first. Each count is read once, because a flush can
         // change it meanwhile, and a sort panics if its keys change.
         tables.sort_by_cached_key(|t| std::cmp::Reverse(t.state().level0_backlog()));
+        let is_behind = |t: &LsmTable| t.state().level0_backlog() * 2 >= self.options.compaction.level0_max;
         let near_stall = |t: &Arc<LsmTable>, jobs: &BackgroundJobs| {
-            t.state().level0_backlog() * 2 >= self.options.compaction.level0_max
-                && !jobs.any(|j| j.has_reason(CompactionReason::Level0) && j.table.id == t.id)
+            is_behind(t) && !jobs.any(|j| j.has_reason(CompactionReason::Level0) && j.table.id == t.id)
         };
         // Continue running compactions first, unless a table is near a write stall and needs a level 0
         // compaction.
@@ -53,7 +73,9 @@ impl Engine {
         {
             return Ok(NextCompaction::Part(part));
         }
-        for table in &tables {
+        let enabled: Vec<_> =
+            tables.iter().filter(|t| !jobs.disabled.contains(&t.id) || is_behind(t)).collect();
+        for table in &enabled {
             if let Some(next) = self.pick_and_start(&mut jobs, table, choose)? {
                 return Ok(next);
             }
@@ -69,7 +91,7 @@ impl Engine {
                 return Ok(next);
             }
         }
-        for table in tables.iter().filter(|table| table.is_idle()) {
+        for table in enabled.iter().filter(|table| table.is_idle()) {
             if let Some(next) = self.pick_and_start(&mut jobs, table, choose_idle)? {
                 return Ok(next);
             }

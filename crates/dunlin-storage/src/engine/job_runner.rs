@@ -194,6 +194,9 @@ impl Engine {
                     (&counters.flushes, &counters.bytes_flushed, &job.table.bytes_flushed)
                 }
                 BackgroundJobKind::Compaction(_) => {
+                    if !job.trivial_move {
+                        self.jobs.lock().remember(job, *bytes, self.options.stopwatch.map(|now| now()));
+                    }
                     (&counters.compactions, &counters.bytes_compacted, &job.table.bytes_compacted)
                 }
             };

@@ -27,6 +27,20 @@ pub struct RunningJob {
     pub bytes_total: u64,
 }
 
+/// Number of completed compactions that are remembered.
+const HISTORY_MAX: usize = 100;
+
+/// A compaction that has completed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FinishedCompaction {
+    /// Its last status.
+    pub job: RunningJob,
+    /// Size of the SSTables that it wrote.
+    pub bytes_written: u64,
+    /// Time of its completion on the [stopwatch](crate::EngineOptions::stopwatch), if there is one.
+    pub finished_ns: Option<u64>,
+}
+
 /// Running flushes and compactions, and their queued parts (subcompactions). Invariant: each part is either
 /// in `waiting` or owned by exactly one thread.
 #[derive(Default)]
@@ -41,6 +55,10 @@ pub(crate) struct BackgroundJobs {
     pub(crate) keeping_expired: BTreeSet<TableId>,
     /// Tables to which an ingested SSTable is being added. None of their compactions may start (invariant D9).
     pub(crate) ingesting: Vec<TableId>,
+    /// Tables whose automatic compaction is disabled.
+    pub(crate) disabled: BTreeSet<TableId>,
+    /// The last completed compactions, newest first.
+    pub(crate) history: VecDeque<FinishedCompaction>,
 }
 
 impl BackgroundJobs {
@@ -84,6 +102,12 @@ impl BackgroundJobs {
         self.running.retain(|j| !Arc::ptr_eq(j, job));
     }
 
+    /// Adds a completed compaction to the history.
+    pub(crate) fn remember(&mut self, job: &BackgroundJob, bytes_written: u64, finished_ns: Option<u64>) {
+        self.history.push_front(FinishedCompaction { job: status_of(job), bytes_written, finished_ns });
+        self.history.truncate(HISTORY_MAX);
+    }
+
     pub(crate) fn any(&self, wanted: impl Fn(&BackgroundJob) -> bool) -> bool {
         self.running.iter().any(|job| wanted(job))
     }
@@ -117,18 +141,21 @@ impl BackgroundJobs {
     }
 
     pub(crate) fn report(&self) -> Vec<RunningJob> {
-        let report = |job: &Arc<BackgroundJob>| RunningJob {
-            id: job.id,
-            table: job.table.id,
-            reason: match job.kind {
-                BackgroundJobKind::Flush(_) => None,
-                BackgroundJobKind::Compaction(reason) => Some(reason),
-            },
-            inputs: job.inputs.len() as u64,
-            output_level: job.output_level,
-            bytes_done: job.bytes_done.load(Ordering::Relaxed).min(job.bytes_total),
-            bytes_total: job.bytes_total,
-        };
-        self.running.iter().map(report).collect()
+        self.running.iter().map(|job| status_of(job)).collect()
+    }
+}
+
+fn status_of(job: &BackgroundJob) -> RunningJob {
+    RunningJob {
+        id: job.id,
+        table: job.table.id,
+        reason: match job.kind {
+            BackgroundJobKind::Flush(_) => None,
+            BackgroundJobKind::Compaction(reason) => Some(reason),
+        },
+        inputs: job.inputs.len() as u64,
+        output_level: job.output_level,
+        bytes_done: job.bytes_done.load(Ordering::Relaxed).min(job.bytes_total),
+        bytes_total: job.bytes_total,
     }
 }

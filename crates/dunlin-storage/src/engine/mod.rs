@@ -44,7 +44,7 @@ pub use index_build::IndexStats;
 pub use index_lookup::IndexLookup;
 pub use ingest::Ingestion;
 pub use job_runner::{EngineProgress, EngineProgressCallback, MaintenanceStep};
-pub use jobs::RunningJob;
+pub use jobs::{FinishedCompaction, RunningJob};
 pub use recent_changes::ChangeWait;
 pub use scan::{RecordStats, TableContents};
 pub use scrub::SstScrubReport;

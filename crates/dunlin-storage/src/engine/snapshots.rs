@@ -41,7 +41,7 @@ impl Engine {
         now: Micros,
         metadata: &dyn Fn() -> Vec<u8>,
     ) -> Result<EngineSnapshot, EngineError> {
-        self.create_snapshot(name, now, None, metadata)
+        self.snapshot_tables(name, now, None, metadata)
     }
 
     /// Flushes one table and takes a snapshot of it. Returns `None`, without creating a snapshot, if the
@@ -60,14 +60,19 @@ impl Engine {
         if !self.table(table)?.is_backed_up() {
             return Ok(None);
         }
-        self.create_snapshot(name, now, Some(table), &|| metadata.to_vec()).map(Some)
+        self.snapshot_tables(name, now, Some(&[table]), &|| metadata.to_vec()).map(Some)
     }
 
-    fn create_snapshot(
+    /// Like [`Engine::snapshot`], but with `only`, of those tables alone.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a table does not exist, the name is invalid or already in use, or I/O fails.
+    pub fn snapshot_tables(
         &self,
         name: &str,
         now: Micros,
-        only: Option<TableId>,
+        only: Option<&[TableId]>,
         metadata: &dyn Fn() -> Vec<u8>,
     ) -> Result<EngineSnapshot, EngineError> {
         snapshot::check_name(name)?;
@@ -85,7 +90,10 @@ impl Engine {
             Some((_, false)) => snapshot::clear(&*self.fs, name)?,
             None => {}
         }
-        self.flush(only)?;
+        match only {
+            Some(tables) => tables.iter().try_for_each(|table| self.flush(Some(*table)))?,
+            None => self.flush(None)?,
+        }
         let taken = self.take_snapshot(name, now, only, metadata).inspect_err(|_| {
             if let Err(error) = snapshot::clear(&*self.fs, name) {
                 tracing::warn!(name, %error, "failed to remove an incomplete snapshot; it will be removed at the next startup");
@@ -207,7 +215,7 @@ impl Engine {
         &self,
         name: &str,
         created: Micros,
-        only: Option<TableId>,
+        only: Option<&[TableId]>,
         metadata: &dyn Fn() -> Vec<u8>,
     ) -> Result<EngineSnapshot, EngineError> {
         let root = snapshot::snapshot_dir(name);
@@ -224,7 +232,7 @@ impl Engine {
         let listed = self.catalog.lock().clone();
         let (mut catalog, mut tables) = (Catalog::new(), Vec::new());
         for (id, TableCatalogEntry { options, .. }) in
-            listed.into_iter().filter(|(id, _)| only.is_none_or(|only| only == *id))
+            listed.into_iter().filter(|(id, _)| only.is_none_or(|only| only.contains(id)))
         {
             let Some(table) = self.table(id).ok().filter(|table| table.is_backed_up()) else { continue };
             match self.link_table(&table, &root) {

@@ -20,6 +20,35 @@ fn entries(driver: &EngineDriver) -> u64 {
 }
 
 #[test]
+fn disabled_table_is_compacted_only_to_prevent_a_write_stall() {
+    let mut options = tiny();
+    (options.compaction.level0_min, options.compaction.level0_max) = (2, 12);
+    let mut driver = EngineDriver::new(1, options);
+    driver.strategy = Compaction::Leveled;
+    driver.start().expect("open");
+    let engine = driver.engine();
+    let compactions_after = |flushes: std::ops::Range<u64>| {
+        for written in flushes {
+            let (token, key) = key(0);
+            engine
+                .merge(KeyRef::new(TABLES[0], token, &key), &deleted(written), Durability::Synced)
+                .expect("write");
+            engine.flush(None).expect("flush");
+        }
+        while engine.maintenance(MaintenanceLane::Compaction).expect("a step").worked {}
+        engine.compaction_history().len()
+    };
+    engine.set_auto_compaction(&TABLES[..1], false);
+    assert_eq!(engine.auto_compaction_disabled(), [TABLES[0]]);
+    assert_eq!(compactions_after(1..6), 0);
+    let forced = compactions_after(6..7);
+    assert!(forced > 0);
+    assert_eq!(compactions_after(7..10), forced);
+    engine.set_auto_compaction(&TABLES[..1], true);
+    assert!(compactions_after(10..11) > forced);
+}
+
+#[test]
 fn old_tombstones_are_purged_and_data_does_not_reappear() {
     for strategy in [Compaction::Leveled, Compaction::Tiered] {
         let mut driver = EngineDriver::new(1, tiny());
