@@ -79,7 +79,7 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/dunlin }
             - { name: configuration, mountPath: /etc/dunlin/dunlin.toml, subPath: dunlin.toml }
-            # Mounted as a directory, so that certificates can be renewed without a restart: `nodetool reloadcerts`.
+            # Mounted as a directory, so that certificates can be renewed without a restart: `nodetool reloadssl`.
             - { name: secret, mountPath: /etc/dunlin/secret }
       volumes:
         - name: configuration

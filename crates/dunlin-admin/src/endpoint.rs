@@ -81,11 +81,12 @@ macro_rules! endpoints {
 endpoints! {
     // The cluster.
     Status: GET(Sensitive) "status", () => StatusResponse;
+    KeyspaceStatus: GET(Sensitive) "status?keyspace", KeyspaceParams => StatusResponse;
     DescribeCluster: GET(Public) "describecluster", () => ClusterDescription;
     Gossip: GET(Public) "gossipinfo", () => GossipInfo;
     FailureDetector: GET(Public) "failuredetector", () => FailureDetectorResponse;
     Version: GET(Public) "version", () => VersionResponse;
-    Ring: GET(Public) "ring", () => RingResponse;
+    Ring: GET(Public) "ring", KeyspaceParams => RingResponse;
     Replicas: GET(Sensitive) "getendpoints", KeyParams => EndpointsResponse;
     Sstables: GET(Sensitive) "getsstables", KeyParams => SstablesResponse;
     Explain: GET(Sensitive) "explain", KeyParams => ExplainResponse;
@@ -109,6 +110,8 @@ endpoints! {
     DisableLogins: POST "disablelogins", () => LoginStatus;
     Hints: GET(Public) "hints", () => HintStatusResponse;
     ControlHints: POST "hints", HintParams => HintStatusResponse;
+    Binary: GET(Public) "binary", () => BinaryStatus;
+    SetBinary: POST "binary", SwitchParams => BinaryStatus;
     Drain: POST "drain", () => DrainResponse;
     Stop: POST "stopdaemon", () => StopResponse;
 
@@ -117,6 +120,7 @@ endpoints! {
     TpStats: GET(Public) "tpstats", () => ThreadPoolStats;
     ResetTpStats: POST "tpstats", () => ThreadPoolStats;
     CompactionStats: GET(Public) "compactionstats", () => CompactionReport;
+    CompactionHistory: GET(Public) "compactionhistory", () => Vec<PastCompaction>;
     TableStats: GET(Sensitive) "tablestats", TableScope => TableReport;
     Tombstones: GET(Public) "tombstones", TableScope => TombstoneReport;
     Indexes: GET(Public) "indexes", () => Vec<IndexStatus>;
@@ -128,6 +132,8 @@ endpoints! {
 
     // Maintenance. `Tasks` and `Cancel` include repairs.
     Flush: POST "flush", TableScope => FlushResponse;
+    AutoCompaction: GET(Public) "autocompaction", TableScope => AutoCompactionStatus;
+    SetAutoCompaction: POST "autocompaction", SwitchParams => AutoCompactionStatus;
     Compact: POST "compact", TableScope => TaskStatus, then CompactResult;
     Verify: POST "verify", TableScope => TaskStatus, then VerifyResult;
     Scrub: POST "scrub", TableScope => TaskStatus, then ScrubResult;

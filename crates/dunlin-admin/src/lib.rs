@@ -59,7 +59,7 @@ mod tests {
     fn json_field_names_are_stable() {
         check::<StatusResponse>("attention cluster_name layout nodes transition");
         check::<NodeStatusEntry>(
-            "address admin client clock_ahead_us data_center generation host_id load_bytes name obstacle owns rack state up \
+            "address admin client clock_ahead_us data_center generation host_id load_bytes name obstacle owns owns_effective rack state up \
              version vnodes",
         );
         check::<LayoutSummary>("active version");
@@ -78,7 +78,7 @@ mod tests {
              records_repaired state store_failure tables_incomplete uptime_s version vnodes writes_waiting",
         );
         check::<RingResponse>("nodes version vnodes");
-        check::<RingVnode>("first_token last_token owner vnode");
+        check::<RingVnode>("first_token last_token owner replicas vnode");
         check::<EndpointsResponse>("endpoints token vnode");
         check::<ReplicaEndpoint>("address host_id name rack up");
         check::<ExplainResponse>(

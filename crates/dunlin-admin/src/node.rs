@@ -166,6 +166,14 @@ pub struct HintTarget {
     pub gone_ever: u64,
 }
 
+/// Response to `binary`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BinaryStatus {
+    /// Whether the port of the native protocol is open, and the node serves clients.
+    pub running: bool,
+}
+
 /// Response to `drain`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -190,7 +198,7 @@ pub struct LoginStatus {
     pub requires_logins: bool,
 }
 
-/// Response to `reloadcerts`.
+/// Response to `reloadcerts`, which `nodetool reloadssl` calls.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CertificateList {

@@ -27,6 +27,8 @@ pub struct RingVnode {
     pub last_token: String,
     /// Name of the vnode's first replica.
     pub owner: String,
+    /// Host ids of its replicas in preference order; empty if they depend on a keyspace and none was named.
+    pub replicas: Vec<String>,
 }
 
 /// Response to `getendpoints`.

@@ -3,23 +3,41 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Selects tables; all by default. `keyspace` alone may have the form `KEYSPACE.TABLE`.
+/// Selects tables; all by default.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct TableScope {
+    /// Keyspaces, separated by commas. Without `table`, each may have the form `KEYSPACE.TABLE`.
+    pub keyspace: Option<String>,
+    /// Names of tables, separated by commas.
+    pub table: Option<String>,
+}
+
+/// Names the keyspace whose replication a response reflects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "client", derive(clap::Args))]
-pub struct TableScope {
-    /// Limit to this keyspace
+pub struct KeyspaceParams {
+    /// Show effective ownership, which counts every replica, for this keyspace [default: for all keyspaces, if
+    /// they have the same replication]
     pub keyspace: Option<String>,
-    /// Limit to this table of the keyspace
-    pub table: Option<String>,
+}
+
+/// Enables or disables a function of the node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SwitchParams {
+    /// The tables, if the function is one of tables.
+    #[serde(flatten)]
+    pub scope: TableScope,
+    /// Disables the function instead of enabling it.
+    #[serde(default)]
+    pub disable: bool,
 }
 
 /// Names one table.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "client", derive(clap::Args))]
 pub struct TableParams {
-    /// Keyspace name
+    /// Keyspace name.
     pub keyspace: String,
-    /// Table name
+    /// Table name.
     pub table: String,
 }
 
@@ -33,6 +51,7 @@ pub struct KeyParams {
     pub table: String,
     /// Partition key, without quotes. Colons separate the values of several columns, and \: is a colon within a
     /// value. For explain, clustering values may follow
+    #[cfg_attr(feature = "client", arg(allow_negative_numbers = true))]
     pub key: String,
 }
 
@@ -66,12 +85,11 @@ pub struct SettingChange {
 
 /// Changes the log level until the next SIGHUP or restart.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "client", derive(clap::Args))]
 pub struct LevelParams {
-    /// off, error, warn, info, debug or trace, optionally followed by per-module levels, as in
-    /// info,dunlin_gossip=debug
-    #[cfg_attr(feature = "client", arg(value_name = "LEVEL|FILTER"))]
-    pub level: String,
+    /// The only module, or component or Java package of Cassandra, whose level changes.
+    pub logger: Option<String>,
+    /// Its level. Without `logger`, a value of `log.level`; by default, the one that the node started with.
+    pub level: Option<String>,
 }
 
 /// Controls the delivery of hints.
@@ -80,7 +98,7 @@ pub struct HintParams {
     /// The action, which is required.
     #[serde(rename = "do")]
     pub action: Option<HintAction>,
-    /// Name or host id of the only node whose hints are affected.
+    /// Name, address or host id of the only node whose hints are affected.
     pub target: Option<String>,
 }
 
@@ -97,9 +115,11 @@ pub struct RepairParams {
     /// The tables.
     #[serde(flatten)]
     pub scope: TableScope,
-    /// Name or host id of the only node to repair against.
+    /// Names, addresses or host ids of the only nodes to repair against, separated by commas.
     pub peer: Option<String>,
-    /// Repairs only the vnodes whose first replica is this node.
+    /// The only data centres to repair in, separated by commas. They must include this node's.
+    pub data_center: Option<String>,
+    /// Repairs only the vnodes whose first replica, among the selected nodes, is this node.
     #[serde(default)]
     pub primary: bool,
     /// Counts the differences without transferring data.
@@ -114,13 +134,14 @@ pub struct CancelRepairParams {
     pub id: Option<u64>,
 }
 
-/// Takes a snapshot of all tables.
+/// Takes a snapshot.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "client", derive(clap::Args))]
 pub struct SnapshotParams {
-    /// Snapshot name: letters, digits, `-`, `_` and `.` [default: the current time in seconds]
-    #[cfg_attr(feature = "client", arg(long))]
+    /// Snapshot name; by default, the current time in seconds.
     pub name: Option<String>,
+    /// The tables.
+    #[serde(flatten)]
+    pub scope: TableScope,
 }
 
 /// Deletes either one snapshot or all.

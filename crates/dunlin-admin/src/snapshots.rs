@@ -85,6 +85,9 @@ pub struct SnapshotMetadata {
     pub types: Vec<String>,
     /// Tables by `KEYSPACE.TABLE`. An automatic snapshot has only the id and lineage of its table, by id.
     pub tables: BTreeMap<String, SnapshotTableDef>,
+    /// Whether an operator limited the snapshot to `tables`. It then cannot restore a whole node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
     /// Roles, with their password hashes and grants.
     pub roles: Vec<SnapshotRole>,
     /// Whether clients had to log in.

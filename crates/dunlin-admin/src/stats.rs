@@ -220,6 +220,36 @@ pub struct RunningCompaction {
     pub total_bytes: u64,
 }
 
+/// A completed compaction, as `compactionhistory` lists it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PastCompaction {
+    /// Job id.
+    pub id: u64,
+    /// Table name, qualified by its keyspace.
+    pub table: String,
+    /// The reason for the compaction.
+    pub why: String,
+    /// Seconds since it completed.
+    pub age_s: Option<u64>,
+    /// Number of SSTables that it read.
+    pub inputs: u64,
+    /// Their approximate size.
+    pub in_bytes: u64,
+    /// Size of the SSTables that it wrote.
+    pub out_bytes: u64,
+}
+
+/// Response to `autocompaction`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AutoCompactionStatus {
+    /// The selected tables that are compacted automatically.
+    pub enabled: Vec<String>,
+    /// The other selected tables.
+    pub disabled: Vec<String>,
+}
+
 /// Response to `tablestats`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

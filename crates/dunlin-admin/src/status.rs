@@ -46,6 +46,8 @@ pub struct NodeStatusEntry {
     pub vnodes: u32,
     /// Fraction of all vnodes for which the node is the first replica, from 0 to 1.
     pub owns: f64,
+    /// Fraction of all vnodes of which the node is a replica; absent if that depends on a keyspace and none was named.
+    pub owns_effective: Option<f64>,
     /// Generation number, which increases with each start of the node.
     pub generation: u64,
     /// Microseconds by which the node's clock is ahead of the median of all nodes' clocks.

@@ -61,7 +61,7 @@ pub async fn create(
     if snapshot_exists(name) {
         return add_existing(store, name, &dir, Some(&info), out);
     }
-    let take = SnapshotParams { name: Some(temporary_name.clone()) };
+    let take = SnapshotParams { name: Some(temporary_name.clone()), ..SnapshotParams::default() };
     let clear = ClearSnapshotParams { name: take.name.clone(), all: false };
     let before = assess(store, name)?;
     // A snapshot left by an interrupted run may be arbitrarily old. Reuse it only if it matches parts already

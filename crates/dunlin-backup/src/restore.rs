@@ -48,6 +48,9 @@ pub async fn restore(
 ) -> anyhow::Result<()> {
     let backup = completeness::check(&catalog::find(store, &options.name)?, &mut Inventory::new(store))?;
     let parts = &backup.parts;
+    if options.until.is_some() && parts.iter().any(|part| part.of.is_partial) {
+        bail!("snapshot {} has only some tables, so the archive cannot be applied to it", options.name);
+    }
     let schema = schema_to_restore(options, &backup, out)?;
     let forward = roll_forward(store, options, parts, schema, out)?;
     let schema = forward.as_ref().map_or(schema, |forward| &forward.schema.origin);

@@ -12,6 +12,7 @@ mod driver;
 mod listener;
 pub mod native;
 mod output;
+mod port;
 mod protocol_sniff;
 pub mod receive_budget;
 mod stream;
@@ -20,3 +21,4 @@ mod timeouts;
 
 pub use acceptor::SharedAcceptor;
 pub use listener::{ClientListener, Protocol};
+pub use port::ClientPort;

@@ -6,6 +6,7 @@ use crate::acceptor::SharedAcceptor;
 use crate::descriptors;
 use crate::native::connection::NativeConnection;
 use crate::native::{NativeServices, overloaded};
+use crate::port::ClientPort;
 use crate::protocol_sniff::{ForeignProtocol, tls_required_response, tls_too_many};
 use crate::receive_budget::ReceiveBudget;
 use crate::stream::{self, ClientStream, LINGER};
@@ -24,13 +25,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio_rustls::server::TlsStream;
 use tracing::{debug, info, warn};
 
-/// TCP listen backlog: connections that the kernel queues until they are accepted.
-const BACKLOG: u32 = 1024;
 /// Pause after a failed `accept`, for example when file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Timeout for a TLS handshake.
@@ -55,7 +54,8 @@ pub enum Protocol {
 
 /// Listener for one client port.
 pub struct ClientListener {
-    socket: TcpListener,
+    /// The port that it accepts connections on.
+    pub port: Arc<ClientPort>,
     /// Services of the worker that runs the listener.
     services: Arc<ClientServices>,
     /// Services of all workers, starting with that one.
@@ -102,12 +102,6 @@ impl ClientListener {
     ) -> io::Result<ClientListener> {
         let services =
             workers.first().cloned().ok_or_else(|| io::Error::other("no worker serves clients"))?;
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        // Lets a restarted node bind the port while its earlier connections are still in TIME_WAIT.
-        socket.set_reuseaddr(true)?;
-        // Accepted sockets inherit keepalive, so a peer that vanishes silently is eventually detected.
-        socket.set_keepalive(true)?;
-        socket.bind(address)?;
         let receiving = ReceiveBudget::new(services.settings.input_bytes, Arc::clone(services.runtime()));
         let tls = tls.map(|acceptor| {
             Arc::new(ListenerTls {
@@ -120,7 +114,7 @@ impl ClientListener {
             })
         });
         Ok(ClientListener {
-            socket: socket.listen(BACKLOG)?,
+            port: Arc::new(ClientPort::bind(address)?),
             services,
             workers,
             protocol,
@@ -132,26 +126,29 @@ impl ClientListener {
     }
 
     /// Returns the address that the listener is bound to.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the operating system cannot report the address.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
+    pub fn local_addr(&self) -> SocketAddr {
+        self.port.address
     }
 
     /// Accepts connections until `drain` becomes true, then waits up to `drain_timeout` for the open
     /// connections to finish their statements. Returns the number of connections still open.
     pub async fn serve(self, drain: watch::Receiver<bool>, drain_timeout: Duration) -> usize {
+        let mut changes = self.port.open.subscribe();
         loop {
+            let open = changes.borrow_and_update().clone();
+            let accept = async {
+                let Some(open) = &open else { return std::future::pending().await };
+                open.socket.accept().await.map(|(stream, peer)| (stream, peer, open.closed.subscribe()))
+            };
             let accepted = tokio::select! {
                 biased;
                 // Polled first, so that a steady stream of new connections cannot delay the drain.
                 () = drained(drain.clone()) => break,
-                accepted = self.socket.accept() => accepted,
+                _ = changes.changed() => continue,
+                accepted = accept => accepted,
             };
             match accepted {
-                Ok((stream, peer)) => self.admit(stream, peer, drain.clone()),
+                Ok((stream, peer, closed)) => self.admit(stream, peer, closed),
                 Err(error) => {
                     if let Some(times) =
                         occurrences_to_log(&self.accept_failure_log, self.services.runtime().mono())
@@ -163,9 +160,10 @@ impl ClientListener {
                 }
             }
         }
-        let ClientListener { socket, services, workers, .. } = self;
+        let ClientListener { port, services, workers, .. } = self;
         // Closed before the wait, so that new clients are refused at once instead of waiting in the backlog.
-        drop(socket);
+        port.open.send_replace(None);
+        drop(port);
         let open = || workers.iter().map(|worker| open_connections(worker)).sum::<usize>();
         let all_ended = async {
             for worker in &workers {

@@ -61,7 +61,7 @@ impl Certificate {
     /// there is nothing to report.
     pub fn warning(&self, now: Micros) -> Option<String> {
         let status = self.validity.warning(seconds(now))?;
-        let renew = "replace the file and run `nodetool reloadcerts`";
+        let renew = "replace the file and run `nodetool reloadssl`";
         Some(match (self.holder, self.validity.stage(seconds(now))) {
             (_, ExpiryStage::NotYet) => format!("the certificate {status}"),
             (CertificateRole::Node, ExpiryStage::Expired) => {

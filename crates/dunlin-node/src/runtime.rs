@@ -148,7 +148,7 @@ impl Default for TokioRuntime {
 }
 
 /// Returns the time on the system's monotonic clock, in nanoseconds.
-pub(crate) fn stopwatch() -> u64 {
+pub fn stopwatch() -> u64 {
     nanos(ClockId::Monotonic)
 }
 

@@ -1,26 +1,36 @@
 //! Command-line arguments of `nodetool`.
 
-use clap::{Parser, Subcommand, ValueEnum};
+mod controls;
+mod data;
+
+pub use controls::{ControlCommand, StreamUnitArgs};
+pub use data::{RepairArgs, ScopeArgs, SnapshotArgs, SstableTaskArgs, joined};
+
+use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use dunlin_admin::client::{AdminAddress, AdminCredentials};
-use dunlin_admin::{
-    KeyParams, LevelParams, SettingChange, SettingKey, SnapshotParams, TableParams, TableScope,
-};
+use dunlin_admin::{KeyParams, KeyspaceParams, SettingChange, SettingKey};
 use dunlin_terminal::Format;
 use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Parser, Debug)]
-#[command(name = "nodetool", version, about = "Inspect and manage a Dunlin cluster")]
 #[command(
-    after_help = "Examples:\n  nodetool status\n  nodetool --host 10.0.0.5:7199 repair shop\n  nodetool --format json info | jq .load_bytes\n\
+    name = "nodetool",
+    version,
+    about = "Inspect and manage a Dunlin cluster",
+    disable_help_flag = true
+)]
+#[command(
+    after_help = "Examples:\n  nodetool status\n  nodetool -h 10.0.0.5 repair -pr shop\n  nodetool --format json info | jq .load_bytes\n\
+    As in Cassandra, a long option may have a single dash.\n\
     Exit status: 0 success, 1 operation failed, 2 usage error. With --format json, errors are printed as an object, {\"error\": \"...\"}, on standard error."
 )]
 pub struct NodetoolCli {
     /// Address of the node's admin HTTP API [default: 127.0.0.1, or the variable DUNLIN_ADMIN_HOST]
-    #[arg(long, value_name = "HOST[:PORT]", global = true)]
+    #[arg(short = 'h', long, value_name = "HOST[:PORT]", global = true)]
     pub host: Option<String>,
     /// Port of the node's admin HTTP API [default: 7199, or the variable DUNLIN_ADMIN_PORT]
-    #[arg(long, global = true)]
+    #[arg(short = 'p', long, global = true)]
     pub port: Option<u16>,
     /// Timeout for the whole subcommand, in seconds [default: 5 for simple queries; operations such as flush,
     /// repair or compact are awaited as long as the node is up]
@@ -28,13 +38,19 @@ pub struct NodetoolCli {
     pub timeout: Option<Duration>,
     #[command(flatten)]
     pub credentials: AdminCredentials,
-    /// Run on every node, through each node's admin port. Supported by read-only subcommands, config set,
-    /// setlogginglevel, hints, flush and reloadcerts. Exit status 1 if any node fails
+    /// Run on every node, through each node's admin port. Supported by read-only subcommands, flush, reloadssl
+    /// and those for settings, hints and automatic compaction. Exit status 1 if any node fails
     #[arg(long, global = true)]
     pub all: bool,
     /// Output format
-    #[arg(long, value_enum, default_value_t = Format::Text, global = true)]
+    #[arg(short = 'F', long, value_enum, default_value_t = Format::Text, global = true)]
     pub format: Format,
+    /// Sizes always have units
+    #[arg(short = 'H', long = "human-readable", global = true, hide = true)]
+    _human_readable: bool,
+    /// Print help
+    #[arg(long = "help", action = ArgAction::Help, global = true)]
+    _help: Option<bool>,
     #[command(subcommand)]
     pub subcommand: NodetoolCommand,
 }
@@ -53,7 +69,7 @@ fn seconds(text: &str) -> Result<Duration, String> {
 #[derive(Subcommand, Debug)]
 pub enum NodetoolCommand {
     /// Show the cluster's nodes with their state, load and ownership, followed by any warnings
-    Status,
+    Status(KeyspaceParams),
     /// Show a live dashboard of all nodes: rates, latencies, hints, repair and compaction. Press q to quit.
     /// Without a terminal, print one sample
     Top {
@@ -73,7 +89,12 @@ pub enum NodetoolCommand {
     /// status 1
     Ready,
     /// List the vnodes and their owners
-    Ring,
+    Ring(KeyspaceParams),
+    /// List a keyspace's token ranges with their replicas, in Cassandra's format
+    Describering {
+        /// Keyspace name
+        keyspace: String,
+    },
     /// Show the cluster's name, id, partitioner, and schema and layout versions
     Describecluster,
     /// Show the gossip state of every node
@@ -99,6 +120,8 @@ pub enum NodetoolCommand {
     },
     /// Show running and pending flushes and compactions, write amplification, and operator tasks
     Compactionstats,
+    /// List the last 100 compactions since this node started
+    Compactionhistory,
     /// List operator tasks on this node (repair, compact, verify, scrub, cleanup, restore) with id, progress,
     /// time left and outcome
     Tasks {
@@ -107,13 +130,19 @@ pub enum NodetoolCommand {
         cancel: Option<u64>,
     },
     /// Show table statistics (size, SSTables, memtables, corruption) and block cache and filter efficiency
-    Tablestats(TableScope),
+    #[command(alias = "cfstats")]
+    Tablestats(ScopeArgs),
     /// List open client connections with address, protocol, user, driver and statement count
     Clientstats,
     /// Show the keys most often read and written on this node in the last minute or two
     Toppartitions {
-        #[command(flatten)]
-        scope: TableScope,
+        /// Limit to this keyspace
+        keyspace: Option<String>,
+        /// Limit to this table of the keyspace
+        table: Option<String>,
+        /// Milliseconds to wait first, so that the result includes them
+        #[arg(default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=60_000))]
+        duration: u64,
         /// Number of keys to show for reads and for writes
         #[arg(short = 'k', long, default_value_t = 10)]
         top: usize,
@@ -130,41 +159,61 @@ pub enum NodetoolCommand {
     },
     /// Show a table's read and write latencies on this node over the last minute or two, its row sizes, and
     /// the number of SSTables searched per row
-    Tablehistograms(TableParams),
+    #[command(alias = "cfhistograms")]
+    Tablehistograms {
+        /// Keyspace name, or KEYSPACE.TABLE
+        keyspace: String,
+        /// Table name
+        table: Option<String>,
+    },
     /// Write memtables to SSTables
-    Flush(TableScope),
-    /// Merge SSTables into as few as possible
-    Compact(TableScope),
+    Flush(ScopeArgs),
+    /// Merge SSTables into as few as possible, without the deleted data that may be purged
+    #[command(visible_alias = "garbagecollect")]
+    Compact {
+        #[command(flatten)]
+        task: SstableTaskArgs,
+        /// Deleted rows and cells are both removed
+        #[arg(short = 'g', long = "granularity", value_parser = ["ROW", "CELL"], hide = true)]
+        _granularity: Option<String>,
+    },
     /// Read and verify every SSTable; exit status 1 if any is corrupt
-    Verify(TableScope),
+    Verify {
+        #[command(flatten)]
+        scope: ScopeArgs,
+        /// Every entry is read in any case
+        #[arg(short = 'e', long = "extended-verify", short_alias = 'f', alias = "force")]
+        #[arg(action = ArgAction::Count, hide = true)]
+        _extended: u8,
+    },
     /// Rewrite corrupt SSTables without their unreadable parts, and fetch the lost data from the other
     /// replicas. With --data-dir, recover a stopped node whose SSTables, manifests, catalog or commit log are
     /// missing or corrupt
     Scrub {
         #[command(flatten)]
-        scope: TableScope,
+        task: SstableTaskArgs,
+        /// Corrupt parts are always skipped, and no snapshot is taken
+        #[arg(short = 's', long = "skip-corrupted", aliases = ["ns", "no-snapshot"])]
+        #[arg(action = ArgAction::Count, hide = true)]
+        _skip: u8,
         /// The data directory of a stopped node (node.data_dir)
         #[arg(long, conflicts_with = "keyspace")]
         data_dir: Option<PathBuf>,
     },
     /// Remove data that this node no longer owns after other nodes have joined
-    Cleanup(TableScope),
-    /// Take a named snapshot of all tables on this node
-    Snapshot {
-        #[command(flatten)]
-        request: SnapshotParams,
-        /// Take the snapshot on every node of the cluster under the same name; exit status 1 if any node
-        /// fails
-        #[arg(long)]
-        cluster: bool,
-    },
+    Cleanup(SstableTaskArgs),
+    /// Take a named snapshot of this node's tables
+    Snapshot(SnapshotArgs),
     /// List this node's snapshots with their age, size and tables
     Listsnapshots,
     /// Remove a snapshot
     Clearsnapshot {
         /// Name of the snapshot to remove
-        #[arg(required_unless_present = "all", conflicts_with = "all")]
-        name: Option<String>,
+        #[arg(short = 't', long, value_name = "NAME", conflicts_with = "all")]
+        tag: Option<String>,
+        /// With -t, the only keyspaces that the snapshot may contain; otherwise its name
+        #[arg(required_unless_present_any = ["all", "tag"], conflicts_with = "all")]
+        names: Vec<String>,
         /// Remove all snapshots of this node
         #[arg(long)]
         all: bool,
@@ -194,7 +243,7 @@ pub enum NodetoolCommand {
     /// Compare this node's vnodes with every other replica now, and repair the differences
     Repair(RepairArgs),
     /// Show tombstones that have not been purged yet, and what prevents the purge
-    Tombstones(TableScope),
+    Tombstones(ScopeArgs),
     /// Manage hints stored for nodes that were down; defaults to `hints list`
     Hints {
         #[command(subcommand)]
@@ -208,9 +257,18 @@ pub enum NodetoolCommand {
     Stopdaemon,
     /// Change the log level until SIGHUP or a restart restores the configured log.level; prints the previous
     /// level
-    Setlogginglevel(LevelParams),
+    Setlogginglevel {
+        /// A level (off, error, warn, info, debug or trace), optionally with levels of modules, as in
+        /// info,dunlin_gossip=debug; or a module, or a component or package of Cassandra, followed by its level
+        /// [default: the level that the node started with]
+        #[arg(num_args = 1..=2, value_name = "[LOGGER] LEVEL")]
+        words: Vec<String>,
+    },
     /// Reload this node's certificates without a restart; new connections use them
-    Reloadcerts,
+    #[command(alias = "reloadcerts")]
+    Reloadssl,
+    #[command(flatten)]
+    Control(ControlCommand),
     /// Let clients use the whole cluster without a login. First remove client.superuser_file from every node
     Disablelogins,
     /// Preview a topology change without applying it: which data moves to which node, and the resulting
@@ -232,14 +290,14 @@ pub enum NodetoolCommand {
     /// Remove this node from the cluster after streaming its data to the other nodes
     Decommission {
         /// Proceed even if fewer nodes remain than a keyspace's replication factor
-        #[arg(long)]
+        #[arg(short = 'f', long)]
         force: bool,
         #[command(flatten)]
         change: ChangeArgs,
     },
     /// Remove a permanently dead node from the cluster
     Removenode {
-        /// Host id or name of the node to remove
+        /// Host id or name of the node to remove, or `status` to show the changes in progress
         host_id: String,
         /// Proceed even if fewer nodes remain than a keyspace's replication factor, or no majority of the
         /// members remains. You must ensure that the removed nodes never return
@@ -380,34 +438,6 @@ pub enum PlanCommand {
     },
 }
 
-/// Scope and options of `nodetool repair`.
-#[derive(clap::Args, Debug, Default)]
-pub struct RepairArgs {
-    /// Limit to this keyspace
-    pub keyspace: Option<String>,
-    /// Limit to this table of the keyspace
-    pub table: Option<String>,
-    /// Limit to this keyspace
-    #[arg(long = "keyspace", value_name = "KEYSPACE", conflicts_with = "keyspace")]
-    pub only_keyspace: Option<String>,
-    /// Limit to tables with this name
-    #[arg(long = "table", value_name = "TABLE", conflicts_with = "table")]
-    pub only_table: Option<String>,
-    /// Repair only against this node (name or host id)
-    #[arg(long)]
-    pub peer: Option<String>,
-    /// Repair only vnodes whose first replica is this node, so that running it on every node repairs each
-    /// vnode once
-    #[arg(long)]
-    pub primary: bool,
-    /// Count the differences without transferring any data
-    #[arg(long)]
-    pub preview: bool,
-    /// Cancel the repairs running on this node
-    #[arg(long)]
-    pub cancel: bool,
-}
-
 #[derive(Subcommand, Debug)]
 pub enum HintsCommand {
     /// List hints per target node: count, bytes, oldest age, delivery rate, time left, and drops by rule
@@ -445,14 +475,12 @@ impl NodetoolCli {
 impl NodetoolCommand {
     /// Returns the subcommand's name for messages. Like clap, it takes that of the variant.
     pub fn name(&self) -> String {
-        match self {
+        let variant = match self {
             NodetoolCommand::Listpendinghints => "hints".to_owned(),
-            _ => format!("{self:?}")
-                .chars()
-                .take_while(char::is_ascii_alphabetic)
-                .collect::<String>()
-                .to_lowercase(),
-        }
+            NodetoolCommand::Control(command) => format!("{command:?}"),
+            _ => format!("{self:?}"),
+        };
+        variant.chars().take_while(char::is_ascii_alphabetic).collect::<String>().to_lowercase()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::args::{ChangeArgs, NodetoolCommand, PlanCommand, WaitGoal};
 use crate::hints;
-use crate::render::CommandReport;
+use crate::render::{CommandReport, placement};
 use crate::session::NodeSession;
 use crate::wait::describe_progress;
 use anyhow::{Context, bail, ensure};
@@ -37,6 +37,12 @@ pub async fn run(node: &mut NodeSession, command: &NodetoolCommand) -> anyhow::R
         NodetoolCommand::Decommission { force, change } => {
             let staged = admin.call(api::Decommission, &request(None, *force, change)).await?;
             follow_leave(node, staged, change).await
+        }
+        NodetoolCommand::Removenode { host_id, .. } if host_id == "status" => {
+            Ok(CommandReport::new(admin.call(api::Plan, &plan(None)).await?, placement::plan))
+        }
+        NodetoolCommand::Removenode { host_id, .. } if host_id == "force" => {
+            bail!("a removal cannot be completed by force: `nodetool status` shows what it waits for")
         }
         NodetoolCommand::Removenode { host_id, force, change } => {
             let staged = admin.call(api::RemoveNode, &request(Some(host_id), *force, change)).await?;

@@ -11,12 +11,14 @@
 mod args;
 mod change;
 mod commands;
+mod controls;
 mod hints;
 mod indexes;
 mod offline;
 mod render;
 mod selftest;
 mod session;
+mod spelling;
 mod tasks;
 #[cfg(feature = "top")]
 mod top;
@@ -38,7 +40,7 @@ use std::process::ExitCode;
 /// Runs `nodetool` with a command line that starts with the program's name, and returns the exit status.
 // Not generic, or each caller would compile all subcommands again.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
-    let cli: NodetoolCli = match dunlin_terminal::parse(arguments) {
+    let cli = match spelling::parse(&arguments) {
         Ok(cli) => cli,
         Err(status) => return status,
     };
@@ -56,9 +58,8 @@ async fn run(cli: &NodetoolCli) -> anyhow::Result<()> {
         Clearsnapshot, Completions, Indexes, Manpages, Restore, Scrub, Top, Version, Wait,
     };
     // These subcommands define their own --all.
-    if cli.all
-        && !matches!(cli.subcommand, Clearsnapshot { name: None, .. } | Version { .. } | Indexes { .. })
-    {
+    let clears_all = matches!(&cli.subcommand, Clearsnapshot { tag: None, names, .. } if names.is_empty());
+    if cli.all && !clears_all && !matches!(cli.subcommand, Version { .. } | Indexes { .. }) {
         return run_on_all_nodes(cli).await;
     }
     let report = match &cli.subcommand {
@@ -113,7 +114,8 @@ async fn run_on_all_nodes(cli: &NodetoolCli) -> anyhow::Result<()> {
     let mut texts = Vec::new();
     let mut nodes = Vec::new();
     for (node, report) in members.each(cli, cli.timeout, execute).await {
-        let error = report.as_ref().err().map(dunlin_terminal::explain);
+        let failure = report.as_ref().map_or_else(Some, |report| report.failure.as_ref());
+        let error = failure.map(dunlin_terminal::explain);
         let (answer, text) = match report {
             Ok(report) => (Some(report.json), report.text),
             Err(_) => (None, Ok(printable(error.as_deref().unwrap_or_default()) + "\n")),

@@ -97,12 +97,18 @@ fn wall_time() -> Micros {
 }
 
 /// Rejects a snapshot from another cluster or node, whose tables this node would not know and whose rows it
-/// does not own. A snapshot without metadata is accepted.
+/// does not own, and a partial one. A snapshot without metadata is accepted.
 fn check_snapshot_owner(fs: &OsFs, dir: &Path, name: &str) -> anyhow::Result<()> {
     let about = read_file(fs, &format!("{}/{name}/{}", snapshot::DIR, snapshot::METADATA));
     let Ok(about) = about else { return Ok(()) };
     let metadata: SnapshotMetadata = serde_json::from_slice(&about)
         .with_context(|| format!("cannot parse the metadata of snapshot {name}, {}", snapshot::METADATA))?;
+    if metadata.is_partial {
+        bail!(
+            "{name} contains only some tables, but --data-dir restores the whole node: start the node, then run \
+             `nodetool restore {name} --table KEYSPACE.TABLE`"
+        );
+    }
     let node = node_file(fs)?;
     let here = |key: &str| node.get(key).and_then(toml::Value::as_str);
     let whose = match (

@@ -1,6 +1,6 @@
 //! Repairs and other long tasks on a node: starts them, waits for them to finish, and shows their progress.
 
-use crate::args::RepairArgs;
+use crate::args::{RepairArgs, joined};
 use crate::render::CommandReport;
 use crate::render::format::{age, size, table};
 use crate::session::NodeSession;
@@ -49,18 +49,23 @@ pub async fn run<E: TaskEndpoint>(
 pub async fn repair(node: &mut NodeSession, args: &RepairArgs) -> anyhow::Result<CommandReport> {
     if args.cancel {
         let reply = node.admin.call(api::CancelRepairs, &CancelRepairParams { id: None }).await?;
+        ensure!(reply.read()?.cancelled > 0, "no repair is running on this node");
         return Ok(CommandReport::new(reply, cancelled));
+    }
+    let mut request = repair_params(args);
+    if args.in_local_dc {
+        request.data_center = Some(node.admin.call(api::Info, &()).await?.read()?.data_center);
     }
     // Use one signal listener for the whole loop, so that a signal arriving during a request is not lost.
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
-    let mut reply = node.admin.call(api::StartRepair, &repair_params(args)).await?;
+    let mut reply = node.admin.call(api::StartRepair, &request).await?;
     loop {
         let RepairStatus { id, running, done, total, all, error, .. } = reply.read()?;
         if let Some(error) = error {
             bail!("the repair did not finish: {error}");
         }
         if !running {
-            return Ok(CommandReport::new(reply, repaired));
+            return Ok(CommandReport::checked(reply, repaired, |repair| check_compared(repair, &request)));
         }
         let text = format!("repair: {done} of {total} exchanges, {} keys differed", all.records_differing);
         let is_in_time = tokio::select! {
@@ -80,20 +85,30 @@ pub async fn repair(node: &mut NodeSession, args: &RepairArgs) -> anyhow::Result
 }
 
 fn repair_params(args: &RepairArgs) -> RepairParams {
-    let keyspace = args.keyspace.clone().or(args.only_keyspace.clone());
-    let scope = TableScope { keyspace, table: args.table.clone().or(args.only_table.clone()) };
-    RepairParams { scope, peer: args.peer.clone(), primary: args.primary, preview: args.preview }
+    let TableScope { keyspace, table } = args.task.scope.selection();
+    RepairParams {
+        scope: TableScope {
+            keyspace: keyspace.or(args.only_keyspace.clone()),
+            table: table.or(args.only_table.clone()),
+        },
+        peer: joined(&args.in_hosts),
+        data_center: joined(&args.in_dc),
+        primary: args.partitioner_range,
+        preview: args.preview,
+    }
+}
+
+/// Fails if a repair has skipped every range, or had none in common with the nodes that it was to repair against.
+fn check_compared(repair: &RepairStatus, request: &RepairParams) -> anyhow::Result<()> {
+    let RepairCounts { ranges, ranges_stale, .. } = repair.all;
+    ensure!(ranges > 0 || (ranges_stale == 0 && request.peer.is_none()), "nothing was repaired");
+    Ok(())
 }
 
 /// Reports how many repairs were cancelled.
 fn cancelled(CancelResponse { cancelled }: &CancelResponse) -> String {
-    match *cancelled {
-        0 => "no repair was running\n".to_owned(),
-        n => format!(
-            "{n} repair{} cancelled; ranges completed so far remain repaired\n",
-            if n == 1 { "" } else { "s" }
-        ),
-    }
+    let plural = if *cancelled == 1 { "" } else { "s" };
+    format!("{cancelled} repair{plural} cancelled; ranges completed so far remain repaired\n")
 }
 
 /// Renders one row per peer, followed by a summary.
@@ -154,19 +169,22 @@ pub fn line(TaskStatus { id, verb, running, table, share, eta_s, error, .. }: &T
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::{Args, FromArgMatches};
     use dunlin_admin::RepairPeer;
 
     #[test]
     fn scope_can_be_positional_or_flags() {
-        let text = |text: &str| Some(text.to_owned());
-        let query = |args: &RepairArgs| dunlin_admin::params::url(api::StartRepair, &repair_params(args));
-        assert_eq!(query(&RepairArgs::default()), "/api/v1/repair");
-        let named =
-            RepairArgs { keyspace: text("a b"), table: text("t"), primary: true, ..RepairArgs::default() };
-        assert_eq!(query(&named), "/api/v1/repair?keyspace=a%20b&primary=true&table=t");
-        let named =
-            RepairArgs { only_table: text("t"), peer: text("n2"), preview: true, ..RepairArgs::default() };
-        assert_eq!(query(&named), "/api/v1/repair?peer=n2&preview=true&table=t");
+        let query = |line: &str| {
+            let command = RepairArgs::augment_args(clap::Command::new("repair"));
+            let args = RepairArgs::from_arg_matches(&command.get_matches_from(line.split(','))).unwrap();
+            dunlin_admin::params::url(api::StartRepair, &repair_params(&args))
+        };
+        assert_eq!(query("repair"), "/api/v1/repair");
+        assert_eq!(query("repair,a b,t,--pr"), "/api/v1/repair?keyspace=a%20b&primary=true&table=t");
+        assert_eq!(
+            query("repair,--table,t,--peer,n2,--preview"),
+            "/api/v1/repair?peer=n2&preview=true&table=t"
+        );
     }
 
     #[test]
@@ -194,6 +212,8 @@ mod tests {
         };
         assert_eq!(repaired(&of(4)), "4 ranges compared, all equal\n");
         assert!(repaired(&of(0)).starts_with("nothing to compare"));
-        assert_eq!(cancelled(&CancelResponse::default()), "no repair was running\n");
+        let named = RepairParams { peer: Some("n1".to_owned()), ..RepairParams::default() };
+        assert!(check_compared(&of(0), &RepairParams::default()).is_ok());
+        assert!(check_compared(&of(0), &named).is_err() && check_compared(&of(4), &named).is_ok());
     }
 }

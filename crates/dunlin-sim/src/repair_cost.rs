@@ -69,8 +69,7 @@ pub async fn check(cluster: &Arc<SimCluster>, table: &ConvergedTable) -> Result<
 
 /// Repairs a node's replica of a table, like `nodetool repair`.
 async fn repair_now(cluster: &SimCluster, running: &RunningNode, table: &ConvergedTable) {
-    let (keyspace, name) = (table.def.keyspace.clone(), table.def.name.clone());
-    let scope = RepairScope { keyspace: Some(keyspace), table: Some(name), ..RepairScope::default() };
+    let scope = RepairScope { tables: Some(vec![table.def.id]), ..RepairScope::default() };
     let repairer = running.node.repairer.clone();
     let repair = async move {
         let progress = |_: RepairProgress<'_>| {};

@@ -386,8 +386,13 @@ impl ReplicaStore for StoreHandle {
             let lost_before = ranges.untrusted();
             let held = snapshot_ranges(&ranges, &engine.tables());
             let archived_us = engine.archive_stats().and_then(|stats| stats.newest).map(|newest| newest.0);
+            let requested = serde_json::from_slice::<SnapshotMetadata>(&about).ok();
+            let only: Option<Vec<TableId>> = requested
+                .as_ref()
+                .filter(|metadata| metadata.is_partial)
+                .map(|metadata| metadata.tables.values().filter_map(|table| table.id.parse().ok()).collect());
             let build_metadata = || {
-                let Ok(mut metadata) = serde_json::from_slice::<SnapshotMetadata>(&about) else {
+                let Some(mut metadata) = requested.clone() else {
                     return about.to_vec();
                 };
                 // Include ranges that were lost at either the start or the end of the snapshot.
@@ -406,7 +411,7 @@ impl ReplicaStore for StoreHandle {
                 }
                 serde_json::to_vec_pretty(&metadata).expect("snapshot metadata always serialises to JSON")
             };
-            engine.snapshot(&name, created, &build_metadata).map(drop)
+            engine.snapshot_tables(&name, created, only.as_deref(), &build_metadata).map(drop)
         }))
     }
 }

@@ -216,3 +216,57 @@ fn hint_sstable_and_log_subcommands_work() {
     cluster.nodetool_json(1, &["hints", "resume"]);
     cluster.nodetool_json(1, &["hints", "wait", "--timeout", "60"]);
 }
+
+#[test]
+fn subcommands_of_cassandra_do_what_they_say() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = LocalCluster::start_with(dir.path(), 3, &[("DUNLIN_REPAIR__INTERVAL_S", "0")]);
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let json = |line| cluster.nodetool_json(1, &words(line));
+    let error = |line| nodetool_err(&cluster, &words(line));
+    let text = |line| String::from_utf8(cluster.nodetool(1, &words(line)).stdout).expect("text");
+
+    assert_eq!(text("status").matches("100.0%").count(), 3);
+    query(
+        &cluster,
+        "CREATE KEYSPACE one WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
+    );
+    query(&cluster, "CREATE TABLE one.t (k int PRIMARY KEY)");
+    assert!(!text("status").contains("effective") && text("status dunlin").contains("Owns (effective)"));
+    let node = &json("status one")["nodes"][0];
+    assert_eq!(node["owns_effective"], node["owns"]);
+    assert!(error("status none").contains("unknown keyspace"));
+    assert!(text("describering dunlin").contains("end_token:9223372036854775807, endpoints:[127."));
+
+    let ranges = |line| json(line)["ranges"].as_u64().expect("a count");
+    assert_eq!(ranges("repair -local dunlin"), 2 * ranges("repair -hosts n2 dunlin"));
+    assert!(ranges("repair -pr -full dunlin") < ranges("repair dunlin"));
+    assert!(error("repair -dc none").contains("no member") && error("repair -hosts n1").contains("nothing"));
+    assert!(error("repair --cancel").contains("no repair"));
+
+    assert_eq!(json("snapshot -t part one")["tables"], serde_json::json!(["one.t"]));
+    json("snapshot -t both one dunlin");
+    assert!(error("clearsnapshot -t both one").contains("dunlin.kv"));
+    assert_eq!(json("clearsnapshot -t part one")["snapshots_cleared"], 1);
+    let tables = text("tablestats -H one dunlin");
+    assert!(tables.contains("one.t") && tables.contains("dunlin.kv"), "{tables}");
+
+    json("disableautocompaction dunlin kv");
+    assert!(text("statusautocompaction").starts_with("partially running"));
+    assert!(text("status").contains("automatic compaction is disabled"));
+    for _ in 0..2 {
+        query(&cluster, "INSERT INTO kv (key, value) VALUES ('k', 'v') USING CONSISTENCY ALL");
+        json("flush dunlin kv");
+    }
+    json("garbagecollect dunlin kv");
+    let last = &json("compactionhistory")[0];
+    assert!(last["table"] == "dunlin.kv" && last["inputs"] == 2 && last["age_s"].is_u64(), "{last}");
+    assert_eq!(text("enableautocompaction"), "running\n");
+
+    json("setcompactionthroughput 128");
+    assert_eq!(text("getcompactionthroughput"), "Current compaction throughput: 128 MiB/s\n");
+    assert_eq!(json("setstreamthroughput 8")["value"], "1000000 B");
+    assert_eq!(text("getstreamthroughput"), "Current stream throughput: 8 Mb/s\n");
+    assert_eq!(json("setlogginglevel repair DEBUG")["level"], "info,dunlin_repair=debug");
+    assert_eq!(json("setlogginglevel")["level"], "info");
+}

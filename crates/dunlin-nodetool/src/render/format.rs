@@ -150,7 +150,7 @@ pub(crate) fn cell(value: &Value) -> String {
 }
 
 /// Formats a number with at most three decimal places.
-pub(super) fn rounded(real: f64) -> String {
+pub(crate) fn rounded(real: f64) -> String {
     let text = format!("{real:.3}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }

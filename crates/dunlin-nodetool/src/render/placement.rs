@@ -6,6 +6,7 @@ use dunlin_admin::{
     PlanResponse, ReplicaEndpoint, RingResponse, SstablesResponse,
 };
 use dunlin_terminal::printable;
+use dunlin_types::Token;
 use std::fmt::Write as _;
 
 const COLUMNS: [&str; 9] = ["replica", "rack", "up", "why", "holds", "size", "written", "hints", "repaired"];
@@ -82,13 +83,43 @@ pub fn ring(ring: &RingResponse) -> String {
             if node.up { "Up" } else { "Down" }.to_owned(),
             super::names::capitalize(&printable(&node.state)),
             node.load_bytes.map_or("?".to_owned(), size),
-            format!("{:.2}%", node.owns * 100.0),
+            format!("{:.2}%", node.owns_effective.unwrap_or(node.owns) * 100.0),
             printable(&vnode.last_token),
             vnode.vnode.to_string(),
             printable(&vnode.owner),
         ]);
     }
     lines(&mut table)
+}
+
+/// Renders each vnode as Cassandra's `describering` does: with signed tokens, of which the first is not in the range.
+pub fn token_ranges(ring: &RingResponse) -> String {
+    let signed = |token: &str| Token(token.parse().unwrap_or_default()).signed();
+    let ip = |address: &Option<String>| {
+        let socket = address.as_deref().and_then(|address| address.parse::<std::net::SocketAddr>().ok());
+        socket.map_or_else(|| or_dash(address), |socket| socket.ip().to_string())
+    };
+    let mut out = "TokenRange:\n".to_owned();
+    for vnode in &ring.vnodes {
+        let list = |show: &dyn Fn(&NodeStatusEntry) -> String| {
+            let nodes =
+                vnode.replicas.iter().filter_map(|host| ring.nodes.iter().find(|node| node.host_id == *host));
+            nodes.map(show).collect::<Vec<_>>().join(", ")
+        };
+        let _ = writeln!(
+            out,
+            "  TokenRange(start_token:{}, end_token:{}, endpoints:[{}], rpc_endpoints:[{}], endpoint_details:[{}])",
+            signed(&vnode.first_token).wrapping_sub(1),
+            signed(&vnode.last_token),
+            list(&|node| ip(&node.address)),
+            list(&|node| ip(&node.client)),
+            list(&|node| {
+                let (center, rack) = (or_dash(&node.data_center), or_dash(&node.rack));
+                format!("EndpointDetails(host:{}, datacenter:{center}, rack:{rack})", ip(&node.address))
+            }),
+        );
+    }
+    out
 }
 
 /// Renders the SSTables that may contain a key, one path on each line.

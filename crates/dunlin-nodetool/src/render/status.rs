@@ -22,15 +22,13 @@ fn status_code(node: &NodeStatusEntry) -> String {
     format!("{up}{state}")
 }
 
-const COLUMNS: [&str; 8] = ["--", "Address", "Load", "Vnodes", "Owns", "Host ID", "Rack", "Name"];
-
 fn row(node: &NodeStatusEntry) -> [String; 8] {
     [
         status_code(node),
         or_dash(&node.address),
         node.load_bytes.map_or("?".to_owned(), size),
         node.vnodes.to_string(),
-        format!("{:.1}%", node.owns * 100.0),
+        format!("{:.1}%", node.owns_effective.unwrap_or(node.owns) * 100.0),
         printable(&node.host_id),
         or_dash(&node.rack),
         printable(&node.name),
@@ -43,12 +41,17 @@ pub fn text(status: &StatusResponse) -> String {
     for node in &status.nodes {
         centres.entry(or_dash(&node.data_center)).or_default().push(node);
     }
+    let is_effective = status.nodes.iter().any(|node| node.owns_effective.is_some());
+    let owns = if is_effective { "Owns (effective)" } else { "Owns" };
     let mut out = String::new();
     for (centre, nodes) in centres {
         let title = format!("Datacenter: {centre}");
         let _ = writeln!(out, "{title}\n{}", "=".repeat(title.chars().count()));
         out.push_str("Status=Up/Down\n|/ State=Normal/Leaving/Joining\n");
-        out += &grid(COLUMNS, nodes.iter().copied().map(row));
+        out += &grid(
+            ["--", "Address", "Load", "Vnodes", owns, "Host ID", "Rack", "Name"],
+            nodes.iter().copied().map(row),
+        );
         out += &balance(&nodes).unwrap_or_default();
         out.push('\n');
     }

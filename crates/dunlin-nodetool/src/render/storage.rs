@@ -1,7 +1,9 @@
-//! Output of the snapshot, `verify` and `scrub` subcommands.
+//! Output of the snapshot, `compactionhistory`, `verify` and `scrub` subcommands.
 
 use super::format::{age, grid, size, table};
-use dunlin_admin::{ClusterSnapshot, NodeSnapshot, ScrubResult, SnapshotList, SnapshotSummary, VerifyResult};
+use dunlin_admin::{
+    ClusterSnapshot, NodeSnapshot, PastCompaction, ScrubResult, SnapshotList, SnapshotSummary, VerifyResult,
+};
 use dunlin_terminal::printable;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -9,7 +11,7 @@ use std::fmt::Write as _;
 /// Renders the snapshot list, one line per snapshot.
 pub fn snapshots(response: &SnapshotList) -> String {
     if response.snapshots.is_empty() {
-        return "There are no snapshots. `nodetool snapshot --name NAME` takes one.\n".to_owned();
+        return "There are no snapshots. `nodetool snapshot -t NAME` takes one.\n".to_owned();
     }
     let row = |s: &SnapshotSummary| {
         let tables = if s.tables.is_empty() { "none".to_owned() } else { printable(&s.tables.join(", ")) };
@@ -17,6 +19,27 @@ pub fn snapshots(response: &SnapshotList) -> String {
     };
     let header = ["Snapshot name", "Age", "Files", "Size on disk", "Tables"];
     format!("{}in {}\n", grid(header, response.snapshots.iter().map(row)), printable(&response.directory))
+}
+
+/// Renders one line for each completed compaction.
+pub fn history(all: &[PastCompaction]) -> String {
+    let row = |past: &PastCompaction| {
+        let when = past.age_s.map_or("-".to_owned(), |seconds| age(seconds) + " ago");
+        let (read, written) = (size(past.in_bytes), size(past.out_bytes));
+        [
+            past.id.to_string(),
+            printable(&past.table),
+            when,
+            past.inputs.to_string(),
+            read,
+            written,
+            printable(&past.why),
+        ]
+    };
+    grid(
+        ["id", "table", "compacted_at", "sstables_in", "bytes_in", "bytes_out", "reason"],
+        all.iter().map(row),
+    )
 }
 
 /// Renders the result of `verify`: one line per corrupt location, followed by a summary.

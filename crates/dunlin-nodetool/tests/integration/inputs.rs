@@ -19,6 +19,7 @@ fn control_characters_in_responses_are_escaped() {
         &["info"],
         &["netstats"],
         &["tablestats"],
+        &["compactionhistory"],
         &["listsnapshots"],
         &["hints"],
         &["repair"],
@@ -121,6 +122,23 @@ fn removal_succeeds_if_the_node_left_and_fails_if_aborted() {
         assert!((out + &err).contains(if expected == 0 { "has left" } else { "aborted" }));
         let (status, out, _) = outcome(&nodetool(&["--port", &port, "removenode", "n4"], &[]));
         assert!(status == 0 && out.contains("`nodetool wait`"), "{out}");
+    }
+}
+
+#[test]
+fn command_that_does_not_do_its_work_fails() {
+    let port = admin(|_| json!({ "version": "1", "id": 1, "result": { "ranges_kept_unconfirmed": 2 } }));
+    for (line, expected, message) in [
+        ("cleanup", 1, "2 ranges were kept"),
+        ("enablebinary", 1, "not serving"),
+        ("removenode force", 1, "by force"),
+        ("rebuild", 2, "not needed"),
+        ("-V drain", 2, "nothing was done"),
+    ] {
+        let arguments: Vec<&str> =
+            ["-h", "127.0.0.1", "-p", &port].into_iter().chain(line.split(' ')).collect();
+        let (status, _, err) = outcome(&nodetool(&arguments, &[]));
+        assert!(status == expected && err.contains(message), "{line}: {status} {err}");
     }
 }
 

@@ -84,6 +84,8 @@ pub fn sample_response(endpoint: &str, name: &str) -> Value {
         "clientstats" => json!({ "clients": [{ "address": name, "user": name, "driver_name": name }] }),
         "setlogginglevel" => json!({ "level": name, "was": name }),
         "indexes" => json!([{ "keyspace": name, "table": name, "name": name, "is_built": true }]),
+        "binary" => json!({ "running": true }),
+        "compactionhistory" => json!([{ "table": name, "why": name }]),
         "paxosstats" => json!({ "stalled": [{ "table": name, "key": name }] }),
         "toppartitions" => json!({ "reads": [{ "table": name, "key": name }] }),
         "tablehistograms" => json!({ "table": name }),

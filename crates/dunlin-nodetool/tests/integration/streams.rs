@@ -21,7 +21,12 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
         "compactionstats" | "tablestats" | "flush" | "compact" | "verify" | "scrub" | "cleanup" => &[],
         "snapshot" | "listsnapshots" | "repair" | "tombstones" | "listpendinghints" | "drain" => &[],
         "config" | "failuredetector" | "decommission" | "plan" | "plan decommission" | "wait" | "version"
-        | "ready" | "reloadcerts" | "disablelogins" => &[],
+        | "ready" | "reloadssl" | "disablelogins" => &[],
+        "compactionhistory" | "disablebinary" | "enablebinary" | "statusbinary" | "getlogginglevels" => &[],
+        "disableautocompaction" | "enableautocompaction" | "statusautocompaction" | "truncatehints" => &[],
+        "getcompactionthroughput" | "getstreamthroughput" | "pausehandoff" | "resumehandoff" => &[],
+        "setcompactionthroughput" | "setstreamthroughput" => &["64"],
+        "describering" => &["shop"],
         "hints" | "hints list" | "hints wait" | "hints pause" | "hints resume" | "hints truncate" => &[],
         "join" | "plan join" | "tasks" | "clientstats" | "paxosstats" | "toppartitions"
         | "proxyhistograms" | "indexes" => &[],

@@ -28,14 +28,12 @@ const GROUPS: usize = 16;
 /// Scope of an operator-requested repair. Unset filters match everything.
 #[derive(Clone, Debug, Default)]
 pub struct RepairScope {
-    /// Repair only this keyspace.
-    pub keyspace: Option<String>,
-    /// Repair only this table and its Paxos table.
-    pub table: Option<String>,
-    /// Repair only against this peer.
-    pub peer: Option<HostId>,
-    /// Repair only vnodes for which this node is the first replica. Run on every node, this covers each vnode
-    /// once.
+    /// Repair only these tables and their Paxos tables.
+    pub tables: Option<Vec<TableId>>,
+    /// Repair only against these peers.
+    pub peers: Option<Vec<HostId>>,
+    /// Repair only vnodes for which this node is the first replica among itself and `peers`. Run on each of those
+    /// nodes, this covers each vnode once.
     pub primary: bool,
     /// Count differences without transferring records.
     pub preview: bool,
@@ -183,20 +181,22 @@ impl Repairer {
     /// Returns the tables, peers and ranges that `scope` selects.
     fn resolve_scope(&self, scope: &RepairScope) -> Vec<RequestedRepair> {
         let view = self.core.views.load();
-        let wanted = |scope: &Option<String>, name: &str| scope.as_deref().is_none_or(|s| s == name);
+        let takes_part =
+            |host: &HostId| *host == view.me || scope.peers.as_ref().is_none_or(|only| only.contains(host));
         let mut requested = Vec::new();
         for table in view.tables() {
-            let named = &table.base.and_then(|base| view.table(base)).unwrap_or(table).def;
-            if !wanted(&scope.keyspace, &named.keyspace) || !wanted(&scope.table, &named.name) {
+            if scope.tables.as_ref().is_some_and(|only| !only.contains(&table.base.unwrap_or(table.def.id))) {
                 continue;
             }
             let first = |range: &TokenRange| {
                 let newest = table.keyspace.placements.last();
-                newest.is_some_and(|placed| placed.replicas(range.first).first() == Some(&view.me))
+                newest.is_some_and(|placed| {
+                    placed.replicas(range.first).iter().find(|host| takes_part(host)) == Some(&view.me)
+                })
             };
             for (peer, mut ranges) in repair_peers(&view, table) {
                 ranges.retain(|range| !scope.primary || first(range));
-                if !ranges.is_empty() && scope.peer.is_none_or(|only| only == peer) {
+                if !ranges.is_empty() && takes_part(&peer) {
                     let name = format!("{}.{}", table.def.keyspace, table.def.name);
                     requested.push(RequestedRepair { table: table.def.id, name, peer, ranges });
                 }

@@ -87,7 +87,7 @@ fn repair_converges_replicas_and_then_costs_two_messages_per_peer() {
 fn both_sides_of_an_exchange_record_the_repair_time() {
     let cluster = RepairTestCluster::new(3, 3);
     cluster.write_at_majorities(100);
-    let scope = RepairScope { peer: Some(host(1)), ..RepairScope::default() };
+    let scope = RepairScope { peers: Some(vec![host(1)]), ..RepairScope::default() };
     assert!(cluster.sim.run(cluster.nodes[0].repairer.run_once(&scope, &|_| {})).is_complete());
     let at = |node: usize, peers: &[usize]| {
         let ranges = cluster.nodes[node].core.ranges.clone();
@@ -321,7 +321,7 @@ fn repair_sends_only_what_differs() {
         cluster.put(0, k * 100, 2);
         cluster.put(1, k * 100 + 1, 2);
     }
-    let scope = RepairScope { peer: Some(host(1)), ..RepairScope::default() };
+    let scope = RepairScope { peers: Some(vec![host(1)]), ..RepairScope::default() };
     let total = cluster.sim.run(cluster.nodes[0].repairer.run_once(&scope, &|_| {})).total();
     // 20 records differ. Digests do not show which side is older, so the initiator fetches all of them and
     // sends back those that still differ after merging.
@@ -336,7 +336,7 @@ fn a_peer_that_cannot_be_reached_is_reported() {
     let report = cluster.sim.run(cluster.nodes[0].repairer.run_once(&RepairScope::default(), &|_| {}));
     assert!(!report.is_complete());
     assert_eq!(report.iter().filter(|p| matches!(p.result, Some(Ok(_)))).count(), 1);
-    let scope = RepairScope { keyspace: Some("other".to_owned()), ..RepairScope::default() };
+    let scope = RepairScope { tables: Some(Vec::new()), ..RepairScope::default() };
     assert!(cluster.sim.run(cluster.nodes[0].repairer.run_once(&scope, &|_| {})).is_empty());
 }
 

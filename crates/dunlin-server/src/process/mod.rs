@@ -184,9 +184,9 @@ impl Server {
             ClientListener::bind(client, client_services(&node), Protocol::Text, client_tls.clone())
                 .with_context(|| format!("cannot listen on client.address {client}"))?;
         let cql = listen_cql(&node, client, client_tls)?;
-        let (client_addr, admin_addr) = (listener.local_addr()?, admin.address);
+        let (client_addr, admin_addr) = (listener.local_addr(), admin.address);
         let metrics_addr = metrics.as_ref().map(|metrics| metrics.address);
-        let cql_addr = cql.as_ref().map(ClientListener::local_addr).transpose()?;
+        let cql_addr = cql.as_ref().map(ClientListener::local_addr);
         let worker_ports = dunlin_node::worker_ports::ranges(&node.routes.ports());
         tracing::info!(
             client = %client_addr, cql = ?cql_addr, admin = %admin_addr, metrics = ?metrics_addr,
@@ -212,7 +212,9 @@ impl Server {
     /// the node.
     pub async fn serve_until(self, stop: impl Future<Output = ()>) {
         let Server { node, listeners, admin, metrics, guard, workers, .. } = self;
-        let admin_api = AdminApi::new(node.clone(), workers.runtimes.clone(), workers.transports.clone());
+        let mut admin_api = AdminApi::new(node.clone(), workers.runtimes.clone(), workers.transports.clone());
+        admin_api.native_port =
+            listeners.get(1).map(|native| Arc::downgrade(&native.port)).unwrap_or_default();
         let requests_max = node.config.limits.admin_requests;
         let observer = workers.runtimes[0].watch("admin");
         let mut http = JoinSet::new();
@@ -274,7 +276,7 @@ fn listen_cql(
             return Err(error).context(what);
         }
     };
-    node.membership.gossiper().announce_cql_port(listener.local_addr()?.port());
+    node.membership.gossiper().announce_cql_port(listener.local_addr().port());
     node.spawn_background("cql-events", native.publish_events(node.main().clients.clone()));
     Ok(Some(listener))
 }

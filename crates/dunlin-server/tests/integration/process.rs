@@ -437,6 +437,32 @@ fn admin_port_rejects_cross_site_requests_and_missing_tokens() {
 }
 
 #[test]
+fn native_port_is_closed_with_its_connections_and_reopened() {
+    run_in_real_time(async {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut config = config(dir.path(), 1, &free_addresses(1));
+        config.cluster.default_replication_factor = 1;
+        let server = Server::start(config, JoinMode::Bootstrap).expect("the node starts");
+        let (admin, native, text) = (server.admin_addr, server.cql_addr.expect("a port"), server.client_addr);
+        while_serving(server, async {
+            let mut open = TcpStream::connect(native).await.expect("the port is open");
+            // An OPTIONS request, whose response shows that the connection was accepted.
+            open.write_all(&[4, 0, 0, 1, 5, 0, 0, 0, 0]).await.expect("a request is sent");
+            open.read_exact(&mut [0; 9]).await.expect("a response");
+            assert!(http(admin, "POST", "/api/v1/binary?disable=true").await.1.contains("false"));
+            open.read_to_end(&mut Vec::new()).await.expect("the node closes the connection");
+            assert!(TcpStream::connect(native).await.is_err() && TcpStream::connect(text).await.is_ok());
+            assert!(http(admin, "GET", "/api/v1/status").await.1.contains("enablebinary"));
+            assert!(http(admin, "POST", "/api/v1/binary").await.0.contains("200"));
+            let mut again = TcpStream::connect(native).await.expect("the port is open again");
+            again.write_all(&[4, 0, 0, 1, 5, 0, 0, 0, 0]).await.expect("a request is sent");
+            again.read_exact(&mut [0; 9]).await.expect("a response");
+        })
+        .await;
+    });
+}
+
+#[test]
 fn metrics_port_serves_only_metrics_and_health() {
     run_in_real_time(async {
         let dir = tempfile::tempdir().expect("a temporary directory");

@@ -63,7 +63,7 @@ pub(super) fn listen(
     let services = node.services.clone();
     let any = "127.0.0.1:0".parse().unwrap();
     let listener = ClientListener::bind(any, vec![services], Protocol::Native(native), None).unwrap();
-    let address = listener.local_addr().unwrap();
+    let address = listener.local_addr();
     let (drain, draining) = watch::channel(false);
     (address, drain, tokio::spawn(listener.serve(draining, Duration::from_secs(5))))
 }

@@ -54,7 +54,7 @@ async fn port_of(protocol: Protocol, settings: ClientSettings) -> TlsTestPort {
         Some(acceptor),
     )
     .unwrap();
-    let address = listener.local_addr().unwrap();
+    let address = listener.local_addr();
     let (drain, drained) = watch::channel(false);
     drop(tokio::spawn(listener.serve(drained, Duration::from_secs(5))));
     TlsTestPort { address, connector: TlsConnector::from(Arc::new(client)), node, _drain: drain }

@@ -586,7 +586,7 @@ fn listener_serves_limits_connections_and_drains() {
             None,
         )
         .unwrap();
-        let address = listener.local_addr().unwrap();
+        let address = listener.local_addr();
         let (drain, drained) = watch::channel(false);
         let server = tokio::spawn(listener.serve(drained, Duration::from_secs(5)));
         let mut first = TcpStream::connect(address).await.unwrap();

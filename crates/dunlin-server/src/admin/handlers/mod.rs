@@ -16,6 +16,7 @@ mod restore;
 mod stats;
 mod status;
 mod storage;
+mod switches;
 mod table_metrics;
 mod tasks;
 mod tombstones;
@@ -29,14 +30,17 @@ pub use work::AdminError;
 use bytes::Bytes;
 use dunlin_admin::endpoint::{self as api, Endpoint};
 use dunlin_admin::params::{self, Params};
-use dunlin_admin::{CancelResponse, StopResponse, TaskList, TaskParams};
+use dunlin_admin::{
+    CancelResponse, StatusResponse, StopResponse, TableReport, TableScope, TaskList, TaskParams,
+};
+use dunlin_frontend::ClientPort;
 use dunlin_node::Node;
 use dunlin_node::runtime::TokioRuntime;
 use dunlin_transport::quic::QuicTransport;
 use dunlin_types::runtime::BoxFuture;
 use repairs::Repairs;
 use serde_json::{Value, json};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Weak};
 use tasks::OperatorTasks;
 use tokio::sync::Notify;
 use work::off_worker;
@@ -49,6 +53,8 @@ pub struct AdminApi {
     runtimes: Vec<Arc<TokioRuntime>>,
     /// Source of network statistics for `netstats`, by worker; empty in tests.
     transports: Vec<Arc<QuicTransport>>,
+    /// Port of the native protocol, while the node has one.
+    pub(crate) native_port: Weak<ClientPort>,
     repairs: Arc<Repairs>,
     tasks: Arc<OperatorTasks>,
     /// Notified when an operator requests a shutdown.
@@ -66,6 +72,7 @@ impl AdminApi {
             node,
             runtimes: runtimes.into_iter().collect(),
             transports: transports.into_iter().collect(),
+            native_port: Weak::new(),
             repairs: Arc::default(),
             tasks: Arc::default(),
             stop: Arc::default(),
@@ -131,6 +138,23 @@ impl AdminApi {
         }
     }
 
+    /// Returns the cluster's status, with a warning for each function that an operator has disabled on this node.
+    fn cluster_status(&self, keyspace: Option<&str>) -> Result<StatusResponse, AdminError> {
+        let mut response = status::status(&self.node, keyspace)?;
+        response.attention.extend(switches::reminders(&self.node, &self.native_port));
+        Ok(response)
+    }
+
+    /// Returns the statistics of tables. Names that are not tables of the keyspace are tried as further keyspaces.
+    fn table_report(&self, scope: TableScope) -> Result<TableReport, AdminError> {
+        let found = work::tables(&self.node, &scope).or_else(|error| {
+            let names: Vec<String> = scope.keyspace.into_iter().chain(scope.table).collect();
+            work::tables(&self.node, &TableScope { keyspace: Some(names.join(",")), table: None })
+                .map_err(|_| error)
+        });
+        Ok(stats::tables(&self.node, &found?))
+    }
+
     /// Lists the tasks and the repairs.
     fn all_tasks(&self) -> TaskList {
         let mut tasks = [self.tasks.all(), self.repairs.as_tasks(self.node.runtime.mono())].concat();
@@ -163,7 +187,7 @@ struct AdminRoutes {
 }
 
 static ROUTES: LazyLock<AdminRoutes> =
-    LazyLock::new(|| AdminRoutes::default().with_queries().with_operations());
+    LazyLock::new(|| AdminRoutes::default().with_queries().with_operations().with_switches());
 
 /// Returns the handler of a request. Among those of one name, a path that requires a parameter is the longer one.
 fn find<'a, H>(routes: &'a [(&str, H)], name: &str, params: &Params) -> Result<&'a H, AdminError> {
@@ -201,12 +225,13 @@ impl AdminRoutes {
     }
 
     fn with_queries(self) -> Self {
-        self.query(api::Status, |a, ()| Ok(status::status(&a.node)))
+        self.query(api::Status, |a, ()| a.cluster_status(None))
+            .query(api::KeyspaceStatus, |a, of| a.cluster_status(of.keyspace.as_deref()))
             .query(api::DescribeCluster, |a, ()| Ok(status::describe_cluster(&a.node)))
             .query(api::Gossip, |a, ()| Ok(status::gossip_info(&a.node)))
             .query(api::FailureDetector, |a, ()| Ok(reachability::failure_detector(&a.node)))
             .query(api::Version, |a, ()| Ok(status::versions(&a.node)))
-            .query(api::Ring, |a, ()| Ok(status::ring(&a.node)))
+            .query(api::Ring, |a, of| status::ring(&a.node, of.keyspace.as_deref()))
             .query(api::Replicas, |a, key| status::endpoints(&a.node, &key))
             .query(api::Sstables, |a, key| status::sstables_of(&a.node, &key))
             .run(api::Explain, |a, key, _| async move { explain::explain(&a.node, &key).await })
@@ -221,7 +246,8 @@ impl AdminRoutes {
             .query(api::NetStats, |a, ()| Ok(stats::network(&a.node, &a.transports)))
             .query(api::TpStats, |a, ()| Ok(stats::tasks(&a.node, &a.runtimes)))
             .query(api::CompactionStats, |a, ()| Ok(stats::compactions(&a.node, &a.tasks)))
-            .query(api::TableStats, |a, scope| Ok(stats::tables(&a.node, &work::tables(&a.node, &scope)?)))
+            .query(api::TableStats, AdminApi::table_report)
+            .query(api::CompactionHistory, |a, ()| Ok(stats::compaction_history(&a.node)))
             .query(api::Tombstones, |a, scope| tombstones::tombstones(&a.node, &scope))
             .query(api::Indexes, |a, ()| Ok(stats::indexes(&a.node)))
             .query(api::ClientStats, |a, ()| Ok(traffic::clients(&a.node)))
@@ -239,6 +265,17 @@ impl AdminRoutes {
             .query(api::Snapshots, |a, ()| storage::list_snapshots(&a.node))
     }
 
+    fn with_switches(self) -> Self {
+        self.query(api::Binary, |a, ()| Ok(switches::binary(&a.node, &a.native_port)))
+            .run(api::SetBinary, |a, switch, _| async move {
+                switches::set_binary(&a.node, &a.native_port, !switch.disable)
+            })
+            .query(api::AutoCompaction, |a, scope| switches::auto_compaction(&a.node, &scope))
+            .run(api::SetAutoCompaction, |a, switch, _| async move {
+                off_worker(&a.node, move |node| switches::set_auto_compaction(node, &switch)).await
+            })
+    }
+
     fn with_operations(self) -> Self {
         self.run(api::Join, |a, change, _| async move { topology::join(&a.node, &change).await })
             .run(api::Replace, |a, change, _| async move { topology::replace(&a.node, &change).await })
@@ -249,7 +286,7 @@ impl AdminRoutes {
             .run(api::RemoveNode, |a, change, _| async move { topology::remove(&a.node, &change).await })
             .run(api::Abort, |a, change, _| async move { topology::abort(&a.node, &change).await })
             .run(api::SetSetting, |a, change, _| async move { config::set(&a.node, &change) })
-            .run(api::SetLoggingLevel, |_, level, _| async move { config::set_logging_level(level) })
+            .run(api::SetLoggingLevel, |a, level, _| async move { config::set_logging_level(&a.node, level) })
             .run(api::DisableLogins, |a, (), _| async move { config::disable_logins(&a.node).await })
             .run(api::ReloadCerts, |a, (), _| async move {
                 off_worker(&a.node, |node| config::reload_certificates(node)).await
@@ -273,7 +310,7 @@ impl AdminRoutes {
             .run(api::Scrub, |a, scope, _| async move { storage::scrub(&a.node, &a.tasks, &scope).await })
             .run(api::Cleanup, |a, scope, _| async move { storage::cleanup(&a.node, &a.tasks, &scope).await })
             .run(api::Cancel, |a, task, _| async move { a.cancel(task) })
-            .run(api::StartRepair, |a, repair, _| async move { a.repairs.start(&a.node, &a.tasks, repair) })
+            .run(api::StartRepair, |a, repair, _| async move { a.repairs.start(&a.node, &a.tasks, &repair) })
             .run(api::CancelRepairs, |a, repair, _| async move { Ok(a.repairs.cancel(repair.id)) })
             .run(
                 api::Snapshot,

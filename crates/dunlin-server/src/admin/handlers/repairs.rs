@@ -7,10 +7,10 @@ use dunlin_admin::{
     CancelResponse, RepairCounts, RepairList, RepairParams, RepairPeer, RepairStatus, TaskStatus,
 };
 use dunlin_node::Node;
-use dunlin_repair::{PairOutcome, RepairProgress, RepairScope};
+use dunlin_repair::{PairOutcome, PairReport, RepairProgress, RepairScope};
 use dunlin_replication::view::View;
-use dunlin_types::MonoTime;
 use dunlin_types::runtime::TaskHandle;
+use dunlin_types::{HostId, MonoTime};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +26,49 @@ fn add(all: &mut RepairCounts, more: &PairOutcome) {
     all.records_sent += more.outcome.records_sent;
     all.records_received += more.outcome.records_received;
     all.bytes += more.outcome.bytes;
+}
+
+/// Returns the nodes that a request limits a repair to, if it does.
+fn selected_peers(node: &Node, params: &RepairParams) -> Result<Option<Vec<HostId>>, AdminError> {
+    let view = node.view();
+    let invalid = |message: String| Err(AdminError::BadRequest(message));
+    let mut peers = Vec::new();
+    match (&params.peer, &params.data_center) {
+        (None, None) => return Ok(None),
+        (Some(_), Some(_)) => return invalid("specify either nodes or data centres".to_owned()),
+        (Some(names), None) => {
+            for name in names.split(',') {
+                let host = work::host(node, name)?;
+                if !view.peers.contains_key(&host) {
+                    return invalid(format!("{name} is not a member of the cluster"));
+                }
+                peers.push(host);
+            }
+        }
+        (None, Some(centers)) => {
+            for center in centers.split(',') {
+                let before = peers.len();
+                peers.extend(
+                    view.peers.values().filter(|peer| peer.data_center == center).map(|peer| peer.host),
+                );
+                if peers.len() == before {
+                    return invalid(format!("no member is in the data centre {center:?}"));
+                }
+            }
+            if !peers.contains(&node.host()) {
+                return invalid(format!("the data centres must include this node's, {}", view.data_center));
+            }
+        }
+    }
+    Ok(Some(peers))
+}
+
+/// Returns whether a complete repair received records after it had finished with its first peer, which may lack them.
+fn has_records_to_pass_on(reports: &[PairReport]) -> bool {
+    let has_received =
+        |pair: &PairReport| matches!(&pair.result, Some(Ok(done)) if done.outcome.records_received > 0);
+    reports.iter().all(|pair| matches!(pair.result, Some(Ok(_))))
+        && reports.iter().any(|pair| pair.peer != reports[0].peer && has_received(pair))
 }
 
 /// Progress and failures of one operator-started repair.
@@ -104,18 +147,15 @@ impl Repairs {
         self: &Arc<Self>,
         node: &Arc<Node>,
         others: &OperatorTasks,
-        RepairParams { scope: tables, peer, primary, preview }: RepairParams,
+        params: &RepairParams,
     ) -> Result<RepairStatus, AdminError> {
-        work::tables(node, &tables)?;
-        let (keyspace, table) = work::keyspace_and_table(&tables);
         let scope = RepairScope {
-            keyspace: keyspace.map(str::to_owned),
-            table: table.map(str::to_owned),
-            peer: peer.map(|name| work::host(node, &name)).transpose()?,
-            primary,
-            preview,
+            tables: Some(work::tables(node, &params.scope)?),
+            peers: selected_peers(node, params)?,
+            primary: params.primary,
+            preview: params.preview,
         };
-        let first = self.add(others, preview, node.runtime.mono())?;
+        let first = self.add(others, params.preview, node.runtime.mono())?;
         let id = first.id;
         let repairs = Arc::clone(self);
         let repairer = node.repairer.clone();
@@ -123,7 +163,10 @@ impl Repairs {
         let task = async move {
             let progress =
                 |step: RepairProgress<'_>| repairs.with(id, |state| state.record_progress(&step, &view));
-            repairer.run_once(&scope, &progress).await;
+            let reports = repairer.run_once(&scope, &progress).await;
+            if has_records_to_pass_on(&reports) {
+                repairer.run_once(&scope, &progress).await;
+            }
             repairs.with(id, |state| state.finish(state.error()));
         };
         let task = node.runtime.spawn("repair-manual", Box::pin(task));

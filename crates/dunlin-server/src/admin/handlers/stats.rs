@@ -3,13 +3,13 @@
 use super::tasks::OperatorTasks;
 use dunlin_admin::{
     BlockCacheUse, CompactionReport, FilterUse, HandledRequests, IndexStatus, LargePartition, NetworkStats,
-    PeerConnection, QueueLengths, ReadQueueStats, RunningCompaction, TableReport, TableSizes,
+    PastCompaction, PeerConnection, QueueLengths, ReadQueueStats, RunningCompaction, TableReport, TableSizes,
     ThreadPoolStats, TransportCounts, WorkerStats,
 };
 use dunlin_node::observability::keys::partition_text;
 use dunlin_node::runtime::TokioRuntime;
 use dunlin_node::{Node, Worker};
-use dunlin_storage::{CompactionReason, EngineStats, PartitionSize, ReadMode};
+use dunlin_storage::{CompactionReason, EngineStats, FinishedCompaction, PartitionSize, ReadMode};
 use dunlin_store::{ReadPool, ReadPoolStats, ReadPriority};
 use dunlin_transport::quic::{PeerStats, QuicTransport, TransportStats};
 use dunlin_types::{TableDef, TableId};
@@ -129,6 +129,21 @@ pub(super) fn compactions(node: &Node, tasks: &OperatorTasks) -> CompactionRepor
         running: running.collect(),
         tasks: tasks.running(),
     }
+}
+
+/// Handles `compactionhistory`.
+pub(super) fn compaction_history(node: &Node) -> Vec<PastCompaction> {
+    let view = node.view();
+    let past = |FinishedCompaction { job, bytes_written, finished_ns }| PastCompaction {
+        id: job.id,
+        table: view.name_of_table(job.table),
+        why: job.reason.map_or("", compaction_reason).to_owned(),
+        age_s: finished_ns.map(|at| dunlin_node::runtime::stopwatch().saturating_sub(at) / 1_000_000_000),
+        inputs: job.inputs,
+        in_bytes: job.bytes_total,
+        out_bytes: bytes_written,
+    };
+    node.store.engine().compaction_history().into_iter().map(past).collect()
 }
 
 fn compaction_reason(why: CompactionReason) -> &'static str {

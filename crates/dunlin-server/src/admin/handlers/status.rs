@@ -14,19 +14,39 @@ use dunlin_gossip::key;
 use dunlin_node::observability::keys::KeyArgument;
 use dunlin_node::settings::VERSION;
 use dunlin_node::{Node, load_bytes};
+use dunlin_replication::view::View;
 use dunlin_ring::{Layout, Placement, Watermarks, moves_between};
 use dunlin_types::schema::{ColumnDef, Replication};
 use dunlin_types::{HostId, TableDef, Token};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+/// Returns the replicas of each vnode in the layout that reads use, for a keyspace or, if none is named, for all.
+/// The result is empty if they differ in their replication.
+fn replicas_by_vnode(view: &View, keyspace: Option<&str>) -> Result<Vec<Vec<HostId>>, AdminError> {
+    if let Some(name) = keyspace.filter(|name| view.schema.keyspace(name).is_none()) {
+        return Err(AdminError::BadRequest(format!("unknown keyspace {name}")));
+    }
+    let Some(layout) = view.read_layout() else { return Ok(Vec::new()) };
+    let selected = view.schema.keyspaces().filter(|def| keyspace.is_none_or(|name| name == def.name));
+    let replications: BTreeSet<&Replication> = selected.map(|def| layout.replication_of(def)).collect();
+    let Some(replication) = replications.first().filter(|_| replications.len() == 1) else {
+        return Ok(Vec::new());
+    };
+    let placement = Placement::new(layout, replication);
+    Ok(layout.vnodes.iter().map(|vnode| placement.replicas(vnode).to_vec()).collect())
+}
+
 /// Handles `status`: all nodes, warnings and pending topology changes.
-pub(super) fn status(node: &Node) -> StatusResponse {
+pub(super) fn status(node: &Node, keyspace: Option<&str>) -> Result<StatusResponse, AdminError> {
     let topology = node.membership.status().topology();
     let view = node.view();
     let me = node.host();
     let seen = &topology.nodes;
     let layout = view.read_layout();
+    let replicas = replicas_by_vnode(&view, keyspace)?;
+    let share =
+        |host| replicas.iter().filter(|hosts| hosts.contains(&host)).count() as f64 / replicas.len() as f64;
     let own_load = load_bytes(node.store.engine());
     let member_of = |n: &ObservedNode| view.layouts.iter().rev().find_map(|l| l.member(n.host));
     let internode = |n: &ObservedNode| {
@@ -53,6 +73,7 @@ pub(super) fn status(node: &Node) -> StatusResponse {
             load_bytes: load,
             vnodes: layout.map_or(0, |l| l.vnodes_owned(n.host)),
             owns: layout.map_or(0.0, |l| f64::from(l.vnodes_owned(n.host)) / f64::from(l.vnodes.get())),
+            owns_effective: (!replicas.is_empty()).then(|| share(n.host)),
             generation: n.generation,
             clock_ahead_us: n.clock_ahead_us,
             client: member.map(|m| m.client.to_string()).or_else(|| value(key::CLIENT)),
@@ -64,13 +85,13 @@ pub(super) fn status(node: &Node) -> StatusResponse {
     let transition = super::changes::transition_in(&topology, &view);
     // Without a transition, further layouts only wait for every node to learn that a change was aborted.
     let active = if transition.is_some() { view.layouts.len() } else { view.layouts.len().min(1) };
-    StatusResponse {
+    Ok(StatusResponse {
         nodes,
         attention: super::warnings::lines(node),
         transition: transition.unwrap_or_default(),
         layout: LayoutSummary { version, active },
         cluster_name: node.config.cluster.name.clone(),
-    }
+    })
 }
 
 /// Handles `info`: identity, state and key counters of this node.
@@ -132,9 +153,10 @@ pub(super) fn versions(node: &Node) -> VersionResponse {
 }
 
 /// Handles `nodetool ring`: every vnode and its owner, in the version of the ring that reads currently use.
-pub(super) fn ring(node: &Node) -> RingResponse {
+pub(super) fn ring(node: &Node, keyspace: Option<&str>) -> Result<RingResponse, AdminError> {
     let view = node.view();
-    let Some(layout) = view.read_layout() else { return RingResponse::default() };
+    let Some(layout) = view.read_layout() else { return Ok(RingResponse::default()) };
+    let mut replicas = replicas_by_vnode(&view, keyspace)?.into_iter();
     let vnodes = layout.vnodes.iter().map(|vnode| {
         let range = layout.range_of(vnode);
         RingVnode {
@@ -142,9 +164,14 @@ pub(super) fn ring(node: &Node) -> RingResponse {
             first_token: range.first.0.to_string(),
             last_token: range.last.0.to_string(),
             owner: view.name_of(layout.owner(vnode)),
+            replicas: replicas.next().unwrap_or_default().iter().map(HostId::to_string).collect(),
         }
     });
-    RingResponse { version: layout.version, vnodes: vnodes.collect(), nodes: status(node).nodes }
+    Ok(RingResponse {
+        version: layout.version,
+        vnodes: vnodes.collect(),
+        nodes: status(node, keyspace)?.nodes,
+    })
 }
 
 /// Handles `describecluster`: cluster-wide settings, keyspaces and schema versions.

@@ -217,7 +217,7 @@ async fn snapshot_time(node: &Node) -> Result<Micros, AdminError> {
     })
 }
 
-/// Snapshots all tables on the selected members.
+/// Snapshots the selected tables on the selected members.
 pub(super) async fn take_snapshot(
     node: &Node,
     params: SnapshotParams,
@@ -235,8 +235,14 @@ pub(super) async fn take_snapshot(
     }
     let mut members = snapshot_metadata::metadata_by_member(&node.view(), &node.config);
     members.retain(|(host, _)| is_selected(*host));
+    let is_partial = params.scope.keyspace.is_some() || params.scope.table.is_some();
+    let selected = work::tables(node, &params.scope)?;
     let mut requests = Vec::new();
-    for (host, origin) in members {
+    for (host, mut origin) in members {
+        origin.is_partial = is_partial;
+        origin.tables.retain(|_, table| {
+            !is_partial || table.id.parse::<TableId>().is_ok_and(|id| selected.contains(&id))
+        });
         let about = serde_json::to_vec_pretty(&origin).map_err(|e| AdminError::Failed(e.to_string()))?;
         requests.push((host, SnapshotRequest { name: name.clone(), created: now, metadata: about.into() }));
     }

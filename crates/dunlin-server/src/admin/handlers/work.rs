@@ -55,29 +55,34 @@ impl From<ConfigError> for AdminError {
     }
 }
 
-/// Returns the keyspace and the table of a scope, whose keyspace alone may have the form `KEYSPACE.TABLE`.
-pub(super) fn keyspace_and_table(scope: &TableScope) -> (Option<&str>, Option<&str>) {
-    let [keyspace, table] = [&scope.keyspace, &scope.table].map(Option::as_deref);
-    let qualified = keyspace.filter(|_| table.is_none()).and_then(|name| name.split_once('.'));
-    if qualified.is_some() { qualified.unzip() } else { (keyspace, table) }
+/// Returns the items of a parameter that is a list, or one `None` if the parameter is absent.
+fn items(list: Option<&str>) -> Vec<Option<&str>> {
+    list.map_or(vec![None], |list| list.split(',').map(Some).collect())
 }
 
-/// Returns the tables in a scope, with their Paxos tables.
+/// Returns the tables in a scope, with their Paxos tables. Fails if one of its names selects no table.
 pub(super) fn tables(node: &Node, scope: &TableScope) -> Result<Vec<TableId>, AdminError> {
     let view = node.view();
-    let (keyspace, table) = keyspace_and_table(scope);
     let fits = |given: Option<&str>, name: &str| given.is_none_or(|g| g == name);
-    let found: Vec<TableId> = view
-        .schema
-        .tables()
-        .filter(|t| fits(keyspace, &t.keyspace) && fits(table, &t.name))
-        .flat_map(|t| std::iter::once(t.id).chain(t.has_paxos_table.then(|| t.id.paxos())))
-        .collect();
-    if found.is_empty() && (keyspace.is_some() || table.is_some()) {
-        let name = [keyspace, table].into_iter().flatten().collect::<Vec<_>>().join(".");
-        return Err(AdminError::BadRequest(format!("unknown table {name}")));
+    let mut all = Vec::new();
+    for keyspace in items(scope.keyspace.as_deref()) {
+        for table in items(scope.table.as_deref()) {
+            let qualified = keyspace.filter(|_| table.is_none()).and_then(|name| name.split_once('.'));
+            let (keyspace, table) = if qualified.is_some() { qualified.unzip() } else { (keyspace, table) };
+            let found = view.schema.tables().filter(|t| fits(keyspace, &t.keyspace) && fits(table, &t.name));
+            let found: Vec<_> = found.collect();
+            if found.is_empty() && (keyspace.is_some() || table.is_some()) {
+                let name = [keyspace, table].into_iter().flatten().collect::<Vec<_>>().join(".");
+                return Err(AdminError::BadRequest(format!("unknown table {name}")));
+            }
+            for def in found {
+                if !all.contains(&def.id) {
+                    all.extend(std::iter::once(def.id).chain(def.has_paxos_table.then(|| def.id.paxos())));
+                }
+            }
+        }
     }
-    Ok(found)
+    Ok(all)
 }
 
 pub(super) fn failed(error: StoreError) -> AdminError {
@@ -102,8 +107,14 @@ pub(super) async fn off_worker<T: Send + 'static>(
     blocking(&*node.runtime, move || work(&owned)).await.unwrap_or_else(|| Err(AdminError::stopping()))
 }
 
-/// Resolves a node's name or host id.
+/// Resolves a node's name, its host id, or an internode IP address that only one member has.
 pub(super) fn host(node: &Node, name: &str) -> Result<HostId, AdminError> {
+    let view = node.view();
+    let at_address: Vec<_> =
+        view.peers.values().filter(|peer| name.parse() == Ok(peer.address.ip())).collect();
+    if let [peer] = at_address[..] {
+        return Ok(peer.host);
+    }
     node.membership.status().host_of(name).map_err(|error| AdminError::BadRequest(error.to_string()))
 }
 
