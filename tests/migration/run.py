@@ -244,6 +244,25 @@ def mistakes_are_explained(m):
     m.checkpoint.unlink()
 
 
+def roles_are_copied(source, target, password):
+    """The hash is the one that Cassandra 5.0.9 stored for the password p."""
+    def shell(host, text, user="admin", file=password):
+        return run(binaries() / "dunlin", "shell", host, "--user", user, "--password-file", file, "-e", text)
+    shell(source, """CREATE KEYSPACE hr WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1};
+        CREATE TABLE hr.pay (k int PRIMARY KEY) WITH conflicts = 'last_write_wins'; CREATE ROLE readers; CREATE ROLE staff;
+        CREATE USER ann WITH HASHED PASSWORD '$2a$10$zqJQTQsfHNAOe6boiEMCNeTKoiwZeDCJ/T0EWO75ucSGhArIutHRi';
+        GRANT staff TO ann; GRANT readers TO ann; GRANT readers TO staff; GRANT SELECT ON hr.pay TO readers;
+        GRANT DESCRIBE ON ROLE ann TO staff""")
+    logins = [part for side in ("from", "to") for part in (f"--{side}-user", "admin", f"--{side}-password-file", password)]
+    for says in "created role ann", "role ann exists":
+        migrate("copy", "--schema-only", "--from", source, "--to", target, "--only", "hr", *logins, says=[says])
+    listing = "SELECT * FROM system_auth.roles; LIST ALL PERMISSIONS"
+    expect("roles", shell(target, listing).splitlines(), shell(source, listing).splitlines())
+    own = password.with_name("ann")
+    own.write_text("p")
+    shell(target, "SELECT * FROM hr.pay", "ann", own)
+
+
 def tls_and_logins_work_on_both_sides(m, secured, password):
     """The node's certificate for clients does not name its address."""
     def access(side):
@@ -432,6 +451,12 @@ def main():
                 keys_with_other_encodings_survive_a_repair(m)
                 rejected_rows_are_predicted_and_not_deleted(m)
                 what_dunlin_lacks_is_reported(m)
+        with_logins = [cluster(client={"superuser_file": password}).nodes[0] for _ in range(2)]
+        for node in with_logins:
+            node.start()
+        for node in with_logins:
+            node.wait_ready()
+        roles_are_copied(*(node.ip for node in with_logins), password)
         with Migration(source, target) as m:
             a_described_schema_runs_on_the_source(m)
         for seed in range(args.seeds if args.cassandra else 0):

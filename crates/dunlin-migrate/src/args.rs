@@ -18,7 +18,7 @@ pub struct MigrateArgs {
 pub(crate) enum MigrateCommand {
     /// Report what Dunlin ignores or lacks of a Cassandra schema, and which rows it will reject
     Check(MigrateCheckArgs),
-    /// Copy schema and data with write times and TTLs; run it again to resume
+    /// Copy schema, roles and data with write times and TTLs; run it again to resume
     Copy(MigrateCopyArgs),
     /// Compare every row of both clusters, and list the keys that differ
     Verify(MigrateVerifyArgs),
@@ -42,9 +42,12 @@ pub(crate) struct MigrateCheckArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct MigrateCopyArgs {
-    /// Create the keyspaces, types, tables and indexes, but copy no rows
+    /// Create the keyspaces, types, tables, indexes and roles, but copy no rows
     #[arg(long)]
     pub schema_only: bool,
+    /// Do not copy roles, password hashes and permissions (they are copied if you log in to both clusters)
+    #[arg(long)]
+    pub without_roles: bool,
     /// File that records the progress until the copy is complete
     #[arg(long, value_name = "FILE", default_value = "dunlin-migrate.json")]
     pub checkpoint: PathBuf,

@@ -67,7 +67,7 @@ fn report_schema(catalog: &SchemaCatalog) -> Result<bool> {
     let unsupported = catalog.objects.iter().filter(|object| object.definition.is_err()).count();
     let supported = catalog.objects.len() - unsupported;
     outln_or_stop!(
-        "{supported} supported, {unsupported} unsupported. Roles and permissions are not checked or copied."
+        "{supported} supported, {unsupported} unsupported. Roles and permissions are not checked."
     )?;
     Ok(unsupported == 0)
 }

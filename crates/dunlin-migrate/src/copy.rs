@@ -1,6 +1,6 @@
 //! `dunlin migrate copy`. It reports on standard error, so that a closed pipe cannot end it early.
 
-use crate::args::MigrateCopyArgs;
+use crate::args::{ClusterAccess, MigrateCopyArgs};
 use crate::checkpoint::{CopyCheckpoint, PartProgress};
 use crate::connection::InvalidRequest;
 use crate::identity::{KEY_COLLISION, KeyCollisions};
@@ -26,13 +26,14 @@ enum CopiedRow {
     Failed(String),
 }
 
-/// Returns whether every row was copied.
+/// Returns whether every row and role was copied.
 pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
     let clusters = ClusterPair::connect(&args.clusters).await?;
     if args.schema_only {
         clusters.create_schema().await?;
+        let has_all_roles = copy_roles(&args, &clusters).await?;
         errln!("The schema is ready.");
-        return Ok(true);
+        return Ok(has_all_roles);
     }
     let mut sources = Vec::new();
     for part in &clusters.parts {
@@ -40,6 +41,7 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
     }
     let checkpoint = RefCell::new(CopyCheckpoint::open(&args.checkpoint)?);
     clusters.create_schema().await?;
+    let has_all_roles = copy_roles(&args, &clusters).await?;
     let scanner = RingScanner::new(&args.clusters.scan);
     let mut rows = 0;
     let mut failed = 0;
@@ -70,7 +72,22 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
             count_rows(rows)
         ),
     }
-    Ok(failed == 0)
+    if !has_all_roles {
+        errln!("Some roles or grants were NOT copied; they are listed above.");
+    }
+    Ok(failed == 0 && has_all_roles)
+}
+
+/// Copies the roles if both clusters have logins. Returns `false` if the target rejected a role or a grant.
+async fn copy_roles(args: &MigrateCopyArgs, clusters: &ClusterPair) -> Result<bool> {
+    let sides: [ClusterAccess; 2] = [(&args.clusters.source).into(), (&args.clusters.target).into()];
+    match sides.map(|side| side.login.is_some()) {
+        _ if args.without_roles => {}
+        [true, true] => return Ok(clusters.copy_roles().await? == 0),
+        [true, false] => errln!("note: roles are not copied without a login to the target (--to-user)"),
+        [false, _] => {}
+    }
+    Ok(true)
 }
 
 async fn copy_part(

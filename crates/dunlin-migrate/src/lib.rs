@@ -4,6 +4,7 @@
 //! the source's schema, and `catalog` plans it with Dunlin's own planner.
 //! `reader` scans token ranges into rows of cells, each with its write time
 //! and expiry, and `writer` turns those into statements. `rejection` binds the same statements without a target.
+//! `roles` copies the roles.
 //! `docs/migration.md` says what is preserved.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -23,6 +24,7 @@ mod options;
 mod part;
 mod reader;
 mod rejection;
+mod roles;
 mod scan;
 mod scylla_schema;
 mod system_schema;

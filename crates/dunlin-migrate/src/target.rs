@@ -4,10 +4,13 @@ use crate::args::{ClusterPairArgs, MigrationConsistency};
 use crate::catalog::SchemaCatalog;
 use crate::connection::DriverSession;
 use crate::part::TablePart;
+use crate::roles;
 use anyhow::{Context, Result, bail, ensure};
-use dunlin_cql::schema::describe;
+use dunlin_cql::schema::{describe, system_tables};
+use dunlin_cql::system;
 use dunlin_terminal::{errln, printable};
-use dunlin_types::schema::{ColumnDef, Replication};
+use dunlin_types::schema::role::Resource;
+use dunlin_types::schema::{ColumnDef, Replication, Schema};
 use dunlin_types::{ConflictMode, KeyspaceDef, TableDef};
 use std::collections::BTreeSet;
 
@@ -101,6 +104,23 @@ impl ClusterPair {
             result.warnings().for_each(|warning| errln!("  warning: {warning}"));
         }
         Ok(())
+    }
+
+    /// Copies the roles, with their permissions on everything but the keyspaces and tables that are left out. Returns
+    /// the number of roles and grants that the target rejected.
+    pub async fn copy_roles(&self) -> Result<u64> {
+        let none = Schema::default();
+        let is_selected = |on: &Resource| match on {
+            Resource::Table(keyspace, name) => {
+                let mut tables = self.selected.tables().chain(system_tables::with_user_tables(&none));
+                tables.any(|table| table.keyspace == *keyspace && table.name == *name)
+            }
+            _ => on.keyspace().is_none_or(|name| {
+                system::is_keyspace(name)
+                    || self.selected.objects.iter().any(|object| object.keyspace == name)
+            }),
+        };
+        roles::copy(&self.source, &self.target, is_selected).await
     }
 }
 
