@@ -12,7 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 
 /// Version of the encoding that this build writes and reads.
-pub const VERSION: u8 = 3;
+pub const VERSION: u8 = 4;
 
 /// Allocation limit for decoding a message of up to [`SMALL_BYTES`].
 const SMALL_LIMIT: usize = 4 << 20;
