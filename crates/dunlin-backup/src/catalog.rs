@@ -217,7 +217,7 @@ pub fn read(store: &BackupStore, name: &str) -> anyhow::Result<Backup> {
         |path: &str| path.strip_suffix(BEGIN).is_some_and(|stem| paths.contains(&format!("{stem}{END}")));
     let mut backup = Backup::default();
     for path in paths.iter().filter(|path| path.ends_with(".json") && !has_ended(path)) {
-        match store.get(path)?.as_deref().map(decode) {
+        match store.get(path)?.map(|bytes| decode(&bytes?)) {
             Some(Ok(part)) => backup.parts.push(part),
             Some(Err(error)) => backup.corrupt.push(format!("{}/{path} ({error})", store.location)),
             // A concurrent `prune` or failed upload removed the record after it was listed.

@@ -7,7 +7,8 @@
 //!
 //! A restore sorts its records in a [`SortSpace`], and sends them with a [`BulkLoader`]. So does `dunlin load`.
 //!
-//! Stores at `s3://` URLs need the feature `s3`, which is on by default.
+//! Stores at `s3://` URLs need the feature `s3`, which is on by default. With a [`BackupKey`], every file of a store is
+//! encrypted.
 //!
 //! Internally, `catalog` lists each backup's parts, `sstables` stores their data, `forward` replays commit
 //! logs, and `completeness` decides for all operations whether a backup is complete.
@@ -20,6 +21,7 @@ mod catalog;
 mod checkpoint_lock;
 mod completeness;
 mod create;
+mod encryption;
 mod forward;
 mod loader;
 mod maintenance;
@@ -40,6 +42,7 @@ pub use archive::archive;
 pub use bulk::BulkLoader;
 pub use checkpoint_lock::CheckpointLock;
 pub use create::create;
+pub use encryption::BackupKey;
 pub use maintenance::{list, prune, verify};
 pub use options::{AdminOptions, RestoreOptions};
 pub use output::BackupOutput;

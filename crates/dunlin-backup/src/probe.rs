@@ -4,7 +4,7 @@
 use crate::output::BackupOutput;
 use crate::store::{BackupStore, new_tag};
 use anyhow::{Context, ensure};
-use dunlin_storage::fs::{OpenMode, read_exact_at};
+use dunlin_storage::fs::{Fs, OpenMode, read_exact_at};
 use dunlin_terminal::explain;
 
 const DIR: &str = "probe";
@@ -15,7 +15,8 @@ const RANGE: std::ops::Range<usize> = 7..12;
 const ABANDONED_AFTER_S: i64 = 86_400;
 
 /// Checks that the store supports writes, immediately consistent listings, range reads and multipart uploads.
-/// A store that cannot delete only causes a warning, since only `prune` needs deletion.
+/// A store that cannot delete only causes a warning, since only `prune` needs deletion. Then marks a new
+/// encrypted store with its key.
 ///
 /// # Errors
 ///
@@ -40,7 +41,7 @@ pub fn run(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result<()> {
             explain(&error)
         ));
     }
-    Ok(())
+    store.mark_key()
 }
 
 /// Tests each required store operation, adding the paths of the files it creates to `written`.
@@ -54,22 +55,22 @@ fn try_features(store: &BackupStore, stem: &str, written: &mut Vec<String>) -> a
         listed.iter().any(|entry| entry.name == name && entry.bytes == CONTENT.len() as u64),
         "listings do not show a file that was just written"
     );
-    read_range(store, &path).context("reading a range of a file does not work")?;
+    read_range(&*store.fs, &path).context("reading a range of a file does not work")?;
     if let Some(objects) = &store.objects {
         let path = format!("{DIR}/{stem}.multipart.txt");
         let uploaded = objects.put_multipart(&path, CONTENT);
         // As with SSTables, losing the response to the completion request is not a failure.
-        if !store.exists(&path)? {
+        if objects.open(&path, OpenMode::Read).is_err() {
             uploaded.context("multipart uploads do not work")?;
         }
         written.push(path.clone());
-        read_range(store, &path).context("a multipart upload cannot be read back")?;
+        read_range(&**objects, &path).context("a multipart upload cannot be read back")?;
     }
     Ok(())
 }
 
-fn read_range(store: &BackupStore, path: &str) -> anyhow::Result<()> {
-    let file = store.fs.open(path, OpenMode::Read)?;
+fn read_range(fs: &dyn Fs, path: &str) -> anyhow::Result<()> {
+    let file = fs.open(path, OpenMode::Read)?;
     let bytes = read_exact_at(&*file, RANGE.start as u64, RANGE.len())?;
     ensure!(bytes == CONTENT[RANGE], "the bytes read back differ from the bytes written");
     Ok(())

@@ -91,13 +91,15 @@ fn deletion_lists(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result
         let path = format!("{PRUNING}/{name}");
         // The sweep that wrote the list may have finished and removed it since the listing.
         let Some(bytes) = store.get(&path)? else { continue };
-        let list = serde_json::from_slice(&bytes).inspect_err(|error| {
-            out.warn(&format!(
+        let list = bytes
+            .and_then(|bytes| Ok(serde_json::from_slice::<BTreeSet<String>>(&bytes)?))
+            .inspect_err(|error| {
+                out.warn(&format!(
                 "{}/{path} is corrupt ({error}), so every backup uploads all its SSTables: remove the file \
                  while no `dunlin backup prune` is running",
                 store.location
             ));
-        });
+            });
         lists.insert(path, list.ok());
     }
     Ok(lists)

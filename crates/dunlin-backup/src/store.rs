@@ -7,12 +7,14 @@
 //! | `pruning/TAG.json` | the SSTables that a `prune` may be about to delete |
 //! | `commitlog/HOST/FIRST-LAST.chunks` | a node's archived commit log between two times |
 //! | `restoring/` | checkpoints of unfinished restores, and their commit logs sorted into SSTables |
+//! | `encryption/KEY_ID.TAG` | marks the store as encrypted with that key: [`crate::encryption`] |
 //! | `probe/` | short-lived test files: [`crate::probe`] |
 //!
 //! A `TAG` is random, so no two writes of a part or an SSTable use the same name, and nothing needs a lock
 //! (invariant D5).
 
 use crate::checkpoint_lock::CheckpointLock;
+use crate::encryption::{BackupKey, EncryptedFs};
 use crate::object_storage::ObjectStorage;
 use anyhow::{Context, bail};
 use dunlin_storage::fs::{
@@ -28,6 +30,7 @@ use uuid::Uuid;
 pub const BACKUPS: &str = "backups";
 pub const SSTABLES: &str = "sstables";
 pub const COMMITLOG: &str = "commitlog";
+const ENCRYPTION: &str = "encryption";
 /// URL scheme that selects object storage.
 const S3_SCHEME: &str = "s3://";
 /// Buffer size in bytes for copying a file to the store.
@@ -42,10 +45,12 @@ pub fn new_tag() -> String {
 /// A backup store: a directory or an S3 prefix that holds backups.
 pub struct BackupStore {
     pub(crate) fs: Arc<dyn Fs>,
-    /// The same file system as `fs` if the store is object storage; otherwise `None`.
+    /// The file system of `fs`, without encryption, if the store is object storage; otherwise `None`.
     pub(crate) objects: Option<Arc<dyn ObjectStorage>>,
     /// Path or URL of the store, for messages.
     pub(crate) location: String,
+    /// Id of the key with which `fs` encrypts, if it does.
+    pub(crate) key_id: Option<String>,
 }
 
 impl BackupStore {
@@ -55,8 +60,8 @@ impl BackupStore {
     /// # Errors
     ///
     /// Fails if the directory does not exist, the bucket cannot be listed, or the URL needs the feature `s3`
-    /// and it is off.
-    pub fn open(url: &str) -> anyhow::Result<BackupStore> {
+    /// and it is off. Also fails unless the store is empty, is encrypted with `key`, or neither has a key.
+    pub fn open(url: &str, key: Option<BackupKey>) -> anyhow::Result<BackupStore> {
         let location = url.to_owned();
         if url.starts_with(S3_SCHEME) {
             let objects = open_s3(url)?;
@@ -66,13 +71,68 @@ impl BackupStore {
                      AWS_ENDPOINT and AWS_ALLOW_HTTP, and that the bucket exists"
                 )
             })?;
-            return Ok(BackupStore { fs: objects.clone(), objects: Some(objects), location });
+            return BackupStore { fs: objects.clone(), objects: Some(objects), location, key_id: None }
+                .with_key(key);
         }
         if !Path::new(url).is_dir() {
             bail!("{location} is not an existing directory: create it, or mount its file system");
         }
         let fs = OsFs::new(url).with_context(|| format!("cannot open backup store {location}"))?;
-        Ok(BackupStore { fs: Arc::new(fs), objects: None, location })
+        BackupStore { fs: Arc::new(fs), objects: None, location, key_id: None }.with_key(key)
+    }
+
+    /// Encrypts all access to the store with `key`, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be listed, or has backups with another key or without one.
+    pub(crate) fn with_key(mut self, key: Option<BackupKey>) -> anyhow::Result<BackupStore> {
+        if let Some(key) = key {
+            self.key_id = Some(key.id());
+            self.fs = Arc::new(EncryptedFs { inner: self.fs, key });
+        }
+        self.check_key()?;
+        Ok(self)
+    }
+
+    /// Checks that the store's backups have the key of this command, and returns whether the store is marked with it.
+    fn check_key(&self) -> anyhow::Result<bool> {
+        let location = &self.location;
+        // Listed before the markers, because a concurrent upload writes its marker first.
+        let is_used =
+            self.key_id.is_some() && !(self.names(BACKUPS)?.is_empty() && self.names(COMMITLOG)?.is_empty());
+        let markers = self.names(ENCRYPTION)?;
+        let mut ids = markers.iter().filter_map(|name| name.split('.').next()).filter(|id| !id.is_empty());
+        match (ids.find(|id| Some(*id) != self.key_id.as_deref()), &self.key_id) {
+            (Some(id), None) => bail!("{location} is encrypted with key {id}: give that key with --key-file"),
+            (Some(id), Some(given)) => {
+                bail!("wrong key: {location} is encrypted with key {id}, not with key {given}")
+            }
+            // Whoever can write to the store can bring this about, and hope that the operator omits the key.
+            (None, Some(_)) if is_used && markers.is_empty() => bail!(
+                "{location} has unencrypted backups (it has no file in {ENCRYPTION}/): use another directory or prefix \
+                 for encrypted backups. If it was encrypted before, someone has changed it: do not restore from it \
+                 without the key"
+            ),
+            (None, _) => Ok(!markers.is_empty()),
+        }
+    }
+
+    /// Marks a new store with the id of its key, if it has one, before the first upload.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error, or if a concurrent command has marked the store with another key.
+    pub(crate) fn mark_key(&self) -> anyhow::Result<()> {
+        if let Some(id) = &self.key_id
+            && !self.check_key()?
+        {
+            let marker = format!("{ENCRYPTION}/{id}.{}", new_tag());
+            self.put(&marker, &[])?;
+            // Of two commands with different keys, at least one sees the other's marker.
+            self.check_key().inspect_err(|_| drop(self.remove(&marker)))?;
+        }
+        Ok(())
     }
 
     /// Locks the checkpoint at `path`. Object storage has no locks, so a local file then stands in for it.
@@ -146,13 +206,16 @@ impl BackupStore {
         Ok(self.none_if_not_found(path, self.fs.open(path, OpenMode::Read))?.is_some())
     }
 
-    /// Reads a small file; returns `None` if it does not exist.
+    /// Reads a small file; returns `None` if it does not exist, and the inner error if it cannot be decrypted.
     ///
     /// # Errors
     ///
     /// Fails on any other I/O error.
-    pub(crate) fn get(&self, path: &str) -> anyhow::Result<Option<Vec<u8>>> {
-        self.none_if_not_found(path, read_file(&*self.fs, path))
+    pub(crate) fn get(&self, path: &str) -> anyhow::Result<Option<anyhow::Result<Vec<u8>>>> {
+        match read_file(&*self.fs, path) {
+            Err(error) if error.kind() == ErrorKind::InvalidData => Ok(Some(Err(error.into()))),
+            read => self.none_if_not_found(path, read.map(Ok)),
+        }
     }
 
     /// Reads a small JSON file; returns `None` if it does not exist.
@@ -161,7 +224,7 @@ impl BackupStore {
     ///
     /// Fails on any other I/O error, or if the JSON cannot be decoded.
     pub(crate) fn read<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Option<T>> {
-        let parsed = self.get(path)?.map(|bytes| serde_json::from_slice(&bytes));
+        let parsed = self.get(path)?.map(|bytes| anyhow::Ok(serde_json::from_slice(&bytes?)?));
         parsed.transpose().with_context(|| format!("{}/{path}", self.location))
     }
 

@@ -28,7 +28,7 @@ impl BackupOutput for Silent {
 }
 
 pub fn store_on(fs: impl Fs + 'static) -> BackupStore {
-    BackupStore { fs: Arc::new(fs), objects: None, location: "store".to_owned() }
+    BackupStore { fs: Arc::new(fs), objects: None, location: "store".to_owned(), key_id: None }
 }
 
 /// Builds a node's backup part with SSTables of the given sequence numbers. The host id equals the node name;

@@ -1,12 +1,17 @@
 //! `dunlin backup`: runs an operation of [`dunlin_backup`] and prints its messages.
 
 use crate::sort_directory::{SortArgs, SortDirectory};
+use anyhow::Context;
 use clap::{Args, Subcommand};
-use dunlin_backup::{AdminOptions, BackupOutput, BackupStore, RestoreOptions};
-use dunlin_terminal::{errln, outln};
-use std::path::PathBuf;
+use dunlin_backup::{AdminOptions, BackupKey, BackupOutput, BackupStore, RestoreOptions};
+use dunlin_terminal::{errln, outln, variable};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
+
+/// Maximum number of bytes read from a key file.
+const KEY_FILE_BYTES_MAX: u64 = 1024;
 
 /// Prints results to standard output and warnings to standard error.
 pub struct TerminalOutput;
@@ -21,13 +26,27 @@ impl BackupOutput for TerminalOutput {
     }
 }
 
+fn read_key(path: &Path) -> anyhow::Result<BackupKey> {
+    let read = || -> anyhow::Result<BackupKey> {
+        let mut bytes = Vec::new();
+        std::fs::File::open(path)?.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+        String::from_utf8_lossy(&bytes).parse()
+    };
+    read().with_context(|| format!("cannot use the key file {}", path.display()))
+}
+
 /// Runs a `dunlin backup` subcommand.
 ///
 /// # Errors
 ///
-/// Fails if the backup store cannot be opened or the subcommand fails.
+/// Fails if the key cannot be read, the backup store cannot be opened, or the subcommand fails.
 pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
-    let open = BackupStore::open;
+    let key_file = match args.key_file {
+        None => variable("DUNLIN_BACKUP_KEY_FILE")?,
+        given => given,
+    };
+    let key = key_file.as_deref().map(read_key).transpose()?;
+    let open = |url: &str| BackupStore::open(url, key.clone());
     let out = &TerminalOutput;
     match args.command {
         BackupCommand::Create { name, to, data_dir, node } => {
@@ -58,6 +77,10 @@ pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
 pub struct BackupArgs {
     #[command(subcommand)]
     pub command: BackupCommand,
+    /// Encrypt and decrypt the backup store with the key in this file: 64 hexadecimal digits, as from `openssl rand
+    /// -hex 32` [env: DUNLIN_BACKUP_KEY_FILE]
+    #[arg(long, value_name = "FILE", global = true)]
+    pub key_file: Option<PathBuf>,
 }
 
 #[derive(Subcommand, Debug)]

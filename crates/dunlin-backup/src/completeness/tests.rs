@@ -133,7 +133,7 @@ fn corrupt_record_is_reported_and_blocks_sweep() {
     let store = store_on(disk.clone());
     add(&store, "monday", &part("n1", &["n1"], 1, &[1])).unwrap();
     let (path, _) = disk.files().into_iter().find(|(path, _)| path.ends_with(".end.json")).unwrap();
-    let text = String::from_utf8(store.get(&path).unwrap().unwrap()).unwrap();
+    let text = String::from_utf8(store.get(&path).unwrap().unwrap().unwrap()).unwrap();
     store.put(&path, text.replacen(TABLE_ID, "0000000000000006", 1).as_bytes()).unwrap();
     let problems = assess(&store, "monday").problems;
     assert!(problems.iter().any(|problem| problem.kind == BackupProblemKind::CorruptRecord), "{problems:?}");

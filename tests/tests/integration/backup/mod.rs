@@ -2,6 +2,7 @@
 //! another one.
 
 mod collections;
+mod encryption;
 mod load;
 mod object_storage;
 mod partitions;

@@ -1,0 +1,62 @@
+//! Every backup subcommand with an encrypted store.
+
+use super::{ARCHIVING, backup_err, backup_ok, rows, run};
+use dunlin_tests::cluster::{LocalCluster, RawTextConnection, wait_until};
+use std::path::{Path, PathBuf};
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
+    paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+fn reveals_secret(dir: &Path) -> bool {
+    let read = |path: &PathBuf| std::fs::read(path).unwrap_or_default();
+    files(dir).iter().any(|path| read(path).windows(6).any(|bytes| bytes == b"secret"))
+}
+
+#[test]
+fn encrypted_backup_reveals_nothing_and_is_restored_with_its_key() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
+    let (store, key, wrong, data) = (path("store"), path("key"), path("wrong"), path("cluster/n1/data"));
+    std::fs::create_dir(&store).expect("a directory");
+    std::fs::write(&key, "1f".repeat(32) + "\n").expect("a file");
+    std::fs::write(&wrong, "2f".repeat(32)).expect("a file");
+    let with_key = |args: &[&str]| backup_ok(&[args, &["--key-file", key.as_str()]].concat());
+    let cluster = LocalCluster::start_with(&dir.path().join("cluster"), 1, ARCHIVING);
+    let host = format!("127.0.0.1:{}", cluster.admin_port(1));
+    let mut connection = RawTextConnection::open(cluster.client(1)).expect("node 1 accepts");
+    run(&mut connection, "CREATE TABLE t (k text PRIMARY KEY, secret text) WITH compression = 'none'");
+    run(&mut connection, "INSERT INTO t (k, secret) VALUES ('secret key', 'secret value')");
+    with_key(&["create", "first", "--to", &store, "--host", &host]);
+    assert!(with_key(&["create", "second", "--to", &store, "--host", &host]).contains("0 B were sent"));
+    run(&mut connection, "INSERT INTO t (k, secret) VALUES ('later', 'secret too')");
+    let archive = Path::new(&data).join("archive");
+    // The second chunk from now was begun after the write.
+    let chunks = || files(&archive).iter().filter(|path| !path.to_string_lossy().ends_with("tmp")).count();
+    let before = chunks();
+    wait_until("the write is archived", || chunks() >= before + 2);
+    with_key(&["archive", "--once", "--to", &store, "--data-dir", &data]);
+    assert!(reveals_secret(&Path::new(&data).join("tables")) && !reveals_secret(Path::new(&store)));
+
+    assert!(backup_err(&["list", "--from", &store]).contains("--key-file"));
+    assert!(
+        backup_err(&["prune", "--keep", "1", "--from", &store, "--key-file", &wrong]).contains("wrong key")
+    );
+    assert!(with_key(&["prune", "--keep", "1", "--from", &store]).contains("removed first"));
+    assert!(with_key(&["list", "--from", &store]).starts_with("second"));
+    assert!(with_key(&["verify", "second", "--from", &store]).contains("is valid"));
+    let table = ["--table", "dunlin.t", "--as", "dunlin.restored"];
+    with_key(
+        &[&["restore", "second", "--from", &store, "--host", &host, "--until", "latest"][..], &table]
+            .concat(),
+    );
+    assert_eq!(rows(&mut connection, "restored"), rows(&mut connection, "t"));
+
+    let sstable = files(&Path::new(&store).join("sstables")).pop().expect("an SSTable");
+    let mut bytes = std::fs::read(&sstable).expect("a file");
+    *bytes.last_mut().expect("a byte") ^= 1;
+    std::fs::write(&sstable, bytes).expect("a file");
+    let error = backup_err(&["verify", "second", "--from", &store, "--key-file", &key]);
+    assert!(error.contains(".sst") && error.contains("decryption failed"), "{error}");
+}
