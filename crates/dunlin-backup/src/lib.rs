@@ -32,6 +32,8 @@ mod probe;
 mod restore;
 #[cfg(feature = "s3")]
 mod s3;
+#[cfg(feature = "s3")]
+mod s3_settings;
 mod sort;
 mod sstables;
 mod store;

@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: the CLI uses real threads and sockets")]
 
 use crate::object_storage::ObjectStorage;
+use crate::s3_settings;
 use anyhow::Context;
 use dunlin_storage::fs::{DirEntry, Fs, FsFile, LockGuard, OpenMode, Space};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -47,13 +48,16 @@ impl ObjectFs {
     ///
     /// Fails if the URL or the AWS settings are invalid, or the runtime thread cannot be started.
     pub fn open(url: &str) -> anyhow::Result<ObjectFs> {
+        let (_, location) = url.split_once("://").context("the URL has no scheme")?;
+        let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
+        let environment = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        s3_settings::check(bucket, environment).with_context(|| format!("cannot open {url}"))?;
         let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
         let store = AmazonS3Builder::from_env().with_config(timeout, TIMEOUT).with_url(url);
         // Objects are deleted one at a time, and not every store supports bulk deletion.
         let store = store.with_disable_bulk_delete(true).build().with_context(|| url.to_owned())?;
-        let (_, location) = url.split_once("://").context("the URL has no scheme")?;
-        let prefix = location.split_once('/').map_or("", |(_, prefix)| prefix.trim_matches('/'));
-        Ok(ObjectFs::with_store(Arc::new(store), prefix)?)
+        Ok(ObjectFs::with_store(Arc::new(store), prefix.trim_matches('/'))?)
     }
 
     fn with_store(store: Arc<dyn ObjectStore>, prefix: &str) -> io::Result<ObjectFs> {
