@@ -113,6 +113,18 @@ groups:
           description: "The data of {{ $value }} tables is still on disk, but cannot be read."
           runbook_url: docs/alerts.md#dunlintableswithoutschema
 
+      - alert: DunlinBackupOld
+        # Only the node that completes a backup knows of it. A new cluster has 36 hours for its first.
+        expr: |
+          time() - (max by (job) (dunlin_backup_complete_timestamp_seconds) != 0) > 36 * 3600
+            or (max by (job) (dunlin_backup_complete_timestamp_seconds) == 0 and max by (job) (dunlin_uptime_seconds) > 36 * 3600)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "There is no complete backup of the last 36 hours"
+          description: "A backup is complete once `dunlin backup create` has succeeded on every node."
+          runbook_url: docs/alerts.md#dunlinbackupold
+
       - alert: DunlinArchiveBehind
         expr: dunlin_archive_lag_seconds > 900 or increase(dunlin_archive_gaps_total[1h]) > 0 or (dunlin_archive_gaps_total > 0 and dunlin_uptime_seconds < 3600)
         labels: { severity: warning }

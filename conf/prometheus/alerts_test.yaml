@@ -137,6 +137,22 @@ tests:
         eval_time: 8h
         exp_samples: [{ labels: '{alertname="DunlinDiskFilling"}', value: 1 }]
 
+  - name: a cluster alerts if its last backup is old or it never had one, but not if one node knows of a recent one
+    interval: 2m
+    input_series:
+      # The test's clock starts at 0, so earlier times are negative.
+      - { series: 'dunlin_backup_complete_timestamp_seconds{job="old", instance="n1"}', values: '-130000+0x10' }
+      - { series: 'dunlin_backup_complete_timestamp_seconds{job="never", instance="n1"}', values: '0x10' }
+      - { series: 'dunlin_uptime_seconds{job="never", instance="n1"}', values: '130000x10' }
+      - { series: 'dunlin_backup_complete_timestamp_seconds{job="new", instance="n1"}', values: '0x10' }
+      - { series: 'dunlin_uptime_seconds{job="new", instance="n1"}', values: '129000x10' }
+      - { series: 'dunlin_backup_complete_timestamp_seconds{job="recent", instance="n1"}', values: '-130000+0x10' }
+      - { series: 'dunlin_backup_complete_timestamp_seconds{job="recent", instance="n2"}', values: '-128000+0x10' }
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="DunlinBackupOld", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{job="old"}', value: 1 }, { labels: '{job="never"}', value: 1 }]
+
   - name: an archive alerts if it lags, gets a gap or starts with a gap, but not if it is healthy
     interval: 1m
     input_series:

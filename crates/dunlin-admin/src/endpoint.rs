@@ -152,6 +152,7 @@ endpoints! {
     Snapshot: POST "snapshot", SnapshotParams => SnapshotSummary;
     SnapshotCluster: POST "snapshot?cluster=true", SnapshotParams => ClusterSnapshot;
     ClearSnapshot: POST "clearsnapshot", ClearSnapshotParams => SnapshotsCleared;
+    RecordBackup: POST "recordbackup", CompleteBackup => CompleteBackup;
     Restore: POST "restore", RestoreParams => TaskStatus, then RestoreResult;
     LoadTarget: POST "loadtarget", LoadTargetParams => LoadTargetResponse;
     Define: POST "define", DefineParams => DefineResponse;

@@ -32,6 +32,13 @@ pub struct SnapshotSummary {
     pub tables: Vec<String>,
 }
 
+/// A backup that has the parts of all nodes; the request and the response of `recordbackup`.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct CompleteBackup {
+    /// Time of the backup's first snapshot, in seconds since the Unix epoch.
+    pub taken_s: u64,
+}
+
 /// Response to a cluster-wide `snapshot`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -8,15 +8,19 @@ use crate::probe;
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
 use anyhow::{Context, bail};
-use dunlin_admin::{ClearSnapshotParams, InfoResponse, SnapshotMetadata, SnapshotParams, endpoint as api};
+use dunlin_admin::client::AdminClient;
+use dunlin_admin::{
+    ClearSnapshotParams, CompleteBackup, InfoResponse, SnapshotMetadata, SnapshotParams, endpoint as api,
+};
 use dunlin_storage::fs::{Fs, OsFs, read_file};
 use dunlin_storage::snapshot;
-use dunlin_terminal::ProgressReporter;
+use dunlin_terminal::{ProgressReporter, explain};
 use std::path::{Path, PathBuf};
 
 /// Uploads the node's snapshot called `name`, skipping SSTables that the store already has. If there is no
 /// such snapshot, takes a temporary one and clears it afterwards. With `data_dir`, reads the snapshot from
-/// that directory and does not contact the node.
+/// that directory and does not contact the node. Otherwise, if this part completes the backup, tells the node its
+/// time for the metrics.
 ///
 /// # Errors
 ///
@@ -31,9 +35,29 @@ pub async fn create(
 ) -> anyhow::Result<()> {
     probe::run(store, out)?;
     if let Some(dir) = data_dir {
-        return add_existing(store, name, &dir, None, out);
+        return add_existing(store, name, &dir, None, out).map(drop);
     }
     let mut admin = node.connect().await?;
+    let backup = add_from_node(store, name, &mut admin, out).await?;
+    if let Some(taken_us) = backup.taken_us().filter(|_| backup.is_complete())
+        && let Err(error) =
+            admin.call(api::RecordBackup, &CompleteBackup { taken_s: taken_us / 1_000_000 }).await
+    {
+        out.warn(&format!(
+            "the backup is complete, but the node's metrics will not show it: {}",
+            explain(&error)
+        ));
+    }
+    Ok(())
+}
+
+/// Adds a running node's snapshot to the backup, and returns the backup's state afterwards.
+async fn add_from_node(
+    store: &BackupStore,
+    name: &str,
+    admin: &mut AdminClient,
+    out: &dyn BackupOutput,
+) -> anyhow::Result<Assessment> {
     let info = admin.call(api::Info, &()).await?.read()?;
     let dir = PathBuf::from(&info.data_dir);
     if !dir.is_dir() {
@@ -84,17 +108,20 @@ pub async fn create(
     }
     // A snapshot that was not admitted is cleared too: no later run could resume from it.
     admin.call_and_wait(api::ClearSnapshot, &clear, &mut ProgressReporter::silent()).await?;
-    admitted.and_then(|()| report(name, &assess(store, name)?, &part, out))
+    admitted?;
+    let backup = assess(store, name)?;
+    report(name, &backup, &part, out)?;
+    Ok(backup)
 }
 
-/// Uploads an existing snapshot that the operator took under the backup's name.
+/// Uploads an existing snapshot that the operator took under the backup's name, and returns the backup's state.
 fn add_existing(
     store: &BackupStore,
     name: &str,
     dir: &Path,
     node: Option<&InfoResponse>,
     out: &dyn BackupOutput,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Assessment> {
     let (fs, part) = open_snapshot(dir, name, node)?;
     let context = || {
         format!(
@@ -105,7 +132,9 @@ fn add_existing(
     };
     admit(name, &assess(store, name)?, &part).with_context(context)?;
     upload(store, name, &fs, &part, out)?;
-    report(name, &assess(store, name)?, &part, out).with_context(context)
+    let backup = assess(store, name)?;
+    report(name, &backup, &part, out).with_context(context)?;
+    Ok(backup)
 }
 
 fn assess(store: &BackupStore, name: &str) -> anyhow::Result<Assessment> {

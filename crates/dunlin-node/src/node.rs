@@ -10,6 +10,7 @@ pub use worker::Worker;
 use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::handler::NodeHandler;
+use crate::maintenance::last_backup::LastBackup;
 use crate::maintenance::{Archiver, auto_snapshot, fold_loop, save_trees, save_trees_loop};
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
@@ -67,6 +68,8 @@ pub struct Node {
     pub ranges: Arc<Ranges>,
     /// Total size of the SSTables in snapshots, as of the last periodic check a few seconds ago.
     pub snapshot_bytes: Arc<AtomicU64>,
+    /// Time of the last backup that was completed through this node.
+    pub last_backup: LastBackup,
     /// Hints stored for other nodes.
     pub hints: Arc<HintStore>,
     /// Files of hints, logged batches, the steady time or request ids that had lost content when the node started.
@@ -128,6 +131,7 @@ impl Node {
             store,
             ranges,
             snapshot_bytes: Arc::default(),
+            last_backup: LastBackup::load(fs.clone()),
             hints,
             replaced_files,
             repairer,

@@ -2,6 +2,7 @@
 //! restores of tables and checkpoints of the Merkle trees.
 
 pub mod auto_snapshot;
+pub mod last_backup;
 pub mod restore;
 pub mod scrub;
 pub mod snapshot_metadata;

@@ -8,7 +8,7 @@ mod object_storage;
 mod partitions;
 
 use dunlin_tests::binaries::binaries;
-use dunlin_tests::cluster::{LocalCluster, RawTextConnection, wait_until};
+use dunlin_tests::cluster::{LocalCluster, RawTextConnection, scrape, wait_until};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::{Command, Output};
@@ -112,6 +112,40 @@ fn snapshots_of(store: &str, name: &str) -> Value {
     };
     let records = std::fs::read_dir(Path::new(store).join("backups").join(name)).expect("a directory");
     Value::Object(records.flatten().map(part).collect())
+}
+
+#[test]
+fn time_of_a_complete_backup_is_a_metric_that_survives_a_restart() {
+    let (dir, store) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let store = store.path().to_str().expect("UTF-8");
+    let mut cluster = LocalCluster::start(dir.path(), 2);
+    let create = |cluster: &LocalCluster, node: u16| {
+        backup_ok(&[
+            "create",
+            "night",
+            "--to",
+            store,
+            "--host",
+            &format!("127.0.0.1:{}", cluster.admin_port(node)),
+        ])
+    };
+    let metric = |cluster: &LocalCluster, node: u16| -> f64 {
+        let text = scrape(cluster, node);
+        let value =
+            text.lines().find_map(|line| line.strip_prefix("dunlin_backup_complete_timestamp_seconds "));
+        value.expect("the metric").parse().expect("a number")
+    };
+    create(&cluster, 1);
+    assert_eq!(metric(&cluster, 1) as u64, 0, "the backup is incomplete");
+    create(&cluster, 2);
+    let snapshots = snapshots_of(store, "night");
+    let first_us = snapshots.as_object().expect("an object").values().filter_map(Value::as_u64).min();
+    let taken_s = first_us.expect("a snapshot") / 1_000_000;
+    assert_eq!(metric(&cluster, 2) as u64, taken_s);
+    cluster.kill(2);
+    cluster.restart(2);
+    cluster.await_node(2);
+    assert_eq!(metric(&cluster, 2) as u64, taken_s);
 }
 
 #[test]

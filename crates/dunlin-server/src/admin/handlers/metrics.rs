@@ -256,6 +256,8 @@ fn store(node: &Node, out: &mut SampleWriter<'_>) {
     let alone: usize = corruption.iter().filter(|found| found.is_only_replica).map(|d| d.files.len()).sum();
     let help = "Corrupt SSTables whose data has no replica on another node";
     out.gauge("sstables_corrupt_only_copy", help, alone);
+    let help = "Time of the last backup that this node's part completed; 0 if there is none";
+    out.gauge("backup_complete_timestamp_seconds", help, node.last_backup.taken_s());
     let archive = engine.archive_stats().unwrap_or_default();
     let help = "Age of the oldest archived commit log chunk not yet fetched; 0 without storage.archive";
     out.gauge("archive_lag_seconds", help, archive_lag_s(node));

@@ -323,6 +323,10 @@ impl AdminRoutes {
                 api::ClearSnapshot,
                 |a, which, _| async move { storage::clear_snapshot(&a.node, which).await },
             )
+            .run(
+                api::RecordBackup,
+                |a, backup, _| async move { storage::record_backup(&a.node, backup).await },
+            )
             .run(api::Restore, |a, table, _| async move { restore::start(&a.node, &a.tasks, table) })
             .run(
                 api::Define,

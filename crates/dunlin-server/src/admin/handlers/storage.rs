@@ -4,9 +4,9 @@ use super::tasks::{OperatorTasks, TaskBody, TaskTable};
 use super::work::{self, age_s};
 use crate::admin::AdminError;
 use dunlin_admin::{
-    CleanupResult, ClearSnapshotParams, ClusterSnapshot, CompactResult, CorruptRegionInfo, DrainResponse,
-    FlushResponse, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList, SnapshotParams, SnapshotSummary,
-    SnapshotsCleared, TableScope, TaskStatus, VerifyResult, endpoint as api,
+    CleanupResult, ClearSnapshotParams, ClusterSnapshot, CompactResult, CompleteBackup, CorruptRegionInfo,
+    DrainResponse, FlushResponse, NodeSnapshot, ScrubResult, ScrubbedTable, SnapshotList, SnapshotParams,
+    SnapshotSummary, SnapshotsCleared, TableScope, TaskStatus, VerifyResult, endpoint as api,
 };
 use dunlin_node::Node;
 use dunlin_node::maintenance::scrub::scrub_table;
@@ -289,6 +289,17 @@ fn summarize(node: &Node, snapshot: &EngineSnapshot) -> SnapshotSummary {
         size_bytes: snapshot.tables.iter().map(|t| t.bytes()).sum(),
         tables,
     }
+}
+
+/// Handles `recordbackup`.
+pub(super) async fn record_backup(
+    node: &Arc<Node>,
+    backup: CompleteBackup,
+) -> Result<CompleteBackup, AdminError> {
+    let failed =
+        |error: std::io::Error| AdminError::Failed(format!("cannot save the time of the backup: {error}"));
+    work::off_worker(node, move |node| node.last_backup.save_time(backup.taken_s).map_err(failed)).await?;
+    Ok(backup)
 }
 
 /// Handles `clearsnapshot`.
