@@ -249,6 +249,7 @@ fn report(results: &VerifyResults) -> anyhow::Result<ExitCode> {
         results.checked,
         results.unreadable
     )?;
+    ensure!(results.checked > 0 || results.unreadable > 0, "the file has no rows, so nothing was verified");
     Ok(if mismatches + results.unreadable == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -243,6 +243,7 @@ fn subcommands_of_cassandra_do_what_they_say() {
     assert!(ranges("repair -pr -full dunlin") < ranges("repair dunlin"));
     assert!(error("repair -dc none").contains("no member") && error("repair -hosts n1").contains("nothing"));
     assert!(error("repair --cancel").contains("no repair"));
+    assert!(error("truncatehints 0f0e0d0c-0b0a-0908-0706-050403020100").contains("no node has"));
 
     assert_eq!(json("snapshot -t part one")["tables"], serde_json::json!(["one.t"]));
     json("snapshot -t both one dunlin");

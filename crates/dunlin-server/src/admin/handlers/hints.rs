@@ -60,7 +60,16 @@ fn target_named(node: &Node, name: &str) -> Result<QueueTarget, AdminError> {
     let possible = view.peers.keys().filter_map(|host| QueueTarget::shared_by(&view, *host));
     let mut shared = stored.chain(possible).filter(|target| matches!(target, QueueTarget::Center { .. }));
     let found = shared.find(|target| target.name(&view) == name || target.to_string() == name);
-    found.map_or_else(|| work::host(node, name).map(QueueTarget::Node), Ok)
+    if let Some(target) = found {
+        return Ok(target);
+    }
+    let host = work::host(node, name)?;
+    let target = QueueTarget::Node(host);
+    let is_known = node.membership.status().nodes().iter().any(|seen| seen.host == host);
+    match is_known || node.hints.stats().iter().any(|h| h.target == target) {
+        true => Ok(target),
+        false => Err(AdminError::BadRequest(format!("no node has the host id {name}"))),
+    }
 }
 
 /// Pauses, resumes or truncates hints, for all targets or for one.
