@@ -4,5 +4,5 @@ mod handlers;
 mod http;
 
 pub use handlers::{AdminApi, AdminError};
-pub use http::AdminGuard;
-pub(crate) use http::{HttpListener, admin_routes, host_names, metrics_routes};
+pub use http::{AdminCaller, AdminGuard, admin_routes};
+pub(crate) use http::{HttpListener, host_names, metrics_routes};

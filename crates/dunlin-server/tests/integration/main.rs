@@ -3,6 +3,7 @@
 // Some of these tests use real clocks and threads.
 #![allow(clippy::disallowed_methods)]
 
+mod access;
 mod cleanup;
 mod client_tls;
 mod corruption;

@@ -1,72 +1,7 @@
-//! Tests for role statements and for the authorization requirements of all statements.
+//! Tests for role statements.
 
 use super::*;
-use crate::operation::authorization::{AuthRequirement, requirements};
 use dunlin_types::schema::role::Secret;
-
-/// Returns the statement's authorization requirements as a comma-separated list.
-fn describe_requirements(statement: &str) -> String {
-    let operation = planned(statement).unwrap_or_else(|e| panic!("{statement}: {e}"));
-    let describe_one = |need| match need {
-        AuthRequirement::Permission(permission, on) => format!("{} on {on}", permission.name()),
-        other => format!("{other:?}"),
-    };
-    requirements(&operation).into_iter().map(describe_one).collect::<Vec<_>>().join(", ")
-}
-
-#[test]
-fn each_statement_kind_requires_its_permission() {
-    for (statement, expected) in [
-        ("SELECT * FROM kv", "SELECT on table dunlin.kv"),
-        ("SELECT * FROM kv WHERE key = 'a'", "SELECT on table dunlin.kv"),
-        ("EXPLAIN SELECT * FROM kv WHERE key = 'a'", "SELECT on table dunlin.kv"),
-        ("INSERT INTO kv (key, value) VALUES ('a', 'b')", "MODIFY on table dunlin.kv"),
-        ("UPDATE kv SET value = 'b' WHERE key = 'a'", "MODIFY on table dunlin.kv"),
-        ("DELETE FROM kv WHERE key = 'a'", "MODIFY on table dunlin.kv"),
-        (
-            "BEGIN BATCH DELETE FROM kv WHERE key = 'a'; DELETE FROM kv WHERE key = 'b'; DELETE FROM lww WHERE k = 1; APPLY BATCH",
-            "MODIFY on table dunlin.kv, MODIFY on table dunlin.lww, Login",
-        ),
-        ("TRUNCATE kv", "MODIFY on table dunlin.kv"),
-        (
-            "CREATE KEYSPACE x WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
-            "CREATE on all keyspaces",
-        ),
-        ("ALTER KEYSPACE fast WITH durable_writes = true", "ALTER on keyspace fast"),
-        ("DROP KEYSPACE IF EXISTS fast", "DROP on keyspace fast"),
-        ("CREATE TABLE IF NOT EXISTS fast.t (k text PRIMARY KEY)", "CREATE on all tables in fast"),
-        ("ALTER TABLE kv WITH comment = 'x'", "ALTER on table dunlin.kv"),
-        ("DROP TABLE kv", "DROP on table dunlin.kv"),
-        ("DROP TABLE IF EXISTS nothing", "Login"),
-        ("SELECT * FROM system.local", "Login"),
-        ("USE fast", "Login"),
-        ("DESCRIBE SCHEMA", "Login"),
-        ("CREATE ROLE bob", "CREATE on all roles"),
-        ("CREATE USER bob SUPERUSER", "Superuser"),
-        ("ALTER ROLE ann WITH PASSWORD = 'x'", "Role(\"ann\")"),
-        ("ALTER ROLE ann WITH PASSWORD = 'x' AND SUPERUSER = true", "Superuser"),
-        ("ALTER ROLE ann WITH LOGIN = false", "Role(\"ann\")"),
-        ("DROP ROLE IF EXISTS ann", "DROP on role ann"),
-        ("GRANT readers TO ann", "AUTHORIZE on role readers"),
-        ("GRANT CREATE, DROP ON ROLE bob TO ann", "AUTHORIZE on role bob, DROP on role bob"),
-        (
-            "GRANT SELECT, MODIFY ON kv TO ann",
-            "AUTHORIZE on table dunlin.kv, SELECT on table dunlin.kv, MODIFY on table dunlin.kv",
-        ),
-        ("REVOKE DROP ON ALL KEYSPACES FROM ann", "AUTHORIZE on all keyspaces, DROP on all keyspaces"),
-        ("LIST ROLES", "Login"),
-        ("LIST USERS", "Login"),
-        ("LIST ROLES OF ann", "Member(\"ann\", AllRoles)"),
-        ("LIST ALL PERMISSIONS", "DESCRIBE on all roles"),
-        ("LIST ALL PERMISSIONS OF ann", "Member(\"ann\", Role(\"ann\"))"),
-        ("LOGIN 'ann' 'x'", ""),
-        ("HELP", ""),
-        ("CONSISTENCY ONE", ""),
-        ("QUIT", ""),
-    ] {
-        assert_eq!(describe_requirements(statement), expected, "{statement}");
-    }
-}
 
 #[test]
 fn role_options_are_parsed_and_validated() {

@@ -58,53 +58,6 @@ fn unauthenticated_client_learns_nothing() {
 }
 
 #[test]
-fn each_statement_kind_requires_its_permission() {
-    run(async {
-        let (_node, mut admin, mut ann) = node_with_roles().await;
-        let none = |permission: &str, on: &str| {
-            format!("ERROR·UNAUTHORIZED·role ann has no {permission} permission on {on}·applied=no\n")
-        };
-        for (statement, permission, on) in [
-            ("SELECT * FROM kv WHERE key = 'a'", "SELECT", "table dunlin.kv"),
-            ("SELECT COUNT(*) FROM kv", "SELECT", "table dunlin.kv"),
-            ("EXPLAIN SELECT * FROM kv WHERE key = 'a'", "SELECT", "table dunlin.kv"),
-            ("INSERT INTO kv (key, value) VALUES ('a', 'b')", "MODIFY", "table dunlin.kv"),
-            ("DELETE FROM kv WHERE key = 'a'", "MODIFY", "table dunlin.kv"),
-            ("BEGIN BATCH DELETE FROM kv WHERE key = 'a'; APPLY BATCH", "MODIFY", "table dunlin.kv"),
-            ("TRUNCATE kv", "MODIFY", "table dunlin.kv"),
-            ("ALTER TABLE kv WITH comment = 'x'", "ALTER", "table dunlin.kv"),
-            ("CREATE TABLE t (k text PRIMARY KEY)", "CREATE", "all tables in dunlin"),
-            ("ALTER KEYSPACE dunlin WITH durable_writes = true", "ALTER", "keyspace dunlin"),
-            (
-                "CREATE KEYSPACE ks WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
-                "CREATE",
-                "all keyspaces",
-            ),
-            ("DROP TABLE kv", "DROP", "table dunlin.kv"),
-            ("DROP KEYSPACE dunlin", "DROP", "keyspace dunlin"),
-        ] {
-            ann.check(statement, &none(permission, on)).await;
-            let on = on.replace("tables in", "tables in keyspace");
-            admin.check(&format!("GRANT {permission} ON {on} TO ann"), "OK\n").await;
-            let done = ann.reply(statement).await;
-            assert_eq!(done.code(), None, "{statement}: {done:?}");
-            // Dropping a resource also removes its grants.
-            if permission != "DROP" {
-                admin.check(&format!("REVOKE {permission} ON {on} FROM ann"), "OK\n").await;
-            }
-            // Any logged-in user is told whether an object exists, so repeating CREATE or DROP gives a
-            // different error.
-            if !["CREATE", "DROP"].contains(&permission) {
-                ann.check(statement, &none(permission, &on)).await;
-            }
-        }
-        // The role created this keyspace.
-        ann.check("DROP KEYSPACE ks", "OK\n").await;
-        admin.check("LIST ALL PERMISSIONS OF ann", "OK\n").await;
-    });
-}
-
-#[test]
 fn keyspace_permission_covers_its_tables() {
     run(async {
         let (_node, mut admin, mut ann) = node_with_roles().await;

@@ -27,9 +27,9 @@ pub struct AdminGuard {
 
 /// The remote end of an admin connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct AdminCaller {
+pub struct AdminCaller {
     /// Whether the connection comes from the local machine.
-    pub(super) is_local: bool,
+    pub is_local: bool,
 }
 
 /// HTTP status and reason with which an admin request is rejected.

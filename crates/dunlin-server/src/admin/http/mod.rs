@@ -30,8 +30,8 @@ mod guard;
 mod listener;
 mod metrics_format;
 
-pub use guard::AdminGuard;
 pub(crate) use guard::host_names;
+pub use guard::{AdminCaller, AdminGuard};
 pub(crate) use listener::HttpListener;
 
 use crate::admin::AdminError;
@@ -48,7 +48,6 @@ use dunlin_admin::endpoint::{Access, Define, Endpoint as _, Load, LoadRole, PREF
 use dunlin_admin::params::Params;
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use futures::StreamExt as _;
-use guard::AdminCaller;
 use serde_json::{Number, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,7 +98,8 @@ impl AdminServer {
 }
 
 /// Returns the routes of the admin port, behind `guard`. Beyond `requests_max` concurrent requests the status is 503.
-pub(crate) fn admin_routes(api: AdminApi, guard: Arc<AdminGuard>, requests_max: usize) -> Router {
+/// Each request must have an [`AdminCaller`] and the address of its peer as extensions.
+pub fn admin_routes(api: AdminApi, guard: Arc<AdminGuard>, requests_max: usize) -> Router {
     let admin = AdminServer::new(api, requests_max);
     Router::new()
         .route("/", get(page))
