@@ -49,8 +49,8 @@ pub async fn read_catalog<T: Send + 'static>(
 /// Reads a system table as `user`, who must be logged in if authentication is enabled. `finish` converts the result,
 /// also on another thread than the worker's.
 ///
-/// Without `SELECT` on the table, the user sees only its own connections, statements and traces, and can read neither
-/// `system_auth` nor the settings.
+/// Without `SELECT` on the table, the user sees only its own traces, and can read neither `system_auth` nor
+/// `system_views`.
 ///
 /// # Errors
 ///
@@ -64,7 +64,7 @@ pub async fn read<T: Send + 'static>(
     let table = query.table;
     let role = match services.authorize(user, || vec![select_permission(table)]) {
         Ok(()) => None,
-        Err(error) if table.keyspace == "system_auth" || table.name == "settings" => return Err(error),
+        Err(error) if matches!(table.keyspace.as_str(), "system_auth" | "system_views") => return Err(error),
         Err(_) => user.map(|user| user.name.clone()),
     };
     let traces = traces::fetch_traces(services, &query).await;

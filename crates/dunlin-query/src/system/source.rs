@@ -23,7 +23,7 @@ pub(super) struct SystemSource<'a> {
 }
 
 impl SystemSource<'_> {
-    /// Returns whether the requesting role may see the connections and statements of `user`. Statements contain data
+    /// Returns whether the requesting role may see the traces of `user`. Their statements contain data
     /// values, so a role without that permission sees only its own.
     pub fn may_see(&self, user: &str) -> bool {
         self.role.is_none_or(|role| role == user)

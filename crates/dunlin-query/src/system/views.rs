@@ -4,56 +4,55 @@ use super::source::{SystemCell, SystemRows, SystemSource, bigint, boolean, inet,
 use crate::connected::OpenConnection;
 use dunlin_types::schema::ColumnType;
 
-fn visible(source: &SystemSource<'_>) -> impl Iterator<Item = OpenConnection> {
-    let connections = source.services.connected.connections().into_iter();
-    connections.filter(|connection| source.may_see(&connection.client.identity().user))
-}
-
 fn unless_empty(value: &str) -> SystemCell {
     text(value).filter(|value| !value.is_empty())
 }
 
 pub(super) fn clients(source: &SystemSource<'_>) -> SystemRows {
     let requires_login = source.services.requires_login();
-    sorted(visible(source).map(|OpenConnection { peer, protocol, is_tls, client }| {
-        let (identity, (keyspace, version)) = (client.identity(), client.session());
-        let stage = match version {
-            None if protocol == "native" => "established",
-            _ if requires_login && identity.user.is_empty() => "authenticating",
-            _ => "ready",
-        };
-        vec![
-            inet(peer.ip()),
-            int(peer.port().into()),
-            None,
-            text(stage),
-            unless_empty(&identity.driver),
-            unless_empty(&identity.version),
-            None,
-            unless_empty(&keyspace),
-            version.and_then(|version| int(version.into())),
-            bigint(client.statements()),
-            None,
-            boolean(is_tls),
-            None,
-            unless_empty(if requires_login { &identity.user } else { "anonymous" }),
-        ]
-    }))
+    sorted(source.services.connected.connections().into_iter().map(
+        |OpenConnection { peer, protocol, is_tls, client }| {
+            let (identity, (keyspace, version)) = (client.identity(), client.session());
+            let stage = match version {
+                None if protocol == "native" => "established",
+                _ if requires_login && identity.user.is_empty() => "authenticating",
+                _ => "ready",
+            };
+            vec![
+                inet(peer.ip()),
+                int(peer.port().into()),
+                None,
+                text(stage),
+                unless_empty(&identity.driver),
+                unless_empty(&identity.version),
+                None,
+                unless_empty(&keyspace),
+                version.and_then(|version| int(version.into())),
+                bigint(client.statements()),
+                None,
+                boolean(is_tls),
+                None,
+                unless_empty(if requires_login { &identity.user } else { "anonymous" }),
+            ]
+        },
+    ))
 }
 
 pub(super) fn queries(source: &SystemSource<'_>) -> SystemRows {
     let now = source.services.runtime().mono();
-    sorted(visible(source).flat_map(|OpenConnection { peer, client, .. }| {
-        client.running.snapshot().into_iter().map(move |(slot, statement)| {
-            let admitted = statement.admitted.unwrap_or(now);
-            vec![
-                text(format!("{peer}/{slot}")),
-                bigint(admitted.since(statement.received).as_micros()),
-                bigint(now.since(admitted).as_micros()),
-                text(String::from_utf8_lossy(statement.text.trim_ascii())),
-            ]
-        })
-    }))
+    sorted(source.services.connected.connections().into_iter().flat_map(
+        |OpenConnection { peer, client, .. }| {
+            client.running.snapshot().into_iter().map(move |(slot, statement)| {
+                let admitted = statement.admitted.unwrap_or(now);
+                vec![
+                    text(format!("{peer}/{slot}")),
+                    bigint(admitted.since(statement.received).as_micros()),
+                    bigint(now.since(admitted).as_micros()),
+                    text(String::from_utf8_lossy(statement.text.trim_ascii())),
+                ]
+            })
+        },
+    ))
 }
 
 /// Secrets are in files, of which the configuration has only the paths.

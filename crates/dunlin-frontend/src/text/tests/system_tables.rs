@@ -78,7 +78,7 @@ fn estimates_cover_the_ring_without_wrapping_and_add_up() {
 }
 
 #[test]
-fn roles_see_only_their_own_connections_and_statements_and_no_passwords() {
+fn views_need_a_permission_and_show_no_passwords() {
     run(async {
         let node = TestNode::start().await;
         node.enable_authentication();
@@ -98,7 +98,9 @@ fn roles_see_only_their_own_connections_and_statements_and_no_passwords() {
         let clients = "SELECT port, connection_stage, keyspace_name, username FROM system_views.clients";
         assert_eq!(rows(admin, clients).await, ["1 ready dunlin admin", "2 authenticating dunlin null"]);
         succeed(ann, "LOGIN 'ann' 'secret'").await;
-        assert_eq!(rows(ann, clients).await, ["2 ready dunlin ann"]);
+        assert_eq!(ann.reply(clients).await.code(), Some(ErrorCode::Unauthorized));
+        succeed(admin, "GRANT SELECT ON system_views.clients TO ann").await;
+        assert_eq!(rows(ann, clients).await, ["1 ready dunlin admin", "2 ready dunlin ann"]);
 
         let queries = "SELECT task FROM system_views.queries";
         let mut queued = Vec::new();
@@ -111,8 +113,6 @@ fn roles_see_only_their_own_connections_and_statements_and_no_passwords() {
         assert_eq!([&tasks[0], &tasks[3]], [queries, "SELECT * FROM kv"]);
         assert!(tasks.iter().all(|task| !task.contains("secret")), "{tasks:?}");
         drop(queued);
-        let _queued = admin.session.prepare("SELECT * FROM kv").await;
-        assert_eq!(rows(ann, queries).await, [queries]);
 
         let settings = "SELECT * FROM system_views.settings";
         assert_eq!(rows(admin, settings).await, ["log.level info"]);
