@@ -8,6 +8,7 @@ pub mod literal;
 pub mod name;
 pub(crate) mod parser;
 pub(crate) mod print;
+pub mod redact;
 pub mod splitter;
 pub mod statement;
 pub mod term;
