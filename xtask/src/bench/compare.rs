@@ -6,7 +6,7 @@ use crate::cluster::BenchCluster;
 use crate::load::{LoadResult, RunningLoad, generator};
 use crate::native_load::{KeyValueTable, NativeLoad};
 use crate::process::{RunCommand, absolute, command, sleep};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 
 /// The load generator of a workload.
@@ -67,6 +67,10 @@ pub struct CompareBench {
     /// Measure only this protocol
     #[arg(long, value_parser = ["text", "native"])]
     protocol: Option<String>,
+    /// Override a setting in the new builds only, as in DUNLIN_AUDIT__CATEGORIES=write. To measure the cost of a
+    /// setting, name the same build twice
+    #[arg(long, value_name = "NAME=VALUE")]
+    env: Vec<String>,
 }
 
 /// The measurements of one build under one workload.
@@ -125,8 +129,12 @@ impl CompareBench {
     }
 
     fn run_round(&self, round: usize, rows: &mut [CompareRow], work: &Path) -> Result<()> {
-        let builds = std::iter::once(&self.base).chain(&self.new);
-        let clusters = builds.map(|bin| BenchCluster::start(bin, work, 3)).collect::<Result<Vec<_>>>()?;
+        let env = self.env.iter().map(|pair| pair.split_once('=').context("--env takes NAME=VALUE"));
+        let env = env.collect::<Result<Vec<_>>>()?;
+        let mut clusters = vec![BenchCluster::start(&self.base, work, 3)?];
+        for bin in &self.new {
+            clusters.push(BenchCluster::start_with_env(bin, work, 3, &env)?);
+        }
         for row in rows {
             // The order rotates, so that no build is always first.
             for build in (0..clusters.len()).map(|turn| (turn + round) % clusters.len()) {
