@@ -5,7 +5,7 @@ import re
 import sys
 from pathlib import Path
 
-TYPES = {"String": "text", "PathBuf": "path", "Size": "size", "Vec<String>": "list", "bool": "boolean", "f64": "number"}
+TYPES = {"String": "text", "PathBuf": "path", "Size": "size", "Vec<String>": "list", "Vec<AuditCategory>": "list", "bool": "boolean", "f64": "number"}
 
 
 def prose(comment):

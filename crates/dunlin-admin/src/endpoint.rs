@@ -125,6 +125,8 @@ endpoints! {
     Tombstones: GET(Public) "tombstones", TableScope => TombstoneReport;
     Indexes: GET(Public) "indexes", () => Vec<IndexStatus>;
     ClientStats: GET(Sensitive) "clientstats", () => ClientStatsResponse;
+    Queries: GET(Sensitive) "queries", () => QueryList;
+    CancelQuery: POST "cancelquery", QueryParams => CancelResponse;
     HotPartitions: GET(Sensitive) "toppartitions", TopParams => TopPartitions;
     PaxosStats: GET(Sensitive) "paxosstats", TopParams => PaxosStatsResponse;
     ProxyLatencies: GET(Public) "proxyhistograms", () => ProxyHistograms;

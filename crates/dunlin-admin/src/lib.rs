@@ -97,6 +97,7 @@ mod tests {
         );
         check::<TableHistograms>("cells read_us row_bytes sstables table write_us");
         check::<Percentiles>("count max min p50 p75 p95 p98 p99");
+        check::<QueryList>("queries total");
         check::<ClientStatsResponse>("clients connections watch_polls_waiting watch_resets");
         check::<ClientGroup>("address connections driver_name driver_version protocol requests ssl user");
         check::<Setting>("key live value was");

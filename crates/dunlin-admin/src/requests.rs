@@ -109,6 +109,13 @@ pub struct TaskParams {
     pub id: u64,
 }
 
+/// Names a running statement.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct QueryParams {
+    /// Its id, as `queries` lists it.
+    pub id: String,
+}
+
 /// Starts a repair.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RepairParams {

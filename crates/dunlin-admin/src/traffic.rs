@@ -100,6 +100,40 @@ impl Percentiles {
     }
 }
 
+/// Response to `queries`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueryList {
+    /// Number of statements in progress.
+    pub total: u64,
+    /// The oldest 1,000 of them, the oldest first.
+    pub queries: Vec<RunningQuery>,
+}
+
+/// A statement that a node is coordinating. Times are in microseconds.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RunningQuery {
+    /// Id for `cancelquery`, valid on this node.
+    pub id: String,
+    /// The role that sent it, if clients log in.
+    pub role: Option<String>,
+    /// Address and port of the client.
+    pub address: Option<String>,
+    /// The start of its text, without passwords.
+    pub statement: String,
+    /// Whether it can be cancelled now.
+    pub cancellable: bool,
+    /// Time spent parsing and planning.
+    pub planning_us: u64,
+    /// Time spent waiting for earlier statements of its connection, and for admission.
+    pub queued_us: u64,
+    /// Time spent executing, which includes the wait for replicas.
+    pub executing_us: u64,
+    /// The part of `executing_us` in which it occupied the coordinator's worker. Measured for reads of many rows.
+    pub computing_us: Option<u64>,
+}
+
 /// Response to `clientstats`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -281,9 +281,10 @@ impl ConnectionSetup {
         let enter = |protocol, client| all.connected.register(peer, protocol, is_tls, client);
         match protocol {
             Protocol::Text => {
-                let connection = TextConnection::new(stream, services, receiving).with_certificate(certified);
+                let connection = TextConnection::new(stream, services, receiving);
+                // Registered first, so that the audit record of the login has the address.
                 let _entered = enter("text", connection.client());
-                boxed(connection.run(drained(drain))).await
+                boxed(connection.with_certificate(certified).run(drained(drain))).await
             }
             Protocol::Native(native) => {
                 let connection =

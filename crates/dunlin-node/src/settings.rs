@@ -1,10 +1,11 @@
 //! Translates the configuration into the settings of the node's components.
 
-use crate::config::{ClientSection, Config, ConfigError};
+use crate::config::{AuditSection, ClientSection, Config, ConfigError};
 use crate::maintenance::auto_snapshot::AutoSnapshotPolicy;
 use dunlin_cluster::{JoinMode, MembershipSettings};
 use dunlin_query::ClientSettings;
 use dunlin_query::admission::AdmissionSettings;
+use dunlin_query::audit::AuditFilter;
 use dunlin_query::concurrency_limit::ConcurrencyLimitSettings;
 use dunlin_replication::config::{RepairConfig, ReplicationConfig};
 use dunlin_replication::hints::HintConfig;
@@ -124,8 +125,16 @@ pub fn clients(config: &Config, workers: usize) -> ClientSettings {
         pipeline: config.limits.pipeline,
         exports_traces: !config.tracing.otlp_address.is_empty(),
         trace_probability: config.tracing.probability.into(),
+        audit: audit_filter(config),
+        slow_query: Duration::from_millis(config.audit.slow_query_ms).into(),
         ..ClientSettings::default()
     }
+}
+
+/// Returns the selection of the audit log's records.
+pub fn audit_filter(config: &Config) -> AuditFilter {
+    let AuditSection { categories, keyspaces, roles, .. } = config.audit.clone();
+    AuditFilter { categories, keyspaces, roles }
 }
 
 /// Returns the retention policy for dropped tables.

@@ -134,6 +134,13 @@ pub enum NodetoolCommand {
     Tablestats(ScopeArgs),
     /// List open client connections with address, protocol, user, driver and statement count
     Clientstats,
+    /// List the statements that this node is coordinating, with their senders and the time spent in each stage
+    Queries,
+    /// Cancel a statement that is still queued, or a read of many rows; its client gets the error CANCELLED
+    Cancelquery {
+        /// Id of the statement, as `queries` lists it
+        id: String,
+    },
     /// Show the keys most often read and written on this node in the last minute or two
     Toppartitions {
         /// Limit to this keyspace

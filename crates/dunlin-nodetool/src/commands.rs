@@ -9,7 +9,7 @@ use dunlin_admin::client::AdminClient;
 use dunlin_admin::endpoint as api;
 use dunlin_admin::{
     CleanupResult, ClearSnapshotParams, ClusterSnapshot, InfoResponse, KeyspaceParams, LevelParams,
-    LoggingLevel, RestoreParams, TableParams, TableScope, TaskParams, TopParams, VerifyResult,
+    LoggingLevel, QueryParams, RestoreParams, TableParams, TableScope, TaskParams, TopParams, VerifyResult,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub fn supports_all(command: &Command) -> bool {
     );
     let shows_traffic = matches!(
         command,
-        Clientstats | Toppartitions { .. } | Proxyhistograms | Tablehistograms { .. } | Paxosstats
+        Clientstats | Queries | Toppartitions { .. } | Proxyhistograms | Tablehistograms { .. } | Paxosstats
     );
     let is_safe = matches!(
         command,
@@ -100,6 +100,7 @@ async fn statistics(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result
         }
         Command::Tombstones(scope) => Report::fields(admin.call(api::Tombstones, &scope.selection()).await?),
         Command::Clientstats => Report::new(admin.call(api::ClientStats, &()).await?, traffic::clients),
+        Command::Queries => Report::new(admin.call(api::Queries, &()).await?, traffic::queries),
         Command::Toppartitions { keyspace, table, duration, top } => {
             let scope = TableScope { keyspace: keyspace.clone(), table: table.clone() };
             let request = TopParams { scope, top: Some(*top) };
@@ -154,6 +155,10 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
         Command::Tasks { cancel: Some(id) } => {
             let cancelled = node.admin.call(api::Cancel, &TaskParams { id: *id }).await?;
             Report::new(cancelled, |_| format!("task {id} will stop after its current step\n"))
+        }
+        Command::Cancelquery { id } => {
+            let cancelled = node.admin.call(api::CancelQuery, &QueryParams { id: id.clone() }).await?;
+            Report::new(cancelled, |_| format!("statement {id} is cancelled\n"))
         }
         Command::Snapshot(args) if args.cluster => {
             let taken = node.run(api::SnapshotCluster, &args.snapshot_params()).await?;

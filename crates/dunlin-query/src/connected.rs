@@ -1,7 +1,7 @@
 //! Registry of open client connections, as shown to operators.
 
 use crate::pacer::Pacer;
-use crate::running::RunningStatements;
+use crate::running::{RunningEntry, RunningStatements};
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{Runtime, timeout};
 use parking_lot::Mutex;
@@ -118,6 +118,11 @@ impl ConnectedClient {
         self.session.lock().clone()
     }
 
+    /// Returns the name under which the client is logged in.
+    pub fn role(&self) -> Option<String> {
+        Some(self.identity.lock().user.clone()).filter(|user| !user.is_empty())
+    }
+
     pub(crate) fn identity(&self) -> ReportedIdentity {
         self.identity.lock().clone()
     }
@@ -185,6 +190,24 @@ impl ConnectionRegistry {
 
     pub(crate) fn connections(&self) -> Vec<OpenConnection> {
         self.open.lock().values().cloned().collect()
+    }
+
+    /// Returns the statements in progress, each with an id that this process never uses again, and with its sender.
+    pub fn running(&self) -> Vec<(String, Arc<ConnectedClient>, RunningEntry)> {
+        let open = self.open.lock().clone();
+        let of_connection = |(number, OpenConnection { client, .. }): (u64, OpenConnection)| {
+            let entries = client.running.snapshot().into_iter();
+            entries.map(move |entry| (format!("{number}-{}", entry.sequence), Arc::clone(&client), entry))
+        };
+        open.into_iter().flat_map(of_connection).collect()
+    }
+
+    /// Cancels the statement with this id if that is [safe](crate::running), and returns whether it was. Returns `None`
+    /// if no such statement is in progress.
+    pub fn cancel(&self, id: &str) -> Option<bool> {
+        let (number, sequence) = id.split_once('-')?;
+        let client = Arc::clone(&self.open.lock().get(&number.parse::<u64>().ok()?)?.client);
+        client.running.cancel(sequence.parse().ok()?)
     }
 
     /// Returns the number of open connections and of statements they have sent, per group.

@@ -8,6 +8,7 @@ use crate::logins::AuthenticatedUser;
 use crate::request_budget::Metering;
 use crate::result::{QueryResponse, QueryResult, QueryRows};
 use crate::role_limits::StatementCost;
+use crate::running::interruptible;
 use crate::services::ClientServices;
 use crate::statement::PlannedStatement;
 use crate::system::roles;
@@ -39,7 +40,9 @@ pub async fn run(
     diagnostics.trace(services, || format!("parsed and planned as {name}"));
     let traced = diagnostics::begin(services, &prepared.operation, (name, consistency), started, tracing);
     let outcome = {
+        let interruption = prepared.tracked.running.interruption();
         let work = std::pin::pin!(dispatch(services, prepared, &mut diagnostics));
+        let work = std::pin::pin!(interruptible(interruption, &**services.runtime(), work));
         within(traced.as_ref().map(|traced| &traced.trace), work).await
     };
     let code = outcome.as_ref().err().map(|error| error.code);
@@ -48,7 +51,15 @@ pub async fn run(
     }
     diagnostics.trace(services, || "response ready".to_owned());
     access.tombstones = prepared.budget.tombstones();
-    services.backend.observe(name, consistency, services.runtime().mono().since(started), code, &access);
+    let took = services.runtime().mono().since(started);
+    services.backend.observe(name, consistency, took, code, &access);
+    prepared.tracked.finish(
+        services,
+        &prepared.client,
+        Some(&prepared.operation),
+        took,
+        outcome.as_ref().err(),
+    );
     QueryResponse { outcome, warnings: diagnostics.warnings, trace: diagnostics.lines.unwrap_or_default() }
 }
 
@@ -94,16 +105,16 @@ async fn dispatch(
     check_role(services, prepared).await?;
     let (operation, login) = (&mut prepared.operation, prepared.login.as_deref());
     let wait = timeout_of(services, operation).map_or(prepared.wait, |timeout| prepared.wait.min(*timeout));
-    let permit = services.admission.acquire(prepared.session, wait).await?;
+    let permit = services.admission.acquire(prepared.session, wait).await;
+    // Taken after admission: if queueing counted as latency, a lower limit would lower itself further.
+    let started = services.runtime().mono();
+    let permit = prepared.tracked.running.admit(started).and(permit.map_err(QueryError::from))?;
     // Time spent queueing counts against the statement's timeout.
     if !permit.waited.is_zero()
         && let Some(timeout) = timeout_of(services, operation)
     {
         *timeout = timeout.saturating_sub(permit.waited);
     }
-    // Taken after admission: if queueing counted as latency, a lower limit would lower itself further.
-    let started = services.runtime().mono();
-    prepared.running.set_admitted(started);
     let metering = Metering::new(services, &prepared.client, &prepared.budget);
     let outcome = match operation {
         // The latency of Paxos is not recorded: it includes the wait for other statements on the partition, which a
@@ -134,6 +145,7 @@ async fn dispatch(
                 .map(QueryResult::Rows);
         }
         other => {
+            prepared.tracked.start(other);
             let operation = std::mem::replace(other, Operation::Nothing);
             // Boxed to keep the future of single-key statements small. No latency is recorded, because the
             // duration of a slice, scan, batch or schema change depends on its size rather than on load.

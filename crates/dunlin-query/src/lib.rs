@@ -5,6 +5,7 @@
 //! [`QueryError`] in its own protocol. Nothing here needs a socket, so the simulator runs the same code.
 
 pub mod admission;
+pub mod audit;
 pub mod budget;
 mod cas;
 pub mod concurrency_limit;
@@ -37,6 +38,7 @@ pub mod statement;
 pub mod system;
 mod table_access;
 pub mod trace_export;
+pub mod tracking;
 mod watch;
 mod write;
 pub mod yield_budget;

@@ -2,6 +2,7 @@
 
 use crate::FileSecret;
 use crate::admission::{Admission, AdmissionSettings};
+use crate::audit::{AuditFilter, AuditLog};
 use crate::budget::{Budget, BudgetReservation};
 use crate::cas::evaluate::ConditionEvaluator;
 use crate::concurrency_limit::ConcurrencyLimitSettings;
@@ -133,6 +134,10 @@ pub struct ClientSettings {
     pub exports_traces: bool,
     /// Fraction of statements that are sampled for trace export.
     pub trace_probability: Reloadable<f64>,
+    /// Initial selection of the audit log's records.
+    pub audit: AuditFilter,
+    /// Duration from which a statement is written to the slow query log; zero disables that log.
+    pub slow_query: Reloadable<Duration>,
 }
 
 impl Default for ClientSettings {
@@ -169,6 +174,8 @@ impl Default for ClientSettings {
             idle_timeout: Duration::ZERO,
             exports_traces: false,
             trace_probability: 0.0.into(),
+            audit: AuditFilter::default(),
+            slow_query: Duration::ZERO.into(),
         }
     }
 }
@@ -220,6 +227,8 @@ pub struct ClientServices {
     pub connected: Arc<ConnectionRegistry>,
     /// Finished traces awaiting export.
     pub traces: Arc<TraceExportQueue>,
+    /// The audit log and the slow query log.
+    pub audit: Arc<AuditLog>,
     /// Admission control for statements.
     pub admission: Arc<Admission>,
     /// The state of the limits of roles.
@@ -262,6 +271,7 @@ impl ClientServices {
             watch_polls: Arc::new(Semaphore::new(settings.watch_polls)),
             work_budget: Arc::new(Budget::new(settings.work_bytes)),
             unsent_budget: Arc::new(Budget::new(settings.unsent_bytes)),
+            audit: AuditLog::new(runtime.clone(), settings.audit.clone()),
             admission: Admission::new(runtime, settings.admission, settings.workers),
             settings: Arc::new(settings),
             stats: FrontEndStats::default(),
@@ -297,6 +307,7 @@ impl ClientServices {
             stats: FrontEndStats::default(),
             connected: self.connected.clone(),
             traces: self.traces.clone(),
+            audit: self.audit.clone(),
             connection_closed: Notify::new(),
             work_budget: self.work_budget.clone(),
             watch_polls: self.watch_polls.clone(),

@@ -3,7 +3,7 @@
 use crate::connected::ConnectedClient;
 use crate::logins::AuthenticatedUser;
 use crate::request_budget::RequestBudget;
-use crate::running::RunningGuard;
+use crate::tracking::TrackedStatement;
 use dunlin_cql::Operation;
 use dunlin_types::mutation::{Change, ChangeKind};
 use dunlin_types::runtime::Runtime;
@@ -27,8 +27,8 @@ pub struct PlannedStatement {
     pub budget: RequestBudget,
     /// The connection that sent the statement.
     pub client: Arc<ConnectedClient>,
-    /// The statement's entry in `system_views.queries`.
-    pub running: RunningGuard,
+    /// The statement's entry in the list of running statements, and its audit record.
+    pub tracked: TrackedStatement,
     /// The user who sent the statement.
     pub login: Option<Arc<AuthenticatedUser>>,
 }

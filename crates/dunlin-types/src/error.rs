@@ -69,6 +69,8 @@ codes! {
     Config = "CONFIG",
     /// A function or operator failed on its arguments, as in a division by zero; nothing was applied.
     FunctionFailure = "FUNCTION_FAILURE",
+    /// An operator cancelled the statement; nothing was applied.
+    Cancelled = "CANCELLED",
 }
 
 impl fmt::Display for ErrorCode {

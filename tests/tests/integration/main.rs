@@ -4,6 +4,7 @@
 
 mod admin_tls;
 mod alerts;
+mod audit;
 mod backup;
 mod cluster;
 mod compare_and_set;

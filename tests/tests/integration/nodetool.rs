@@ -106,6 +106,10 @@ fn reloadable_settings_change_at_runtime_and_others_are_rejected() {
         ("repair.interval_s", "1"),
         ("repair.stream_rate", "50 MiB"),
         ("tracing.probability", "0.5"),
+        ("audit.categories", "write"),
+        ("audit.keyspaces", "hr"),
+        ("audit.roles", "ann"),
+        ("audit.slow_query_ms", "704"),
         ("log.level", "warn"),
     ];
     let restart = nodetool_err(&cluster, &["config", "set", "storage.block_cache_size", "1GiB"]);
@@ -118,7 +122,7 @@ fn reloadable_settings_change_at_runtime_and_others_are_rejected() {
             cluster.nodetool_json(node, &["config", "set", key, value]);
         }
         let got = cluster.nodetool_json(1, &["config", "get", key]);
-        assert_eq!(got["value"].to_string().trim_matches('"'), value, "{got}");
+        assert_eq!(got["value"].to_string().trim_matches(['"', '[', ']']), value, "{got}");
     }
     wait_until("background repair has started", || counts() != before);
     for (key, value, expected) in [

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dunlin_admin::http::{HttpConnection, read_body};
-use dunlin_tests::cluster::{LocalCluster, RawTextConnection, TIMEOUT};
+use dunlin_tests::cluster::{LocalCluster, RawTextConnection, TIMEOUT, wait_until};
 use hyper::Request;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -30,7 +30,10 @@ fn use_text_protocol(cluster: &LocalCluster) {
         ("CREATE ROLE ann WITH PASSWORD = 'hush7x-1' AND LOGIN = true", "OK"),
         ("CREATE ROLE ann WITH PASSWORD = 'hush7x-2'", "ERROR"),
         ("ALTER ROLE ann WITH PASSWORD 'hush7x-3' 'hush7x-3'", "SYNTAX"),
-        ("ALTER ROLE ann WITH PASSWORD = 'hush7x-4'", "OK"),
+        ("ALTER ROLE ann WITH PASWORD = hush7x", "SYNTAX"),
+        ("LOGIN admin hush7x", "SYNTAX"),
+        ("hush7x", "SYNTAX"),
+        ("ALTER ROLE ann /* hush7x-4 */ WITH PASSWORD = 'hush7x-4'", "OK"),
     ] {
         let reply = connection.statement(statement).unwrap();
         assert!(reply.contains(response), "{statement}: {reply}");
@@ -75,10 +78,10 @@ fn use_admin_port(cluster: &LocalCluster) -> String {
         };
         runtime.block_on(async { tokio::time::timeout(TIMEOUT, exchange).await.unwrap() })
     };
-    let endpoints = ["config", "status", "info", "gossipinfo", "clientstats", "describecluster"];
+    let endpoints = ["config", "status", "info", "gossipinfo", "clientstats", "queries", "describecluster"];
     endpoints.map(|endpoint| ask("GET", &format!("/api/v1/{endpoint}"), TOKEN, 200)).concat()
         + &ask("GET", "/metrics", TOKEN, 200)
-        + &ask("POST", "/api/v1/reloadcerts", "hush7x-wrong", 401)
+        + &ask("POST", "/api/v1/reloadcerts?token=hush7x", "hush7x-wrong", 401)
         + &ask("POST", "/api/v1/loadtarget?table=dunlin.kv", "hush7x-wrong", 401)
         + &ask("POST", "/api/v1/reloadcerts", TOKEN, 200)
 }
@@ -100,6 +103,7 @@ fn secrets_are_never_logged_shown_or_stored() {
     };
     let settings = [
         ("DUNLIN_LOG__LEVEL", "trace"),
+        ("DUNLIN_AUDIT__SLOW_QUERY_MS", "1"),
         ("DUNLIN_STORAGE__LOG_SEGMENT_SIZE", "1 MiB"),
         ("DUNLIN_CLIENT__SUPERUSER_FILE", &file("superuser", SUPERUSER)),
         ("DUNLIN_ADMIN__TOKEN_FILE", &file("token", TOKEN)),
@@ -108,6 +112,10 @@ fn secrets_are_never_logged_shown_or_stored() {
     use_text_protocol(&cluster);
     use_native_protocol(&cluster);
     file("answers", &use_admin_port(&cluster));
+    // The last request has reached the audit log.
+    wait_until("the audit log is written", || {
+        grep(dir, "reloadcerts", &["n1/data/audit"]).contains("changes.")
+    });
     drop(cluster);
 
     assert_ne!(grep(dir, "TRACE", &["n1/log"]), "", "the log must be at trace level");

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_cql::operation::{SelectOperation, SiblingRows, WriteOperation};
 use dunlin_cql::{BatchBuilder, Meter, Operation, SessionState};
+use dunlin_native::NativeRequest;
 use dunlin_native::column::RowsMetadata;
-use dunlin_native::request::Parameters;
+use dunlin_native::request::{Parameters, QueryOrId};
 use dunlin_native::response::WriteType;
 use dunlin_query::{ClientServices, QueryError, RequestBudget};
 use dunlin_types::mutation::{BatchKind, ChangeKind};
@@ -66,6 +67,25 @@ impl JobStatements {
             JobStatements::Batch { statements, .. } => statements,
         }
     }
+
+    pub fn texts(&self) -> impl Iterator<Item = &str> + Clone {
+        self.all().iter().map(JobStatement::text)
+    }
+}
+
+/// Returns the statements that a request has as text.
+pub(super) fn texts_of(request: &NativeRequest) -> Vec<&str> {
+    let statements = match request {
+        NativeRequest::Prepare { text, .. } => return vec![text.as_str()],
+        NativeRequest::Query { statement, .. } => std::slice::from_ref(statement),
+        NativeRequest::Batch { statements, .. } => statements.as_slice(),
+        _ => &[],
+    };
+    let texts = statements.iter().filter_map(|statement| match &statement.query {
+        QueryOrId::Text(text) => Some(text.as_str()),
+        QueryOrId::Prepared(_) => None,
+    });
+    texts.collect()
 }
 
 /// Everything needed to parse and plan a request, so that this can run on any thread.

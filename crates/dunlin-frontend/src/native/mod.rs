@@ -9,6 +9,7 @@
 pub mod connection;
 mod describe;
 mod events;
+mod handshake;
 mod in_flight;
 mod input;
 mod job;

@@ -223,6 +223,8 @@ impl ResponseFormat {
                 };
                 NativeErrorKind::AlreadyExists { keyspace, table }
             }
+            // The protocol has no such code, and no driver retries this one.
+            ErrorCode::Cancelled => NativeErrorKind::Invalid,
             ErrorCode::FunctionFailure => NativeErrorKind::FunctionFailure,
             ErrorCode::Unauthenticated => NativeErrorKind::BadCredentials,
             ErrorCode::Unauthorized => NativeErrorKind::Unauthorized,

@@ -1,6 +1,7 @@
 //! A native protocol session: handles one connection's requests, independently of its socket.
 
-use super::job::{JobStatement, JobStatements, PlanningJob, StatementSource};
+use super::handshake::{AUTHENTICATOR, credentials, supported};
+use super::job::{JobStatement, JobStatements, PlanningJob, StatementSource, texts_of};
 use super::order::Access;
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, TABLE_REPLACED};
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use dunlin_cql::limits::PAGE_ROWS_MAX;
 use dunlin_cql::operation::authorization::AuthRequirement;
 use dunlin_cql::text::reply::TraceLine;
-use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, Operation, SessionState};
+use dunlin_cql::{ClientProtocol, FunctionSources, InMemoryQuery, Meter, Operation, SessionState};
 use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::{DecodedRequest, Parameters, QueryOrId, RequestStatement};
 use dunlin_native::response::{NativeError, NativeErrorKind, NativeEvent, PreparedResult};
@@ -24,12 +25,11 @@ use dunlin_native::{
 };
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::running::redacted;
-use dunlin_query::system::{self, CQL_VERSION, read_catalog, reads_traces, store_trace};
+use dunlin_query::system::{self, read_catalog, reads_traces, store_trace};
+use dunlin_query::tracking::{TrackedStatement, audit_certificate_login, audit_login, audit_unplanned};
 use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking, boxed_in_place};
-use dunlin_types::schema::role::Secret;
 use dunlin_types::{Consistency, MonoTime};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -200,7 +200,7 @@ impl NativeSession {
         }
         if !is_handshake && !matches!(request, NativeRequest::AuthResponse(_)) {
             let authorized = self.services.authorize(self.user(), || vec![AuthRequirement::Login]);
-            authorized.map_err(|error| self.rejection(error))?;
+            authorized.map_err(|error| self.rejection(texts_of(&request), error))?;
         }
         match request {
             NativeRequest::Options => Ok(supported().into()),
@@ -249,6 +249,7 @@ impl NativeSession {
         if let Some(login) =
             self.certificate.take().filter(|login| requires_login && !self.services.is_revoked(login))
         {
+            audit_certificate_login(&self.services, &self.client, &login.name);
             self.client.set_user(&self.user.get_or_init(|| login).name);
         }
         self.awaits_credentials = !self.is_started && requires_login && self.user().is_none();
@@ -280,7 +281,8 @@ impl NativeSession {
         };
         let session = self.clone();
         Ok(RequestOutcome::Running(Box::pin(async move {
-            match session.services.login(&session.client, name, password).await {
+            let login = session.services.login(&session.client, name.clone(), password);
+            match audit_login(&session.services, &session.client, &name, login).await {
                 Ok(login) => {
                     session.client.set_user(&session.user.get_or_init(|| login).name);
                     NativeResponse::Authenticated.into()
@@ -351,26 +353,26 @@ impl NativeSession {
         if bytes < LONG_BYTES {
             let prepared = Metering::new(&self.services, &self.client, &RequestBudget::default())
                 .plan(bytes, |meter| plan::prepare(&text, &state, &schema, meter));
-            return Ok(self.finish_prepare(prepared).into());
+            return Ok(self.finish_prepare(&text, prepared).into());
         }
         let mut budget = RequestBudget::of_large(&self.services, bytes).map_err(native_error)?;
         let (session, services) = (self.clone(), Arc::clone(&self.services));
         let work = move || {
-            budget
-                .plan_large(&services, [text.as_str()], |meter| plan::prepare(&text, &state, &schema, meter))
+            let prepare = |meter: &Meter<'_>| plan::prepare(&text, &state, &schema, meter);
+            (budget.plan_large(&services, [text.as_str()], prepare), text)
         };
         Ok(RequestOutcome::Planning(Box::pin(async move {
             match blocking(&**session.services.runtime(), work).await {
-                Some(prepared) => session.finish_prepare(prepared).into(),
+                Some((prepared, text)) => session.finish_prepare(&text, prepared).into(),
                 None => RequestOutcome::Done(error_response(QueryError::stopping())),
             }
         })))
     }
 
-    fn finish_prepare(&self, prepared: Result<CachedStatement, QueryError>) -> NativeResponse {
+    fn finish_prepare(&self, text: &str, prepared: Result<CachedStatement, QueryError>) -> NativeResponse {
         let statement = match prepared {
             Ok(statement) => statement,
-            Err(error) => return NativeResponse::Error(self.rejection(error)),
+            Err(error) => return NativeResponse::Error(self.rejection([text], error)),
         };
         let markers = statement.compiled.marker_specs();
         let keys = statement.compiled.key_markers();
@@ -383,8 +385,9 @@ impl NativeSession {
     }
 
     /// Records that a statement was rejected before execution, and returns the error for the client.
-    fn rejection(&self, error: QueryError) -> NativeError {
+    fn rejection<'t>(&self, texts: impl IntoIterator<Item = &'t str>, error: QueryError) -> NativeError {
         let error = self.services.planning_error(error);
+        audit_unplanned(&self.services, &self.client, texts, &error);
         self.services.backend.record_rejection(error.code);
         native_error(error)
     }
@@ -442,8 +445,8 @@ impl NativeSession {
         request: AcceptedRequest,
         job: &PlanningJob,
     ) -> Result<RequestOutcome, NativeError> {
-        let text = job.statements.all().first().map_or("", JobStatement::text);
-        Ok(match planned.map_err(|error| self.rejection(error))? {
+        let text = job.statements.texts().next().unwrap_or_default();
+        Ok(match planned.map_err(|error| self.rejection(job.statements.texts(), error))? {
             // A large request is planned outside its session, so it cannot change the session's keyspace.
             NativePlan::Use(_) => {
                 let message = format!("USE statement too large: it must be shorter than {LONG_BYTES} bytes");
@@ -461,14 +464,13 @@ impl NativeSession {
                 in_order(self.execute_locally(request, text, async move {
                     let rows =
                         read_catalog(&services, move |services| Ok(describe::rows(&services.view(), &what)));
-                    rows.await.map_or_else(error_response, |rows| NativeResponse::Rows(rows).into())
+                    rows.await.map(|rows| NativeResponse::Rows(rows).into())
                 }))
             }
             NativePlan::Run(operation, shape) => {
-                let text = redacted(&operation, text);
                 let access = Access::of(&operation);
                 let bytes = planned_bytes(&operation).max(request.bytes);
-                let response = boxed_in_place(|| self.execute(request, operation, shape, text));
+                let response = boxed_in_place(|| self.execute(request, operation, shape, &job.statements));
                 match access {
                     Some(access) => {
                         RequestOutcome::Data { bytes: bytes + size_of_val(&*response), access, response }
@@ -485,10 +487,10 @@ impl NativeSession {
         &self,
         AcceptedRequest { started, tracing, budget, .. }: AcceptedRequest,
         text: &str,
-        work: impl Future<Output = ResponseEnvelope> + Send + 'static,
+        work: impl Future<Output = Result<ResponseEnvelope, QueryError>> + Send + 'static,
     ) -> BoxFuture<'static, ResponseEnvelope> {
-        let services = Arc::clone(&self.services);
-        let running = self.client.running.enlist(text, started);
+        let (services, client) = (Arc::clone(&self.services), Arc::clone(&self.client));
+        let mut tracked = TrackedStatement::begin(&services, &client, std::iter::once(text), None, started);
         let traced = tracing.then(|| (self.user().map(|user| user.name.clone()), text.to_owned()));
         Box::pin(async move {
             let line = |text: &str| {
@@ -498,9 +500,17 @@ impl NativeSession {
                 TraceLine { micros, node: view.name_of(view.me), text: text.to_owned() }
             };
             let planned = tracing.then(|| line("parsed and planned as a read of this node's state"));
-            running.set_admitted(services.runtime().mono());
-            let mut response = work.await;
+            let outcome = match tracked.running.admit(services.runtime().mono()) {
+                Ok(()) => work.await.map_err(|error| services.planning_error(error)),
+                Err(cancelled) => Err(cancelled),
+            };
             drop(budget);
+            let took = services.runtime().mono().since(started);
+            tracked.finish(&services, &client, None, took, outcome.as_ref().err());
+            let mut response = outcome.unwrap_or_else(|error| {
+                services.backend.record_rejection(error.code);
+                error_response(error)
+            });
             response.extras.trace = traced.map(|(user, text)| {
                 let lines = planned.into_iter().chain([line("response ready")]).collect();
                 store_trace(&services, started, user, &text, lines)
@@ -509,10 +519,13 @@ impl NativeSession {
         })
     }
 
-    async fn read_system(self, query: Box<InMemoryQuery>, columns: Arc<ColumnSpecs>) -> ResponseEnvelope {
+    async fn read_system(
+        self,
+        query: Box<InMemoryQuery>,
+        columns: Arc<ColumnSpecs>,
+    ) -> Result<ResponseEnvelope, QueryError> {
         let _turn = if reads_traces(&query) { Some(self.trace_read.lock().await) } else { None };
-        let response = system::read(&self.services, query, self.user(), |rows| rows_response(columns, rows));
-        response.await.unwrap_or_else(|error| NativeResponse::Error(self.rejection(error)).into())
+        system::read(&self.services, query, self.user(), |rows| rows_response(columns, rows)).await
     }
 
     /// Not an `async fn`, whose future would hold the operation twice.
@@ -522,11 +535,18 @@ impl NativeSession {
         AcceptedRequest { started, tracing, budget, .. }: AcceptedRequest,
         operation: Operation,
         shape: ResponseFormat,
-        text: &str,
+        statements: &JobStatements,
     ) -> impl Future<Output = ResponseEnvelope> + use<> {
         let services = Arc::clone(&self.services);
         let name = self.user().filter(|_| tracing).map(|user| user.name.clone());
         let mut prepared = PlannedStatement {
+            tracked: TrackedStatement::begin(
+                &services,
+                &self.client,
+                statements.texts(),
+                Some(&operation),
+                started,
+            ),
             operation,
             started,
             session: self.number,
@@ -536,10 +556,9 @@ impl NativeSession {
             wait: services.settings.write_timeout.get() / 2,
             budget,
             client: Arc::clone(&self.client),
-            running: self.client.running.enlist(text, started),
             login: self.user.get().cloned(),
         };
-        let text = if tracing { text.to_owned() } else { String::new() };
+        let text = statements.texts().next().filter(|_| tracing).unwrap_or_default().to_owned();
         async move {
             let mut executed = execute::run(&services, &mut prepared, tracing).await;
             let lines = std::mem::take(&mut executed.trace);
@@ -577,26 +596,4 @@ fn planned_bytes(operation: &Operation) -> usize {
         Operation::Batch(batch) => batch.bytes,
         _ => 0,
     }
-}
-
-/// Authenticator class name that tells drivers to send a user name and password.
-const AUTHENTICATOR: &str = "org.apache.cassandra.auth.PasswordAuthenticator";
-
-/// Parses a SASL PLAIN message (RFC 4616) into user name and password. The format is authorisation identity,
-/// zero byte, name, zero byte, password. Drivers leave the authorisation identity empty, and it is ignored.
-fn credentials(token: &[u8]) -> Option<(String, Secret)> {
-    let mut parts = token.splitn(3, |byte| *byte == 0).skip(1);
-    let mut text = || String::from_utf8(parts.next()?.to_vec()).ok();
-    Some((text()?, Secret(text()?)))
-}
-
-/// Returns the response to `OPTIONS`.
-fn supported() -> NativeResponse {
-    let algorithms = FrameCompression::ALL.map(|algorithm| algorithm.name().to_owned());
-    let versions = ProtocolVersion::ALL.map(|version| format!("{0}/v{0}", version.number()));
-    NativeResponse::Supported(vec![
-        ("CQL_VERSION".to_owned(), vec![CQL_VERSION.to_owned()]),
-        ("COMPRESSION".to_owned(), algorithms.into()),
-        ("PROTOCOL_VERSIONS".to_owned(), versions.into()),
-    ])
 }

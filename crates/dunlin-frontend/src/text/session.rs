@@ -7,12 +7,13 @@ use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_cql::{CqlReply, FunctionSources, Meter, Operation, SessionState, parse, plan_metered};
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::running::redacted;
+use dunlin_query::tracking::{TrackedStatement, audit_certificate_login, audit_login, audit_unplanned};
 use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{blocking, boxed};
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::Secret;
+use std::iter::once;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -54,6 +55,7 @@ impl TextSession {
     pub fn accept_certificate(&mut self, user: Arc<AuthenticatedUser>) {
         if !self.services.is_revoked(&user) {
             self.client.set_user(&user.name);
+            audit_certificate_login(&self.services, &self.client, &user.name);
         }
         self.login = Some(user);
     }
@@ -82,7 +84,13 @@ impl TextSession {
         }
         let rejection = self.services.admission.try_shed(self.number)?;
         self.count();
-        Some(rejection.into())
+        Some(self.audited(text, rejection.into()))
+    }
+
+    /// Records in the audit log that a statement failed before it had a plan, and returns the error.
+    fn audited(&self, text: &str, error: QueryError) -> QueryError {
+        audit_unplanned(&self.services, &self.client, [text], &error);
+        error
     }
 
     fn count(&self) {
@@ -101,18 +109,25 @@ impl TextSession {
         let started = self.services.runtime().mono();
         self.count();
         if let Some(rejection) = self.reject_unauthenticated(text) {
-            return Err(rejection);
+            return Err(self.audited(text, rejection));
         }
         let planned = if text.len() < LONG_BYTES {
             self.plan_small(text, &self.services.coordinator.core().views.peek().schema)
         } else {
             boxed(self.plan_large(text)).await
         };
-        let (operation, budget) = planned.map_err(|error| self.services.planning_error(error))?;
+        let (operation, budget) =
+            planned.map_err(|error| self.audited(text, self.services.planning_error(error)))?;
         let wait = self.services.settings.admission.wait;
         let login = self.login.clone();
         Ok(PlannedStatement {
-            running: self.client.running.enlist(redacted(&operation, text), started),
+            tracked: TrackedStatement::begin(
+                &self.services,
+                &self.client,
+                once(text),
+                Some(&operation),
+                started,
+            ),
             operation,
             started,
             session: self.number,
@@ -237,7 +252,8 @@ impl TextSession {
                 .push("authentication is not enabled on this server; LOGIN has no effect".to_owned());
             return reply;
         }
-        match self.services.login(&self.client, user, password).await {
+        let login = self.services.login(&self.client, user.clone(), password);
+        match audit_login(&self.services, &self.client, &user, login).await {
             Ok(login) => {
                 self.client.set_user(&login.name);
                 self.login = Some(login);

@@ -9,9 +9,9 @@ mod validate;
 
 pub use level::parse_log_levels;
 pub use sections::{
-    AdminSection, ClientSection, ClusterSection, GossipSection, InternodeSection, LimitsSection, LogFormat,
-    LogSection, MetricsSection, NodeSection, RepairSection, ReplicationSection, StorageSection,
-    TracingSection,
+    AdminSection, AuditSection, ClientSection, ClusterSection, GossipSection, InternodeSection,
+    LimitsSection, LogFormat, LogSection, MetricsSection, NodeSection, RepairSection, ReplicationSection,
+    StorageSection, TracingSection,
 };
 pub use size::Size;
 pub use validate::is_loopback;
@@ -46,6 +46,8 @@ pub struct Config {
     pub limits: LimitsSection,
     /// Request tracing settings.
     pub tracing: TracingSection,
+    /// The audit log and the slow query log.
+    pub audit: AuditSection,
     /// Log level, format and destination.
     pub log: LogSection,
 }

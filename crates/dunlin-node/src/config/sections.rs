@@ -1,6 +1,7 @@
 //! Configuration sections and their defaults.
 
 use super::Size;
+use dunlin_query::audit::AuditCategory;
 use dunlin_ring::Partitioner;
 use dunlin_types::limits;
 use serde::{Deserialize, Serialize};
@@ -392,6 +393,41 @@ pub struct TracingSection {
 impl Default for TracingSection {
     fn default() -> Self {
         TracingSection { otlp_address: String::new(), probability: 0.001 }
+    }
+}
+
+/// `[audit]`: the audit log and the slow query log.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AuditSection {
+    /// Kinds of events to record: `login`, `role`, `schema`, `admin`, `rejected`, `read` and `write`.
+    pub categories: Vec<AuditCategory>,
+    /// Keyspaces whose reads and writes are recorded; if empty, all.
+    pub keyspaces: Vec<String>,
+    /// Roles whose reads and writes are recorded; if empty, all.
+    pub roles: Vec<String>,
+    /// Milliseconds from which a statement is written to the slow query log; 0 disables that log.
+    pub slow_query_ms: u64,
+    /// Directory of this node's files; if empty, `audit/` in the data directory.
+    pub dir: PathBuf,
+    /// Size at which a stream continues in a new file.
+    pub file_size: Size,
+    /// Number of files that are kept of each stream.
+    pub files: usize,
+}
+
+impl Default for AuditSection {
+    fn default() -> Self {
+        use AuditCategory::{Admin, Login, Rejected, Role, Schema};
+        AuditSection {
+            categories: vec![Login, Role, Schema, Admin, Rejected],
+            keyspaces: Vec::new(),
+            roles: Vec::new(),
+            slow_query_ms: 500,
+            dir: PathBuf::new(),
+            file_size: Size::mib(16),
+            files: 4,
+        }
     }
 }
 

@@ -138,6 +138,8 @@ fn check_numbers(config: &Config, found: &mut InvalidValues) {
     found.require("gossip.interval_ms", (10..=10_000).contains(&gossip.interval_ms), message);
     let message = "must be 1 to 64; 8 is usual";
     found.require("gossip.phi_threshold", (1.0..=64.0).contains(&gossip.phi_threshold), message);
+    found.require("audit.file_size", config.audit.file_size.0 >= 64 << 10, "must be 64 KiB or more");
+    found.require("audit.files", (2..=1000).contains(&config.audit.files), "must be 2 to 1000");
     found.require("tracing.probability", (0.0..=1.0).contains(&config.tracing.probability), "must be 0 to 1");
     let rate = config.repair.stream_rate.0;
     let message = "must be at least 1 MiB, or 0 for no limit: requests for data would time out";

@@ -1,10 +1,10 @@
 //! Output of hot keys, latencies and connections, with Cassandra's columns, and of conditional statements.
 
-use super::format::{age, grid, lines, or_dash, plain_table};
+use super::format::{age, duration_us, grid, lines, or_dash, plain_table};
 use comfy_table::CellAlignment;
 use dunlin_admin::{
     ClientGroup, ClientStatsResponse, PartitionCount, PaxosStatsResponse, Percentiles, ProxyHistograms,
-    StalledPartition, TableHistograms, TopPartitions,
+    QueryList, RunningQuery, StalledPartition, TableHistograms, TopPartitions,
 };
 use dunlin_terminal::printable;
 
@@ -89,6 +89,31 @@ pub fn clients(stats: &ClientStatsResponse) -> String {
     }
     let table = grid(CLIENT_COLUMNS, stats.clients.iter().map(client_row));
     format!("{table}\n{total}")
+}
+
+/// Renders one row per running statement, followed by their number.
+pub fn queries(list: &QueryList) -> String {
+    let total = format!("Running statements: {}\n", list.total);
+    if list.queries.is_empty() {
+        return total;
+    }
+    let time = |micros: u64| duration_us(micros as f64);
+    let row = |query: &RunningQuery| {
+        [
+            printable(&query.id),
+            or_dash(&query.role),
+            or_dash(&query.address),
+            time(query.planning_us),
+            time(query.queued_us),
+            time(query.executing_us),
+            or_dash(&query.computing_us.map(time)),
+            query.cancellable.to_string(),
+            printable(&query.statement),
+        ]
+    };
+    let columns =
+        ["Id", "Role", "Address", "Planning", "Queued", "Executing", "Computing", "Cancellable", "Statement"];
+    format!("{}\n{total}", grid(columns, list.queries.iter().map(row)))
 }
 
 fn client_row(clients: &ClientGroup) -> [String; 8] {

@@ -28,6 +28,7 @@ fn control_characters_in_responses_are_escaped() {
         &["version"],
         &["snapshot"],
         &["clientstats"],
+        &["queries"],
         &["paxosstats"],
         &["indexes", "--wait"],
         &["setlogginglevel", "debug"],

@@ -82,6 +82,7 @@ pub fn sample_response(endpoint: &str, name: &str) -> Value {
         }
         "ring" => json!({ "vnodes": [{ "vnode": 7, "first_token": "99", "owner": name }] }),
         "clientstats" => json!({ "clients": [{ "address": name, "user": name, "driver_name": name }] }),
+        "queries" => json!({ "queries": [{ "id": name, "role": name, "address": name, "statement": name }] }),
         "setlogginglevel" => json!({ "level": name, "was": name }),
         "indexes" => json!([{ "keyspace": name, "table": name, "name": name, "is_built": true }]),
         "binary" => json!({ "running": true }),

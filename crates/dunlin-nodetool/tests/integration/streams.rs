@@ -29,7 +29,8 @@ fn arguments_for(subcommand: &str) -> Option<&'static [&'static str]> {
         "describering" => &["shop"],
         "hints" | "hints list" | "hints wait" | "hints pause" | "hints resume" | "hints truncate" => &[],
         "join" | "plan join" | "tasks" | "clientstats" | "paxosstats" | "toppartitions"
-        | "proxyhistograms" | "indexes" => &[],
+        | "proxyhistograms" | "indexes" | "queries" => &[],
+        "cancelquery" => &["0-1"],
         "tablehistograms" => &["shop", "baskets"],
         "top" => &["--every", "0.01"],
         "config get" => &["log.level"],

@@ -3,13 +3,14 @@
 use super::source::{SystemCell, SystemRows, SystemSource, bigint, blob, inet, int, text, text_map};
 use crate::services::ClientServices;
 use dunlin_cql::InMemoryQuery;
+use dunlin_cql::syntax::redact::redact;
 use dunlin_cql::text::reply::TraceLine;
 use dunlin_replication::message::trace::{TraceId, TraceSession, TraceSessionEvent};
 use dunlin_types::{HostId, Micros, MonoTime};
 use std::sync::Arc;
 use uuid::timestamp::UUID_TICKS_BETWEEN_EPOCHS;
 
-/// Maximum stored length of a traced statement's text in bytes.
+/// Number of bytes of a traced statement that are redacted and stored.
 const TEXT_BYTES_MAX: usize = 1000;
 /// Maximum number of stored events of one trace.
 const EVENTS_MAX: usize = 1024;
@@ -35,7 +36,7 @@ pub fn store_trace(
         user,
         started,
         duration_us,
-        text: text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned(),
+        text: redact(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)]),
         events: lines.into_iter().take(EVENTS_MAX).map(event).collect(),
     });
     id

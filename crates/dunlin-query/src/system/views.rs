@@ -40,19 +40,16 @@ pub(super) fn clients(source: &SystemSource<'_>) -> SystemRows {
 
 pub(super) fn queries(source: &SystemSource<'_>) -> SystemRows {
     let now = source.services.runtime().mono();
-    sorted(source.services.connected.connections().into_iter().flat_map(
-        |OpenConnection { peer, client, .. }| {
-            client.running.snapshot().into_iter().map(move |(slot, statement)| {
-                let admitted = statement.admitted.unwrap_or(now);
-                vec![
-                    text(format!("{peer}/{slot}")),
-                    bigint(admitted.since(statement.received).as_micros()),
-                    bigint(now.since(admitted).as_micros()),
-                    text(String::from_utf8_lossy(statement.text.trim_ascii())),
-                ]
-            })
-        },
-    ))
+    let running = source.services.connected.running().into_iter();
+    sorted(running.map(|(id, client, entry)| {
+        let (peer, times) = (client.peer.get().map(ToString::to_string), entry.times(now));
+        vec![
+            text(format!("{}/{id}", peer.unwrap_or_default())),
+            bigint(times.planning_us + times.queued_us),
+            bigint(times.executing_us),
+            text(entry.statement()),
+        ]
+    }))
 }
 
 /// Secrets are in files, of which the configuration has only the paths.

@@ -1,8 +1,9 @@
 //! Configuration keys: detection of unknown keys, with line numbers and suggestions, access by name, and reloading.
 
 use crate::observability::log;
-use dunlin_node::Node;
 use dunlin_node::config::{Config, ConfigError, Size, nearest};
+use dunlin_node::{Node, settings};
+use std::sync::Arc;
 use std::time::Duration;
 use toml::de::{DeTable, DeValue};
 
@@ -119,9 +120,19 @@ const RELOADABLE: &[(&str, fn(&Node, &Config))] = &[
     ("tracing.probability", |node, new| {
         node.main().clients.settings.trace_probability.set(new.tracing.probability)
     }),
+    ("audit.categories", set_audit_filter),
+    ("audit.keyspaces", set_audit_filter),
+    ("audit.roles", set_audit_filter),
+    ("audit.slow_query_ms", |node, new| {
+        node.main().clients.settings.slow_query.set(Duration::from_millis(new.audit.slow_query_ms));
+    }),
     // This fails only if the node does not control the process's log.
     ("log.level", |_, new| drop(log::set_level(&new.log.level))),
 ];
+
+fn set_audit_filter(node: &Node, new: &Config) {
+    node.main().clients.audit.filter.store(Arc::new(settings::audit_filter(new)));
+}
 
 /// Returns the names of the reloadable keys.
 pub(crate) fn reloadable_keys() -> impl Iterator<Item = &'static str> {
@@ -140,6 +151,11 @@ pub(crate) fn effective_config(node: &Node, mut config: Config) -> Config {
     config.repair.interval_s = node.repairer.interval().as_secs();
     config.repair.stream_rate = Size(node.repairer.core().config.repair.stream_rate.get());
     config.tracing.probability = node.main().clients.settings.trace_probability.get();
+    let audit = node.main().clients.audit.filter.load();
+    config.audit.categories.clone_from(&audit.categories);
+    config.audit.keyspaces.clone_from(&audit.keyspaces);
+    config.audit.roles.clone_from(&audit.roles);
+    config.audit.slow_query_ms = node.main().clients.settings.slow_query.get().as_millis() as u64;
     config.log = log::current_config().unwrap_or(config.log);
     config
 }

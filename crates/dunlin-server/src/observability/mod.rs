@@ -1,4 +1,5 @@
-//! Log output and the metrics of the process.
+//! Log output, the files of the audit log, and the metrics of the process.
 
+pub(crate) mod audit;
 pub(crate) mod log;
 pub(crate) mod process_metrics;

@@ -19,6 +19,7 @@ pub use dunlin_frontend::descriptors::raise_descriptors;
 
 use crate::admin::{self, AdminApi, AdminGuard, HttpListener};
 use crate::config::effective_values;
+use crate::observability::audit::AuditWriter;
 use crate::observability::log;
 use anyhow::Context;
 use dunlin_cluster::{JoinMode, identity};
@@ -134,6 +135,7 @@ pub struct Server {
     admin: HttpListener,
     metrics: Option<HttpListener>,
     guard: Arc<AdminGuard>,
+    audit: Arc<AuditWriter>,
     workers: WorkerThreads,
 }
 
@@ -193,6 +195,7 @@ impl Server {
             internode = %internode, workers = node.workers.len(), worker_ports, "ports are open"
         );
         otlp::start(&node);
+        let audit = start_audit(&node)?;
         let listeners = std::iter::once(listener).chain(cql).collect();
         Ok(Server {
             node,
@@ -204,6 +207,7 @@ impl Server {
             admin,
             metrics,
             guard,
+            audit,
             workers,
         })
     }
@@ -211,7 +215,7 @@ impl Server {
     /// Serves until `stop` completes or an operator requests a shutdown, then drains the clients and stops
     /// the node.
     pub async fn serve_until(self, stop: impl Future<Output = ()>) {
-        let Server { node, listeners, admin, metrics, guard, workers, .. } = self;
+        let Server { node, listeners, admin, metrics, guard, audit, workers, .. } = self;
         let mut admin_api = AdminApi::new(node.clone(), workers.runtimes.clone(), workers.transports.clone());
         admin_api.native_port =
             listeners.get(1).map(|native| Arc::downgrade(&native.port)).unwrap_or_default();
@@ -243,9 +247,21 @@ impl Server {
         // The listeners have finished first, because their in-flight statements need the store and the peers.
         node.stop().await;
         workers.stop().await;
+        audit.close().await;
         // The HTTP ports stay open until the end, so that health probes and nodetool work during the drain.
         http.abort_all();
     }
+}
+
+/// Starts to write the node's audit log.
+fn start_audit(node: &Node) -> anyhow::Result<Arc<AuditWriter>> {
+    let section = &node.config.audit;
+    let dir = if section.dir.as_os_str().is_empty() { &node.config.node.data_dir } else { &section.dir };
+    let fs = OsFs::new(dir).with_context(|| format!("audit.dir: cannot create {}", dir.display()))?;
+    let log = node.main().clients.audit.clone();
+    let writer = AuditWriter::open(log, node.runtime.clone(), Arc::new(fs), section);
+    node.spawn_background("audit", writer.clone().run());
+    Ok(writer)
 }
 
 /// Returns the client services of each worker.

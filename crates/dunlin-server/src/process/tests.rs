@@ -41,8 +41,8 @@ const TLS: KeyEffect = Start(&[("client.tls", "true")]);
 const OPEN_CLIENT: KeyEffect = Start(&[("client.address", "'0.0.0.0:0'")]);
 const OPEN_ADMIN: KeyEffect = Start(&[("admin.address", "'0.0.0.0:0'")]);
 
-/// Keys that affect the whole process, so that `tests/tests/integration/cluster/` checks them on a real one.
-const PROCESS_KEYS: &[&str] = &["node.huge_pages"];
+/// Keys that affect the whole process or its files, so that `tests/tests/integration/` checks them on a real one.
+const PROCESS_KEYS: &[&str] = &["node.huge_pages", "audit.dir", "audit.file_size", "audit.files"];
 
 /// Every other key, with a non-default value and the place where its effect is observed.
 const KEYS: &[(&str, &str, KeyEffect)] = &[
@@ -120,6 +120,10 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("limits.admin_requests", "1", Start(&[])),
     ("tracing.otlp_address", "'127.0.0.1:4318'", Settings),
     ("tracing.probability", "0.5", Settings),
+    ("audit.categories", "['write']", Settings),
+    ("audit.keyspaces", "['hr']", Settings),
+    ("audit.roles", "['ann']", Settings),
+    ("audit.slow_query_ms", "7", Settings),
     ("log.level", "'warn'", Log),
     ("log.format", "'json'", Log),
     ("log.file", "'/dev/null'", Log),

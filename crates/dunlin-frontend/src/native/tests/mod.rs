@@ -18,7 +18,7 @@ use super::NativeServices;
 use super::reply::ResponseEnvelope;
 use super::session::{NativeSession, RequestOutcome};
 use crate::text::tests::types::example;
-use crate::text::tests::{SUPERUSER_PASSWORD, TestNode, run};
+use crate::text::tests::{SUPERUSER_PASSWORD, TestNode, audit, run};
 use bytes::{Buf, Bytes};
 use dunlin_cql::value::{value_bytes, value_literal_from_text};
 use dunlin_native::response::{NativeErrorKind, NativeEvent, PreparedResult, RowsResult};
@@ -26,6 +26,7 @@ use dunlin_native::wire::{put_bytes, put_int, put_short, put_short_bytes, put_st
 use dunlin_native::{ColumnType, NativeFrame, NativeResponse};
 use dunlin_query::ClientSettings;
 use dunlin_query::admission::AdmissionSettings;
+use dunlin_query::audit::{AuditCategory, AuditStream};
 use dunlin_query::concurrency_limit::ConcurrencyLimitSettings;
 use std::sync::Arc;
 use std::time::Duration;
@@ -342,9 +343,35 @@ fn batch_executes_text_and_prepared_statements() {
         put_short(&mut body, 0);
         put_short(&mut body, 4);
         body.push(0);
+        audit::select(&node, &[AuditCategory::Write], &[], &[]);
         assert_eq!(client.request(BATCH, body).await.message, NativeResponse::Void);
         let count = client.rows("SELECT COUNT(*) FROM kv", TestParameters::default()).await;
         assert_eq!(cells(&count)[0].as_deref(), Some(&2u64.to_be_bytes()[..]));
+        assert_eq!(
+            audit::take(&node, AuditStream::Data),
+            [
+                "write - OK INSERT INTO kv (key, value) VALUES (?, 'x'); INSERT INTO kv (key, value) VALUES ('b', 'y')"
+            ]
+        );
+    });
+}
+
+#[test]
+fn rejected_requests_and_reads_of_system_tables_are_audited() {
+    run(async {
+        let (node, native) = (TestNode::start().await, Arc::<NativeServices>::default());
+        let mut client = NativeTestClient::new(&node, &native).await;
+        audit::select(&node, &[AuditCategory::Read, AuditCategory::Rejected], &[], &[]);
+        client.query("SELECT * FROM system.local", TestParameters::default()).await;
+        client.query("DROP TABLE absent", TestParameters::default()).await;
+        let mut body = Vec::new();
+        put_bytes(&mut body, Some(b"CREATE ROLE ann WITH PASSWORD = 'hush' 'hush'"));
+        client.request(PREPARE, body).await;
+        assert_eq!(audit::take(&node, AuditStream::Data), ["read - OK SELECT * FROM system.local"]);
+        assert_eq!(
+            audit::take(&node, AuditStream::Rejected),
+            ["schema - INVALID DROP TABLE absent", "role - SYNTAX CREATE ROLE ***"]
+        );
     });
 }
 

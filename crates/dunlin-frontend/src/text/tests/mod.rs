@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods)] // this file implements the tests' I/O traits: clock, timers, tasks
 
 mod admission;
+pub(crate) mod audit;
 mod budget;
 mod conditions;
 mod counters;

@@ -45,6 +45,9 @@ fn process(node: &Node, out: &mut SampleWriter<'_>) {
     out.gauge("uptime_seconds", "Time since the node started", node.uptime().as_secs());
     let help = "Log lines dropped because the log destination was closed, full or too slow";
     out.counter("log_lines_lost", help, crate::observability::log::lines_lost());
+    let help =
+        "Records of the audit log and the slow query log that were lost to a full queue or a failed write";
+    out.counter("audit_records_lost", help, &node.main().clients.audit.lost);
     let help = "Traces that could not be sent to tracing.otlp_address";
     out.counter("traces_dropped", help, &node.main().clients.traces.dropped);
     let reasons = node.readiness.reasons();

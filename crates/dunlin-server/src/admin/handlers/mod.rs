@@ -10,6 +10,7 @@ mod explain;
 mod hints;
 mod metrics;
 mod plan;
+mod queries;
 mod reachability;
 mod repairs;
 mod restore;
@@ -36,6 +37,7 @@ use dunlin_admin::{
 use dunlin_frontend::ClientPort;
 use dunlin_node::Node;
 use dunlin_node::runtime::TokioRuntime;
+use dunlin_query::audit::AuditLog;
 use dunlin_transport::quic::QuicTransport;
 use dunlin_types::runtime::BoxFuture;
 use repairs::Repairs;
@@ -77,6 +79,11 @@ impl AdminApi {
             tasks: Arc::default(),
             stop: Arc::default(),
         }
+    }
+
+    /// Returns the node's audit log.
+    pub(crate) fn audit_log(&self) -> Arc<AuditLog> {
+        self.node.main().clients.audit.clone()
     }
 
     /// Waits until an operator runs `stopdaemon`.
@@ -251,6 +258,7 @@ impl AdminRoutes {
             .query(api::Tombstones, |a, scope| tombstones::tombstones(&a.node, &scope))
             .query(api::Indexes, |a, ()| Ok(stats::indexes(&a.node)))
             .query(api::ClientStats, |a, ()| Ok(traffic::clients(&a.node)))
+            .query(api::Queries, |a, ()| Ok(queries::list(&a.node)))
             .query(api::HotPartitions, |a, top| traffic::top_partitions(&a.node, &top))
             .query(api::PaxosStats, |a, top| traffic::paxos_stats(&a.node, &top))
             .query(api::ProxyLatencies, |a, ()| Ok(traffic::proxy_histograms(&a.node)))
@@ -310,6 +318,7 @@ impl AdminRoutes {
             .run(api::Scrub, |a, scope, _| async move { storage::scrub(&a.node, &a.tasks, &scope).await })
             .run(api::Cleanup, |a, scope, _| async move { storage::cleanup(&a.node, &a.tasks, &scope).await })
             .run(api::Cancel, |a, task, _| async move { a.cancel(task) })
+            .run(api::CancelQuery, |a, query, _| async move { queries::cancel(&a.node, &query) })
             .run(api::StartRepair, |a, repair, _| async move { a.repairs.start(&a.node, &a.tasks, &repair) })
             .run(api::CancelRepairs, |a, repair, _| async move { Ok(a.repairs.cancel(repair.id)) })
             .run(

@@ -74,7 +74,7 @@ impl HttpListener {
             let own = stream.local_addr().map(|own| own.ip());
             let caller =
                 AdminCaller { is_local: peer.ip().is_loopback() || own.is_ok_and(|own| own == peer.ip()) };
-            let routes = routes.clone().layer(Extension(caller));
+            let routes = routes.clone().layer(Extension(caller)).layer(Extension(peer));
             connections
                 .spawn(instrumented(watch.clone(), serve_connection(stream, self.tls.clone(), routes)));
         }

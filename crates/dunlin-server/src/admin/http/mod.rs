@@ -26,6 +26,7 @@
     reason = "I/O boundary: the admin HTTP server uses tokio sockets and never runs in the simulator"
 )]
 
+mod audit;
 mod guard;
 mod listener;
 mod metrics_format;
@@ -111,6 +112,7 @@ pub fn admin_routes(api: AdminApi, guard: Arc<AdminGuard>, requests_max: usize) 
         .layer(middleware::from_fn_with_state(Arc::clone(&admin), limit_requests))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state((guard, admin.api.clone()), check_access))
+        .layer(middleware::from_fn_with_state(admin.api.audit_log(), audit::record))
         .merge(health_probes())
         .with_state(admin)
 }
