@@ -171,7 +171,12 @@ async fn check_role(services: &ClientServices, prepared: &mut PlannedStatement) 
     if let Some(limiter) = limiter {
         let cost = StatementCost::of(&prepared.operation);
         let turn = boxed(limiters.wait_for_turn(&**services.runtime(), limiter, cost, &prepared.client));
-        prepared.budget.role = Some(Box::new(turn.await?));
+        let turn = turn.await;
+        if turn.is_err() {
+            // The statement leaves the queue here, and may have been cancelled in it.
+            prepared.tracked.running.admit(services.runtime().mono())?;
+        }
+        prepared.budget.role = Some(Box::new(turn?));
     }
     Ok(())
 }
