@@ -39,6 +39,7 @@ pub use batch::BatchBuilder;
 pub use in_memory::InMemorySelect;
 pub use planner::{ClientProtocol, SessionState};
 pub use prepared::PreparedStatement;
+pub use schema::conflict_mode;
 
 /// Validates a statement against the schema and the session, and fills in its defaults.
 ///

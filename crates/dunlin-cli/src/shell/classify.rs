@@ -3,7 +3,7 @@
 use dunlin_client::{ExactlyOnceStatement, TableName};
 use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::{
-    DescribeStatement, RoleStatement, SchemaStatement, SelectStatement, SessionStatement,
+    CreateTable, DescribeStatement, RoleStatement, SchemaStatement, SelectStatement, SessionStatement,
 };
 
 /// The properties of a statement that determine how the shell sends it and prints its result.
@@ -17,8 +17,8 @@ pub struct StatementClass {
     pub conditional_table: Option<TableName>,
     /// Whether the statement may create, alter or drop a keyspace or table.
     pub changes_schema: bool,
-    /// The table that a `CREATE TABLE` names.
-    pub created_table: Option<TableName>,
+    /// The parsed statement if it is a `CREATE TABLE`.
+    pub created_table: Option<CreateTable>,
     /// Name of the session setting that the statement changes, which must be reapplied on a new connection.
     pub setting: Option<&'static str>,
     /// Whether the response is text, such as help or CQL definitions, rather than data rows.
@@ -78,7 +78,7 @@ impl StatementClass {
         let conditional_table =
             writes.iter().find(|write| write.condition.is_some()).map(|write| write.table.clone());
         let created_table = match &statement {
-            Statement::Schema(SchemaStatement::CreateTable(create)) => Some(create.table.clone()),
+            Statement::Schema(SchemaStatement::CreateTable(create)) => Some(create.clone()),
             _ => None,
         };
         let (select, watch, exactly_once) = match statement {

@@ -8,6 +8,7 @@ use super::state::ShellState;
 use super::statements::ScriptReader;
 use crate::output::RowFormat;
 use dunlin_client::StatementReply;
+use dunlin_cql::plan::{ClientProtocol, conflict_mode};
 use dunlin_cql::syntax::splitter;
 use dunlin_cql::syntax::splitter::{ConstructKind, ScriptPosition, ScriptSegment, Unterminated};
 use dunlin_terminal::{errln, outln_or_stop};
@@ -117,13 +118,13 @@ impl ShellState {
         printer.show(&reply)?;
         printer.finish(&reply, false)?;
         self.print_elapsed(ctx.origin, started)?;
-        // The default mode depends on the definition, and cannot be changed later.
-        if let Some(table) = &class.created_table {
-            match self.visible_schema(table).await {
-                Ok(Some(schema)) => errln!("table {table} has conflicts = '{}'", schema.conflicts.name()),
-                Ok(None) => {}
-                Err(failure) => return Ok(self.report_failure(failure, &StatementClass::default(), ctx)),
-            }
+        // The default mode depends on the definition, and cannot be changed later. If an existing table has another
+        // definition, a warning has said so.
+        if let Some(create) =
+            class.created_table.filter(|create| !create.if_not_exists || reply.warnings.is_empty())
+        {
+            let mode = conflict_mode(&create, ClientProtocol::Text);
+            errln!("table {} has conflicts = '{}'", create.table, mode.name());
         }
         Ok(ExecutionStatus::Done)
     }

@@ -120,14 +120,6 @@ impl ShellState {
         if self.style.format != RowFormat::Json {
             return Ok(None);
         }
-        self.visible_schema(table).await
-    }
-
-    /// Returns the schema of a table, or `None` if the server does not show it.
-    pub(super) async fn visible_schema(
-        &mut self,
-        table: &TableName,
-    ) -> Result<Option<TableSchema>, StatementFailure> {
         match self.fetch_schema(table).await {
             // Ignore the error: if it matters, the statement itself reports it.
             Err(StatementFailure::Rejected(_)) => Ok(None),

@@ -27,7 +27,25 @@ use dunlin_types::{ErrorCode, Micros, TableId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use table_options::{is_cassandras, set_table_options};
-use with::{SubOptions, boolean, check_options, config};
+use with::{SubOptions, boolean, check_options, config, scalar};
+
+/// Returns the conflict mode of the table that a valid `CREATE TABLE` creates.
+pub fn conflict_mode(create: &CreateTable, protocol: ClientProtocol) -> ConflictMode {
+    let given = create.options.iter().find(|option| option.name == "conflicts");
+    // Applications written for Cassandra rely on timestamps, cheap range deletions and one row per key.
+    let is_for_cassandra =
+        protocol == ClientProtocol::Native || create.is_compact || create.options.iter().any(is_cassandras);
+    let is_clustered = create.primary_keys.iter().any(|key| !key.clustering.is_empty());
+    // Concurrent changes to a collection or counter merge by element, and need no siblings.
+    let has_elements = create.columns.iter().any(|column| {
+        column.type_name.is_multi_cell() || column.type_name == TypeName::Scalar(ColumnType::Counter)
+    });
+    let has_siblings = match given.and_then(|option| scalar(&option.name, option.value.clone()).ok()) {
+        Some(name) => name == ConflictMode::Siblings.name(),
+        None => !(is_for_cassandra || is_clustered || has_elements),
+    };
+    if has_siblings { ConflictMode::Siblings } else { ConflictMode::LastWriteWins }
+}
 
 impl Planner<'_> {
     pub fn schema_statement(&self, statement: SchemaStatement) -> PlanResult<Operation> {
@@ -158,19 +176,10 @@ impl Planner<'_> {
         check_name(&create.table.table, "table", TABLE_NAME_BYTES_MAX)
             .map_err(|error| config(error.message))?;
         let columns = columns::of_new_table(&create, self.schema, keyspace)?;
-        let mut def =
-            TableDef::new(TableId(0), keyspace, &create.table.table, columns, ConflictMode::Siblings);
+        let conflicts = conflict_mode(&create, self.session.protocol);
+        let mut def = TableDef::new(TableId(0), keyspace, &create.table.table, columns, conflicts);
         def.is_compact = create.is_compact;
         compact::check_columns(&def)?;
-        // Applications written for Cassandra rely on timestamps, cheap range deletions and one row per key.
-        // Concurrent changes to a collection or counter merge by element, and need no siblings.
-        let has_elements = def.columns().iter().any(|column| column.is_multi_cell);
-        let is_for_cassandra = self.session.protocol == ClientProtocol::Native
-            || def.is_compact
-            || create.options.iter().any(is_cassandras);
-        if is_for_cassandra || def.is_clustered() || has_elements {
-            def.conflicts = ConflictMode::LastWriteWins;
-        }
         set_table_options(&mut def, create.options, true)?;
         if !create.if_not_exists && self.schema.table(keyspace, &def.name).is_some() {
             let message =
