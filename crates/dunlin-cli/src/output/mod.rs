@@ -1,5 +1,6 @@
 //! Formats result rows as a table, TSV or JSON.
 
+mod definition;
 pub mod json;
 mod table;
 
@@ -46,11 +47,14 @@ pub fn verbatim(text: &str) -> String {
     text.split('\n').map(printable).collect::<Vec<_>>().join("\n")
 }
 
-/// Formats the first column of each row with [`verbatim`], for help text and CQL definitions.
+/// Formats the first column of each row with [`verbatim`], for help text and CQL definitions. Definitions get
+/// several lines.
 pub fn text(reply: &StatementReply) -> String {
+    let is_help = reply.columns.iter().flatten().any(|name| name == "help");
     let mut out = String::new();
     for cell in reply.rows.iter().filter_map(|row| row.first()?.as_deref()) {
-        let _ = writeln!(out, "{}", verbatim(cell));
+        let lines = if is_help { cell.to_owned() } else { definition::on_several_lines(cell) };
+        let _ = writeln!(out, "{}", verbatim(&lines));
     }
     out
 }
@@ -86,7 +90,7 @@ mod tests {
             typed_rows(&reply, &[]),
             "{\"key\":\"a\",\"value\":\"x\\ty\"}\n{\"key\":\"b\",\"value\":null}\n"
         );
-        let (table, _) = framed(reply.columns.as_ref().unwrap(), &reply.rows, None);
+        let table = framed(reply.columns.as_ref().unwrap(), &reply.rows, None).unwrap();
         assert!(table.contains("x⇥y") && table.contains("(null)"), "{table}");
         assert_eq!(typed_rows(&StatementReply::default(), &[]), "");
     }

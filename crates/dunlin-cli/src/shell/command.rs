@@ -152,8 +152,8 @@ MORE
 
 const EXPAND: &str = "\
 EXPAND [ON | OFF]
-  ON shows each column of a row on its own line, in full; OFF shows a table, truncating values that do not fit the terminal
-  with an ellipsis. Has no effect with --format tsv or json, which never truncate values.";
+  ON shows each column of a row on its own line. OFF shows a table, unless it is wider than the terminal. Has no effect
+  with --format tsv or json.";
 
 const CLEAR: &str = "\
 CLEAR

@@ -12,7 +12,7 @@ use dunlin_terminal::{BufferedStdout, StdoutError, errln, outln_or_stop, printab
 pub struct Style {
     /// The row format: table, TSV or JSON.
     pub format: RowFormat,
-    /// Whether the table format prints one line per column (EXPAND ON).
+    /// Whether the table format prints one line per column even if the rows fit the terminal (EXPAND ON).
     pub expanded: bool,
 }
 
@@ -24,7 +24,6 @@ pub struct ResponsePrinter<'a> {
     types: Vec<ColumnType>,
     warned: Vec<String>,
     rows: u64,
-    is_truncated: bool,
 }
 
 impl<'a> ResponsePrinter<'a> {
@@ -35,7 +34,7 @@ impl<'a> ResponsePrinter<'a> {
         types: Vec<ColumnType>,
         rows: u64,
     ) -> ResponsePrinter<'a> {
-        ResponsePrinter { style, class, types, warned: Vec::new(), rows, is_truncated: false }
+        ResponsePrinter { style, class, types, warned: Vec::new(), rows }
     }
 
     /// Returns the number of rows printed so far.
@@ -55,16 +54,13 @@ impl<'a> ResponsePrinter<'a> {
                 RowFormat::Json => output::typed_rows(reply, &self.types),
                 _ if self.class.is_text => output::text(reply),
                 RowFormat::Tsv => output::tsv(&reply.rows),
-                RowFormat::Table if self.style.expanded => {
-                    output::expanded(columns, &reply.rows, self.rows + 1)
-                }
                 // Do not print an empty frame for a later page without rows.
                 RowFormat::Table if reply.rows.is_empty() && self.rows > 0 => String::new(),
                 RowFormat::Table => {
-                    let (text, is_truncated) =
-                        output::framed(columns, &reply.rows, output::terminal_width(std::io::stdout()));
-                    self.is_truncated |= is_truncated;
-                    text
+                    let width = output::terminal_width(std::io::stdout());
+                    let framed =
+                        if self.style.expanded { None } else { output::framed(columns, &reply.rows, width) };
+                    framed.unwrap_or_else(|| output::expanded(columns, &reply.rows, self.rows + 1))
                 }
             };
             out.write(text.as_bytes())?;
@@ -118,11 +114,6 @@ impl<'a> ResponsePrinter<'a> {
                 let extra: String =
                     fields.iter().map(|(name, value)| format!(", {name}={}", printable(value))).collect();
                 outln_or_stop!("({})", if has_more { more_hint } else { format!("{count}{extra}") })?;
-                if self.is_truncated {
-                    outln_or_stop!(
-                        "… marks values truncated to the terminal width: use EXPAND ON; to show them in full"
-                    )?;
-                }
             }
             _ if has_more => errln!("{more_hint}"),
             // Use standard error: on standard output these fields would be mistaken for rows.

@@ -327,7 +327,7 @@ fn history_is_saved_after_each_statement_and_shared_between_shells() {
 }
 
 #[test]
-fn wide_values_are_truncated_and_control_characters_escaped() {
+fn wide_rows_are_vertical_and_control_characters_escaped() {
     let dir = tempfile::tempdir().unwrap();
     let long = format!("{}END", "日本".repeat(40));
     let reply = format!(
@@ -340,21 +340,14 @@ fn wide_values_are_truncated_and_control_characters_escaped() {
             reply.clone()
         }))
     });
-    for (format, cut) in [("table", true), ("tsv", false), ("json", false)] {
+    for (format, is_vertical) in [("table", true), ("tsv", false), ("json", false)] {
         let mut session = shell(&host, &history_of(dir.path()), 50, &["--format", format]);
         let shown = type_line(&mut session, "SELECT * FROM kv;") + &type_line(&mut session, "wrong;");
         let control_characters =
             shown.chars().filter(|c| c.is_control() && !['\r', '\n', '\t'].contains(c) || *c == '\u{202e}');
         assert_eq!(control_characters.count(), 0, "{format}: {shown:?}");
-        assert_eq!(shown.contains('…') && shown.contains("EXPAND ON;"), cut, "{format}: {shown}");
-        assert_eq!(shown.contains("END"), !cut, "{format}: {shown}");
-        if cut {
-            assert!(shown.contains("(null)") && shown.contains(" null "), "{shown}");
-            type_line(&mut session, "expand on");
-            let shown = type_line(&mut session, "SELECT * FROM kv;");
-            assert!(shown.contains(&long) && shown.contains("@ row 4"), "{shown}");
-            assert!(!shown.contains('\x1b'), "{shown:?}");
-        }
+        assert!(shown.contains(&long), "{format}: {shown}");
+        assert_eq!(shown.contains("@ row 4") && shown.contains("(null)"), is_vertical, "{format}: {shown}");
         exit_shell(session);
     }
 }

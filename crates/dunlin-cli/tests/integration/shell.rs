@@ -320,7 +320,8 @@ fn json_uses_column_types_where_exact() {
 #[test]
 fn text_responses_are_verbatim_and_rows_are_escaped() {
     let host = canned_node();
-    let create = "CREATE TABLE ks.t (\"Id\" bigint PRIMARY KEY, v boolean) WITH comment = 'C:\\temp';\n";
+    let create =
+        "CREATE TABLE ks.t (\n    \"Id\" bigint PRIMARY KEY,\n    v boolean\n) WITH comment = 'C:\\temp';\n";
     for format in ["tsv", "table"] {
         let (_, out, _) = outcome(&dunlin(&["shell", &host, "--format", format, "-e", "DESCRIBE TABLE t"]));
         assert_eq!(out, create, "{format}");

@@ -429,7 +429,7 @@ SOURCE 'file'
         &["expand"],
         "\
 EXPAND [ON | OFF]
-  Shell command (dunlin shell): ON prints each column of a row on its own line, without truncation.",
+  Shell command (dunlin shell): ON prints each column of a row on its own line, even if a table would fit.",
     ),
     (
         &["more"],
