@@ -10,7 +10,7 @@ mod write;
 use crate::syntax::statement::SessionStatement;
 use dunlin_types::schema::role::{Permission, Resource, Secret};
 use dunlin_types::schema::{IndexDef, UserType};
-use dunlin_types::{Consistency, Key, KeyspaceDef, TableDef};
+use dunlin_types::{Consistency, Key, KeyspaceDef, TableDef, Token};
 use std::sync::Arc;
 
 pub(crate) use in_memory::InMemoryFilter;
@@ -102,6 +102,8 @@ pub enum Describe {
     Tables(Option<String>),
     /// Cluster name, id, ring and members.
     Cluster,
+    /// The nodes that store a token of this keyspace.
+    Replicas(String, Token),
     /// Whole schema, as statements that recreate it.
     Schema,
     /// A keyspace with its user types and tables, as statements.

@@ -30,6 +30,7 @@ use crate::schema::system_tables;
 use crate::syntax::statement::{DescribeStatement, SelectStatement, Statement};
 use crate::system;
 use crate::text::help;
+use dunlin_types::Token;
 use dunlin_types::schema::Schema;
 use planner::{Planner, system_table};
 
@@ -120,6 +121,16 @@ impl Planner<'_> {
                 Describe::WithInternals(Box::new(self.describe(*what)?))
             }
             DescribeStatement::Cluster => Describe::Cluster,
+            DescribeStatement::Replicas { token, keyspace: name } => {
+                let name = self.keyspace(name.as_ref().unwrap_or(keyspace))?.name.clone();
+                // Cassandra's tokens are signed. The text protocol's are not, but a negative one is unambiguous.
+                let offset = if *protocol == ClientProtocol::Native || token < 0 { 1 << 63 } else { 0 };
+                let position = u64::try_from(token.saturating_add(offset));
+                Describe::Replicas(
+                    name,
+                    Token(position.map_err(|_| invalid(format!("token {token} is out of range")))?),
+                )
+            }
             DescribeStatement::Schema => Describe::Schema,
             DescribeStatement::Keyspace { name, only } => {
                 let name = name.unwrap_or_else(|| keyspace.clone());

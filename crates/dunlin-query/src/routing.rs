@@ -67,6 +67,20 @@ impl KeyRoute {
     }
 }
 
+/// The columns of `SHOW REPLICAS`.
+pub const REPLICA_COLUMNS: [&str; 4] = ["node", "address", "data_center", "rack"];
+
+/// Returns the rows of `SHOW REPLICAS`: the preference list of a token in the layout that serves reads.
+pub fn replica_rows(view: &View, keyspace: &str, token: Token) -> Vec<[String; 4]> {
+    let placed = view.keyspace(keyspace).and_then(|keyspace| keyspace.placements.get(keyspace.read));
+    let Some(placed) = placed else { return Vec::new() };
+    let members = placed.replicas(token).iter().filter_map(|host| placed.layout.member(*host));
+    let row = |member: &Member| {
+        [member.name.clone(), member.client.ip().to_string(), member.data_center.clone(), member.rack.clone()]
+    };
+    members.map(row).collect()
+}
+
 fn owners(layout: &Layout, token: Token, replicas: &[HostId]) -> Vec<RouteReplica> {
     let first = layout.owner(layout.vnode_of(token));
     let members: Vec<&Member> = replicas.iter().filter_map(|host| layout.member(*host)).collect();

@@ -5,6 +5,7 @@ use crate::error::QueryError;
 use crate::logins::AuthenticatedUser;
 use crate::passwords::supported_hash;
 use crate::result::{QueryResult, QueryRows};
+use crate::routing::{REPLICA_COLUMNS, replica_rows};
 use crate::services::ClientServices;
 use dunlin_cluster::schema::{expand_replication, too_few_nodes};
 use dunlin_cql::operation::{Describe, RoleChange, SchemaChange, SetRole};
@@ -117,6 +118,9 @@ pub(crate) fn describe(services: &ClientServices, what: Describe) -> QueryRows {
             statements([describe::table(&def)].into_iter().chain(describe::indexes(&def)))
         }
         Describe::Index(table, def) => statements([describe::index(&table, &def)]),
+        Describe::Replicas(keyspace, token) => {
+            QueryRows::of_texts(REPLICA_COLUMNS, replica_rows(&view, &keyspace, token))
+        }
         Describe::Cluster => cluster(services),
         Describe::WithInternals(what) => describe(services, *what),
     }

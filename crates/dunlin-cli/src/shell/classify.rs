@@ -67,6 +67,7 @@ impl StatementClass {
                     | DescribeStatement::Tables
                     | DescribeStatement::Types
                     | DescribeStatement::Cluster
+                    | DescribeStatement::Replicas { .. }
             ),
             _ => false,
         };

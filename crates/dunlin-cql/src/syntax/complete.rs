@@ -189,7 +189,7 @@ mod tests {
         check("DESC", &["DESC", "DESCRIBE"]);
         check("DESC T", &["TABLE", "TABLES", "TYPE", "TYPES"]);
         check("TRACING ", &["OFF", "ON"]);
-        check("PAGING o", &["OFF"]);
+        check("PAGING o", &["OFF", "ON"]);
     }
 
     #[test]

@@ -139,6 +139,9 @@ impl Display for DescribeStatement {
             DescribeStatement::Types => f.write_str("DESCRIBE TYPES"),
             DescribeStatement::Type(name) => write!(f, "DESCRIBE TYPE {}", TypeName::User(name.clone())),
             DescribeStatement::Cluster => f.write_str("DESCRIBE CLUSTER"),
+            DescribeStatement::Replicas { token, keyspace } => {
+                write!(f, "SHOW REPLICAS {token}{}", optional(" ", keyspace.as_deref().map(Quoted)))
+            }
             DescribeStatement::Schema => f.write_str("DESCRIBE SCHEMA"),
             DescribeStatement::Keyspace { name, only } => {
                 let only = if *only { "ONLY " } else { "" };

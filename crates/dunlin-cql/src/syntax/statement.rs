@@ -69,7 +69,7 @@ pub enum SessionStatement {
     Tracing(bool),
     /// `TRACING`: shows whether tracing is on.
     ShowTracing,
-    /// `PAGING n|OFF`: sets the page size in rows; `None` is `OFF`.
+    /// `PAGING n|ON|OFF`: sets the page size in rows; `None` is `OFF`.
     Paging(Option<u32>),
     /// `PAGING`: shows the page size.
     ShowPaging,
@@ -193,6 +193,13 @@ pub enum DescribeStatement {
         name: Option<String>,
         /// `ONLY`: without the tables.
         only: bool,
+    },
+    /// `SHOW REPLICAS`: the nodes that store a token.
+    Replicas {
+        /// The token, as written.
+        token: i128,
+        /// Keyspace name; `None` for the session's keyspace.
+        keyspace: Option<String>,
     },
     /// Names of user types.
     Types,

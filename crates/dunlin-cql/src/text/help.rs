@@ -354,9 +354,9 @@ USE ks
     (
         &["paging"],
         "\
-PAGING [n | OFF]
+PAGING [n | ON | OFF]
   Sets the maximum number of rows per page of a SELECT; OFF sends everything at once, up to the server's limit.
-  Without an argument, shows the current setting.",
+  ON restores the default. Without an argument, shows the current setting.",
     ),
     (
         &["tracing"],
@@ -373,8 +373,8 @@ LOGIN 'user' 'password'
     (
         &["show"],
         "\
-SHOW VERSION | SESSION
-  Shows the server's version, or the settings of this session.",
+SHOW VERSION | SESSION | REPLICAS token [ks]
+  Shows the server's version, the settings of this session, or the nodes that store a token that TOKEN(k) returned.",
     ),
     (
         &["explain"],

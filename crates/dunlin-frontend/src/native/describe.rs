@@ -6,6 +6,7 @@ use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::system;
 use dunlin_native::column::{ColumnSpecs, ColumnType};
 use dunlin_native::response::RowsResult;
+use dunlin_query::routing::{REPLICA_COLUMNS, replica_rows};
 use dunlin_replication::view::View;
 use dunlin_types::schema::{IndexDef, TableDef, UserType};
 use std::sync::Arc;
@@ -51,6 +52,9 @@ fn rows_with(view: &View, what: &Describe, internals: bool) -> RowsResult {
         Describe::SystemKeyspace { name, tables } => {
             let own = described(name, "keyspace", name, describe::system_keyspace(name));
             (&DESCRIBED, [own].into_iter().chain(tables.iter().flat_map(|def| table(def, false))).collect())
+        }
+        Describe::Replicas(keyspace, token) => {
+            (&REPLICA_COLUMNS, replica_rows(view, keyspace, *token).into_iter().map(Vec::from).collect())
         }
         Describe::NoObjects => (&LISTED, Vec::new()),
         Describe::Table(def) => (&DESCRIBED, table(def, internals)),

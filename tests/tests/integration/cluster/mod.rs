@@ -27,6 +27,31 @@ fn value(connection: &mut RawTextConnection, key: usize) -> Vec<String> {
 }
 
 #[test]
+fn show_replicas_agrees_with_explain() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = LocalCluster::start(dir.path(), 3);
+    let rows = |text: &str| -> Vec<Vec<String>> {
+        let reply = statement(cluster.client(1), text).expect("a reply");
+        assert!(!reply.contains("ERROR\t"), "{text}: {reply}");
+        let rows = reply.lines().filter_map(|line| line.strip_prefix("ROW\t"));
+        rows.map(|row| row.split('\t').map(str::to_owned).collect()).collect()
+    };
+    rows("CREATE KEYSPACE two WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 2}");
+    rows("CREATE TABLE two.t (k int PRIMARY KEY)");
+    for key in 0..8 {
+        let explained = rows(&format!("EXPLAIN SELECT * FROM two.t WHERE k = {key}"));
+        let expected: Vec<&String> =
+            explained.iter().filter(|row| row[0] == "replica").map(|row| &row[1]).collect();
+        let token: i128 = explained[0][1].parse().expect("a token");
+        // Cassandra's form of the same token is accepted if it is negative.
+        for token in std::iter::once(token).chain(Some(token - (1 << 63)).filter(|signed| *signed < 0)) {
+            let shown = rows(&format!("SHOW REPLICAS {token} two"));
+            assert_eq!(shown.iter().map(|row| &row[0]).collect::<Vec<_>>(), expected, "{token}");
+        }
+    }
+}
+
+#[test]
 fn cluster_serves_while_a_node_is_killed_and_the_node_catches_up() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = LocalCluster::start(dir.path(), 3);

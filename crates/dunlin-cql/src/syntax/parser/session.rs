@@ -2,7 +2,7 @@
 //! `DESCRIBE`, `EXPLAIN` and `HELP`. The commands of the shell are recognised here too.
 
 use super::{ParseResult, StatementParser};
-use crate::limits::{OPTIONS_MAX, PAGE_ROWS_MAX};
+use crate::limits::{OPTIONS_MAX, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX};
 use crate::syntax::error::ExpectedSyntax;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::statement::{DescribeStatement, SessionStatement, Statement};
@@ -50,6 +50,11 @@ impl StatementParser<'_> {
         if self.accept_keyword("VERSION")? {
             return Ok(Statement::ShowVersion);
         }
+        if self.accept_keyword("REPLICAS")? {
+            let token = self.integer()?;
+            let keyspace = if self.is_end() { None } else { Some(self.name(ExpectedSyntax::Keyspace)?) };
+            return Ok(Statement::Describe(DescribeStatement::Replicas { token, keyspace }));
+        }
         self.expect_keyword("SESSION")?;
         Ok(Statement::Session(SessionStatement::ShowSession))
     }
@@ -64,6 +69,9 @@ impl StatementParser<'_> {
     }
 
     pub(super) fn paging(&mut self) -> ParseResult<SessionStatement> {
+        if self.accept_keyword("ON")? {
+            return Ok(SessionStatement::Paging(Some(PAGE_ROWS_DEFAULT)));
+        }
         if self.accept_keyword("OFF")? {
             return Ok(SessionStatement::Paging(None));
         }

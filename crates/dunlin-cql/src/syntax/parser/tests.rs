@@ -324,6 +324,8 @@ fn session() -> BoxedStrategy<Statement> {
         Just(DescribeStatement::Tables),
         Just(DescribeStatement::Cluster),
         Just(DescribeStatement::Schema),
+        (any::<i64>(), prop::option::of(name()))
+            .prop_map(|(token, keyspace)| DescribeStatement::Replicas { token: token.into(), keyspace }),
         Just(DescribeStatement::Unsupported("FUNCTIONS")),
         table().prop_map(DescribeStatement::Type),
         table().prop_map(DescribeStatement::Named),

@@ -269,6 +269,8 @@ fn session_statements() {
         shell.check("PAGING;", "OK·paging=1000\n").await;
         shell.check("PAGING OFF", "OK\n").await;
         shell.check("PAGING", "OK·paging=OFF\n").await;
+        shell.check("PAGING ON", "OK\n").await;
+        shell.check("PAGING", "OK·paging=1000\n").await;
         shell.check("TRACING", "OK·tracing=OFF\n").await;
         shell.check("TRACING ON", "OK\n").await;
         assert!(shell.text("TRACING").await.ends_with("OK\ttracing=ON\n"));
