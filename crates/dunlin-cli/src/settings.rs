@@ -94,8 +94,12 @@ fn tls(options: &ConnectArgs, file: &ClientConfigFile) -> anyhow::Result<Option<
     let key = file.pick_path(&options.tls_key, "DUNLIN_TLS_KEY", "tls.key")?;
     let name: Option<String> =
         file.pick(options.tls_server_name.clone(), "DUNLIN_TLS_SERVER_NAME", "tls.server_name")?;
+    let ca = match ca {
+        None if options.ssl => variable("SSL_CERTFILE")?,
+        given => given,
+    };
     let Some(ca) = ca else {
-        if certificate.is_some() || key.is_some() || name.is_some() {
+        if options.ssl || certificate.is_some() || key.is_some() || name.is_some() {
             bail!(
                 "TLS needs the CA certificate that issued the nodes' certificates: give it with --tls-ca FILE"
             );
@@ -119,11 +123,15 @@ fn login(options: &ConnectArgs, file: &ClientConfigFile) -> anyhow::Result<Optio
         if options.password_file.is_some() {
             bail!("--password-file needs a user: give --user NAME");
         }
+        if options.password.is_some() {
+            bail!("--password needs a user: give --user NAME");
+        }
         return Ok(None);
     };
     // Use the highest-precedence source that sets a password in either form (file or literal).
     let password = match &options.password_file {
         Some(path) => Some(first_line(path)?),
+        None if options.password.is_some() => options.password.clone(),
         None => match variable::<PathBuf>("DUNLIN_PASSWORD_FILE")? {
             Some(path) => Some(first_line(&path)?),
             None => match variable::<String>("DUNLIN_PASSWORD")? {
@@ -135,14 +143,20 @@ fn login(options: &ConnectArgs, file: &ClientConfigFile) -> anyhow::Result<Optio
             },
         },
     };
-    let password = match password {
-        Some(password) => password,
-        None if std::io::stdin().is_terminal() => {
-            rpassword::prompt_password(format!("Password for {}: ", dunlin_terminal::printable(&user)))?
-        }
-        None => bail!("no password for user {user}: give --password-file FILE"),
-    };
+    let password = password.map_or_else(|| prompt_password(&user, "--password-file FILE"), Ok)?;
     Ok(Some((user, password)))
+}
+
+/// Asks for a user's password on the terminal.
+///
+/// # Errors
+///
+/// Fails if standard input is not a terminal, with the advice to give `alternative`.
+pub fn prompt_password(user: &str, alternative: &str) -> anyhow::Result<String> {
+    if !std::io::stdin().is_terminal() {
+        bail!("no password for user {user}: give {alternative}");
+    }
+    Ok(rpassword::prompt_password(format!("Password for {}: ", dunlin_terminal::printable(user)))?)
 }
 
 fn first_line(path: &Path) -> anyhow::Result<String> {
@@ -181,6 +195,9 @@ pub struct ConnectArgs {
     /// Use TLS and trust node certificates issued by this CA (PEM) [env: DUNLIN_TLS_CA]
     #[arg(long, visible_alias = "tls", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
+    /// Use TLS, with the CA of --tls-ca or, as in cqlsh, of the variable SSL_CERTFILE
+    #[arg(long)]
+    pub ssl: bool,
     /// Client certificate (PEM), which logs in as the role that it names [env: DUNLIN_TLS_CERT]
     #[arg(long, value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
@@ -191,14 +208,17 @@ pub struct ConnectArgs {
     #[arg(long, value_name = "NAME")]
     pub tls_server_name: Option<String>,
     /// Log in as this user; prompts on the terminal if no password is given [env: DUNLIN_USER]
-    #[arg(long, value_name = "NAME")]
+    #[arg(short = 'u', long, visible_alias = "username", value_name = "NAME")]
     pub user: Option<String>,
     /// Read the password from the first line of this file [env: DUNLIN_PASSWORD_FILE, or DUNLIN_PASSWORD
     /// itself]
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
+    /// The password itself, which only the shell accepts on its command line.
+    #[arg(skip)]
+    pub password: Option<String>,
     /// Request timeout, including retries [env: DUNLIN_TIMEOUT]
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(long, visible_alias = "request-timeout", value_name = "SECONDS")]
     pub timeout: Option<Seconds>,
     /// Read client settings from this file instead of the default one [env: DUNLIN_CLIENT_CONFIG]
     #[arg(long, value_name = "FILE")]

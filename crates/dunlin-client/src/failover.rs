@@ -120,7 +120,9 @@ impl FailoverConnection {
     /// It is not sent on the current connection.
     pub fn record_setting(&mut self, name: &'static str, statement: &str) {
         self.remove_setting(name);
-        self.settings.push((name, statement.to_owned()));
+        // The other settings need the login.
+        let at = if name == "LOGIN" { 0 } else { self.settings.len() };
+        self.settings.insert(at, (name, statement.to_owned()));
     }
 
     /// Stops replaying the named session statement on new connections.

@@ -1,7 +1,33 @@
 //! Built-in commands, which the shell runs itself instead of sending them to a node, and their help texts.
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
+use dunlin_cql::syntax::lexer::{Lexer, TokenKind};
 use dunlin_cql::syntax::splitter::without_comments;
+
+/// First keywords of the commands that end with their line, as in cqlsh, and so need no `;`.
+const LINE_COMMANDS: [&str; 19] = [
+    "CAPTURE",
+    "CLEAR",
+    "CLS",
+    "CONSISTENCY",
+    "DESC",
+    "DESCRIBE",
+    "ELAPSED",
+    "EXIT",
+    "EXPAND",
+    "HELP",
+    "HISTORY",
+    "LOGIN",
+    "MORE",
+    "PAGING",
+    "QUIT",
+    "SERIAL",
+    "SHOW",
+    "SOURCE",
+    "TRACING",
+];
+/// Number of entries that `HISTORY` shows by default.
+const HISTORY_SHOWN: usize = 50;
 
 /// A built-in command of the shell.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,9 +40,19 @@ pub enum ShellCommand {
     Source(String),
     /// `EXPAND [ON|OFF]`: sets or shows whether rows are printed with one line per column.
     Expand(Option<bool>),
+    /// `ELAPSED [ON|OFF]`: sets or shows whether the time of each statement is printed.
+    Elapsed(Option<bool>),
+    /// `CAPTURE 'file'`, or `CAPTURE OFF` for `None`: appends the output of statements to the file.
+    Capture(Option<String>),
+    /// `CAPTURE`: prints the name of that file.
+    ShowCapture,
+    /// `HISTORY [n]`: prints that many of the last entries typed at the prompt.
+    History(usize),
+    /// `LOGIN user ['password']`, which the shell completes to the statement that a node accepts.
+    Login(String, Option<String>),
     /// `MORE`: prints the next page of the paused SELECT.
     More,
-    /// `CLEAR`: clears the terminal.
+    /// `CLEAR`, `CLS`: clears the terminal.
     Clear,
     /// `SHOW HOST`: prints the node that the shell is connected to.
     ShowHost,
@@ -42,15 +78,19 @@ pub fn parse(body: &str) -> anyhow::Result<Option<ShellCommand>> {
     Ok(Some(match first.as_str() {
         "QUIT" | "EXIT" => return alone(ShellCommand::Quit),
         "MORE" => return alone(ShellCommand::More),
-        "CLEAR" => return alone(ShellCommand::Clear),
+        "CLEAR" | "CLS" => return alone(ShellCommand::Clear),
         "COPY" => ShellCommand::Copy,
-        "SOURCE" => ShellCommand::Source(file(&rest())?),
-        "EXPAND" => match rest().to_ascii_uppercase().as_str() {
-            "" => ShellCommand::Expand(None),
-            "ON" => ShellCommand::Expand(Some(true)),
-            "OFF" => ShellCommand::Expand(Some(false)),
-            other => bail!("expected EXPAND ON or EXPAND OFF, found {other}"),
-        },
+        "SOURCE" => ShellCommand::Source(file(&first, &rest())?),
+        "EXPAND" => ShellCommand::Expand(switch(&first, &rest())?),
+        "ELAPSED" => ShellCommand::Elapsed(switch(&first, &rest())?),
+        "CAPTURE" if rest().is_empty() => ShellCommand::ShowCapture,
+        "CAPTURE" if rest().eq_ignore_ascii_case("off") => ShellCommand::Capture(None),
+        "CAPTURE" => ShellCommand::Capture(Some(file(&first, &rest())?)),
+        "HISTORY" if rest().is_empty() => ShellCommand::History(HISTORY_SHOWN),
+        "HISTORY" => ShellCommand::History(rest().parse().ok().context("expected HISTORY or HISTORY n")?),
+        "LOGIN" if dunlin_cql::parse(body).is_err() => {
+            login(body).context("expected LOGIN user or LOGIN user 'password'")?
+        }
         "SHOW" if rest().eq_ignore_ascii_case("host") => ShellCommand::ShowHost,
         "HELP" if rest().is_empty() => ShellCommand::HelpOverview,
         "HELP" => return Ok(help_topic(&rest()).map(ShellCommand::Help)),
@@ -64,38 +104,68 @@ pub fn first_keyword(text: &str) -> String {
     text.chars().take_while(char::is_ascii_alphabetic).collect::<String>().to_ascii_uppercase()
 }
 
-/// Expands a prompt shortcut that needs no `;`, such as `quit` or `?`, into a full statement.
+/// Returns whether a statement is a command that ends with its line, even without a `;`.
+pub fn ends_with_line(statement: &[u8]) -> bool {
+    let keyword =
+        statement.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').next().unwrap_or_default();
+    LINE_COMMANDS.iter().any(|command| command.as_bytes().eq_ignore_ascii_case(keyword))
+}
+
+/// Expands a prompt shortcut, such as `\q` or `?`, into a full statement.
 pub fn expand_shortcut(line: &str) -> Option<String> {
-    let line = line.trim();
-    let bare = line.trim_end_matches(';').trim_end();
-    let mut tokens = bare.split_whitespace();
-    let first = tokens.next()?.to_ascii_lowercase();
-    let alone = tokens.next().is_none();
+    let bare = line.trim().trim_end_matches(';').trim_end();
+    let first = bare.split_whitespace().next()?.to_ascii_lowercase();
     match first.as_str() {
-        "\\q" if alone => Some("QUIT;".to_owned()),
+        "\\q" if bare.len() == first.len() => Some("QUIT;".to_owned()),
         "?" | "\\?" | "\\h" => Some(format!("HELP{};", &bare[first.len()..])),
-        "quit" | "exit" | "clear" | "more" if alone => Some(format!("{bare};")),
-        "help" | "expand" if !line.contains(';') => Some(format!("{bare};")),
         _ => None,
     }
 }
 
-fn file(text: &str) -> anyhow::Result<String> {
+fn switch(command: &str, text: &str) -> anyhow::Result<Option<bool>> {
+    match text.to_ascii_uppercase().as_str() {
+        "" => Ok(None),
+        "ON" => Ok(Some(true)),
+        "OFF" => Ok(Some(false)),
+        other => bail!("expected {command} ON or {command} OFF, found {other}"),
+    }
+}
+
+/// Parses cqlsh's form of `LOGIN`, in which the user may be a name and the password may be missing.
+fn login(body: &str) -> Option<ShellCommand> {
+    let mut lexer = Lexer::new(body);
+    let [_, user, password, end] = std::array::from_fn(|_| lexer.next_token().ok().map(|token| token.kind));
+    let user = match user? {
+        TokenKind::Word(name) => name.to_lowercase(),
+        TokenKind::QuotedName(name) | TokenKind::Text(name) => name.into_owned(),
+        _ => return None,
+    };
+    match (password?, end?) {
+        (TokenKind::End, _) => Some(ShellCommand::Login(user, None)),
+        (TokenKind::Text(password), TokenKind::End) => {
+            Some(ShellCommand::Login(user, Some(password.into_owned())))
+        }
+        _ => None,
+    }
+}
+
+fn file(command: &str, text: &str) -> anyhow::Result<String> {
     let inner = text.strip_prefix('\'').and_then(|text| text.strip_suffix('\''));
     match inner.map(|inner| inner.replace("''", "\0")) {
         Some(name) if !name.is_empty() && !name.contains('\'') => Ok(name.replace('\0', "'")),
-        _ if text.is_empty() => bail!("expected SOURCE 'file', found the end"),
-        _ => bail!("expected SOURCE 'file', with the name in single quotes, found {text}"),
+        _ if text.is_empty() => bail!("expected {command} 'file', found the end"),
+        _ => bail!("expected {command} 'file', with the name in single quotes, found {text}"),
     }
 }
 
 /// Overview of the built-in commands, printed after the node's HELP overview.
 pub const HELP_OVERVIEW: &str = "
 Shell commands:
-  files      COPY  SOURCE
-  output     MORE  EXPAND  CLEAR  SHOW HOST
+  files      COPY  SOURCE  CAPTURE
+  output     MORE  EXPAND  ELAPSED  HISTORY  CLEAR  SHOW HOST
 
-At the prompt quit, exit, help, ?, clear, more and expand need no semicolon, and Enter alone means MORE. Ctrl-C cancels a statement, not the shell.
+Except for COPY, these need no semicolon, nor do CONSISTENCY, DESCRIBE, HELP, LOGIN, PAGING, QUIT, SHOW and TRACING.
+At the prompt, Enter alone means MORE. Ctrl-C cancels a statement, not the shell.
 WATCH prints changes until Ctrl-C or, with USING WAIT 0s, until it has caught up. It then shows how to resume.";
 
 /// Returns the help text of a built-in command; `None` for topics that the node handles.
@@ -106,7 +176,11 @@ fn help_topic(topic: &str) -> Option<&'static str> {
         "source" => SOURCE,
         "more" => MORE,
         "expand" => EXPAND,
-        "clear" => CLEAR,
+        "capture" => CAPTURE,
+        "elapsed" => ELAPSED,
+        "history" => HISTORY,
+        "login" => LOGIN,
+        "clear" | "cls" => CLEAR,
         "show host" => SHOW_HOST,
         _ => return None,
     };
@@ -155,8 +229,25 @@ EXPAND [ON | OFF]
   ON shows each column of a row on its own line. OFF shows a table, unless it is wider than the terminal. Has no effect
   with --format tsv or json.";
 
+const CAPTURE: &str = "\
+CAPTURE ['file' | OFF]
+  Appends the output of later statements to the file, with all pages, instead of showing it. Errors, warnings and traces
+  are still shown. Without an argument, shows the file.";
+
+const ELAPSED: &str = "\
+ELAPSED [ON | OFF]
+  Prints the time of each statement to standard error. The default is ON at the prompt, and OFF in scripts.";
+
+const HISTORY: &str = "\
+HISTORY [n]
+  Shows the last 50 or n entries of the prompt's history, which has no statements with passwords.";
+
+const LOGIN: &str = "\
+LOGIN user ['password']
+  Continues the session as this user. Without a password, asks for it.";
+
 const CLEAR: &str = "\
-CLEAR
+CLEAR | CLS
   Clears the screen, as Ctrl-L does.";
 
 const SHOW_HOST: &str = "\
@@ -176,6 +267,12 @@ mod tests {
             ("source -- x\n 'a'", Some(ShellCommand::Source("a".into()))),
             ("EXPAND", Some(ShellCommand::Expand(None))),
             ("expand on", Some(ShellCommand::Expand(Some(true)))),
+            ("elapsed off", Some(ShellCommand::Elapsed(Some(false)))),
+            ("capture Off", Some(ShellCommand::Capture(None))),
+            ("HISTORY 3", Some(ShellCommand::History(3))),
+            ("LOGIN Ann", Some(ShellCommand::Login("ann".into(), None))),
+            ("LOGIN \"Ann\" 'it''s'", Some(ShellCommand::Login("Ann".into(), Some("it's".into())))),
+            ("LOGIN 'ann' 'secret'", None),
             ("show host", Some(ShellCommand::ShowHost)),
             ("SHOW SESSION", None),
             ("SELECT * FROM more", None),
@@ -189,6 +286,8 @@ mod tests {
             ("QUIT now", "takes no arguments"),
             ("SOURCE x", "single quotes"),
             ("SOURCE", "found the end"),
+            ("LOGIN ann secret", "LOGIN user 'password'"),
+            ("HISTORY -1", "HISTORY n"),
             ("EXPAND 3", "EXPAND OFF"),
         ] {
             let error = parse(body).unwrap_err().to_string();
@@ -199,13 +298,9 @@ mod tests {
     #[test]
     fn shortcuts_need_no_semicolon_at_the_prompt() {
         for (line, statement) in [
-            ("exit", Some("exit;")),
             (" \\q ", Some("QUIT;")),
             ("?", Some("HELP;")),
             ("? select", Some("HELP select;")),
-            ("help copy", Some("help copy;")),
-            ("expand on", Some("expand on;")),
-            ("more;", Some("more;")),
             ("exit now", None),
             ("select", None),
             ("help select; quit", None),

@@ -1,17 +1,22 @@
 //! Executes one shell statement: classifies it, runs it and prints the result.
 
+use super::capture::CaptureFile;
 use super::classify::StatementClass;
 use super::command::{self, HELP_OVERVIEW, ShellCommand};
 use super::failure::{ExecutionStatus, StatementContext, StatementOrigin};
 use super::response::{ResponsePrinter, conditional_types, show_fields};
 use super::state::ShellState;
 use super::statements::ScriptReader;
-use crate::output::RowFormat;
+use crate::output::{RowFormat, verbatim};
+use crate::settings::prompt_password;
 use dunlin_client::StatementReply;
+use dunlin_cql::Statement;
 use dunlin_cql::plan::{ClientProtocol, conflict_mode};
 use dunlin_cql::syntax::splitter;
 use dunlin_cql::syntax::splitter::{ConstructKind, ScriptPosition, ScriptSegment, Unterminated};
+use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_terminal::{errln, outln_or_stop};
+use dunlin_types::schema::role::Secret;
 use std::io::IsTerminal;
 use std::path::Path;
 use std::time::Instant;
@@ -50,7 +55,7 @@ impl ShellState {
         let body_start = line_and_column(piece.body_start);
         let ctx = StatementContext { text: &text, start, body_start, origin, format };
         match command::parse(piece.body) {
-            Ok(None) => self.send(&ctx).await,
+            Ok(None) => self.send_captured(&ctx).await,
             Ok(Some(command)) => self.run_command(command, &ctx.at_body(), piece.body).await,
             Err(error) => Ok(ctx.fail(error.to_string())),
         }
@@ -71,6 +76,24 @@ impl ShellState {
                 let state = if self.style.expanded { "ON" } else { "OFF" };
                 show_fields(self.style.format, false, &[("expand", state)])?;
             }
+            ShellCommand::Elapsed(Some(on)) => self.elapsed = Some(on),
+            ShellCommand::Elapsed(None) => {
+                let state = if self.shows_elapsed(ctx.origin) { "ON" } else { "OFF" };
+                show_fields(self.style.format, false, &[("elapsed", state)])?;
+            }
+            ShellCommand::Capture(path) => match path.map(CaptureFile::open).transpose() {
+                Ok(capture) => (self.capture, self.paused_select) = (capture, None),
+                Err(error) => return Ok(ctx.fail(format!("{error:#}"))),
+            },
+            ShellCommand::ShowCapture => {
+                let state = self.capture.as_ref().map_or("OFF", |capture| capture.path.as_str());
+                show_fields(self.style.format, false, &[("capture", state)])?;
+            }
+            ShellCommand::History(count) => {
+                let skipped = self.history.len().saturating_sub(count);
+                self.history[skipped..].iter().try_for_each(|entry| outln_or_stop!("{}", verbatim(entry)))?;
+            }
+            ShellCommand::Login(user, password) => return self.log_in(user, password, ctx).await,
             ShellCommand::More => return self.more(ctx).await,
             ShellCommand::Clear => {
                 if std::io::stdout().is_terminal() {
@@ -84,6 +107,27 @@ impl ShellState {
             ShellCommand::HelpOverview => return self.help(ctx).await,
         }
         Ok(ExecutionStatus::Done)
+    }
+
+    async fn log_in(
+        &mut self,
+        user: String,
+        password: Option<String>,
+        ctx: &StatementContext<'_>,
+    ) -> anyhow::Result<ExecutionStatus> {
+        let password = match password.map_or_else(|| prompt_password(&user, "LOGIN user 'password'"), Ok) {
+            Ok(password) => Secret(password),
+            Err(error) => return Ok(ctx.fail(format!("{error:#}"))),
+        };
+        let text = format!("{};", Statement::Session(SessionStatement::Login { user, password }));
+        self.send(&StatementContext { text: &text, ..*ctx }).await
+    }
+
+    /// Like [`Self::send`], but the output goes to the file of CAPTURE if there is one.
+    async fn send_captured(&mut self, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {
+        let Some(capture) = &self.capture else { return self.send(ctx).await };
+        let (path, _redirected) = (capture.path.clone(), capture.redirect()?);
+        Ok(self.send(ctx).await.unwrap_or_else(|error| ctx.fail(format!("CAPTURE '{path}': {error:#}"))))
     }
 
     /// Sends a statement to the cluster.
@@ -117,7 +161,7 @@ impl ShellState {
         let mut printer = ResponsePrinter::new(self.style, &class, types, 0);
         printer.show(&reply)?;
         printer.finish(&reply, false)?;
-        self.print_elapsed(ctx.origin, started)?;
+        self.print_elapsed(ctx.origin, started);
         // The default mode depends on the definition, and cannot be changed later. If an existing table has another
         // definition, a warning has said so.
         if let Some(create) =

@@ -4,6 +4,7 @@
 //! to [`execute`], which runs the shell's built-in commands ([`command`]) and sends everything else through
 //! [`session`]. [`response`] and [`failure`] print the results.
 
+mod capture;
 mod classify;
 mod command;
 mod copy;
@@ -19,9 +20,11 @@ mod watch;
 
 use crate::output::RowFormat;
 use crate::settings::{ConnectArgs, Settings};
+use anyhow::{Context, ensure};
 use clap::Args;
-use dunlin_client::NodeAddress;
-use dunlin_terminal::StdoutError;
+use dunlin_client::{CLIENT_PORT, NodeAddress};
+use dunlin_cql::syntax::name::Quoted;
+use dunlin_terminal::{StdoutError, errln};
 use failure::ExecutionStatus;
 use response::Style;
 use session::ShellSession;
@@ -35,6 +38,8 @@ use std::time::Duration;
 
 /// Default request timeout of the shell.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Default port of Cassandra's native protocol, which cqlsh uses and the shell does not.
+const NATIVE_PORT: u16 = 9042;
 /// Exit status after Ctrl-C; the same as for a process killed by SIGINT.
 const INTERRUPTED: u8 = 130;
 
@@ -58,7 +63,13 @@ pub async fn run(args: ShellArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn run_as(mut args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCode> {
-    args.connect.host.extend(args.node);
+    args.connect.host.extend(args.node.map(|node| with_port(node, args.port)).transpose()?);
+    if args.password.is_some() {
+        errln!(
+            "warning: other users of this machine can see a password on the command line: prefer --password-file"
+        );
+    }
+    args.connect.password = args.password;
     let settings = Settings::resolve(&args.connect, None, TIMEOUT)?;
     let statements = match (&args.execute, &args.file) {
         (Some(text), _) => Some(ScriptReader::from_argument(text)),
@@ -70,12 +81,20 @@ async fn run_as(mut args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCo
     };
     let mut interrupts = Interrupts::new()?;
     let connected = ShellSession::connect(&settings, &mut pin!(interrupts.next())).await?;
-    let Some(session) = connected else { return Ok(ExitCode::from(INTERRUPTED)) };
+    let Some(mut session) = connected else { return Ok(ExitCode::from(INTERRUPTED)) };
+    if let Some(keyspace) = &args.keyspace {
+        let statement = format!("USE {};", Quoted(keyspace));
+        session.query(&statement).await.with_context(|| format!("cannot use keyspace {keyspace}"))?;
+        session.record_setting("USE", &statement);
+    }
     let mut shell = ShellState {
         session,
         style: Style { format, expanded: false },
         interrupts,
         paused_select: None,
+        capture: None,
+        elapsed: None,
+        history: Vec::new(),
         ended: false,
         names_changed: false,
         depth: 0,
@@ -88,6 +107,17 @@ async fn run_as(mut args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCo
     })
 }
 
+/// Applies the `PORT` argument of cqlsh's command line to its `HOST`.
+fn with_port(node: NodeAddress, port: Option<u16>) -> anyhow::Result<NodeAddress> {
+    let Some(port) = port else { return Ok(node) };
+    ensure!(node.port() == CLIENT_PORT, "give the port once: HOST:PORT or HOST PORT");
+    if port == NATIVE_PORT {
+        errln!("using port {CLIENT_PORT}, because {NATIVE_PORT} is for Cassandra's drivers and cqlsh");
+        return Ok(node);
+    }
+    Ok(NodeAddress::new(node.host(), port))
+}
+
 #[derive(Args, Debug)]
 #[command(
     after_help = "Examples:\n  dunlin shell\n  dunlin shell 10.0.0.5 -e \"SELECT * FROM kv WHERE key = 'alice'\"\n  dunlin shell -e \"COPY kv FROM 'rows.csv' WITH HEADER = true\"\n-e, -f and a pipe stop at the first statement that fails, with status 1; Ctrl-C stops them with status 130.\nHistory: ~/.dunlin_history, or $DUNLIN_HISTORY (empty: none)."
@@ -96,6 +126,18 @@ pub struct ShellArgs {
     /// Node to connect to; same as --host
     #[arg(value_name = "HOST[:PORT]", conflicts_with = "host")]
     pub node: Option<NodeAddress>,
+    /// The node's port for the text protocol; cqlsh's 9042 stands for the default, 9041
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: Option<u16>,
+    /// Start in this keyspace
+    #[arg(short = 'k', long)]
+    pub keyspace: Option<String>,
+    /// Password of --user; other users of this machine can see it, so prefer --password-file
+    #[arg(short = 'p', long, conflicts_with = "password_file", allow_hyphen_values = true)]
+    pub password: Option<String>,
+    /// Accepted for scripts written for cqlsh; the shell uses no colours
+    #[arg(long = "no-color", hide = true)]
+    _no_color: bool,
     /// Run these statements and exit
     #[arg(short = 'e', long, value_name = "STATEMENTS", allow_hyphen_values = true)]
     pub execute: Option<String>,

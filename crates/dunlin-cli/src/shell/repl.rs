@@ -1,6 +1,6 @@
 //! The interactive prompt: line editing, history, multi-line statements and completion.
 
-use super::command::{expand_shortcut, first_keyword};
+use super::command::{ends_with_line, expand_shortcut, first_keyword};
 use super::failure::{ExecutionStatus, StatementOrigin};
 use super::state::ShellState;
 use dunlin_client::TableSchema;
@@ -46,6 +46,7 @@ pub async fn run(shell: &mut ShellState) -> anyhow::Result<ExitCode> {
             }
             continue;
         }
+        shell.history = editor.history().iter().cloned().collect();
         history.add(&mut editor, &text);
         run_all(shell, &expand_shortcut(&text).unwrap_or(text)).await?;
         if std::mem::take(&mut shell.names_changed)
@@ -70,7 +71,7 @@ fn read(editor: &mut Editor<CompletionHelper, FileHistory>) -> anyhow::Result<Op
                 return Ok(Some(line));
             }
             Ok(line) => {
-                text.push_str(&line);
+                line.split_inclusive('\n').for_each(|line| append_line(&mut text, line));
                 if splitter::statements(&text).last().is_none_or(|last| !is_open(&last)) {
                     return Ok(Some(text));
                 }
@@ -89,6 +90,18 @@ fn read(editor: &mut Editor<CompletionHelper, FileHistory>) -> anyhow::Result<Op
     }
 }
 
+/// Appends one line of the input. A command that ends in the middle of a pasted text gets its `;`.
+fn append_line(text: &mut String, line: &str) {
+    text.push_str(line);
+    if line.ends_with('\n') && ends_with_line(line.trim_start().as_bytes()) {
+        let command = splitter::statements(text).last().filter(|last| !is_open(last));
+        let completed = command.and_then(|last| Some((last.start.offset, format!("{}\n", last.to_send()?))));
+        if let Some((start, completed)) = completed {
+            text.replace_range(start.., &completed);
+        }
+    }
+}
+
 /// Returns whether a statement may contain a password. Matches keywords instead of parsing, since an invalid
 /// statement may contain one too.
 fn has_password(piece: &ScriptSegment<'_>) -> bool {
@@ -99,7 +112,10 @@ fn has_password(piece: &ScriptSegment<'_>) -> bool {
 }
 
 fn is_open(piece: &ScriptSegment<'_>) -> bool {
-    piece.unfinished.is_some() || !piece.is_blank() && !piece.is_terminated
+    match piece.unfinished {
+        Some(open) => open.part != ConstructKind::Statement || !ends_with_line(piece.body.as_bytes()),
+        None => !piece.is_blank() && !piece.is_terminated,
+    }
 }
 
 /// Runs the statements typed at the prompt, stopping at the first that fails.
@@ -151,7 +167,7 @@ async fn names(shell: &mut ShellState) -> Option<CompletionNames> {
     Some(names)
 }
 
-/// Rustyline helper that completes statements, and file names in COPY and SOURCE.
+/// Rustyline helper that completes statements, and file names in COPY, SOURCE and CAPTURE.
 #[derive(Default, Helper, Highlighter, Hinter, Validator)]
 struct CompletionHelper {
     /// Earlier lines of the statement being typed.
@@ -161,11 +177,13 @@ struct CompletionHelper {
     files: FilenameCompleter,
 }
 
-/// Returns the start offset of the file name if `text` ends inside the quoted file name of a COPY or SOURCE.
+/// Returns the start offset of the file name if `text` ends inside the quoted file name of a command.
 fn file_name_at_end(text: &str) -> Option<usize> {
     let last = splitter::statements(text).last()?;
     let open = last.unfinished.filter(|open| open.part == ConstructKind::Text)?;
-    ["COPY", "SOURCE"].contains(&first_keyword(last.body).as_str()).then_some(open.position.offset + 1)
+    ["COPY", "SOURCE", "CAPTURE"]
+        .contains(&first_keyword(last.body).as_str())
+        .then_some(open.position.offset + 1)
 }
 
 impl Completer for CompletionHelper {
@@ -261,6 +279,15 @@ fn create_history(path: &Path) -> std::io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pasted_commands_get_their_semicolon() {
+        let mut text = String::new();
+        "tracing on\nshow host;\nSELECT\ndesc\nFROM t;"
+            .split_inclusive('\n')
+            .for_each(|line| append_line(&mut text, line));
+        assert_eq!(text, "tracing on;\nshow host;\nSELECT\ndesc\nFROM t;");
+    }
 
     #[test]
     fn file_names_are_completed_inside_quotes_of_copy_and_source() {

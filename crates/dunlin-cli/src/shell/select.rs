@@ -28,8 +28,8 @@ impl ShellState {
         };
         let mut printer = ResponsePrinter::new(self.style, &class, types, 0);
         let mut text = ctx.text.to_owned();
+        let started = Instant::now();
         loop {
-            let started = Instant::now();
             let fetched = match has_page_token {
                 true => self.exchange(&text, &class).await,
                 false => self.next_rows(&text, &mut select).await,
@@ -46,10 +46,10 @@ impl ShellState {
             };
             printer.show(&reply)?;
             let next = reply.field("page").filter(|_| !has_page_token).map(str::to_owned);
-            if next.is_none() || ctx.origin.is_prompt() {
+            if next.is_none() || ctx.origin.is_prompt() && self.capture.is_none() {
                 printer.finish(&reply, next.is_some())?;
                 self.paused_select = next.map(|page| PausedSelect { select, page, rows: printer.rows() });
-                self.print_elapsed(ctx.origin, started)?;
+                self.print_elapsed(ctx.origin, started);
                 return Ok(ExecutionStatus::Done);
             }
             let next = next.map(Bindable::Given);
@@ -90,7 +90,7 @@ impl ShellState {
         let next = reply.field("page").map(str::to_owned);
         printer.finish(&reply, next.is_some())?;
         self.paused_select = next.map(|page| PausedSelect { select, page, rows: printer.rows() });
-        self.print_elapsed(ctx.origin, started)?;
+        self.print_elapsed(ctx.origin, started);
         Ok(ExecutionStatus::Done)
     }
 

@@ -1,13 +1,14 @@
 //! State that the shell keeps between statements, the exchange of one statement with the cluster, and Ctrl-C (SIGINT)
 //! as an awaitable event.
 
+use super::capture::CaptureFile;
 use super::classify::StatementClass;
 use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};
 use super::response::Style;
 use super::session::{ShellSession, StatementFailure, StatementOutcome};
 use dunlin_client::RETRY_WINDOW;
 use dunlin_cql::syntax::statement::SelectStatement;
-use dunlin_terminal::outln_or_stop;
+use dunlin_terminal::errln;
 use futures::FutureExt as _;
 use std::pin::pin;
 use std::time::Instant;
@@ -20,6 +21,12 @@ pub struct ShellState {
     pub(super) interrupts: Interrupts,
     /// The paused SELECT that MORE continues.
     pub(super) paused_select: Option<PausedSelect>,
+    /// The file that receives the output of statements, if CAPTURE is on.
+    pub(super) capture: Option<CaptureFile>,
+    /// The setting of ELAPSED, if there is one.
+    pub(super) elapsed: Option<bool>,
+    /// The earlier entries of the prompt's history, oldest first.
+    pub(super) history: Vec<String>,
     /// Whether QUIT or EXIT was run.
     pub(super) ended: bool,
     /// Whether keyspace, table or column names may have changed since they were last fetched for completion.
@@ -121,10 +128,13 @@ impl ShellState {
         status
     }
 
-    pub(super) fn print_elapsed(&self, origin: &StatementOrigin<'_>, started: Instant) -> anyhow::Result<()> {
-        if origin.is_prompt() {
-            outln_or_stop!("{:.1} ms", started.elapsed().as_secs_f64() * 1000.0)?;
+    pub(super) fn shows_elapsed(&self, origin: &StatementOrigin<'_>) -> bool {
+        self.elapsed.unwrap_or(origin.is_prompt())
+    }
+
+    pub(super) fn print_elapsed(&self, origin: &StatementOrigin<'_>, started: Instant) {
+        if self.shows_elapsed(origin) {
+            errln!("{:.1} ms", started.elapsed().as_secs_f64() * 1000.0);
         }
-        Ok(())
     }
 }

@@ -1,8 +1,10 @@
 //! Streaming reader that splits a script (`-e`, a file or a pipe) into statements.
 
+use super::command::ends_with_line;
 use anyhow::{Context, bail};
 use bytes::BytesMut;
 use dunlin_cql::Splitter;
+use dunlin_cql::syntax::splitter::ConstructKind;
 use dunlin_types::limits;
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -106,11 +108,22 @@ impl ScriptReader {
         }
         loop {
             let source = self.source.get_mut();
-            if let Some(end) = self.splitter.feed(&source.buffer[self.seen..]) {
+            let unseen = &source.buffer[self.seen..];
+            let line = memchr::memchr(b'\n', unseen).map_or(unseen, |at| &unseen[..=at]);
+            if let Some(end) = self.splitter.feed(line) {
                 let length = self.seen + end;
                 return self.take_chunk(length).map(Some);
             }
-            self.seen = source.buffer.len();
+            self.seen += line.len();
+            if line.ends_with(b"\n") && self.seen <= BYTES_MAX {
+                let open =
+                    self.splitter.open_construct().filter(|open| open.part == ConstructKind::Statement);
+                if open.is_some_and(|open| ends_with_line(&source.buffer[open.offset..])) {
+                    self.splitter = Splitter::new();
+                    return self.take_chunk(self.seen).map(Some);
+                }
+                continue;
+            }
             if self.seen > BYTES_MAX {
                 bail!(
                     "{}:{}: the statement starting here is unterminated and longer than {} MiB, which \
@@ -226,6 +239,14 @@ mod tests {
             .map(|(t, l, c)| (t.to_owned(), l, c));
         assert_eq!(found, expected);
         assert!(chunks(b"").unwrap().is_empty());
+    }
+
+    #[test]
+    fn commands_end_with_their_line() {
+        let parts =
+            ["-- a\nconsistency one -- b\n", "SELECT\ndesc\nFROM t;", " SOURCE 'a\nb'\n", "show_x\n1"];
+        let found = chunks(parts.concat().as_bytes()).unwrap();
+        assert_eq!(found.iter().map(|(text, ..)| text.as_str()).collect::<Vec<_>>(), parts);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 mod command;
 mod copy;
+mod cqlsh;
 mod local;
 mod prompt;
 mod scripted;

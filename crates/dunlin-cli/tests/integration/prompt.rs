@@ -364,3 +364,21 @@ fn password_is_prompted_for_on_a_terminal() {
     assert_eq!(received.take(), ["LOGIN 'ann' 'it''s secret';"]);
     exit_shell(session);
 }
+
+#[test]
+fn cqlsh_commands_need_no_semicolon_and_login_asks_for_the_password() {
+    let dir = tempfile::tempdir().unwrap();
+    let (host, received) = ok_node();
+    let mut session = shell(&host, &history_of(dir.path()), 80, &[]);
+    assert!(type_line(&mut session, "consistency one").contains(" ms"));
+    type_line(&mut session, "elapsed off");
+    assert!(!type_line(&mut session, "tracing on").contains(" ms"));
+    session.send_line("login ann").unwrap();
+    session.exp_string("Password for ann: ").unwrap();
+    session.send_line("secret").unwrap();
+    session.exp_string("dunlin> ").unwrap();
+    let shown = type_line(&mut session, "history 2");
+    assert_eq!(shown.trim().lines().collect::<Vec<_>>(), ["elapsed off", "tracing on"]);
+    assert_eq!(received.take(), ["consistency one;", "tracing on;", "LOGIN 'ann' 'secret';"]);
+    exit_shell(session);
+}

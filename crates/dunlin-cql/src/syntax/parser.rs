@@ -28,7 +28,7 @@ type ParseResult<T> = Result<T, SyntaxError>;
 type ParseStatement = fn(&mut StatementParser<'_>) -> ParseResult<Statement>;
 
 /// The keywords that can start a statement, the most frequent first.
-pub(crate) const STATEMENTS: [(&str, ParseStatement); 30] = [
+pub(crate) const STATEMENTS: [(&str, ParseStatement); 33] = [
     ("SELECT", |parser| parser.after_keyword()?.select().map(Statement::Select)),
     ("INSERT", |parser| parser.write().map(Statement::Write)),
     ("UPDATE", |parser| parser.write().map(Statement::Write)),
@@ -59,6 +59,9 @@ pub(crate) const STATEMENTS: [(&str, ParseStatement); 30] = [
     ("SOURCE", |parser| parser.shell_command("SOURCE")),
     ("EXPAND", |parser| parser.shell_command("EXPAND")),
     ("MORE", |parser| parser.shell_command("MORE")),
+    ("CAPTURE", |parser| parser.shell_command("CAPTURE")),
+    ("ELAPSED", |parser| parser.shell_command("ELAPSED")),
+    ("HISTORY", |parser| parser.shell_command("HISTORY")),
 ];
 
 /// Parses one statement. A trailing `;` is optional.

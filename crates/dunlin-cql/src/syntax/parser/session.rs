@@ -171,8 +171,8 @@ impl StatementParser<'_> {
             self.advance()?;
             match word {
                 "COPY" => self.copy()?,
-                "SOURCE" => self.file()?,
-                "EXPAND" => {
+                "SOURCE" | "CAPTURE" => self.file()?,
+                "EXPAND" | "ELAPSED" => {
                     let _ = self.accept_keyword("ON")? || self.accept_keyword("OFF")?;
                 }
                 _ => {}
