@@ -16,8 +16,9 @@ use dunlin_types::runtime::{Runtime, blocking, timeout};
 use dunlin_types::schema::role::{RoleDef, Secret};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum number of concurrent Argon2 computations.
 const CONCURRENT_HASHES_MAX: usize = 2;
@@ -33,7 +34,7 @@ const ARGON2_PREFIX: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 
 /// Password hasher and verifier with a cache of verified passwords.
 pub struct Passwords {
-    permits: Semaphore,
+    permits: Arc<Semaphore>,
     /// Random per-process key for the fast hashes in the cache of verified passwords.
     key: [u8; 32],
     /// Keyed hash of the last verified password, by role id.
@@ -44,7 +45,11 @@ impl Passwords {
     pub fn new(runtime: &dyn Runtime) -> Passwords {
         let random = [(); 4].map(|()| runtime.random().to_le_bytes()).concat();
         let key = random.try_into().expect("four u64 values are 32 bytes");
-        Passwords { permits: Semaphore::new(CONCURRENT_HASHES_MAX), key, verified: Mutex::default() }
+        Passwords {
+            permits: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
+            key,
+            verified: Mutex::default(),
+        }
     }
 
     /// Hashes a new password with a random salt, for storage.
@@ -85,13 +90,13 @@ impl Passwords {
         if is_cached() {
             return Ok(true);
         }
-        let _permit = self.acquire_permit(runtime).await?;
+        let permit = self.acquire_permit(runtime).await?;
         // Check again: after a restart, many waiting connections present the same password.
         if is_cached() {
             return Ok(true);
         }
         let verify = move || matches_hash(&password, stored);
-        let is_valid = blocking(runtime, verify).await.ok_or_else(QueryError::stopping)?;
+        let is_valid = compute(runtime, permit, verify).await?;
         // Only successes are cached, so that every wrong guess costs a full Argon2 computation.
         if is_valid {
             let mut known = self.verified.lock();
@@ -109,12 +114,12 @@ impl Passwords {
         runtime: &dyn Runtime,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, QueryError> {
-        let _permit = self.acquire_permit(runtime).await?;
-        blocking(runtime, work).await.ok_or_else(QueryError::stopping)
+        let permit = self.acquire_permit(runtime).await?;
+        compute(runtime, permit, work).await
     }
 
-    async fn acquire_permit(&self, runtime: &dyn Runtime) -> Result<SemaphorePermit<'_>, QueryError> {
-        match timeout(runtime, WAIT, self.permits.acquire()).await {
+    async fn acquire_permit(&self, runtime: &dyn Runtime) -> Result<OwnedSemaphorePermit, QueryError> {
+        match timeout(runtime, WAIT, Arc::clone(&self.permits).acquire_owned()).await {
             Some(Ok(permit)) => Ok(permit),
             _ => {
                 let message = "too many concurrent password checks; retry later";
@@ -122,6 +127,16 @@ impl Passwords {
             }
         }
     }
+}
+
+/// Runs `work` on a blocking thread. That thread holds the permit, because the work continues if the client disconnects.
+async fn compute<T: Send + 'static>(
+    runtime: &dyn Runtime,
+    permit: OwnedSemaphorePermit,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, QueryError> {
+    let work = move || (work(), permit);
+    blocking(runtime, work).await.map(|(result, _permit)| result).ok_or_else(QueryError::stopping)
 }
 
 /// Returns a hash that a client has supplied, if it can be verified with a bounded amount of work.
