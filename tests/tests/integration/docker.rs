@@ -39,6 +39,53 @@ fn image_built_with_buildah_runs_a_node() {
     }
 }
 
+#[test]
+fn build_context_has_the_sources_and_no_secrets() {
+    let builder = if has("docker", &["info"]) && has("docker", &["buildx", "version"]) {
+        "docker"
+    } else if !has("docker", &["info"]) && tool_available("test $(id -u) = 0 && buildah info") {
+        "buildah"
+    } else {
+        return println!("skipped: neither Docker with buildx nor buildah is available");
+    };
+    let sources = [
+        ".cargo/config.toml",
+        "Cargo.lock",
+        "Cargo.toml",
+        "crates/dunlin-cli/src/main.rs",
+        "docs/expressions.md",
+        "tests/Cargo.toml",
+        "xtask/src/main.rs",
+    ];
+    let others = [
+        ".git/config",
+        "certs/ca.key",
+        "crates/dunlin-cli/certs/ca.key",
+        "docker/certs/ca.key",
+        "dunlin-data/n1/data/system/schema",
+        "dunlin-secret/superuser",
+        "target/debug/dunlin",
+        "tests/clients/rust/target/debug/client",
+    ];
+    let dir = tempfile::tempdir().expect("a directory");
+    let (context, copy) = (dir.path().join("context"), dir.path().join("copy"));
+    for path in sources.iter().chain(&others).map(|file| context.join(file)) {
+        std::fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
+        std::fs::write(path, "").expect("a file");
+    }
+    std::fs::write(context.join(".dockerignore"), include_str!("../../../.dockerignore")).expect("a file");
+    std::fs::write(context.join("Dockerfile"), "FROM scratch\nCOPY . /\n").expect("a file");
+    let mut build = Command::new(builder);
+    build.args(["build", "--tag", "dunlin-context", "--output"]);
+    let output =
+        build.arg(format!("type=local,dest={}", copy.display())).arg(&context).output().expect("it runs");
+    // Only buildah also stores an image.
+    has(builder, &["rmi", "dunlin-context"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let copied: Vec<_> = sources.into_iter().chain(others).filter(|file| copy.join(file).exists()).collect();
+    assert_eq!(copied, sources);
+}
+
 fn run_script(script: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
     let mut test = Command::new("bash");
