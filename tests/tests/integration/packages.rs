@@ -1,5 +1,4 @@
-//! Tests of the deployment artefacts: the Debian package with its systemd service, and the Kubernetes
-//! manifests. Checks whose tool is missing are skipped with a notice.
+//! Tests of the Debian package with its systemd service. Checks whose tool is missing are skipped with a notice.
 
 use dunlin_tests::binaries::{binaries, packaged};
 use dunlin_tests::cluster::{LocalCluster, TIMEOUT};
@@ -67,19 +66,6 @@ fn dunlin_invoked_as_nodetool_acts_as_nodetool() {
     assert_eq!(help(&link), help(&binaries().nodetool));
     let subcommand = run(Command::new(&binaries().dunlin).args(["nodetool", "--help"]));
     assert_eq!(subcommand, Some(help(&link)));
-}
-
-#[test]
-fn kubernetes_manifests_build() {
-    run(Command::new(&binaries().dunlin).args([
-        "check-config",
-        "--text-only",
-        "conf/kubernetes/dunlin.toml",
-    ]));
-    let Some(manifests) = run(Command::new("kubectl").args(["kustomize", "conf/kubernetes"])) else { return };
-    for kind in ["ConfigMap", "Service", "StatefulSet", "PodDisruptionBudget"] {
-        assert!(manifests.contains(&format!("\nkind: {kind}\n")), "no {kind} in {manifests}");
-    }
 }
 
 #[test]

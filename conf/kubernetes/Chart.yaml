@@ -1,0 +1,6 @@
+apiVersion: v2
+name: dunlin
+description: A Dunlin cluster, a leaderless database for Cassandra's applications
+type: application
+version: 0.1.0
+appVersion: 0.1.0
