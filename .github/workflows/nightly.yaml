@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: ["workflows,package,workspaces,macos", "clients,sqlite", "book,demo", "upgrade,chaos", hostile, differential, slow-tests, "determinism,planted", simulation, "simulation-paxos,simulation-watch", simulation-indexes]
+        steps: ["workflows,package,workspaces,macos", "clients,sqlite", "book,demo", "upgrade,chaos", helm, hostile, differential, slow-tests, "determinism,planted", simulation, "simulation-paxos,simulation-watch", simulation-indexes]
     # Debian with the current stable Rust. Fault injection creates namespaces and mounts, which needs privileges.
     container:
       image: rust:bookworm
@@ -74,3 +74,17 @@ jobs:
           echo "DUNLIN_BIN_DIR=$binaries" >> "$GITHUB_ENV"
       # As root, so that the containers' user can be given the private keys.
       - run: sudo --preserve-env=DUNLIN_BIN_DIR docker/test.sh
+
+  kubernetes:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup update stable
+      # This version of kind runs Kubernetes 1.35.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: kubernetes
+          create-args: kubernetes-kind=0.31.0 kubernetes-helm=4.2.0 kubernetes-client=1.34.3
+      - run: tests/helm/kind.sh
+        shell: bash -el {0}

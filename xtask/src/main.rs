@@ -6,6 +6,7 @@ mod bench;
 mod book;
 mod build;
 mod cassandra;
+mod chart;
 mod check;
 mod cluster;
 mod differential;

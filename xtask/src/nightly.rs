@@ -3,6 +3,7 @@
 use crate::bench::hostile::HostileBench;
 use crate::build;
 use crate::cassandra::{CassandraCluster, OLDER_VERSIONS, VERSION};
+use crate::chart;
 use crate::process::{RunCommand, absolute, command, in_temp_dir, require};
 use crate::steps::StepFilter;
 use anyhow::{Result, ensure};
@@ -47,6 +48,7 @@ pub(crate) fn run(args: &NightlyArgs) -> Result<()> {
         ("migration", &|| migration(args)),
         ("differential", &differential),
         ("upgrade", &upgrade),
+        ("helm", &helm),
         ("chaos", &chaos),
         ("hostile", &|| in_temp_dir(|work| HostileBench { seed: None, seconds: 300 }.run(work))),
         ("demo", &demo),
@@ -154,6 +156,16 @@ fn differential() -> Result<()> {
 fn upgrade() -> Result<()> {
     require_namespaces()?;
     script("python3", "tests/chaos/upgrade.py --workers 8")?.run()
+}
+
+/// Runs releases of the Helm chart under Kubernetes' control plane.
+fn helm() -> Result<()> {
+    require(&[
+        ("etcd", "conda-forge package etcd"),
+        ("kube-apiserver", "conda-forge package kubernetes-server"),
+        ("kubectl", "conda-forge package kubernetes-client"),
+    ])?;
+    chart::test("releases")
 }
 
 fn chaos() -> Result<()> {

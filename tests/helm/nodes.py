@@ -1,0 +1,100 @@
+"""Starts real nodes from the chart's rendered objects."""
+
+import base64
+import json
+import os
+import socket
+import ssl
+from contextlib import ExitStack
+
+from chart import VARIANTS, render, run
+from pods import Pod, wait_until
+
+
+def start(values, directory, stack):
+    """Starts the pods of the StatefulSet, each in a zone of its own, and returns them with the rendered objects."""
+    objects = render(values)
+    spec = objects["StatefulSet", "dunlin"]["spec"]
+
+    def claim(name):
+        (directory / name).mkdir(exist_ok=True)
+        return directory / name
+
+    pods = []
+    for ordinal in range(spec["replicas"]):
+        name, pod = f"dunlin-{ordinal}", spec["template"]
+        labels = {**pod["metadata"]["labels"], "topology.kubernetes.io/zone": f"zone-{ordinal}"}
+        data = {"name": "data", "persistentVolumeClaim": {"claimName": f"data-{name}"}}
+        volumes = [*pod["spec"]["volumes"], data]
+        pod = {"metadata": {"name": name, "labels": labels}, "spec": {**pod["spec"], "volumes": volumes}}
+        pods.append(Pod(pod, directory / name, lambda *key: objects[key], claim))
+        stack.callback(pods[-1].stop)
+
+    def is_ready(pod):
+        assert all(process.poll() is None for process in pod.processes), pod.log()
+        return pod.passes("readinessProbe")
+
+    wait_until("the pods are ready", lambda: all(map(is_ready, pods)))
+    assert all(pod.passes("startupProbe") and pod.passes("livenessProbe") for pod in pods)
+    return pods, objects
+
+
+def cql(pod, statements):
+    return run(*pod.command("dunlin", "shell", "--user", "admin", "--format", "tsv", "-e", statements))
+
+
+def racks(pod):
+    """Returns the rack of each member, by name."""
+    status = json.loads(run(*pod.command("nodetool", "--format", "json", "status")))
+    return {node["name"]: node["rack"] for node in status["nodes"] if node["state"] == "normal"}
+
+
+def check_keys(pod, objects):
+    """Checks that the node's container can read none of the chart's private keys but its own."""
+    tree = os.walk(pod.directory / "dunlin/etc", followlinks=True)
+    readable = [open(os.path.join(parent, name), "rb").read() for parent, _, names in tree for name in names]
+    secrets = [item["data"] for (kind, _), item in objects.items() if kind == "Secret"]
+    keys = [name for data in secrets for name in data if name.endswith(".key") and base64.b64decode(data[name]) in readable]
+    assert keys == [f"{pod.name}.key"], keys
+
+
+def check_names(pod, objects):
+    context = ssl.create_default_context(cadata=objects["ConfigMap", "dunlin-client-ca"]["data"]["ca.crt"])
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+
+    def verifies(name):
+        try:
+            context.wrap_socket(socket.create_connection((pod.ip, 9042)), server_hostname=name).close()
+        except ssl.SSLCertVerificationError:
+            return False
+        return True
+
+    domains = ["", ".db", ".db.svc", ".db.svc.cluster.local"]
+    names = [host + domain for host in ["dunlin", f"{pod.name}.dunlin-nodes"] for domain in domains]
+    for name in [*names, pod.ip, "localhost", "10-1-2-3.dunlin.db.svc.cluster.local"]:
+        assert verifies(name), name
+    assert not verifies("dunlin-9.dunlin-nodes")
+
+
+def check(directory):
+    for values in VARIANTS:
+        config = directory / "dunlin.toml"
+        config.write_text(render(values)["ConfigMap", "dunlin"]["data"]["dunlin.toml"])
+        run("dunlin", "check-config", "--text-only", config, env={**os.environ, "DUNLIN_NODE__RACK": "a"})
+    assert "node.rack" in run("dunlin", "server", "--config", config, fails=True), "a pod without a zone must not start"
+
+    with ExitStack() as stack:
+        pods, objects = start({}, directory / "default", stack)
+        expected = {f"dunlin-{ordinal}": f"zone-{ordinal}" for ordinal in range(3)}
+        wait_until("the zones are the racks", lambda: racks(pods[0]) == expected)
+        cql(pods[0], "INSERT INTO dunlin.kv (key, value) VALUES ('a', 'b')")
+        assert "a" in cql(pods[2], "SELECT key FROM dunlin.kv").split()
+        run(*pods[0].command("dunlin", "get", "a"), fails=True)
+        run(*pods[0].command("nodetool", "--all", "flush"))
+        for pod in pods:
+            check_keys(pod, objects)
+            check_names(pod, objects)
+
+    with ExitStack() as stack:
+        [pod], _ = start({"replicas": 1, "racksFromZones": False, "tls": {"enabled": False}}, directory / "plain", stack)
+        cql(pod, "SELECT key FROM dunlin.kv")
