@@ -59,6 +59,8 @@ def check_scaling(release):
     assert "helm upgrade" in run("kubectl", "scale", "statefulset/dunlin", "--replicas=3", fails=True)
     assert "helm upgrade" in run("kubectl", "patch", "statefulset/dunlin", "-p", '{"spec": {"replicas": 3}}', fails=True)
 
+    # The job accepts a node that has already left.
+    run(*release.plane.nodes()["dunlin-4"].command("nodetool", "decommission", "--wait"))
     release.upgrade(replicas=4)
     release.settle(4)
     # Three nodes are the least for the replication factor, so this stops after one decommission.
