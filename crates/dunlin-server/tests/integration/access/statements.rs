@@ -40,6 +40,7 @@ const STATEMENTS: &[(&str, Need)] = &[
     ("QUIT", Nothing),
     ("USE $", Login),
     ("DESCRIBE SCHEMA", Login),
+    ("SHOW REPLICAS 0 dunlin", Login),
     ("DESCRIBE CLUSTER", Login),
     ("DESCRIBE KEYSPACES", Login),
     ("DESCRIBE TABLES", Login),
