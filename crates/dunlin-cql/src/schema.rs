@@ -85,8 +85,8 @@ pub fn apply(
             Ok(context.changed(|next| next.set_requires_logins(stamp, is_on)))
         }
         SchemaChange::Type(change) => user_types::apply(context, &change),
-        SchemaChange::RequestedBy(role, change) => {
-            roles::check_author(schema, &role, &change)?;
+        SchemaChange::RequestedBy { role, password, change } => {
+            roles::check_author(schema, &role, password.as_ref(), &change)?;
             let created = roles::created_resource(&change);
             let applied = apply(schema, *change, if_needed, stamp, id)?;
             roles::grant_to_creator(context, applied, created, &role)

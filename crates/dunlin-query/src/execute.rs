@@ -231,7 +231,7 @@ async fn execute_other(
             return schema::change_schema(services, login, change, true, diagnostics).await;
         }
         Operation::SetRole { role, password, if_needed } => {
-            let change = schema::role_change(services, login, role, password).await?;
+            let change = schema::role_change(services, role, password).await?;
             return schema::change_schema(services, login, change, if_needed, diagnostics).await;
         }
         Operation::Nothing => return Ok(QueryResult::Done),

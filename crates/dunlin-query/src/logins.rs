@@ -9,11 +9,11 @@
 use crate::connected::ConnectedClient;
 use crate::error::QueryError;
 use crate::services::ClientServices;
-use dunlin_cql::operation::authorization::AuthRequirement;
+use dunlin_cql::operation::authorization::{AuthRequirement, check_requirements};
 use dunlin_transport::tls::ClientSubject;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
-use dunlin_types::schema::role::{Permission, Resource, RoleDef, SUPERUSER, Secret};
+use dunlin_types::schema::role::{RoleDef, SUPERUSER, Secret};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,41 +191,9 @@ impl ClientServices {
             return Err(QueryError::not_applied(ErrorCode::Unauthenticated, message));
         };
         let view = self.coordinator.core().views.peek();
-        let unauthorized = |message: String| Err(QueryError::not_applied(ErrorCode::Unauthorized, message));
         // Only the superuser from the configuration has no role, and it has every permission.
         let Some(role) = self.current_role(login, &view.schema)? else { return Ok(()) };
-        match needs.iter().find(|need| !satisfies(&view.schema, role, need)) {
-            None => Ok(()),
-            Some(need) => unauthorized(format!("role {} {}", role.name, lack_of(need))),
-        }
-    }
-}
-
-fn satisfies(schema: &Schema, role: &RoleDef, need: &AuthRequirement) -> bool {
-    match need {
-        AuthRequirement::Login => true,
-        AuthRequirement::Permission(permission, on) => schema.has_permission(role, *permission, on),
-        AuthRequirement::Role(name) => {
-            role.name == *name
-                || schema.has_permission(role, Permission::Alter, &Resource::Role(name.clone()))
-        }
-        AuthRequirement::Member(name, on) => {
-            schema.has_role(role, name) || schema.has_permission(role, Permission::Describe, on)
-        }
-        AuthRequirement::Superuser => schema.is_superuser(role),
-    }
-}
-
-/// Describes a role that does not meet `need`. The text does not depend on whether another role exists.
-fn lack_of(need: &AuthRequirement) -> String {
-    match need {
-        AuthRequirement::Permission(permission, on) => {
-            format!("has no {} permission on {on}", permission.name())
-        }
-        AuthRequirement::Role(name) => format!("has no ALTER permission on role {name}"),
-        AuthRequirement::Member(name, on) => {
-            format!("is not a member of {name}, and has no DESCRIBE permission on {on}")
-        }
-        AuthRequirement::Login | AuthRequirement::Superuser => "is not a superuser".to_owned(),
+        check_requirements(&view.schema, role, &needs)
+            .map_err(|message| QueryError::not_applied(ErrorCode::Unauthorized, message))
     }
 }

@@ -20,7 +20,6 @@ const EXACT_SEARCH_WARNING: &str = "vector searches are exact: ANN OF reads ever
 /// Returns the schema change for `CREATE ROLE` or `ALTER ROLE`, with the password hashed.
 pub(crate) async fn role_change(
     services: &ClientServices,
-    login: Option<&AuthenticatedUser>,
     role: SetRole,
     password: Option<Secret>,
 ) -> Result<SchemaChange, QueryError> {
@@ -33,10 +32,7 @@ pub(crate) async fn role_change(
         Some(password) => Some(services.passwords.hash(&**services.runtime(), password).await?),
         None => role.password.clone().map(supported_hash).transpose()?,
     };
-    // The login may be revoked during hashing and consensus. Attach its credentials, so that this change
-    // cannot undo the one that revoked it.
-    let by = login.and_then(|login| Some((login.name.clone(), login.password_hash()?.clone())));
-    Ok(SchemaChange::Role(RoleChange::Set(SetRole { password, requested_by: by, ..role })))
+    Ok(SchemaChange::Role(RoleChange::Set(SetRole { password, ..role })))
 }
 
 /// Records the logged-in role in a change whose effect depends on it. The superuser from the configuration has no
@@ -47,7 +43,11 @@ fn with_author(login: Option<&AuthenticatedUser>, change: SchemaChange) -> Schem
         SchemaChange::CreateKeyspace(_) | SchemaChange::CreateTable(_) | SchemaChange::Role(_)
     );
     match login.filter(|login| depends && login.is_role()) {
-        Some(login) => SchemaChange::RequestedBy(login.name.clone(), Box::new(change)),
+        Some(login) => SchemaChange::RequestedBy {
+            role: login.name.clone(),
+            password: login.password_hash().cloned(),
+            change: Box::new(change),
+        },
         None => change,
     }
 }

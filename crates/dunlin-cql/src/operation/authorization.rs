@@ -3,7 +3,8 @@
 
 use crate::operation::{Operation, RoleChange, SchemaChange, SetRole, TypeChange, WriteOperation};
 use dunlin_types::TableDef;
-use dunlin_types::schema::role::{Permission, Resource};
+use dunlin_types::schema::Schema;
+use dunlin_types::schema::role::{Permission, Resource, RoleDef};
 
 /// Requirement that a client must meet to execute a statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +83,8 @@ fn table(def: &TableDef) -> Resource {
     Resource::Table(def.keyspace.clone(), def.name.clone())
 }
 
-fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequirement> {
+/// Returns the requirements of a schema change.
+pub(crate) fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequirement> {
     let (permission, on) = match change {
         SchemaChange::CreateKeyspace(_) => (Permission::Create, Resource::AllKeyspaces),
         SchemaChange::AlterKeyspace { to, .. } => (Permission::Alter, Resource::Keyspace(to.name.clone())),
@@ -103,7 +105,7 @@ fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequirement> {
             (permission, Resource::AllTables(change.planned().keyspace.clone()))
         }
         SchemaChange::RequireLogins(_) => return vec![AuthRequirement::Superuser],
-        SchemaChange::RequestedBy(_, change) => return schema_change_requirements(change),
+        SchemaChange::RequestedBy { change, .. } => return schema_change_requirements(change),
         SchemaChange::Role(RoleChange::Set(role)) => return vec![set_role(role)],
         SchemaChange::Role(RoleChange::Restore(_)) => return vec![AuthRequirement::Superuser],
         SchemaChange::Role(RoleChange::Drop(name)) => (Permission::Drop, Resource::Role(name.clone())),
@@ -117,4 +119,45 @@ fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequirement> {
         }
     };
     vec![AuthRequirement::Permission(permission, on)]
+}
+
+/// Checks that `role` meets all of `needs`, by itself or through the roles of which it is a member.
+///
+/// # Errors
+///
+/// Fails with a message for the user that names the first requirement that is not met.
+pub fn check_requirements(schema: &Schema, role: &RoleDef, needs: &[AuthRequirement]) -> Result<(), String> {
+    match needs.iter().find(|need| !satisfies(schema, role, need)) {
+        None => Ok(()),
+        Some(need) => Err(format!("role {} {}", role.name, lack_of(need))),
+    }
+}
+
+fn satisfies(schema: &Schema, role: &RoleDef, need: &AuthRequirement) -> bool {
+    match need {
+        AuthRequirement::Login => true,
+        AuthRequirement::Permission(permission, on) => schema.has_permission(role, *permission, on),
+        AuthRequirement::Role(name) => {
+            role.name == *name
+                || schema.has_permission(role, Permission::Alter, &Resource::Role(name.clone()))
+        }
+        AuthRequirement::Member(name, on) => {
+            schema.has_role(role, name) || schema.has_permission(role, Permission::Describe, on)
+        }
+        AuthRequirement::Superuser => schema.is_superuser(role),
+    }
+}
+
+/// Describes a role that does not meet `need`. The text does not depend on whether another role exists.
+fn lack_of(need: &AuthRequirement) -> String {
+    match need {
+        AuthRequirement::Permission(permission, on) => {
+            format!("has no {} permission on {on}", permission.name())
+        }
+        AuthRequirement::Role(name) => format!("has no ALTER permission on role {name}"),
+        AuthRequirement::Member(name, on) => {
+            format!("is not a member of {name}, and has no DESCRIBE permission on {on}")
+        }
+        AuthRequirement::Login | AuthRequirement::Superuser => "is not a superuser".to_owned(),
+    }
 }

@@ -72,14 +72,21 @@ pub enum SchemaChange {
     RequireLogins(bool),
     /// A change whose effect depends on the named role, which requested it. That role receives all permissions on a
     /// keyspace, table or role that it creates, and is limited in the roles that it may change.
-    RequestedBy(String, Box<SchemaChange>),
+    RequestedBy {
+        /// Name of the role.
+        role: String,
+        /// Hash of the role's password at the time of its login, if that used a password.
+        password: Option<Secret>,
+        /// The requested change.
+        change: Box<SchemaChange>,
+    },
 }
 
 impl SchemaChange {
     /// Returns the underlying change, without the requesting role.
     pub fn inner(&self) -> &SchemaChange {
         match self {
-            SchemaChange::RequestedBy(_, change) => change.inner(),
+            SchemaChange::RequestedBy { change, .. } => change.inner(),
             change => change,
         }
     }
@@ -248,7 +255,4 @@ pub struct SetRole {
     pub superuser: Option<bool>,
     /// New `OPTIONS`, which replace all earlier ones.
     pub options: Option<BTreeMap<String, String>>,
-    /// Name and password hash of the role making the change. The change fails if that role's password has
-    /// changed since.
-    pub requested_by: Option<(String, Secret)>,
 }

@@ -2,11 +2,12 @@
 
 use super::context::{ChangeContext, SchemaOutcome};
 use crate::error::{PlanError, PlanResult, invalid};
+use crate::operation::authorization::{check_requirements, schema_change_requirements};
 use crate::operation::{RoleChange, SchemaChange, SetRole};
 use crate::system;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
-use dunlin_types::schema::role::{Permission, Resource, RoleDef};
+use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
 
 /// Maximum number of resources and roles that are granted to one role. Limited because they are searched for every
 /// statement.
@@ -15,7 +16,6 @@ const GRANTS_MAX: usize = 1000;
 /// Applies a role change to the schema; see [`super::apply`].
 pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResult<SchemaOutcome> {
     let ChangeContext { schema, stamp, id, if_needed } = context;
-    check_login(schema, &change)?;
     let next = match change {
         RoleChange::Set(SetRole { name, is_new: true, .. }) if schema.role(&name).is_some() => {
             return context.other_object_exists(format!("role {name}"), None);
@@ -64,27 +64,30 @@ pub fn existing_role<'s>(schema: &'s Schema, name: &str) -> Result<&'s RoleDef, 
     schema.role(name).ok_or_else(|| invalid(format!("role {name} does not exist")))
 }
 
-/// Checks that the role that requested `change`, if any, can still log in with the same password.
-fn check_login(schema: &Schema, change: &RoleChange) -> PlanResult<()> {
-    if let RoleChange::Set(SetRole { requested_by: Some((by, password)), .. }) = change
-        && !schema.role(by).is_some_and(|role| role.login && role.password.as_ref() == Some(password))
-    {
-        let message = format!("the login of {by} is no longer valid: log in again");
-        return Err(PlanError { code: ErrorCode::Unauthenticated, message });
-    }
-    Ok(())
-}
-
-/// Checks the rules for a role change by `author` that depend on the definitions of roles. The permission that the
-/// change requires has already been checked.
+/// Checks that `author`, whose login used the hash `password` or a certificate, may make `requested` if that is a role
+/// change.
+///
+/// The login and the permissions were checked when the statement began, but against an earlier schema. Without a second
+/// check, a statement in flight could undo the change that revoked them.
 ///
 /// Unlike in Cassandra, only a superuser may alter or grant a superuser: either would let the author become one.
-pub(super) fn check_author(schema: &Schema, author: &str, change: &SchemaChange) -> PlanResult<()> {
-    let SchemaChange::Role(change) = change else { return Ok(()) };
+pub(super) fn check_author(
+    schema: &Schema,
+    author: &str,
+    password: Option<&Secret>,
+    requested: &SchemaChange,
+) -> PlanResult<()> {
+    let SchemaChange::Role(change) = requested else { return Ok(()) };
+    let is_logged_in = |by: &&RoleDef| by.login && (password.is_none() || by.password.as_ref() == password);
+    let Some(by) = schema.role(author).filter(is_logged_in) else {
+        let message = format!("the login of {author} is no longer valid: log in again");
+        return Err(PlanError { code: ErrorCode::Unauthenticated, message });
+    };
+    check_requirements(schema, by, &schema_change_requirements(requested))
+        .map_err(|message| PlanError { code: ErrorCode::Unauthorized, message })?;
     let unauthorized = |what: &str| {
         Err(PlanError { code: ErrorCode::Unauthorized, message: format!("role {author} may not {what}") })
     };
-    let Some(by) = schema.role(author) else { return unauthorized("change roles: it was dropped") };
     match change {
         RoleChange::Drop(name) if name == author => {
             Err(invalid(format!("role {author} cannot drop itself: log in as another role")))

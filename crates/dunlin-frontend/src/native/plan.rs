@@ -228,7 +228,7 @@ fn schema_change_notice(change: &SchemaChange) -> Option<response::SchemaChangeN
         SchemaChange::Truncate(_)
         | SchemaChange::Role(_)
         | SchemaChange::RequireLogins(_)
-        | SchemaChange::RequestedBy(..) => return None,
+        | SchemaChange::RequestedBy { .. } => return None,
     };
     Some(response::SchemaChangeNotice { change_type, keyspace, target })
 }

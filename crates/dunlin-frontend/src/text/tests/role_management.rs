@@ -3,7 +3,11 @@
 use super::roles::node_with_roles;
 use super::run;
 use super::session::TestShell;
+use dunlin_cql::operation::{RoleChange, SchemaChange, SetRole};
+use dunlin_query::ClientBackend;
 use dunlin_types::ErrorCode::{self, Invalid, Unauthenticated, Unauthorized};
+use dunlin_types::schema::role::{Permission, Resource};
+use std::time::Duration;
 
 /// The hash that Cassandra 5.0.9 stored for the password `p`.
 const BCRYPT: &str = "$2a$10$zqJQTQsfHNAOe6boiEMCNeTKoiwZeDCJ/T0EWO75ucSGhArIutHRi";
@@ -100,6 +104,32 @@ fn role_manages_the_roles_it_creates_but_cannot_become_a_superuser() {
             "DROP ROLE root",
         ];
         expect(&mut ann, Some(Unauthorized), &escalations).await;
+    });
+}
+
+#[test]
+fn role_change_in_flight_cannot_undo_a_revocation() {
+    run(async {
+        let (node, mut admin, _ann) = node_with_roles().await;
+        let name = || "ann".to_owned();
+        let (permissions, on) = (vec![Permission::Select], Resource::AllKeyspaces);
+        let grant = RoleChange::Grant { is_grant: true, permissions, on, role: name() };
+        let promote =
+            RoleChange::Set(SetRole { name: "bob".to_owned(), superuser: Some(true), ..SetRole::default() });
+        expect(&mut admin, None, &["CREATE ROLE bob"]).await;
+        for (options, expected) in [
+            ("SUPERUSER = false", Some(Unauthorized)),
+            ("SUPERUSER = true AND LOGIN = false", Some(Unauthenticated)),
+            ("LOGIN = true", None),
+        ] {
+            expect(&mut admin, None, &[&format!("ALTER ROLE ann WITH {options}")]).await;
+            for change in [&grant, &promote] {
+                let change = Box::new(SchemaChange::Role(change.clone()));
+                let late = SchemaChange::RequestedBy { role: name(), password: None, change };
+                let outcome = node.backend.change_schema(late, false, Duration::MAX).await;
+                assert_eq!(outcome.err().map(|error| error.code), expected, "{options}");
+            }
+        }
     });
 }
 

@@ -182,15 +182,13 @@ fn password_change_revokes_existing_logins() {
         assert_eq!(ann.session.run(planned_before).await.code(), Some(ErrorCode::Unauthenticated));
 
         // A change that was authorised just before, and reaches the schema just after.
-        let by = Some(("ann".to_owned(), old_hash.clone()));
-        let late = SetRole {
-            name: "ann".to_owned(),
+        let late = SetRole { name: "ann".to_owned(), password: Some(old_hash.clone()), ..SetRole::default() };
+        let late = SchemaChange::RequestedBy {
+            role: "ann".to_owned(),
             password: Some(old_hash),
-            requested_by: by,
-            ..SetRole::default()
+            change: Box::new(SchemaChange::Role(RoleChange::Set(late))),
         };
-        let late =
-            node.backend.change_schema(SchemaChange::Role(RoleChange::Set(late)), false, Duration::MAX);
+        let late = node.backend.change_schema(late, false, Duration::MAX);
         assert_eq!(late.await.unwrap_err().code, ErrorCode::Unauthenticated);
 
         ann.check("LOGIN 'ann' 'new'", "OK\n").await;
