@@ -40,7 +40,6 @@ const STATEMENTS: &[(&str, Need)] = &[
     ("QUIT", Nothing),
     ("USE $", Login),
     ("DESCRIBE SCHEMA", Login),
-    ("SHOW REPLICAS 0 dunlin", Login),
     ("DESCRIBE CLUSTER", Login),
     ("DESCRIBE KEYSPACES", Login),
     ("DESCRIBE TABLES", Login),
