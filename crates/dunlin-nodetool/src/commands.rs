@@ -190,8 +190,8 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
 
 async fn cleanup(node: &mut NodeSession, scope: &TableScope) -> anyhow::Result<Report> {
     let reply = tasks::run(node, api::Cleanup, scope).await?;
-    let CleanupResult { ranges_kept_unconfirmed, .. } = reply.read()?;
-    let failure = ranges_kept_unconfirmed.map(|ranges| {
+    let CleanupResult { tables_cleaned, ranges_kept_unconfirmed } = reply.read()?;
+    let failure = ranges_kept_unconfirmed.filter(|_| tables_cleaned == 0).map(|ranges| {
         anyhow!(
             "{ranges} ranges were kept, because their owners have not confirmed them: see `nodetool status`"
         )
