@@ -181,6 +181,10 @@ fn admit(name: &str, backup: &Assessment, part: &BackupPart) -> anyhow::Result<(
     if part.of.cluster_id.is_none() {
         bail!("{node} was not a member of a cluster when its snapshot was taken, so nothing was uploaded");
     }
+    // It would count as a complete backup, for which `prune` removes one that has all tables.
+    if part.of.is_partial {
+        bail!("snapshot {name} has only some tables and cannot be backed up: take one of all tables");
+    }
     let (own, mut others): (Vec<BackupPart>, Vec<BackupPart>) =
         backup.parts.iter().cloned().partition(|other| other.of.host_id == *host);
     // Repeating the command with the same snapshot is allowed, even if the backup is complete.

@@ -36,11 +36,14 @@ fn incomplete_backup_rejects_conflicting_or_superseding_parts() {
     assert_eq!(rejection(&stored, &part("n1", &BOTH, 5001, &[1])), "");
     let mut outsider = part("n1", &BOTH, 5001, &[1]);
     outsider.of.cluster_id = None;
+    let mut partial = part("n1", &BOTH, 5001, &[1]);
+    partial.of.is_partial = true;
     for (part, expected) in [
         (part("n2", &BOTH, 5001, &[1]), "already has a snapshot of n2"),
         (part("n1", &BOTH, 1, &[1]), "3600 s apart"),
         (successor(), "the cluster layout changed"),
         (outsider, "not a member"),
+        (partial, "only some tables"),
     ] {
         let rejection = rejection(&stored, &part);
         assert!(rejection.contains(expected), "{expected}: {rejection}");
