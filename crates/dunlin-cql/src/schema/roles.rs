@@ -103,6 +103,14 @@ pub(super) fn check_author(
         {
             unauthorized("alter itself, except for its password")
         }
+        // The password would outlast the certificate.
+        RoleChange::Set(SetRole { name, is_new: false, .. })
+            if name == author
+                && password.is_none()
+                && !schema.has_permission(by, Permission::Alter, &Resource::Role(name.clone())) =>
+        {
+            unauthorized("set its password after a login by certificate, unless it is granted ALTER on itself")
+        }
         RoleChange::Set(SetRole { name, is_new: false, .. })
         | RoleChange::Drop(name)
         | RoleChange::Membership { role: name, .. }

@@ -211,6 +211,10 @@ fn certificate_login_ends_when_it_expires_or_its_role_may_not_log_in() {
         admin.check("GRANT SELECT ON kv TO ann", "OK\n").await;
         admin.check("ALTER ROLE ann WITH PASSWORD = 'new'", "OK\n").await;
         assert_eq!(ann.reply(select).await.code(), None);
+        let set_password = "ALTER ROLE ann WITH PASSWORD = 'lasting'";
+        assert_eq!(ann.reply(set_password).await.code(), Some(ErrorCode::Unauthorized));
+        admin.check("GRANT ALTER ON ROLE ann TO ann", "OK\n").await;
+        ann.check(set_password, "OK\n").await;
         assert!(certified("ann", 0).text(select).await.contains("has expired"));
         admin.check("ALTER ROLE ann WITH LOGIN = false", "OK\n").await;
         for mut shell in [ann, certified("admin", i64::MAX), certified("nobody", i64::MAX)] {
