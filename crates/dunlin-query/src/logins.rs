@@ -67,6 +67,12 @@ impl ClientServices {
         self.superuser.get().is_some() || view.schema.requires_logins()
     }
 
+    /// Returns whether a statement that was authorised comes from a known user. The roles outlast a period without logins,
+    /// so no other statement may change them or read their password hashes, even if logins were turned on since it began.
+    pub(crate) fn is_authenticated(&self, login: Option<&AuthenticatedUser>) -> bool {
+        login.is_some() && self.requires_login()
+    }
+
     /// Authenticates a user by name and password.
     ///
     /// # Errors

@@ -23,11 +23,6 @@ pub(crate) async fn role_change(
     role: SetRole,
     password: Option<Secret>,
 ) -> Result<SchemaChange, QueryError> {
-    if !services.requires_login() {
-        let message = "roles require authentication to be enabled: set client.superuser_file in each node's \
-             configuration";
-        return Err(QueryError::not_applied(ErrorCode::Invalid, message));
-    }
     let password = match password {
         Some(password) => Some(services.passwords.hash(&**services.runtime(), password).await?),
         None => role.password.clone().map(supported_hash).transpose()?,
@@ -61,6 +56,11 @@ pub(crate) async fn change_schema(
     if_needed: bool,
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryResult, QueryError> {
+    if matches!(change, SchemaChange::Role(_)) && !services.is_authenticated(login) {
+        let message = "roles require authentication to be enabled: set client.superuser_file in each node's \
+             configuration";
+        return Err(QueryError::not_applied(ErrorCode::Invalid, message));
+    }
     if let Some(layout) = services.view().newest_layout() {
         expand_replication(&mut change, layout)
             .map_err(|error| QueryError::not_applied(ErrorCode::Config, error.to_string()))?;

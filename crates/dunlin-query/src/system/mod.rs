@@ -67,10 +67,12 @@ pub async fn read<T: Send + 'static>(
         Err(error) if matches!(table.keyspace.as_str(), "system_auth" | "system_views") => return Err(error),
         Err(_) => user.map(|user| user.name.clone()),
     };
+    let shows_hashes = services.is_authenticated(user);
     let traces = traces::fetch_traces(services, &query).await;
     let work = move |services: &ClientServices| -> Result<T, QueryError> {
         let (view, role) = (services.view(), role.as_deref());
-        let rows = generate(&SystemSource { services, query: &query, traces: &traces, view, role })?;
+        let rows =
+            generate(&SystemSource { services, query: &query, traces: &traces, view, role, shows_hashes })?;
         debug_assert!(
             rows.iter().all(|row| row.len() == query.table.columns().len()),
             "a row of {} does not have one cell for each column",

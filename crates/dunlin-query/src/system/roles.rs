@@ -143,7 +143,7 @@ pub(super) fn definitions(source: &SystemSource<'_>) -> SystemRows {
             boolean(role.login),
             boolean(role.superuser),
             texts(&member_of).filter(|_| !member_of.is_empty()),
-            role.password.and_then(|hash| text(hash.0)),
+            role.password.filter(|_| source.shows_hashes).and_then(|hash| text(hash.0)),
         ]
     }))
 }

@@ -20,6 +20,8 @@ pub(super) struct SystemSource<'a> {
     pub view: Arc<View>,
     /// The requesting role, unless it has `SELECT` on the table or authentication is disabled.
     pub role: Option<&'a str>,
+    /// Whether `system_auth` shows password hashes.
+    pub shows_hashes: bool,
 }
 
 impl SystemSource<'_> {

@@ -1,12 +1,12 @@
 //! Tests of membership, permissions on roles, imported password hashes and `system_auth`.
 
 use super::roles::node_with_roles;
-use super::run;
 use super::session::TestShell;
+use super::{TestNode, run};
 use dunlin_cql::operation::{RoleChange, SchemaChange, SetRole};
 use dunlin_query::ClientBackend;
 use dunlin_types::ErrorCode::{self, Invalid, Unauthenticated, Unauthorized};
-use dunlin_types::schema::role::{Permission, Resource};
+use dunlin_types::schema::role::{Permission, Resource, Secret};
 use std::time::Duration;
 
 /// The hash that Cassandra 5.0.9 stored for the password `p`.
@@ -194,5 +194,24 @@ fn system_auth_needs_a_grant_of_its_own() {
         assert_eq!(rows(&mut ann, "SELECT * FROM system_auth.role_members").await, ["staff ann"]);
         let permissions = "SELECT * FROM system_auth.role_permissions WHERE role = 'staff'";
         assert_eq!(rows(&mut ann, permissions).await, ["staff data {'ALTER', 'SELECT'}"]);
+    });
+}
+
+#[test]
+fn roles_are_read_only_and_show_no_hashes_while_logins_are_off() {
+    run(async {
+        let node = TestNode::start().await;
+        let password = Some(Secret(BCRYPT.to_owned()));
+        let ann = SetRole { name: "ann".to_owned(), is_new: true, password, ..SetRole::default() };
+        for change in [SchemaChange::Role(RoleChange::Set(ann)), SchemaChange::RequireLogins(false)] {
+            node.backend.change_schema(change, false, Duration::MAX).await.unwrap();
+        }
+        let mut shell = TestShell::new(&node);
+        for change in ["GRANT SELECT ON kv TO ann", "ALTER ROLE ann WITH LOGIN = true", "DROP ROLE ann"] {
+            let reply = shell.text(change).await;
+            assert!(reply.contains("roles require authentication"), "{change}: {reply}");
+        }
+        let shown = rows(&mut shell, "SELECT role, salted_hash FROM system_auth.roles").await.concat();
+        assert!(shown.starts_with("ann ") && !shown.contains(BCRYPT), "{shown}");
     });
 }
