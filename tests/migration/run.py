@@ -256,6 +256,10 @@ def roles_are_copied(source, target, password):
     logins = [part for side in ("from", "to") for part in (f"--{side}-user", "admin", f"--{side}-password-file", password)]
     for says in "created role ann", "role ann exists":
         migrate("copy", "--schema-only", "--from", source, "--to", target, "--only", "hr", *logins, says=[says])
+    shell(source, "GRANT MODIFY ON hr.pay TO readers")
+    again = ["copy", "--schema-only", "--from", source, "--to", target, "--only", "hr", *logins]
+    migrate(*again, status=1, says=["the target has its own role readers"])
+    migrate(*again, "--merge-roles")
     listing = "SELECT * FROM system_auth.roles; LIST ALL PERMISSIONS"
     expect("roles", shell(target, listing).splitlines(), shell(source, listing).splitlines())
     own = password.with_name("ann")

@@ -48,6 +48,9 @@ pub(crate) struct MigrateCopyArgs {
     /// Do not copy roles, password hashes and permissions (they are copied if you log in to both clusters)
     #[arg(long)]
     pub without_roles: bool,
+    /// Treat roles that exist on the target as the source's roles with the same names, and copy their grants
+    #[arg(long, conflicts_with = "without_roles")]
+    pub merge_roles: bool,
     /// File that records the progress until the copy is complete
     #[arg(long, value_name = "FILE", default_value = "dunlin-migrate.json")]
     pub checkpoint: PathBuf,

@@ -78,12 +78,12 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
     Ok(failed == 0 && has_all_roles)
 }
 
-/// Copies the roles if both clusters have logins. Returns `false` if the target rejected a role or a grant.
+/// Copies the roles if both clusters have logins. Returns `false` if a role or a grant was not copied.
 async fn copy_roles(args: &MigrateCopyArgs, clusters: &ClusterPair) -> Result<bool> {
     let sides: [ClusterAccess; 2] = [(&args.clusters.source).into(), (&args.clusters.target).into()];
     match sides.map(|side| side.login.is_some()) {
         _ if args.without_roles => {}
-        [true, true] => return Ok(clusters.copy_roles().await? == 0),
+        [true, true] => return Ok(clusters.copy_roles(args.merge_roles).await? == 0),
         [true, false] => errln!("note: roles are not copied without a login to the target (--to-user)"),
         [false, _] => {}
     }

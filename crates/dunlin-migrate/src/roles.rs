@@ -23,14 +23,18 @@ type Roles = BTreeMap<String, RoleDef>;
 type RoleRow = (String, Option<bool>, Option<bool>, Option<Vec<String>>, Option<String>);
 
 /// Copies all roles, and their permissions on the resources for which `is_selected` holds. Returns the number of roles,
-/// memberships and permissions that the target rejected.
+/// memberships and permissions that were not copied.
+///
+/// A role of the target may share only its name with one of the source. Unless it has the same password hash or
+/// `merges` is set, no grant that involves it is copied.
 pub(crate) async fn copy(
     source: &DriverSession,
     target: &DriverSession,
+    merges: bool,
     is_selected: impl Fn(&Resource) -> bool,
 ) -> Result<u64> {
     let (mut roles, existing) = (read(source).await?, read(target).await?);
-    let mut rejected = 0;
+    let (mut rejected, mut withheld) = (0, 0);
     let mut send = async |what: String, statement: String| -> Result<bool> {
         match target.retry(|| target.session.query_unpaged(statement.as_str(), ())).await {
             Ok(_) => Ok(true),
@@ -61,13 +65,35 @@ pub(crate) async fn copy(
             errln!("role {} exists: its password and options were not changed", printable(name));
         }
         for (what, statement) in missing_grants(role, held, is_wanted) {
-            send(format!("{what} of role {name}"), statement.to_string()).await?;
+            let what = format!("{what} of role {name}");
+            if let Some(other) = unrelated_role(&statement, &roles, &existing).filter(|_| !merges) {
+                let why = format!("the target has its own role {other}: drop that, or give --merge-roles");
+                errln!("NOT copied: {}", printable(&format!("{what}: {why}")));
+                withheld += 1;
+            } else {
+                send(what, statement.to_string()).await?;
+            }
         }
     }
     if !roles.is_empty() && roles.values().all(|role| role.grants.is_empty()) {
         errln!("note: the source has no permissions; if it allows everything, GRANT them on the target");
     }
-    Ok(rejected)
+    Ok(rejected + withheld)
+}
+
+/// Returns a role in `grant` that is among the target's `existing` ones, and has no password hash to show that it is a
+/// copy of the source's. Hashes are salted, so equal ones have one origin.
+fn unrelated_role<'g>(grant: &'g RoleStatement, source: &Roles, existing: &Roles) -> Option<&'g String> {
+    let named = match grant {
+        RoleStatement::Membership { role, member: other, .. }
+        | RoleStatement::Grant { role, on: Scope::Role(other), .. } => vec![role, other],
+        RoleStatement::Grant { role, .. } => vec![role],
+        _ => Vec::new(),
+    };
+    let is_copy = |held: &RoleDef| {
+        held.password.is_some() && source.get(&held.name).is_some_and(|role| role.password == held.password)
+    };
+    named.into_iter().find(|name| existing.get(*name).is_some_and(|held| !is_copy(held)))
 }
 
 /// Returns the roles, each before those of which it is a member. A direct membership is rejected if an indirect one
@@ -225,6 +251,30 @@ mod tests {
                 r#"GRANT SELECT ON TABLE system.local TO "Ann""#,
             ]
         );
+    }
+
+    #[test]
+    fn shared_name_does_not_make_roles_related() {
+        let roles = |hash_of_bob: &str| {
+            Roles::from([("ann", Some("same")), ("bob", Some(hash_of_bob)), ("staff", None)].map(
+                |(name, hash)| {
+                    let password = hash.map(|hash| Secret(hash.to_owned()));
+                    (name.to_owned(), RoleDef { password, ..role(name, &[]) })
+                },
+            ))
+        };
+        let (source, existing) = (roles("one"), roles("another"));
+        for (text, expected) in [
+            ("GRANT SELECT ON shop.t TO ann", None),
+            ("GRANT created TO ann", None),
+            ("GRANT SELECT ON shop.t TO bob", Some("bob")),
+            ("GRANT ann TO bob", Some("bob")),
+            ("GRANT staff TO ann", Some("staff")),
+            ("GRANT ALTER ON ROLE staff TO ann", Some("staff")),
+        ] {
+            let Ok(dunlin_cql::Statement::Role(grant)) = dunlin_cql::parse(text) else { panic!("{text}") };
+            assert_eq!(unrelated_role(&grant, &source, &existing).map(String::as_str), expected, "{text}");
+        }
     }
 
     #[test]

@@ -107,8 +107,8 @@ impl ClusterPair {
     }
 
     /// Copies the roles, with their permissions on everything but the keyspaces and tables that are left out. Returns
-    /// the number of roles and grants that the target rejected.
-    pub async fn copy_roles(&self) -> Result<u64> {
+    /// the number of roles and grants that were not copied. For `merges`, see [`roles::copy`].
+    pub async fn copy_roles(&self, merges: bool) -> Result<u64> {
         let none = Schema::default();
         let is_selected = |on: &Resource| match on {
             Resource::Table(keyspace, name) => {
@@ -120,7 +120,7 @@ impl ClusterPair {
                     || self.selected.objects.iter().any(|object| object.keyspace == name)
             }),
         };
-        roles::copy(&self.source, &self.target, is_selected).await
+        roles::copy(&self.source, &self.target, merges, is_selected).await
     }
 }
 
