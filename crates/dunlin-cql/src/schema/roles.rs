@@ -12,6 +12,8 @@ use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
 /// Maximum number of resources and roles that are granted to one role. Limited because they are searched for every
 /// statement.
 const GRANTS_MAX: usize = 1000;
+/// Maximum number of roles. Limited because every schema change copies them, and every worker keeps them in memory.
+const ROLES_MAX: usize = 10_000;
 
 /// Applies a role change to the schema; see [`super::apply`].
 pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResult<SchemaOutcome> {
@@ -26,6 +28,7 @@ pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResul
             return Ok(SchemaOutcome::Unchanged(None));
         }
         RoleChange::Set(set @ SetRole { is_new: true, .. }) => {
+            check_count(schema, 1)?;
             updated_role(RoleDef { name: set.name.clone(), id, ..RoleDef::default() }, set)
         }
         RoleChange::Set(set) => updated_role(existing_role(schema, &set.name)?.clone(), set),
@@ -109,7 +112,9 @@ pub(super) fn check_author(
                 && password.is_none()
                 && !schema.has_permission(by, Permission::Alter, &Resource::Role(name.clone())) =>
         {
-            unauthorized("set its password after a login by certificate, unless it is granted ALTER on itself")
+            unauthorized(
+                "set its password after a login by certificate, unless it is granted ALTER on itself",
+            )
         }
         RoleChange::Set(SetRole { name, is_new: false, .. })
         | RoleChange::Drop(name)
@@ -167,6 +172,15 @@ fn check_no_cycle(schema: &Schema, role: &str, member: &str) -> PlanResult<()> {
     Ok(())
 }
 
+fn check_count(schema: &Schema, added: usize) -> PlanResult<()> {
+    if schema.roles().count() + added > ROLES_MAX {
+        return Err(invalid(format!(
+            "a cluster can have at most {ROLES_MAX} roles: drop those that are unused"
+        )));
+    }
+    Ok(())
+}
+
 fn check_size(role: &RoleDef) -> PlanResult<()> {
     if role.grants.len() + role.member_of.len() > GRANTS_MAX {
         return Err(invalid(format!(
@@ -199,6 +213,7 @@ fn restore(context: ChangeContext<'_>, mut roles: Vec<RoleDef>) -> PlanResult<Sc
     if roles.is_empty() {
         return Ok(SchemaOutcome::Unchanged(None));
     }
+    check_count(context.schema, roles.len())?;
     let mut next = context.schema.clone();
     for (role, index) in roles.iter().zip(0..) {
         let id = context.id.wrapping_add(index);
@@ -246,4 +261,32 @@ pub(super) fn grant_to_creator(
     check_size(&granted)?;
     Ok(ChangeContext { schema: next, ..context }
         .changed(|next| next.set_role(role, context.stamp, Some(granted))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operation::Operation;
+    use crate::schema::test_support::{commit, run, schema_of};
+    use dunlin_types::{HostId, Micros};
+
+    #[test]
+    fn number_of_roles_is_limited() {
+        let role = |name: &str| RoleDef { name: name.to_owned(), ..RoleDef::default() };
+        let mut full = schema_of("");
+        for name in (0..ROLES_MAX).map(|number| format!("r{number}")) {
+            full.set_role(&name, (Micros(2), HostId::NONE), Some(role(&name)));
+        }
+        let restore = |name: &str| {
+            commit(&full, Operation::Schema(SchemaChange::Role(RoleChange::Restore(vec![role(name)]))))
+        };
+        assert!(restore("other").unwrap_err().contains("at most 10000 roles"));
+        assert!(restore("r0").is_ok());
+        let create = |schema: &Schema| {
+            let set = SetRole { name: "other".to_owned(), is_new: true, ..SetRole::default() };
+            commit(schema, Operation::Schema(SchemaChange::Role(RoleChange::Set(set))))
+        };
+        assert!(create(&full).unwrap_err().contains("at most 10000 roles"));
+        assert!(create(&run(&full, "DROP ROLE r0").unwrap()).is_ok());
+    }
 }
