@@ -85,6 +85,6 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           environment-name: kubernetes
-          create-args: kubernetes-kind=0.31.0 kubernetes-helm=4.2.0 kubernetes-client=1.34.3
+          create-args: kubernetes-kind=0.31.0 kubernetes-helm=4.2.0 kubernetes-client=1.34.3 age
       - run: tests/helm/kind.sh
         shell: bash -el {0}

@@ -85,7 +85,7 @@ backup:
   claim: ""
   # A Secret with the variables for S3: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT.
   credentialsSecret: ""
-  # A Secret whose entry `key` encrypts the backups. Empty: they are not encrypted.
+  # A Secret whose entry `key`, from `age-keygen`, encrypts the backups. Empty: they are not encrypted.
   encryptionSecret: ""
   # In UTC.
   schedule: "0 2 * * *"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the Helm chart on a Kubernetes cluster in Docker, for what the other tests replace: the kubelet, the images,
-# DNS, volumes and the network policy. Needs Docker, kind, helm, kubectl, jq and openssl.
+# DNS, volumes and the network policy. Needs Docker, kind, helm, kubectl, jq, openssl and age-keygen.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 work=$(mktemp -d)
@@ -34,7 +34,7 @@ kind: PersistentVolumeClaim
 metadata: { name: backups }
 spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Gi } } }
 END
-kubectl create secret generic backup-key --from-literal "key=$(openssl rand -hex 32)"
+kubectl create secret generic backup-key --from-literal "key=$(age-keygen)"
 
 release() {
   helm upgrade --install "$1" conf/kubernetes --wait --timeout 10m --set onePodPerMachine=false \

@@ -52,6 +52,9 @@ pub struct StoredSstable {
     pub sequence: u64,
     /// File size in bytes.
     pub bytes: u64,
+    /// Size in bytes of the copy at `path`, if it is encrypted and its upload has finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypted_bytes: Option<u64>,
     /// Whether a lookup in the store found no copy of this SSTable with the right length.
     #[serde(skip)]
     pub is_missing: bool,
@@ -65,6 +68,7 @@ impl BackupPart {
             table: table.to_string(),
             sequence,
             bytes,
+            encrypted_bytes: None,
             is_missing: false,
         };
         let files = snapshot.tables.iter().flat_map(|table| table.files(dir)).map(stored).collect();
@@ -168,7 +172,7 @@ impl PartUpload<'_> {
         write(store, &path, part)?;
         // Check after writing: if `prune` removed the begin record, it may also have deleted this part's
         // SSTables.
-        if !store.exists(&format!("{stem}{BEGIN}"))? {
+        if store.length(&format!("{stem}{BEGIN}"))?.is_none() {
             store.remove(&path)?;
             bail!(
                 "backup {name} was removed while this node's snapshot was being uploaded: run this command \

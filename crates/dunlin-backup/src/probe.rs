@@ -27,7 +27,7 @@ pub fn run(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result<()> {
     let tried = try_features(store, &stem, &mut written);
     let deleted = written.iter().try_for_each(|path| {
         store.remove(path)?;
-        ensure!(!store.exists(path)?, "{path} still exists after being deleted");
+        ensure!(store.length(path)?.is_none(), "{path} still exists after being deleted");
         Ok(())
     });
     tried.with_context(|| {
@@ -52,7 +52,7 @@ fn try_features(store: &BackupStore, stem: &str, written: &mut Vec<String>) -> a
     written.push(path.clone());
     let listed = store.entries(DIR).context("listing does not work")?;
     ensure!(
-        listed.iter().any(|entry| entry.name == name && entry.bytes == CONTENT.len() as u64),
+        listed.iter().any(|entry| entry.name == name && entry.bytes >= CONTENT.len() as u64),
         "listings do not show a file that was just written"
     );
     read_range(&*store.fs, &path).context("reading a range of a file does not work")?;

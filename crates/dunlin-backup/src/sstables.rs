@@ -40,12 +40,19 @@ pub struct Inventory<'a> {
     listed: BTreeSet<String>,
     /// File sizes in bytes, by path.
     files: BTreeMap<String, u64>,
+    /// Recorded sizes of encrypted copies, by path. They do not follow from the content: headers vary in length.
+    recorded: BTreeMap<String, u64>,
 }
 
 impl<'a> Inventory<'a> {
     /// Creates an empty inventory; directories are listed on demand.
     pub fn new(store: &'a BackupStore) -> Inventory<'a> {
-        Inventory { store, listed: BTreeSet::new(), files: BTreeMap::new() }
+        Inventory { store, listed: BTreeSet::new(), files: BTreeMap::new(), recorded: BTreeMap::new() }
+    }
+
+    fn add_recorded_sizes(&mut self, part: &BackupPart) {
+        self.recorded
+            .extend(part.files.iter().filter_map(|file| Some((file.path.clone(), file.encrypted_bytes?))));
     }
 
     /// Returns the paths of all copies of an SSTable that have the expected length.
@@ -57,8 +64,16 @@ impl<'a> Inventory<'a> {
         }
         let copies =
             self.files.range(format!("{wanted}.")..).take_while(|(path, _)| identity(path) == wanted);
-        let whole = copies.filter(|(path, bytes)| path.ends_with(".sst") && **bytes == file.bytes);
-        Ok(whole.map(|(path, _)| path.clone()).collect())
+        let mut whole = Vec::new();
+        for (path, &bytes) in copies.filter(|(path, _)| path.ends_with(".sst")) {
+            let is_whole = match self.recorded.get(path) {
+                Some(&recorded) => bytes == recorded,
+                None if self.store.key_id.is_some() => self.store.length(path)? == Some(file.bytes),
+                None => bytes == file.bytes,
+            };
+            whole.extend(is_whole.then(|| path.clone()));
+        }
+        Ok(whole)
     }
 
     /// Sets the path of each SSTable in a node's snapshot to a copy that exists in the backup store,
@@ -68,13 +83,14 @@ impl<'a> Inventory<'a> {
     ///
     /// Fails if a directory of the store cannot be listed.
     pub fn locate(&mut self, part: &mut BackupPart) -> anyhow::Result<()> {
+        self.add_recorded_sizes(part);
         for file in &mut part.files {
             let mut copies = self.copies(file)?;
             file.is_missing = copies.is_empty();
             if !copies.contains(&file.path)
                 && let Some(other) = copies.pop()
             {
-                file.path = other;
+                (file.path, file.encrypted_bytes) = (other, None);
             }
         }
         Ok(())
@@ -121,6 +137,9 @@ pub fn upload(
     out: &dyn BackupOutput,
 ) -> anyhow::Result<u64> {
     let stored = catalog::created(store)?.into_values().flat_map(|backup| backup.parts);
+    // Nothing is listed before its first use below.
+    let mut inventory = Inventory::new(store);
+    let stored = stored.inspect(|part| inventory.add_recorded_sizes(part));
     let upload_number = stored.map(|part| part.upload_number).max().unwrap_or(0).saturating_add(1);
     let mut part = BackupPart { upload_number, ..local.clone() };
     for file in &mut part.files {
@@ -133,7 +152,6 @@ pub fn upload(
     // Safety depends on this order: write the part, read the deletion lists, then list the copies.
     let part_upload = catalog::begin(store, name, &part)?;
     let lists = deletion_lists(store, out)?;
-    let mut inventory = Inventory::new(store);
     // A corrupt deletion list could name any copy, so it makes all existing copies unsafe to reuse.
     let is_safe = |copy: &String| lists.values().all(|list| list.as_ref().is_some_and(|l| !l.contains(copy)));
     let mut uploads = Vec::new();
@@ -154,6 +172,14 @@ pub fn upload(
             done += bytes;
             show_progress(&mut progress, done, total, "sent");
         })?;
+    }
+    if store.key_id.is_some() {
+        inventory.listed.clear();
+        for file in &mut part.files {
+            if inventory.copies(file)?.contains(&file.path) {
+                file.encrypted_bytes = inventory.files.get(&file.path).copied();
+            }
+        }
     }
     part_upload.finish(&part)?;
     Ok(total)

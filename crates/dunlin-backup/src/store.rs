@@ -166,7 +166,7 @@ impl BackupStore {
         match self.copy(from, source, path, on_progress) {
             // Objects appear atomically: if this one exists, only the response to the completion request was
             // lost.
-            Err(_) if self.objects.is_some() && self.exists(path).unwrap_or(false) => Ok(()),
+            Err(_) if self.objects.is_some() && matches!(self.length(path), Ok(Some(_))) => Ok(()),
             copied => copied.with_context(|| format!("cannot copy {source} to {}/{path}", self.location)),
         }
     }
@@ -197,13 +197,16 @@ impl BackupStore {
         install_temporary(&*self.fs, path)
     }
 
-    /// Returns whether a file exists in the store.
+    /// Returns the size in bytes of a file's content, or `None` if it does not exist or cannot be decrypted.
     ///
     /// # Errors
     ///
-    /// Fails on any I/O error other than not found.
-    pub(crate) fn exists(&self, path: &str) -> anyhow::Result<bool> {
-        Ok(self.none_if_not_found(path, self.fs.open(path, OpenMode::Read))?.is_some())
+    /// Fails on any other I/O error.
+    pub(crate) fn length(&self, path: &str) -> anyhow::Result<Option<u64>> {
+        match self.fs.open(path, OpenMode::Read).and_then(|file| file.length()) {
+            Err(error) if error.kind() == ErrorKind::InvalidData => Ok(None),
+            length => self.none_if_not_found(path, length),
+        }
     }
 
     /// Reads a small file; returns `None` if it does not exist, and the inner error if it cannot be decrypted.

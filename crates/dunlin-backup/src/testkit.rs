@@ -59,6 +59,7 @@ pub fn part(node: &str, members: &[&str], second: u64, sequences: &[u64]) -> Bac
         table: TABLE_ID.to_owned(),
         sequence,
         bytes: FILE_BYTES as u64,
+        encrypted_bytes: None,
         is_missing: false,
     };
     BackupPart {

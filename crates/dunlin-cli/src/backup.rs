@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Maximum number of bytes read from a key file.
-const KEY_FILE_BYTES_MAX: u64 = 1024;
+/// Maximum number of bytes read from a key file. A post-quantum one has its long public key in a comment.
+const KEY_FILE_BYTES_MAX: u64 = 8192;
 
 /// Prints results to standard output and warnings to standard error.
 pub struct TerminalOutput;
@@ -27,6 +27,9 @@ impl BackupOutput for TerminalOutput {
 }
 
 fn read_key(path: &Path) -> anyhow::Result<BackupKey> {
+    if let Some(warning) = dunlin_server::process::readable_by_others("the backup key", path) {
+        errln!("warning: {warning}");
+    }
     let read = || -> anyhow::Result<BackupKey> {
         let mut bytes = Vec::new();
         std::fs::File::open(path)?.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
@@ -77,8 +80,8 @@ pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
 pub struct BackupArgs {
     #[command(subcommand)]
     pub command: BackupCommand,
-    /// Encrypt and decrypt the backup store with the key in this file: 64 hexadecimal digits, as from `openssl rand
-    /// -hex 32` [env: DUNLIN_BACKUP_KEY_FILE]
+    /// Encrypt and decrypt the backup store with the age identity in this file, as from `age-keygen -o FILE`
+    /// [env: DUNLIN_BACKUP_KEY_FILE]
     #[arg(long, value_name = "FILE", global = true)]
     pub key_file: Option<PathBuf>,
 }

@@ -1,28 +1,31 @@
-//! Encryption of a backup store, as a file system that encrypts every file of another one.
-//!
-//! Names and directories are unchanged, and listings give the sizes of the contents, so the rest of this crate works
-//! the same with and without it.
+//! Encryption of a backup store, as a file system that stores every file of another one in the age format
+//! (<https://c2sp.org/age>). Names are unchanged, and listings give the encrypted sizes.
 
 mod file;
 #[cfg(test)]
 mod tests;
 
-use anyhow::Context;
-use data_encoding::HEXLOWER_PERMISSIVE;
+use age::secrecy::ExposeSecret;
+use age::{DecryptError, EncryptError, Identity, IdentityFile, Recipient};
+use age_core::format::{FileKey, Stanza};
 use dunlin_storage::fs::{DirEntry, Fs, FsFile, LockGuard, OpenMode, Space};
-use file::{DecryptingReader, EncryptingWriter, KEY_BYTES, plain_bytes};
+use file::EncryptedFile;
 use std::io::{self, ErrorKind};
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The secret 256-bit key of an encrypted backup store. It is parsed from 64 hexadecimal digits.
+/// Type of the header stanza that binds a file to its path.
+const PATH_STANZA: &str = "dunlin-path";
+
+/// The secret key of an encrypted backup store. It is parsed from an age identity file with one identity.
 #[derive(Clone)]
-pub struct BackupKey([u8; KEY_BYTES]);
+pub struct BackupKey(String);
 
 impl BackupKey {
     /// Returns 16 hexadecimal digits that identify the key without revealing it.
     pub(crate) fn id(&self) -> String {
-        HEXLOWER_PERMISSIVE.encode(&blake3::derive_key("dunlin backup key id", &self.0)[..8])
+        blake3::Hash::from(blake3::derive_key("dunlin backup key id", self.0.as_bytes())).to_hex()[..16]
+            .to_owned()
     }
 }
 
@@ -30,9 +33,59 @@ impl FromStr for BackupKey {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<BackupKey> {
-        let bytes = HEXLOWER_PERMISSIVE.decode(text.trim().as_bytes()).ok();
-        let key = bytes.and_then(|bytes| bytes.try_into().ok()).map(BackupKey);
-        key.context("a backup key is 64 hexadecimal digits: generate one with `openssl rand -hex 32`")
+        let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        match (lines.next(), lines.next()) {
+            (Some(line), None) if IdentityFile::from_buffer(line.as_bytes()).is_ok() => {
+                Ok(BackupKey(line.to_owned()))
+            }
+            _ => anyhow::bail!("a backup key is one age identity: generate it with `age-keygen -o FILE`"),
+        }
+    }
+}
+
+/// The age recipient and identity of one path. Anyone with the public key can write an age file, so this adds a stanza
+/// to the header: a MAC of the file key and the path, which takes the secret key to compute. Other programs ignore it.
+struct PathKey<'a> {
+    key: &'a BackupKey,
+    path: &'a str,
+}
+
+impl PathKey<'_> {
+    fn mac(&self, file_key: &FileKey) -> blake3::Hash {
+        let key = blake3::derive_key("dunlin backup path", self.key.0.as_bytes());
+        blake3::Hasher::new_keyed(&key)
+            .update(file_key.expose_secret())
+            .update(self.path.as_bytes())
+            .finalize()
+    }
+}
+
+impl Recipient for PathKey<'_> {
+    #[allow(clippy::disallowed_types, reason = "the signature is that of the age crate")]
+    fn wrap_file_key(
+        &self,
+        file_key: &FileKey,
+    ) -> Result<(Vec<Stanza>, std::collections::HashSet<String>), EncryptError> {
+        let recipient = IdentityFile::from_buffer(self.key.0.as_bytes())?.to_recipients()?.pop();
+        let (mut stanzas, labels) =
+            recipient.ok_or(EncryptError::MissingRecipients)?.wrap_file_key(file_key)?;
+        let body = self.mac(file_key).as_bytes().to_vec();
+        stanzas.push(Stanza { tag: PATH_STANZA.to_owned(), args: Vec::new(), body });
+        Ok((stanzas, labels))
+    }
+}
+
+impl Identity for PathKey<'_> {
+    fn unwrap_stanza(&self, stanza: &Stanza) -> Option<Result<FileKey, DecryptError>> {
+        let identities = IdentityFile::from_buffer(self.key.0.as_bytes()).ok()?.into_identities().ok()?;
+        identities.first()?.unwrap_stanza(stanza)
+    }
+
+    fn unwrap_stanzas(&self, stanzas: &[Stanza]) -> Option<Result<FileKey, DecryptError>> {
+        let file_key = stanzas.iter().find_map(|stanza| self.unwrap_stanza(stanza))?.ok()?;
+        let stanza = stanzas.iter().find(|stanza| stanza.tag == PATH_STANZA)?;
+        // `Hash` compares in constant time.
+        (self.mac(&file_key) == stanza.body[..]).then_some(Ok(file_key))
     }
 }
 
@@ -43,19 +96,17 @@ pub struct EncryptedFs {
     pub key: BackupKey,
 }
 
-/// Returns the name that a file has once it is complete. Its key depends on that name.
+/// Returns the name that a file has once it is complete. The file is bound to that name.
 fn final_path(path: &str) -> &str {
     path.strip_suffix(".tmp").unwrap_or(path)
 }
 
 impl Fs for EncryptedFs {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn FsFile>> {
-        let (key, name) = (&self.key.0, final_path(path));
+        let key = PathKey { key: &self.key, path: final_path(path) };
         match mode {
-            OpenMode::Read => Ok(Arc::new(DecryptingReader::open(self.inner.open(path, mode)?, key, name)?)),
-            OpenMode::Truncate => {
-                Ok(Arc::new(EncryptingWriter::create(self.inner.open(path, mode)?, key, name)?))
-            }
+            OpenMode::Read => Ok(Arc::new(EncryptedFile::open(self.inner.open(path, mode)?, &key)?)),
+            OpenMode::Truncate => Ok(Arc::new(EncryptedFile::create(self.inner.open(path, mode)?, &key)?)),
             _ => Err(ErrorKind::Unsupported.into()),
         }
     }
@@ -81,8 +132,7 @@ impl Fs for EncryptedFs {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<DirEntry>> {
-        let entries = self.inner.list(path)?.into_iter();
-        Ok(entries.map(|entry| DirEntry { bytes: plain_bytes(entry.bytes), ..entry }).collect())
+        self.inner.list(path)
     }
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {

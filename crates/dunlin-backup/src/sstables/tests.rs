@@ -35,7 +35,7 @@ fn requests(command: StoreCommand) -> usize {
 fn is_intact(store: &BackupStore, name: &str) -> bool {
     let parts = catalog::read(store, name).unwrap().parts;
     let mut files = parts.iter().filter(|part| !part.unfinished).flat_map(|part| &part.files);
-    assess(store, name).is_complete() && files.all(|file| store.exists(&file.path).unwrap())
+    assess(store, name).is_complete() && files.all(|file| store.length(&file.path).unwrap().is_some())
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod workers;
 
 pub use check::{ConfigReport, check};
 pub use dunlin_frontend::descriptors::raise_descriptors;
+pub use risks::readable_by_others;
 
 use crate::admin::{self, AdminApi, AdminGuard, HttpListener};
 use crate::config::effective_values;

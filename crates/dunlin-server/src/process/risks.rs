@@ -72,7 +72,7 @@ pub(super) fn of_files(file: &Path, config: &Config) -> Vec<String> {
 }
 
 /// Returns a warning if other users have access to the secret at `path`, which `what` names.
-pub(super) fn readable_by_others(what: &str, path: &Path) -> Option<String> {
+pub fn readable_by_others(what: &str, path: &Path) -> Option<String> {
     let found = std::fs::metadata(path).ok()?;
     // Allow group read on root-owned files: that is how a non-root node reads them.
     let others = if found.uid() == 0 { 0o027 } else { 0o077 };

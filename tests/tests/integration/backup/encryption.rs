@@ -2,6 +2,8 @@
 
 use super::{ARCHIVING, backup_err, backup_ok, rows, run};
 use dunlin_tests::cluster::{LocalCluster, RawTextConnection, wait_until};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 fn files(dir: &Path) -> Vec<PathBuf> {
@@ -20,8 +22,12 @@ fn encrypted_backup_reveals_nothing_and_is_restored_with_its_key() {
     let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
     let (store, key, wrong, data) = (path("store"), path("key"), path("wrong"), path("cluster/n1/data"));
     std::fs::create_dir(&store).expect("a directory");
-    std::fs::write(&key, "1f".repeat(32) + "\n").expect("a file");
-    std::fs::write(&wrong, "2f".repeat(32)).expect("a file");
+    std::fs::write(&key, "AGE-SECRET-KEY-139L55ZV9C20RNGMMPUVEPSPFQHC3V6RDD0L48DZT4HSNP3WWDVAQZ7JMJK\n")
+        .expect("a file");
+    std::fs::write(&wrong, "AGE-SECRET-KEY-1DHHUV0XFT7Z94CWE9A9APMNCV0SQ07CQS6Q7L65UME5XRUL0DZXS85C0XK")
+        .expect("a file");
+    std::fs::set_permissions(&key, Permissions::from_mode(0o600)).expect("a file");
+    std::fs::set_permissions(&wrong, Permissions::from_mode(0o644)).expect("a file");
     let with_key = |args: &[&str]| backup_ok(&[args, &["--key-file", key.as_str()]].concat());
     let cluster = LocalCluster::start_with(&dir.path().join("cluster"), 1, ARCHIVING);
     let host = format!("127.0.0.1:{}", cluster.admin_port(1));
@@ -40,9 +46,8 @@ fn encrypted_backup_reveals_nothing_and_is_restored_with_its_key() {
     assert!(reveals_secret(&Path::new(&data).join("tables")) && !reveals_secret(Path::new(&store)));
 
     assert!(backup_err(&["list", "--from", &store]).contains("--key-file"));
-    assert!(
-        backup_err(&["prune", "--keep", "1", "--from", &store, "--key-file", &wrong]).contains("wrong key")
-    );
+    let error = backup_err(&["prune", "--keep", "1", "--from", &store, "--key-file", &wrong]);
+    assert!(error.contains("wrong key") && error.contains("chmod 600"), "{error}");
     assert!(with_key(&["prune", "--keep", "1", "--from", &store]).contains("removed first"));
     assert!(with_key(&["list", "--from", &store]).starts_with("second"));
     assert!(with_key(&["verify", "second", "--from", &store]).contains("is valid"));
