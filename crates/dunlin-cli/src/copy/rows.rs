@@ -309,41 +309,40 @@ mod tests {
     use dunlin_client::TableSchema;
     use futures::FutureExt;
 
-    #[test]
-    fn null_clustering_columns_at_the_end_are_omitted() {
-        let list = "k int partition_key, a int asc, b int asc, v int regular";
-        let columns = dunlin_cql::text::column_list::parse(list).unwrap().into_iter();
+    fn builder(column_list: &str) -> RowBuilder {
+        let columns = dunlin_cql::text::column_list::parse(column_list).unwrap().into_iter();
         let columns = columns.map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind }).collect();
         let schema =
             TableSchema { name: "t".parse().unwrap(), columns, conflicts: ConflictMode::LastWriteWins };
-        let mut reader = RecordReader::new("1,2,,4".as_bytes(), &FileFormat::default());
+        RowBuilder::new(Mapping::new(&schema, &[]).unwrap(), false)
+    }
+
+    /// Returns the only write of a CSV line.
+    fn push(rows: &mut RowBuilder, line: &str) -> PendingRow {
+        let mut reader = RecordReader::new(line.as_bytes(), &FileFormat::default());
         let record = reader.next().now_or_never().unwrap().unwrap().unwrap();
-        let mut rows = RowBuilder::new(Mapping::new(&schema, &[]).unwrap(), false);
-        let [row, _] = rows.push(record.line, &record.raw, record.cells.as_ref().unwrap()).unwrap();
-        let ImportedRow::Single(statement) = row.unwrap().write else { panic!("one statement") };
+        let ready = rows.push(record.line, &record.raw, record.cells.as_ref().unwrap()).unwrap();
+        let [Some(row), None] = ready else { panic!("{line}") };
+        row
+    }
+
+    #[test]
+    fn null_clustering_columns_at_the_end_are_omitted() {
+        let row = push(&mut builder("k int partition_key, a int asc, b int asc, v int regular"), "1,2,,4");
+        let ImportedRow::Single(statement) = row.write else { panic!("one statement") };
         assert_eq!(statement, "INSERT INTO t (k, a, v) VALUES (1, 2, 4)");
     }
 
     #[test]
     fn every_row_is_added_to_counters_and_a_repeated_static_value_once() {
-        let list = "k int partition_key, c int asc, s counter static, n counter regular";
-        let columns = dunlin_cql::text::column_list::parse(list).unwrap().into_iter();
-        let columns = columns.map(|(name, ty, kind)| ColumnSchema { name: name.into(), ty, kind }).collect();
-        let schema =
-            TableSchema { name: "t".parse().unwrap(), columns, conflicts: ConflictMode::LastWriteWins };
-        let (mut rows, mut last_hash) = (RowBuilder::new(Mapping::new(&schema, &[]).unwrap(), false), None);
+        let mut rows = builder("k int partition_key, c int asc, s counter static, n counter regular");
+        let mut last_hash = None;
         for (line, expected) in [
             ("1,2,9,-3", "s += 9, n += -3 WHERE k = 1 AND c = 2"),
             ("1,2,9,4", "n += 4 WHERE k = 1 AND c = 2"),
             ("2,,9,", "s += 9 WHERE k = 2"),
         ] {
-            let mut reader = RecordReader::new(line.as_bytes(), &FileFormat::default());
-            let record = reader.next().now_or_never().unwrap().unwrap().unwrap();
-            let [Some(row), None] =
-                rows.push(record.line, &record.raw, record.cells.as_ref().unwrap()).unwrap()
-            else {
-                panic!("{line}")
-            };
+            let row = push(&mut rows, line);
             let ImportedRow::Single(statement) = &row.write else { panic!("{line}") };
             assert_eq!(statement.split_once("' SET ").unwrap().1, expected);
             assert!(row.skip_batching && last_hash.replace(row.key_hash) != Some(row.key_hash));
