@@ -55,7 +55,7 @@ use std::net::IpAddr;
 use uuid::{Uuid, Version};
 
 pub use error::TypeError;
-pub use nested::{brackets, element_type, elements, join_elements};
+pub use nested::{brackets, element_type, elements, join_elements, separator};
 pub use validate::{build, validate};
 
 /// Encodes a literal as a stored value. The length is not checked.
@@ -130,7 +130,7 @@ fn write_literal(ty: &ColumnType, bytes: &[u8], out: &mut String) -> Option<()> 
     };
     out.push(open);
     for (at, element) in nested::with_all_fields(ty, nested::split(ty, bytes)?).into_iter().enumerate() {
-        *out += nested::separator(ty, at);
+        *out += separator(ty, at);
         if let ColumnType::User(user) = ty {
             write!(out, "{}: ", Quoted(&user.fields[at].name)).ok()?;
         }

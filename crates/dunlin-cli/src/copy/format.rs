@@ -8,7 +8,7 @@ use dunlin_client::{ColumnType, SharedText};
 use dunlin_cql::Literal;
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::text::cell_text::{CellSpelling, parse_cell, parse_cell_with};
-use dunlin_cql::value::{TypeError, brackets, element_type, elements, value_literal};
+use dunlin_cql::value::{TypeError, brackets, element_type, elements, separator, value_literal};
 use serde_json::Value;
 use std::path::Path;
 
@@ -93,9 +93,7 @@ impl FileFormat {
         };
         let mut out = String::from(open);
         for (at, element) in elements(ty, value)?.iter().enumerate() {
-            if at > 0 {
-                out += if matches!(ty, ColumnType::Map(_)) && at % 2 == 1 { ": " } else { ", " };
-            }
+            out += separator(ty, at);
             if let ColumnType::User(user) = ty {
                 let name = &user.fields.get(at)?.name;
                 let is_word = name.chars().all(|c| c.is_alphanumeric() || c == '_');

@@ -139,7 +139,7 @@ pub fn brackets(ty: &Type) -> Option<[char; 2]> {
 }
 
 /// Returns the text that precedes element `at`, in both CQL and JSON.
-pub(crate) fn separator(ty: &Type, at: usize) -> &'static str {
+pub fn separator(ty: &Type, at: usize) -> &'static str {
     match ty {
         _ if at == 0 => "",
         Type::Map(_) if at % 2 == 1 => ": ",
