@@ -459,6 +459,10 @@ fn system_table_reads_filter_and_project_rows() {
     check("table_name, keyspace_name", "WHERE conflicts = 'c2' LIMIT 1", "t1 ks");
     check("COUNT(*)", "WHERE keyspace_name = 'ks' AND (conflicts, table_name) < ('c2', 't3')", "2");
     check("conflicts, COUNT(*), max(table_name)", "GROUP BY conflicts", "c2 2 t3 c1 1 t2");
+}
+
+#[test]
+fn system_keyspaces_are_reserved_and_read_only() {
     check_invalid(
         "SELECT * FROM system_auth.role",
         "table role does not exist in keyspace system_auth; did you mean roles?",
