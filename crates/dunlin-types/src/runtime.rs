@@ -163,6 +163,10 @@ pub trait Runtime: Clock + Rng {
     /// event-specific numbers, to check that a run is deterministic. Does nothing by default.
     fn event(&self, _kind: &'static str, _a: u64, _b: u64) {}
 
+    /// Tells the simulator that this worker has applied an update to the partition with this key. Updates are
+    /// numbered as they begin, and the simulator checks their order. Does nothing by default.
+    fn update_applied(&self, _partition: &[u8], _number: u64) {}
+
     /// Marks a named place between two accesses to state that all workers of a node share, where another
     /// worker may change that state. The simulator sometimes runs ready tasks of the node's other workers
     /// before it returns, so the caller must hold no lock. Does nothing by default.

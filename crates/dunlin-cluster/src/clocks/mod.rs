@@ -412,6 +412,10 @@ impl Runtime for ClusterClock {
         self.inner.event(kind, a, b);
     }
 
+    fn update_applied(&self, partition: &[u8], number: u64) {
+        self.inner.update_applied(partition, number);
+    }
+
     fn buggify(&self, point: &'static str) -> bool {
         self.inner.buggify(point)
     }

@@ -21,7 +21,6 @@ use dunlin_types::{
     ClusterError, Dot, ErrorCode, Generation, HostId, Micros, MonoTime, Record, TableId, Token,
 };
 use std::sync::Arc;
-use xxhash_rust::xxh3::xxh3_64;
 
 /// If the siblings that a write does not supersede total at least this many bytes, the write is stored and
 /// sent without them, to avoid rewriting them.
@@ -246,7 +245,7 @@ impl CoordinatedWrite<'_> {
         core.runtime.preemption_point("local_update");
         let error = match (core.local.store.update(at, &mut attempt, request.durability), attempt.version) {
             (Ok(updated), Some(version)) => {
-                core.runtime.event("update_applied", xxh3_64(self.partition_key()), number);
+                core.runtime.update_applied(self.partition_key(), number);
                 return Ok(Some((updated, version)));
             }
             (Ok(_), None) => StoreError::Unconfirmed("the store did not call the update function".into()),

@@ -21,8 +21,8 @@ pub struct SimRuntime {
     host: MachineId,
     process: u32,
     worker: usize,
-    /// Number of the last update that this worker applied, by hash of the partition key. Updates are numbered as they begin.
-    last_updates: Mutex<BTreeMap<u64, u64>>,
+    /// Number of the last update that this worker applied, by partition key.
+    last_updates: Mutex<BTreeMap<Vec<u8>, u64>>,
 }
 
 impl SimRuntime {
@@ -45,19 +45,6 @@ impl SimRuntime {
     /// Returns the runtime of a worker of the same process.
     pub fn of_worker(&self, worker: usize) -> Arc<SimRuntime> {
         Arc::new(SimRuntime { world: self.world.clone(), worker, last_updates: Mutex::default(), ..*self })
-    }
-
-    fn check_update_order(&self, partition: u64, number: u64) {
-        let last = self.last_updates.lock().insert(partition, number);
-        if last.is_some_and(|last| last > number) {
-            tracing::info!(
-                machine = self.host.0,
-                worker = self.worker,
-                partition,
-                "update applied out of order"
-            );
-            self.world.trace_event(UPDATE_REORDERED, &[]);
-        }
     }
 
     fn is_running(&self) -> bool {
@@ -130,9 +117,15 @@ impl Runtime for SimRuntime {
             if RECORDED.contains(&kind) {
                 self.world.record(kind, a, b);
             }
-            if kind == "update_applied" {
-                self.check_update_order(a, b);
-            }
+        }
+    }
+
+    fn update_applied(&self, partition: &[u8], number: u64) {
+        let last = self.last_updates.lock().insert(partition.to_vec(), number);
+        if self.is_running() && last.is_some_and(|last| last > number) {
+            let (machine, worker) = (self.host.0, self.worker);
+            tracing::info!(machine, worker, ?partition, "update applied out of order");
+            self.world.trace_event(UPDATE_REORDERED, &[]);
         }
     }
 
