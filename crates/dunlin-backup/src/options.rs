@@ -2,7 +2,6 @@
 
 use clap::Args;
 use dunlin_admin::client::{AdminAddress, AdminClient, AdminCredentials};
-use std::path::PathBuf;
 
 /// Parses the value of `--until` into microseconds since the Unix epoch; `latest` gives `u64::MAX`.
 fn parse_restore_time(text: &str) -> Result<u64, String> {

@@ -36,7 +36,7 @@ pub use operation::{InMemoryQuery, Operation};
 #[cfg(feature = "planner")]
 pub use plan::{
     BatchBuilder, ClientProtocol, FunctionSources, InMemorySelect, PlanError, PreparedStatement,
-    SessionState, plan, plan_metered,
+    SessionState, conflict_mode, plan, plan_metered,
 };
 pub use syntax::error::SyntaxError;
 pub use syntax::literal::Literal;

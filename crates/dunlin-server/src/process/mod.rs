@@ -42,7 +42,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tls::{Credentials, PortAcceptors};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use workers::WorkerThreads;
 
 /// Maximum wait at shutdown for clients' in-flight statements.
@@ -222,12 +221,11 @@ impl Server {
             listeners.get(1).map(|native| Arc::downgrade(&native.port)).unwrap_or_default();
         let requests_max = node.config.limits.admin_requests;
         let observer = workers.runtimes[0].watch("admin");
-        let mut http = JoinSet::new();
-        http.spawn(
-            admin.serve(admin::admin_routes(admin_api.clone(), guard, requests_max), observer.clone()),
-        );
+        let routes = admin::admin_routes(admin_api.clone(), guard, requests_max);
+        let mut http = vec![tokio::spawn(admin.serve(routes, observer.clone()))];
         if let Some(metrics) = metrics {
-            http.spawn(metrics.serve(admin::metrics_routes(admin_api.clone(), requests_max), observer));
+            let routes = admin::metrics_routes(admin_api.clone(), requests_max);
+            http.push(tokio::spawn(metrics.serve(routes, observer)));
         }
         let (drain, draining) = watch::channel(false);
         let serve = |listener: ClientListener| tokio::spawn(listener.serve(draining.clone(), DRAIN_TIMEOUT));
@@ -250,7 +248,9 @@ impl Server {
         workers.stop().await;
         audit.close().await;
         // The HTTP ports stay open until the end, so that health probes and nodetool work during the drain.
-        http.abort_all();
+        for port in http {
+            port.abort();
+        }
     }
 }
 

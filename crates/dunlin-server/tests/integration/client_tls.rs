@@ -1,4 +1,5 @@
 //! Tests of the TLS versions and client certificates that the client ports accept.
+#![allow(clippy::unwrap_used)]
 
 use dunlin_cluster::JoinMode;
 use dunlin_node::config::{Config, Size};

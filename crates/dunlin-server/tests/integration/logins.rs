@@ -1,4 +1,5 @@
 //! Integration tests of logins, in virtual time.
+#![allow(clippy::unwrap_used)]
 
 use crate::hub::{Hub, run};
 use crate::support::{

@@ -1,4 +1,5 @@
 //! Integration tests of a role's limit on requests a second, in virtual time.
+#![allow(clippy::unwrap_used)]
 
 use crate::hub::{Hub, run};
 use crate::support::{config, is_converged, now, start, until};
