@@ -235,6 +235,10 @@ fn subcommands_of_cassandra_do_what_they_say() {
         &cluster,
         "CREATE KEYSPACE one WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
     );
+    assert!(error("flush one").contains("there are no tables in one"));
+    assert_eq!(json("snapshot -t some one dunlin")["tables"], serde_json::json!(["dunlin.kv"]));
+    assert!(error("flush none").contains("unknown keyspace none"));
+    assert!(error("repair system_auth").contains("stores no data"));
     query(&cluster, "CREATE TABLE one.t (k int PRIMARY KEY)");
     assert!(!text("status").contains("effective") && text("status dunlin").contains("Owns (effective)"));
     let node = &json("status one")["nodes"][0];

@@ -24,9 +24,7 @@ use std::net::{IpAddr, SocketAddr};
 /// Returns the replicas of each vnode in the layout that reads use, for a keyspace or, if none is named, for all.
 /// The result is empty if they differ in their replication.
 fn replicas_by_vnode(view: &View, keyspace: Option<&str>) -> Result<Vec<Vec<HostId>>, AdminError> {
-    if let Some(name) = keyspace.filter(|name| view.schema.keyspace(name).is_none()) {
-        return Err(AdminError::BadRequest(format!("unknown keyspace {name}")));
-    }
+    keyspace.map_or(Ok(()), |name| super::work::check_keyspace(&view.schema, name))?;
     let Some(layout) = view.read_layout() else { return Ok(Vec::new()) };
     let selected = view.schema.keyspaces().filter(|def| keyspace.is_none_or(|name| name == def.name));
     let replications: BTreeSet<&Replication> = selected.map(|def| layout.replication_of(def)).collect();

@@ -6,6 +6,8 @@ use dunlin_node::Node;
 use dunlin_node::config::ConfigError;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_types::runtime::blocking;
+use dunlin_types::schema::Schema;
+use dunlin_types::schema::role::SYSTEM_KEYSPACES;
 use dunlin_types::{HostId, Micros, TableId};
 use std::sync::Arc;
 
@@ -60,7 +62,21 @@ fn items(list: Option<&str>) -> Vec<Option<&str>> {
     list.map_or(vec![None], |list| list.split(',').map(Some).collect())
 }
 
-/// Returns the tables in a scope, with their Paxos tables. Fails if one of its names selects no table.
+/// Fails unless a keyspace exists and has replicas, which Cassandra's system keyspaces do not.
+pub(super) fn check_keyspace(schema: &Schema, name: &str) -> Result<(), AdminError> {
+    let reason = match schema.keyspace(name) {
+        Some(_) => return Ok(()),
+        None if SYSTEM_KEYSPACES.contains(&name) => format!(
+            "keyspace {name} stores no data: omit it. The schema and the roles need no repair, and are part of \
+             every snapshot"
+        ),
+        None => format!("unknown keyspace {name}"),
+    };
+    Err(AdminError::BadRequest(reason))
+}
+
+/// Returns the tables in a scope, with their Paxos tables. Fails if one of its names is unknown, or if it names only
+/// keyspaces without tables.
 pub(super) fn tables(node: &Node, scope: &TableScope) -> Result<Vec<TableId>, AdminError> {
     let view = node.view();
     let fits = |given: Option<&str>, name: &str| given.is_none_or(|g| g == name);
@@ -69,9 +85,10 @@ pub(super) fn tables(node: &Node, scope: &TableScope) -> Result<Vec<TableId>, Ad
         for table in items(scope.table.as_deref()) {
             let qualified = keyspace.filter(|_| table.is_none()).and_then(|name| name.split_once('.'));
             let (keyspace, table) = if qualified.is_some() { qualified.unzip() } else { (keyspace, table) };
+            keyspace.map_or(Ok(()), |name| check_keyspace(&view.schema, name))?;
             let found = view.schema.tables().filter(|t| fits(keyspace, &t.keyspace) && fits(table, &t.name));
             let found: Vec<_> = found.collect();
-            if found.is_empty() && (keyspace.is_some() || table.is_some()) {
+            if found.is_empty() && table.is_some() {
                 let name = [keyspace, table].into_iter().flatten().collect::<Vec<_>>().join(".");
                 return Err(AdminError::BadRequest(format!("unknown table {name}")));
             }
@@ -82,7 +99,12 @@ pub(super) fn tables(node: &Node, scope: &TableScope) -> Result<Vec<TableId>, Ad
             }
         }
     }
-    Ok(all)
+    match &scope.keyspace {
+        Some(names) if all.is_empty() => {
+            Err(AdminError::BadRequest(format!("there are no tables in {names}")))
+        }
+        _ => Ok(all),
+    }
 }
 
 pub(super) fn failed(error: StoreError) -> AdminError {
