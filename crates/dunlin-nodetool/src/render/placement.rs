@@ -68,7 +68,12 @@ fn contents(replica: &KeyReplica, is_slice: bool) -> String {
     if replica.is_behind { format!("{held}, is behind") } else { held.to_owned() }
 }
 
-/// Renders the ring. The `Token` column shows each vnode's last token.
+/// Converts a token of the admin API to the form that Cassandra's tools and drivers show.
+fn signed(token: &str) -> i64 {
+    Token(token.parse().unwrap_or_default()).signed()
+}
+
+/// Renders the ring. The `Token` column shows each vnode's last token, signed.
 pub fn ring(ring: &RingResponse) -> String {
     let unknown = NodeStatusEntry::default();
     let header = ["Address", "Rack", "Status", "State", "Load", "Owns", "Token", "Vnode", "Name"];
@@ -84,7 +89,7 @@ pub fn ring(ring: &RingResponse) -> String {
             super::names::capitalize(&printable(&node.state)),
             node.load_bytes.map_or("?".to_owned(), size),
             format!("{:.2}%", node.owns_effective.unwrap_or(node.owns) * 100.0),
-            printable(&vnode.last_token),
+            signed(&vnode.last_token).to_string(),
             vnode.vnode.to_string(),
             printable(&vnode.owner),
         ]);
@@ -94,7 +99,6 @@ pub fn ring(ring: &RingResponse) -> String {
 
 /// Renders each vnode as Cassandra's `describering` does: with signed tokens, of which the first is not in the range.
 pub fn token_ranges(ring: &RingResponse) -> String {
-    let signed = |token: &str| Token(token.parse().unwrap_or_default()).signed();
     let ip = |address: &Option<String>| {
         let socket = address.as_deref().and_then(|address| address.parse::<std::net::SocketAddr>().ok());
         socket.map_or_else(|| or_dash(address), |socket| socket.ip().to_string())
@@ -264,7 +268,10 @@ mod tests {
         };
         let text = ring(&RingResponse { version: 1, vnodes: vec![vnode], nodes: vec![node] });
         let fields: Vec<&str> = text.lines().skip(1).flat_map(str::split_whitespace).collect();
-        assert_eq!(fields, ["10.0.0.1", "-", "Up", "Normal", "?", "50.00%", "99", "7", "n1"]);
+        assert_eq!(
+            fields,
+            ["10.0.0.1", "-", "Up", "Normal", "?", "50.00%", "-9223372036854775709", "7", "n1"]
+        );
     }
 
     #[test]
