@@ -76,6 +76,10 @@ async fn follow_join(
     if should_wait(args) {
         return crate::wait::run(node, WaitGoal::Joined).await;
     }
+    let nodes = node.admin.call(api::Status, &()).await?.read()?.nodes;
+    if nodes.iter().any(|node| staged.host_id.as_ref() == Some(&node.host_id) && node.state == "normal") {
+        return Ok(CommandReport::done(&format!("{} is already a member", staged.name)));
+    }
     let advice = "`nodetool wait joined` returns once it has joined";
     Ok(CommandReport::done(&format!("{} has requested to join: {advice}", staged.name)))
 }

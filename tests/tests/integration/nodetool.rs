@@ -172,6 +172,7 @@ fn hint_sstable_and_log_subcommands_work() {
         String::from_utf8(cluster.nodetool(1, args).stdout).expect("text")
     };
     assert!(stdout_of(&cluster, &["join", "--wait"]).contains("n1 is a member"));
+    assert!(stdout_of(&cluster, &["join"]).contains("n1 is already a member"));
     assert!(nodetool_err(&cluster, &["replace", "n1"]).contains("a new node named n1"));
     assert_eq!(stdout_of(&cluster, &["setlogginglevel", "warn"]), "log.level is now warn (was info)\n");
 
