@@ -104,7 +104,11 @@ async fn statistics(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result
         Command::Toppartitions { keyspace, table, duration, top } => {
             let scope = TableScope { keyspace: keyspace.clone(), table: table.clone() };
             let request = TopParams { scope, top: Some(*top) };
-            tokio::time::sleep(Duration::from_millis(*duration)).await;
+            if *duration > 0 {
+                // Rejects an unknown table before the wait.
+                admin.call(api::HotPartitions, &request).await?;
+                tokio::time::sleep(Duration::from_millis(*duration)).await;
+            }
             Report::new(admin.call(api::HotPartitions, &request).await?, traffic::partitions)
         }
         Command::Proxyhistograms => Report::new(admin.call(api::ProxyLatencies, &()).await?, traffic::proxy),

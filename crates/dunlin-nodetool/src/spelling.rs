@@ -57,7 +57,7 @@ fn advice(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
         Some((form, advice)) => Some(format!("Dunlin has no `{form}`, so nothing was done. {advice}")),
         // The parser would suggest passing the option as a value.
         None if context == ContextKind::InvalidArg && unknown.starts_with('-') => Some(format!(
-            "unknown option {unknown}, so nothing was done: `nodetool help SUBCOMMAND` lists the options"
+            "unknown option {unknown}, so nothing was done: `nodetool help SUBCOMMAND` lists the options, which follow the subcommand"
         )),
         None => None,
     }
