@@ -84,10 +84,10 @@ pub(crate) fn lines(table: &mut Table) -> String {
     table.to_string().lines().map(|line| line.trim_end().to_owned() + "\n").collect()
 }
 
-/// Strips the unit suffix from a field name if its value is printed with the unit.
+/// Strips the unit suffix from a field name if its value is printed with the unit, or is absent.
 fn label<'a>(name: &'a str, value: &Value) -> &'a str {
     let with_unit = UNITS.into_iter().find_map(|unit| name.strip_suffix(unit));
-    with_unit.filter(|_| value.is_number()).unwrap_or(name)
+    with_unit.filter(|_| value.is_number() || value.is_null()).unwrap_or(name)
 }
 
 /// Formats a value in the unit that its field name indicates.

@@ -148,6 +148,7 @@ mod tests {
             "phi    : 0\nports  : none\nrtt    : 1.5 ms\nshare  : 0.5\nup     : yes\nuptime : 2 min 28 s\n"
         );
         assert_eq!(table(&[json!({ "age_s": null }), json!({ "age_s": 90_000 })], ""), "age\n-\n1 d 1 h");
+        assert_eq!(tree(&json!({ "latency_us": null }), 0), "latency : -\n");
         assert_eq!(cell(&json!({ "a": 1, "b_bytes": 2048 })), "a=1 b_bytes=2.0 KiB");
         assert_eq!(cell(&json!("\u{1b}[31m")), "\\x1b[31m");
     }
