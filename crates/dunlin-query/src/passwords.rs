@@ -74,8 +74,9 @@ impl Passwords {
         role: Option<&RoleDef>,
         password: Secret,
     ) -> Result<bool, QueryError> {
-        // Checked before hashing, so that an unauthenticated client cannot make the node hash large inputs.
-        if password.0.len() > PASSWORD_BYTES_MAX {
+        // Checked before hashing, so that an unauthenticated client cannot make the node hash large inputs. Cassandra
+        // stores the hash of an empty password, but lets nobody log in with it, and such a hash can be copied.
+        if !(1..=PASSWORD_BYTES_MAX).contains(&password.0.len()) {
             return Ok(false);
         }
         let Some((id, stored)) = role.and_then(|role| Some((role.id, role.password.clone()?))) else {

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// The hash that Cassandra 5.0.9 stored for the password `p`.
 const BCRYPT: &str = "$2a$10$zqJQTQsfHNAOe6boiEMCNeTKoiwZeDCJ/T0EWO75ucSGhArIutHRi";
+/// The hash that Cassandra 5.0.9 stored for the empty password, with which it lets nobody log in.
+const BCRYPT_OF_EMPTY: &str = "$2a$10$FxclugunE7bkECvmicixL.5jb.u798snzdGS6VJOrg1vCd0QjGTSy";
 
 /// Checks that each statement ends with the error `code`, or succeeds if that is `None`.
 async fn expect(shell: &mut TestShell, code: Option<ErrorCode>, statements: &[&str]) {
@@ -169,8 +171,9 @@ fn imported_hashes_are_verified_and_their_cost_is_limited() {
             rows(&mut admin, "SELECT salted_hash FROM system_auth.roles WHERE role = 'ann'").await.concat();
         let create = |name: &str, hash: &str| format!("CREATE USER {name} WITH HASHED PASSWORD '{hash}'");
         expect(&mut admin, None, &[&create("bob", BCRYPT), &create("cat", &own)]).await;
+        expect(&mut admin, None, &[&create("dan", BCRYPT_OF_EMPTY)]).await;
         let mut shell = TestShell::new(&node);
-        expect(&mut shell, Some(Unauthenticated), &["LOGIN 'bob' 'q'"]).await;
+        expect(&mut shell, Some(Unauthenticated), &["LOGIN 'bob' 'q'", "LOGIN 'dan' ''"]).await;
         expect(&mut shell, None, &["LOGIN 'bob' 'p'", "LOGIN 'cat' 'secret'"]).await;
         for hash in ["junk", &BCRYPT.replace("$10$", "$13$"), &own.replace("t=2", "t=2000")] {
             expect(&mut admin, Some(Invalid), &[&create("eve", hash)]).await;
