@@ -258,7 +258,7 @@ def roles_are_copied(source, target, password):
         migrate("copy", "--schema-only", "--from", source, "--to", target, "--only", "hr", *logins, says=[says])
     shell(source, "GRANT MODIFY ON hr.pay TO readers")
     again = ["copy", "--schema-only", "--from", source, "--to", target, "--only", "hr", *logins]
-    migrate(*again, status=1, says=["the target has its own role readers"])
+    migrate(*again, status=1, says=["the target has its own role readers", "Some roles or grants were NOT copied"])
     migrate(*again, "--merge-roles")
     listing = "SELECT * FROM system_auth.roles; LIST ALL PERMISSIONS"
     expect("roles", shell(target, listing).splitlines(), shell(source, listing).splitlines())

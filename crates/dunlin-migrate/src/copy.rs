@@ -33,7 +33,7 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
         clusters.create_schema().await?;
         let has_all_roles = copy_roles(&args, &clusters).await?;
         errln!("The schema is ready.");
-        return Ok(has_all_roles);
+        return Ok(report_roles(has_all_roles));
     }
     let mut sources = Vec::new();
     for part in &clusters.parts {
@@ -72,10 +72,15 @@ pub(crate) async fn run(args: MigrateCopyArgs) -> Result<bool> {
             count_rows(rows)
         ),
     }
+    Ok(report_roles(has_all_roles) && failed == 0)
+}
+
+/// Ends the output with a warning unless all roles were copied, and returns whether they were.
+fn report_roles(has_all_roles: bool) -> bool {
     if !has_all_roles {
         errln!("Some roles or grants were NOT copied; they are listed above.");
     }
-    Ok(failed == 0 && has_all_roles)
+    has_all_roles
 }
 
 /// Copies the roles if both clusters have logins. Returns `false` if a role or a grant was not copied.
