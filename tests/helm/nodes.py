@@ -5,10 +5,14 @@ import json
 import os
 import socket
 import ssl
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection, HTTPException
 
 from chart import VARIANTS, render, run
 from pods import Pod, wait_until
+
+# An endpoint of the admin API that shows statements.
+PRIVATE_PATH = "/api/v1/queries"
 
 
 def start(values, directory, stack):
@@ -58,9 +62,36 @@ def check_keys(pod, objects):
     assert keys == [f"{pod.name}.key"], keys
 
 
-def check_names(pod, objects):
+def tls_context(objects):
     context = ssl.create_default_context(cadata=objects["ConfigMap", "dunlin-client-ca"]["data"]["ca.crt"])
     context.verify_flags |= ssl.VERIFY_X509_STRICT
+    return context
+
+
+def check_http_ports(pod, objects):
+    """Checks that the metrics port needs no token and shows nothing else, and that the admin port needs TLS and the token."""
+
+    def status(port, path, host, context=None, **headers):
+        with closing(HTTPConnection(host, port)) as connection:
+            plain = socket.create_connection((pod.ip, port), timeout=60)
+            connection.sock = context.wrap_socket(plain, server_hostname=host) if context else plain
+            try:
+                connection.request("GET", path, headers=headers)
+                return connection.getresponse().status
+            except (ConnectionError, HTTPException):
+                return None
+
+    token = "Bearer " + base64.b64decode(objects["Secret", "dunlin-logins"]["data"]["admin-token"]).decode().strip()
+    assert status(9180, "/metrics", pod.ip) == 200
+    assert status(9180, PRIVATE_PATH, pod.ip, Authorization=token) == 404
+    assert status(7199, PRIVATE_PATH, pod.ip, Authorization=token) != 200
+    for host in [pod.ip, "localhost", f"{pod.name}.dunlin-nodes.db.svc.cluster.local"]:
+        assert status(7199, PRIVATE_PATH, host, tls_context(objects)) == 401, host
+        assert status(7199, PRIVATE_PATH, host, tls_context(objects), Authorization=token) == 200, host
+
+
+def check_names(pod, objects):
+    context = tls_context(objects)
 
     def verifies(name):
         try:
@@ -94,6 +125,7 @@ def check(directory):
         for pod in pods:
             check_keys(pod, objects)
             check_names(pod, objects)
+            check_http_ports(pod, objects)
 
     with ExitStack() as stack:
         [pod], _ = start({"replicas": 1, "racksFromZones": False, "tls": {"enabled": False}}, directory / "plain", stack)

@@ -85,6 +85,7 @@ class Pod:
             if not (directory / key).exists():
                 (directory / key).touch(mode=0o600)
                 (directory / key).write_text(text)
+                (directory / key).chmod(volume.get("secret", {}).get("defaultMode", 0o644))
         return directory
 
     def start(self, container):
