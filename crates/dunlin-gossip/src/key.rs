@@ -42,6 +42,8 @@ pub const HINTS: &str = "hints";
 /// Gossip key for the number of tables that reject writes, or recently did, because flushes or compactions
 /// are behind. Decimal text.
 pub const BACKLOG: &str = "backlog";
+/// Gossip key that is present if the node has `client.superuser_file`, and therefore keeps logins turned on.
+pub const SUPERUSER_FILE: &str = "superuser_file";
 
 /// Gossip key for streaming progress during a topology change: ranges to fetch, ranges copied, ranges done,
 /// bytes received and elapsed milliseconds, as space-separated decimals. Empty if no topology change is in

@@ -6,16 +6,15 @@
 
 use crate::node::Node;
 use dunlin_cql::operation::SchemaChange;
-use dunlin_query::{ClientServices, FileSecret};
+use dunlin_gossip::key;
+use dunlin_query::{ClientServices, FileSecret, QueryError};
 use dunlin_replication::view::View;
-use dunlin_types::runtime::timeout;
+use dunlin_types::ErrorCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between attempts to turn logins on.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Time for which [`disable`] watches for another node to turn logins on again.
-const REVERSAL_WAIT: Duration = Duration::from_secs(2);
 
 const NO_SUPERUSER: &str = "the cluster requires logins, but this node has no client.superuser_file: roles can log in \
     here, and admin cannot; set it and restart the node, or turn logins off with `nodetool disablelogins`";
@@ -27,6 +26,7 @@ pub fn configure(node: &Node, superuser: Option<FileSecret>) {
     match superuser {
         Some(secret) => {
             clients.superuser.get_or_init(|| secret);
+            node.membership.gossiper().announce_superuser_file();
             node.spawn_background("logins", keep_required(clients));
         }
         None => node.spawn_background("logins", async move {
@@ -70,23 +70,23 @@ pub fn mismatch(node: &Node) -> Option<&'static str> {
 ///
 /// # Errors
 ///
-/// Fails, with a message for the operator, if a running node has `client.superuser_file` or the change cannot be
-/// committed.
-pub async fn disable(node: &Node) -> Result<(), String> {
-    let remedy = "remove client.superuser_file from every node's configuration, and restart the nodes first";
+/// Fails if the change cannot be committed. Changes nothing if a live node has `client.superuser_file`: that node would
+/// turn logins on again, but the others would serve everyone until then.
+pub async fn disable(node: &Node) -> Result<(), QueryError> {
+    let nodes = node.membership.status().nodes().into_iter();
+    let with_file =
+        nodes.filter(|n| (n.up || n.host == node.host()) && n.value(key::SUPERUSER_FILE).is_some());
+    let names: Vec<String> = with_file.map(|n| n.name).collect();
+    if !names.is_empty() {
+        let message = format!(
+            "logins stay on: first remove client.superuser_file from the configuration of {}, and restart those nodes",
+            names.join(", ")
+        );
+        return Err(QueryError::not_applied(ErrorCode::Invalid, message));
+    }
     let clients = &node.main().clients;
-    if clients.superuser.get().is_some() {
-        return Err(format!("logins stay on: {remedy}"));
-    }
     let change = SchemaChange::RequireLogins(false);
-    let committed = clients.backend.change_schema(change, true, clients.settings.schema_timeout).await;
-    committed.map_err(|error| error.message)?;
-    if timeout(&*node.runtime, REVERSAL_WAIT, node.membership.views().wait_until(are_required))
-        .await
-        .is_some()
-    {
-        return Err(format!("another node turned logins on again: {remedy}"));
-    }
+    clients.backend.change_schema(change, true, clients.settings.schema_timeout).await?;
     tracing::warn!("logins were turned off by an operator: every client now has all permissions");
     Ok(())
 }

@@ -51,6 +51,11 @@ impl Gossiper {
         self.core.update_state(|state| state.gossip.set(key::WORKER_PORTS, ports.join(" ")));
     }
 
+    /// Announces through gossip that this node has `client.superuser_file`.
+    pub fn announce_superuser_file(&self) {
+        self.core.update_state(|state| state.gossip.set(key::SUPERUSER_FILE, "true"));
+    }
+
     /// Returns the worker ports of every live peer that announces them.
     pub fn worker_ports(&self) -> Vec<PeerPorts> {
         let state = self.core.state.lock();

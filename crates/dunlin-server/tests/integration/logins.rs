@@ -146,8 +146,15 @@ fn logins_are_turned_off_only_by_an_operator_and_once_no_node_has_the_file() {
         let nodes = start_cluster(&Arc::new(Hub::default()), &three_disks(), |i| config(i, 3)).await;
         logins::configure(&nodes[2], Some(secret()));
         until("logins are on", || nodes.iter().all(|node| node.view().schema.requires_logins())).await;
-        assert!(logins::disable(&nodes[2]).await.unwrap_err().contains("logins stay on"));
-        assert!(logins::disable(&nodes[0]).await.unwrap_err().contains("turned logins on again"));
+        nodes[0].runtime.sleep(Duration::from_secs(2)).await;
+        for node in &nodes {
+            // A command that is rejected without waiting has committed nothing, so no node was ever open.
+            let error = logins::disable(node).now_or_never().unwrap().unwrap_err();
+            assert!(
+                error.message.contains("logins stay on") && error.message.contains("of n3,"),
+                "{error:?}"
+            );
+        }
         nodes[2].stop().await;
         until("the third node is down", || nodes[0].view().alive.len() == 2).await;
         assert_eq!(anonymous_read(&nodes[1]).await, WRONG);

@@ -81,7 +81,10 @@ pub(super) fn set_logging_level(node: &Node, params: LevelParams) -> Result<Logg
 
 /// Handles `disablelogins`.
 pub(super) async fn disable_logins(node: &Node) -> Result<LoginStatus, AdminError> {
-    dunlin_node::logins::disable(node).await.map_err(AdminError::Conflict)?;
+    dunlin_node::logins::disable(node).await.map_err(|error| {
+        let kind = if error.may_have_applied() { AdminError::Failed } else { AdminError::Conflict };
+        kind(error.message)
+    })?;
     Ok(LoginStatus { requires_logins: false })
 }
 
