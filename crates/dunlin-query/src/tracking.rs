@@ -199,7 +199,9 @@ fn record_of(
     operation: Option<&Operation>,
 ) -> AuditRecord {
     let name = |need| match need {
-        AuthRequirement::Permission(_, Resource::Keyspace(keyspace)) => Some(keyspace),
+        AuthRequirement::Permission(_, Resource::Keyspace(keyspace) | Resource::AllTables(keyspace)) => {
+            Some(keyspace)
+        }
         AuthRequirement::Permission(_, Resource::Table(keyspace, table)) => Some(keyspace + "." + &table),
         _ => None,
     };

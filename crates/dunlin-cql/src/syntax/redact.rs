@@ -5,6 +5,7 @@ use crate::syntax::lexer::{Lexer, TokenKind};
 use crate::syntax::name::is_reserved;
 use crate::syntax::parser::{STATEMENTS, parse_with_markers};
 use crate::syntax::statement::{RoleStatement, Statement};
+use dunlin_types::schema::role::RoleLimits;
 
 /// Length in bytes after which a redacted statement is truncated.
 pub const REDACTED_BYTES_MAX: usize = 4096;
@@ -42,6 +43,12 @@ pub fn redact(text: &str) -> String {
                 source
             }
             TokenKind::Text(value) if HASH_PREFIXES.iter().any(|start| value.starts_with(start)) => "'***'",
+            TokenKind::Text(value)
+                if matches!(previous, "{" | ",")
+                    && is_any(&value, [RoleLimits::REQUESTS, RoleLimits::SCANS]) =>
+            {
+                source
+            }
             TokenKind::Text(_) | TokenKind::Blob(_) if is_secret && !is_any(previous, BEFORE_ROLE) => "'***'",
             _ => source,
         };
@@ -105,6 +112,10 @@ mod tests {
                 "CREATE ROLE 'ann' WITH password = '***' AND SUPERUSER = true",
             ),
             ("ALTER USER ann WITH PASSWORD $$hush$$", "ALTER USER ann WITH PASSWORD '***'"),
+            (
+                "ALTER ROLE a WITH OPTIONS = {'concurrent_scans': 1, 'hush': 2} AND PASSWORD = 'concurrent_scans'",
+                "ALTER ROLE a WITH OPTIONS = {'concurrent_scans': 1, '***': 2} AND PASSWORD = '***'",
+            ),
             ("login 'hush' 'ann'", "LOGIN ***"),
             ("GRANT SELECT ON hashes TO 'ann'", "GRANT SELECT ON hashes TO 'ann'"),
             (

@@ -36,6 +36,17 @@ pub fn take(node: &TestNode, stream: AuditStream) -> Vec<String> {
 }
 
 #[test]
+fn record_of_a_new_table_names_its_keyspace() {
+    run(async {
+        let (node, mut admin, _) = node_with_roles().await;
+        select(&node, &[Schema], &[], &[]);
+        node.services.audit.take(AuditStream::Changes);
+        admin.reply("CREATE TABLE added (k int PRIMARY KEY)").await;
+        assert_eq!(records(&node, AuditStream::Changes)[0]["on"][0], "dunlin");
+    });
+}
+
+#[test]
 fn security_events_are_recorded_in_separate_streams_without_passwords() {
     run(async {
         let (node, mut admin, mut ann) = node_with_roles().await;
