@@ -1,4 +1,4 @@
-"""Tests the Helm chart in conf/kubernetes. `cargo xtask check --only helm` and `cargo xtask nightly --only helm` run it.
+"""Tests the Helm chart in conf/kubernetes. `cargo xtask nightly --only helm` runs it.
 
     run.py PART...     `chart`, `nodes` or `releases`; see the file of that name
 

@@ -1,7 +1,6 @@
 //! The checks to run before every commit.
 
 use crate::build::{TEST_FEATURES, cargo, optimised, target_dir};
-use crate::chart;
 use crate::process::{RunCommand, command, is_installed};
 use crate::steps::StepFilter;
 use anyhow::Result;
@@ -14,7 +13,6 @@ pub(crate) fn run(filter: &StepFilter) -> Result<()> {
         ("docs", &docs),
         ("dependencies", &dependencies),
         ("tests", &|| cargo("test --workspace --locked").run()),
-        ("helm", &helm),
         ("simulation", &simulation),
     ])
 }
@@ -25,17 +23,6 @@ fn simulation() -> Result<()> {
     optimised(&format!("build --locked {TEST_FEATURES} --bin dunlin-sim")).run()?;
     let commit = command("git", "rev-parse HEAD").read()?;
     command(target_dir().join("debug/dunlin-sim"), &format!("sweep --seeds 100 --from-commit {commit}")).run()
-}
-
-/// Checks the Helm chart and starts nodes from it. Missing tools are an error only with `DUNLIN_REQUIRE_HELM`.
-fn helm() -> Result<()> {
-    if let Err(missing) = chart::require_tools()
-        && std::env::var_os("DUNLIN_REQUIRE_HELM").is_none()
-    {
-        println!("the chart is not checked: {missing}");
-        return Ok(());
-    }
-    chart::test("chart nodes")
 }
 
 fn docs() -> Result<()> {

@@ -6,7 +6,6 @@ mod bench;
 mod book;
 mod build;
 mod cassandra;
-mod chart;
 mod check;
 mod cluster;
 mod differential;

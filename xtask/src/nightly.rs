@@ -3,8 +3,7 @@
 use crate::bench::hostile::HostileBench;
 use crate::build;
 use crate::cassandra::{CassandraCluster, OLDER_VERSIONS, VERSION};
-use crate::chart;
-use crate::process::{RunCommand, absolute, command, in_temp_dir, require};
+use crate::process::{RunCommand, absolute, command, in_temp_dir, require, root};
 use crate::steps::StepFilter;
 use anyhow::{Result, ensure};
 use std::fs::{self, File};
@@ -158,14 +157,20 @@ fn upgrade() -> Result<()> {
     script("python3", "tests/chaos/upgrade.py --workers 8")?.run()
 }
 
-/// Runs releases of the Helm chart under Kubernetes' control plane.
+/// Checks the Helm chart, starts nodes from it, and runs its releases under Kubernetes' control plane.
 fn helm() -> Result<()> {
+    let python = root().join("target/tools/python/bin/python");
+    ensure!(python.is_file(), "not installed: {} (run `. .ci/install nightly`)", python.display());
     require(&[
+        ("helm", "conda-forge package kubernetes-helm"),
+        ("kubeconform", "run `. .ci/install nightly`"),
         ("etcd", "conda-forge package etcd"),
         ("kube-apiserver", "conda-forge package kubernetes-server"),
         ("kubectl", "conda-forge package kubernetes-client"),
     ])?;
-    chart::test("releases")
+    command(python, "tests/helm/run.py chart nodes releases")
+        .env("DUNLIN_BIN_DIR", build::with_assertions()?)
+        .run()
 }
 
 fn chaos() -> Result<()> {
