@@ -108,7 +108,7 @@ impl BackupStore {
             (Some(id), Some(given)) => {
                 bail!("wrong key: {location} is encrypted with key {id}, not with key {given}")
             }
-            // Whoever can write to the store can bring this about, and hope that the operator omits the key.
+            // Anyone who can write to the store can bring this about, and hope that the operator omits the key.
             (None, Some(_)) if is_used && markers.is_empty() => bail!(
                 "{location} has unencrypted backups (it has no file in {ENCRYPTION}/): use another directory or prefix \
                  for encrypted backups. If it was encrypted before, someone has changed it: do not restore from it \

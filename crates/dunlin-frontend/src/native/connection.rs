@@ -3,7 +3,7 @@
 use super::NativeServices;
 use super::in_flight::{InFlightRequest, InFlightRequests};
 use super::input::{NativeInput, NativeInputItem};
-use super::order::Access;
+use super::order::AccessedKeys;
 use super::reply::{ResponseEnvelope, failure};
 use super::session::{NativeSession, RequestOutcome};
 use crate::codec::{Codec, ConnectionState, PartialRequest, RECEIVE_BUDGET_EXHAUSTED, RequestStart};
@@ -220,7 +220,7 @@ impl NativeCodec {
                 }
             }
             RequestOutcome::Running(response) => {
-                self.submit(state, Tagged { tag: (stream, Access::default()), future: response }, 0);
+                self.submit(state, Tagged { tag: (stream, AccessedKeys::default()), future: response }, 0);
             }
             RequestOutcome::Planning(planning) => {
                 self.planning = Some(Tagged { tag: stream, future: planning })

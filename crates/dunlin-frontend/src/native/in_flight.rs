@@ -5,7 +5,7 @@
 //! same key ([`super::order`]), and reads beyond the limit on concurrent reads, which exists because their
 //! responses can be large.
 
-use super::order::{Access, KeyOrder};
+use super::order::{AccessedKeys, KeyOrder};
 use super::reply::{ResponseEnvelope, failure};
 use dunlin_native::response::NativeErrorKind;
 use dunlin_query::budget::BudgetReservation;
@@ -34,7 +34,7 @@ pub(super) struct InFlightRequests {
 
 /// A request's future, tagged with its stream id and the keys that it reads or writes. It does nothing until
 /// polled.
-pub(super) type InFlightRequest = Tagged<(i16, Access), ResponseEnvelope>;
+pub(super) type InFlightRequest = Tagged<(i16, AccessedKeys), ResponseEnvelope>;
 
 /// A request that has not started.
 struct QueuedRequest {
@@ -44,7 +44,7 @@ struct QueuedRequest {
     _memory: BudgetReservation,
 }
 
-fn access_of(request: &InFlightRequest) -> &Access {
+fn access_of(request: &InFlightRequest) -> &AccessedKeys {
     &request.tag.1
 }
 
@@ -71,7 +71,7 @@ impl InFlightRequests {
 
     /// Returns whether a request must go through [`InFlightRequests::queue`] rather than
     /// [`InFlightRequests::begin`].
-    pub fn has_to_wait(&self, access: &Access) -> bool {
+    pub fn has_to_wait(&self, access: &AccessedKeys) -> bool {
         // A new read must not bypass reads that are already queued.
         let reads_are_full = self.reads_left == 0 || !self.reads.is_empty();
         access.is_read() && reads_are_full || self.order.blocks(access)

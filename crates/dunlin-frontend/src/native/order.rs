@@ -38,7 +38,7 @@ impl AccessMode {
 
 /// The hashes of the keys that a statement names. Scans and schema changes name no keys.
 #[derive(Clone, Debug, Default)]
-pub struct Access {
+pub struct AccessedKeys {
     is_read: bool,
     /// Hashes of partitions, rows and elements, without duplicates, each with its access mode.
     keys: AccessKeys,
@@ -46,14 +46,17 @@ pub struct Access {
 
 type AccessKeys = SmallVec<[(u64, AccessMode); 2]>;
 
-impl Access {
+impl AccessedKeys {
     /// Returns the keys that a statement reads or writes and how it uses them, or `None` if it accesses no
     /// rows. A `WATCH` has none either: it must not delay the writes that it waits for, or count as a running read.
-    pub(super) fn of(operation: &Operation) -> Option<Access> {
+    pub(super) fn of(operation: &Operation) -> Option<AccessedKeys> {
         let writes = match operation {
             Operation::Select(select) => {
                 let keys = select.partitions.keys().iter().map(|key| key_hash(&select.table, key));
-                return Some(Access::new(true, keys.map(|key| (key, AccessMode::ReadOrPaxos)).collect()));
+                return Some(AccessedKeys::new(
+                    true,
+                    keys.map(|key| (key, AccessMode::ReadOrPaxos)).collect(),
+                ));
             }
             Operation::Write(write) => std::slice::from_ref(write),
             Operation::Batch(batch) => &batch.writes,
@@ -92,14 +95,14 @@ impl Access {
             }
             keys.push((partition, mode));
         }
-        Some(Access::new(false, keys))
+        Some(AccessedKeys::new(false, keys))
     }
 
-    fn new(is_read: bool, mut keys: AccessKeys) -> Access {
+    fn new(is_read: bool, mut keys: AccessKeys) -> AccessedKeys {
         // If hashes collide, the exclusive mode stays.
         keys.sort_unstable_by_key(|&(key, mode)| (key, mode != AccessMode::Write));
         keys.dedup_by_key(|(key, _)| *key);
-        Access { is_read, keys }
+        AccessedKeys { is_read, keys }
     }
 
     pub(super) fn is_read(&self) -> bool {
@@ -160,12 +163,12 @@ impl<T> KeyOrder<T> {
     }
 
     /// Returns whether a statement that arrives now has to wait.
-    pub fn blocks(&self, access: &Access) -> bool {
+    pub fn blocks(&self, access: &AccessedKeys) -> bool {
         access.keys.iter().any(|&(key, mode)| self.keys.get(&key).is_some_and(|queue| !queue.admits(mode)))
     }
 
     /// Registers a statement, and returns it if it may start now. [`KeyOrder::finish`] must follow when it ends.
-    pub fn arrive(&mut self, access: &Access, statement: T) -> Option<T> {
+    pub fn arrive(&mut self, access: &AccessedKeys, statement: T) -> Option<T> {
         match self.acquire(access) {
             0 => return Some(statement),
             waits_on => self.blocked.insert(self.arrivals, (statement, waits_on)),
@@ -176,7 +179,7 @@ impl<T> KeyOrder<T> {
     /// Takes each free key of a statement and joins the queue of each busy one; returns the number of keys
     /// that it must wait for. Use it instead of [`KeyOrder::arrive`] for a statement that is known not to
     /// wait.
-    pub fn acquire(&mut self, access: &Access) -> usize {
+    pub fn acquire(&mut self, access: &AccessedKeys) -> usize {
         self.arrivals += 1;
         // A statement that named a key twice would wait for itself.
         debug_assert!(access.keys.is_sorted_by(|a, b| a.0 < b.0), "the keys of a statement are distinct");
@@ -197,7 +200,7 @@ impl<T> KeyOrder<T> {
     }
 
     /// Releases the keys of a statement that has ended, and returns the statements that may start now.
-    pub fn finish(&mut self, access: &Access) -> Vec<T> {
+    pub fn finish(&mut self, access: &AccessedKeys) -> Vec<T> {
         let mut released = Vec::new();
         for (key, mode) in &access.keys {
             let Entry::Occupied(mut entry) = self.keys.entry(*key) else { continue };
@@ -238,13 +241,13 @@ mod tests {
     use crate::text::tests::{TestNode, run};
     use proptest::prelude::*;
 
-    fn access() -> impl Strategy<Value = Access> {
+    fn access() -> impl Strategy<Value = AccessedKeys> {
         use AccessMode::*;
         let mode = prop::sample::select(vec![ReadOrPaxos, TimestampedWrite, PartialWrite, Write]);
-        prop::collection::vec((0u64..4, mode), 0..4).prop_map(|keys| Access::new(false, keys.into()))
+        prop::collection::vec((0u64..4, mode), 0..4).prop_map(|keys| AccessedKeys::new(false, keys.into()))
     }
 
-    fn conflict(a: &Access, b: &Access) -> bool {
+    fn conflict(a: &AccessedKeys, b: &AccessedKeys) -> bool {
         a.keys.iter().any(|a| b.keys.iter().any(|b| a.0 == b.0 && !a.1.commutes_with(b.1)))
     }
 
@@ -256,7 +259,7 @@ mod tests {
             session.execute("CREATE TABLE t (k int, c int, PRIMARY KEY (k, c))").await;
             let first = session.prepare("INSERT INTO t (k, c) VALUES (1, 1)").await.unwrap();
             let mut order = KeyOrder::<()>::new();
-            order.acquire(&Access::of(&first.operation).unwrap());
+            order.acquire(&AccessedKeys::of(&first.operation).unwrap());
             for (text, waits) in [
                 ("INSERT INTO t (k, c) VALUES (1, 2)", false),
                 ("DELETE FROM t WHERE k = 2", false),
@@ -265,7 +268,7 @@ mod tests {
                 ("SELECT * FROM t WHERE k = 1", true),
             ] {
                 let next = session.prepare(text).await.unwrap();
-                assert_eq!(order.blocks(&Access::of(&next.operation).unwrap()), waits, "{text}");
+                assert_eq!(order.blocks(&AccessedKeys::of(&next.operation).unwrap()), waits, "{text}");
                 assert_eq!(next.touched().unwrap().overlaps(first.touched().unwrap()), waits, "{text}");
             }
         });
@@ -282,7 +285,7 @@ mod tests {
                 let mut accesses = Vec::new();
                 for change in ["s += {1}", "s += {2}", "s -= {1, 2}", "s = {2}", "s += {2}, l += [2]"] {
                     let text = format!("UPDATE {table} SET {change} WHERE {row}");
-                    accesses.extend(Access::of(&session.prepare(&text).await.unwrap().operation));
+                    accesses.extend(AccessedKeys::of(&session.prepare(&text).await.unwrap().operation));
                 }
                 let waits = Vec::from_iter(accesses.iter().map(|next| conflict(&accesses[0], next)));
                 assert_eq!(waits, [true, false, true, true, true], "{table}");
@@ -313,7 +316,7 @@ mod tests {
                 ),
             ] {
                 let both = [session.prepare(first).await.unwrap(), session.prepare(next).await.unwrap()];
-                let [a, b] = both.each_ref().map(|statement| Access::of(&statement.operation).unwrap());
+                let [a, b] = both.each_ref().map(|statement| AccessedKeys::of(&statement.operation).unwrap());
                 assert_eq!(conflict(&a, &b), waits_in_native, "{next}");
                 let [a, b] = both.map(|statement| statement.touched().unwrap());
                 assert_eq!(a.overlaps(b), waits_in_text, "{next}");
@@ -328,7 +331,7 @@ mod tests {
             steps in prop::collection::vec((prop::option::of(access()), any::<prop::sample::Index>()), 0..60),
         ) {
             let mut order = KeyOrder::new();
-            let mut unfinished: BTreeMap<usize, Access> = BTreeMap::new();
+            let mut unfinished: BTreeMap<usize, AccessedKeys> = BTreeMap::new();
             let mut running: Vec<usize> = Vec::new();
             let drain = std::iter::repeat_n((None, None), steps.len());
             let steps = steps.into_iter().map(|(access, pick)| (access, Some(pick))).chain(drain);

@@ -2,7 +2,7 @@
 
 use super::handshake::{AUTHENTICATOR, credentials, supported};
 use super::job::{JobStatement, JobStatements, PlanningJob, StatementSource, texts_of};
-use super::order::Access;
+use super::order::AccessedKeys;
 use super::plan::{self, NativePlan};
 use super::prepared::{CachedStatement, TABLE_REPLACED};
 use super::reply::{
@@ -93,7 +93,7 @@ pub enum RequestOutcome {
         /// Future that executes the statement.
         response: BoxFuture<'static, ResponseEnvelope>,
         /// The statement's keys and access mode.
-        access: Access,
+        access: AccessedKeys,
         /// Approximate memory that the statement uses while queued, in bytes.
         bytes: usize,
     },
@@ -468,7 +468,7 @@ impl NativeSession {
                 }))
             }
             NativePlan::Run(operation, shape) => {
-                let access = Access::of(&operation);
+                let access = AccessedKeys::of(&operation);
                 let bytes = planned_bytes(&operation).max(request.bytes);
                 let response = boxed_in_place(|| self.execute(request, operation, shape, &job.statements));
                 match access {

@@ -14,14 +14,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-/// Runs every statement anonymously, and as `plain` (no grants), `granted` (the grants), `heir` (a member of `team`,
+/// Runs every statement anonymously, and as `plain` (no grants), `granted` (the grants), `member` (a member of `team`,
 /// which has the grants) and `root` (a superuser).
 pub async fn check_callers(node: &Node, admin: &mut TextSession) {
-    for role in ["plain", "granted", "heir", "root"] {
+    for role in ["plain", "granted", "member", "root"] {
         let options = format!("LOGIN = true AND SUPERUSER = {} AND PASSWORD = '{SECRET}'", role == "root");
         succeed(admin, &format!("CREATE ROLE {role} WITH {options}")).await;
     }
-    for statement in ["CREATE ROLE team", "GRANT team TO heir"] {
+    for statement in ["CREATE ROLE team", "GRANT team TO member"] {
         succeed(admin, statement).await;
     }
     for keyspace in ["of_granted", "of_team", "of_root"] {
@@ -31,7 +31,7 @@ pub async fn check_callers(node: &Node, admin: &mut TextSession) {
     }
     let (mut plain, mut root) = (logged_in(node, "plain").await, logged_in(node, "root").await);
     let mut grantees =
-        [("granted", logged_in(node, "granted").await), ("team", logged_in(node, "heir").await)];
+        [("granted", logged_in(node, "granted").await), ("team", logged_in(node, "member").await)];
     let (_stop, draining) = watch::channel(false);
     let mut native = connect_natively(node, "plain", draining).await;
     for (template, need) in entries() {
