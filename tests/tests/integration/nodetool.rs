@@ -275,8 +275,8 @@ fn subcommands_of_cassandra_do_what_they_say() {
 
     json("setcompactionthroughput 128");
     assert_eq!(text("getcompactionthroughput"), "Current compaction throughput: 128 MiB/s\n");
-    assert_eq!(json("setstreamthroughput 8")["value"], "1000000 B");
-    assert_eq!(text("getstreamthroughput"), "Current stream throughput: 8 Mb/s\n");
+    assert_eq!(json("setstreamthroughput 16")["value"], "2000000 B");
+    assert_eq!(text("getstreamthroughput"), "Current stream throughput: 16 Mb/s\n");
     assert_eq!(json("setlogginglevel repair DEBUG")["level"], "info,dunlin_repair=debug");
     assert_eq!(json("setlogginglevel")["level"], "info");
 }

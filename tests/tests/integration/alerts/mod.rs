@@ -51,7 +51,7 @@ fn node_failures_raise_alerts() {
     cluster.nodetool_json(2, &["decommission", "--force", "--no-wait"]);
     let lasting = ["DunlinNodeDown", "DunlinHintsGrowing", "DunlinChangeStuck"];
     raises(&cluster, 180, &lasting, || write(&cluster));
-    raises(&cluster, 26 * 60, &["DunlinRepairBehind"], || {});
+    raises(&cluster, 37 * 60, &["DunlinRepairBehind", "DunlinBackupOld"], || {});
     cluster.kill(2);
     raises(&cluster, 20, &["DunlinNodesDown", "DunlinRequestsFail"], || write(&cluster));
 }

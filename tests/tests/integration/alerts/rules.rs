@@ -34,11 +34,12 @@ impl Scrape {
                 scraped.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '))
             {
                 let (name, labels) = sample.split_once('{').unwrap_or((sample, "}"));
-                // promtool's clock starts at zero.
-                let zero =
-                    if name.ends_with("_timestamp_seconds") { jiff::Timestamp::now().as_second() } else { 0 };
                 if rules.contains(name) {
-                    let value = value.parse::<f64>().expect("a number") - zero as f64;
+                    let mut value = value.parse::<f64>().expect("a number");
+                    // promtool's clock starts at zero. A timestamp of zero means never.
+                    if name.ends_with("_timestamp_seconds") && value > 0.0 {
+                        value -= jiff::Timestamp::now().as_second() as f64;
+                    }
                     series.insert(format!("{name}{{job=\"dunlin\",instance=\"n{node}\",{labels}"), value);
                 }
             }

@@ -192,7 +192,7 @@ fn session_has_no_keyspace_until_use() {
         client.query("CREATE TABLE ks.t (k int PRIMARY KEY)", TestParameters::default()).await;
         assert_eq!(
             client.rows("DESCRIBE TABLES", TestParameters::default()).await.count,
-            3 + 29,
+            3 + 34,
             "with the system tables"
         );
         client.query("USE ks", TestParameters::default()).await;
