@@ -75,7 +75,7 @@ mod tests {
         check::<InfoResponse>(
             "client_connections client_reads client_writes cluster_id cluster_name commit_log_bytes commit_log_syncs \
              data_center data_dir generation hints host_id incarnation layout_version load_bytes memtable_bytes name rack ready \
-             records_repaired state store_failure tables_incomplete uptime_s version vnodes writes_waiting",
+             records_repaired requires_logins state store_failure tables_incomplete uptime_s version vnodes writes_waiting",
         );
         check::<RingResponse>("nodes version vnodes");
         check::<RingVnode>("first_token last_token owner replicas vnode");
@@ -113,7 +113,7 @@ mod tests {
         check::<SnapshotSummary>("age_s files name size_bytes tables");
         check::<SnapshotMetadata>(
             "archived_us cluster_id cluster_name completed_us host_id in_transition keyspaces layout_version members node \
-             ownership ranges roles schema_version tables tables_stale vnodes",
+             ownership ranges requires_logins roles schema_version tables tables_stale vnodes",
         );
         check::<TaskStatus>("bytes_done bytes_total error eta_s file id result running share table verb");
     }
