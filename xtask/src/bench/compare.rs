@@ -212,6 +212,9 @@ fn print_table(rows: &[CompareRow], build: usize) {
             new.cpu.median(),
         );
     }
+    let all_rates = |build: usize| rows.iter().flat_map(|row| row.builds[build].rate.0.clone()).collect();
+    let (mean, error) = Measurements::mean_ratio(&all_rates(build), &all_rates(0));
+    println!("\nall workloads, geometric mean and its standard error: {mean:.3} ± {error:.3}");
     if let [siblings, last_write_wins, ..] = rows
         && siblings.case == CASES[0]
     {

@@ -40,6 +40,15 @@ impl Measurements {
         }
         format!("{:.2} [{:.2}–{:.2}]", ratios.median(), ratios.min(), ratios.max())
     }
+
+    /// Returns the geometric mean of the per-round ratios to `base`, and its standard error.
+    pub(crate) fn mean_ratio(&self, base: &Measurements) -> (f64, f64) {
+        let logs: Vec<f64> = self.0.iter().zip(&base.0).map(|(new, base)| (new / base).ln()).collect();
+        let count = logs.len() as f64;
+        let mean = logs.iter().sum::<f64>() / count;
+        let variance = logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>() / (count - 1.0);
+        (mean.exp(), mean.exp() * (variance / count).sqrt())
+    }
 }
 
 impl FromIterator<f64> for Measurements {
@@ -65,6 +74,12 @@ pub(crate) fn thousands(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn inverse_ratios_cancel_in_the_mean() {
+        let (mean, error) = Measurements(vec![20.0, 5.0]).mean_ratio(&Measurements(vec![10.0, 10.0]));
+        assert!((mean - 1.0).abs() < 1e-9 && (error - 2f64.ln()).abs() < 1e-9, "{mean} ± {error}");
+    }
 
     #[test]
     fn ratio_is_the_median_of_the_rounds_ratios() {
