@@ -20,7 +20,7 @@ clear_snapshots() {
 trap clear_snapshots EXIT
 trap 'exit 1' INT TERM
 
-in_pod 0 nodetool snapshot --cluster --name "$backup"
+in_pod 0 nodetool snapshot --cluster --tag "$backup"
 # The last of these fails if the backup is incomplete.
 for ordinal in $ordinals; do in_pod "$ordinal" dunlin backup create "$backup" --to "$STORE"; done
 in_pod 0 dunlin backup prune --keep "$KEEP" --from "$STORE"

@@ -62,7 +62,7 @@ impl BackupProblemKind {
             }
             BackupProblemKind::TooFarApart => {
                 "create a new backup under a different name on all nodes; run `nodetool snapshot --cluster \
-                 --name NAME` before `create NAME` to snapshot all nodes at the same time"
+                 --tag NAME` before `create NAME` to snapshot all nodes at the same time"
             }
             BackupProblemKind::MissingNodes => "run `dunlin backup create` on the missing nodes",
             BackupProblemKind::Resynchronising => {

@@ -151,7 +151,7 @@ fn open_snapshot(
     let directory = format!("{}/{snapshot}", snapshot::DIR);
     let shown = dir.join(&directory).display().to_string();
     if !dir.join(&directory).is_dir() {
-        bail!("{shown} does not exist: take a snapshot with `nodetool snapshot --name {snapshot}`");
+        bail!("{shown} does not exist: take a snapshot with `nodetool snapshot --tag {snapshot}`");
     }
     let fs = OsFs::new(dir).with_context(|| format!("cannot open data directory {}", dir.display()))?;
     let taken =

@@ -19,7 +19,7 @@ const NODETOOL_COMMANDS: &str = "--version, version, status, info, ready, ring, 
     failuredetector, config, netstats, tpstats, tablestats, compactionstats, clientstats, proxyhistograms, \
     toppartitions, tablehistograms dunlin kv, tombstones, explain dunlin kv key1, getendpoints dunlin kv key1, \
     getsstables dunlin kv key1, hints list, plan, wait, listsnapshots, setlogginglevel info, reloadcerts, flush, \
-    compact, verify, scrub, cleanup, repair, snapshot --name s#, clearsnapshot s#";
+    compact, verify, scrub, cleanup, repair, snapshot --tag s#, clearsnapshot s#";
 
 /// Measure idle memory, metrics scrapes, backup and restore, bulk load, package size and the latency of nodetool commands
 #[derive(clap::Args)]
