@@ -13,6 +13,7 @@ mod posting_cursor;
 mod postings;
 mod shard;
 mod token_cursor;
+mod token_map;
 
 pub(crate) use arena::{ChunkPool, EntryPositions};
 pub(crate) use cursor::{EntryBatch, MemtableCursor};

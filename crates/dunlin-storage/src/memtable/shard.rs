@@ -3,13 +3,12 @@
 use super::arena::{Arena, ArenaAddress, CHUNK_BYTES_MAX, ChunkPool, EntryPositions, OperandRow};
 use super::key_index::KeyIndex;
 use super::token_cursor::{TokenEntries, TokenKeys};
+use super::token_map::{TokenMap, TokenSlot};
 use crate::error::EngineError;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::record::raw::{JoinResult, RecordView, join};
 use dunlin_types::{Record, Token};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 /// Estimated B-tree overhead per entry, assuming that nodes are two thirds full on average.
 const TREE_BYTES: u64 = ((size_of::<u64>() + size_of::<TokenSlot>()) * 3 / 2 + 4) as u64;
@@ -27,13 +26,6 @@ thread_local! {
     static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Location of a token's entries.
-enum TokenSlot {
-    One(ArenaAddress),
-    /// Number of the token's index.
-    Many(u32),
-}
-
 /// Effect of a merge on the entry of its key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MergeEffect {
@@ -45,7 +37,7 @@ pub(super) enum MergeEffect {
 
 #[derive(Default)]
 pub(crate) struct Shard {
-    tree: BTreeMap<u64, TokenSlot>,
+    tree: TokenMap,
     indexes: Vec<KeyIndex>,
     index_bytes: u64,
     entries: u64,
@@ -59,16 +51,16 @@ impl Shard {
     }
 
     pub(super) fn token_count(&self) -> u64 {
-        self.tree.len() as u64
+        self.tree.count()
     }
 
     #[inline]
     pub(crate) fn entries(&self, token: Token) -> Option<TokenEntries<'_>> {
-        self.tree.get(&token.0).map(|slot| self.resolve(token, slot))
+        self.tree.get(token).map(|slot| self.resolve(token, slot))
     }
 
     pub(super) fn range(&self, first: Token, last: Token) -> impl Iterator<Item = TokenEntries<'_>> {
-        self.tree.range(first.0..=last.0).map(|(token, slot)| self.resolve(Token(*token), slot))
+        self.tree.range(first, last).map(|(token, slot)| self.resolve(*token, slot))
     }
 
     fn resolve<'a>(&'a self, token: Token, slot: &'a TokenSlot) -> TokenEntries<'a> {
@@ -99,12 +91,12 @@ impl Shard {
                 .map(|at| (at, MergeEffect::Inserted))
                 .ok_or_else(|| full(arena)),
         };
-        let slot = match tree.entry(token.0) {
-            Entry::Vacant(vacant) => {
-                vacant.insert(TokenSlot::One(store(arena, None)?.0));
+        let slot = match tree.find_mut(token) {
+            Ok(slot) => slot,
+            Err(place) => {
+                tree.insert(place, token, TokenSlot::One(store(arena, None)?.0));
                 return Ok(MergeEffect::Inserted);
             }
-            Entry::Occupied(occupied) => occupied.into_mut(),
         };
         let number = match *slot {
             TokenSlot::One(at) if arena.key(at) == key => {
