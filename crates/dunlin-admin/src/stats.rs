@@ -112,7 +112,7 @@ pub struct AsyncTaskStats {
     pub steps_over_1_ms_of_work: u64,
     /// Duration of the longest step, including any wait for the disk or for other processes.
     pub longest_step_ms: f64,
-    /// The most work in one step, overestimated by up to 0.2 ms.
+    /// The most work in one step, overestimated by up to 0.5 ms.
     pub longest_work_ms: f64,
 }
 

@@ -51,8 +51,9 @@ pub const LONG_STEP: Duration = Duration::from_millis(10);
 /// CPU time budget of one step (one poll of a task); steps that exceed it are counted.
 pub const STEP_WORK_MAX: Duration = Duration::from_millis(1);
 /// Resolution in nanoseconds of the CPU time measured per task poll. The CPU clock is read only this often
-/// because each read is a system call.
-const CPU_TIME_RESOLUTION_NS: u64 = 200_000;
+/// because each read is a system call. It stays below [`STEP_WORK_MAX`], so that a short poll whose thread was
+/// preempted does not count as long work.
+const CPU_TIME_RESOLUTION_NS: u64 = 500_000;
 /// Maximum runtime overhead assumed between two task polls, in nanoseconds; the rest of a longer gap counts
 /// as sleep.
 const BETWEEN_STEPS_NS: u64 = 20_000;
