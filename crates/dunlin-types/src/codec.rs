@@ -25,6 +25,12 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
+/// Returns the number of bytes that [`put_varint`] appends.
+#[inline]
+pub fn varint_bytes(value: u64) -> usize {
+    (value | 1).ilog2() as usize / 7 + 1
+}
+
 /// Writes a varint to the start of `out` and returns its length, or `None` if `out` is too short.
 #[inline]
 pub fn write_varint(out: &mut [u8], mut value: u64) -> Option<usize> {
@@ -259,6 +265,7 @@ mod tests {
         for value in around.chain([u64::MAX]) {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, value);
+            assert_eq!(varint_bytes(value), bytes.len());
             let mut written = [0; VARINT_BYTES_MAX];
             assert_eq!(write_varint(&mut written, value), Some(bytes.len()));
             assert_eq!(written[..bytes.len()], bytes);

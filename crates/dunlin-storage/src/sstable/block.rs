@@ -16,7 +16,7 @@ use super::search::lower_bound;
 use crate::LogPosition;
 use crate::checksum::{u32_at, u64_at};
 use dunlin_types::Token;
-use dunlin_types::codec::put_varint;
+use dunlin_types::codec::{put_varint, varint_bytes};
 
 pub(crate) const HEADER_BYTES: usize = 24;
 const NARROW_BYTES: usize = 8;
@@ -91,21 +91,25 @@ impl BlockBuilder {
 
     /// Writes the uncompressed block to `out` and resets the builder, which must not be empty.
     pub(crate) fn take(&mut self, out: &mut Vec<u8>) {
+        self.take_with(&[], out);
+    }
+
+    /// Like [`BlockBuilder::take`], and appends `record` to the last entry. A record that
+    /// [fills a block](fills_block) is then copied only once.
+    pub(crate) fn take_with(&mut self, record: &[u8], out: &mut Vec<u8>) {
         out.clear();
         let (first, last) = self.first().zip(self.last()).map_or((0, 0), |(f, l)| (f.0, l.0));
         let count = self.entries.len();
         let span = last - first;
-        let mut data = Vec::with_capacity(self.bytes.len() + count * 3);
         let mut offsets = Vec::with_capacity(count + 1);
-        let mut start = 0;
-        for entry in &self.entries {
-            offsets.push(data.len());
-            put_varint(&mut data, (entry.key_end - start - self.prefix) as u64);
-            data.extend_from_slice(&self.bytes[start + self.prefix..entry.record_end]);
-            start = entry.record_end;
+        let mut data_bytes = 0;
+        for (suffix_bytes, stored) in self.stored_entries() {
+            offsets.push(data_bytes);
+            data_bytes += varint_bytes(suffix_bytes) + stored.len();
         }
-        offsets.push(data.len());
-        let log = (data.len() as u64).checked_ilog2().map_or(1, |log| log + 1);
+        data_bytes += record.len();
+        offsets.push(data_bytes);
+        let log = data_bytes.checked_ilog2().map_or(1, |log| log + 1);
         // Use narrow slots if the largest token delta and offset fit into 64 bits together; 0 selects wide
         // slots.
         let offset_bits = if span >> (64 - log) == 0 { log as u8 } else { 0 };
@@ -121,14 +125,33 @@ impl BlockBuilder {
         for (slot, (token, offset)) in out[HEADER_BYTES..].chunks_exact_mut(width).zip(tokens.zip(offsets)) {
             put_slot(slot, offset_bits, token, offset);
         }
+        out.reserve(self.prefix + data_bytes + count * position_bytes);
         out.extend_from_slice(&self.bytes[..self.prefix]);
-        out.extend_from_slice(&data);
+        for (suffix_bytes, stored) in self.stored_entries() {
+            put_varint(out, suffix_bytes);
+            out.extend_from_slice(stored);
+        }
+        out.extend_from_slice(record);
         for entry in &self.entries {
             out.extend_from_slice(&entry.changed.0.to_le_bytes()[..position_bytes]);
         }
         self.entries.clear();
         self.bytes.clear();
     }
+
+    /// Returns the length of each entry's key suffix, and that suffix followed by the record.
+    fn stored_entries(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        let mut end = 0;
+        self.entries.iter().map(move |entry| {
+            let start = std::mem::replace(&mut end, entry.record_end) + self.prefix;
+            ((entry.key_end - start) as u64, &self.bytes[start..end])
+        })
+    }
+}
+
+/// Returns whether a block with this entry [is full](BlockBuilder::is_full), whichever entry follows.
+pub(crate) fn fills_block(block_bytes: usize, key: &[u8], record: &[u8]) -> bool {
+    record.len() >= block_bytes.max((key.len() + 1) * BLOCK_TO_SEPARATOR_MIN)
 }
 
 /// Encodes the header of a block whose last token is `span` above its first. Returns `None` if a count or
@@ -450,6 +473,17 @@ pub(super) mod tests {
             for probe in tokens.chain([0, u64::MAX, probe]) {
                 prop_assert_eq!(block.first_at(Token(probe)), entries.partition_point(|e| e.0 < probe));
             }
+        }
+
+        #[test]
+        fn last_record_may_be_added_when_the_block_is_taken(entries in entries()) {
+            let (mut builder, mut raw) = (BlockBuilder::default(), Vec::new());
+            for (n, (token, key, record)) in (1..).zip(&entries) {
+                let record = if n == entries.len() { &[][..] } else { &record[..] };
+                builder.push(Token(*token), key, record, LogPosition(*token));
+            }
+            builder.take_with(&entries[entries.len() - 1].2, &mut raw);
+            prop_assert_eq!(raw, build(&entries));
         }
 
         /// A malformed block that passes its checksum must not cause a panic.

@@ -348,3 +348,19 @@ fn golden(path: &str, written: &[u8]) -> Vec<u8> {
 fn blocks(use_cache: bool) -> BlockReadMode {
     if use_cache { BlockReadMode::Cached(ReadMode::Blocking) } else { BlockReadMode::Streamed }
 }
+
+#[test]
+fn records_that_fill_blocks_are_found_among_small_ones_of_their_token() {
+    let sizes = [10, 40_000, 40_000, 10, 10, 300, 10, 40_000];
+    let row = |(n, size): (u8, usize)| {
+        ((Token((n / 6).into()), vec![b'k', n]), record(1, None, Some(&vec![n; size])))
+    };
+    let rows: SstTestRows = (0..).zip(sizes).map(row).collect();
+    for compression in CODECS {
+        let table = open(&write(&rows, compression, 256));
+        for ((token, key), record) in &rows {
+            assert!(get(&table, *token, key).unwrap().as_ref() == Some(record), "{key:?}");
+        }
+        assert!(verified(&table).is_empty());
+    }
+}

@@ -1,6 +1,6 @@
 //! SSTable writer, which takes entries in (token, key) order.
 
-use super::block::BlockBuilder;
+use super::block::{BlockBuilder, fills_block};
 use super::footer::{BlockHandle, Footer};
 use super::index::{IndexBuilder, LargestPartitions, separator};
 use super::page::{BlockPage, corrupt_page, visit_block};
@@ -36,7 +36,7 @@ pub(crate) struct SstWriter {
     block_bytes: usize,
     block: BlockBuilder,
     raw: Vec<u8>,
-    /// Last key of the blocks that came from pages.
+    /// Last key of the finished blocks.
     last_stored_key: Vec<u8>,
     has_one_position: bool,
     index: IndexBuilder,
@@ -128,19 +128,23 @@ impl SstWriter {
         changed: LogPosition,
     ) -> Result<u64, EngineError> {
         // Readers search by token, and `verify` checks the same order.
-        assert!(self.block.last() <= Some(token), "{}: entries must be written in token order", self.path);
-        let same_token = self.block.last() == Some(token);
-        debug_assert!(!same_token || self.block.last_key() < key, "{}: keys must ascend", self.path);
+        let last = (self.entries() > 0).then_some(self.statistics.last);
+        assert!(last <= Some(token), "{}: entries must be written in token order", self.path);
+        debug_assert!(last < Some(token) || self.block.last_key() < key, "{}: keys must ascend", self.path);
         if self.block.is_full(self.block_bytes, token, key) {
-            let separator = same_token.then(|| separator(self.block.last_key(), key));
-            self.finish_block()?;
-            if let Some(separator) = separator {
-                self.index.continue_token(separator);
-            }
+            self.finish_block(&[])?;
+        }
+        if last == Some(token) && self.block.count() == 0 {
+            self.index.continue_token(separator(&self.last_stored_key, key));
         }
         let place = (self.block.first().unwrap_or(token), self.block.count());
         self.note_entry(token, key, record, changed, place)?;
-        self.block.push(token, key, record, changed);
+        if fills_block(self.block_bytes, key, record) {
+            self.block.push(token, key, &[], changed);
+            self.finish_block(record)?;
+        } else {
+            self.block.push(token, key, record, changed);
+        }
         Ok((key.len() + record.len() + 16) as u64)
     }
 
@@ -223,7 +227,7 @@ impl SstWriter {
     /// entry is not synced. At least one entry must have been added.
     pub(crate) fn finish(&mut self) -> Result<u64, EngineError> {
         debug_assert!(self.entries() > 0, "an empty SSTable would be read as corrupt");
-        self.finish_block()?;
+        self.finish_block(&[])?;
         let blocks = self.stored_bytes();
         self.finish_segments();
         let index = self.out.append_plain(&self.index.encode(self.largest.finish()));
@@ -251,9 +255,11 @@ impl SstWriter {
         Ok(self.out.written)
     }
 
-    fn finish_block(&mut self) -> Result<(), EngineError> {
+    /// Appends the current block, if it has entries. `record` completes the last of them.
+    fn finish_block(&mut self, record: &[u8]) -> Result<(), EngineError> {
         let Some(first) = self.block.first() else { return Ok(()) };
-        self.block.take(&mut self.raw);
+        self.block.last_key().clone_into(&mut self.last_stored_key);
+        self.block.take_with(record, &mut self.raw);
         let handle = self.out.append_block(&self.raw);
         self.note_block(first, handle)
     }
