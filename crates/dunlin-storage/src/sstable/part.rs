@@ -5,6 +5,7 @@
 //! checksum is seeded with the file's salt and the offset, so a part from another offset or file fails
 //! verification. It is verified before decompression.
 
+use super::block::Block;
 use super::footer::BlockHandle;
 use super::pack::{pack, unpack};
 use crate::checksum::{checksum, u32_at, u64_at};
@@ -18,6 +19,11 @@ const CODEC_NONE: u8 = 0;
 /// Codec id for LZ4 applied after the bytes that all entries share were removed from the block (`pack.rs`).
 const CODEC_LZ4: u8 = 1;
 const CODEC_ZSTD: u8 = 2;
+/// Flag in the codec id of a block that was compressed without being packed.
+const UNPACKED: u8 = 4;
+/// Mean size of a block's entries from which it is not packed. Packing copies every record, both when the block is
+/// written and when it is read, and removes at most a few hundred bytes of each.
+const UNPACKED_ENTRY_BYTES_MIN: usize = 16 << 10;
 /// Zstandard level that compresses as fast as LZ4 and slightly better. Level 1 takes two to three times as
 /// long and saves a tenth more space.
 const ZSTD_LEVEL: i32 = -5;
@@ -34,7 +40,7 @@ fn raw_bytes_max(codec: u8, stored: usize) -> usize {
     const PACKING_SAVINGS_MAX: usize = 1 << 20;
     // One LZ4 byte extends a match by 255 bytes; four Zstandard bytes repeat one byte for 128 KiB (RFC 8878,
     // 3.1.1.2).
-    let ratio = if codec == CODEC_LZ4 { 255 } else { 32 << 10 };
+    let ratio = if codec & !UNPACKED == CODEC_LZ4 { 255 } else { 32 << 10 };
     RAW_BYTES_MAX.min(stored.saturating_mul(ratio).saturating_add(PACKING_SAVINGS_MAX))
 }
 
@@ -75,7 +81,7 @@ impl BlockCompressor {
         BlockCompressor { compression, zstd, packed: Vec::new() }
     }
 
-    /// Like [`seal_plain`] for a data block, but packs and compresses it if that saves at least an eighth. A
+    /// Like [`seal_plain`] for a data block, but compresses it if that saves at least an eighth. A
     /// smaller saving is not worth the decompression cost.
     pub(crate) fn seal_block(&mut self, out: &mut Vec<u8>, raw: &[u8], salt: u64, offset: u64) {
         let start = out.len();
@@ -95,7 +101,7 @@ impl BlockCompressor {
         }
     }
 
-    /// Appends the packed and compressed block to `out`. Returns the codec and compressed length, or `None`
+    /// Appends the compressed block to `out`. Returns the codec and compressed length, or `None`
     /// to store it uncompressed.
     fn compress(&mut self, out: &mut Vec<u8>, raw: &[u8]) -> Option<(u8, usize)> {
         let start = out.len();
@@ -103,22 +109,27 @@ impl BlockCompressor {
             // Readers reject a compressed part that claims more than `RAW_BYTES_MAX`.
             return None;
         }
-        pack(raw, &mut self.packed)?;
-        if self.packed.len() > raw.len() {
+        let (input, flag) = if raw.len() / Block::parse(raw)?.count() >= UNPACKED_ENTRY_BYTES_MIN {
+            (raw, UNPACKED)
+        } else {
+            pack(raw, &mut self.packed)?;
+            (&self.packed[..], 0)
+        };
+        if input.len() > raw.len() {
             // A reader's scratch buffer is only as large as the uncompressed block.
             return None;
         }
         match &mut self.zstd {
             None if self.compression == Compression::Lz4 => {
-                out.resize(start + lz4_flex::block::get_maximum_output_size(self.packed.len()), 0);
-                let length = lz4_flex::block::compress_into(&self.packed, &mut out[start..]).ok()?;
-                Some((CODEC_LZ4, length))
+                out.resize(start + lz4_flex::block::get_maximum_output_size(input.len()), 0);
+                let length = lz4_flex::block::compress_into(input, &mut out[start..]).ok()?;
+                Some((CODEC_LZ4 | flag, length))
             }
             None => None,
             Some(zstd) => {
-                out.resize(start + zstd::zstd_safe::compress_bound(self.packed.len()), 0);
-                let length = zstd.compress_to_buffer(&self.packed, &mut out[start..]).ok()?;
-                Some((CODEC_ZSTD, length))
+                out.resize(start + zstd::zstd_safe::compress_bound(input.len()), 0);
+                let length = zstd.compress_to_buffer(input, &mut out[start..]).ok()?;
+                Some((CODEC_ZSTD | flag, length))
             }
         }
     }
@@ -194,8 +205,8 @@ impl<'a> SstPart<'a> {
         let (stored, trailer) = part.split_at(part.len().checked_sub(TRAILER_BYTES)?);
         let codec = trailer[0];
         let raw_bytes = u32_at(trailer, 1)? as usize;
-        let fits = match codec {
-            CODEC_NONE => raw_bytes == stored.len(),
+        let fits = match codec & !UNPACKED {
+            CODEC_NONE => codec == CODEC_NONE && raw_bytes == stored.len(),
             CODEC_LZ4 | CODEC_ZSTD => raw_bytes <= raw_bytes_max(codec, stored.len()),
             _ => false,
         };
@@ -217,13 +228,21 @@ impl<'a> SstPart<'a> {
         if let Some(raw) = self.plain() {
             return (raw.len() == out.len()).then(|| out.copy_from_slice(raw));
         }
+        if self.codec & UNPACKED != 0 {
+            return (self.decompress(out)? == out.len()).then_some(());
+        }
         with_scratch(out.len(), |packed| {
-            let length = match self.codec {
-                CODEC_LZ4 => lz4_flex::block::decompress_into(self.stored, packed).ok()?,
-                _ => decompress_zstd(self.stored, packed)?,
-            };
+            let length = self.decompress(packed)?;
             unpack(packed.get(..length)?, out)
         })
+    }
+
+    /// Decompresses the stored bytes into the start of `out`, and returns their length.
+    fn decompress(&self, out: &mut [u8]) -> Option<usize> {
+        match self.codec & !UNPACKED {
+            CODEC_LZ4 => lz4_flex::block::decompress_into(self.stored, out).ok(),
+            _ => decompress_zstd(self.stored, out),
+        }
     }
 }
 
@@ -291,7 +310,7 @@ mod tests {
 
         /// A malformed part that passes its checksum must not cause a panic.
         #[test]
-        fn malformed_part_does_not_panic(mut part in prop::collection::vec(any::<u8>(), 13..200), codec in 0u8..6, raw_bytes in 0u32..400) {
+        fn malformed_part_does_not_panic(mut part in prop::collection::vec(any::<u8>(), 13..200), codec in 0u8..9, raw_bytes in 0u32..400) {
             let trailer = part.len() - TRAILER_BYTES;
             part[trailer] = codec;
             part[trailer + 1..trailer + 5].copy_from_slice(&raw_bytes.to_le_bytes());
@@ -314,6 +333,20 @@ mod tests {
             let stored = |raw: &[u8]| seal(compression, raw, 1, 2).len() - TRAILER_BYTES;
             assert_eq!(stored(&noise), noise.len());
             assert_eq!(stored(&shrinks) < 200, compression != Compression::None);
+        }
+    }
+
+    #[test]
+    fn block_of_large_entries_is_not_packed() {
+        for (bytes, flag) in [(UNPACKED_ENTRY_BYTES_MIN / 2, 0), (UNPACKED_ENTRY_BYTES_MIN, UNPACKED)] {
+            let raw = build(&[(1, b"key".to_vec(), vec![b'x'; bytes])]);
+            for (compression, codec) in [(Compression::Lz4, CODEC_LZ4), (Compression::Zstd, CODEC_ZSTD)] {
+                let sealed = seal(compression, &raw, 1, 2);
+                assert_eq!(open(&sealed, 1, 2).as_ref(), Some(&raw));
+                let part = SstPart::parse(&sealed).unwrap();
+                assert_eq!(part.codec, codec | flag);
+                assert_eq!(part.unpack(&mut vec![0; raw.len() + 1]), None, "a wrong length must be rejected");
+            }
         }
     }
 
