@@ -5,6 +5,7 @@
 //! messages should be `Bytes` or marked `serde_bytes`; otherwise they are encoded element by element.
 
 use bytes::{Bytes, BytesMut};
+use dunlin_types::codec::with_shared_input;
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -119,7 +120,7 @@ thread_local! {
 }
 
 /// Deserialises a message written by [`encode`]. Never panics, and its allocations are limited according to
-/// the input size.
+/// the input size. A large record references `bytes`.
 ///
 /// # Errors
 ///
@@ -144,13 +145,15 @@ pub fn decode_with_prefix<const N: usize, T: DeserializeOwned>(
         body.split_first_chunk::<N>().ok_or_else(|| CodecError::Malformed("truncated".into()))?;
     let standard = bincode::config::standard();
     // bincode's limit is a const generic, so choose between fixed tiers by input size.
-    let decoded = if body.len() <= SMALL_BYTES {
-        bincode::serde::decode_from_slice(body, standard.with_limit::<SMALL_LIMIT>())
-    } else if body.len() <= LARGE_BYTES {
-        bincode::serde::decode_from_slice(body, standard.with_limit::<LARGE_LIMIT>())
-    } else {
-        bincode::serde::decode_from_slice(body, standard.with_limit::<HUGE_LIMIT>())
-    };
+    let decoded = with_shared_input(bytes, || {
+        if body.len() <= SMALL_BYTES {
+            bincode::serde::decode_from_slice(body, standard.with_limit::<SMALL_LIMIT>())
+        } else if body.len() <= LARGE_BYTES {
+            bincode::serde::decode_from_slice(body, standard.with_limit::<LARGE_LIMIT>())
+        } else {
+            bincode::serde::decode_from_slice(body, standard.with_limit::<HUGE_LIMIT>())
+        }
+    });
     let (value, used): (T, usize) = decoded.map_err(|error| CodecError::Malformed(error.to_string()))?;
     match body.len() - used {
         0 => Ok((*prefix, value)),
@@ -207,6 +210,14 @@ mod tests {
             let value = Bytes::from(vec![0; bytes]);
             assert!(decode::<Bytes>(&encode(&value)) == Ok(value), "{bytes} bytes");
         }
+    }
+
+    #[test]
+    fn large_record_references_its_message() {
+        let record = dunlin_types::RecordBytes::new(vec![1; 1 << 20].into());
+        let message = encode(&record);
+        let decoded: dunlin_types::RecordBytes = decode(&message).unwrap();
+        assert!(decoded == record && message.as_ptr_range().contains(&decoded.as_slice().as_ptr()));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! length-prefixed byte strings. Decoders never panic and never allocate more than the length of their input.
 
 use bytes::Bytes;
+use std::cell::RefCell;
 
 /// Error for malformed or truncated binary input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +58,45 @@ fn pack_7bit_groups(word: u64) -> u64 {
     let word = word & 0x007f_007f_007f_007f | (word & 0x7f00_7f00_7f00_7f00) >> 1;
     let word = word & 0x0000_3fff_0000_3fff | (word & 0x3fff_0000_3fff_0000) >> 2;
     word & 0x0fff_ffff | (word & 0x0fff_ffff_0000_0000) >> 4
+}
+
+/// Minimum size of a part that references its buffer instead of being copied out of it, in bytes.
+const SHARED_PART_BYTES_MIN: usize = 64 << 10;
+
+thread_local! {
+    /// The buffer of the current [`with_shared_input`].
+    static INPUT: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
+}
+
+/// Returns whether `part` is large, lies in `buffer` and is at least half of it. A reference then saves a long copy,
+/// and keeps at most twice its size in memory.
+#[inline]
+pub fn is_worth_sharing(part: &[u8], buffer: &[u8]) -> bool {
+    part.len() >= SHARED_PART_BYTES_MIN.max(buffer.len() / 2)
+        && buffer.as_ptr_range().contains(&part.as_ptr())
+}
+
+/// Returns `part` as a reference to `buffer` if it [is worth sharing](is_worth_sharing), and otherwise as a copy.
+#[inline]
+pub fn share_or_copy(part: &[u8], buffer: &Bytes) -> Bytes {
+    if is_worth_sharing(part, buffer) { buffer.slice_ref(part) } else { Bytes::copy_from_slice(part) }
+}
+
+/// Runs `deserialise`, which reads `input`, and lets a large record in its result reference that buffer. Serde passes
+/// only borrowed slices to a type, so the buffer is passed through a thread-local variable.
+#[inline]
+pub fn with_shared_input<T>(input: &Bytes, deserialise: impl FnOnce() -> T) -> T {
+    let outer = (input.len() >= SHARED_PART_BYTES_MIN).then(|| INPUT.replace(input.clone()));
+    let value = deserialise();
+    if let Some(outer) = outer {
+        INPUT.set(outer);
+    }
+    value
+}
+
+/// Like [`share_or_copy`], for the buffer of the current [`with_shared_input`].
+pub(crate) fn share_input(part: &[u8]) -> Bytes {
+    INPUT.with_borrow(|input| share_or_copy(part, input))
 }
 
 /// Decoding cursor over a byte buffer. If the input is a shared [`Bytes`], decoded byte strings reference it
@@ -293,5 +333,18 @@ mod tests {
     fn overflowing_and_overlong_varints_are_rejected() {
         let read = |last: u8| ByteReader::from_slice(&[&[0xff; 9][..], &[last]].concat()).varint("it").ok();
         assert_eq!([0, 1, 2].map(read), [None, Some(u64::MAX), None]);
+    }
+
+    #[test]
+    fn only_a_large_part_that_is_half_of_the_input_is_shared() {
+        let [input, other] = [1, 2].map(|byte| Bytes::from(vec![byte; 4 * SHARED_PART_BYTES_MIN]));
+        let is_shared = |part: &[u8]| share_input(part).as_ptr() == part.as_ptr();
+        let half = input.len() / 2;
+        with_shared_input(&input, || {
+            assert!(is_shared(&input[half..]));
+            assert!(!is_shared(&input[half + 1..]) && !is_shared(&other));
+        });
+        assert!(!is_shared(&input), "the input is released");
+        assert!(!is_worth_sharing(&input[..100], &input[..100]));
     }
 }

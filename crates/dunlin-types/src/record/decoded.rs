@@ -6,7 +6,7 @@ use super::range_tombstones::{RangeTombstones, TOMBSTONES_KIND};
 use super::row::{self, Row, sibling_rows};
 use super::siblings::{SIBLINGS_KIND, SiblingSet};
 use super::value::{Origin, RawValue, RecordValue};
-use crate::codec::{ByteReader, DecodeError};
+use crate::codec::{ByteReader, DecodeError, share_input};
 use crate::time::{Hlc, Micros};
 use crate::version::{Context, DOT_BYTES_MIN};
 use bytes::Bytes;
@@ -274,7 +274,7 @@ impl Serialize for Record {
 
 impl<'de> Deserialize<'de> for Record {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Record, D::Error> {
-        deserializer.deserialize_bytes(RecordVisitor(Record::decode_slice))
+        deserializer.deserialize_bytes(RecordVisitor(|bytes| Record::decode(&share_input(bytes))))
     }
 }
 

@@ -3,7 +3,7 @@
 use super::bundle::{BundleWriter, RawBundle};
 use super::decoded::{Record, RecordVisitor};
 use super::raw::{self, JoinResult, RecordView};
-use crate::codec::DecodeError;
+use crate::codec::{DecodeError, share_input};
 use crate::key::{Key, Position, Token};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -113,7 +113,7 @@ impl RecordBytes {
 
 impl<'de> Deserialize<'de> for RecordBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RecordBytes, D::Error> {
-        deserializer.deserialize_bytes(RecordVisitor(|bytes| Ok(RecordBytes(Bytes::copy_from_slice(bytes)))))
+        deserializer.deserialize_bytes(RecordVisitor(|bytes| Ok(RecordBytes(share_input(bytes)))))
     }
 }
 
