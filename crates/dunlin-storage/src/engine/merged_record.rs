@@ -7,9 +7,11 @@ use crate::memtable::TokenEntries;
 use crate::options::ReadMode;
 use crate::sstable::SsTable;
 use bytes::Bytes;
+use dunlin_types::codec::is_worth_sharing;
 use dunlin_types::record::PaxosView;
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::{Hlc, Record, Token};
+use std::sync::Arc;
 
 /// Name used in place of a file path in errors about memtable data.
 pub(super) const MEMTABLE: &str = "the memtable";
@@ -64,7 +66,14 @@ impl MergedRecord {
         if sstable.statistics().lww_rows == 0 && self.is_newer_than(sstable.statistics().written_max) {
             return Ok(());
         }
-        sstable.get_with(token, key, mode, |record| self.add(record, sstable.path()))?.unwrap_or(Ok(()))
+        let add = |record: &[u8], block: &Arc<[u8]>| {
+            if self.first.is_some() || !is_worth_sharing(record, block) {
+                return self.add(record, sstable.path());
+            }
+            self.first = Some(Bytes::from_owner(Arc::clone(block)).slice_ref(record));
+            Ok(())
+        };
+        sstable.get_with_block(token, key, mode, add)?.unwrap_or(Ok(()))
     }
 
     pub(super) fn into_bytes(self) -> Option<Bytes> {

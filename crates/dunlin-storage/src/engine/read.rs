@@ -9,6 +9,7 @@ use crate::members::split_member;
 use crate::options::ReadMode;
 use crate::{EngineRead, LogPosition};
 use bytes::Bytes;
+use dunlin_types::codec::share_or_copy;
 use dunlin_types::{Hlc, KeyRef, TableId, Token};
 
 impl Engine {
@@ -112,10 +113,11 @@ pub(crate) fn lookup(
     for sstable in state.sstables.to_search(token, Some(key), mode) {
         found.add_sstable(sstable, token, key, mode)?;
     }
-    if let Some((head, stored)) = head.as_ref().zip(found.current()) {
-        let record = head.filter().apply(key, stored)?.map(Bytes::copy_from_slice);
-        return Ok((record, found.position.max(head.position)));
-    }
     let position = found.position;
-    Ok((found.into_bytes(), position))
+    let record = found.into_bytes();
+    if let Some((head, stored)) = head.as_ref().zip(record.as_ref()) {
+        let visible = head.filter().apply(key, stored)?.map(|visible| share_or_copy(visible, stored));
+        return Ok((visible, position.max(head.position)));
+    }
+    Ok((record, position))
 }

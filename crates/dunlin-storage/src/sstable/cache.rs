@@ -134,7 +134,7 @@ impl BlockCache {
     /// Calls `visitor` with a block if `pins` has a direct pointer to it; otherwise returns `visitor` as the
     /// error. The block cannot be evicted during the call, so `visitor` must not read from the engine.
     #[inline]
-    pub(crate) fn with_pinned<R, F: FnOnce(&[u8]) -> R>(
+    pub(crate) fn with_pinned<R, F: FnOnce(&Arc<[u8]>) -> R>(
         &self,
         pins: &Pins,
         id: BlockId,

@@ -28,11 +28,24 @@ impl SsTable {
         mode: ReadMode,
         visitor: impl FnOnce(&[u8]) -> R,
     ) -> Result<Option<R>, EngineError> {
+        self.get_with_block(token, key, mode, |record, _| visitor(record))
+    }
+
+    /// Like [`SsTable::get_with`], and also passes the block that contains the record.
+    #[inline]
+    pub(crate) fn get_with_block<R>(
+        &self,
+        token: Token,
+        key: &[u8],
+        mode: ReadMode,
+        visitor: impl FnOnce(&[u8], &Arc<[u8]>) -> R,
+    ) -> Result<Option<R>, EngineError> {
         let parts = self.parts(mode)?;
         let Some(number) = self.index_of(parts)?.find(token, key) else { return Ok(None) };
-        let search = |bytes: &[u8]| {
+        let search = |bytes: &Arc<[u8]>| {
             let found = Block::parse(bytes).and_then(|block| block.find(token, key));
-            found.map(|record| record.map(visitor)).ok_or_else(|| self.corrupt_block(number))
+            let record = found.ok_or_else(|| self.corrupt_block(number))?;
+            Ok::<_, EngineError>(record.map(|record| visitor(record, bytes)))
         };
         let pinned = match mode {
             ReadMode::Background => Err(search),

@@ -11,6 +11,7 @@ mod faults;
 mod garbage;
 mod golden;
 mod ingest;
+mod large_values;
 mod model;
 mod partitions;
 mod read_modes;
