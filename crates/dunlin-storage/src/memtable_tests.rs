@@ -178,3 +178,17 @@ fn overwrites_of_a_collection_leave_nothing_behind() {
     assert!(grown < 16 << 10, "{grown}");
     assert_eq!(memtable.get(Token(5), b"k", |found, _| found.to_vec()).unwrap(), overwrite(5000).to_bytes());
 }
+
+#[test]
+fn chunk_of_a_large_record_is_reused_for_one_of_a_similar_size() {
+    let allocated = |pool: &Arc<ChunkPool>, bytes: usize| {
+        let value = RecordValue { written: Micros(1), expires: None, data: Some(vec![0; bytes].into()) };
+        merge(&Memtable::new(pool), &Record::Latest(LwwRecord::new(HostId([1; 16]), value)))
+    };
+    let pool = Arc::new(ChunkPool::new(1 << 20));
+    let first = allocated(&pool, 500_000);
+    assert_eq!(allocated(&pool, 490_000), first);
+    assert!(allocated(&pool, 300_000) < first, "a much larger chunk is not used");
+    allocated(&pool, 400_000);
+    assert!(allocated(&pool, 490_000) < first, "the oldest chunk is freed beyond the limit");
+}

@@ -11,6 +11,7 @@ use dunlin_types::record::LwwRecord;
 use dunlin_types::record::raw::{RecordView, latest_value};
 use dunlin_types::{Hlc, Record};
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 
@@ -87,29 +88,47 @@ impl ArenaEntryHeader {
 /// Pool of chunks from flushed memtables, for reuse by new ones. The OS zeroes fresh memory page by page,
 /// which costs more than an insert.
 pub(crate) struct ChunkPool {
-    free: Mutex<Vec<Vec<u8>>>,
-    chunks_max: usize,
+    free: Mutex<FreeChunks>,
+    bytes_max: u64,
+}
+
+#[derive(Default)]
+struct FreeChunks {
+    /// Empty chunks, oldest first.
+    chunks: VecDeque<Vec<u8>>,
+    /// Sum of their capacities.
+    bytes: u64,
 }
 
 impl ChunkPool {
     /// Creates a pool that retains at most `bytes_max` bytes.
     pub(crate) fn new(bytes_max: u64) -> ChunkPool {
-        ChunkPool { free: Mutex::default(), chunks_max: (bytes_max / CHUNK_BYTES_MAX as u64) as usize }
+        ChunkPool { free: Mutex::default(), bytes_max }
     }
 
-    fn take(&self) -> Vec<u8> {
-        self.free.lock().pop().unwrap_or_else(|| Vec::with_capacity(CHUNK_BYTES_MAX))
+    /// Removes a chunk of this capacity, if there is one. A dedicated chunk may be up to an eighth larger.
+    fn take(&self, capacity: usize) -> Option<Vec<u8>> {
+        let suitable = capacity..=capacity + capacity.checked_sub(CHUNK_BYTES_MAX)? / 8;
+        let mut free = self.free.lock();
+        let index = free.chunks.iter().rposition(|chunk| suitable.contains(&chunk.capacity()))?;
+        let chunk = free.chunks.remove(index)?;
+        free.bytes -= chunk.capacity() as u64;
+        Some(chunk)
     }
 
-    /// Moves an arena's full-size chunks into the pool, up to its limit, and frees the rest.
+    /// Moves an arena's full-size and dedicated chunks into the pool, and frees the rest. Beyond its limit, the pool
+    /// frees its oldest chunks, whose sizes may no longer be needed.
     pub(super) fn recycle(&self, arena: &mut Arena) {
         let mut free = self.free.lock();
-        for mut chunk in arena.chunks.drain(..).filter(|c| c.capacity() == CHUNK_BYTES_MAX) {
-            if free.len() >= self.chunks_max {
-                break;
-            }
+        for mut chunk in arena.chunks.drain(..).filter(|chunk| chunk.capacity() >= CHUNK_BYTES_MAX) {
             chunk.clear();
-            free.push(chunk);
+            free.bytes += chunk.capacity() as u64;
+            free.chunks.push_back(chunk);
+        }
+        while free.bytes > self.bytes_max
+            && let Some(oldest) = free.chunks.pop_front()
+        {
+            free.bytes -= oldest.capacity() as u64;
         }
     }
 }
@@ -151,8 +170,7 @@ impl Arena {
             None => {
                 let doubled = self.open.map_or(CHUNK_BYTES_MIN, |number| self.chunks[number].capacity() * 2);
                 let capacity = doubled.clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX).max(length + spare);
-                let chunk =
-                    if capacity == CHUNK_BYTES_MAX { pool.take() } else { Vec::with_capacity(capacity) };
+                let chunk = pool.take(capacity).unwrap_or_else(|| Vec::with_capacity(capacity));
                 self.bytes += chunk.capacity() as u64;
                 self.chunks.push(chunk);
                 self.chunks.len() - 1
