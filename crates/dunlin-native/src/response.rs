@@ -64,8 +64,8 @@ pub struct RowsResult {
     pub page: Option<Bytes>,
     /// Number of rows.
     pub count: usize,
-    /// Cells of all rows in row order, encoded by [`put_bytes`].
-    pub cells: Vec<u8>,
+    /// Cells of all rows in row order, one for each column; `None` is null.
+    pub cells: Vec<Option<Bytes>>,
 }
 
 /// The result of `PREPARE`: a statement's id and metadata.
@@ -253,12 +253,13 @@ impl NativeResponse {
                 put_string(out, name);
             }
             NativeResponse::Rows(rows) => {
-                // Each cell has at least its length. With fewer, a driver would read into the next frame.
-                debug_assert!(rows.cells.len() >= 4 * rows.count * rows.columns.columns.len());
+                // With fewer cells, a driver would read into the next frame.
+                debug_assert!(rows.cells.len() >= rows.count * rows.columns.columns.len());
                 put_int(out, result::ROWS);
                 rows.columns.put(out, rows.metadata, rows.page.as_deref(), version);
                 put_int(out, i32::try_from(rows.count).expect("the row count of a page fits in an i32"));
-                out.extend_from_slice(&rows.cells);
+                out.reserve(rows.cell_bytes());
+                rows.cells.iter().for_each(|cell| put_bytes(out, cell.as_deref()));
             }
             NativeResponse::Prepared(prepared) => {
                 put_int(out, result::PREPARED);
@@ -282,9 +283,9 @@ impl NativeResponse {
 }
 
 impl RowsResult {
-    /// Appends a cell. Each row consists of one cell per column.
-    pub fn put_cell(&mut self, value: Option<&[u8]>) {
-        put_bytes(&mut self.cells, value);
+    /// Returns the encoded size of the cells, in bytes.
+    pub fn cell_bytes(&self) -> usize {
+        self.cells.iter().map(|cell| 4 + cell.as_ref().map_or(0, Bytes::len)).sum()
     }
 }
 
@@ -306,9 +307,9 @@ mod tests {
     #[test]
     fn rows_encoding_matches_specification() {
         let columns = ColumnSpecs::new("k", "t", [("a", ColumnType::Int)]);
-        let mut rows = RowsResult { columns: columns.into(), count: 2, ..RowsResult::default() };
-        rows.put_cell(Some(&[0, 0, 0, 5]));
-        rows.put_cell(None);
+        let cells = vec![Some(Bytes::from_static(&[0, 0, 0, 5])), None];
+        let rows = RowsResult { columns: columns.into(), count: 2, cells, ..RowsResult::default() };
+        assert_eq!(rows.cell_bytes(), 12);
         let head = [0, 0, 0, 2, 0, 0, 0, 1, 0, 0, 0, 1, 0, 1, b'k', 0, 1, b't', 0, 1, b'a', 0, 9, 0, 0, 0, 2];
         let cells = [0, 0, 0, 4, 0, 0, 0, 5, 0xff, 0xff, 0xff, 0xff];
         assert_eq!(body(&NativeResponse::Rows(rows), &[]), [&head[..], &cells].concat());

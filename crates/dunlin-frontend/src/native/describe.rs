@@ -62,9 +62,9 @@ fn rows_with(view: &View, what: &Describe, internals: bool) -> RowsResult {
     };
     let columns =
         ColumnSpecs::new("system", "describe", columns.iter().map(|name| (*name, ColumnType::Text)));
-    let mut out = RowsResult { columns: Arc::new(columns), count: rows.len(), ..RowsResult::default() };
-    rows.iter().flatten().for_each(|cell| out.put_cell(Some(cell.as_bytes())));
-    out
+    let count = rows.len();
+    let cells = rows.into_iter().flatten().map(|cell| Some(cell.into())).collect();
+    RowsResult { columns: Arc::new(columns), count, cells, ..RowsResult::default() }
 }
 
 const LISTED: [&str; 3] = ["keyspace_name", "type", "name"];

@@ -4,6 +4,7 @@
 //! `IS_BOOTSTRAPPING` or a broken connection. A write that may have been applied therefore fails with
 //! `WRITE_TIMEOUT` or `WRITE_FAILURE`, which no driver retries.
 
+use bytes::Bytes;
 use dunlin_cql::ReplyCell;
 use dunlin_native::NativeResponse;
 use dunlin_native::column::{ColumnSpecs, ColumnType, RowsMetadata};
@@ -154,9 +155,13 @@ impl ResponseFormat {
         if !self.returns_context {
             return NativeResponse::Void;
         }
-        let mut rows = RowsResult { columns: context_column(), count: 1, ..RowsResult::default() };
-        rows.put_cell(context.map(str::as_bytes));
-        NativeResponse::Rows(rows)
+        let cells = vec![context.map(|context| context.to_owned().into())];
+        NativeResponse::Rows(RowsResult {
+            columns: context_column(),
+            count: 1,
+            cells,
+            ..RowsResult::default()
+        })
     }
 
     fn rows(&self, result: QueryRows) -> NativeResponse {
@@ -169,23 +174,20 @@ impl ResponseFormat {
         if let (true, true, Some(context)) = (self.only_context, cells.is_empty(), context) {
             cells.push(vec![ReplyCell::text(context)]);
         }
+        let mut rows = RowsResult {
+            columns: self.columns.clone().unwrap_or_else(|| texts(headings)),
+            metadata: self.metadata,
+            page: page.map(Into::into),
+            count: cells.len(),
+            cells: Vec::with_capacity(cells.len() * cells.first().map_or(0, Vec::len)),
+        };
+        rows.cells.extend(cells.into_iter().flatten().map(into_encoding));
         // The page size limit counts each value once, but a statement may select it many times.
-        let length = |cell: &ReplyCell| 4 + with_encoding(cell, |bytes| bytes.map_or(0, <[u8]>::len));
-        let bytes = cells.iter().flatten().map(length).sum::<usize>();
+        let bytes = rows.cell_bytes();
         if bytes > CELLS_BYTES_MAX {
             let message = format!("response too large: {bytes} bytes do not fit in one frame");
             return NativeResponse::Error(NativeError::invalid(message));
         }
-        let columns = self.columns.clone().unwrap_or_else(|| texts(headings));
-        let page = page.map(Into::into);
-        let mut rows = RowsResult {
-            columns,
-            metadata: self.metadata,
-            page,
-            count: cells.len(),
-            cells: Vec::with_capacity(bytes),
-        };
-        cells.iter().flatten().for_each(|cell| with_encoding(cell, |bytes| rows.put_cell(bytes)));
         NativeResponse::Rows(rows)
     }
 
@@ -291,19 +293,19 @@ fn texts(headings: Vec<String>) -> Arc<ColumnSpecs> {
     Arc::new(ColumnSpecs::new("system", "answer", headings.into_iter().map(|name| (name, ColumnType::Text))))
 }
 
-/// Calls `consume` with the native protocol's encoding of a cell; `None` is null.
-fn with_encoding<T>(cell: &ReplyCell, consume: impl FnOnce(Option<&[u8]>) -> T) -> T {
-    match cell {
-        ReplyCell::Null => consume(None),
-        ReplyCell::Text(text) => consume(Some(text.as_bytes())),
+/// Returns the native protocol's encoding of a cell; `None` is null.
+fn into_encoding(cell: ReplyCell) -> Option<Bytes> {
+    Some(match cell {
+        ReplyCell::Null => return None,
+        ReplyCell::Text(text) => text.into_bytes(),
         // Values are stored in the native protocol's encoding.
-        ReplyCell::Value(_, bytes) => consume(Some(bytes)),
-        ReplyCell::Token(token) => consume(Some(&token.signed().to_be_bytes())),
-        ReplyCell::WriteTime(at) => consume(Some(&at.0.to_be_bytes())),
+        ReplyCell::Value(_, bytes) => bytes,
+        ReplyCell::Token(token) => Bytes::copy_from_slice(&token.signed().to_be_bytes()),
+        ReplyCell::WriteTime(at) => Bytes::copy_from_slice(&at.0.to_be_bytes()),
         ReplyCell::Seconds(seconds) => {
-            consume(Some(&i32::try_from(*seconds).unwrap_or(i32::MAX).to_be_bytes()))
+            Bytes::copy_from_slice(&i32::try_from(seconds).unwrap_or(i32::MAX).to_be_bytes())
         }
-    }
+    })
 }
 
 #[cfg(test)]

@@ -128,16 +128,10 @@ fn failure(response: ResponseEnvelope) -> (NativeErrorKind, String) {
     }
 }
 
-/// Decodes the cells of all rows; `None` is null.
+/// Returns the cells of all rows; `None` is null.
 fn cells(rows: &RowsResult) -> Vec<Option<Bytes>> {
-    let mut left = Bytes::from(rows.cells.clone());
-    let mut cells = Vec::new();
-    while left.has_remaining() {
-        let length = usize::try_from(left.get_i32()).ok();
-        cells.push(length.map(|length| left.split_to(length)));
-    }
-    assert_eq!(cells.len(), rows.count * rows.columns.columns.len());
-    cells
+    assert_eq!(rows.cells.len(), rows.count * rows.columns.columns.len());
+    rows.cells.clone()
 }
 
 fn text(cell: &Option<Bytes>) -> &str {
@@ -550,7 +544,7 @@ fn driver_logs_in_and_is_limited_to_role_permissions() {
         assert!(response.await.extras.trace.is_some());
         let traces = admin.rows("SELECT * FROM system_traces.sessions", TestParameters::default()).await;
         assert_eq!(traces.count, 1);
-        assert!(!String::from_utf8_lossy(&traces.cells).contains("secret"));
+        assert!(traces.cells.iter().flatten().all(|cell| !String::from_utf8_lossy(cell).contains("secret")));
         let (mut stranger, rejected) = login("ann", "wrong").await;
         assert_eq!(failure(rejected), (NativeErrorKind::BadCredentials, "wrong user or password".to_owned()));
         let rejected = stranger.query("SELECT * FROM kv", TestParameters::default()).await;
