@@ -7,7 +7,7 @@ use anyhow::Result;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Number of rows in a [`KeyValueTable`].
+/// Number of rows in a [`KeyValueTable`] of small values.
 const KEYS: u32 = 20_000;
 
 /// The load generator for the native protocol, and the node that it connects to.
@@ -42,22 +42,36 @@ impl NativeLoad {
     }
 }
 
-/// A filled table with the columns that `dunlin bench` expects.
+/// A filled table with the columns `key` and `value`.
 pub(crate) struct KeyValueTable {
     load: NativeLoad,
     name: String,
+    /// Options of the load generator that define the keys and values.
+    rows: String,
 }
 
 impl KeyValueTable {
-    /// Creates and fills the table `dunlin.load_CONFLICTS`, which has that conflict mode.
+    /// Creates and fills the table `dunlin.load_CONFLICTS`, which has that conflict mode and suits `dunlin bench`.
     pub(crate) fn create(host: String, conflicts: &str) -> Result<KeyValueTable> {
-        let table = KeyValueTable { load: NativeLoad::new(host)?, name: format!("dunlin.load_{conflicts}") };
-        let columns = "key text PRIMARY KEY, value text";
-        table
-            .load
-            .run("", &format!("CREATE TABLE {} ({columns}) WITH conflicts = '{conflicts}'", table.name))?;
-        table.command("put", "--clients 64").read()?;
-        Ok(table)
+        let rows = format!("--values {KEYS} --pad value");
+        let table =
+            KeyValueTable { load: NativeLoad::new(host)?, name: format!("dunlin.load_{conflicts}"), rows };
+        table.fill("text", conflicts, 64)
+    }
+
+    /// Creates and fills the table `dunlin.large` with half-compressible values of 1 MB, which exceed the block cache.
+    pub(crate) fn create_large(host: String, clients: u32) -> Result<KeyValueTable> {
+        let rows = "--values 600 --blob-bytes 1000000".to_owned();
+        let table = KeyValueTable { load: NativeLoad::new(host)?, name: "dunlin.large".to_owned(), rows };
+        table.fill("blob", "last_write_wins", clients)
+    }
+
+    fn fill(self, value_type: &str, conflicts: &str, clients: u32) -> Result<KeyValueTable> {
+        let columns = format!("key text PRIMARY KEY, value {value_type}");
+        self.load
+            .run("", &format!("CREATE TABLE {} ({columns}) WITH conflicts = '{conflicts}'", self.name))?;
+        self.command("put", &format!("--clients {clients}")).read()?;
+        Ok(self)
     }
 
     /// Drops the table.
@@ -71,6 +85,6 @@ impl KeyValueTable {
             "put" => format!("INSERT INTO {} (key, value) VALUES (?, ?)", self.name),
             _ => format!("SELECT value FROM {} WHERE key = ?", self.name),
         };
-        self.load.command(&format!("--values {KEYS} --pad value {options}"), &statement)
+        self.load.command(&format!("{} {options}", self.rows), &statement)
     }
 }

@@ -16,6 +16,8 @@ enum CaseLoad {
     Text(&'static str),
     /// Prepared statements on a table with this conflict mode.
     Native(&'static str),
+    /// Prepared statements with values of 1 MB.
+    LargeValues,
 }
 
 /// A workload: the operation, the number of clients, the load generator, and the description of its options.
@@ -39,6 +41,8 @@ const CASES: &[CompareCase] = &[
     ("put", 96, CaseLoad::Native("last_write_wins"), ", native, last_write_wins"),
     ("get", 96, CaseLoad::Native("siblings"), ", native"),
     ("get", 96, CaseLoad::Native("last_write_wins"), ", native, last_write_wins"),
+    ("put", 6, CaseLoad::LargeValues, ", native, 1 MB"),
+    ("get", 6, CaseLoad::LargeValues, ", native, 1 MB"),
 ];
 
 const CONFLICT_MODES: [&str; 2] = ["siblings", "last_write_wins"];
@@ -67,6 +71,9 @@ pub struct CompareBench {
     /// Measure only this protocol
     #[arg(long, value_parser = ["text", "native"])]
     protocol: Option<String>,
+    /// Measure values of 1 MB in the native protocol instead of the other workloads
+    #[arg(long, conflicts_with = "protocol")]
+    large_values: bool,
     /// Override a setting in the new builds only, as in DUNLIN_AUDIT__CATEGORIES=write. To measure the cost of a
     /// setting, name the same build twice
     #[arg(long, value_name = "NAME=VALUE")]
@@ -92,7 +99,7 @@ impl CompareBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
         // Now, so that the compiler does not run at real-time priority and beside the clusters.
-        if CASES.iter().any(|case| self.includes(case) && matches!(case.2, CaseLoad::Native(_))) {
+        if CASES.iter().any(|case| self.includes(case) && !matches!(case.2, CaseLoad::Text(_))) {
             NativeLoad::build()?;
         }
         // Where permitted, real-time priority keeps other processes from disturbing the measurements.
@@ -126,6 +133,7 @@ impl CompareBench {
         let protocol = if matches!(load, CaseLoad::Text(_)) { "text" } else { "native" };
         self.only.as_ref().is_none_or(|only| only == mix)
             && self.protocol.as_ref().is_none_or(|only| only == protocol)
+            && self.large_values == (*load == CaseLoad::LargeValues)
     }
 
     fn run_round(&self, round: usize, rows: &mut [CompareRow], work: &Path) -> Result<()> {
@@ -154,6 +162,12 @@ impl CompareBench {
         (mix, clients, load, _): CompareCase,
     ) -> Result<(LoadResult, f64)> {
         let options = format!("--clients {clients} --seconds {}", self.seconds);
+        let measure_native = |table: KeyValueTable| -> Result<(LoadResult, f64)> {
+            let measured =
+                system::cpu_time(&cluster.pids(), || LoadResult::measure(&mut table.command(mix, &options)))?;
+            table.remove()?;
+            Ok(measured)
+        };
         match load {
             CaseLoad::Text(extra) => {
                 let options = format!("--mix {mix} {options} --keys 20000 {extra}");
@@ -164,14 +178,8 @@ impl CompareBench {
                 })?;
                 Ok((load.finish()?, micros))
             }
-            CaseLoad::Native(conflicts) => {
-                let table = KeyValueTable::create(cluster.ip(1), conflicts)?;
-                let measured = system::cpu_time(&cluster.pids(), || {
-                    LoadResult::measure(&mut table.command(mix, &options))
-                })?;
-                table.remove()?;
-                Ok(measured)
-            }
+            CaseLoad::Native(conflicts) => measure_native(KeyValueTable::create(cluster.ip(1), conflicts)?),
+            CaseLoad::LargeValues => measure_native(KeyValueTable::create_large(cluster.ip(1), clients)?),
         }
     }
 }
