@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// Format of the data directories that this build reads and writes. Incremented whenever any file format
 /// or the meaning of stored keys changes. Stored as `data_format` in `node.toml`.
-pub const FORMAT: u32 = 4;
+pub const FORMAT: u32 = 5;
 
 /// Error for a data directory in a format that this build cannot read.
 #[derive(Debug, thiserror::Error)]
