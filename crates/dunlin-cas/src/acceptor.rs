@@ -1,7 +1,8 @@
 //! An acceptor's step on the local store, for local and remote proposers. Its order is invariant P2:
 //!
-//! 1. Under the token's mutex it reads the state, applies the committed changes, and then stores the vote.
-//!    A crash or an error in between leaves committed changes without a vote, as a hint would.
+//! 1. Under the token's mutex it reads the state, applies the committed changes, and then stores the vote,
+//!    unless the step only commits. A crash or an error in between leaves committed changes without a vote, as a hint
+//!    would.
 //! 2. It waits once for the commit log.
 //! 3. It reads rows and receipts. They include what every proposal that it accepted earlier has committed. They
 //!    may include changes of a higher ballot, but then no quorum accepts what is proposed from them.
@@ -10,7 +11,7 @@
 //! A witness that may not serve its data (invariant L9) votes as if it had none. A majority of the layout that serves
 //! reads decides, and the witness only stores a copy, as it would in a repair.
 
-use dunlin_paxos::acceptor::{Preempted, accept, prepare};
+use dunlin_paxos::acceptor::{Preempted, accept, is_stored, prepare};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
@@ -172,7 +173,8 @@ fn admit_proposal(
 }
 
 impl AcceptorStep<'_> {
-    /// Decides the vote under the token's mutex and, if it is granted, merges `record` into the state `at`.
+    /// Decides the vote under the token's mutex and, if it is granted and must be stored, merges `record` into the
+    /// state `at`.
     fn vote(
         &mut self,
         records: &mut dyn TokenRecords,
@@ -197,8 +199,9 @@ impl AcceptorStep<'_> {
         self.apply(records, proposal.committed)?;
         let rank = proposal.rank();
         let is_highest = rank >= state.accepted.rank();
+        let must_store = is_stored(&proposal);
         self.vote = accept(&mut state, proposal, floor).map(|()| PaxosVote::default());
-        if self.vote.is_ok() {
+        if self.vote.is_ok() && must_store {
             debug_assert!(
                 state.promised.round > floor.0,
                 "invariant P7: no proposal up to the floor is accepted"

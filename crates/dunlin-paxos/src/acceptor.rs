@@ -52,10 +52,20 @@ pub fn prepare<C>(state: &mut AcceptorState<C>, ballot: Ballot, floor: Micros) -
     Ok(())
 }
 
-/// Accepts `proposal`. One that arrives after a later step of its ballot succeeds and changes nothing.
+/// Returns whether an acceptor stores `proposal` when it accepts it.
+///
+/// The first step of a ballot must supersede the proposals of lower ones, pending changes must be found by higher ones,
+/// and the last step removes the changes from the register. Any other step decides nothing: its votes only confirm that
+/// the committed changes were applied before a higher ballot was promised.
+pub fn is_stored<C: ChangeSet>(proposal: &Proposal<C>) -> bool {
+    proposal.step == 0 || !proposal.pending.is_empty() || proposal.closed
+}
+
+/// Accepts `proposal`. One that is not [stored](is_stored), or arrives after a later step of its ballot, succeeds and
+/// changes nothing.
 ///
 /// The caller must apply `proposal.committed`, even after a rejection, and never `proposal.pending`. The
-/// applied changes must be visible and durable no later than the new state.
+/// applied changes must be visible and durable no later than the new state, and before the vote is sent.
 ///
 /// # Errors
 ///
@@ -67,6 +77,9 @@ pub fn accept<C: ChangeSet>(
 ) -> Result<(), Preempted> {
     Promise(state.promised).check_accept(proposal.ballot)?;
     check_floor(proposal.ballot, floor)?;
+    if !is_stored(&proposal) {
+        return Ok(());
+    }
     state.promised = proposal.ballot;
     if proposal.rank() > state.accepted.rank() {
         state.accepted = proposal;

@@ -65,6 +65,27 @@ fn ballot_is_promised_once_and_only_above_the_floor() {
 }
 
 #[test]
+fn step_that_only_commits_is_checked_but_not_stored() {
+    let mut state = AcceptorState::default();
+    let commit = Proposal { step: 1, ..proposal(1, "a", "") };
+    assert_eq!(accept(&mut state, proposal(1, "", "a"), Micros(0)), Ok(()));
+    assert_eq!(accept(&mut state, commit.clone(), Micros(0)), Ok(()));
+    assert_eq!(state.accepted, proposal(1, "", "a"));
+    assert!(accept(&mut state, commit.clone(), Micros(1)).is_err());
+    assert_eq!(prepare(&mut state, ballot(2), Micros(0)), Ok(()));
+    assert_eq!(accept(&mut state, commit, Micros(0)), Err(Preempted(ballot(2))));
+}
+
+#[test]
+fn first_and_last_steps_are_stored_without_pending_changes() {
+    let mut state = AcceptorState { promised: ballot(1), accepted: proposal(1, "a", "undecided") };
+    for next in [proposal(2, "a", ""), Proposal { step: 1, closed: true, ..proposal(2, "", "") }] {
+        assert_eq!(accept(&mut state, next.clone(), Micros(0)), Ok(()));
+        assert_eq!(state.accepted, next);
+    }
+}
+
+#[test]
 fn unanimous_proposal_stays_pending() {
     let next = NextProposal::recover(ballot(2), vec![proposal(1, "a", "b"); 3]);
     assert_eq!(next.finish(false), proposal(2, "a", "b"));

@@ -227,6 +227,8 @@ bugs! {
     PendingDropped => 19,
     /// A new proposer omits the committed changes that it finds.
     CommittedDropped => 19,
+    /// An acceptor stores no pending changes after the first step of a ballot.
+    PendingNotStored => 19,
     /// A retried conditional statement is evaluated again.
     ReceiptIgnored => 19,
     /// A serial read skips the proposer although a promise is above the closed proposal.

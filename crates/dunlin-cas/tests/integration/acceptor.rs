@@ -134,9 +134,18 @@ fn committed_change_is_applied_although_its_proposal_is_preempted() {
 }
 
 #[test]
+fn step_that_only_commits_writes_rows_and_receipts_but_no_state() {
+    let cluster = cluster();
+    granted(&cluster, accept(5, 1));
+    let vote = granted(&cluster, PaxosAction::Read);
+    assert_eq!((&vote.state, cluster.nodes[0].core.unfinished.count()), (&PaxosRecord::default(), 0));
+    assert_eq!(applied(vote), change());
+}
+
+#[test]
 fn delayed_step_does_not_reopen_a_closed_register() {
     let cluster = cluster();
-    for (step, unfinished) in [(1, 1), (2, 0), (0, 0)] {
+    for (step, unfinished) in [(0, 1), (1, 1), (2, 0), (0, 0)] {
         granted(&cluster, accept(5, step));
         assert_eq!(cluster.nodes[0].core.unfinished.count(), unfinished);
     }
@@ -226,7 +235,7 @@ fn read_writes_nothing_and_detects_a_concurrent_step() {
     granted(&cluster, PaxosAction::Read);
     assert!(!has_voted(&cluster));
     cluster.nodes[0].store.read_ms.store(4, SeqCst);
-    let result = interrupted(&cluster, PaxosAction::Read, send(&cluster, accept(5, 1)));
+    let result = interrupted(&cluster, PaxosAction::Read, send(&cluster, accept(5, 0)));
     assert_eq!(result, Ok(PaxosResponse::Preempted(ballot(5))));
 }
 

@@ -40,6 +40,7 @@ enum Mistake {
     AppliesPending,
     DropsPending,
     DropsCommitted,
+    StoresFirstPendingOnly,
     RespondsBeforeAccept,
     ReadsWhileBusy,
     IgnoresFloor,
@@ -90,6 +91,8 @@ struct Model {
     changes: Vec<(u128, Micros)>,
     /// The changes that clients have seen.
     seen: u128,
+    /// Number of commits that a quorum has accepted without storing them.
+    unstored_commits: u64,
 }
 
 type Verdict = Result<(), &'static str>;
@@ -184,10 +187,11 @@ impl Model {
         let disk = &mut self.disks[at];
         match request {
             Request::Prepare(ballot) => acceptor::prepare(&mut disk.state, ballot, disk.floor)?,
-            Request::Accept(proposal) => {
+            Request::Accept(mut proposal) => {
                 match self.mistake {
                     Some(Mistake::ForgetsPromise) => disk.state.promised = disk.state.accepted.ballot,
                     Some(Mistake::AppliesPending) => disk.data |= proposal.pending.0,
+                    Some(Mistake::StoresFirstPendingOnly) if proposal.step > 0 => proposal.pending.0 = 0,
                     _ => {}
                 }
                 disk.data |= proposal.committed.0;
@@ -214,7 +218,10 @@ impl Model {
                 }
                 Some(next)
             }
-            Request::Accept(proposal) => NextProposal::after(proposal),
+            Request::Accept(proposal) => {
+                self.unstored_commits += u64::from(proposal.has_changes() && !acceptor::is_stored(&proposal));
+                NextProposal::after(proposal)
+            }
             Request::Read => {
                 let is_idle = is_quiescent(votes.iter().map(|vote| &vote.state));
                 if (is_idle || self.makes(Mistake::ReadsWhileBusy)) && votes.iter().all(|v| v.data == data) {
@@ -274,12 +281,14 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Result<Model, &'static str> {
 
 #[test]
 fn register_is_linearizable() {
-    let (mut decided, mut purged) = (0, 0);
+    let (mut decided, mut purged, mut unstored) = (0, 0, 0);
     for seed in 0..SEEDS {
         let model = run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         decided += u64::from(model.seen.count_ones());
         purged += u64::from(model.disks[0].floor > Micros(0));
+        unstored += model.unstored_commits;
     }
+    assert!(unstored > SEEDS / 2, "{unstored} commits were not stored");
     assert!(decided > 5 * SEEDS && purged > SEEDS / 2, "{decided} changes, {purged} runs with a purge");
 }
 
@@ -291,6 +300,7 @@ fn model_detects_each_mistake() {
         AppliesPending,
         DropsPending,
         DropsCommitted,
+        StoresFirstPendingOnly,
         RespondsBeforeAccept,
         ReadsWhileBusy,
         IgnoresFloor,

@@ -28,8 +28,16 @@ fn is_accept(request: &ReplicaRequest) -> bool {
 }
 
 pub(super) fn alter_request(bug: Bug, request: &mut ReplicaRequest) {
-    if let (Bug::ShardsShareRegister, ReplicaRequest::Paxos(step)) = (bug, request) {
+    if let (Bug::ShardsShareRegister, ReplicaRequest::Paxos(step)) = (bug, &mut *request) {
         step.register = register_key(step.at.key.as_bytes(), &PaxosScope::Global);
+    }
+    if let (Bug::PendingNotStored, ReplicaRequest::Paxos(step)) = (bug, request)
+        && let PaxosAction::Accept { proposal: record, .. } = &mut step.action
+        && let (Some((partition, scope)), Ok(mut proposal)) = (record.register(), record.proposal())
+        && proposal.step > 0
+    {
+        proposal.pending = PartitionChanges::default();
+        *record = PaxosRecord::accepted(&partition, &scope, &proposal);
     }
 }
 
