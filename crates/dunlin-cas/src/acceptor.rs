@@ -14,8 +14,11 @@
 use dunlin_paxos::acceptor::{Preempted, accept, is_stored, prepare};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::ReplicaRejection;
-use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
+use dunlin_replication::message::paxos::{
+    CLOSING_BATCH_MAX, PaxosAction, PaxosRequest, PaxosResponse, PaxosVote,
+};
 use dunlin_replication::paxos_table::{ballot_floor, check_may_vote};
+use dunlin_replication::replica::Replica;
 use dunlin_replication::replica::checks::{check_read, check_write, is_witness, store_rejection};
 use dunlin_replication::replica::store::{DurabilityFuture, StoreError, TokenRecords};
 use dunlin_replication::trace::local_span;
@@ -59,6 +62,29 @@ pub async fn serve(
     deadline: MonoTime,
 ) -> Result<PaxosResponse, ReplicaRejection> {
     begin_step(core, sender, request, deadline).await?.finish().await
+}
+
+/// Executes the steps that close ballots of another node's proposers, without waiting for the commit log. A step that
+/// fails or is rejected is skipped, and its register left to recovery.
+///
+/// # Errors
+///
+/// Fails if there are more than [`CLOSING_BATCH_MAX`] steps.
+pub async fn close_ballots(
+    replica: &Replica,
+    sender: (HostId, Fence),
+    steps: &[PaxosRequest],
+    deadline: MonoTime,
+) -> Result<(), ReplicaRejection> {
+    if steps.len() > CLOSING_BATCH_MAX {
+        return Err(ReplicaRejection::Malformed);
+    }
+    for step in steps {
+        if replica.check_voting(sender.1, step.at.table, step.at.token).is_ok() {
+            drop(begin_step(replica.coordinator().core(), sender, step, deadline).await);
+        }
+    }
+    Ok(())
 }
 
 /// Votes on a request. Completes at once if the register is in memory. The caller has checked that the node

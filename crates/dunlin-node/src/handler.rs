@@ -255,6 +255,10 @@ impl Dispatcher {
                     acceptor::serve(core, sender, &request, core.runtime.mono().after(timeout)).await?;
                 Ok(ReplicaResponse::Paxos(Box::new(vote)))
             }),
+            ReplicaRequest::PaxosClose(steps) => boxed(async move {
+                acceptor::close_ballots(replica, sender, &steps, core.runtime.mono().after(timeout)).await?;
+                Ok(ReplicaResponse::PaxosClosed)
+            }),
             ReplicaRequest::Propose(request) => boxed(async move {
                 replica.check_serving()?;
                 let result = proposer.serve(request, sender, replica.forwarded_deadline(timeout)).await?;

@@ -114,14 +114,17 @@ pub struct ReplicaHandler {
 impl ReplicaHandler {
     /// Executes a request whose sender waits for `timeout`.
     pub fn dispatch(&self, envelope: Envelope, timeout: Duration) -> BoxFuture<'_, ReplicaResponse> {
-        use ReplicaRequest::{Paxos, Propose, Repair, Stream, Watch};
+        use ReplicaRequest::{Paxos, PaxosClose, Propose, Repair, Stream, Watch};
         Box::pin(async move {
             if let ReplicaRequest::Relay(request) = envelope.request {
                 let relayed = self.replica.relay(*request, timeout, |inner| self.dispatch(inner, timeout));
                 return relayed.await.unwrap_or_else(ReplicaResponse::Rejected);
             }
             self.replica.resolve_tables(&envelope, timeout).await;
-            if !matches!(envelope.request, Paxos(_) | Propose(_) | Repair(_) | Stream(_) | Watch(_)) {
+            if !matches!(
+                envelope.request,
+                Paxos(_) | PaxosClose(_) | Propose(_) | Repair(_) | Stream(_) | Watch(_)
+            ) {
                 return self.replica.finish(self.replica.start(envelope, timeout)).await;
             }
             let receiver = self.other.get().expect("the test has added a receiver");

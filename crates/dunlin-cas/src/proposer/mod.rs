@@ -2,8 +2,9 @@
 //!
 //! An operation starts in `statements`, on the node that received it. `route` sends it to a replica, which
 //! puts it in the `queue` of its partition. That queue's task (`partition`) alternates between a `round` of votes and
-//! the `evaluation` of the operations for which the round has read.
+//! the `evaluation` of the operations for which the round has read. `closing` sends the last proposal of each ballot.
 
+mod closing;
 mod evaluation;
 mod partition;
 mod queue;
@@ -16,6 +17,7 @@ mod voters;
 pub use evaluation::RECEIPT_LIFETIME_US;
 
 use crate::request::CasEvaluator;
+use closing::ClosingQueues;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::peer::Latency;
@@ -33,6 +35,7 @@ pub struct Proposer {
     evaluator: Arc<dyn CasEvaluator>,
     /// Shared by all workers, so that they do not preempt each other.
     queues: Arc<ProposalQueues>,
+    closing: Arc<ClosingQueues>,
     /// Time that proposers take for this worker's operations: in the global scope, and in a local one.
     latency: [Latency; 2],
     /// Version of the last ring layout under which this worker has used a new local shard, and when it first did.
@@ -59,6 +62,7 @@ impl Proposer {
     ) -> Arc<Proposer> {
         Arc::new(Proposer {
             core: coordinator.core().clone(),
+            closing: ClosingQueues::new(Arc::clone(&coordinator.background_calls)),
             coordinator,
             evaluator,
             queues,

@@ -216,7 +216,7 @@ impl PartitionProposer {
         let all = if std::mem::take(&mut self.closes_everywhere) { target.replicas.all() } else { *members };
         match if have_voters_accepted { all & !members } else { all } {
             0 => Ok(()),
-            to => PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?.notify(to).await,
+            to => PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?.close(to).await,
         }
     }
 

@@ -137,11 +137,13 @@ impl<'a> PaxosRound<'a> {
         Ok(self.phase.into_granted().into_iter().map(|(_, vote)| vote).collect())
     }
 
-    /// Sends a request whose votes decide nothing to the given replicas, without waiting.
-    pub async fn notify(mut self, replicas: Mask) -> Result<(), BallotError> {
+    /// Stores this node's vote on a proposal that closes the ballot, and queues it for those of `replicas` that are up.
+    pub async fn close(mut self, replicas: Mask) -> Result<(), BallotError> {
         drop(self.vote_locally().await?);
-        self.send_to(replicas);
-        self.finish_in_background(None);
+        let target = &self.voters.target;
+        for peer in target.peers(replicas & target.replicas.alive) {
+            self.proposer.closing.push(peer.host, self.request.clone());
+        }
         Ok(())
     }
 

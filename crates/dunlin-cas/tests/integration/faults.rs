@@ -83,13 +83,30 @@ async fn keep_busy(cluster: &CasCluster) -> (u64, usize) {
     cluster.net.calls.lock().unwrap().clear();
     try_join_all(requests.map(|request| cluster.cas(0, request))).await.unwrap();
     let took = cluster.sim.now_ms() - started;
-    cluster.pause(10).await;
+    cluster.pause(30).await;
     (took, cluster.net.calls.lock().unwrap().len())
 }
 
 #[test]
 fn busy_proposer_asks_only_a_quorum_until_it_commits() {
-    with_replicas(async |cluster, _| assert_eq!(keep_busy(cluster).await, (6, 100 * (1 + 1 + 2 + 2))));
+    with_replicas(async |cluster, _| assert_eq!(keep_busy(cluster).await, (6, 100 * (1 + 1 + 2) + 2 * 3)));
+}
+
+#[test]
+fn ballots_of_different_partitions_are_closed_together() {
+    with_replicas(async |cluster, _| {
+        for _ in 0..2 {
+            keep_busy(cluster).await;
+            assert!(cluster.nodes.iter().all(|node| node.core.unfinished.count() == 0));
+            let calls = cluster.net.calls.lock().unwrap();
+            let batches = calls.iter().filter_map(|(_, sent)| match &sent.request {
+                ReplicaRequest::PaxosClose(steps) => Some(steps.len()),
+                _ => None,
+            });
+            assert_eq!(Vec::from_iter(batches), [1, 1, 64, 64, 35, 35]);
+        }
+        assert_eq!(cluster.paxos_total(|stats| &stats.recoveries), 0);
+    });
 }
 
 #[test]

@@ -96,6 +96,11 @@ pub fn add_proposer(node: &TestClusterNode) -> Arc<Proposer> {
                         acceptor::serve(core, (from, fence), &request, core.runtime.mono().after(timeout));
                     ReplicaResponse::Paxos(Box::new(vote.await?))
                 }
+                ReplicaRequest::PaxosClose(steps) => {
+                    let deadline = core.runtime.mono().after(timeout);
+                    acceptor::close_ballots(&replica, (from, fence), &steps, deadline).await?;
+                    ReplicaResponse::PaxosClosed
+                }
                 ReplicaRequest::Propose(request) => {
                     replica.check_serving()?;
                     let deadline = replica.forwarded_deadline(timeout);

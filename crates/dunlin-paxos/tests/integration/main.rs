@@ -41,6 +41,7 @@ enum Mistake {
     DropsPending,
     DropsCommitted,
     StoresFirstPendingOnly,
+    ClosesBeforeCommit,
     RespondsBeforeAccept,
     ReadsWhileBusy,
     IgnoresFloor,
@@ -244,6 +245,11 @@ impl Model {
             self.respond(data, round.seen_before)?;
         }
         let proposal = next.finish(self.below(4) == 0);
+        if self.makes(Mistake::ClosesBeforeCommit) && !acceptor::is_stored(&proposal) {
+            let closing = NextProposal::after(proposal.clone()).map(|next| next.finish(false));
+            self.send(node, Request::Accept(closing.unwrap_or_default()), None);
+            self.step += 1;
+        }
         self.send(node, Request::Accept(proposal), Some((data, round.seen_before)));
         Ok(())
     }
@@ -301,6 +307,7 @@ fn model_detects_each_mistake() {
         DropsPending,
         DropsCommitted,
         StoresFirstPendingOnly,
+        ClosesBeforeCommit,
         RespondsBeforeAccept,
         ReadsWhileBusy,
         IgnoresFloor,

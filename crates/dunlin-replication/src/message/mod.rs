@@ -94,6 +94,8 @@ pub enum ReplicaRequest {
     Stream(Box<stream::StreamRequest>),
     /// Adds restored or loaded records to the replica as an SSTable. Idempotent.
     Ingest(Box<restore::IngestRequest>),
+    /// Executes the steps that close the ballots of several partitions. Their votes are not returned. Idempotent.
+    PaxosClose(Vec<paxos::PaxosRequest>),
 }
 
 /// An atomic write to rows of one partition of a `siblings` table. All rows get the same dot and write time.
@@ -332,6 +334,8 @@ pub enum ReplicaResponse {
     Stream(Box<stream::StreamResponse>),
     /// Response to `Ingest`: the part is appended and, if it is the last, all parts are durable.
     Ingested,
+    /// Response to `PaxosClose`. It does not say which steps were accepted, or that they are durable.
+    PaxosClosed,
 }
 
 /// Borrowed form of the first three [`ReplicaRequest`] variants, for senders that may need to resend the

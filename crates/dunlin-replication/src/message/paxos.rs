@@ -9,6 +9,9 @@ use dunlin_types::{ClusterError, Durability, Key, KeyAddress, Micros, RecordByte
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
+/// Maximum number of steps in a [`PaxosClose`](super::ReplicaRequest::PaxosClose) request.
+pub const CLOSING_BATCH_MAX: usize = 64;
+
 /// Request for one step of an acceptor. Safe to repeat.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PaxosRequest {

@@ -245,6 +245,7 @@ impl Replica {
             | ReplicaRequest::Merge(_)
             | ReplicaRequest::Read(_)
             | ReplicaRequest::Paxos(_)
+            | ReplicaRequest::PaxosClose(_)
             | ReplicaRequest::Propose(_)
             | ReplicaRequest::Relay(_)
             | ReplicaRequest::Watch(_)
@@ -459,6 +460,7 @@ fn tables_of(request: &ReplicaRequest) -> impl Iterator<Item = TableId> {
         | ReplicaRequest::BatchLog(BatchLogRequest::Remove(_) | BatchLogRequest::CheckFold(_))
         | ReplicaRequest::Repair(_)
         | ReplicaRequest::Stream(_)
+        | ReplicaRequest::PaxosClose(_)
         | ReplicaRequest::Propose(_)
         | ReplicaRequest::Relay(_)
         | ReplicaRequest::Ping

@@ -67,7 +67,7 @@ impl BackgroundCalls {
     }
 
     /// Runs a future in the background, spawning the shared task if necessary.
-    pub(crate) fn add(self: &Arc<Self>, call: BoxFuture<'static, ()>) {
+    pub fn add(self: &Arc<Self>, call: BoxFuture<'static, ()>) {
         let mut state = self.state.lock();
         state.added.push(call);
         let was_running = std::mem::replace(&mut state.is_running, true);

@@ -34,7 +34,7 @@ impl SimCluster {
             return None;
         }
         let [delayed, rejected] = match Envelope::decode(body).ok()?.request {
-            ReplicaRequest::Paxos(_) | ReplicaRequest::Propose(_) => {
+            ReplicaRequest::Paxos(_) | ReplicaRequest::PaxosClose(_) | ReplicaRequest::Propose(_) => {
                 ["Paxos request delayed", "Paxos request rejected"]
             }
             ReplicaRequest::Watch(_) => ["watch request delayed", "watch request rejected"],

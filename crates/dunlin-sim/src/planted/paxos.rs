@@ -28,8 +28,15 @@ fn is_accept(request: &ReplicaRequest) -> bool {
 }
 
 pub(super) fn alter_request(bug: Bug, request: &mut ReplicaRequest) {
-    if let (Bug::ShardsShareRegister, ReplicaRequest::Paxos(step)) = (bug, &mut *request) {
+    let share_register = |step: &mut PaxosRequest| {
         step.register = register_key(step.at.key.as_bytes(), &PaxosScope::Global);
+    };
+    match (bug, &mut *request) {
+        (Bug::ShardsShareRegister, ReplicaRequest::Paxos(step)) => share_register(step),
+        (Bug::ShardsShareRegister, ReplicaRequest::PaxosClose(steps)) => {
+            steps.iter_mut().for_each(share_register);
+        }
+        _ => {}
     }
     if let (Bug::PendingNotStored, ReplicaRequest::Paxos(step)) = (bug, request)
         && let PaxosAction::Accept { proposal: record, .. } = &mut step.action
