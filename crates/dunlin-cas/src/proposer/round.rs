@@ -1,7 +1,8 @@
 //! One Paxos round: the same request to the voters, until a quorum has granted it.
 //!
-//! A busy node sends requests that commit nothing to a quorum only, and to the other voters if that fails or is slow
-//! ("thrifty" operation: Moraru et al. 2013, "There Is More Consensus in Egalitarian Parliaments").
+//! A node that is busy, or has just had votes from a quorum, sends requests that commit nothing to that quorum only, and
+//! to the other voters if it fails or is slow ("thrifty" operation: Moraru et al. 2013, "There Is More Consensus in
+//! Egalitarian Parliaments").
 
 use super::Proposer;
 use super::voters::PartitionVoters;
@@ -37,6 +38,8 @@ use std::time::Duration;
 const BUSY_PROPOSERS: usize = 8;
 /// Time after which a request that only a quorum got is sent to the other voters.
 const SPARE_VOTERS_DELAY: Duration = Duration::from_millis(25);
+/// Time for which a replica that was among the first to vote is expected to be so again.
+const EARLY_VOTE_LIFETIME: Duration = Duration::from_millis(25);
 /// Time for which a round that should hear all voters waits for those beyond its quorum. It is below the delay after
 /// which a statement goes to a second proposer.
 const REMAINING_VOTES_WAIT: Duration = Duration::from_millis(200);
@@ -163,19 +166,30 @@ impl<'a> PaxosRound<'a> {
 
     /// Returns the live voters that get the request only if the others do not grant it soon.
     fn spare_voters(&self) -> Mask {
-        let is_busy = self.proposer.queues.running() >= BUSY_PROPOSERS
-            || self.proposer.core.runtime.buggify("paxos_thrifty_round");
-        let concerns_all = || match &self.request.action {
+        let concerns_all = match &self.request.action {
             PaxosAction::Accept { proposal, .. } => {
                 let proposal = proposal.summary().accepted;
                 proposal.closed || !proposal.committed.is_empty()
             }
             PaxosAction::Prepare(_) | PaxosAction::Read => false,
         };
-        if !is_busy || concerns_all() {
+        if concerns_all {
             return 0;
         }
-        self.voters.members & self.voters.target.replicas.alive & !self.voters.fastest_quorum()
+        let quorum = self.voters.fastest_quorum();
+        let is_thrifty = self.proposer.queues.running() >= BUSY_PROPOSERS
+            || self.has_just_voted(quorum)
+            || self.proposer.core.runtime.buggify("paxos_thrifty_round");
+        if is_thrifty { self.voters.members & self.voters.target.replicas.alive & !quorum } else { 0 }
+    }
+
+    /// Returns whether the other replicas in `quorum` are expected to vote before the spare voters are asked. That is
+    /// never assumed with several data centres, between which a round trip can take longer.
+    fn has_just_voted(&self, quorum: Mask) -> bool {
+        let (target, now) = (&self.voters.target, self.proposer.core.runtime.mono());
+        let is_recent = |vote: MonoTime| vote != MonoTime::default() && now.since(vote) < EARLY_VOTE_LIFETIME;
+        !target.view.has_far_peers
+            && target.peers(quorum).all(|peer| is_recent(peer.health.last_early_vote()))
     }
 
     async fn collect_votes(&mut self, own_vote: AcceptorStep<'_>, mut spare: Mask) {

@@ -46,7 +46,7 @@ fn lone_write_takes_three_round_trips_and_leaves_no_changes() {
         cluster.decide(proposer, Insert(0)).await;
         assert_eq!(cluster.sim.now_ms(), 6);
         cluster.pause(10).await;
-        assert_eq!(cluster.net.calls.lock().unwrap().len(), 2 * 4);
+        assert_eq!(cluster.net.calls.lock().unwrap().len(), 2 + 1 + 2 + 2);
         assert!(cluster.nodes.iter().all(|node| node.core.unfinished.count() == 0));
     });
 }

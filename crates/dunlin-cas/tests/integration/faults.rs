@@ -71,6 +71,24 @@ fn silent_acceptor_costs_nothing_and_gets_a_hint() {
     });
 }
 
+#[test]
+fn acceptor_that_falls_silent_delays_a_statement_only_if_it_has_just_voted() {
+    for (idle_ms, first_ms) in [(5, 25 + 6), (100, 6)] {
+        with_replicas(async |cluster, [first, early, late]| {
+            cluster.link(late, LinkState::Slow(2));
+            cluster.decide(first, Increment(0)).await;
+            cluster.pause(idle_ms).await;
+            cluster.link(late, LinkState::Up);
+            cluster.link(early, LinkState::RequestLost);
+            for expected_ms in [first_ms, 6] {
+                let started = cluster.sim.now_ms();
+                cluster.decide(first, Increment(0)).await;
+                assert_eq!(cluster.sim.now_ms() - started, expected_ms, "after {idle_ms} ms");
+            }
+        });
+    }
+}
+
 /// Increments a row in each of 100 partitions at once, all through the proposers of node 0. Returns the milliseconds
 /// and the calls that this took.
 async fn keep_busy(cluster: &CasCluster) -> (u64, usize) {

@@ -97,7 +97,7 @@ impl PeerHealth {
         self.last_early_vote.store(now.0, Ordering::Relaxed);
     }
 
-    /// Returns the time of the last call of [`Self::record_early_vote`].
+    /// Returns the time of the last call of [`Self::record_early_vote`], or zero if there was none.
     pub fn last_early_vote(&self) -> MonoTime {
         MonoTime(self.last_early_vote.load(Ordering::Relaxed))
     }
