@@ -35,8 +35,8 @@ pub use meter::{MemoryAccount, Meter};
 pub use operation::{InMemoryQuery, Operation};
 #[cfg(feature = "planner")]
 pub use plan::{
-    BatchBuilder, ClientProtocol, FunctionSources, InMemorySelect, PlanError, PreparedStatement,
-    SessionState, conflict_mode, plan, plan_metered,
+    BatchBuilder, ClientProtocol, FunctionSources, InMemorySelect, PlanCache, PlanError, PreparedStatement,
+    SessionState, StatementShape, conflict_mode, plan, plan_metered,
 };
 pub use syntax::error::SyntaxError;
 pub use syntax::literal::Literal;

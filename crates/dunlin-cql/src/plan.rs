@@ -2,6 +2,7 @@
 
 mod assignment;
 mod batch;
+mod cache;
 mod changes;
 mod conditions;
 mod filters;
@@ -37,6 +38,7 @@ use planner::{Planner, system_table};
 pub use crate::error::PlanError;
 pub use crate::expression::FunctionSources;
 pub use batch::BatchBuilder;
+pub use cache::{PlanCache, StatementShape};
 pub use in_memory::InMemorySelect;
 pub use planner::{ClientProtocol, SessionState};
 pub use prepared::PreparedStatement;

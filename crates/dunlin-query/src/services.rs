@@ -15,6 +15,7 @@ use crate::role_limits::RoleLimiters;
 use crate::table_access::TableAccess;
 use crate::trace_export::TraceExportQueue;
 use dunlin_cas::Proposer;
+use dunlin_cql::PlanCache;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_replication::config::Reloadable;
 use dunlin_replication::coordinator::Coordinator;
@@ -26,6 +27,7 @@ use dunlin_types::{
     ClusterError, Consistency, Context, ErrorCode, HostId, Key, NotReadyReason, TableDef, TableId,
 };
 use dunlin_watch::WatchCoordinator;
+use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
@@ -205,8 +207,8 @@ const LONG_READS_MAX: usize = 256;
 /// Maximum number of threads of a node that read system tables or describe the schema.
 const CATALOG_READS_MAX: usize = 4;
 
-/// State shared by the client sessions of one worker. The coordinator, the counters and admission control are
-/// the worker's own; the rest is common to all workers of the node.
+/// State shared by the client sessions of one worker. The coordinator, the counters, the plans and admission
+/// control are the worker's own; the rest is common to all workers of the node.
 #[repr(align(128))]
 pub struct ClientServices {
     /// Index of the worker; 0 is the main worker.
@@ -223,6 +225,8 @@ pub struct ClientServices {
     pub settings: Arc<ClientSettings>,
     /// Connection, statement and traffic counters.
     pub stats: FrontEndStats,
+    /// Plans of the text protocol's recent statements.
+    pub plans: Mutex<PlanCache>,
     /// Registry of open connections.
     pub connected: Arc<ConnectionRegistry>,
     /// Finished traces awaiting export.
@@ -275,6 +279,7 @@ impl ClientServices {
             admission: Admission::new(runtime, settings.admission, settings.workers),
             settings: Arc::new(settings),
             stats: FrontEndStats::default(),
+            plans: Mutex::default(),
             connected: Arc::default(),
             traces: Arc::default(),
             connection_closed: Notify::new(),
@@ -305,6 +310,7 @@ impl ClientServices {
             backend,
             settings: self.settings.clone(),
             stats: FrontEndStats::default(),
+            plans: Mutex::default(),
             connected: self.connected.clone(),
             traces: self.traces.clone(),
             audit: self.audit.clone(),

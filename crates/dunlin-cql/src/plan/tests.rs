@@ -1,4 +1,5 @@
 mod bound;
+mod cache;
 mod cassandra_6;
 mod definitions;
 mod described;

@@ -4,7 +4,9 @@ use super::reply::{error_reply, format_cells, needs_formatting, reply};
 use crate::codec::LONG_BYTES;
 use dunlin_cql::operation::authorization::{AuthRequirement, requirements};
 use dunlin_cql::syntax::statement::SessionStatement;
-use dunlin_cql::{CqlReply, FunctionSources, Meter, Operation, SessionState, parse, plan_metered};
+use dunlin_cql::{
+    CqlReply, FunctionSources, Meter, Operation, SessionState, StatementShape, parse, plan_metered,
+};
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::tracking::{TrackedStatement, audit_certificate_login, audit_login, audit_unplanned};
@@ -112,7 +114,8 @@ impl TextSession {
             return Err(self.audited(text, rejection));
         }
         let planned = if text.len() < LONG_BYTES {
-            self.plan_small(text, &self.services.coordinator.core().views.peek().schema)
+            let view = self.services.coordinator.core().views.peek();
+            self.plan_cached(text, &view.schema).map_or_else(|| self.plan_small(text, &view.schema), Ok)
         } else {
             boxed(self.plan_large(text)).await
         };
@@ -138,7 +141,18 @@ impl TextSession {
         })
     }
 
+    /// Binds a statement's literals to the worker's plan of its shape. Returns `None` if there can be no such plan, or
+    /// the statement has an error.
     #[inline]
+    fn plan_cached(&self, text: &str, schema: &Arc<Schema>) -> Option<(Operation, RequestBudget)> {
+        let shape = StatementShape::of(text, &self.state)?;
+        let plan = self.services.plans.lock().get(&shape, schema)?;
+        let budget = RequestBudget::default();
+        let operation = Metering::new(&self.services, &self.client, &budget)
+            .plan(text.len(), |meter| shape.bind(&plan, schema, meter))?;
+        Some((operation, budget))
+    }
+
     fn plan_small(&self, text: &str, schema: &Schema) -> Result<(Operation, RequestBudget), QueryError> {
         let budget = RequestBudget::default();
         let operation = Metering::new(&self.services, &self.client, &budget)

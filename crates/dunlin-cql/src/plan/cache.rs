@@ -1,0 +1,206 @@
+//! The cache of plans of the text protocol. Statements that differ only in their literals have one *shape*, which is
+//! parsed and validated once, with a bind marker in place of each literal.
+//!
+//! The cache never changes a result. A shape is used only if each literal is a whole value, because a marker inside an
+//! expression can get another type than a literal. The cache also reports no errors: the caller plans such a statement
+//! from its text.
+
+use super::planner::SessionState;
+use super::prepared::PreparedStatement;
+use crate::meter::Meter;
+use crate::operation::Operation;
+use crate::syntax::lexer::{Lexer, TokenKind};
+use crate::syntax::literal::Literal;
+use crate::syntax::parser::{parse, parse_with_markers};
+use crate::syntax::statement::{
+    Bindable, ColumnUpdate, IfClause, IfPredicate, Predicate, Relation, Statement, UsingOptions, WriteAction,
+};
+use crate::syntax::term::Term;
+use crate::value::value_bytes;
+use dunlin_types::BoundValue;
+use dunlin_types::schema::Schema;
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use uuid::Uuid;
+
+/// Maximum length of a shape in bytes. Longer ones are mostly lists of keys, whose lengths rarely repeat.
+const SHAPE_BYTES_MAX: usize = 1024;
+/// Approximate maximum size of a cache in bytes. A full cache is emptied.
+const CACHE_BYTES_MAX: usize = 4 << 20;
+/// Size in bytes that is counted for each byte of a shape, to cover its plan.
+const BYTES_PER_SHAPE_BYTE: usize = 64;
+/// Size in bytes that is counted for each result column, because `*` can stand for many.
+const BYTES_PER_COLUMN: usize = 256;
+
+/// A statement of the text protocol, split into its literals and the rest.
+#[derive(Debug)]
+pub struct StatementShape<'a> {
+    text: &'a str,
+    session: &'a SessionState,
+    /// The session's keyspace, a space, and the text with a marker for each literal. A marker is named after the kind
+    /// of its literal, on which the validity of the syntax depends.
+    key: String,
+    literals: SmallVec<[Literal; 4]>,
+}
+
+impl<'a> StatementShape<'a> {
+    /// Splits a `SELECT`, `INSERT`, `UPDATE` or `DELETE`. Returns `None` for any other text, and for a statement that
+    /// is long or has brackets, braces or bind markers.
+    pub fn of(text: &'a str, session: &'a SessionState) -> Option<StatementShape<'a>> {
+        let mut lexer = Lexer::new(text);
+        let TokenKind::Word(first) = lexer.next_token().ok()?.kind else { return None };
+        if !["SELECT", "INSERT", "UPDATE", "DELETE"].iter().any(|word| word.eq_ignore_ascii_case(first)) {
+            return None;
+        }
+        let mut key = String::with_capacity(256);
+        key.extend([session.keyspace.as_str(), " "]);
+        let mut literals = SmallVec::<[Literal; 4]>::new();
+        let (mut copied, mut follows_request) = (0, false);
+        while key.len() <= SHAPE_BYTES_MAX {
+            let token = lexer.next_token().ok()?;
+            let is_request =
+                matches!(token.kind, TokenKind::Word(word) if word.eq_ignore_ascii_case("REQUEST"));
+            let is_request_id = std::mem::replace(&mut follows_request, is_request);
+            let (marker, literal) = match token.kind {
+                // Only this option accepts a UUID in quotes.
+                TokenKind::Text(id) if is_request_id && id.len() == 36 => {
+                    (":u ", Literal::Uuid(Uuid::parse_str(&id).ok()?))
+                }
+                TokenKind::Text(string) => (":s ", Literal::Text(string.into_owned())),
+                TokenKind::Blob(bytes) => (":b ", Literal::Blob(bytes)),
+                TokenKind::Integer(n) => (":i ", Literal::Integer(n)),
+                TokenKind::Number(number) => (":n ", Literal::Number(number.to_owned())),
+                TokenKind::Uuid(id) => (":u ", Literal::Uuid(id)),
+                TokenKind::Symbol("[" | "{" | "?" | ":") => return None,
+                TokenKind::End => {
+                    key.push_str(&text[copied..]);
+                    break;
+                }
+                _ => continue,
+            };
+            key.extend([&text[copied..token.start], marker]);
+            literals.push(literal);
+            copied = token.end;
+        }
+        (key.len() <= SHAPE_BYTES_MAX).then_some(StatementShape { text, session, key, literals })
+    }
+
+    /// Returns the statement's operation, given the plan of its shape from [`PlanCache::get`]. Returns `None` if a
+    /// literal is invalid in its position, or [`PreparedStatement::bind`] fails.
+    pub fn bind(self, plan: &PreparedStatement, schema: &Schema, meter: &Meter<'_>) -> Option<Operation> {
+        let mut values = SmallVec::<[BoundValue; 4]>::new();
+        for (literal, marker) in self.literals.into_iter().zip(plan.markers()) {
+            values.push(BoundValue::Value(value_bytes(&marker.ty, literal).ok()?));
+        }
+        plan.bind(&values, schema, self.session, meter).ok()
+    }
+
+    fn prepare(&self, schema: &Schema) -> Option<PreparedStatement> {
+        // A marker is valid where some kinds of literal are not, as in `USING TTL 0x`.
+        parse(self.text).ok()?;
+        let statement = parse_with_markers(&self.key[self.session.keyspace.len()..]).ok()?;
+        if whole_values(&statement) != self.literals.len() {
+            return None;
+        }
+        let plan = PreparedStatement::new(statement, schema, self.session).ok()?;
+        (plan.markers().len() == self.literals.len()).then_some(plan)
+    }
+}
+
+/// The plans of recent shapes, for one version of the schema.
+#[derive(Debug, Default)]
+pub struct PlanCache {
+    schema: Weak<Schema>,
+    /// `None` for a shape whose statements must be planned from their text.
+    plans: BTreeMap<String, Option<Arc<PreparedStatement>>>,
+    bytes: usize,
+}
+
+impl PlanCache {
+    /// Returns the plan of a shape, and makes it at the first use. Returns `None` if the shape is invalid, reads a
+    /// system table, or has a literal that is not a whole value.
+    pub fn get(
+        &mut self,
+        shape: &StatementShape<'_>,
+        schema: &Arc<Schema>,
+    ) -> Option<Arc<PreparedStatement>> {
+        if !std::ptr::eq(self.schema.as_ptr(), Arc::as_ptr(schema)) || self.bytes > CACHE_BYTES_MAX {
+            *self = PlanCache { schema: Arc::downgrade(schema), ..PlanCache::default() };
+        }
+        if let Some(plan) = self.plans.get(&shape.key) {
+            return plan.clone();
+        }
+        let plan = shape.prepare(schema).map(Arc::new);
+        let columns = plan.as_deref().and_then(PreparedStatement::columns).map_or(0, <[_]>::len);
+        self.bytes += BYTES_PER_SHAPE_BYTE * shape.key.len() + BYTES_PER_COLUMN * columns;
+        self.plans.insert(shape.key.clone(), plan.clone());
+        plan
+    }
+}
+
+/// Counts the bind markers that are the whole value of a column, a comparison, a limit or an option.
+fn whole_values(statement: &Statement) -> usize {
+    match statement {
+        Statement::Select(select) => {
+            let limits = in_option(select.limit.as_ref()) + in_option(select.per_partition_limit.as_ref());
+            in_relations(&select.relations) + limits + in_using(&select.using)
+        }
+        Statement::Write(write) => {
+            let in_update = |(_, update): &(String, ColumnUpdate)| match update {
+                ColumnUpdate::Set(term) | ColumnUpdate::Add(term) | ColumnUpdate::Subtract(term) => {
+                    in_term(term)
+                }
+                ColumnUpdate::Prepend(_) | ColumnUpdate::SetPart(..) => 0,
+            };
+            let mut count: usize = match &write.action {
+                WriteAction::Insert { values, .. } => values.iter().map(in_term).sum(),
+                WriteAction::InsertJson { document, .. } => in_option(Some(document)),
+                WriteAction::Update { assignments, relations } => {
+                    assignments.iter().map(in_update).sum::<usize>() + in_relations(relations)
+                }
+                WriteAction::Delete { relations, .. } => in_relations(relations),
+            };
+            if let Some(IfClause::Columns(conditions)) = &write.condition {
+                for condition in conditions {
+                    if let IfPredicate::Value(predicate) = &condition.predicate {
+                        count += in_predicate(predicate);
+                    }
+                }
+            }
+            count + in_using(&write.using)
+        }
+        _ => 0,
+    }
+}
+
+fn in_relations(relations: &[Relation]) -> usize {
+    let in_relation = |relation: &Relation| match relation {
+        Relation::Column(_, predicate) => in_predicate(predicate),
+        _ => 0,
+    };
+    relations.iter().map(in_relation).sum()
+}
+
+fn in_predicate(predicate: &Predicate) -> usize {
+    match predicate {
+        Predicate::Compare(_, term) => in_term(term),
+        Predicate::In(Bindable::Given(terms)) => terms.iter().map(in_term).sum(),
+        Predicate::In(Bindable::Marker(_)) | Predicate::NotIn(_) => 0,
+    }
+}
+
+fn in_using(using: &UsingOptions) -> usize {
+    let tokens: usize =
+        [&using.context, &using.after, &using.page].map(|one| in_option(one.as_ref())).iter().sum();
+    let times = in_option(using.ttl_s.as_ref()) + in_option(using.timestamp_us.as_ref());
+    tokens + times + in_option(using.request.as_ref())
+}
+
+fn in_option<T>(option: Option<&Bindable<T>>) -> usize {
+    usize::from(matches!(option, Some(Bindable::Marker(_))))
+}
+
+fn in_term(term: &Term) -> usize {
+    usize::from(matches!(term, Term::Marker(_)))
+}
