@@ -261,9 +261,9 @@ impl<'a> ReadExecutor<'a> {
                 }
             }
         }
-        // A read before a write queries one extra replica, unless all chosen replicas have just responded.
+        // A read before a write queries one extra replica, unless all chosen replicas are responding as usual.
         let hedges = self.purpose != ReadPurpose::Client
-            && !self.target.peers(chosen).all(|peer| peer.health.is_fresh(self.started));
+            && self.target.peers(chosen).any(|peer| peer.health.is_overdue(self.started));
         if hedges || self.core.runtime.buggify("read_early_speculation") {
             self.query_next_replica();
         }

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// Time after a response during which a peer is assumed to be up without a ping.
 const FRESH: Duration = Duration::from_millis(10);
+/// Maximum pause between responses that a peer's latency can explain.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Time for which an unresponsive peer is avoided, unless it responds sooner. Also the minimum interval
 /// between background pings.
 const AVOID_FOR: Duration = Duration::from_secs(1);
@@ -108,6 +110,14 @@ impl PeerHealth {
         heard > 0 && now.since(MonoTime(heard)) < FRESH
     }
 
+    /// Returns whether the peer is not fresh, and has also been silent for longer than its calls usually take. Under
+    /// load, responses arrive in bursts, and a shorter pause is no sign of a failure.
+    pub(crate) fn is_overdue(&self, now: MonoTime) -> bool {
+        let usual = Duration::from_nanos(self.latency.nanos()).clamp(FRESH, PAUSE_MAX);
+        let heard = self.last_response.load(Ordering::Relaxed);
+        heard == 0 || now.since(MonoTime(heard)) >= usual
+    }
+
     /// Returns whether the peer has responded after `at`.
     pub(crate) fn has_responded_since(&self, at: MonoTime) -> bool {
         self.last_response.load(Ordering::Relaxed) > at.0
@@ -139,6 +149,17 @@ impl PeerHealth {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn peer_is_overdue_after_its_usual_latency_within_bounds() {
+        let at = |ms: u64| MonoTime(ms * 1_000_000);
+        assert!(PeerHealth::default().is_overdue(at(5)));
+        for (latency_ms, pause_ms) in [(1, 10), (40, 40), (900, 100)] {
+            let health = PeerHealth::default();
+            health.record_call(at(1000), Duration::from_millis(latency_ms), true);
+            assert!(!health.is_overdue(at(999 + pause_ms)) && health.is_overdue(at(1000 + pause_ms)));
+        }
+    }
 
     #[test]
     fn timed_out_peer_is_avoided_until_it_responds() {
