@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// Default request timeout of `dunlin bench`.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of writes after each read of [`Mix::Context`]. Each write makes the context longer, and a read renews it.
+pub const WRITES_PER_READ: u8 = 4;
 
 #[derive(Args, Debug)]
 #[command(
@@ -122,6 +124,8 @@ pub enum Mix {
     B,
     /// 95 % scans of 50 keys from a random start key (YCSB E)
     E,
+    /// A read of a key, then four writes, each with the context of the previous response
+    Context,
 }
 
 impl Mix {
@@ -133,6 +137,7 @@ impl Mix {
             Mix::A => "a",
             Mix::B => "b",
             Mix::E => "e",
+            Mix::Context => "context",
         }
     }
 
@@ -143,6 +148,7 @@ impl Mix {
             Mix::Get => 1.0,
             Mix::A => 0.5,
             Mix::B | Mix::E => 0.95,
+            Mix::Context => 1.0 / f64::from(WRITES_PER_READ + 1),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The measured workload: concurrent clients, each with its own connection.
 
-use super::args::Mix;
+use super::args::{Mix, WRITES_PER_READ};
 use super::plan::{BenchPlan, with_progress};
 use super::stats::{MixResult, StatsRecorder};
 use anyhow::Context;
@@ -40,9 +40,10 @@ pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResul
     for (client, connection) in connections.into_iter().enumerate() {
         let random =
             StdRng::seed_from_u64(plan.args.seed ^ (client as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let in_flight = VecDeque::new();
+        let (in_flight, contexts) = (VecDeque::new(), VecDeque::new());
         let stats = stats.clone();
-        let worker = LoadWorker { plan: plan.clone(), mix, connection, random, until, in_flight, stats };
+        let worker =
+            LoadWorker { plan: plan.clone(), mix, connection, random, until, in_flight, contexts, stats };
         let schedule = plan.args.rate.map(|rate| {
             let interval = Duration::from_secs_f64(f64::from(plan.args.clients) / f64::from(rate));
             // Stagger the clients' first statements evenly over one interval.
@@ -79,6 +80,14 @@ struct InFlightStatement {
     /// Start of the latency measurement: the scheduled time in open loop, the send time in closed loop.
     since: Instant,
     sent: Instant,
+    next: Option<ContextWrites>,
+}
+
+/// The remaining writes of a key in [`Mix::Context`]. Each needs the context of the previous response.
+#[derive(Clone, Copy)]
+struct ContextWrites {
+    key: u64,
+    count: u8,
 }
 
 /// One benchmark client with its connection.
@@ -90,6 +99,9 @@ struct LoadWorker {
     until: Instant,
     /// Statements awaiting a response, oldest first.
     in_flight: VecDeque<InFlightStatement>,
+    /// Writes whose context has arrived. They are sent before any read, so there are at most as many as fit in the
+    /// pipeline.
+    contexts: VecDeque<(ContextWrites, String)>,
     stats: Arc<Mutex<StatsRecorder>>,
 }
 
@@ -149,24 +161,39 @@ impl LoadWorker {
 
     fn queue(&mut self, since: Instant, sent: Instant) {
         let n = self.random.random_range(0..self.plan.args.keys);
-        let read = self.random.random_bool(self.mix.read_fraction());
         let plan = &self.plan;
-        self.connection.queue(&match (read, self.mix) {
-            (true, Mix::E) => plan.scan_statement(self.random.random()),
-            (true, _) => plan.get_statement(n),
-            (false, _) => plan.put_statement(n),
-        });
-        self.in_flight.push_back(InFlightStatement { read, since, sent });
+        let (statement, read, next) = match (self.contexts.pop_front(), self.mix) {
+            (Some((ContextWrites { key, count }, context)), _) => {
+                let next = (count > 1).then(|| ContextWrites { key, count: count - 1 });
+                (plan.put_context_statement(key, &context), false, next)
+            }
+            (None, Mix::Context) => {
+                (plan.get_context_statement(n), true, Some(ContextWrites { key: n, count: WRITES_PER_READ }))
+            }
+            (None, mix) if !self.random.random_bool(mix.read_fraction()) => {
+                (plan.put_statement(n), false, None)
+            }
+            (None, Mix::E) => (plan.scan_statement(self.random.random()), true, None),
+            (None, _) => (plan.get_statement(n), true, None),
+        };
+        self.connection.queue(&statement);
+        self.in_flight.push_back(InFlightStatement { read, since, sent, next });
     }
 
     /// Receives and records the next response. Cancel-safe: `in_flight` is only popped once the response is
     /// complete.
     async fn receive(&mut self) -> anyhow::Result<()> {
         let response = self.connection.receive().await?;
-        let InFlightStatement { read, since, sent } =
+        let InFlightStatement { read, since, sent, next } =
             self.in_flight.pop_front().context("received a response with no statement in flight")?;
         match response {
-            Ok(_) => {
+            Ok(reply) => {
+                if let Some(next) = next {
+                    // A read has it in its last column.
+                    let context = reply.field("context").or_else(|| reply.rows.first()?.last()?.as_deref());
+                    let context = context.context("no context was returned: use a siblings table")?;
+                    self.contexts.push_back((next, context.to_owned()));
+                }
                 let now = Instant::now();
                 self.stats.lock().record_success(read, now - since, now - sent);
             }

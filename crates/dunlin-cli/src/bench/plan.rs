@@ -30,10 +30,12 @@ pub struct BenchPlan {
 struct StatementTemplates {
     /// Name of the key column, quoted as needed.
     key_column: String,
-    /// The text of a write before and after the key number. Every write has the same random value.
+    /// The text of a write before and after the key number, without the `;`. Every write has the same random value.
     put: [String; 2],
     /// The text of a read before the key number.
     get: String,
+    /// The same for a read that also returns the causal context.
+    get_context: String,
 }
 
 impl BenchPlan {
@@ -74,10 +76,16 @@ impl BenchPlan {
             (0..args.value_size).map(|_| char::from(random.random_range(b'a'..=b'z'))).collect();
         let put = [
             format!("INSERT INTO {table} ({key}, {value}) VALUES ('{prefix}"),
-            format!("', '{text}') USING DURABILITY {};", args.durability),
+            format!("', '{text}') USING DURABILITY {}", args.durability),
         ];
         let get = format!("SELECT {value} FROM {table} WHERE {key} = '{prefix}");
-        self.templates.get_or_init(|| StatementTemplates { key_column: key.to_string(), put, get });
+        let get_context = format!("SELECT {value}, CONTEXT({value}) FROM {table} WHERE {key} = '{prefix}");
+        self.templates.get_or_init(|| StatementTemplates {
+            key_column: key.to_string(),
+            put,
+            get,
+            get_context,
+        });
     }
 
     fn templates(&self) -> &StatementTemplates {
@@ -98,7 +106,17 @@ impl BenchPlan {
             bits.fetch_or(1 << (n % 64), Ordering::Relaxed);
         }
         let [before, after] = &self.templates().put;
-        [before.as_str(), &key_suffix(n), after].concat()
+        [before.as_str(), &key_suffix(n), after, ";"].concat()
+    }
+
+    /// Returns a write with a context, for a key that has been written before.
+    pub fn put_context_statement(&self, n: u64, context: &str) -> String {
+        let [before, after] = &self.templates().put;
+        [before.as_str(), &key_suffix(n), after, " AND CONTEXT '", context, "';"].concat()
+    }
+
+    pub fn get_context_statement(&self, n: u64) -> String {
+        [self.templates().get_context.as_str(), &key_suffix(n), "';"].concat()
     }
 
     pub fn get_statement(&self, n: u64) -> String {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests use real time, files and threads")]
 
+mod bench;
 mod command;
 mod copy;
 mod cqlsh;
