@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 /// The load generator of a workload.
 #[derive(Clone, Copy, PartialEq)]
 enum CaseLoad {
-    /// `dunlin bench`, with these further options.
-    Text(&'static str),
+    /// `dunlin bench` on a table with this conflict mode, with these further options.
+    Text(&'static str, &'static str),
     /// Prepared statements on a table with this conflict mode.
     Native(&'static str),
     /// Prepared statements with values of 1 MB.
@@ -25,18 +25,20 @@ type CompareCase = (&'static str, u32, CaseLoad, &'static str);
 
 /// The first two differ only in the conflict mode; their ratio is printed too.
 const CASES: &[CompareCase] = &[
-    ("put", 64, CaseLoad::Text(""), ""),
-    ("put", 64, CaseLoad::Text("--conflicts last_write_wins"), ", last_write_wins"),
-    ("put", 256, CaseLoad::Text(""), ""),
-    ("put", 64, CaseLoad::Text("--durability buffered"), ", buffered"),
-    ("get", 64, CaseLoad::Text(""), ""),
-    ("get", 64, CaseLoad::Text("--conflicts last_write_wins"), ", last_write_wins"),
-    ("get", 256, CaseLoad::Text(""), ""),
-    ("put", 1, CaseLoad::Text(""), ""),
-    ("get", 1, CaseLoad::Text(""), ""),
-    ("put", 50, CaseLoad::Text("--pipeline 16"), ", 16 pipelined"),
-    ("get", 50, CaseLoad::Text("--pipeline 16"), ", 16 pipelined"),
-    ("get", 64, CaseLoad::Text("--consistency ONE"), ", at ONE"),
+    ("put", 64, CaseLoad::Text("siblings", ""), ""),
+    ("put", 64, CaseLoad::Text("last_write_wins", ""), ", last_write_wins"),
+    ("put", 256, CaseLoad::Text("siblings", ""), ""),
+    ("put", 64, CaseLoad::Text("siblings", "--durability buffered"), ", buffered"),
+    ("get", 64, CaseLoad::Text("siblings", ""), ""),
+    ("get", 64, CaseLoad::Text("last_write_wins", ""), ", last_write_wins"),
+    ("get", 256, CaseLoad::Text("siblings", ""), ""),
+    ("put", 1, CaseLoad::Text("siblings", ""), ""),
+    ("get", 1, CaseLoad::Text("siblings", ""), ""),
+    ("put", 50, CaseLoad::Text("siblings", "--pipeline 16"), ", 16 pipelined"),
+    ("get", 50, CaseLoad::Text("siblings", "--pipeline 16"), ", 16 pipelined"),
+    ("context", 64, CaseLoad::Text("siblings", ""), ", 4 puts per get"),
+    ("context", 50, CaseLoad::Text("siblings", "--pipeline 16"), ", 4 puts per get, 16 pipelined"),
+    ("get", 64, CaseLoad::Text("siblings", "--consistency ONE"), ", at ONE"),
     ("put", 96, CaseLoad::Native("siblings"), ", native"),
     ("put", 96, CaseLoad::Native("last_write_wins"), ", native, last_write_wins"),
     ("get", 96, CaseLoad::Native("siblings"), ", native"),
@@ -65,8 +67,8 @@ pub struct CompareBench {
     /// Duration of each measurement
     #[arg(long, default_value_t = 4)]
     seconds: u32,
-    /// Measure only this operation
-    #[arg(long, value_parser = ["put", "get"])]
+    /// Measure only this operation; `context` is a put with a causal context
+    #[arg(long, value_parser = ["put", "get", "context"])]
     only: Option<String>,
     /// Measure only this protocol
     #[arg(long, value_parser = ["text", "native"])]
@@ -130,7 +132,7 @@ impl CompareBench {
     }
 
     fn includes(&self, (mix, _, load, _): &CompareCase) -> bool {
-        let protocol = if matches!(load, CaseLoad::Text(_)) { "text" } else { "native" };
+        let protocol = if matches!(load, CaseLoad::Text(..)) { "text" } else { "native" };
         self.only.as_ref().is_none_or(|only| only == mix)
             && self.protocol.as_ref().is_none_or(|only| only == protocol)
             && self.large_values == (*load == CaseLoad::LargeValues)
@@ -169,14 +171,21 @@ impl CompareBench {
             Ok(measured)
         };
         match load {
-            CaseLoad::Text(extra) => {
-                let options = format!("--mix {mix} {options} --keys 20000 {extra}");
+            CaseLoad::Text(conflicts, extra) => {
+                // To create a table, the generator would read system tables that the base build may not have.
+                cluster.execute(&format!(
+                    "CREATE TABLE dunlin.text_load (key text PRIMARY KEY, value text) WITH conflicts = '{conflicts}';"
+                ))?;
+                let options =
+                    format!("--mix {mix} {options} --table dunlin.text_load --keep --keys 20000 {extra}");
                 let load = RunningLoad::start(&mut generator(&self.new[0], &cluster.hosts(3), &options))?;
                 let ((), micros) = system::cpu_time(&cluster.pids(), || {
                     sleep(self.seconds.into());
                     Ok(())
                 })?;
-                Ok((load.finish()?, micros))
+                let result = load.finish()?;
+                cluster.execute("DROP TABLE dunlin.text_load;")?;
+                Ok((result, micros))
             }
             CaseLoad::Native(conflicts) => measure_native(KeyValueTable::create(cluster.ip(1), conflicts)?),
             CaseLoad::LargeValues => measure_native(KeyValueTable::create_large(cluster.ip(1), clients)?),
