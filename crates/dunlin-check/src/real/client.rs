@@ -148,7 +148,7 @@ impl WorkloadClient<'_> {
         };
         self.check_run.history.lock().complete(id, 0, outcome);
         if let Some(context) = written?.context {
-            // The returned context covers the context that was sent, plus this write.
+            // The returned context covers the one that was sent, this write, and what those have superseded.
             let mut seen = token.map_or(ObservedContext { shown: Vec::new(), at }, |token| token.seen);
             seen.shown.push(id);
             self.tokens.remember(key, context.as_str().to_owned(), seen);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Default request timeout of `dunlin bench`.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of writes after each read of [`Mix::Context`]. Each write makes the context longer, and a read renews it.
+/// Number of writes after each read of [`Mix::Context`]. A read merges the siblings that other clients add.
 pub const WRITES_PER_READ: u8 = 4;
 
 #[derive(Args, Debug)]

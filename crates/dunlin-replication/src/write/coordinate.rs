@@ -155,13 +155,8 @@ impl<'a> CoordinatedWrite<'a> {
         let idempotent = request_id.map(|id| IdempotentWrite { id, mark: version.mark() });
 
         let table = &*target.table.def;
-        let client_context = match (version, request.rows.last()) {
-            (Version::New(dot), Some(row)) => new_write_context(dot, &record, row, table),
-            (_, row) => {
-                let value = row.and_then(|row| value_of(version.mark(), &record, row));
-                context_with(request.last_context(), version.mark(), value, table)
-            }
-        };
+        let client_context =
+            request.rows.last().map(|row| write_context(version, &record, row, table)).unwrap_or_default();
         let mut detached_write = None;
         if let Version::New(dot) = version {
             debug_assert!(
@@ -210,15 +205,18 @@ fn context_with(given: Option<&Context>, mark: WriteMark, value: Option<&[u8]>, 
     context
 }
 
-/// Returns the causal context for the response to a new write: the client's context plus the new dot, or the
-/// row's whole context if the client sent none.
-fn new_write_context(dot: Dot, record: &Record, row: &RowWrite, table: &TableDef) -> Context {
-    let mark = WriteMark::Dot(dot);
-    match (&row.context, SiblingWrite::siblings_in(record, row)) {
-        (None, Some(set)) => set.seen().clone(),
+/// Returns the causal context for the response to a write. It is the row's whole context if the write is a new upsert or
+/// the only sibling, and otherwise the client's context plus the write's dot.
+fn write_context(version: Version, record: &Record, row: &RowWrite, table: &TableDef) -> Context {
+    let mark = version.mark();
+    let is_new_upsert = matches!(version, Version::New(_)) && row.context.is_none();
+    let is_alone = |set: &SiblingSet| matches!(set.values(), [(dot, _)] if mark == WriteMark::Dot(*dot));
+    match SiblingWrite::siblings_in(record, row) {
+        // A read would return the same. Single dots instead would accumulate in a chain of writes.
+        Some(set) if is_new_upsert || is_alone(set) => set.seen().clone(),
         // Not the record's context: that covers siblings which the client has not read, and its next write would
         // supersede them.
-        (given, _) => context_with(given.as_ref(), mark, value_of(mark, record, row), table),
+        _ => context_with(row.context.as_ref(), mark, value_of(mark, record, row), table),
     }
 }
 
@@ -236,7 +234,7 @@ fn detached_for_hints(
     let detached = |row| {
         let set = SiblingWrite::siblings_in(record, row)?;
         let (_, value) = set.values().iter().find(|(other, _)| *other == dot)?;
-        Some(SiblingSet::detached(&new_write_context(dot, record, row, table), dot, value.clone()))
+        Some(SiblingSet::detached(&write_context(Version::New(dot), record, row, table), dot, value.clone()))
     };
     Some(RecordBytes::from_record(&write.join(write.rows.iter().map(detached).collect::<Option<_>>()?)))
 }

@@ -40,6 +40,19 @@ fn every_replica_that_received_the_write_detects_the_retry() {
 }
 
 #[test]
+fn context_of_a_retry_does_not_cover_a_later_write() {
+    let cluster = RequestTestCluster::new(3, 3);
+    cluster.sim.run(async {
+        cluster.put(0, idempotent_write(&cluster, "a")).await.unwrap();
+        cluster.put(1, cluster.write(&key("k"), "b", Consistency::All)).await.unwrap();
+        let mut next = cluster.write(&key("k"), "c", Consistency::All);
+        next.change().context = Some(context(cluster.put(0, idempotent_write(&cluster, "a")).await.unwrap()));
+        cluster.put(0, next).await.unwrap();
+        assert_eq!(cluster.values(2, &key("k"), Consistency::All).await, ["b", "c"]);
+    });
+}
+
+#[test]
 fn replica_that_missed_the_write_finds_it_on_other_replicas() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.sim.run(async {

@@ -204,6 +204,21 @@ fn an_upsert_supersedes_and_a_stale_context_does_not() {
 }
 
 #[test]
+fn context_does_not_grow_in_a_chain_of_writes() {
+    let cluster = RequestTestCluster::new(3, 3);
+    cluster.sim.run(async {
+        let mut returned = Context::new();
+        for i in 0..30 {
+            let mut write = cluster.write(&key("k"), &format!("v{i}"), Consistency::All);
+            write.change().context = Some(returned);
+            returned = context(cluster.put(i % 3, write).await.unwrap());
+        }
+        assert!(returned.vector().len() + returned.dots().len() <= 3, "{returned:?}");
+        assert_eq!(cluster.values(0, &key("k"), Consistency::Quorum).await, ["v29"]);
+    });
+}
+
+#[test]
 fn write_beyond_the_sibling_limit_is_rejected_with_the_merged_context() {
     let cluster = RequestTestCluster::new(3, 3);
     cluster.sim.run(async {
@@ -545,6 +560,8 @@ fn writes_to_an_incomplete_range_get_standalone_dots() {
             write.change().context = Some(Default::default());
             cluster.put(0, write)
         };
+        // Only a write beside a sibling returns its dot on its own.
+        put().await.unwrap();
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor);
         node.core.ranges.apply(table, RangeEvent::Deleting(&[range]));
         assert_eq!(dot_of(put().await.unwrap()), node.core.actor.non_replica_actor());
