@@ -53,6 +53,7 @@ extern crate self as dunlin_storage;
 pub mod archive;
 mod checkpoint;
 mod checksum;
+mod codes;
 mod commit_log;
 mod compaction;
 mod cursor;
@@ -91,7 +92,7 @@ pub use engine::{
     Backlog, ChangeSource, ChangeWait, ChangesRead, Engine, EngineProgress, EngineProgressCallback,
     EngineStats, FinishedCompaction, IndexLookup, IndexStats, Ingestion, LockedToken, MaintenanceLane,
     MaintenanceStep, RecordPin, RecordStats, RunningJob, SstScrubReport, TableContents, TableStats,
-    WriteTimeLookup,
+    VectorLookup, VectorRanking, WriteTimeLookup,
 };
 pub use error::{EngineError, OpenError};
 pub use observer::{ObserverState, TableObserver};

@@ -1,6 +1,6 @@
 //! Terms: the byte strings under which a secondary index lists records. See `docs/decisions/indexes.md`.
 
-use dunlin_types::schema::IndexId;
+use dunlin_types::schema::{IndexId, Similarity};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -14,6 +14,12 @@ pub trait TermExtractor: Send + Sync {
     ///
     /// The record is not a bundle. This may run under a memtable's lock, and must not call the engine.
     fn terms(&self, key: &[u8], record: &[u8], emit: &mut dyn FnMut(&[u8]));
+
+    /// Returns the similarity function if this is a vector index, which only [`crate::Engine::vector_lookup`] can read.
+    /// Its terms are vectors of big-endian floats. They may exceed 255 bytes, and must all have the same length.
+    fn similarity(&self) -> Option<Similarity> {
+        None
+    }
 }
 
 /// The secondary indexes of a table, sorted by id.

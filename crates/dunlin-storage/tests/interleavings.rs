@@ -5,6 +5,9 @@
 #[path = "interleavings/changes.rs"]
 mod changes;
 #[allow(dead_code, reason = "only the memtable uses it")]
+#[path = "../src/codes.rs"]
+mod codes;
+#[allow(dead_code, reason = "only the memtable uses it")]
 #[path = "../src/cursor.rs"]
 mod cursor;
 #[allow(dead_code, reason = "only the memtable uses it")]

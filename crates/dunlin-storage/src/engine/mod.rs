@@ -33,6 +33,7 @@ mod state;
 mod stats;
 mod table;
 mod token_locks;
+mod vector_lookup;
 mod version_edit;
 mod write;
 mod write_time;
@@ -49,6 +50,7 @@ pub use recent_changes::ChangeWait;
 pub use scan::{RecordStats, TableContents};
 pub use scrub::SstScrubReport;
 pub use stats::{Backlog, EngineStats, TableStats};
+pub use vector_lookup::{VectorLookup, VectorRanking};
 pub use write::{LockedToken, RecordPin};
 pub use write_time::WriteTimeLookup;
 

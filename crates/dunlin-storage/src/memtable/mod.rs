@@ -7,6 +7,7 @@
 //! merged lazily instead ([`arena::OperandRow`]).
 
 mod arena;
+mod code_source;
 mod cursor;
 mod key_index;
 mod posting_cursor;
@@ -179,8 +180,8 @@ impl Memtable {
         let compared = old.as_ref().and_then(|old| Some((old, comparable_record(shard, token, key)?)));
         for (number, index) in self.indexes.iter().enumerate() {
             *index_bytes += match compared {
-                Some((old, merged)) => index.replace(token, key, &old[number], &index.terms(key, merged)),
-                None => index.replace(token, key, &RecordTerms::default(), &index.terms(key, record)),
+                Some((old, merged)) => index.replace(token, key, &old[number], merged),
+                None => index.replace(token, key, &RecordTerms::default(), record),
             };
         }
         Ok(effect)

@@ -1,10 +1,11 @@
-//! A memtable's secondary indexes: ordered sets of (term, token, key).
+//! A memtable's secondary indexes: ordered sets of (term, token, key), or for vectors lists of codes.
 //!
 //! Invariant R6: every term of an entry has a posting. A write removes the postings of the terms that it
-//! overwrites, except in rows with large collections.
+//! overwrites, except in rows with large collections. Codes are never removed.
 
 use super::RwLock;
 use super::shard::Shard;
+use crate::codes::CodeWriter;
 use crate::cursor::SeekPosition;
 use crate::terms::{TermExtractor, TermRange, term_prefix};
 use dunlin_types::Token;
@@ -22,6 +23,8 @@ const COMPARED_BYTES_MAX: usize = 2048;
 const RANGE_POSTINGS_MAX: usize = 2048;
 /// Estimated memory of a posting without its key, assuming that nodes are two thirds full on average.
 const POSTING_BYTES: usize = size_of::<MemtablePosting>() * 3 / 2 + 8;
+/// Estimated memory of a row of a vector index without its key and codes, assuming that the list is two thirds full.
+const ROW_BYTES: usize = size_of::<(Token, Box<[u8]>)>() * 3 / 2 + 8;
 
 /// The first 12 bytes of a term, then 4 bytes of its hash. Comparisons thus follow no pointer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,8 +55,11 @@ impl RecordTerms {
 }
 
 #[derive(Default)]
-struct PostingStripe {
+pub(super) struct PostingStripe {
     postings: BTreeSet<MemtablePosting>,
+    /// The codes of a vector index, and the rows that they name by number.
+    pub(super) codes: CodeWriter,
+    pub(super) rows: Vec<(Token, Box<[u8]>)>,
     bytes: usize,
     /// Highest value of `bytes` so far, because the size of a memtable never decreases.
     peak_bytes: usize,
@@ -71,7 +77,7 @@ impl MemtableIndex {
         MemtableIndex { extractor, stripes: Default::default() }
     }
 
-    fn stripe(&self, token: Token) -> &RwLock<PostingStripe> {
+    pub(super) fn stripe(&self, token: Token) -> &RwLock<PostingStripe> {
         &self.stripes[usize::from(token.0.to_be_bytes()[0] >> (u8::BITS - STRIPE_BITS))]
     }
 
@@ -83,8 +89,12 @@ impl MemtableIndex {
         RecordTerms(terms)
     }
 
-    /// Replaces an entry's postings atomically, and returns the growth in bytes.
-    pub(super) fn replace(&self, token: Token, key: &[u8], old: &RecordTerms, new: &RecordTerms) -> u64 {
+    /// Replaces an entry's postings atomically by those of `record`, and returns the growth in bytes.
+    pub(super) fn replace(&self, token: Token, key: &[u8], old: &RecordTerms, record: &[u8]) -> u64 {
+        if self.extractor.similarity().is_some() {
+            return self.add_codes(token, key, old, record);
+        }
+        let new = &self.terms(key, record);
         if old == new {
             return 0;
         }
@@ -102,6 +112,20 @@ impl MemtableIndex {
         let grown = stripe.bytes.saturating_sub(stripe.peak_bytes);
         stripe.peak_bytes += grown;
         grown as u64
+    }
+
+    /// Adds the codes of the vectors in `record` that the entry did not have, and returns the growth in bytes.
+    fn add_codes(&self, token: Token, key: &[u8], old: &RecordTerms, record: &[u8]) -> u64 {
+        let mut stripe = self.stripe(token).write();
+        let row = u32::try_from(stripe.rows.len()).expect("a memtable is flushed long before");
+        let is_new = |term: &[u8]| old.0.is_empty() || !old.0.contains(&AbbreviatedTerm::new(term));
+        match stripe.codes.push(&*self.extractor, (key, record), row, is_new) {
+            0 => 0,
+            bytes => {
+                stripe.rows.push((token, key.into()));
+                (bytes + ROW_BYTES + key.len()) as u64
+            }
+        }
     }
 
     /// Returns, in order, the first `limit` keys from `from` on that are in its stripe and may have one of `terms`.

@@ -4,7 +4,6 @@
 //! block: a direct pointer to the cached block that lets a lookup skip hashing, searching and reference
 //! counting. Invariant: an evicted block is not pinned.
 
-use super::block::Block;
 use parking_lot::RwLock;
 use quick_cache::sync::Cache;
 use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
@@ -169,18 +168,14 @@ impl BlockCache {
         Some(cached.bytes)
     }
 
-    /// Inserts a block into the cache. Returns `false` if the bytes are not a valid block.
+    /// Inserts a block into the cache.
     ///
     /// The miss is counted here, because a read that may not wait is repeated and so misses twice.
-    pub(crate) fn insert(&self, pins: &Arc<Pins>, id: BlockId, bytes: Arc<[u8]>) -> bool {
-        if Block::parse(&bytes).is_none() {
-            return false;
-        }
+    pub(crate) fn insert(&self, pins: &Arc<Pins>, id: BlockId, bytes: Arc<[u8]>) {
         self.misses.add();
         // Pin before inserting, so that any eviction comes after the pin and clears it.
         pins.set(id.1, Some(bytes.clone()));
         self.cache.insert(id, CachedBlock { bytes, pins: Arc::downgrade(pins) });
-        true
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -235,24 +230,17 @@ impl ThreadCounter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sstable::block::BlockBuilder;
-    use dunlin_types::Token;
 
     fn block(bytes: usize) -> Arc<[u8]> {
-        let mut builder = BlockBuilder::default();
-        builder.push(Token(1), b"key", &vec![0; bytes], Default::default());
-        let mut raw = Vec::new();
-        builder.take(&mut raw);
-        raw.into()
+        vec![0; bytes].into()
     }
 
     #[test]
     fn cache_respects_capacity_and_unpins_evicted_blocks() {
         let cache = BlockCache::new(1 << 20, 4096);
         let (pins, block) = (Arc::new(Pins::new(2000)), block(4000));
-        assert!(!cache.insert(&pins, (1, 0), vec![0; 10].into()), "an invalid block must be rejected");
         for n in 0..2000 {
-            assert!(cache.insert(&pins, (1, n), block.clone()));
+            cache.insert(&pins, (1, n), block.clone());
             assert!(cache.bytes() <= 1 << 20);
         }
         let pinned = pins.0.iter().filter(|pin| pin.read().is_some()).count() as u64;
@@ -266,7 +254,7 @@ mod tests {
     fn oversized_block_is_not_pinned() {
         let cache = BlockCache::new(1 << 16, 4096);
         let pins = Arc::new(Pins::new(1));
-        assert!(cache.insert(&pins, (1, 0), block(1 << 17)));
+        cache.insert(&pins, (1, 0), block(1 << 17));
         assert!(cache.get(&pins, (1, 0)).is_none() && cache.bytes() == 0);
     }
 

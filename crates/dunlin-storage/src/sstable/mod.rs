@@ -9,6 +9,7 @@
 
 mod block;
 mod cache;
+mod code_source;
 mod cursor;
 mod filter;
 mod footer;

@@ -174,7 +174,7 @@ impl PartBuffer {
         BlockHandle { offset, bytes: self.offset() - offset }
     }
 
-    /// Appends an index, filter, summary or directory uncompressed, because they are close to random data.
+    /// Appends an index, filter, summary, directory or block of codes uncompressed, because they are close to random data.
     pub(super) fn append_plain(&mut self, raw: &[u8]) -> BlockHandle {
         let offset = self.offset();
         seal_plain(&mut self.bytes, raw, self.salt, offset);

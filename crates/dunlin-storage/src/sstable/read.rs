@@ -169,11 +169,11 @@ impl SsTable {
     /// Returns a block that was read from the file, or `None` if the bytes are not a valid block. Inserts it
     /// into the cache if the mode does so (invariant E3).
     pub(super) fn accept_block(&self, number: usize, block: Arc<[u8]>, mode: ReadMode) -> Option<Arc<[u8]>> {
-        let valid = match mode {
-            ReadMode::Background => Block::parse(&block).is_some(),
-            _ => self.shared.cache.insert(&self.parts.get()?.pins, (self.id, number as u32), block.clone()),
-        };
-        valid.then_some(block)
+        Block::parse(&block)?;
+        if mode != ReadMode::Background {
+            self.shared.cache.insert(&self.parts.get()?.pins, (self.id, number as u32), block.clone());
+        }
+        Some(block)
     }
 
     /// Returns the direct I/O handle if single blocks are currently read through it.

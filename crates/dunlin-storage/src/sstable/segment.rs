@@ -3,6 +3,9 @@
 //! An index consists of *segments*, as in Cassandra's SAI, each for a run of data blocks whose terms were sorted in
 //! memory. A segment has term blocks, in the format of data blocks with terms as keys and postings as records,
 //! and a summary of them. The directory before the footer lists the segments of all indexes.
+//!
+//! A vector index has blocks of [codes](crate::codes) in place of term blocks, which the summary lists under
+//! [`CODES_TERM`].
 
 use super::block::Block;
 use super::cache::Pins;
@@ -17,6 +20,8 @@ use std::sync::{Arc, OnceLock};
 
 /// Token of all entries of a term block.
 pub(super) const TERM_TOKEN: Token = Token(0);
+/// First term of every block of codes. No term is empty.
+pub(super) const CODES_TERM: &[u8] = &[];
 /// Maximum number of data blocks per segment.
 pub(super) const SEGMENT_BLOCKS_MAX: usize = 1 << u16::BITS;
 
@@ -33,7 +38,7 @@ impl Posting {
         (u32::from(self.block) << 16 | u32::from(self.entry)).to_le_bytes()
     }
 
-    fn decode([a, b, c, d]: [u8; 4]) -> Posting {
+    pub(super) fn decode([a, b, c, d]: [u8; 4]) -> Posting {
         Posting { block: u16::from_le_bytes([c, d]), entry: u16::from_le_bytes([a, b]) }
     }
 }

@@ -119,8 +119,8 @@ impl SsTable {
         Ok(SegmentSearch::Found(postings, next))
     }
 
-    /// Returns a term block from the block cache or the file.
-    fn term_block(
+    /// Returns a block of terms or codes from the block cache or the file.
+    pub(super) fn term_block(
         &self,
         (id, summary): &(u64, SegmentSummary),
         number: usize,

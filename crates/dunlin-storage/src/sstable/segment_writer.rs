@@ -1,10 +1,13 @@
 //! Builds the [segments](super::segment) of one secondary index while an SSTable is written.
 
 use super::block::BlockBuilder;
-use super::filter::Filter;
+use super::filter::{Filter, FilterHash};
 use super::part::PartBuffer;
-use super::segment::{IndexSegment, Posting, SegmentSummary, StoredIndex, TERM_TOKEN, TermBlock, term_hash};
+use super::segment::{
+    CODES_TERM, IndexSegment, Posting, SegmentSummary, StoredIndex, TERM_TOKEN, TermBlock, term_hash,
+};
 use crate::LogPosition;
+use crate::codes::{CodeBlock, CodeWriter};
 use crate::terms::{TermExtractor, term_prefix};
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -37,6 +40,8 @@ pub(super) struct SegmentWriter {
     extractor: Arc<dyn TermExtractor>,
     terms: Vec<u8>,
     postings: Vec<BufferedPosting>,
+    codes: CodeWriter,
+    code_bytes: usize,
     /// The segments written so far.
     pub(super) index: StoredIndex,
 }
@@ -44,15 +49,21 @@ pub(super) struct SegmentWriter {
 impl SegmentWriter {
     pub(super) fn new(extractor: Arc<dyn TermExtractor>) -> SegmentWriter {
         let index = StoredIndex { id: extractor.id(), segments: Vec::new() };
-        SegmentWriter { extractor, terms: Vec::new(), postings: Vec::new(), index }
+        let (terms, postings, codes, code_bytes) = Default::default();
+        SegmentWriter { extractor, terms, postings, codes, code_bytes, index }
     }
 
-    /// Returns the size of the buffered terms and postings in bytes.
+    /// Returns the size of the buffered terms, postings and codes in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.terms.len() + size_of_val(&*self.postings)
+        self.terms.len() + size_of_val(&*self.postings) + self.code_bytes
     }
 
     pub(super) fn push(&mut self, key: &[u8], record: &[u8], posting: Posting) {
+        if self.extractor.similarity().is_some() {
+            let row = u32::from_le_bytes(posting.encode());
+            self.code_bytes += self.codes.push(&*self.extractor, (key, record), row, |_| true);
+            return;
+        }
         self.extractor.terms(key, record, &mut |term| {
             let length = u8::try_from(term.len()).expect("a term must have at most 255 bytes");
             self.postings.push(BufferedPosting {
@@ -65,25 +76,63 @@ impl SegmentWriter {
         });
     }
 
-    /// Writes the buffered postings, if there are any, as the segment of `data_blocks`.
+    /// Writes the buffered postings or codes, if there are any, as the segment of `data_blocks`.
     pub(super) fn finish_segment(
         &mut self,
         data_blocks: Range<usize>,
         block_bytes: usize,
         out: &mut PartBuffer,
     ) {
-        let SegmentWriter { terms, postings, index, .. } = self;
-        if postings.is_empty() {
+        let offset = out.offset();
+        let mut hashes = Vec::new();
+        let (blocks, postings) = match self.extractor.similarity() {
+            Some(_) => self.write_codes(out),
+            None => self.write_terms(block_bytes, out, &mut hashes),
+        };
+        if blocks.is_empty() {
             return;
         }
+        // A lookup probes every segment of a table, so the filter gets the most bits per term.
+        let summary = out.append_plain(&SegmentSummary::encode(&blocks, &Filter::build(&hashes, u64::MAX)));
+        self.index.segments.push(IndexSegment {
+            data_blocks,
+            postings: postings as u64,
+            offset,
+            summary,
+            loaded: OnceLock::new(),
+        });
+    }
+
+    /// Writes the blocks of codes. Returns them, and the number of codes.
+    fn write_codes(&mut self, out: &mut PartBuffer) -> (Vec<TermBlock>, usize) {
+        let (mut blocks, mut count) = (Vec::new(), 0);
+        self.code_bytes = 0;
+        for block in std::mem::take(&mut self.codes.blocks) {
+            let mut rows = CodeBlock::parse(&block).into_iter().flat_map(CodeBlock::rows);
+            let first = rows.next().expect("a block is started for a code");
+            count += 1 + rows.count();
+            let posting = Posting::decode(first.to_le_bytes());
+            blocks.push(TermBlock { term: CODES_TERM.into(), posting, handle: out.append_plain(&block) });
+        }
+        (blocks, count)
+    }
+
+    /// Sorts and writes the postings, and collects the hashes of their terms. Returns the blocks, and the number of
+    /// postings.
+    fn write_terms(
+        &mut self,
+        block_bytes: usize,
+        out: &mut PartBuffer,
+        hashes: &mut Vec<FilterHash>,
+    ) -> (Vec<TermBlock>, usize) {
+        let terms = &std::mem::take(&mut self.terms);
+        let mut postings = std::mem::take(&mut self.postings);
         // The sort is stable, so the postings of a term stay in order.
         postings.sort_by(|a, b| a.compare(b, terms));
         postings.dedup_by(|a, b| a.posting == b.posting && a.compare(b, terms).is_eq());
-        let offset = out.offset();
         let mut rest = &postings[..];
         let mut builder = BlockBuilder::default();
         let mut blocks = Vec::new();
-        let mut hashes = Vec::new();
         let mut raw = Vec::new();
         while let Some(first) = rest.first() {
             while let Some(next) = rest.first() {
@@ -103,15 +152,6 @@ impl SegmentWriter {
             let handle = out.append_block(&raw);
             blocks.push(TermBlock { term: first.term(terms).into(), posting: first.posting, handle });
         }
-        // A lookup probes every segment of a table, so the filter gets the most bits per term.
-        let summary = out.append_plain(&SegmentSummary::encode(&blocks, &Filter::build(&hashes, u64::MAX)));
-        index.segments.push(IndexSegment {
-            data_blocks,
-            postings: postings.len() as u64,
-            offset,
-            summary,
-            loaded: OnceLock::new(),
-        });
-        (*terms, *postings) = Default::default();
+        (blocks, postings.len())
     }
 }

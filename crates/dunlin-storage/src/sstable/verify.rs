@@ -5,9 +5,10 @@ use super::footer::{FOOTER_BYTES, Footer};
 use super::index::Index;
 use super::part::SstPart;
 use super::partition_filter::PartitionFilter;
-use super::segment::{IndexSegment, StoredIndex, for_each_posting, term_hash};
+use super::segment::{CODES_TERM, IndexSegment, Posting, StoredIndex, for_each_posting, term_hash};
 use super::{FILTER, FOOTER, INDEX, SECONDARY_INDEX, SsTable, SstStatistics, unpacked};
 use crate::checksum::checksum;
+use crate::codes::CodeBlock;
 use crate::error::EngineError;
 use crate::options::ReadMode;
 use crate::terms::{TermExtractor, TermExtractors};
@@ -213,7 +214,7 @@ impl SstVerifier {
 }
 
 /// Verifier of one secondary index. The postings in the file and those derived from the data blocks are compared by
-/// the sums of their hashes, which needs no sorting.
+/// the sums of their hashes, which needs no sorting. A code counts as a posting of [`CODES_TERM`].
 struct SegmentVerifier {
     /// `None` if the index's definition is unknown. Only checksums and order are then verified.
     extractor: Option<Arc<dyn TermExtractor>>,
@@ -239,6 +240,9 @@ impl SegmentVerifier {
         extractor.terms(key, record, &mut |term| hashes.push(posting_hash(term, block, entry)));
         hashes.sort_unstable();
         hashes.dedup();
+        if extractor.similarity().is_some() {
+            hashes.fill(posting_hash(CODES_TERM, block, entry));
+        }
         hashes.into_iter().for_each(|hash| self.difference += hash);
     }
 
@@ -248,17 +252,27 @@ impl SegmentVerifier {
         let mut previous_term = Vec::new();
         let mut previous = None;
         let mut is_valid = true;
+        let hash_of = |term: &[u8], Posting { block, entry }: Posting| {
+            posting_hash(term, segment.data_blocks.start.saturating_add(block.into()), entry.into())
+        };
         for block in &summary.blocks {
             let mut start = Some(block.start());
             let bytes = table.read_term_block(block.handle, ReadMode::Background).ok()?;
+            if *block.term == *CODES_TERM {
+                for posting in CodeBlock::parse(&bytes)?.rows().map(|row| Posting::decode(row.to_le_bytes()))
+                {
+                    is_valid &= start.take().is_none_or(|start| start.1 == posting);
+                    self.difference -= hash_of(CODES_TERM, posting);
+                }
+                continue;
+            }
             for_each_posting(&bytes, &[], None, |term, posting| {
                 is_valid &= start.take().is_none_or(|start| start == (term, posting))
                     && (&previous_term[..], previous) < (term, Some(posting))
                     && summary.filter.may_contain(term_hash(term));
                 term.clone_into(&mut previous_term);
                 previous = Some(posting);
-                let block = segment.data_blocks.start.saturating_add(posting.block.into());
-                self.difference -= posting_hash(term, block, posting.entry.into());
+                self.difference -= hash_of(term, posting);
             })?;
         }
         is_valid.then_some(())

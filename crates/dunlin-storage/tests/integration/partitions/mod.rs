@@ -10,6 +10,7 @@ mod many_ranges;
 mod mirror;
 mod model;
 mod paxos;
+mod vectors;
 
 use crate::support::{TABLES, table_options, tiny};
 use bytes::Bytes;
