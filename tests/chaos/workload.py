@@ -108,6 +108,10 @@ class Workload(threading.Thread):
     def value(self):
         return self.random.randrange(VALUES)
 
+    def point(self):
+        """Returns a random vector. All lie on one line, where the estimates of the vector index miss no neighbour."""
+        return [float(self.random.randrange(VALUES ** 2))] * 2
+
     def existing_row(self, p):
         """Returns a row without a TTL, and the condition that selects it."""
         while not (rows := [row for row in self.rows_of(p) if not row["expires"]]):
@@ -122,7 +126,7 @@ class Workload(threading.Thread):
             self.write(f"DELETE FROM {self.table} WHERE p = {p} AND c <= {oldest[-1]['c']}", dict.fromkeys(map(key_of, oldest)))
         self.last_c += 1
         row = {"p": p, "c": self.last_c, "v": self.value(), "tags": [self.value()], "attrs": {"0": self.value()}, "items": None,
-               "point": [float(self.value()), float(self.value())], "expires": int(time.time()) + ttl - 1 if ttl else None}
+               "point": self.point(), "expires": int(time.time()) + ttl - 1 if ttl else None}
         return f"INSERT INTO {self.table} JSON '{json.dumps(row)}' USING TTL {ttl}", {key_of(row): row}
 
     def insert(self, p):
@@ -132,7 +136,7 @@ class Workload(threading.Thread):
         self.write(*self.insertion(p, self.random.randint(2, 30)))
 
     def update(self, p):
-        (row, where), v, point = self.existing_row(p), self.value(), [float(self.value()), float(self.value())]
+        (row, where), v, point = self.existing_row(p), self.value(), self.point()
         self.write(f"UPDATE {self.table} SET v = {v}, point = {point} {where}", {key_of(row): {**row, "v": v, "point": point}})
 
     def collection(self, p):
@@ -220,7 +224,7 @@ class Workload(threading.Thread):
         self.indexes ^= {column}
 
     def ann(self, _):
-        target = [float(self.value()), float(self.value())]
+        target = self.point()
         clauses = f"ORDER BY point ANN OF {target} LIMIT {NEIGHBOURS}"
         found, started = self.select(clauses)
 

@@ -14,7 +14,7 @@ use dunlin_types::ErrorCode;
 use dunlin_types::schema::role::Secret;
 
 const CDC_WARNING: &str = "cdc = true has no effect: to follow the changes of any table, use WATCH";
-const EXACT_SEARCH_WARNING: &str = "vector searches are exact: ANN OF reads every row that its WHERE clause \
+const EXACT_SEARCH_WARNING: &str = "this vector index is exact: ANN OF reads every row that its WHERE clause \
     selects, so restrict it to a partition or an indexed value in a large table";
 
 /// Returns the schema change for `CREATE ROLE` or `ALTER ROLE`, with the password hashed.

@@ -28,11 +28,15 @@ pub struct CandidateList<'a> {
     /// Keys, and the records to return.
     buffer: Vec<u8>,
     listed: Vec<ListedRow>,
+    /// In a vector search, the score of the current key, and that below which rows are left out.
+    pub score: Option<f64>,
+    floor: Option<f64>,
 }
 
 struct ListedRow {
     token: Token,
     digest: [u8; 16],
+    score: Option<u64>,
     verdict: Option<RowVerdict>,
     /// End offsets of the key and the record in the buffer.
     ends: (usize, usize),
@@ -54,7 +58,14 @@ impl<'a> CandidateList<'a> {
             is_full: false,
             buffer: Vec::new(),
             listed: Vec::new(),
+            score: None,
+            floor: None,
         }
+    }
+
+    /// Prepares for the rows of a vector search, whose number is already limited.
+    pub fn set_floor(&mut self, floor: Option<f64>) {
+        (self.floor, self.add_left.0) = (floor, IndexStepRequest::CANDIDATES_MAX);
     }
 
     /// Moves on to the next key, whose record has `bytes` bytes and need not be a candidate. Breaks if the step
@@ -90,7 +101,8 @@ impl<'a> CandidateList<'a> {
             self.buffer.extend_from_slice(record);
         }
         let digest = xxh3_128(record).to_le_bytes();
-        self.listed.push(ListedRow { token, digest, verdict, ends: (key_end, self.buffer.len()) });
+        let score = self.score.filter(|_| key == self.last.1).map(f64::to_bits);
+        self.listed.push(ListedRow { token, digest, score, verdict, ends: (key_end, self.buffer.len()) });
     }
 
     /// Returns the response.
@@ -102,7 +114,7 @@ impl<'a> CandidateList<'a> {
         let buffer = Bytes::from(self.buffer);
         let mut start = 0;
         let mut candidates = Vec::with_capacity(self.listed.len());
-        for ListedRow { token, digest, verdict, ends: (middle, end) } in self.listed {
+        for ListedRow { token, digest, score, verdict, ends: (middle, end) } in self.listed {
             let output = match verdict {
                 None => CandidateOutput::Digest,
                 Some(RowVerdict::Skip) => CandidateOutput::Skipped,
@@ -112,10 +124,10 @@ impl<'a> CandidateList<'a> {
                 }
             };
             let key = stored_key(buffer.slice(start..middle))?;
-            candidates.push(IndexCandidate { token, key, digest, output });
+            candidates.push(IndexCandidate { token, key, digest, score, output });
             start = end;
         }
         let end = if self.is_full { Some((self.last.0, stored_key(self.last.1.into())?)) } else { None };
-        Ok(IndexStepReply { candidates, end, is_built })
+        Ok(IndexStepReply { candidates, end, is_built, floor: self.floor.map(f64::to_bits) })
     }
 }

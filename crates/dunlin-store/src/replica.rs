@@ -136,7 +136,9 @@ impl ReplicaStore for StoreHandle {
         let StoreCore { engine, reads, .. } = &*self.core;
         let id = table.id;
         let is_built = engine.index_stats(id, request.predicate.index).is_some_and(|stats| stats.is_built());
-        let is_short = is_built && request.candidates <= IndexStepRequest::SHORT_CANDIDATES;
+        // A vector search is too long for a worker, but needs the block cache.
+        let is_ranked = request.predicate.is_ranked();
+        let is_short = is_built && !is_ranked && request.candidates <= IndexStepRequest::SHORT_CANDIDATES;
         let read = move |engine: &Engine, mode, pace: &mut dyn FnMut(usize)| {
             let mut list = CandidateList::new(&table, &request, is_short);
             let visible_at = find_candidates(engine, &table, &request, mode, &mut list, pace)?;
@@ -151,7 +153,8 @@ impl ReplicaStore for StoreHandle {
         };
         match is_short.then(|| read(engine, reads.worker_mode(), &mut drop)) {
             None | Some(Err(StoreError::NotInMemory)) => {
-                let priority = if is_short { ReadPriority::Client } else { ReadPriority::Background };
+                let priority =
+                    if is_short || is_ranked { ReadPriority::Client } else { ReadPriority::Background };
                 let mut pace = reads.pacer();
                 let found = reads.run_sized(
                     priority,

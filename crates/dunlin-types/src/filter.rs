@@ -22,8 +22,15 @@ pub struct IndexPredicate {
     pub index: IndexId,
     /// The indexed column.
     pub column: ColumnId,
-    /// Tests that its value must pass: one, or the two ends of a range.
+    /// Tests that its value must pass: one, or the two ends of a range. For a vector index, [`ValueTest::Similar`].
     pub tests: Vec<ValueTest>,
+}
+
+impl IndexPredicate {
+    /// Returns whether it asks a vector index for the rows with the highest scores.
+    pub fn is_ranked(&self) -> bool {
+        matches!(self.tests[..], [ValueTest::Similar { .. }])
+    }
 }
 
 /// Test of a value. Null passes none. Append new variants, and change no existing one.

@@ -49,9 +49,9 @@ impl<'a> ColumnRelation<'a> {
     /// Returns the indexes that support the relation.
     fn indexes(self) -> impl Iterator<Item = &'a IndexDef> {
         let supports = move |index: &IndexDef| match self.constraint {
-            None => index.is_stored(),
+            None => index.similarity().is_none(),
             Some(Constraint::Compare(Comparison::Equal, _)) => {
-                index.is_stored() && index.text.delimiter.is_none()
+                index.similarity().is_none() && index.text.delimiter.is_none()
             }
             Some(Constraint::Compare(_, Operand::Single(_))) => match index.kind {
                 IndexKind::StorageAttached => supports_ranges(self.column),
@@ -289,7 +289,7 @@ pub(super) fn index_predicates(
 ) -> PlanResult<Vec<IndexPredicate>> {
     let on_clustering = clustering_filters(table, restrictions, environment)?;
     let mut ranked = Vec::new();
-    for index in table.indexes.iter().filter(|index| index.is_stored()) {
+    for index in table.indexes.iter().filter(|index| index.similarity().is_none()) {
         let Some(column) = table.column_by_id(index.column) else { continue };
         let own = filters.iter().chain(&on_clustering).filter(|filter| filter.column == column.id);
         // Two conditions may hold for different elements of a collection, or different parts of a text.
@@ -379,7 +379,7 @@ impl PreparedVectorSearch {
         }
         let column = column(table, &item.column)?;
         let name = Quoted(&item.column);
-        let similarity = table.indexes_on(column.id).find_map(similarity_of).ok_or_else(|| {
+        let similarity = table.indexes_on(column.id).find_map(IndexDef::similarity).ok_or_else(|| {
             invalid(format!(
                 "ANN OF requires a column of type vector<float, n> with an index: CREATE INDEX ON {} ({name}) USING 'sai'",
                 Quoted(&table.name)
@@ -411,7 +411,7 @@ impl PreparedVectorSearch {
 /// Rejects a written vector that the index on its column cannot score, since no search would return it.
 pub(super) fn check_written_vectors(table: &TableDef, cells: &[(ColumnId, Option<Bytes>)]) -> PlanResult<()> {
     for index in &table.indexes {
-        if let Some(similarity) = similarity_of(index)
+        if let Some(similarity) = index.similarity()
             && let Some((_, Some(vector))) = cells.iter().find(|cell| cell.0 == index.column)
             && let Some(column) = table.column_by_id(index.column)
         {
@@ -419,8 +419,4 @@ pub(super) fn check_written_vectors(table: &TableDef, cells: &[(ColumnId, Option
         }
     }
     Ok(())
-}
-
-fn similarity_of(index: &IndexDef) -> Option<Similarity> {
-    if let IndexKind::Vector(similarity) = index.kind { Some(similarity) } else { None }
 }

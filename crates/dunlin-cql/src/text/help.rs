@@ -152,7 +152,7 @@ DROP INDEX [IF EXISTS] [ks.]name
 CREATE INDEX ON t (v) USING 'sai' [WITH OPTIONS = {'similarity_function': 'cosine' | 'euclidean' | 'dot_product'}]
 SELECT ... FROM t [WHERE condition AND ...] ORDER BY v ANN OF [x, ...] LIMIT n
   Returns the n rows, at most 1000, whose vector<float, d> is most similar to the given one, the best first.
-  The search is exact: it reads every row that the conditions select, so restrict it in a large table.
+  A search among many rows is approximate. With the index option 'exact': true, it reads every selected row instead.
   SELECT title FROM songs ORDER BY sound ANN OF [0.1, 0.9] LIMIT 10;",
     ),
     (

@@ -2,12 +2,14 @@
 //!
 //! [`scan`] goes through named partitions or a token range. It passes each [`partition`] to [`fill`], which reads it
 //! until the [`page`] is full. [`row`] decodes records, and [`cursor`] encodes the position at which the next page
-//! begins. [`step`] has the replicas filter rows, with an [`index`] if there is one.
+//! begins. [`step`] has the replicas filter rows, with an [`index`] if there is one. [`nearest`] decides when
+//! that is a vector index.
 
 mod buffer;
 mod cursor;
 mod fill;
 mod index;
+mod nearest;
 mod page;
 mod partition;
 pub(crate) mod row;
@@ -32,6 +34,7 @@ use dunlin_types::runtime::boxed;
 use dunlin_types::{ErrorCode, MonoTime};
 use page::ResultPage;
 use partition::PartitionReader;
+use std::ops::ControlFlow;
 
 /// Maximum number of times that a page is read at a serial level while its partitions change.
 const SERIAL_ATTEMPTS_MAX: u8 = 32;
@@ -44,9 +47,9 @@ pub(crate) async fn select(
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
     let services = metering.services;
-    let mut attempts = 1;
+    let (mut attempts, mut search) = (1, 0);
     loop {
-        let outcome = read_page(metering, request, started, attempts > 1, diagnostics).await;
+        let outcome = read_page(metering, request, started, attempts > 1, search, diagnostics).await;
         match outcome {
             Err(_) if follow_truncation(services, &mut request.table) => {}
             Err(error) if error.code == ErrorCode::Stale && request.serial().is_some() => {
@@ -56,23 +59,27 @@ pub(crate) async fn select(
                 }
                 attempts += 1;
             }
-            outcome => return outcome,
+            Err(error) => return Err(error),
+            Ok(ControlFlow::Break(rows)) => return Ok(rows),
+            Ok(ControlFlow::Continue(next)) => search = next,
         }
     }
 }
 
+/// Returns the page, or the number of the attempt with which a vector search must be repeated.
 async fn read_page(
     metering: &Metering<'_>,
     request: &SelectOperation,
     started: MonoTime,
     is_retry: bool,
+    search: u8,
     diagnostics: &mut StatementDiagnostics,
-) -> Result<QueryRows, QueryError> {
+) -> Result<ControlFlow<QueryRows, u8>, QueryError> {
     let open = |text: &String| PageCursor::open(request.table.lineage, text).ok_or_else(invalid_page_token);
     let cursor = request.page.as_ref().map(open).transpose()?;
     let mut page =
         ResultPage::new(metering, request, cursor.as_ref().and_then(|cursor| cursor.left), started);
-    page.is_retry = is_retry;
+    (page.is_retry, page.nearest.number) = (is_retry, search);
     // The rarer cases are boxed to keep the future of a single-partition read small.
     let next = match (&request.partitions, cursor.map(|cursor| cursor.position)) {
         (Partitions::Keys(keys), None) if keys.len() == 1 && request.token_filter.is_none() => {
@@ -83,5 +90,9 @@ async fn read_page(
         (Partitions::Keys(keys), from) => boxed(scan::read_keys(&mut page, keys, from)).await?,
         (Partitions::Tokens(bounds), from) => boxed(scan::read_tokens(&mut page, bounds, from)).await?,
     };
-    page.finish(next, diagnostics)
+    if let Some(search) = page.nearest.next(page.rows.threshold).filter(|_| next.is_none()) {
+        page.indexes.report(page.services, request, diagnostics);
+        return Ok(ControlFlow::Continue(search));
+    }
+    page.finish(next, diagnostics).map(ControlFlow::Break)
 }

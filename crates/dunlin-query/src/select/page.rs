@@ -3,6 +3,7 @@
 use super::buffer::ResultBuffer;
 use super::cursor::{PageCursor, ReadPosition};
 use super::index::IndexChoice;
+use super::nearest::NearestAttempt;
 use super::row::{DecodedRow, RowDecoder};
 use super::source::{PartitionSource, VersionSource};
 use crate::costly::aggregate_warning;
@@ -35,6 +36,7 @@ pub(super) struct ResultPage<'a> {
     pub decoder: RowDecoder<'a>,
     pub filters: ResolvedFilters<'a>,
     pub indexes: IndexChoice,
+    pub nearest: NearestAttempt,
     pub clock: ReadClock,
     /// Causal context token to return beside the rows.
     pub context: Option<String>,
@@ -115,6 +117,7 @@ impl<'a> ResultPage<'a> {
                 is_total: timeout.is_some(),
             },
             indexes: IndexChoice::default(),
+            nearest: NearestAttempt::default(),
             context: None,
             dead: 0,
             has_advanced: false,

@@ -79,19 +79,14 @@ impl ScanSteps {
         }
         let limit = u32::try_from(self.size).unwrap_or(u32::MAX);
         let leading = page.indexes.leading(request, matches!(source, ScanSource::Partition { .. }));
-        let step = match (source, self.filter.clone(), leading) {
-            (source, Some(filter), Some((position, predicate))) => {
-                let step = IndexScanRequest {
-                    table,
-                    source,
-                    predicate: predicate.clone(),
-                    filter,
-                    limit,
-                    consistency,
-                    timeout,
-                };
-                coordinator.scan_index(&step).await.map(|(batch, is_built)| {
-                    page.indexes.record(position, &batch, is_built);
+        let nearest = page.nearest.leading(request, &source, leading.is_some(), page.rows.threshold);
+        let lookup = nearest.or_else(|| leading.map(|predicate| (predicate.clone(), limit)));
+        let step = match (source, self.filter.clone(), lookup) {
+            (source, Some(filter), Some((predicate, limit))) => {
+                let step = IndexScanRequest { table, source, predicate, filter, limit, consistency, timeout };
+                coordinator.scan_index(&step).await.map(|(batch, coverage)| {
+                    page.indexes.record(step.predicate.index, &batch, coverage.is_built);
+                    page.nearest.record(batch.examined, coverage.floor);
                     Some(batch)
                 })
             }

@@ -126,12 +126,21 @@ pub struct IndexScanRequest {
     pub predicate: IndexPredicate,
     /// Conditions by which replicas may leave out rows.
     pub filter: Arc<ScanFilter>,
-    /// Approximate number of candidates to examine.
+    /// Approximate number of candidates to examine. With a vector index, the number of best rows to list on each node.
     pub limit: u32,
     /// Consistency level: the number of replicas of each vnode that must respond.
     pub consistency: Consistency,
     /// Timeout for the whole request.
     pub timeout: Duration,
+}
+
+/// The state of an index on the replicas that responded to an [`IndexScanRequest`].
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct IndexCoverage {
+    /// Whether all have built the index.
+    pub is_built: bool,
+    /// Score below which a vector index has left out rows, if it has. It is infinite if one could not be used.
+    pub floor: Option<f64>,
 }
 
 impl Coordinator {

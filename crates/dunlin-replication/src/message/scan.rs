@@ -266,7 +266,7 @@ pub struct IndexStepRequest {
     /// All conditions of the statement.
     pub filter: Arc<ScanFilter>,
     /// Maximum number of candidates, from 1 to [`IndexStepRequest::CANDIDATES_MAX`]. Static rows that only
-    /// accompany a candidate do not count.
+    /// accompany a candidate do not count. A vector index lists the best rows, and counts only those that may match.
     pub candidates: u32,
     /// Size of the candidates in bytes after which the step ends, up to [`ScanStepRequest::BYTES_MAX`].
     pub bytes: u32,
@@ -283,6 +283,9 @@ pub struct IndexStepReply {
     pub end: Option<Position>,
     /// Whether the replica has the index for all its data. Otherwise it has scanned some.
     pub is_built: bool,
+    /// Bits of the `f64` score below which a vector index has left out rows, if it has. It is infinite if the replica
+    /// could not use the index, and has listed nothing.
+    pub floor: Option<u64>,
 }
 
 /// A row as one replica stores it.
@@ -294,6 +297,8 @@ pub struct IndexCandidate {
     pub key: Key,
     /// XXH3 hash of the record.
     pub digest: [u8; 16],
+    /// Bits of the `f64` score of a row that a vector index has found.
+    pub score: Option<u64>,
     /// Result of the filter.
     pub output: CandidateOutput,
 }

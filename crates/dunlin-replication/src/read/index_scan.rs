@@ -3,7 +3,7 @@
 //! One round of calls collects the candidates of all token ranges. `CandidateMerge` then compares them.
 
 use super::scan_calls::{ScanAssignment, StepCall, gather};
-use crate::coordinator::{Coordinator, GetRequest, IndexScanRequest, check_read_level};
+use crate::coordinator::{Coordinator, GetRequest, IndexCoverage, IndexScanRequest, check_read_level};
 use crate::core::count;
 use crate::message::scan::{
     CandidateOutput, IndexCandidate, IndexStepReply, IndexStepRequest, ScanBatch, ScanSource,
@@ -30,8 +30,8 @@ const EXTRA_CANDIDATES: u32 = 8;
 const READS_MAX: usize = 16;
 
 impl Coordinator {
-    /// Like [`Coordinator::scan`], but examines only the rows that meet the leading predicate on some replica. Also
-    /// returns whether all replicas that responded have built the index. Cancel-safe.
+    /// Like [`Coordinator::scan`], but examines only the rows that meet the leading predicate on some replica.
+    /// Cancel-safe.
     ///
     /// # Errors
     ///
@@ -40,7 +40,7 @@ impl Coordinator {
     pub async fn scan_index(
         &self,
         request: &IndexScanRequest,
-    ) -> Result<(ScanBatch, bool), Box<ClusterError>> {
+    ) -> Result<(ScanBatch, IndexCoverage), Box<ClusterError>> {
         check_read_level(request.consistency)?;
         let core = &*self.core;
         let deadline = self.core.runtime.mono().after(request.timeout);
@@ -56,9 +56,11 @@ impl Coordinator {
                 }
             }
         };
-        let batch = CandidateMerge { coordinator: self, request, deadline }.run(&replies).await?;
+        let floor =
+            replies.iter().filter_map(|replica| replica.reply.floor).map(f64::from_bits).reduce(f64::max);
+        let batch = CandidateMerge { coordinator: self, request, deadline }.run(&replies, floor).await?;
         self.count_records(&batch);
-        Ok((batch, replies.iter().all(|replica| replica.reply.is_built)))
+        Ok((batch, IndexCoverage { is_built: replies.iter().all(|replica| replica.reply.is_built), floor }))
     }
 
     /// Returns responses that meet the level for every token, or `None` if the ring layout has changed meanwhile.
@@ -82,6 +84,9 @@ impl Coordinator {
         let max = if core.runtime.buggify("scan_short_step") { 2 } else { IndexStepRequest::CANDIDATES_MAX };
         let limit = request.limit.clamp(1, max);
         let bytes = core.config.scan_page_bytes.min(ScanStepRequest::BYTES_MAX);
+        // The best rows of a vector search may all be on one node.
+        let is_ranked = request.predicate.is_ranked();
+        let extra = if is_ranked { limit } else { EXTRA_CANDIDATES };
         let tokens_of =
             |targets: &[usize]| targets.iter().flat_map(|at| groups[*at].iter().copied()).collect();
         let call = |assignment: &ScanAssignment| {
@@ -92,7 +97,7 @@ impl Coordinator {
                 data_tokens: tokens_of(&assignment.with_data),
                 predicate: request.predicate.clone(),
                 filter: Arc::clone(&request.filter),
-                candidates: limit.min(share_of(limit, &tokens, range) + EXTRA_CANDIDATES),
+                candidates: limit.min(share_of(limit, &tokens, range) + extra),
                 bytes: share_of(bytes, &tokens, range),
                 tokens,
             };
@@ -134,15 +139,24 @@ struct CandidateMerge<'a> {
 
 impl CandidateMerge<'_> {
     /// Returns the result up to the position at which the first replica has stopped. It ends earlier if the rows
-    /// that were read by key fill the step, or have taken a quarter of its time.
-    async fn run(self, replicas: &[ReplicaCandidates]) -> Result<ScanBatch, Box<ClusterError>> {
+    /// that were read by key fill the step, or have taken a quarter of its time. Rows below `floor` are left out.
+    async fn run(
+        self,
+        replicas: &[ReplicaCandidates],
+        floor: Option<f64>,
+    ) -> Result<ScanBatch, Box<ClusterError>> {
         // Invariant F3: beyond the position at which the first replica has stopped, its candidates are unknown.
         let end = replicas.iter().filter_map(|replica| replica.reply.end.as_ref()).min();
         let mut listed: Vec<_> = replicas.iter().flat_map(|replica| &replica.reply.candidates).collect();
         listed.retain(|row| end.is_none_or(|(token, key)| row.position() <= (*token, key)));
+        // Below the highest floor, replicas list different rows even if they are equal.
+        listed.retain(|row| row.score.zip(floor).is_none_or(|(score, floor)| f64::from_bits(score) >= floor));
         listed.sort_by(|a, b| a.position().cmp(&b.position()));
         let (mut partitions, mut reads) = (Vec::new(), Vec::new());
         for rows in listed.chunk_by(|a, b| self.split(&a.key).0 == self.split(&b.key).0) {
+            if floor.is_some() && rows.iter().all(|row| row.score.is_none()) {
+                continue;
+            }
             let is_agreed = is_agreed(rows, replicas);
             partitions.push((rows, is_agreed));
             if !is_agreed {

@@ -128,34 +128,58 @@ fn conditions_apply_to_the_merge_of_replicas_with_siblings() {
     run(check_diverged_replicas("siblings"));
 }
 
-#[test]
-fn vector_search_ranks_merged_rows_and_transfers_few() {
-    run(async {
-        let cluster = FilterCluster::start("siblings").await;
-        ok(&cluster.nodes[0], "ALTER TABLE t ADD v vector<float, 1>").await;
-        let options = "WITH OPTIONS = {'similarity_function': 'euclidean'}";
-        ok(&cluster.nodes[0], &format!("CREATE INDEX ON t (v) USING 'sai' {options}")).await;
-        ok(&cluster.nodes[0], "CREATE INDEX ON t (b) USING 'sai'").await;
-        let row_of = |a: usize| format!("WHERE k = 0 AND c = {}", a * 773 % 2000);
-        // The vectors are so close that their similarities are equal in single precision.
-        let update = |a| format!("UPDATE t SET a = {a}, b = {}, v = [{a}e-9] {};", a % 2, row_of(a));
-        for batch in Vec::from_iter((0..2000).map(update)).chunks(100) {
+/// Searches 2,000 rows in a number of partitions, while replicas agree and when they differ.
+/// Returns the numbers of records that the first search has examined and returned.
+async fn check_vector_search(conflicts: &str, is_exact: bool, partitions: usize) -> (u64, u64) {
+    let cluster = FilterCluster::start(conflicts).await;
+    ok(&cluster.nodes[0], "ALTER TABLE t ADD v vector<float, 1>").await;
+    let options = format!("WITH OPTIONS = {{'similarity_function': 'euclidean', 'exact': {is_exact}}}");
+    ok(&cluster.nodes[0], &format!("CREATE INDEX ON t (v) USING 'sai' {options}")).await;
+    ok(&cluster.nodes[0], "CREATE INDEX ON t (b) USING 'sai'").await;
+    let row_of = |a: usize| format!("WHERE k = {} AND c = {}", a % partitions, a * 773 % 2000);
+    // The vectors are so close that their similarities are equal in single precision.
+    let update = |a| format!("UPDATE t SET a = {a}, b = {}, v = [{a}e-9] {};", a % 2, row_of(a));
+    for partition in 0..partitions {
+        for batch in Vec::from_iter((partition..2000).step_by(partitions).map(update)).chunks(100) {
             cluster.write_to_all(&format!("BEGIN BATCH {} APPLY BATCH", batch.concat())).await;
         }
-        let search = async |filter: &str, limit: usize| {
-            cluster.select(&format!("a FROM t {filter} ORDER BY v ANN OF [0] LIMIT {limit}")).await
-        };
-        assert_eq!(search("", 9).await, Vec::from_iter(0..9));
-        let [examined, returned, _] = cluster.counters();
+    }
+    let search = async |filter: &str, limit: usize| {
+        cluster.select(&format!("a FROM t {filter} ORDER BY v ANN OF [0] LIMIT {limit}")).await
+    };
+    assert_eq!(search("", 9).await, Vec::from_iter(0..9));
+    let [examined, returned, _] = cluster.counters();
+    assert_eq!(search("WHERE k = 0", 1000).await, Vec::from_iter((0..2000).step_by(partitions).take(1000)));
+    // Each of the replicas that are read misses a change of the best rows.
+    cluster.write_without(1, &format!("UPDATE t SET v = [9999] {}", row_of(1))).await;
+    cluster.write_without(2, &format!("UPDATE t SET v = [4.5e-9] {}", row_of(1999))).await;
+    cluster.write_without(1, &format!("DELETE FROM t {}", row_of(2))).await;
+    assert_eq!(search("WHERE b = 1", 3).await, [3, 1999, 5]);
+    assert_eq!(search("", 4).await, [0, 3, 4, 1999]);
+    // Each lacks the deletions of all its best rows.
+    for a in (0..40).step_by(2).chain((1..40).step_by(2)).chain([1999]) {
+        cluster.write_without(1 + u16::from(a % 2 == 0), &format!("DELETE FROM t {}", row_of(a))).await;
+    }
+    assert_eq!(search("", 2).await, [40, 41]);
+    (examined, returned)
+}
+
+#[test]
+fn exact_vector_search_ranks_merged_rows_and_transfers_few() {
+    run(async {
+        let (examined, returned) = check_vector_search("siblings", true, 1).await;
         assert!(examined >= 2000 && returned < 600, "{returned} of {examined}");
-        assert_eq!(search("WHERE k = 0", 1000).await, Vec::from_iter(0..1000));
-        // Each of the replicas that are read misses a change of the best rows.
-        cluster.write_without(1, &format!("UPDATE t SET v = [9999] {}", row_of(1))).await;
-        cluster.write_without(2, &format!("UPDATE t SET v = [4.5e-9] {}", row_of(1999))).await;
-        cluster.write_without(1, &format!("DELETE FROM t {}", row_of(2))).await;
-        assert_eq!(search("WHERE b = 1", 3).await, [3, 1999, 5]);
-        assert_eq!(search("", 4).await, [0, 3, 4, 1999]);
     });
+}
+
+#[test]
+fn vector_index_lists_only_the_best_rows_and_fills_the_limit() {
+    for (conflicts, partitions) in [("siblings", 1), ("last_write_wins", 20)] {
+        run(async move {
+            let (examined, _) = check_vector_search(conflicts, false, partitions).await;
+            assert!(examined < 100, "{conflicts}: {examined}");
+        });
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! Invariant F2: the index only proposes rows. Each is tested here, so a node that lacks the index scans, and misses
 //! none.
 
+use super::nearest::{NearestRows, RankedRow, find_nearest};
 use super::row_filter::ReplicaRowFilter;
 use crate::index_step::CandidateList;
 use crate::scan_step::RowVerdict;
@@ -68,6 +69,9 @@ struct CandidateSearch<'a, 'b> {
 
 impl CandidateSearch<'_, '_> {
     fn run(&mut self) -> Result<LogPosition, EngineError> {
+        if let Some(nearest) = find_nearest(self.engine, self.table, self.request, self.pace)? {
+            return self.examine_nearest(nearest);
+        }
         match &self.request.source {
             ScanSource::Tokens { after, .. } => {
                 self.search(after.as_ref().map(|(token, key)| (*token, key.as_bytes())), None)
@@ -87,6 +91,20 @@ impl CandidateSearch<'_, '_> {
                 self.search(Some((*token, &start)), Some(&end))
             }
         }
+    }
+
+    /// Examines the rows that a vector index has found. They are read again, so that the ranking holds no records.
+    fn examine_nearest(&mut self, nearest: NearestRows) -> Result<LogPosition, EngineError> {
+        self.list.set_floor(nearest.floor);
+        for RankedRow { score, token, key, .. } in nearest.rows {
+            let found = self.engine.read(KeyRef::new(self.table.id, token, &key), self.mode)?;
+            self.visible_at = self.visible_at.max(found.visible_at);
+            self.list.score = Some(score);
+            if self.examine(token, &key, found.record.as_deref()).is_break() {
+                break;
+            }
+        }
+        Ok(nearest.visible_at)
     }
 
     /// Examines the records after `after`, and before the key `end`, that the index proposes.

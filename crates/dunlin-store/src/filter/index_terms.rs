@@ -10,7 +10,7 @@ use dunlin_types::partition::key::STATICS;
 use dunlin_types::record::RawValue;
 use dunlin_types::record::raw::for_each_value;
 use dunlin_types::record::row::{RawColumn, RawElements, RawRow};
-use dunlin_types::schema::{ColumnId, ColumnKind, IndexDef, IndexId, IndexTarget};
+use dunlin_types::schema::{ColumnId, ColumnKind, ColumnType, IndexDef, IndexId, IndexTarget, Similarity};
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -27,23 +27,60 @@ thread_local! {
 /// every row that is not a tombstone, and one on a partition key column also lists the static row.
 pub fn term_extractors(def: &TableDef) -> Vec<Arc<dyn TermExtractor>> {
     let table = Arc::new(def.clone());
-    let extractor =
-        |&IndexDef { id, column, target, text, .. }: &IndexDef| -> Option<Arc<dyn TermExtractor>> {
-            let indexed = def.column_by_id(column)?;
-            let encoder = TermEncoder::new(&indexed.ty, target, text);
-            Some(Arc::new(ColumnTerms {
-                id,
-                table: table.clone(),
-                column,
-                kind: indexed.kind,
-                target,
-                encoder,
-            }))
-        };
+    let extractor = |index: &IndexDef| -> Option<Arc<dyn TermExtractor>> {
+        let IndexDef { id, column, target, text, .. } = *index;
+        let indexed = def.column_by_id(column)?;
+        if let (Some(similarity), ColumnType::Vector(vector)) = (index.similarity(), &indexed.ty) {
+            return Some(Arc::new(ColumnVectors { id, column, similarity, dimension: vector.dimension }));
+        }
+        let encoder = TermEncoder::new(&indexed.ty, target, text);
+        Some(Arc::new(ColumnTerms { id, table: table.clone(), column, kind: indexed.kind, target, encoder }))
+    };
     def.indexes.iter().filter(|index| index.is_stored()).filter_map(extractor).collect()
 }
 
-/// Extractor for one index. It uses nothing of `table` that `ALTER TABLE` can change.
+/// Calls `visitor` with the cell of a single-cell column in each sibling of a record that has one, live or not.
+pub(super) fn for_each_cell<'a>(record: &'a [u8], column: ColumnId, mut visitor: impl FnMut(RawValue<'a>)) {
+    // The engine validates records before it stores them. A malformed sibling has no further cells.
+    let _ = for_each_value(record, |view| {
+        let Ok(mut row) = RawRow::open(view) else { return };
+        while let Ok(Some((id, content))) = row.next_column()
+            && id <= column
+        {
+            if let (true, RawColumn::Cell(cell)) = (id == column, content) {
+                return visitor(cell);
+            }
+        }
+    });
+}
+
+/// Extractor for a vector index, whose column is a regular one.
+struct ColumnVectors {
+    id: IndexId,
+    column: ColumnId,
+    similarity: Similarity,
+    dimension: usize,
+}
+
+impl TermExtractor for ColumnVectors {
+    fn id(&self) -> IndexId {
+        self.id
+    }
+
+    fn terms(&self, _: &[u8], record: &[u8], emit: &mut dyn FnMut(&[u8])) {
+        for_each_cell(record, self.column, |cell| {
+            if let Some(vector) = cell.data.filter(|data| data.len() == size_of::<f32>() * self.dimension) {
+                emit(vector);
+            }
+        });
+    }
+
+    fn similarity(&self) -> Option<Similarity> {
+        Some(self.similarity)
+    }
+}
+
+/// Extractor for any other index. It uses nothing of `table` that `ALTER TABLE` can change.
 struct ColumnTerms {
     id: IndexId,
     table: Arc<TableDef>,

@@ -3,6 +3,7 @@
 
 mod candidates;
 mod index_terms;
+mod nearest;
 mod row_filter;
 
 pub(crate) use candidates::find_candidates;

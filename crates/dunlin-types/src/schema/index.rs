@@ -77,12 +77,15 @@ pub enum IndexKind {
     Legacy,
     /// `USING 'sai'`.
     StorageAttached,
-    /// `USING 'sai'` on a vector of floats. It permits `ORDER BY ... ANN OF`, and stores nothing.
+    /// `USING 'sai'` on a vector of floats. It permits `ORDER BY ... ANN OF`, and stores codes of the vectors.
     Vector(Similarity),
     /// The class `SASIIndex`. It is stored like [`IndexKind::StorageAttached`].
     Sasi,
     /// The same with `'mode': 'CONTAINS'`, which also permits patterns that start with `%`. They are not looked up.
     SasiContains,
+    /// Like [`IndexKind::Vector`], but it stores nothing, and every search scans: `'exact': true`, or a column that is
+    /// static or in the primary key.
+    ExactVector(Similarity),
 }
 
 /// Definition of a secondary index. It never changes, and is serialised only as JSON.
@@ -126,8 +129,16 @@ impl IndexDef {
         (self.column, self.target, &self.options) == (other.column, other.target, &other.options)
     }
 
-    /// Returns whether the index has entries in storage, which a vector index does not.
+    /// Returns whether the index has entries in storage, which an exact vector index does not.
     pub fn is_stored(&self) -> bool {
-        !matches!(self.kind, IndexKind::Vector(_))
+        !matches!(self.kind, IndexKind::ExactVector(_))
+    }
+
+    /// Returns the similarity function of a vector index, and `None` for any other.
+    pub fn similarity(&self) -> Option<Similarity> {
+        match self.kind {
+            IndexKind::Vector(similarity) | IndexKind::ExactVector(similarity) => Some(similarity),
+            _ => None,
+        }
     }
 }

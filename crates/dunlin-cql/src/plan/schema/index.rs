@@ -22,9 +22,11 @@ const SAI_ALIASES: [&str; 2] = ["sai", "StorageAttachedIndex"];
 /// Entries that `system_schema.indexes` lists among the options.
 const RESERVED_OPTIONS: [&str; 2] = [IndexDef::CLASS_OPTION, "target"];
 const TEXT_OPTIONS: [&str; 3] = ["case_sensitive", "normalize", "ascii"];
-const VECTOR_OPTIONS: [&str; 2] = ["similarity_function", "optimize_for"];
+const VECTOR_OPTIONS: [&str; 3] = ["similarity_function", "optimize_for", "exact"];
 /// Parameters of Cassandra's graph index, which it also rejects by default.
 const GRAPH_OPTIONS: [&str; 2] = ["maximum_node_connections", "construction_beam_width"];
+/// Number of dimensions above which a vector index is exact. A search in codes needs 128 bytes of tables for each.
+const CODED_DIMENSIONS_MAX: usize = 16 << 10;
 
 const BOOLEANS: [(&str, bool); 2] = [("true", true), ("false", false)];
 const SIMILARITIES: [(&str, Similarity); 3] = [
@@ -56,8 +58,12 @@ pub(super) fn define(table: &TableDef, create: &CreateIndex, options: SubOptions
     let types = indexed_types(&column.ty, target);
     check_storage_attached_types(&types).map_err(rejected)?;
     let similarity = similarity(&options, &column.ty)?;
+    let is_exact = choice(&options, "exact", &BOOLEANS)? == Some(true)
+        || column.kind != ColumnKind::Regular
+        || matches!(&column.ty, ColumnType::Vector(vector) if vector.dimension > CODED_DIMENSIONS_MAX);
+    let vector_kind = if is_exact { IndexKind::ExactVector } else { IndexKind::Vector };
     Ok(IndexDef {
-        kind: similarity.map_or(IndexKind::StorageAttached, IndexKind::Vector),
+        kind: similarity.map_or(IndexKind::StorageAttached, vector_kind),
         text: text_options(&options, column.kind, &types)?,
         options,
         ..legacy
@@ -158,7 +164,7 @@ fn check_storage_attached(options: &SubOptions) -> PlanResult<()> {
         let hint = hint(&unknown, TEXT_OPTIONS.into_iter().chain(VECTOR_OPTIONS));
         return Err(config(format!("unknown index option '{unknown}'{hint}")));
     }
-    reject_any(options, &GRAPH_OPTIONS, "is not supported, because vector searches are exact")
+    reject_any(options, &GRAPH_OPTIONS, "is not supported, because the vector index is not a graph")
 }
 
 /// Returns the text options of an index on values of the given `types`, in a column of the given `kind`.

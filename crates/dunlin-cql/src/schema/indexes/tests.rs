@@ -44,6 +44,17 @@ fn concurrent_changes_have_the_effect_of_running_in_commit_order() {
 }
 
 #[test]
+fn vector_index_is_exact_on_request_and_for_a_static_or_very_wide_column() {
+    let schema = schema_of(
+        "CREATE TABLE t (k int, c int, a vector<float, 2>, b vector<float, 2>, s vector<float, 2> STATIC, \
+         w vector<float, 16385>, PRIMARY KEY (k, c)); CREATE INDEX ON t (a) USING 'sai' WITH OPTIONS = {'exact': false};
+         CREATE INDEX ON t (b) USING 'sai' WITH OPTIONS = {'exact': true}; CREATE INDEX ON t (s) USING 'sai';
+         CREATE INDEX ON t (w) USING 'sai'",
+    );
+    assert_eq!(Vec::from_iter(indexes(&schema).iter().map(IndexDef::is_stored)), [true, false, false, false]);
+}
+
+#[test]
 fn described_indexes_can_be_replayed() {
     let schema = schema_of(&format!(
         "{TABLE}; CREATE INDEX ON t (a) USING 'SAI' WITH OPTIONS = {{'case_sensitive': 'FALSE', 'ascii': true}};

@@ -246,7 +246,7 @@ fn largest_partitions(node: &Node, table: &TableDef) -> Vec<LargePartition> {
     found.into_iter().flatten().map(entry).collect()
 }
 
-/// Handles `indexes`. A vector index stores nothing, and is always built.
+/// Handles `indexes`. An exact vector index stores nothing, and is always built.
 pub(super) fn indexes(node: &Node) -> Vec<IndexStatus> {
     let view = node.view();
     let all = view.schema.indexes().map(|(table, index)| {

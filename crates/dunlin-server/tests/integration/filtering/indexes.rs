@@ -130,8 +130,8 @@ fn replica_scans_for_an_unknown_index_and_expires_rows_by_the_coordinators_clock
                 consistency: Consistency::All,
                 timeout: Duration::from_secs(10),
             };
-            let (batch, is_built) = coordinator.scan_index(&request).await.unwrap();
-            assert_eq!((batch.entries.len(), batch.more, is_built), (rows, false, id == index.id));
+            let (batch, coverage) = coordinator.scan_index(&request).await.unwrap();
+            assert_eq!((batch.entries.len(), batch.more, coverage.is_built), (rows, false, id == index.id));
         }
         let warns = async || {
             let reply = cluster.nodes[0].session().execute("SELECT c FROM t WHERE a = 7").await;
