@@ -382,6 +382,12 @@ impl SimOptions {
         crate::fault::DATA_LOSS_KINDS.iter().any(|kind| self.has_fault(kind))
     }
 
+    /// Returns whether the run searches vectors. It must be one in which QUORUM reads see the last acknowledged write.
+    pub fn searches_vectors(&self) -> bool {
+        let is_weak = self.sloppy || self.loses_disks() || self.skews_clocks() || self.is_born_ahead;
+        self.indexes.is_some() && self.focus.is_some() && self.planted.is_none() && !is_weak
+    }
+
     /// Returns whether the named fault kind is enabled.
     pub fn has_fault(&self, kind: &str) -> bool {
         self.fault_kinds.iter().any(|number| KINDS[*number] == kind)

@@ -421,6 +421,9 @@ impl Scenario {
         if let Some(indexes) = options.indexes {
             self.cluster.world.spawn_client("index changes", extra().change_indexes(indexes));
         }
+        if options.searches_vectors() {
+            self.start_client("vectors", client(0).search_vectors());
+        }
         for table in workload.watched_tables() {
             self.start_client("watcher", extra().watch_table(table));
         }

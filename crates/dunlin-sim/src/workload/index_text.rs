@@ -101,3 +101,13 @@ impl MainTableFilter {
 fn is_within<T: Ord>(range: Option<&RangeInclusive<T>>, value: Option<&T>) -> bool {
     range.is_none_or(|range| value.is_some_and(|value| range.contains(value)))
 }
+
+/// Returns the statements that create the table of vectors and its index.
+pub(super) fn vector_schema(conflicts: &str) -> [String; 2] {
+    let columns = "k int, c int, x int, v vector<float, 2>, PRIMARY KEY (k, c)";
+    let options = "OPTIONS = {'similarity_function': 'euclidean'}";
+    [
+        format!("CREATE TABLE IF NOT EXISTS {KEYSPACE}.vectors ({columns}) WITH conflicts = '{conflicts}';"),
+        format!("CREATE INDEX IF NOT EXISTS ON {KEYSPACE}.vectors (v) USING 'sai' WITH {options};"),
+    ]
+}

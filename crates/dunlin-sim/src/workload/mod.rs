@@ -29,6 +29,7 @@ mod slices;
 mod statement;
 mod topology;
 mod truncate;
+mod vectors;
 mod watch;
 mod write;
 

@@ -120,6 +120,9 @@ pub(super) fn schema(options: &SimOptions, conflicts: &str) -> Vec<String> {
     statements.extend(
         options.conditions.into_iter().flat_map(|table| serial_schema(table, conflicts, *gc_grace_s)),
     );
+    if options.searches_vectors() {
+        statements.extend(index_text::vector_schema(conflicts));
+    }
     if options.indexes.is_some_and(|indexes| indexes.is_initial) {
         let indexes = index_text::indexes(options).into_iter().zip(options.seed % 8..);
         statements.extend(indexes.map(|(index, form)| index.create(form)));
