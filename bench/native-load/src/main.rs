@@ -2,7 +2,7 @@
 //! or Cassandra, for `cargo xtask bench`. Its bind markers must be of type `bigint`, `text`, `set<bigint>`, `blob` or
 //! `vector<float, N>`; all are derived from one number. Prints the measurements as JSON.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use scylla::client::PoolSize;
 use scylla::client::session::Session;
@@ -56,6 +56,13 @@ struct Args {
     /// Pad the text of this bind marker to the size of a blob.
     #[arg(long, value_name = "MARKER")]
     pad: Option<String>,
+    /// Spread the vectors around this many random centres, instead of evenly.
+    #[arg(long)]
+    clusters: Option<NonZeroU64>,
+    /// Report the share of the nearest vectors, by cosine, that a search for keys returns. The table must have the
+    /// vectors of the keys below ROWS.
+    #[arg(long, value_name = "ROWS", requires = "rows", conflicts_with_all = ["seconds", "batch"])]
+    recall: Option<u64>,
     /// Use the consistency level ONE.
     #[arg(long)]
     one: bool,
@@ -87,6 +94,27 @@ fn hash(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     number ^ (number >> 31)
+}
+
+/// Returns endless pseudo-random bytes that depend only on `value`.
+fn random_bytes(value: u64) -> impl Iterator<Item = u8> {
+    (1..).flat_map(move |index| hash(hash(value).wrapping_add(index)).to_le_bytes())
+}
+
+/// Returns the vector of a value. In a cluster, its offset from the centre is about half as long as that.
+fn vector(value: u64, dimensions: u16, clusters: Option<NonZeroU64>) -> Vec<f32> {
+    let uniform =
+        |value| random_bytes(value).take(dimensions.into()).map(|byte| f32::from(byte) / 255.0 - 0.5);
+    match clusters {
+        None => uniform(value).collect(),
+        Some(count) => {
+            uniform(!(value % count)).zip(uniform(value)).map(|(centre, x)| centre + x / 2.0).collect()
+        }
+    }
+}
+
+fn dot_product(a: &[f32], b: &[f32]) -> f64 {
+    a.iter().zip(b).map(|(x, y)| f64::from(*x) * f64::from(*y)).sum()
 }
 
 struct StatementLoad {
@@ -133,9 +161,13 @@ async fn main() -> Result<()> {
     ensure!(!latencies.is_empty(), "no request has succeeded");
     let [p50, p99] = [50, 99].map(|percent| latencies[latencies.len() * percent / 100].as_secs_f64() * 1e3);
     let (operations, errors) = (latencies.len(), load.errors.load(Ordering::Relaxed));
+    let recall = match load.args.recall.zip(load.args.rows) {
+        Some((stored, limit)) => format!(", \"recall\": {:.4}", load.recall(stored, limit).await?),
+        None => String::new(),
+    };
     println!(
         "{{\"operations\": {operations}, \"errors\": {errors}, \"operations_per_second\": {rate:.4}, \
-         \"seconds\": {seconds:.6}, \"p50_ms\": {p50:.3}, \"p99_ms\": {p99:.3}}}"
+         \"seconds\": {seconds:.6}, \"p50_ms\": {p50:.3}, \"p99_ms\": {p99:.3}{recall}}}"
     );
     Ok(())
 }
@@ -183,7 +215,7 @@ impl StatementLoad {
         if self.args.hash.as_deref() == Some(marker.name()) {
             value = hash(value);
         }
-        let random = (1..).flat_map(|index| hash(hash(value).wrapping_add(index)).to_le_bytes());
+        let random = random_bytes(value);
         match marker.typ() {
             ColumnType::Collection { .. } => CqlValue::Set(vec![CqlValue::BigInt(value.cast_signed())]),
             ColumnType::Native(NativeType::Text) if self.args.pad.as_deref() == Some(marker.name()) => {
@@ -196,8 +228,8 @@ impl StatementLoad {
                 CqlValue::Blob(blob)
             }
             ColumnType::Vector { dimensions, .. } => {
-                let elements = random.map(|byte| CqlValue::Float(f32::from(byte) / 255.0 - 0.5));
-                CqlValue::Vector(elements.take(usize::from(*dimensions)).collect())
+                let elements = vector(value, *dimensions, self.args.clusters);
+                CqlValue::Vector(elements.into_iter().map(CqlValue::Float).collect())
             }
             _ => CqlValue::BigInt(value.cast_signed()),
         }
@@ -223,6 +255,32 @@ impl StatementLoad {
             ensure!(rows == expected, "the statement returned {rows} rows instead of {expected}");
         }
         Ok(())
+    }
+
+    /// Searches for each value, and returns the share of the `limit` nearest of `stored` vectors that was found.
+    async fn recall(&self, stored: u64, limit: usize) -> Result<f64> {
+        let Args { first, values, clusters, .. } = self.args;
+        let markers = self.statement.get_variable_col_specs();
+        let Some(ColumnType::Vector { dimensions, .. }) = markers.iter().next().map(ColumnSpec::typ) else {
+            bail!("--recall needs a statement whose bind marker is a vector");
+        };
+        let stored = Vec::from_iter((0..stored).map(|key| vector(key, *dimensions, clusters)));
+        let lengths = Vec::from_iter(stored.iter().map(|one| dot_product(one, one).sqrt()));
+        let mut hits = 0;
+        for number in 0..values {
+            let query = vector(first + number, *dimensions, clusters);
+            let scores = stored.iter().zip(&lengths).map(|(one, length)| dot_product(one, &query) / length);
+            let mut nearest: Vec<(f64, i64)> = scores.zip(0..).collect();
+            nearest.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
+            nearest.truncate(limit);
+            let result = self.session.execute_unpaged(&self.statement, self.bound(number)).await?;
+            let result = result.into_rows_result()?;
+            for row in result.rows::<(i64,)>()? {
+                let (key,) = row?;
+                hits += u32::from(nearest.iter().any(|near| near.1 == key));
+            }
+        }
+        Ok(f64::from(hits) / (values as f64 * limit as f64))
     }
 
     async fn execute_batch(&self, numbers: Range<u64>) -> Result<()> {

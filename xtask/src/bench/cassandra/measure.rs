@@ -50,6 +50,8 @@ pub(super) struct WorkloadResults {
     pub cpu_us: Measurements,
     /// Data that all nodes read from the disk per request.
     pub disk_kib: Measurements,
+    /// Share of the nearest vectors that a search returns.
+    pub recall: Measurements,
     /// Number of failed requests in all rounds.
     pub errors: f64,
 }
@@ -160,6 +162,9 @@ impl DatabaseRun<'_> {
         results.cpu_us.push(micros / requests);
         results.disk_kib.push((system::disk_bytes(&pids, "read_bytes")? - read_before) / 1024.0 / requests);
         results.errors += output.field("errors")?;
+        if let Some(options) = &workload.recall {
+            results.recall.push(self.target.run(options, &workload.statement)?.field("recall")?);
+        }
         Ok(())
     }
 }

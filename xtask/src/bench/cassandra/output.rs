@@ -79,7 +79,8 @@ impl ComparisonReport<'_> {
             ("disk reads per request (KiB)", disk),
             ("failed requests", errors),
         ];
-        let ratios = [("ratio of requests/s", self.baseline_ratios())];
+        let recall = self.rows(|workload| workload.recall.is_some(), |results| results.recall.median());
+        let ratios = [("recall of the 10 nearest", recall), ("ratio of requests/s", self.baseline_ratios())];
         for (title, rows) in ratios.iter().chain(&costs).filter(|(_, rows)| !rows.is_empty()) {
             writeln!(text, "\n{}", table_header(&format!("{title} | {}", self.names().join(" | "))))?;
             for (label, values) in rows {

@@ -10,6 +10,10 @@ pub(super) const CLIENTS: u32 = 96;
 const PAGE_ROWS: u64 = 100;
 /// Number of times that each row of the overwritten table is overwritten.
 const OVERWRITES: u64 = 100;
+/// Number of vectors in a cluster of similar ones.
+const CLUSTER_VECTORS: u64 = 100;
+/// Number of searches whose results are compared with the exact ones.
+const RECALL_SEARCHES: u64 = 100;
 /// Option of the load generator for values that practically never repeat.
 const ALWAYS_NEW: &str = "--values 281474976710656";
 
@@ -38,6 +42,7 @@ impl BenchTable {
             statement: self.statement(statement),
             baseline: None,
             is_cold: false,
+            recall: None,
         }
     }
 }
@@ -58,6 +63,8 @@ pub(super) struct BenchWorkload {
     pub baseline: Option<&'static str>,
     /// Whether the data is kept out of the page cache.
     pub is_cold: bool,
+    /// Options with which the load generator measures the recall of a vector search.
+    pub recall: Option<String>,
 }
 
 impl BenchWorkload {
@@ -268,18 +275,38 @@ fn indexes(rows: u64) -> Vec<BenchWorkload> {
 }
 
 fn vectors(rows: u64) -> Vec<BenchWorkload> {
-    let search = |(name, divisor): (&'static str, u64)| {
-        let (count, columns) = (rows / divisor, "k bigint PRIMARY KEY, e vector<float, 128>");
-        let table = BenchTable {
+    let table = |name: &str, count: u64, binding: String| {
+        let columns = "k bigint PRIMARY KEY, e vector<float, 128>";
+        BenchTable {
             indexed: &["e"],
+            binding,
             ..BenchTable::new(&name.replace('-', "_"), columns, "k, e", count)
-        };
-        let label = format!("ANN, {} vectors", thousands(count as f64));
-        // Cassandra does not search at higher consistency levels.
-        let options = format!("--one {ALWAYS_NEW} --rows {}", count.min(10));
-        table.workload(name, &label, &options, "SELECT k FROM $ ORDER BY e ANN OF ? LIMIT 10").with_clients(1)
+        }
     };
-    [("ann-small", 2000), ("ann-medium", 200), ("ann-large", 20)].map(search).into()
+    let search = |(name, count, is_clustered): (&'static str, u64, bool)| {
+        let (kind, binding) = match is_clustered {
+            true => ("clustered", format!("--clusters {}", count.div_ceil(CLUSTER_VECTORS))),
+            false => ("random", String::new()),
+        };
+        let label = format!("ANN, {} {kind} vectors", thousands(count as f64));
+        // Cassandra does not search at higher consistency levels. No searched vector is in the table.
+        let options = format!("--one --first {count} --rows {}", count.min(10));
+        let statement = "SELECT k FROM $ ORDER BY e ANN OF ? LIMIT 10";
+        let table = table(name, count, binding);
+        let recall = format!("{} {options} --values {RECALL_SEARCHES} --recall {count}", table.binding);
+        let workload = table.workload(name, &label, &format!("{options} {ALWAYS_NEW}"), statement);
+        BenchWorkload { recall: Some(recall), ..workload.with_clients(1) }
+    };
+    let searches = [
+        ("ann-small", rows / 2000, false),
+        ("ann-medium", rows / 200, false),
+        ("ann-large", rows / 20, false),
+        ("ann-clustered", rows / 20, true),
+    ];
+    // The writes have a table of their own, so that the searched ones keep their rows.
+    let written = table("ann-put", 0, "--clusters 1000".to_owned());
+    let put = written.workload("ann-put", "put with a vector index", ALWAYS_NEW, &written.write);
+    searches.into_iter().map(search).chain([put]).collect()
 }
 
 fn cold(rows: u64) -> BenchWorkload {
