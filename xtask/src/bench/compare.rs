@@ -101,7 +101,7 @@ impl CompareBench {
     /// Runs the benchmark.
     pub(crate) fn run(&self, work: &Path) -> Result<()> {
         // Now, so that the compiler does not run at real-time priority and beside the clusters.
-        if CASES.iter().any(|case| self.includes(case) && !matches!(case.2, CaseLoad::Text(_))) {
+        if CASES.iter().any(|case| self.includes(case) && !matches!(case.2, CaseLoad::Text(..))) {
             NativeLoad::build()?;
         }
         // Where permitted, real-time priority keeps other processes from disturbing the measurements.
