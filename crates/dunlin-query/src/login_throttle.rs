@@ -8,9 +8,9 @@
 //! delay. And a client that repeats the last successful login of its address and name is not limited at all.
 
 use crate::error::QueryError;
-use dunlin_types::MonoTime;
 use dunlin_types::runtime::Runtime;
 use dunlin_types::schema::role::Secret;
+use dunlin_types::{MonoTime, TokenBucket};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -162,8 +162,8 @@ struct FailureRate {
     interval: Duration,
 }
 
-/// A leaky bucket for each key, stored as the time at which it is empty (the generic cell rate algorithm).
-struct FailureCounts<K>(BTreeMap<K, MonoTime>);
+/// A bucket for each key. It saves no idle time: the burst is the delay that a key may owe.
+struct FailureCounts<K>(BTreeMap<K, TokenBucket>);
 
 impl<K> Default for FailureCounts<K> {
     fn default() -> FailureCounts<K> {
@@ -173,24 +173,22 @@ impl<K> Default for FailureCounts<K> {
 
 impl<K: Ord + Copy> FailureCounts<K> {
     fn has_room(&self, key: K, rate: FailureRate, now: MonoTime) -> bool {
-        self.0.get(&key).is_none_or(|empty| *empty <= now.after(rate.interval * (rate.burst - 1)))
+        self.0.get(&key).is_none_or(|bucket| bucket.delay(now) <= rate.interval * (rate.burst - 1))
     }
 
     fn add_failure(&mut self, key: K, rate: FailureRate, now: MonoTime) {
         if self.0.len() >= ENTRIES_MAX {
-            // Forget the emptier half, so that a flood of other keys does not reset a key that is under attack.
-            let mut times: Vec<MonoTime> = self.0.values().copied().collect();
-            let median = *times.select_nth_unstable(ENTRIES_MAX / 2).1;
-            self.0.retain(|_, empty| *empty > median);
+            // Forget the half that owes less, so that a flood of other keys does not reset a key that is under attack.
+            let mut delays: Vec<Duration> = self.0.values().map(|bucket| bucket.delay(now)).collect();
+            let median = *delays.select_nth_unstable(ENTRIES_MAX / 2).1;
+            self.0.retain(|_, bucket| bucket.delay(now) > median);
         }
-        let empty = self.0.entry(key).or_insert(now);
-        *empty = now.max(*empty).after(rate.interval);
+        self.0.entry(key).or_insert_with(|| TokenBucket::new(Duration::ZERO)).charge(now, rate.interval);
     }
 
     fn refund(&mut self, key: K, rate: FailureRate) {
-        if let Some(empty) = self.0.get_mut(&key) {
-            let origin = MonoTime::default();
-            *empty = origin.after(empty.since(origin).saturating_sub(rate.interval));
+        if let Some(bucket) = self.0.get_mut(&key) {
+            bucket.refund(rate.interval);
         }
     }
 }

@@ -49,6 +49,12 @@ impl TokenBucket {
         self.paid_at = self.paid_at.after(expired).after(cost);
     }
 
+    /// Takes back the `cost` of an earlier charge.
+    pub fn refund(&mut self, cost: Duration) {
+        let origin = MonoTime(0);
+        self.paid_at = origin.after(self.paid_at.since(origin).saturating_sub(cost));
+    }
+
     /// Returns how long the caller must wait for the work done so far to be within the permitted rate.
     pub fn delay(&self, now: MonoTime) -> Duration {
         self.paid_at.since(now)
@@ -144,6 +150,15 @@ mod tests {
         bucket.charge(at(10), 2 * SECOND);
         bucket.charge(at(11), 3 * SECOND);
         assert_eq!([11, 14, 15, 99].map(|now| bucket.delay(at(now)).as_secs()), [4, 1, 0, 0]);
+    }
+
+    #[test]
+    fn refund_takes_back_a_charge() {
+        let mut bucket = TokenBucket::new(Duration::ZERO);
+        bucket.charge(at(10), 2 * SECOND);
+        bucket.charge(at(10), 3 * SECOND);
+        bucket.refund(2 * SECOND);
+        assert_eq!(bucket.delay(at(10)), 3 * SECOND);
     }
 
     #[test]
