@@ -9,6 +9,7 @@
 use crate::connected::ConnectedClient;
 use crate::error::QueryError;
 use crate::services::ClientServices;
+use crate::tracking::begin_login;
 use dunlin_cql::operation::authorization::{AuthRequirement, check_requirements};
 use dunlin_transport::tls::ClientSubject;
 use dunlin_types::ErrorCode;
@@ -73,13 +74,27 @@ impl ClientServices {
         login.is_some() && self.requires_login()
     }
 
-    /// Authenticates a user by name and password.
+    /// Authenticates a user by name and password. The audit log records the attempt, also if the future is dropped.
     ///
     /// # Errors
     ///
     /// Returns an error if the credentials are wrong, the node is not serving, too many logins have failed, or too many
     /// password checks are queued.
     pub async fn login(
+        &self,
+        client: &ConnectedClient,
+        name: String,
+        password: Secret,
+    ) -> Result<Arc<AuthenticatedUser>, QueryError> {
+        let pending = begin_login(self, client, &name, "LOGIN");
+        let outcome = self.check_password(client, name, password).await;
+        if let Some(pending) = pending {
+            pending.finish(outcome.as_ref().err());
+        }
+        outcome
+    }
+
+    async fn check_password(
         &self,
         client: &ConnectedClient,
         name: String,

@@ -146,25 +146,6 @@ pub fn audit_unplanned<'t>(
     }
 }
 
-/// Records the outcome of `login`, in which a client logs in as `name`, also if the future is dropped.
-///
-/// # Errors
-///
-/// Fails if `login` does.
-pub async fn audit_login<T>(
-    services: &ClientServices,
-    client: &ConnectedClient,
-    name: &str,
-    login: impl Future<Output = Result<T, QueryError>>,
-) -> Result<T, QueryError> {
-    let pending = begin_login(services, client, name, "LOGIN");
-    let outcome = login.await;
-    if let Some(pending) = pending {
-        pending.finish(outcome.as_ref().err());
-    }
-    outcome
-}
-
 /// Records that a client is logged in as `name` by its certificate.
 pub fn audit_certificate_login(services: &ClientServices, client: &ConnectedClient, name: &str) {
     if let Some(pending) = begin_login(services, client, name, "LOGIN (certificate)") {
@@ -172,7 +153,8 @@ pub fn audit_certificate_login(services: &ClientServices, client: &ConnectedClie
     }
 }
 
-fn begin_login(
+/// Begins the record of a login as `name`, if the audit log selects logins.
+pub(crate) fn begin_login(
     services: &ClientServices,
     client: &ConnectedClient,
     name: &str,

@@ -26,7 +26,7 @@ use dunlin_native::{
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::system::{self, read_catalog, reads_traces, store_trace};
-use dunlin_query::tracking::{TrackedStatement, audit_certificate_login, audit_login, audit_unplanned};
+use dunlin_query::tracking::{TrackedStatement, audit_certificate_login, audit_unplanned};
 use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking, boxed_in_place};
@@ -281,8 +281,7 @@ impl NativeSession {
         };
         let session = self.clone();
         Ok(RequestOutcome::Running(Box::pin(async move {
-            let login = session.services.login(&session.client, name.clone(), password);
-            match audit_login(&session.services, &session.client, &name, login).await {
+            match session.services.login(&session.client, name, password).await {
                 Ok(login) => {
                     session.client.set_user(&session.user.get_or_init(|| login).name);
                     NativeResponse::Authenticated.into()

@@ -9,7 +9,7 @@ use dunlin_cql::{
 };
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::tracking::{TrackedStatement, audit_certificate_login, audit_login, audit_unplanned};
+use dunlin_query::tracking::{TrackedStatement, audit_certificate_login, audit_unplanned};
 use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{blocking, boxed};
@@ -266,8 +266,7 @@ impl TextSession {
                 .push("authentication is not enabled on this server; LOGIN has no effect".to_owned());
             return reply;
         }
-        let login = self.services.login(&self.client, user.clone(), password);
-        match audit_login(&self.services, &self.client, &user, login).await {
+        match self.services.login(&self.client, user, password).await {
             Ok(login) => {
                 self.client.set_user(&login.name);
                 self.login = Some(login);
