@@ -4,7 +4,7 @@ use crate::sort_directory::{SortArgs, SortDirectory};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use dunlin_backup::{AdminOptions, BackupKey, BackupOutput, BackupStore, RestoreOptions};
-use dunlin_terminal::{errln, outln, variable};
+use dunlin_terminal::{errln, or_variable, outln};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -44,10 +44,7 @@ fn read_key(path: &Path) -> anyhow::Result<BackupKey> {
 ///
 /// Fails if the key cannot be read, the backup store cannot be opened, or the subcommand fails.
 pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
-    let key_file = match args.key_file {
-        None => variable("DUNLIN_BACKUP_KEY_FILE")?,
-        given => given,
-    };
+    let key_file = or_variable(args.key_file, "DUNLIN_BACKUP_KEY_FILE")?;
     let key = key_file.as_deref().map(read_key).transpose()?;
     let open = |url: &str| BackupStore::open(url, key.clone());
     let out = &TerminalOutput;

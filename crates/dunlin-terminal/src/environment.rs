@@ -46,6 +46,18 @@ where
     read(name, std::env::var_os(name))
 }
 
+/// Returns `option` if it is given, and otherwise reads the environment variable `name` like [`variable`].
+///
+/// # Errors
+///
+/// Fails if the variable is read, and its value is not UTF-8 or cannot be parsed as `T`.
+pub fn or_variable<T>(option: Option<T>, name: &'static str) -> Result<Option<T>, InvalidVariable>
+where
+    T: FromStr<Err: fmt::Display>,
+{
+    if option.is_some() { Ok(option) } else { variable(name) }
+}
+
 fn read<T>(name: &'static str, value: Option<OsString>) -> Result<Option<T>, InvalidVariable>
 where
     T: FromStr<Err: fmt::Display>,

@@ -18,7 +18,7 @@ mod output;
 mod progress;
 
 pub use command_line::{Format, explain, finish_as, parse, parse_with_advice, write_manpages};
-pub use environment::{InvalidVariable, variable};
+pub use environment::{InvalidVariable, or_variable, variable};
 pub use output::{
     BufferedStdout, StdoutError, is_bidi_control, printable, write_error_line, write_line, write_output,
 };

@@ -2,9 +2,9 @@
 
 use anyhow::{Context, bail, ensure};
 use dunlin_client::ClientTls;
+use dunlin_terminal::or_variable;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 /// Default host of the admin port; `DEFAULT_PORT` is its default port.
 const DEFAULT_HOST: &str = "127.0.0.1";
@@ -119,13 +119,6 @@ impl AdminCredentials {
             (Some(ca), Some(name)) => Some(ClientTls::from_ca_file(ca)?.with_server_name(&name)?),
         })
     }
-}
-
-fn or_variable<T>(option: Option<T>, variable: &'static str) -> anyhow::Result<Option<T>>
-where
-    T: FromStr<Err: fmt::Display>,
-{
-    Ok(if option.is_some() { option } else { dunlin_terminal::variable(variable)? })
 }
 
 /// Environment variables used without `--token-file`: the token itself, or a file that contains it.

@@ -1,7 +1,7 @@
 //! `client.toml`: the per-user configuration file of the client subcommands.
 
 use anyhow::{Context, bail};
-use dunlin_terminal::variable;
+use dunlin_terminal::or_variable;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::ErrorKind;
@@ -129,14 +129,6 @@ impl ClientConfigFile {
         let beside = self.path.parent().unwrap_or(Path::new(""));
         Ok(self.get::<PathBuf>(key)?.map(|path| beside.join(path)))
     }
-}
-
-/// Returns `option`, or reads the environment variable `name` if it is not given.
-fn or_variable<T: FromStr<Err: fmt::Display>>(
-    option: Option<T>,
-    name: &'static str,
-) -> anyhow::Result<Option<T>> {
-    Ok(if option.is_some() { option } else { variable(name)? })
 }
 
 /// Returns the default path: `$XDG_CONFIG_HOME/dunlin/client.toml`, or the same below `~/.config`.
