@@ -165,8 +165,8 @@ impl ShellState {
         // definition, a warning has said so.
         if let Some(create) =
             class.created_table.filter(|create| !create.if_not_exists || reply.warnings.is_empty())
+            && let Ok(mode) = conflict_mode(&create, ClientProtocol::Text)
         {
-            let mode = conflict_mode(&create, ClientProtocol::Text);
             errln!("table {} has conflicts = '{}'", create.table, mode.name());
         }
         Ok(ExecutionStatus::Done)

@@ -26,12 +26,18 @@ use dunlin_types::schema::{
 use dunlin_types::{ErrorCode, Micros, TableId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use table_options::{is_cassandras, set_table_options};
-use with::{SubOptions, boolean, check_options, config, scalar};
+use table_options::{is_cassandras, parse_conflicts, set_table_options};
+use with::{SubOptions, boolean, check_options, config};
 
-/// Returns the conflict mode of the table that a valid `CREATE TABLE` creates.
-pub fn conflict_mode(create: &CreateTable, protocol: ClientProtocol) -> ConflictMode {
-    let given = create.options.iter().find(|option| option.name == "conflicts");
+/// Returns the conflict mode of the table that a `CREATE TABLE` creates.
+///
+/// # Errors
+///
+/// Fails if the option `conflicts` has an invalid value.
+pub fn conflict_mode(create: &CreateTable, protocol: ClientProtocol) -> Result<ConflictMode, PlanError> {
+    if let Some(given) = create.options.iter().find(|option| option.name == "conflicts") {
+        return parse_conflicts(&given.value);
+    }
     // Applications written for Cassandra rely on timestamps, cheap range deletions and one row per key.
     let is_for_cassandra =
         protocol == ClientProtocol::Native || create.is_compact || create.options.iter().any(is_cassandras);
@@ -40,11 +46,8 @@ pub fn conflict_mode(create: &CreateTable, protocol: ClientProtocol) -> Conflict
     let has_elements = create.columns.iter().any(|column| {
         column.type_name.is_multi_cell() || column.type_name == TypeName::Scalar(ColumnType::Counter)
     });
-    let has_siblings = match given.and_then(|option| scalar(&option.name, option.value.clone()).ok()) {
-        Some(name) => name == ConflictMode::Siblings.name(),
-        None => !(is_for_cassandra || is_clustered || has_elements),
-    };
-    if has_siblings { ConflictMode::Siblings } else { ConflictMode::LastWriteWins }
+    let has_siblings = !(is_for_cassandra || is_clustered || has_elements);
+    Ok(if has_siblings { ConflictMode::Siblings } else { ConflictMode::LastWriteWins })
 }
 
 impl Planner<'_> {
@@ -176,7 +179,7 @@ impl Planner<'_> {
         check_name(&create.table.table, "table", TABLE_NAME_BYTES_MAX)
             .map_err(|error| config(error.message))?;
         let columns = columns::of_new_table(&create, self.schema, keyspace)?;
-        let conflicts = conflict_mode(&create, self.session.protocol);
+        let conflicts = conflict_mode(&create, self.session.protocol)?;
         let mut def = TableDef::new(TableId(0), keyspace, &create.table.table, columns, conflicts);
         def.is_compact = create.is_compact;
         compact::check_columns(&def)?;

@@ -151,19 +151,9 @@ fn set_option(
     let fixed = || invalid(format!("the {name} option cannot be changed after a table is created"));
     let is_map = matches!(value, OptionValue::Map(_));
     match name {
-        "conflicts" => {
-            let modes = [ConflictMode::Siblings, ConflictMode::LastWriteWins];
-            let mode = choice(
-                modes,
-                ConflictMode::name,
-                &scalar(name, value)?,
-                "conflicts must be 'siblings' or 'last_write_wins'",
-            )?;
-            if !is_new && mode != def.conflicts {
-                return Err(fixed());
-            }
-            def.conflicts = mode;
-        }
+        "conflicts" if !is_new && parse_conflicts(&value)? != def.conflicts => return Err(fixed()),
+        // A new definition already has the mode that its statement gives.
+        "conflicts" => {}
         "id" if !is_new => return Err(config(fixed().message)),
         "storage_layout" if !is_new => return Err(fixed()),
         "storage_layout" => set_storage_layout(def, &with::map(name, value)?)?,
@@ -191,6 +181,16 @@ fn set_option(
         _ => return without_effect(name, value),
     }
     Ok(None)
+}
+
+/// Parses the value of the option `conflicts`.
+pub(super) fn parse_conflicts(value: &OptionValue) -> PlanResult<ConflictMode> {
+    choice(
+        [ConflictMode::Siblings, ConflictMode::LastWriteWins],
+        ConflictMode::name,
+        &scalar("conflicts", value.clone())?,
+        "conflicts must be 'siblings' or 'last_write_wins'",
+    )
 }
 
 fn choice<T: Copy, const N: usize>(
