@@ -37,12 +37,17 @@ fn replicas_by_vnode(view: &View, keyspace: Option<&str>) -> Result<Vec<Vec<Host
 
 /// Handles `status`: all nodes, warnings and pending topology changes.
 pub(super) fn status(node: &Node, keyspace: Option<&str>) -> Result<StatusResponse, AdminError> {
+    let replicas = replicas_by_vnode(&node.view(), keyspace)?;
+    Ok(status_with(node, &replicas))
+}
+
+/// Returns the status, with the effective ownership that follows from the `replicas` of each vnode.
+fn status_with(node: &Node, replicas: &[Vec<HostId>]) -> StatusResponse {
     let topology = node.membership.status().topology();
     let view = node.view();
     let me = node.host();
     let seen = &topology.nodes;
     let layout = view.read_layout();
-    let replicas = replicas_by_vnode(&view, keyspace)?;
     let share =
         |host| replicas.iter().filter(|hosts| hosts.contains(&host)).count() as f64 / replicas.len() as f64;
     let own_load = load_bytes(node.store.engine());
@@ -83,13 +88,13 @@ pub(super) fn status(node: &Node, keyspace: Option<&str>) -> Result<StatusRespon
     let transition = super::changes::transition_in(&topology, &view);
     // Without a transition, further layouts only wait for every node to learn that a change was aborted.
     let active = if transition.is_some() { view.layouts.len() } else { view.layouts.len().min(1) };
-    Ok(StatusResponse {
+    StatusResponse {
         nodes,
         attention: super::warnings::lines(node),
         transition: transition.unwrap_or_default(),
         layout: LayoutSummary { version, active },
         cluster_name: node.config.cluster.name.clone(),
-    })
+    }
 }
 
 /// Handles `info`: identity, state and key counters of this node.
@@ -154,7 +159,9 @@ pub(super) fn versions(node: &Node) -> VersionResponse {
 pub(super) fn ring(node: &Node, keyspace: Option<&str>) -> Result<RingResponse, AdminError> {
     let view = node.view();
     let Some(layout) = view.read_layout() else { return Ok(RingResponse::default()) };
-    let mut replicas = replicas_by_vnode(&view, keyspace)?.into_iter();
+    let replicas = replicas_by_vnode(&view, keyspace)?;
+    let nodes = status_with(node, &replicas).nodes;
+    let mut replicas = replicas.into_iter();
     let vnodes = layout.vnodes.iter().map(|vnode| {
         let range = layout.range_of(vnode);
         RingVnode {
@@ -165,11 +172,7 @@ pub(super) fn ring(node: &Node, keyspace: Option<&str>) -> Result<RingResponse, 
             replicas: replicas.next().unwrap_or_default().iter().map(HostId::to_string).collect(),
         }
     });
-    Ok(RingResponse {
-        version: layout.version,
-        vnodes: vnodes.collect(),
-        nodes: status(node, keyspace)?.nodes,
-    })
+    Ok(RingResponse { version: layout.version, vnodes: vnodes.collect(), nodes })
 }
 
 /// Handles `describecluster`: cluster-wide settings, keyspaces and schema versions.
