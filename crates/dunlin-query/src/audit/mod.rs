@@ -82,6 +82,11 @@ impl AuditLog {
         }
     }
 
+    /// Returns whether no stream has queued or dropped a record since it was last taken.
+    pub fn is_empty(&self) -> bool {
+        self.queues.iter().map(Mutex::lock).all(|queue| queue.lines.is_empty() && queue.dropped == 0)
+    }
+
     /// Empties the queue of a stream.
     pub fn take(&self, stream: AuditStream) -> QueuedRecords {
         std::mem::take(&mut *self.queues[stream as usize].lock())

@@ -73,10 +73,14 @@ impl AuditWriter {
 
     /// Writes queued records until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
+        // A crash or a failed write leaves a gap to write, even if no record is queued.
+        let mut is_complete = false;
         loop {
             self.runtime.sleep(WRITE_INTERVAL).await;
-            let writer = Arc::clone(&self);
-            blocking(&*self.runtime, move || writer.write_queued()).await;
+            if !is_complete || !self.log.is_empty() {
+                let writer = Arc::clone(&self);
+                is_complete = blocking(&*self.runtime, move || writer.write_queued()).await == Some(true);
+            }
         }
     }
 

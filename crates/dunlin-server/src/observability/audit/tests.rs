@@ -68,6 +68,16 @@ fn full_queue_is_recorded_and_affects_only_its_stream() {
 }
 
 #[test]
+fn log_is_empty_only_without_queued_and_dropped_records() {
+    let writer = open(&Arc::new(MemFs::new()), 1000);
+    for statement in ["a", &"b".repeat(8 << 20)] {
+        push(&writer, AuditCategory::Write, statement);
+        assert!(!writer.log.is_empty());
+        assert!(writer.write_queued() && writer.log.is_empty());
+    }
+}
+
+#[test]
 fn full_disk_is_recorded_once_it_has_room_again() {
     let fs = Arc::new(MemFs::new());
     let writer = open(&fs, 1000);
