@@ -14,8 +14,10 @@ const TOKEN_BYTES_MAX: usize = 512;
 /// Number of bytes of a rejected statement that are parsed again.
 const REPARSED_BYTES_MAX: usize = 2 * REDACTED_BYTES_MAX;
 
+/// Part of the keywords and names after which every constant is secret, even a number.
+const PASSWORD_WORD: &str = "passw";
 /// Parts of the keywords and names after which strings and blobs are secret.
-const SECRET_WORDS: [&str; 5] = ["passw", "hash", "secret", "options", "json"];
+const SECRET_WORDS: [&str; 5] = [PASSWORD_WORD, "hash", "secret", "options", "json"];
 /// Prefixes of bcrypt and Argon2 hashes.
 const HASH_PREFIXES: [&str; 4] = ["$2a$", "$2b$", "$2y$", "$argon2"];
 /// Keywords after which a string is the name of a role.
@@ -24,11 +26,12 @@ const BEFORE_ROLE: [&str; 2] = ["TO", "FROM"];
 const KINDS: [&str; 3] = ["ROLE", "USER", "TYPE"];
 
 /// Redacts a statement that was planned, or the start of one. Comments are dropped, whitespace is reduced to single
-/// spaces, and strings and blobs that may be secret become `'***'`. Reads no more tokens than it shows.
+/// spaces, and constants that may be secret become `'***'`. Reads no more tokens than it shows.
 pub fn redact(text: &str) -> String {
     let mut lexer = Lexer::new(text);
     let mut shown = String::with_capacity(text.len().min(REDACTED_BYTES_MAX));
     let (mut previous, mut end, mut is_secret) = ("", 0, false);
+    let (mut follows_password, mut is_limit) = (false, false);
     // An error is a string or comment that the end of the text interrupts.
     while let Ok(token) = lexer.next_token() {
         let source = &text[token.start..token.end];
@@ -40,6 +43,7 @@ pub fn redact(text: &str) -> String {
             }
             TokenKind::Word(_) | TokenKind::QuotedName(_) => {
                 is_secret = is_secret || SECRET_WORDS.iter().any(|word| contains(source, word));
+                follows_password = follows_password || contains(source, PASSWORD_WORD);
                 source
             }
             TokenKind::Text(value) if HASH_PREFIXES.iter().any(|start| value.starts_with(start)) => "'***'",
@@ -47,11 +51,23 @@ pub fn redact(text: &str) -> String {
                 if matches!(previous, "{" | ",")
                     && is_any(&value, [RoleLimits::REQUESTS, RoleLimits::SCANS]) =>
             {
+                is_limit = true;
                 source
             }
             TokenKind::Text(_) | TokenKind::Blob(_) if is_secret && !is_any(previous, BEFORE_ROLE) => "'***'",
+            TokenKind::Integer(_)
+            | TokenKind::Number(_)
+            | TokenKind::Duration(_)
+            | TokenKind::MalformedBlob(_)
+            | TokenKind::Uuid(_)
+                if follows_password && !is_limit =>
+            {
+                "'***'"
+            }
             _ => source,
         };
+        // The value of a limit ends with its entry in the map.
+        is_limit = is_limit && !matches!(source, "," | "}");
         let (part, rest) = part.split_at(part.floor_char_boundary(TOKEN_BYTES_MAX));
         if shown.len() + part.len() > REDACTED_BYTES_MAX {
             break;
@@ -66,7 +82,7 @@ pub fn redact(text: &str) -> String {
 }
 
 /// Redacts any text. If it does not parse, any word may be a password, and only the leading keywords are shown. The
-/// same holds for the definition of a role, which parses with a misspelt option, or with a number as its password.
+/// same holds for the definition of a role, which parses with a misspelt option.
 pub fn redact_unparsed(text: &str) -> String {
     let text = &text[..text.floor_char_boundary(REPARSED_BYTES_MAX)];
     match parse_with_markers(text) {
@@ -116,6 +132,14 @@ mod tests {
                 "ALTER ROLE a WITH OPTIONS = {'concurrent_scans': 1, 'hush': 2} AND PASSWORD = 'concurrent_scans'",
                 "ALTER ROLE a WITH OPTIONS = {'concurrent_scans': 1, '***': 2} AND PASSWORD = '***'",
             ),
+            (
+                "INSERT INTO t (k, password) VALUES (1, -1.5)",
+                "INSERT INTO t (k, password) VALUES ('***', '***')",
+            ),
+            (
+                "ALTER ROLE a WITH PASSWORD = 1 AND OPTIONS = {'concurrent_scans': 2, 'hush': 3}",
+                "ALTER ROLE a WITH PASSWORD = '***' AND OPTIONS = {'concurrent_scans': 2, '***': '***'}",
+            ),
             ("login 'hush' 'ann'", "LOGIN ***"),
             ("GRANT SELECT ON hashes TO 'ann'", "GRANT SELECT ON hashes TO 'ann'"),
             (
@@ -144,6 +168,7 @@ mod tests {
             ("CREATE ROLE ann WITH PASSWORD = 'it's hush'", "CREATE ROLE ***"),
             ("CREAT ROLE ann WITH PASSWORD = hush", "***"),
             ("CREATE ROLE ann WITH PASSWORD = 123456", "CREATE ROLE ***"),
+            ("ALTER TABLE ann WITH PASSWORD = 123456", "ALTER TABLE ann WITH PASSWORD = '***'"),
             ("LOGIN user hush", "LOGIN ***"),
             ("hush", "***"),
             ("DROP TABLE absent", "DROP TABLE absent"),
