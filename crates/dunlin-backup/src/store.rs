@@ -14,7 +14,7 @@
 //! (invariant D5).
 
 use crate::checkpoint_lock::CheckpointLock;
-use crate::encryption::{BackupKey, EncryptedFs};
+use crate::key::BackupKey;
 use crate::object_storage::ObjectStorage;
 use anyhow::{Context, bail};
 use dunlin_storage::fs::{
@@ -88,8 +88,8 @@ impl BackupStore {
     /// Fails if the store cannot be listed, or has backups with another key or without one.
     pub(crate) fn with_key(mut self, key: Option<BackupKey>) -> anyhow::Result<BackupStore> {
         if let Some(key) = key {
-            self.key_id = Some(key.id());
-            self.fs = Arc::new(EncryptedFs { inner: self.fs, key });
+            self.key_id = Some(key.id);
+            self.fs = (key.encrypt)(self.fs);
         }
         self.check_key()?;
         Ok(self)

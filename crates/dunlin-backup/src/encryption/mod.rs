@@ -6,54 +6,46 @@ mod file;
 mod tests;
 
 use age::secrecy::ExposeSecret;
-use age::{DecryptError, EncryptError, Identity, IdentityFile, Recipient};
+use age::{DecryptError, EncryptError, Identity, Recipient, pq, x25519};
 use age_core::format::{FileKey, Stanza};
 use dunlin_storage::fs::{DirEntry, Fs, FsFile, LockGuard, OpenMode, Space};
 use file::EncryptedFile;
 use std::io::{self, ErrorKind};
-use std::str::FromStr;
 use std::sync::Arc;
 
 /// Type of the header stanza that binds a file to its path.
 const PATH_STANZA: &str = "dunlin-path";
 
-/// The secret key of an encrypted backup store. It is parsed from an age identity file with one identity.
-#[derive(Clone)]
-pub struct BackupKey(String);
-
-impl BackupKey {
-    /// Returns 16 hexadecimal digits that identify the key without revealing it.
-    pub(crate) fn id(&self) -> String {
-        blake3::Hash::from(blake3::derive_key("dunlin backup key id", self.0.as_bytes())).to_hex()[..16]
-            .to_owned()
-    }
+/// An age identity, and the keys that are derived from it.
+pub struct AgeKey {
+    identity: Box<dyn Identity + Send + Sync>,
+    recipient: Box<dyn Recipient + Send + Sync>,
+    /// Key of the MAC that binds a file to its path.
+    mac_key: [u8; 32],
 }
 
-impl FromStr for BackupKey {
-    type Err = anyhow::Error;
-
-    fn from_str(text: &str) -> anyhow::Result<BackupKey> {
-        let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-        match (lines.next(), lines.next()) {
-            (Some(line), None) if IdentityFile::from_buffer(line.as_bytes()).is_ok() => {
-                Ok(BackupKey(line.to_owned()))
-            }
-            _ => anyhow::bail!("a backup key is one age identity: generate it with `age-keygen -o FILE`"),
+impl AgeKey {
+    /// Parses an X25519 or a post-quantum identity. Returns `None` for any other text.
+    pub fn parse(text: &str) -> Option<AgeKey> {
+        let mac_key = blake3::derive_key("dunlin backup path", text.as_bytes());
+        if let Ok(key) = text.parse::<x25519::Identity>() {
+            return Some(AgeKey { recipient: Box::new(key.to_public()), identity: Box::new(key), mac_key });
         }
+        let key = text.parse::<pq::Identity>().ok()?;
+        Some(AgeKey { recipient: Box::new(key.to_public()), identity: Box::new(key), mac_key })
     }
 }
 
 /// The age recipient and identity of one path. Anyone with the public key can write an age file, so this adds a stanza
 /// to the header: a MAC of the file key and the path, which takes the secret key to compute. Other programs ignore it.
 struct PathKey<'a> {
-    key: &'a BackupKey,
+    key: &'a AgeKey,
     path: &'a str,
 }
 
 impl PathKey<'_> {
     fn mac(&self, file_key: &FileKey) -> blake3::Hash {
-        let key = blake3::derive_key("dunlin backup path", self.key.0.as_bytes());
-        blake3::Hasher::new_keyed(&key)
+        blake3::Hasher::new_keyed(&self.key.mac_key)
             .update(file_key.expose_secret())
             .update(self.path.as_bytes())
             .finalize()
@@ -66,9 +58,7 @@ impl Recipient for PathKey<'_> {
         &self,
         file_key: &FileKey,
     ) -> Result<(Vec<Stanza>, std::collections::HashSet<String>), EncryptError> {
-        let recipient = IdentityFile::from_buffer(self.key.0.as_bytes())?.to_recipients()?.pop();
-        let (mut stanzas, labels) =
-            recipient.ok_or(EncryptError::MissingRecipients)?.wrap_file_key(file_key)?;
+        let (mut stanzas, labels) = self.key.recipient.wrap_file_key(file_key)?;
         let body = self.mac(file_key).as_bytes().to_vec();
         stanzas.push(Stanza { tag: PATH_STANZA.to_owned(), args: Vec::new(), body });
         Ok((stanzas, labels))
@@ -77,8 +67,7 @@ impl Recipient for PathKey<'_> {
 
 impl Identity for PathKey<'_> {
     fn unwrap_stanza(&self, stanza: &Stanza) -> Option<Result<FileKey, DecryptError>> {
-        let identities = IdentityFile::from_buffer(self.key.0.as_bytes()).ok()?.into_identities().ok()?;
-        identities.first()?.unwrap_stanza(stanza)
+        self.key.identity.unwrap_stanza(stanza)
     }
 
     fn unwrap_stanzas(&self, stanzas: &[Stanza]) -> Option<Result<FileKey, DecryptError>> {
@@ -93,7 +82,7 @@ impl Identity for PathKey<'_> {
 /// written once and in order. Reading a file that fails authentication gives the error `InvalidData`.
 pub struct EncryptedFs {
     pub inner: Arc<dyn Fs>,
-    pub key: BackupKey,
+    pub key: Arc<AgeKey>,
 }
 
 /// Returns the name that a file has once it is complete. The file is bound to that name.

@@ -1,6 +1,7 @@
 //! Tests of encrypted files, and of backup stores with and without a key.
 
 use super::*;
+use crate::key::BackupKey;
 use crate::store::BackupStore;
 use crate::testkit::{Silent, add, assess, part, store_on};
 use crate::{catalog, probe, prune};
@@ -21,7 +22,8 @@ fn backup_key(number: u8) -> BackupKey {
 }
 
 fn encrypted(disk: &MemFs, key: u8) -> EncryptedFs {
-    EncryptedFs { inner: Arc::new(disk.clone()), key: backup_key(key) }
+    let key = Arc::new(AgeKey::parse(KEYS[usize::from(key) - 1]).unwrap());
+    EncryptedFs { inner: Arc::new(disk.clone()), key }
 }
 
 fn content(bytes: usize) -> Vec<u8> {
@@ -44,16 +46,16 @@ fn age_decrypts_a_file_to_exactly_its_content() {
         assert_eq!(read_file(&encrypted(&disk, key), "file").unwrap(), content(100));
         read_file(&disk, "file").unwrap()
     };
-    let classic: age::x25519::Identity = KEYS[0].parse().unwrap();
+    let classic: x25519::Identity = KEYS[0].parse().unwrap();
     assert_eq!(age::decrypt(&classic, &stored(1)).unwrap(), content(100));
-    let hybrid: age::pq::Identity = KEYS[1].parse().unwrap();
+    let hybrid: pq::Identity = KEYS[1].parse().unwrap();
     assert_eq!(age::decrypt(&hybrid, &stored(2)).unwrap(), content(100));
 }
 
 #[test]
 fn file_written_with_only_the_public_key_is_rejected() {
     let disk = MemFs::new();
-    let public = KEYS[1].parse::<age::pq::Identity>().unwrap().to_public();
+    let public = KEYS[1].parse::<pq::Identity>().unwrap().to_public();
     replace_file(&disk, "file", &age::encrypt(&public, b"forged").unwrap()).unwrap();
     assert_eq!(read_file(&encrypted(&disk, 2), "file").unwrap_err().kind(), ErrorKind::InvalidData);
 }
@@ -108,7 +110,7 @@ fn changed_truncated_swapped_and_foreign_files_are_rejected() {
 #[test]
 fn key_file_has_one_age_identity() {
     let commented: BackupKey = format!("# created: today\r\n\n{}\r\n", KEYS[0]).parse().unwrap();
-    assert_eq!(commented.id(), backup_key(1).id());
+    assert_eq!(commented.id, backup_key(1).id);
     for text in [String::new(), "ab".repeat(32), KEYS[0][..70].to_owned(), KEYS.join("\n")] {
         assert!(text.parse::<BackupKey>().err().expect("an error").to_string().contains("age-keygen"));
     }
@@ -152,7 +154,7 @@ fn forged_plain_backup_is_never_read_with_a_key() {
     add(&store_on(disk.clone()), "forged", &part("n1", &["n1"], 1, &[1])).unwrap();
     assert!(rejection(&disk, Some(1)).contains("do not restore"));
     // The name of the marker is no secret.
-    let marker = format!("encryption/{}.tag", backup_key(1).id());
+    let marker = format!("encryption/{}.tag", backup_key(1).id);
     store_on(disk.clone()).put(&marker, &[]).unwrap();
     let backup = catalog::read(&open(&disk, Some(1)).unwrap(), "forged").unwrap();
     assert!(backup.parts.is_empty() && backup.corrupt[0].contains("decryption failed"));
