@@ -1,7 +1,6 @@
 //! The key of an encrypted backup store.
 
-use crate::encryption::{AgeKey, EncryptedFs};
-use anyhow::{Context, bail};
+use anyhow::bail;
 use dunlin_storage::fs::Fs;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -12,6 +11,7 @@ const INVALID: &str = "a backup key is one age identity: generate it with `age-k
 type EncryptionLayer = Arc<dyn Fn(Arc<dyn Fs>) -> Arc<dyn Fs> + Send + Sync>;
 
 /// The secret key of an encrypted backup store. It is parsed from an age identity file with one identity.
+/// Without the feature `encryption`, parsing always fails.
 #[derive(Clone)]
 pub struct BackupKey {
     /// 16 hexadecimal digits that identify the key without revealing it.
@@ -30,7 +30,18 @@ impl FromStr for BackupKey {
     }
 }
 
+#[cfg(not(feature = "encryption"))]
+fn encryption_with(_: &str) -> anyhow::Result<EncryptionLayer> {
+    bail!(
+        "this binary was built without support for encrypted backups; build it with `--features encryption`"
+    )
+}
+
+#[cfg(feature = "encryption")]
 fn encryption_with(identity: &str) -> anyhow::Result<EncryptionLayer> {
+    use crate::encryption::{AgeKey, EncryptedFs};
+    use anyhow::Context;
+
     let key = Arc::new(AgeKey::parse(identity).context(INVALID)?);
     Ok(Arc::new(move |inner: Arc<dyn Fs>| -> Arc<dyn Fs> {
         Arc::new(EncryptedFs { inner, key: Arc::clone(&key) })

@@ -7,8 +7,8 @@
 //!
 //! A restore sorts its records in a [`SortSpace`], and sends them with a [`BulkLoader`]. So does `dunlin load`.
 //!
-//! Stores at `s3://` URLs need the feature `s3`, which is on by default. With a [`BackupKey`], every file of a store is
-//! encrypted.
+//! With a [`BackupKey`], every file of a store is encrypted. That needs the feature `encryption`, and stores at `s3://`
+//! URLs need the feature `s3`. Both are on by default.
 //!
 //! Internally, `catalog` lists each backup's parts, `sstables` stores their data, `forward` replays commit
 //! logs, and `completeness` decides for all operations whether a backup is complete.
@@ -21,6 +21,7 @@ mod catalog;
 mod checkpoint_lock;
 mod completeness;
 mod create;
+#[cfg(feature = "encryption")]
 mod encryption;
 mod forward;
 mod key;
