@@ -9,7 +9,7 @@ use dunlin_types::TableId;
 
 /// Length of the footer, always the last bytes of the file.
 pub(crate) const FOOTER_BYTES: usize = 256;
-const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DSST", version: 2 };
+const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DSST", version: 3 };
 /// Offset of the statistics in the footer's body.
 const STATISTICS_AT: usize = 64;
 

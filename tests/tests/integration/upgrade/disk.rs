@@ -124,7 +124,7 @@ fn formats(dir: &Path) -> BTreeSet<String> {
 fn killed_nodes_serve_from_their_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = populate(dir.path());
-    let binary = [("DCAT", 1), ("DLOG", 1), ("DMAN", 1), ("DSNP", 1), ("DSST", 2)]
+    let binary = [("DCAT", 1), ("DLOG", 1), ("DMAN", 1), ("DSNP", 1), ("DSST", 3)]
         .map(|(magic, version)| format!(r"{magic}\x{version:02x}\x00\x00\x00"));
     let text = ["DNLHNT01", "dunlin layouts 1", "dunlin requests 1", "dunlin schema 2"].map(String::from);
     let expected: BTreeSet<_> = binary.into_iter().chain(text).collect();
