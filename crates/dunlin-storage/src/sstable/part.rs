@@ -10,8 +10,10 @@ use super::footer::BlockHandle;
 use super::pack::{pack, unpack};
 use crate::checksum::{checksum, u32_at, u64_at};
 use dunlin_types::schema::Compression;
+use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 use std::cell::{Cell, RefCell};
 use zstd::bulk::{Compressor, Decompressor};
+use zstd::zstd_safe::compress_bound;
 
 /// Size of the trailer: codec (1 byte), uncompressed length (4) and checksum (8).
 pub(crate) const TRAILER_BYTES: usize = 13;
@@ -66,11 +68,13 @@ fn put_trailer(out: &mut Vec<u8>, start: usize, codec: u8, raw_bytes: usize, see
     out.extend_from_slice(&sum.to_le_bytes());
 }
 
-/// Block compressor that reuses its context and buffer between blocks.
+/// Block compressor that reuses its context and buffers between blocks.
 pub(crate) struct BlockCompressor {
     compression: Compression,
     zstd: Option<Compressor<'static>>,
     packed: Vec<u8>,
+    /// Output of the codec, which must be initialised. It never shrinks, so it is zeroed only once.
+    compressed: Vec<u8>,
 }
 
 impl BlockCompressor {
@@ -78,33 +82,24 @@ impl BlockCompressor {
     pub(crate) fn new(compression: Compression, level: i32) -> BlockCompressor {
         // If the context cannot be created (out of memory), blocks are stored uncompressed.
         let zstd = (compression == Compression::Zstd).then(|| Compressor::new(level).ok()).flatten();
-        BlockCompressor { compression, zstd, packed: Vec::new() }
+        BlockCompressor { compression, zstd, packed: Vec::new(), compressed: Vec::new() }
     }
 
     /// Like [`seal_plain`] for a data block, but compresses it if that saves at least an eighth. A
     /// smaller saving is not worth the decompression cost.
     pub(crate) fn seal_block(&mut self, out: &mut Vec<u8>, raw: &[u8], salt: u64, offset: u64) {
-        let start = out.len();
         let max_length = raw.len() - raw.len().div_ceil(8);
-        let is_worthwhile = |&(codec, length): &(u8, usize)| {
-            length <= max_length && raw.len() <= raw_bytes_max(codec, length)
+        let is_worthwhile = |&(codec, stored): &(u8, &[u8])| {
+            stored.len() <= max_length && raw.len() <= raw_bytes_max(codec, stored.len())
         };
-        match self.compress(out, raw).filter(is_worthwhile) {
-            Some((codec, length)) => {
-                out.truncate(start + length);
-                put_trailer(out, start, codec, raw.len(), seed(salt, offset));
-            }
-            None => {
-                out.truncate(start);
-                seal_plain(out, raw, salt, offset);
-            }
-        }
+        let (codec, stored) = self.compress(raw).filter(is_worthwhile).unwrap_or((CODEC_NONE, raw));
+        let start = out.len();
+        out.extend_from_slice(stored);
+        put_trailer(out, start, codec, raw.len(), seed(salt, offset));
     }
 
-    /// Appends the compressed block to `out`. Returns the codec and compressed length, or `None`
-    /// to store it uncompressed.
-    fn compress(&mut self, out: &mut Vec<u8>, raw: &[u8]) -> Option<(u8, usize)> {
-        let start = out.len();
+    /// Returns the codec and the compressed block, or `None` to store it uncompressed.
+    fn compress(&mut self, raw: &[u8]) -> Option<(u8, &[u8])> {
         if self.compression == Compression::None || raw.len() > RAW_BYTES_MAX {
             // Readers reject a compressed part that claims more than `RAW_BYTES_MAX`.
             return None;
@@ -119,19 +114,15 @@ impl BlockCompressor {
             // A reader's scratch buffer is only as large as the uncompressed block.
             return None;
         }
-        match &mut self.zstd {
-            None if self.compression == Compression::Lz4 => {
-                out.resize(start + lz4_flex::block::get_maximum_output_size(input.len()), 0);
-                let length = lz4_flex::block::compress_into(input, &mut out[start..]).ok()?;
-                Some((CODEC_LZ4 | flag, length))
-            }
-            None => None,
-            Some(zstd) => {
-                out.resize(start + zstd::zstd_safe::compress_bound(input.len()), 0);
-                let length = zstd.compress_to_buffer(input, &mut out[start..]).ok()?;
-                Some((CODEC_ZSTD | flag, length))
-            }
-        }
+        let bound = get_maximum_output_size(input.len()).max(compress_bound(input.len()));
+        self.compressed.resize(bound.max(self.compressed.len()), 0);
+        let output = &mut self.compressed[..];
+        let (codec, length) = match &mut self.zstd {
+            None if self.compression == Compression::Lz4 => (CODEC_LZ4, compress_into(input, output).ok()?),
+            None => return None,
+            Some(zstd) => (CODEC_ZSTD, zstd.compress_to_buffer(input, output).ok()?),
+        };
+        Some((codec | flag, &self.compressed[..length]))
     }
 }
 
@@ -240,7 +231,7 @@ impl<'a> SstPart<'a> {
     /// Decompresses the stored bytes into the start of `out`, and returns their length.
     fn decompress(&self, out: &mut [u8]) -> Option<usize> {
         match self.codec & !UNPACKED {
-            CODEC_LZ4 => lz4_flex::block::decompress_into(self.stored, out).ok(),
+            CODEC_LZ4 => decompress_into(self.stored, out).ok(),
             _ => decompress_zstd(self.stored, out),
         }
     }
@@ -346,6 +337,20 @@ mod tests {
                 let part = SstPart::parse(&sealed).unwrap();
                 assert_eq!(part.codec, codec | flag);
                 assert_eq!(part.unpack(&mut vec![0; raw.len() + 1]), None, "a wrong length must be rejected");
+            }
+        }
+    }
+
+    #[test]
+    fn block_does_not_depend_on_those_compressed_before_it() {
+        for compression in [Compression::Lz4, Compression::Zstd] {
+            let mut compressor = BlockCompressor::new(compression, -5);
+            for bytes in [100_000, 1000, 1, 200_000] {
+                let record = (0..=u8::MAX).cycle().take(bytes).collect();
+                let (raw, mut sealed) = (build(&[(1, b"key".to_vec(), record)]), Vec::new());
+                compressor.seal_block(&mut sealed, &raw, 1, 2);
+                assert!(sealed == seal(compression, &raw, 1, 2), "{bytes} bytes");
+                assert!(open(&sealed, 1, 2) == Some(raw), "{bytes} bytes");
             }
         }
     }
