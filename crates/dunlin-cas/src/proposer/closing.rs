@@ -1,13 +1,14 @@
 //! Batching of the proposals that close ballots.
 //!
 //! No statement waits for them, and they may be late or lost, so those of different partitions share a call. The first
-//! one for a replica is sent at once, and those that follow it closely are sent together.
+//! one for a replica is sent at once, and those that follow it closely are sent together. A serial read cannot skip the
+//! proposer before they have arrived, so nothing is batched while such reads come to it.
 
 use dunlin_replication::message::ReplicaRequest;
 use dunlin_replication::message::paxos::{CLOSING_BATCH_MAX, PaxosRequest};
 use dunlin_replication::write::stragglers::BackgroundCalls;
 use dunlin_transport::Lane;
-use dunlin_types::HostId;
+use dunlin_types::{HostId, MonoTime};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -15,8 +16,10 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum time for which a closing proposal waits for others. Meanwhile a serial read may need the proposer.
+/// Maximum time for which a closing proposal waits for others.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
+/// Time after a serial read has needed a proposer, for which every closing proposal is sent at once.
+const UNBATCHED_AFTER_READ: Duration = Duration::from_secs(1);
 /// Timeout of the call for a batch.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -25,15 +28,24 @@ pub(super) struct ClosingQueues {
     background: Arc<BackgroundCalls>,
     /// A replica has a queue exactly while [`Self::flush_periodically`] runs for it.
     queues: Mutex<BTreeMap<HostId, Vec<PaxosRequest>>>,
+    unbatched_until: Mutex<MonoTime>,
 }
 
 impl ClosingQueues {
     pub fn new(background: Arc<BackgroundCalls>) -> Arc<ClosingQueues> {
-        Arc::new(ClosingQueues { background, queues: Mutex::default() })
+        Arc::new(ClosingQueues { background, queues: Mutex::default(), unbatched_until: Mutex::default() })
+    }
+
+    /// Records that a serial read has needed a proposer of this worker, which a queued request may have caused.
+    pub fn note_serial_read(&self) {
+        *self.unbatched_until.lock() = self.background.core.runtime.mono().after(UNBATCHED_AFTER_READ);
     }
 
     /// Sends a request to another replica, now or with its next batch.
     pub fn push(self: &Arc<Self>, replica: HostId, request: PaxosRequest) {
+        if self.background.core.runtime.mono() < *self.unbatched_until.lock() {
+            return self.send(replica, vec![request]);
+        }
         let (batch, is_first) = match self.queues.lock().entry(replica) {
             Entry::Vacant(entry) => {
                 entry.insert(Vec::new());

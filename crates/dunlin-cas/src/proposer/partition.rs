@@ -355,7 +355,11 @@ impl PartitionProposer {
             && let Some(next) = self.waiting.front().filter(|next| self.voters.serves(&next.request.scope))
         {
             plan.add(&next.request.operation, is_clustered);
-            self.closes_everywhere |= next.request.operation == ProposedOperation::Finish;
+            match next.request.operation {
+                ProposedOperation::Finish => self.closes_everywhere = true,
+                ProposedOperation::Read(_) => self.proposer.closing.note_serial_read(),
+                ProposedOperation::Write(_) => {}
+            }
             self.reading.extend(self.waiting.pop_front());
         }
         plan.finish(is_clustered)

@@ -255,6 +255,27 @@ fn serial_read_needs_a_proposer_only_if_a_cell_expires() {
 }
 
 #[test]
+fn ballots_are_closed_at_once_for_a_while_after_a_serial_read_has_needed_the_proposer() {
+    in_both_modes(async |cluster| {
+        let [proposer] = cluster.proposer_order();
+        let is_second_ballot_closed = async || {
+            for _ in 0..2 {
+                cluster.decide(proposer, Increment(0)).await;
+            }
+            cluster.pause(3).await;
+            cluster.nodes.iter().all(|node| node.core.unfinished.count() == 0)
+        };
+        for (total, quick_reads) in [("2", 0), ("4", 1), ("6", 2)] {
+            assert_eq!(is_second_ballot_closed().await, quick_reads > 0);
+            assert_eq!(cluster.serial_texts(proposer).await, [total]);
+            assert_eq!(cluster.paxos_total(|stats| &stats.quick_reads), quick_reads);
+        }
+        cluster.pause(1000).await;
+        assert!(!is_second_ballot_closed().await);
+    });
+}
+
+#[test]
 fn full_queue_rejects_without_applying() {
     let cluster = CasCluster::new(RequestTestCluster::new(1, 1), MODES[0]);
     cluster.sim.run(async {
