@@ -3,7 +3,7 @@
 //! 1. Under the token's mutex it reads the state, applies the committed changes, and then stores the vote,
 //!    unless the step only commits. A crash or an error in between leaves committed changes without a vote, as a hint
 //!    would.
-//! 2. It waits once for the commit log.
+//! 2. It waits once for the commit log, unless the step only closes its ballot.
 //! 3. It reads rows and receipts. They include what every proposal that it accepted earlier has committed. They
 //!    may include changes of a higher ballot, but then no quorum accepts what is proposed from them.
 //! 4. It checks the layout and lost ranges again: a new owner may have streamed the register before the vote.
@@ -11,7 +11,7 @@
 //! A witness that may not serve its data (invariant L9) votes as if it had none. A majority of the layout that serves
 //! reads decides, and the witness only stores a copy, as it would in a repair.
 
-use dunlin_paxos::acceptor::{Preempted, accept, is_stored, prepare};
+use dunlin_paxos::acceptor::{Preempted, accept, is_stored, may_be_lost, prepare};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::paxos::{
@@ -113,8 +113,8 @@ pub(crate) async fn begin_step<'a>(
             promise = PaxosRecord::promise(*ballot);
             (&promise, Durability::Synced)
         }
-        PaxosAction::Accept { proposal, is_recovery, durability } => {
-            (proposal, admit_proposal(core, proposal, *is_recovery, *durability)?)
+        PaxosAction::Accept { proposal, is_recovery } => {
+            (proposal, admit_proposal(core, proposal, *is_recovery)?)
         }
     };
     let key = request.register.state();
@@ -176,7 +176,6 @@ fn admit_proposal(
     core: &ReplicationCore,
     record: &PaxosRecord,
     is_recovery: bool,
-    requested: Durability,
 ) -> Result<Durability, ReplicaRejection> {
     let proposal = record.summary().accepted;
     // Once accepted, a change that cannot be applied would block the partition.
@@ -193,9 +192,7 @@ fn admit_proposal(
         }
         core.local.observe(&rows);
     }
-    // A quorum has synced the previous step, so losing this one only makes the next proposer repeat that.
-    let only_closes = proposal.closed && proposal.step > 0 && !proposal.has_changes();
-    Ok(if only_closes { requested } else { Durability::Synced })
+    Ok(if may_be_lost(&proposal) { Durability::Buffered } else { Durability::Synced })
 }
 
 impl AcceptorStep<'_> {

@@ -1,6 +1,7 @@
 //! The acceptor's rules.
 //!
-//! The caller runs the steps of one register one at a time, and responds only when the new state is durable.
+//! The caller runs the steps of one register one at a time, and responds only when the new state is durable, except
+//! for a proposal that [may be lost](may_be_lost).
 
 use dunlin_types::Micros;
 use dunlin_types::ids::HostId;
@@ -59,6 +60,14 @@ pub fn prepare<C>(state: &mut AcceptorState<C>, ballot: Ballot, floor: Micros) -
 /// the committed changes were applied before a higher ballot was promised.
 pub fn is_stored<C: ChangeSet>(proposal: &Proposal<C>) -> bool {
     proposal.step == 0 || !proposal.pending.is_empty() || proposal.closed
+}
+
+/// Returns whether an acceptor may vote for `proposal` before it is durable, and lose it in a crash.
+///
+/// That holds for a step that only closes its ballot. Its votes confirm no more than those of a step that is not
+/// [stored](is_stored), and without it the next proposer merely decides and commits the last changes again.
+pub fn may_be_lost<C: ChangeSet>(proposal: &Proposal<C>) -> bool {
+    proposal.closed && proposal.step > 0 && !proposal.has_changes()
 }
 
 /// Accepts `proposal`. One that is not [stored](is_stored), or arrives after a later step of its ballot, succeeds and

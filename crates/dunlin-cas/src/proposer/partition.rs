@@ -21,7 +21,7 @@ use dunlin_replication::trace;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::{PartitionChanges, PaxosRecord};
 use dunlin_types::runtime::{LEASE_ERROR_MAX, boxed};
-use dunlin_types::{Backoff, ClusterError, Durability, ErrorCode, Micros, MonoTime, RecordBytes};
+use dunlin_types::{Backoff, ClusterError, ErrorCode, Micros, MonoTime, RecordBytes};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,15 +131,13 @@ impl PartitionProposer {
                 self.committing.is_empty() || proposal.committed.rows.is_some(),
                 "invariant P1: decided rows stay in the proposal until a quorum has applied them"
             );
-            let only_closes = proposal.closed && self.operations().next().is_none();
             let action = PaxosAction::Accept {
                 proposal: PaxosRecord::accepted(&self.voters.partition, scope, &proposal),
                 // Recovered changes are pending in the first step at most, and committed in the second.
                 is_recovery: is_recovery && proposal.step < 2,
-                durability: if only_closes { Durability::Buffered } else { Durability::Synced },
             };
             request = self.request(action, reads);
-            if only_closes {
+            if proposal.closed && self.operations().next().is_none() {
                 return self.close(&request, false).await;
             }
             votes = self.round(&request, proposal.committed.rows.as_ref()).await?;
@@ -226,10 +224,6 @@ impl PartitionProposer {
         committed: Option<&RecordBytes>,
     ) -> Result<Vec<PaxosVote>, BallotError> {
         let runtime = &self.proposer.core.runtime;
-        debug_assert!(
-            !matches!(request.action, PaxosAction::Accept { durability: Durability::Buffered, .. }),
-            "invariant P2: only durable votes are counted"
-        );
         let started = runtime.mono();
         let trace = self.operations().find_map(|next| next.trace.clone());
         let round = PaxosRound::new(&self.proposer, &self.voters, request, self.deadline())?;

@@ -7,7 +7,7 @@ use dunlin_replication::message::{Envelope, ReplicaRejection, ReplicaRequest, Re
 use dunlin_testcluster::{RequestTestCluster, host, key, member};
 use dunlin_types::paxos::{Ballot, PaxosScope, Proposal, ReceiptId, register_key};
 use dunlin_types::record::{LwwRecord, PartitionChanges, PaxosRecord, Receipt, ReceiptOutcome};
-use dunlin_types::{Durability, KeyAddress, Micros, NotReadyReason, Record, RecordBytes, RecordValue, Token};
+use dunlin_types::{KeyAddress, Micros, NotReadyReason, Record, RecordBytes, RecordValue, Token};
 use futures::future::join;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -54,7 +54,7 @@ fn proposal(round: u64, step: u64) -> Proposal<PartitionChanges> {
 
 fn accept_of(proposal: &Proposal<PartitionChanges>, is_recovery: bool) -> PaxosAction {
     let proposal = PaxosRecord::accepted(&key("k"), &PaxosScope::Global, proposal);
-    PaxosAction::Accept { proposal, is_recovery, durability: Durability::Buffered }
+    PaxosAction::Accept { proposal, is_recovery }
 }
 
 fn accept(round: u64, step: u64) -> PaxosAction {

@@ -1,8 +1,9 @@
 //! A seeded model of one register on three nodes, built from the crate's rules alone.
 //!
-//! Messages are lost, duplicated and reordered. Proposers compete, crash and read arbitrary clocks. States and
-//! data are repaired separately, and states are purged. Each change is one bit of the data, and the model
-//! checks that all changes and reads form one sequence that agrees with real time.
+//! Messages are lost, duplicated and reordered. Proposers compete, crash and read arbitrary clocks. A crash
+//! loses the state that was not synced. States and data are repaired separately, and states are purged.
+//! Each change is one bit of the data, and the model checks that all changes and reads form one sequence that agrees
+//! with real time.
 
 use dunlin_paxos::{
     AcceptorState, ChangeSet, NextProposal, Phase, Preempted, Proposal, Quorum, acceptor, is_quiescent,
@@ -42,6 +43,7 @@ enum Mistake {
     DropsCommitted,
     StoresFirstPendingOnly,
     ClosesBeforeCommit,
+    SyncsFirstStepOnly,
     RespondsBeforeAccept,
     ReadsWhileBusy,
     IgnoresFloor,
@@ -51,6 +53,8 @@ enum Mistake {
 #[derive(Clone, Default)]
 struct Disk {
     state: AcceptorState<Bits>,
+    /// The state that a crash leaves.
+    synced: AcceptorState<Bits>,
     data: u128,
     floor: Micros,
 }
@@ -94,6 +98,8 @@ struct Model {
     seen: u128,
     /// Number of commits that a quorum has accepted without storing them.
     unstored_commits: u64,
+    /// Number of crashes that have lost a state.
+    lost_states: u64,
 }
 
 type Verdict = Result<(), &'static str>;
@@ -127,6 +133,11 @@ impl Model {
             5 => self.disks[node].data |= self.disks[other].data,
             6..=15 => self.purge(node),
             16..=40 if self.network.is_empty() => self.prepare(node),
+            41..=42 => {
+                let disk = &mut self.disks[node];
+                self.lost_states += u64::from(disk.state != disk.synced);
+                disk.state = disk.synced.clone();
+            }
             _ if self.network.is_empty() => {}
             _ => return self.deliver(),
         }
@@ -156,6 +167,8 @@ impl Model {
             for disk in &mut self.disks[..=node] {
                 (disk.state, disk.floor) = (AcceptorState::default(), disk.floor.max(floor));
             }
+            // A repair counts only when both sides have synced.
+            self.disks.iter_mut().for_each(|disk| disk.synced = disk.state.clone());
         }
     }
 
@@ -187,7 +200,10 @@ impl Model {
     fn vote(&mut self, at: usize, request: Request) -> Result<Disk, Preempted> {
         let disk = &mut self.disks[at];
         match request {
-            Request::Prepare(ballot) => acceptor::prepare(&mut disk.state, ballot, disk.floor)?,
+            Request::Prepare(ballot) => {
+                acceptor::prepare(&mut disk.state, ballot, disk.floor)?;
+                disk.synced = disk.state.clone();
+            }
             Request::Accept(mut proposal) => {
                 match self.mistake {
                     Some(Mistake::ForgetsPromise) => disk.state.promised = disk.state.accepted.ballot,
@@ -196,7 +212,14 @@ impl Model {
                     _ => {}
                 }
                 disk.data |= proposal.committed.0;
+                let is_synced = match self.mistake {
+                    Some(Mistake::SyncsFirstStepOnly) => proposal.step == 0,
+                    _ => acceptor::is_stored(&proposal) && !acceptor::may_be_lost(&proposal),
+                };
                 acceptor::accept(&mut disk.state, proposal, disk.floor)?;
+                if is_synced {
+                    disk.synced = disk.state.clone();
+                }
             }
             Request::Read => {}
         }
@@ -287,13 +310,15 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Result<Model, &'static str> {
 
 #[test]
 fn register_is_linearizable() {
-    let (mut decided, mut purged, mut unstored) = (0, 0, 0);
+    let (mut decided, mut purged, mut unstored, mut lost) = (0, 0, 0, 0);
     for seed in 0..SEEDS {
         let model = run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         decided += u64::from(model.seen.count_ones());
         purged += u64::from(model.disks[0].floor > Micros(0));
         unstored += model.unstored_commits;
+        lost += model.lost_states;
     }
+    assert!(lost > SEEDS / 2, "{lost} states were lost");
     assert!(unstored > SEEDS / 2, "{unstored} commits were not stored");
     assert!(decided > 5 * SEEDS && purged > SEEDS / 2, "{decided} changes, {purged} runs with a purge");
 }
@@ -308,6 +333,7 @@ fn model_detects_each_mistake() {
         DropsCommitted,
         StoresFirstPendingOnly,
         ClosesBeforeCommit,
+        SyncsFirstStepOnly,
         RespondsBeforeAccept,
         ReadsWhileBusy,
         IgnoresFloor,

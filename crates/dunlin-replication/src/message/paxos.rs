@@ -5,7 +5,7 @@ use dunlin_types::partition::{KeyRanges, Slice};
 use dunlin_types::paxos::{Ballot, PaxosScope, ReceiptId, RegisterKey};
 use dunlin_types::record::{PaxosRecord, Receipt};
 use dunlin_types::schema::SchemaStamp;
-use dunlin_types::{ClusterError, Durability, Key, KeyAddress, Micros, RecordBytes, TableId};
+use dunlin_types::{ClusterError, Key, KeyAddress, Micros, RecordBytes, TableId};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
@@ -39,9 +39,6 @@ pub enum PaxosAction {
         /// Whether it has changes of an earlier ballot. Like repairs, those are accepted when the disk is too
         /// full for clients: until they are finished, no statement on the partition can be.
         is_recovery: bool,
-        /// Durability of the vote. A buffered vote must not count towards a quorum. Ignored unless the
-        /// proposal closes a ballot after an earlier step; all other votes are synced.
-        durability: Durability,
     },
     /// Writes nothing, and returns a state that did not change while the rows were read.
     Read,
