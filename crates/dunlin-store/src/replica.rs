@@ -347,7 +347,11 @@ impl ReplicaStore for StoreHandle {
         let mut records = LockedRecords { core, locked, token, durability, position: LogPosition::default() };
         work(&mut records)?;
         drop((records.locked, admitted));
-        Ok(core.wait(records.position, durability, &self.queue))
+        Ok(match durability {
+            Durability::Synced => core.wait(records.position, durability, &self.queue),
+            // Writing them now would wake the committer, and keep the next commit from using direct I/O.
+            Durability::Buffered => Box::pin(ready(Ok(()))),
+        })
     }
 
     fn sync(&self) -> StoreFuture<()> {

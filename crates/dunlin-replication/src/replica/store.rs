@@ -300,6 +300,9 @@ pub trait ReplicaStore: Send + Sync {
     /// Calls `work` under the token's mutex, and returns one future for all its writes. The writes are ordered
     /// but not atomic: a reader, or the store after a crash, has one of them only with all before it.
     ///
+    /// Buffered writes are not waited for. They reach the disk with the next commit, so even a crash of the process
+    /// can lose them.
+    ///
     /// # Errors
     ///
     /// Fails if the store accepts no writes or is overloaded, or with the error of `work`, whose earlier writes

@@ -4,7 +4,7 @@
 use dunlin_node::runtime::TokioRuntime;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_ranges::{RangeEvent, Ranges};
-use dunlin_replication::replica::store::{ReplicaStore, StoreError};
+use dunlin_replication::replica::store::{ReplicaStore, StoreError, TokenRecords};
 use dunlin_storage::{Engine, EngineOptions};
 use dunlin_store::{Disk, StoreHandle, StoreMode, ThreadOptions, table_options};
 use dunlin_testcluster::{FaultyStore, conformance};
@@ -161,6 +161,10 @@ async fn write_on_other_workers(mode: StoreMode) {
     };
     let (buffered, synced) = (write(0, Durability::Buffered), write(1, Durability::Synced));
     assert_eq!((buffered.await, synced.await, store.waiting()), (Ok(()), Ok(()), 0));
+    // A buffered write under a token's mutex does not wait for the committer.
+    let mut work = |records: &mut dyn TokenRecords| records.merge(TableId(1), b"k", record.as_slice());
+    let locked = handles[0].with_token(Token(7), &mut work, Durability::Buffered).unwrap();
+    assert_eq!((store.waiting(), locked.await), (0, Ok(())));
     // A watcher's cursor never passes a write that a crash could undo.
     write(0, Durability::Buffered).await.unwrap();
     let (written, scope) = (store.engine().written(), WatchScope::Tokens(TokenRange::ALL));
