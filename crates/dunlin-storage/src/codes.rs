@@ -9,6 +9,7 @@ use crate::terms::TermExtractor;
 use dunlin_types::schema::{IndexId, Similarity};
 use dunlin_types::{Token, TokenRange};
 use smallvec::SmallVec;
+use std::cell::Cell;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// Number of dimensions to whose next multiple a vector is padded with zeros.
@@ -29,7 +30,7 @@ pub(crate) type RowEstimate = (u64, f32);
 /// A memtable or an SSTable, as a vector search reads it.
 pub(crate) trait CodeSource {
     /// Calls `visitor`, without a lock, with the estimates of one block after another. They include all rows in
-    /// `tokens`. Returns `false` if there may be such rows, but no index.
+    /// `tokens` that reach the query's cutoff. Returns `false` if there may be such rows, but no index.
     fn estimate(
         &self,
         query: &CodeQuery,
@@ -159,6 +160,8 @@ impl<'a> CodeBlock<'a> {
 /// A vector that is searched for in an index, prepared for estimates.
 pub(crate) struct CodeQuery {
     pub(crate) index: IndexId,
+    /// Estimate below which rows are left out. The search raises it between blocks.
+    pub(crate) cutoff: Cell<f32>,
     similarity: Similarity,
     rotated: Vec<f32>,
     /// For each byte of a code's bits and each of its values: the product of those eight signs with `rotated`.
@@ -176,11 +179,12 @@ impl CodeQuery {
             }
             table
         };
-        CodeQuery { index, similarity, tables: rotated.as_chunks().0.iter().map(table).collect(), rotated }
+        let tables = rotated.as_chunks().0.iter().map(table).collect();
+        CodeQuery { index, cutoff: Cell::new(f32::NEG_INFINITY), similarity, rotated, tables }
     }
 
-    /// Replaces `estimates` by those of the rows in a block to which `place_of` gives a place. An estimate that
-    /// cannot be computed is infinite. Returns `None` if the block is malformed, or has another dimension.
+    /// Replaces `estimates` by those in a block that reach the cutoff, of rows to which `place_of` gives a place. One
+    /// that cannot be computed is infinite. Returns `None` if the block is malformed, or has another dimension.
     pub(crate) fn estimate_block(
         &self,
         block: &[u8],
@@ -190,20 +194,23 @@ impl CodeQuery {
         let block = CodeBlock::parse(block).filter(|block| block.centre.len() == self.rotated.len())?;
         let [base, weight, distance] = self.relative_to(block.centre);
         let tables = self.tables.as_chunks::<8>().0;
+        let too_low = f32::MIN..self.cutoff.get();
         estimates.clear();
         for code in block.codes {
             let (head, bits) = code.split_first_chunk::<HEAD_BYTES>()?;
             let head = head.as_chunks::<4>().0;
-            let Some(place) = place_of(u32::from_le_bytes(head[0])) else { continue };
             let mut product = 0.0_f32;
             for (tables, word) in tables.iter().zip(bits.as_chunks::<8>().0) {
-                let pair =
-                    |at: usize| tables[at][usize::from(word[at])] + tables[at + 1][usize::from(word[at + 1])];
-                product += (pair(0) + pair(2)) + (pair(4) + pair(6));
+                product +=
+                    tables.iter().zip(word).map(|(table, byte)| table[usize::from(*byte)]).sum::<f32>();
             }
             let factor = |at: usize| f32::from_le_bytes(head[at]);
             let estimate = factor(1) * product + (base + factor(2) * weight + factor(3) * distance);
-            estimates.push((place, if estimate.is_finite() { estimate } else { f32::INFINITY }));
+            if !too_low.contains(&estimate)
+                && let Some(place) = place_of(u32::from_le_bytes(head[0]))
+            {
+                estimates.push((place, if estimate.is_finite() { estimate } else { f32::INFINITY }));
+            }
         }
         Some(())
     }

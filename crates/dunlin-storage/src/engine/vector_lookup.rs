@@ -75,7 +75,6 @@ impl Engine {
             sources: &Vec::from_iter(memtables.chain(sstables)),
             ranking,
             pending: Vec::new(),
-            cutoff: f64::NEG_INFINITY,
             codes: 0,
             bytes: 0,
             position: LogPosition::default(),
@@ -99,9 +98,7 @@ struct CodeSearch<'a> {
     ranking: &'a mut dyn VectorRanking,
     /// Rows that are still to be scored: the [`sortable`] estimate, the number of the source, and the place in it.
     pending: Vec<(i32, u32, u64)>,
-    /// Estimate below which a row does not become pending.
-    cutoff: f64,
-    /// Number of codes that were read, and size of the rows that were scored.
+    /// Number of estimates so far, and size of the rows that were scored.
     codes: usize,
     bytes: usize,
     position: LogPosition,
@@ -124,11 +121,9 @@ impl CodeSearch<'_> {
     }
 
     fn add_estimates(&mut self, source: u32, estimates: &[RowEstimate]) -> Result<(), EngineError> {
-        let cutoff = self.cutoff;
-        let promising = estimates.iter().filter(|(_, estimate)| f64::from(*estimate) >= cutoff);
         let pending =
             |&(place, estimate): &RowEstimate| (sortable(estimate.to_bits().cast_signed()), source, place);
-        self.pending.extend(promising.map(pending));
+        self.pending.extend(estimates.iter().map(pending));
         self.codes += estimates.len();
         if self.pending.len() >= PENDING_MAX { self.score_pending() } else { Ok(()) }
     }
@@ -150,7 +145,7 @@ impl CodeSearch<'_> {
                 self.add_merged(token, &key)?;
             }
         }
-        self.cutoff = self.ranking.threshold();
+        self.query.cutoff.set(self.ranking.threshold() as f32);
         Ok(())
     }
 

@@ -183,6 +183,17 @@ fn search_finds_the_nearest_rows_of_memtables_and_sstables() {
 }
 
 #[test]
+fn rows_are_found_after_earlier_ones_have_raised_the_cutoff() {
+    // With one dimension, the estimates are exact.
+    let table = VectorTable::indexed(open(&MemFs::new()), Similarity::Euclidean, 1);
+    for number in 0..20_000_u16 {
+        let vector = (f32::from(number) / 5000.0).to_be_bytes().to_vec();
+        table.put(Token(EngineTestRng(number.into()).random()), Some(vector), 1);
+    }
+    table.check_recall(TokenRange::ALL, 20_000);
+}
+
+#[test]
 fn deleted_and_overwritten_rows_are_replaced_by_the_next_best() {
     let table = VectorTable::indexed(open(&MemFs::new()), Similarity::Euclidean, 8);
     table.fill(0..200);
