@@ -273,6 +273,8 @@ bugs! {
     MissingIndexMeansEmpty => 18,
     /// A replica lists a row as one old SSTable has it, without merging the later versions.
     CandidateFromOneSource => 18,
+    /// A replica does not report that it has left rows out of a vector search, so the search is not repeated.
+    VectorFloorUnreported => 18,
     /// An index keeps a posting for every deleted row.
     DeletedRowsIndexed => 25,
 }

@@ -385,7 +385,8 @@ impl SimOptions {
     /// Returns whether the run searches vectors. It must be one in which QUORUM reads see the last acknowledged write.
     pub fn searches_vectors(&self) -> bool {
         let is_weak = self.sloppy || self.loses_disks() || self.skews_clocks() || self.is_born_ahead;
-        self.indexes.is_some() && self.focus.is_some() && self.planted.is_none() && !is_weak
+        let is_wanted = self.planted.is_none_or(|bug| bug == Bug::VectorFloorUnreported);
+        self.indexes.is_some() && self.focus.is_some() && is_wanted && !is_weak
     }
 
     /// Returns whether the named fault kind is enabled.

@@ -32,6 +32,7 @@ impl FirstCandidates {
                 reply.candidates.retain(|row| row.output != CandidateOutput::Skipped)
             }
             Bug::LimitBeforeJoin => reply.end = None,
+            Bug::VectorFloorUnreported => reply.floor = None,
             Bug::MissingIndexMeansEmpty if !reply.is_built => reply.candidates.clear(),
             Bug::CandidateFromOneSource => {
                 for row in &mut reply.candidates {

@@ -375,6 +375,10 @@ fn index_options(drawn: SimOptions, bug: Bug) -> SimOptions {
                 SimOptions { nodes: 5, think_time: MILLISECOND, repair_interval_s: 20, ..diverging };
             SimOptions { clients: 0, duration: 8 * SECOND, ..options.with_collections() }
         }
+        // Both replicas of a search must be stale in their best rows.
+        Bug::VectorFloorUnreported => {
+            SimOptions { nodes: 3, clients: 0, duration: 20 * SECOND, repair_interval_s: 20, ..diverging }
+        }
         Bug::MissingIndexMeansEmpty => SimOptions { indexes: indexes(SECOND / 4), cold_data: true, ..base },
         _ => base,
     }

@@ -112,6 +112,7 @@ caught! {
     detects_limit_applied_to_candidates: Bug::LimitBeforeJoin,
     detects_unbuilt_index_treated_as_empty: Bug::MissingIndexMeansEmpty,
     detects_candidate_from_one_sstable: Bug::CandidateFromOneSource,
+    detects_vector_search_that_is_not_repeated: Bug::VectorFloorUnreported,
     detects_postings_of_deleted_rows: Bug::DeletedRowsIndexed,
     detects_source_that_pulls_from_no_other_owner: Bug::GatherSkipped,
     detects_pages_without_tombstones: Bug::ExportOmitsTombstones,
