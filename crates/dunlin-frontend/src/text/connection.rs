@@ -128,7 +128,11 @@ impl Codec for TextCodec {
                 admit_and_put(state, reply);
             }
             true if !self.is_exclusive && !self.pipeline.conflicts(touched) => {
-                self.pipeline.push_running(touched, boxed_in_place(|| self.session.start(prepared)));
+                let reply = boxed_in_place(
+                    #[inline(always)]
+                    || self.session.start(prepared),
+                );
+                self.pipeline.push_running(touched, reply);
             }
             false if alone && prepared.is_unbounded() => {
                 self.is_exclusive = true;

@@ -225,8 +225,8 @@ impl TextSession {
     pub fn start(&self, mut prepared: PlannedStatement) -> impl Future<Output = CqlReply> + Send + 'static {
         let services = Arc::clone(&self.services);
         let tracing = self.state.tracing;
-        prepared.ensure_request_id(&**services.runtime());
         async move {
+            prepared.ensure_request_id(&**services.runtime());
             let mut response = execute::run(&services, &mut prepared, tracing).await;
             if needs_formatting(&mut response) {
                 let metering = Metering::new(&services, &prepared.client, &prepared.budget);
