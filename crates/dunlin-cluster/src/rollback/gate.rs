@@ -42,16 +42,19 @@ impl TrafficGate {
 
     /// Wraps the replication transport so that requests to a peer wait until both nodes have checked that neither
     /// was rolled back.
+    #[inline]
     pub fn gated(self: &Arc<Self>, inner: Arc<dyn Transport>) -> Arc<dyn Transport> {
         Arc::new(GatedTransport { inner, gate: Arc::downgrade(self), verified: self.core.verified.clone() })
     }
 
     /// Returns whether the peer named `name` has already passed the handshake, so that its requests may be served.
     /// If not, call [`TrafficGate::verify_sender`].
+    #[inline]
     pub fn is_sender_verified(&self, name: &Arc<str>) -> bool {
-        if self.core.verified.names.load().contains(name) {
-            return true;
-        }
+        self.core.verified.names.load().contains(name) || self.is_name_verified(name)
+    }
+
+    fn is_name_verified(&self, name: &Arc<str>) -> bool {
         let state = self.core.state.lock();
         let is_verified =
             peer_by_name(&state, name).is_some_and(|peer| state.rollback.is_verified(peer.host));
@@ -176,6 +179,8 @@ struct GatedTransport {
 }
 
 impl Transport for GatedTransport {
+    // Compiled in the crate that calls `gated`, because release builds optimise this one only lightly.
+    #[inline]
     fn call(
         &self,
         to: SocketAddr,
