@@ -5,7 +5,7 @@
 
 use data_encoding::BASE64URL_NOPAD;
 use dunlin_types::codec::ByteReader;
-use dunlin_types::{Context, Key, TableId};
+use dunlin_types::{Context, Dot, Key, TableId};
 
 /// Token format version, stored in the first byte.
 const VERSION: u8 = 1;
@@ -40,7 +40,8 @@ impl ContextTokens {
 
     /// Encodes `context` as a token bound to `table` and `key`.
     pub fn seal(&self, table: TableId, key: &Key, context: &Context) -> String {
-        let mut bytes = Vec::with_capacity(64);
+        let entries = context.vector().len() + context.dots().len();
+        let mut bytes = Vec::with_capacity(1 + TAG_BYTES + size_of::<Dot>() * (entries + 1));
         bytes.push(VERSION);
         bytes.extend_from_slice(&[0; TAG_BYTES]);
         context.encode(&mut bytes);
@@ -91,7 +92,7 @@ impl ContextTokens {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_types::{Actor, Dot, Generation, HostId};
+    use dunlin_types::{Actor, Generation, HostId};
     use proptest::prelude::*;
 
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
