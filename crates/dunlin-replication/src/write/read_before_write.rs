@@ -22,7 +22,7 @@ use dunlin_types::codec::DecodeError;
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::record::SiblingSet;
 use dunlin_types::record::row::Row;
-use dunlin_types::runtime::boxed;
+use dunlin_types::runtime::boxed_in_place;
 use dunlin_types::{
     ClusterError, Consistency, Context, ErrorCode, HostId, Key, MonoTime, Record, RecordBytes,
 };
@@ -132,7 +132,7 @@ impl PriorReader<'_> {
             let Some(read) = PriorRead::of(row, self.target, self.coordinator.core.me()) else {
                 return Ok(PriorState::Nothing);
             };
-            boxed(self.read_prior_state(row, read)).await
+            boxed_in_place(|| self.read_prior_state(row, read)).await
         };
         if let [row] = &write.rows[..] {
             return Ok([read_row(row).await?].into());
