@@ -79,10 +79,10 @@ impl LoweredHorizons {
         self.0.into_iter().map(|(_, horizon)| horizon).max().unwrap_or_default()
     }
 
-    /// Returns the highest horizon under which a deletion from `epoch` or later may have been purged.
-    pub fn since(self, epoch: u64) -> Micros {
-        let later = self.0.into_iter().filter(|(next, _)| *next > epoch);
-        later.map(|(_, horizon)| horizon).max().unwrap_or_default()
+    /// Returns the horizons under which a deletion from `epoch` or later may have been purged, each with the first epoch
+    /// that followed it.
+    pub fn since(self, epoch: u64) -> impl Iterator<Item = (u64, Micros)> {
+        self.0.into_iter().filter(move |(next, _)| *next > epoch)
     }
 }
 
@@ -127,7 +127,7 @@ impl Purged {
 /// A decision by date that may have lost a write or kept a deleted one, of which the operator is told.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ReportedDecision {
-    /// A [`DeferredWrite`] from after a step back was discarded.
+    /// A [`DeferredWrite`] was discarded that may be recent, because the clocks have stepped back.
     WriteDiscarded,
     /// A [`DeferredWrite`] from before a restore was discarded.
     WriteUndone,
@@ -140,8 +140,8 @@ impl ReportedDecision {
     pub fn warning(self) -> &'static str {
         match self {
             ReportedDecision::WriteDiscarded => {
-                "hints or logged batches from after a step back of the clocks were discarded, because they are dated \
-                 before a purge or a restore: run `nodetool repair`, and repeat the writes that no replica had received"
+                "hints or logged batches were discarded, because after a step back of the clocks they may precede \
+                 a purge or a restore: run `nodetool repair`, and repeat the writes that no replica had received"
             }
             ReportedDecision::WriteUndone => {
                 "discarding hints from before a restore or rollback; if no other replica accepts them, the \
@@ -186,6 +186,8 @@ pub struct DeferredWrite {
     pub created: Micros,
     /// Time at which its oldest part was written.
     pub since: Micros,
+    /// Its lowest timestamp, which any deletion of it must reach. It is zero for siblings, which a context deletes.
+    pub timestamp: Micros,
     /// Number of the [`ClockEpoch`] in which it was written.
     pub epoch: u64,
     /// Whether this replica has the horizons of the other owners: it is not streaming or resynchronising the token.
@@ -196,7 +198,16 @@ impl DeferredWrite {
     /// Returns the earliest time that a later deletion of the write can count from. A deletion may be dated back by a
     /// quarter of the margin without a local deletion time, and another quarter allows for clock errors.
     pub fn deleted_from(self, time: PurgeTime) -> Micros {
-        self.since.before(time.margin / 2)
+        self.deleted_before_epoch(u64::MAX, time)
+    }
+
+    /// Returns [`Self::deleted_from`] for the deletions that precede epoch `end`. One that follows a step back may be
+    /// dated as early as that step.
+    pub(crate) fn deleted_before_epoch(self, end: u64, time: PurgeTime) -> Micros {
+        let steps = time.epoch.starts_after(self.epoch).filter(|(epoch, _)| *epoch < end);
+        let is_step_forgotten = time.epoch.number.saturating_sub(self.epoch) > time.epoch.starts.len() as u64;
+        let starts = steps.map(|(_, start)| start).chain(is_step_forgotten.then_some(Micros(0)));
+        starts.map(|start| start.max(self.timestamp)).fold(self.since, Micros::min).before(time.margin / 2)
     }
 }
 

@@ -512,7 +512,8 @@ impl PurgeState {
         let deleted = write.deleted_from(time);
         self.containing(table, write.token).is_some_and(|vnode| {
             let is_below_floor = if write.epoch < time.epoch.number {
-                deleted < vnode.lowered.since(write.epoch)
+                let mut lowered = vnode.lowered.since(write.epoch);
+                lowered.any(|(end, horizon)| write.deleted_before_epoch(end, time) < horizon)
             } else {
                 // Only its date can show a step that began no epoch, or whose record every node has lost.
                 time.is_future(deleted) && deleted < vnode.lowered.highest()

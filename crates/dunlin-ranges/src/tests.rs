@@ -33,6 +33,11 @@ fn vnode(range: TokenRange, peers: &[u64]) -> OwnedVnode {
     OwnedVnode { range, peers: peers.iter().map(|i| host(*i)).collect() }
 }
 
+/// Returns a write whose timestamp is its date.
+fn deferred(token: Token, created: Micros, epoch: u64) -> DeferredWrite {
+    DeferredWrite { token, created, since: created, timestamp: created, epoch, knows_horizon: true }
+}
+
 /// The ranges of a node, with its disk and the purge limits that compaction was told.
 struct TestNode {
     ranges: Ranges,
@@ -252,7 +257,7 @@ fn deferred_write_below_the_floor_is_admitted_only_if_it_followed_the_step_back(
     node.allow(&[], 8000 * SECOND);
     let admit = |node: &TestNode, created: u64, epoch: u64| {
         let created = Micros(created * SECOND);
-        let write = DeferredWrite { token: RANGE.first, created, since: created, epoch, knows_horizon: true };
+        let write = deferred(RANGE.first, created, epoch);
         node.ranges.admit(TABLE, write, after_step(9000))
     };
     assert_eq!(admit(&node, 2000, 1), WriteAdmission::Apply);
@@ -263,7 +268,7 @@ fn deferred_write_below_the_floor_is_admitted_only_if_it_followed_the_step_back(
     assert_eq!(admit(&next, 8500, 0), WriteAdmission::Apply);
 
     let created = time(2000).now;
-    let write = DeferredWrite { token: RANGE.first, created, since: created, epoch: 0, knows_horizon: true };
+    let write = deferred(RANGE.first, created, 0);
     assert_eq!(next.ranges.admit(TABLE, write, time(2000)), WriteAdmission::Apply, "the epoch was forgotten");
 }
 
@@ -276,8 +281,7 @@ fn deferred_write_from_between_two_missed_steps_back_is_admitted() {
         let now = PurgeTime { epoch, ..time(9000) };
         for (epoch, expected) in [(1, WriteAdmission::Apply), (0, WriteAdmission::Obsolete)] {
             let created = time(2000).now;
-            let write =
-                DeferredWrite { token: RANGE.first, created, since: created, epoch, knows_horizon: true };
+            let write = deferred(RANGE.first, created, epoch);
             assert_eq!(node.ranges.admit(TABLE, write, now), expected, "second step to {second_step}");
         }
     }
@@ -305,8 +309,7 @@ fn deferred_write_is_compared_only_with_the_horizons_since_its_epoch() {
         for now in [500, 4000] {
             let admit = |(created, written_in): (u64, u64)| {
                 let (token, created) = (RANGE.first, time(created).now);
-                let write =
-                    DeferredWrite { token, created, since: created, epoch: written_in, knows_horizon: true };
+                let write = deferred(token, created, written_in);
                 node.ranges.admit(TABLE, write, PurgeTime { epoch, ..time(now) }) == WriteAdmission::Apply
             };
             assert_eq!([(3000, 1), (1500, 1), (3000, 0)].map(admit), [true, false, false], "at {now}");
@@ -315,9 +318,30 @@ fn deferred_write_is_compared_only_with_the_horizons_since_its_epoch() {
 }
 
 #[test]
+fn deferred_write_from_before_a_step_back_may_be_deleted_from_that_step_on() {
+    // The write was made when the clocks showed 8500 s, and they have since gone back to 1000 s.
+    let admit = |node: &TestNode, timestamp: u64| {
+        let write =
+            DeferredWrite { timestamp: time(timestamp).now, ..deferred(RANGE.first, time(8500).now, 0) };
+        node.ranges.admit(TABLE, write, after_step(3000))
+    };
+    let node = TestNode::new();
+    node.allow(&[], 8000 * SECOND);
+    node.ranges.update(|states| states.correct_horizons(after_step(1000)));
+    assert_eq!(admit(&node, 0), WriteAdmission::Apply, "only deletions from before the write were purged");
+    assert_eq!(node.ranges.decisions(), BTreeMap::new());
+
+    node.allow(&[], 2000 * SECOND);
+    assert_eq!(admit(&node, 8500), WriteAdmission::Apply, "its deletion would have a later timestamp");
+    assert_eq!([admit(&node, 0), admit(&node, 1500)], [WriteAdmission::Obsolete; 2]);
+    assert_eq!(node.ranges.decisions(), BTreeMap::from([((TABLE, ReportedDecision::WriteDiscarded), 2)]));
+}
+
+#[test]
 fn earliest_lowered_horizons_are_merged_into_the_higher_one() {
     let lowered = (1..=5).fold(LoweredHorizons::default(), |all, epoch| all.with(epoch, Micros(100 - epoch)));
-    assert_eq!([0, 1, 2, 3, 4, 5].map(|epoch| lowered.since(epoch).0), [99, 99, 97, 96, 95, 0]);
+    let highest_since = |epoch| lowered.since(epoch).map(|(_, horizon)| horizon.0).max().unwrap_or(0);
+    assert_eq!([0, 1, 2, 3, 4, 5].map(highest_since), [99, 99, 97, 96, 95, 0]);
     assert_eq!(lowered.union(lowered), lowered);
     assert_eq!(lowered.with(6, Micros(99)), LoweredHorizons::default().with(6, Micros(99)));
 }
@@ -330,7 +354,7 @@ fn discarded_write_is_reported_if_it_followed_a_step_back() {
     let now = PurgeTime { epoch: ClockEpoch { number: 5, starts: [time(3000).now; 4] }, ..time(9000) };
     for (epoch, reported) in [(0, None), (1, Some(((TABLE, ReportedDecision::WriteDiscarded), 1)))] {
         let created = time(2000).now;
-        let write = DeferredWrite { token: RANGE.first, created, since: created, epoch, knows_horizon: true };
+        let write = deferred(RANGE.first, created, epoch);
         assert_eq!(node.ranges.admit(TABLE, write, now), WriteAdmission::Obsolete);
         assert_eq!(node.ranges.decisions(), BTreeMap::from_iter(reported));
     }
@@ -559,7 +583,7 @@ fn restore_that_a_wrong_clock_has_dated_discards_no_later_writes() {
         let _ = states.apply(TableId(1), RangeEvent::Replaced(day(replaced)));
         let _ = states.correct_restore_times(day(own), day(50));
         let created = day(created);
-        let write = DeferredWrite { token: Token(1), created, since: created, epoch: 0, knows_horizon: true };
+        let write = deferred(Token(1), created, 0);
         let time =
             PurgeTime { now: day(100), epoch: ClockEpoch::default(), margin: Duration::from_secs(240) };
         states.admit(TableId(1), write, time).0
@@ -585,7 +609,7 @@ fn inherited_restore_discards_earlier_writes_in_its_ranges() {
     assert!(states.needs_save(RangeFile::Lost));
     let mut admission = |token, created| {
         let (token, created) = (Token(token), day(created));
-        let write = DeferredWrite { token, created, since: created, epoch: 0, knows_horizon: true };
+        let write = deferred(token, created, 0);
         states.admit(TableId(1), write, time(100)).0
     };
     assert_eq!(admission(9, 39), WriteAdmission::Undone);

@@ -10,7 +10,6 @@ use crate::acceptor::{AcceptorStep, begin_step};
 use dunlin_paxos::{Ballot, ChangeSet, Phase, Preempted};
 use dunlin_replication::core::{ReplicationCore, count};
 use dunlin_replication::hints::{HintStore, QueueTarget};
-use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::paxos::{PaxosAction, PaxosRequest, PaxosResponse, PaxosVote};
 use dunlin_replication::message::{MergeRequest, ReplicaRejection};
 use dunlin_replication::paxos_table::check_may_vote;
@@ -353,13 +352,9 @@ impl CommittedRows {
     }
 
     fn store_hint(&self, hints: &HintStore, target: QueueTarget) {
-        // Recovery commits changes of any age, so the hint is as old as they are. Siblings tell their own age.
-        let view = self.rows.view().ok().filter(|_| self.rows.is_last_write_wins());
-        let created = view.map_or(self.started, |view| view.written_min.min(self.started));
-        // A hint that is older than the window would keep all later ones from being stored.
-        let is_recent = u128::from(self.started.0 - created.0) <= hints.config.window.get().as_micros() / 2;
-        if is_recent && let Ok(record) = self.rows.decode() {
-            hints.add(target, Hint { created, epoch: hints.epoch(), at: self.at.clone(), record });
+        // Recovery commits changes of any age.
+        if let Some(hint) = hints.hint_of_any_age(self.at.clone(), &self.rows, self.started) {
+            hints.add(target, hint);
         }
     }
 }

@@ -355,8 +355,17 @@ impl World {
 
     fn admit_hint(&mut self, created: Micros) {
         let knows_horizon = self.serves() || !self.has(Rule::HintWaitsForResync);
-        let (write, time) =
-            (DeferredWrite { token: TOKEN, created, since: created, epoch: 0, knows_horizon }, self.time());
+        let (write, time) = (
+            DeferredWrite {
+                token: TOKEN,
+                created,
+                since: created,
+                timestamp: created,
+                epoch: 0,
+                knows_horizon,
+            },
+            self.time(),
+        );
         let mut admission = WriteAdmission::Apply;
         if self.has(Rule::HintIsAdmitted) {
             self.update(|states| {

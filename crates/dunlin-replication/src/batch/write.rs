@@ -135,7 +135,7 @@ impl Coordinator {
     ) -> Result<Option<Hlc>, BatchError> {
         let Some(first) = parts.first() else { return Ok(None) };
         let (mut writes, mut logged) = (Vec::new(), LoggedBatch { id: batch.open.id, writes: Vec::new() });
-        let epoch = self.hints.epoch();
+        let epoch = self.hints.epoch_of(batch.time.wall);
         for part in parts {
             let mut write = self.version_part(&batch, part).map_err(BatchError::at(Some(part.index)))?;
             if part.request.ranges().next().is_some() {

@@ -3,7 +3,9 @@
 use super::{HintOrigin, HintStore};
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
-use crate::message::hints::{HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse};
+use crate::message::hints::{
+    HINTS_MAX, Hint, HintOutcome, HintsPurpose, HintsRequest, HintsResponse, lowest_timestamp,
+};
 use crate::replica::backdated::note_hint;
 use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::View;
@@ -92,8 +94,15 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
     };
     let knows_horizon =
         view.is_read_from(table, token, core.me()) && core.ranges.may_serve(table, TokenRange::single(token));
-    let write =
-        DeferredWrite { token, created: hint.created, since: hint.since(), epoch: hint.epoch, knows_horizon };
+    let record = RecordBytes::from_record(&hint.record);
+    let write = DeferredWrite {
+        token,
+        created: hint.created,
+        since: hint.since(),
+        timestamp: lowest_timestamp(&record).unwrap_or_default(),
+        epoch: hint.epoch,
+        knows_horizon,
+    };
     match core.ranges.admit(table, write, time) {
         WriteAdmission::Apply => {}
         WriteAdmission::Obsolete => return HintOutcome::Obsolete,
@@ -105,7 +114,6 @@ async fn apply(core: &ReplicationCore, view: &View, hint: Hint) -> HintOutcome {
         }
         WriteAdmission::Later => return HintOutcome::Failed,
     }
-    let record = RecordBytes::from_record(&hint.record);
     note_hint(core, &hint, &record);
     let merged = core.local.merge(hint.at.borrowed(), &record, Durability::Synced).await;
     // An exchange may have started and read the replica since the admission.

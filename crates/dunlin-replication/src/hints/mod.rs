@@ -26,11 +26,11 @@ pub use target::{CenterId, QueueTarget};
 use crate::batch::log::BatchLog;
 use crate::config::Reloadable;
 use crate::load::foreground::ForegroundLoad;
-use crate::message::hints::{Hint, HintOutcome};
+use crate::message::hints::{Hint, HintOutcome, lowest_timestamp};
 use crate::view::View;
 use dunlin_storage::fs::Fs;
-use dunlin_types::runtime::{SharedRuntime, blocking};
-use dunlin_types::{Durability, HostId, Micros, MonoTime};
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, SharedRuntime, blocking};
+use dunlin_types::{Durability, HostId, KeyAddress, Micros, MonoTime, RecordBytes};
 use parking_lot::Mutex;
 use queue::{DIR, HintQueue};
 use std::collections::BTreeMap;
@@ -153,9 +153,30 @@ impl HintStore {
         Ok(Arc::new(hints))
     }
 
-    /// Returns the [`Hint::epoch`] of a write that is in progress.
-    pub fn epoch(&self) -> u64 {
-        self.runtime.wall_epoch()
+    /// Returns the [`Hint::epoch`] of a write that is in progress, and began at the wall-clock time `began`.
+    pub(crate) fn epoch_of(&self, began: Micros) -> u64 {
+        let epoch = self.runtime.wall_epoch();
+        let has_stepped_back = began.before(CLOCK_ERROR_MAX) > self.runtime.wall();
+        epoch.saturating_sub(u64::from(has_stepped_back))
+    }
+
+    /// Builds the hint of such a write. Returns `None` if the record is invalid, or as [`Self::hint_of_any_age`] does.
+    pub(crate) fn hint_of(&self, at: KeyAddress, record: &RecordBytes, began: Micros) -> Option<Hint> {
+        // A write with a client's timestamp needs no confirmed time, so `began` may be far too late.
+        if self.runtime.confirmed(CLOCK_ERROR_MAX).is_none_or(|now| began.before(CLOCK_ERROR_MAX) > now) {
+            return self.hint_of_any_age(at, record, began);
+        }
+        Some(Hint { created: began, epoch: self.epoch_of(began), at, record: record.decode().ok()? })
+    }
+
+    /// Builds the hint of a write that may be older than `began`, and dates it by its timestamps. Siblings tell their
+    /// own age. Returns `None` if the record is invalid, or older than half of the hint window: such a hint would keep
+    /// all later ones from being stored.
+    pub fn hint_of_any_age(&self, at: KeyAddress, record: &RecordBytes, began: Micros) -> Option<Hint> {
+        let created = lowest_timestamp(record).map_or(began, |timestamp| timestamp.min(began));
+        let record =
+            record.decode().ok().filter(|_| created >= began.before(self.config.window.get() / 2))?;
+        Some(Hint { created, epoch: self.epoch_of(began), at, record })
     }
 
     /// Stores a hint for `target`. It is written to a file at the next tick, and from then on survives a restart.

@@ -1,6 +1,6 @@
 //! Internode messages for hinted handoff, and for the batch log, which holds the records of a batch as hints.
 
-use dunlin_types::{Dot, HostId, KeyAddress, Micros, Record, TableId, Token};
+use dunlin_types::{Dot, HostId, KeyAddress, Micros, Record, RecordBytes, TableId, Token};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of hints per message.
@@ -27,6 +27,11 @@ impl Hint {
     pub(crate) fn since(&self) -> Micros {
         oldest_sibling(&self.record).unwrap_or(self.created).min(self.created)
     }
+}
+
+/// Returns the lowest timestamp in a record of a `last_write_wins` table.
+pub(crate) fn lowest_timestamp(record: &RecordBytes) -> Option<Micros> {
+    record.view().ok().filter(|_| record.is_last_write_wins()).map(|view| view.written_min)
 }
 
 fn oldest_sibling(record: &Record) -> Option<Micros> {

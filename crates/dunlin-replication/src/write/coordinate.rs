@@ -92,8 +92,8 @@ impl Coordinator {
             let others: SmallVec<[HostId; 6]> =
                 target.replicas.hosts.iter().copied().filter(|host| *host != core.me()).collect();
             let hint = Hint {
-                created: core.runtime.wall(),
-                epoch: self.hints.epoch(),
+                created: now.wall,
+                epoch: self.hints.epoch_of(now.wall),
                 at: target.address(key.clone()),
                 record,
             };

@@ -378,11 +378,9 @@ struct HintSource {
 
 impl HintSource {
     /// Builds the hint. Returns `None` if the record is invalid (another node forwarded a malformed context),
-    /// in which case no replica would accept it either.
+    /// in which case no replica would accept it either, or if its age is unknown.
     fn to_hint(&self, hints: &HintStore) -> Option<Hint> {
-        let at = self.target.address(self.key.clone());
-        let record = self.record.decode().ok()?;
-        Some(Hint { created: self.created, epoch: hints.epoch(), at, record })
+        hints.hint_of(self.target.address(self.key.clone()), &self.record, self.created)
     }
 
     fn store(&self, hints: &HintStore, target: QueueTarget) {

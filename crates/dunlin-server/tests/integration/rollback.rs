@@ -124,8 +124,14 @@ fn hints_that_a_restore_of_all_owners_discards_are_reported() {
         until("the time is confirmed", || time().is_some()).await;
         let time = time().expect("a confirmed time");
         for (created, is_undone) in [(time.now, false), (Micros(1), true)] {
-            let write =
-                DeferredWrite { token: Token(1), created, since: created, epoch: 0, knows_horizon: true };
+            let write = DeferredWrite {
+                token: Token(1),
+                created,
+                since: created,
+                timestamp: created,
+                epoch: 0,
+                knows_horizon: true,
+            };
             assert_eq!(nodes[0].ranges.admit(table, write, time) == WriteAdmission::Undone, is_undone);
             if is_undone {
                 assert!(nodes[0].ranges.count_decision(table, ReportedDecision::WriteUndone));

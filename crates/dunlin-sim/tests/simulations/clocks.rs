@@ -2,6 +2,7 @@
 
 use crate::script::{self, Script};
 use dunlin_check::oracle::TableMode;
+use dunlin_replication::message::ReplicaRequest;
 use dunlin_sim::bug::Bug;
 use dunlin_sim::cli::run_all;
 use dunlin_sim::fault::{KINDS, PlannedFault, SimFault};
@@ -230,5 +231,35 @@ fn hint_from_a_time_when_all_clocks_were_behind_is_delivered() {
         script.start(1).await;
         let table = script.at().table;
         script.until("the hint is delivered", || script.records(1, table) == 1).await;
+    });
+}
+
+#[test]
+fn hint_from_a_time_when_all_clocks_were_ahead_resurrects_no_row() {
+    let options = SimOptions { clock_step_hold_s: 86_400, ..script::options(3) };
+    script::run(options, "'dc1': 3", |script| async move {
+        let (table, timestamp) = (script.at().table, script.now().0);
+        script.set_clocks(&script.machines(), MONTH);
+        script.sleep(5).await;
+        script.set_filter(|envelope| {
+            !matches!(envelope.request, ReplicaRequest::Merge(_) | ReplicaRequest::Hints(_))
+        });
+        let using = format!("USING CONSISTENCY ONE AND TIMESTAMP {timestamp}");
+        script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 20").await;
+        script.execute(0, &format!("INSERT INTO ks.t (k, v) VALUES ('a', 'deleted') {using}")).await;
+        script.sleep(1).await;
+        script.set_clocks(&script.machines(), 0);
+        script.set_filter(|envelope| !matches!(envelope.request, ReplicaRequest::Hints(_)));
+        script.sleep(5).await;
+        let using = format!("USING CONSISTENCY ALL AND TIMESTAMP {}", script.now().0);
+        script.execute(0, &format!("DELETE FROM ks.t {using} WHERE k = 'a'")).await;
+        assert!(script.is_purged_within(table, 120).await);
+
+        script.set_filter(|_| true);
+        let is_decided = |machine| {
+            script.records(machine, table) > 0 || !script.node(machine).ranges.decisions().is_empty()
+        };
+        script.until("the hints have arrived", || is_decided(1) && is_decided(2)).await;
+        assert_eq!(script.read(0, "ALL").await, None);
     });
 }
