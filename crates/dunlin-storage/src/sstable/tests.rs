@@ -266,6 +266,16 @@ fn absent_keys_touch_no_block() {
     assert!(table.shared.filtered.get() > 900);
 }
 
+#[test]
+fn invalid_block_is_not_cached() {
+    let table = open(&write(&many(), Compression::None, 256));
+    let valid = table.block(0, ReadMode::Background).unwrap();
+    assert!(table.accept_block(0, vec![0; 10].into(), ReadMode::Blocking).is_none());
+    assert!(table.cached(0, ReadMode::Blocking).is_none() && table.shared.cache.bytes() == 0);
+    assert!(table.accept_block(0, valid.clone(), ReadMode::Blocking).is_some());
+    assert_eq!(table.cached(0, ReadMode::Blocking), Some(valid));
+}
+
 /// A full scan must not evict the blocks that other reads need.
 #[test]
 fn long_scans_do_not_fill_the_cache() {
