@@ -66,6 +66,8 @@ pub struct RowsResult {
     pub count: usize,
     /// Cells of all rows in row order, one for each column; `None` is null.
     pub cells: Vec<Option<Bytes>>,
+    /// Encoded size of the cells, in bytes.
+    pub cell_bytes: usize,
 }
 
 /// The result of `PREPARE`: a statement's id and metadata.
@@ -258,7 +260,7 @@ impl NativeResponse {
                 put_int(out, result::ROWS);
                 rows.columns.put(out, rows.metadata, rows.page.as_deref(), version);
                 put_int(out, i32::try_from(rows.count).expect("the row count of a page fits in an i32"));
-                out.reserve(rows.cell_bytes());
+                out.reserve(rows.cell_bytes);
                 rows.cells.iter().for_each(|cell| put_bytes(out, cell.as_deref()));
             }
             NativeResponse::Prepared(prepared) => {
@@ -283,9 +285,10 @@ impl NativeResponse {
 }
 
 impl RowsResult {
-    /// Returns the encoded size of the cells, in bytes.
-    pub fn cell_bytes(&self) -> usize {
-        self.cells.iter().map(|cell| 4 + cell.as_ref().map_or(0, Bytes::len)).sum()
+    /// Creates a last page of `count` rows, which lists its columns.
+    pub fn new(columns: Arc<ColumnSpecs>, count: usize, cells: Vec<Option<Bytes>>) -> RowsResult {
+        let cell_bytes = cells.iter().map(|cell| 4 + cell.as_ref().map_or(0, Bytes::len)).sum();
+        RowsResult { columns, metadata: RowsMetadata::Listed, page: None, count, cells, cell_bytes }
     }
 }
 
@@ -308,8 +311,8 @@ mod tests {
     fn rows_encoding_matches_specification() {
         let columns = ColumnSpecs::new("k", "t", [("a", ColumnType::Int)]);
         let cells = vec![Some(Bytes::from_static(&[0, 0, 0, 5])), None];
-        let rows = RowsResult { columns: columns.into(), count: 2, cells, ..RowsResult::default() };
-        assert_eq!(rows.cell_bytes(), 12);
+        let rows = RowsResult::new(columns.into(), 2, cells);
+        assert_eq!(rows.cell_bytes, 12);
         let head = [0, 0, 0, 2, 0, 0, 0, 1, 0, 0, 0, 1, 0, 1, b'k', 0, 1, b't', 0, 1, b'a', 0, 9, 0, 0, 0, 2];
         let cells = [0, 0, 0, 4, 0, 0, 0, 5, 0xff, 0xff, 0xff, 0xff];
         assert_eq!(body(&NativeResponse::Rows(rows), &[]), [&head[..], &cells].concat());

@@ -255,7 +255,7 @@ impl NativeCodec {
         // A write's response is never replaced: it has been applied, and `OVERLOADED` makes drivers resend.
         if let NativeResponse::Rows(rows) = &response.message
             && !response.is_write
-            && !state.output.reserve(rows.cell_bytes())
+            && !state.output.reserve(rows.cell_bytes)
         {
             return self.reject(state, stream, UNSENT_BUDGET_EXHAUSTED);
         }

@@ -64,7 +64,7 @@ fn rows_with(view: &View, what: &Describe, internals: bool) -> RowsResult {
         ColumnSpecs::new("system", "describe", columns.iter().map(|name| (*name, ColumnType::Text)));
     let count = rows.len();
     let cells = rows.into_iter().flatten().map(|cell| Some(cell.into())).collect();
-    RowsResult { columns: Arc::new(columns), count, cells, ..RowsResult::default() }
+    RowsResult::new(Arc::new(columns), count, cells)
 }
 
 const LISTED: [&str; 3] = ["keyspace_name", "type", "name"];

@@ -156,12 +156,7 @@ impl ResponseFormat {
             return NativeResponse::Void;
         }
         let cells = vec![context.map(|context| context.to_owned().into())];
-        NativeResponse::Rows(RowsResult {
-            columns: context_column(),
-            count: 1,
-            cells,
-            ..RowsResult::default()
-        })
+        NativeResponse::Rows(RowsResult::new(context_column(), 1, cells))
     }
 
     fn rows(&self, result: QueryRows) -> NativeResponse {
@@ -174,21 +169,17 @@ impl ResponseFormat {
         if let (true, true, Some(context)) = (self.only_context, cells.is_empty(), context) {
             cells.push(vec![ReplyCell::text(context)]);
         }
-        let mut rows = RowsResult {
-            columns: self.columns.clone().unwrap_or_else(|| texts(headings)),
-            metadata: self.metadata,
-            page: page.map(Into::into),
-            count: cells.len(),
-            cells: Vec::with_capacity(cells.len() * cells.first().map_or(0, Vec::len)),
-        };
-        rows.cells.extend(cells.into_iter().flatten().map(into_encoding));
+        let count = cells.len();
+        let mut encoded = Vec::with_capacity(count * cells.first().map_or(0, Vec::len));
+        encoded.extend(cells.into_iter().flatten().map(into_encoding));
+        let rows = RowsResult::new(self.columns.clone().unwrap_or_else(|| texts(headings)), count, encoded);
         // The page size limit counts each value once, but a statement may select it many times.
-        let bytes = rows.cell_bytes();
+        let bytes = rows.cell_bytes;
         if bytes > CELLS_BYTES_MAX {
             let message = format!("response too large: {bytes} bytes do not fit in one frame");
             return NativeResponse::Error(NativeError::invalid(message));
         }
-        NativeResponse::Rows(rows)
+        NativeResponse::Rows(RowsResult { metadata: self.metadata, page: page.map(Into::into), ..rows })
     }
 
     /// Maps an error code to the native protocol error that makes drivers retry only when that is safe.
