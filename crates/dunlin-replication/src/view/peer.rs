@@ -106,16 +106,18 @@ impl PeerHealth {
 
     /// Returns whether the peer responded so recently that it can be assumed to be up.
     pub fn is_fresh(&self, now: MonoTime) -> bool {
-        let heard = self.last_response.load(Ordering::Relaxed);
-        heard > 0 && now.since(MonoTime(heard)) < FRESH
+        self.has_responded_within(FRESH, now)
     }
 
     /// Returns whether the peer is not fresh, and has also been silent for longer than its calls usually take. Under
     /// load, responses arrive in bursts, and a shorter pause is no sign of a failure.
     pub(crate) fn is_overdue(&self, now: MonoTime) -> bool {
-        let usual = Duration::from_nanos(self.latency.nanos()).clamp(FRESH, PAUSE_MAX);
+        !self.has_responded_within(Duration::from_nanos(self.latency.nanos()).clamp(FRESH, PAUSE_MAX), now)
+    }
+
+    fn has_responded_within(&self, period: Duration, now: MonoTime) -> bool {
         let heard = self.last_response.load(Ordering::Relaxed);
-        heard == 0 || now.since(MonoTime(heard)) >= usual
+        heard > 0 && now.since(MonoTime(heard)) < period
     }
 
     /// Returns whether the peer has responded after `at`.
