@@ -48,11 +48,19 @@ pub(crate) trait CodeSource {
     ) -> Result<Option<Token>, EngineError>;
 }
 
+/// A block that a [`CodeWriter`] has built.
+pub(crate) struct EncodedCodes {
+    pub(crate) bytes: Vec<u8>,
+    /// Row of the first code, and the number of codes.
+    pub(crate) first_row: u32,
+    pub(crate) count: usize,
+}
+
 /// Builder of blocks of codes. The centre of a block is the mean of the one before it, so no vector is buffered.
 #[derive(Default)]
 pub(crate) struct CodeWriter {
     /// The encoded blocks, of which the last may still grow. The owner may remove them all.
-    pub(crate) blocks: Vec<Vec<u8>>,
+    pub(crate) blocks: Vec<EncodedCodes>,
     centre: Vec<f32>,
     /// Sum and number of the vectors in the last block, and the number at which it is full.
     sum: Vec<f64>,
@@ -80,7 +88,7 @@ impl CodeWriter {
             }
             let vector = rotated(similarity, term);
             if hashes.is_empty() && (self.blocks.is_empty() || self.count >= self.capacity) {
-                added += self.start_block(&vector);
+                added += self.start_block(&vector, row);
             }
             added += self.encode(similarity, &vector, row);
             hashes.push(hash);
@@ -88,8 +96,8 @@ impl CodeWriter {
         added
     }
 
-    /// Starts a block for the vector `first`, and returns its size.
-    fn start_block(&mut self, first: &[f32]) -> usize {
+    /// Starts a block for the vector `first` of `first_row`, and returns its size.
+    fn start_block(&mut self, first: &[f32], first_row: u32) -> usize {
         self.centre = match self.count {
             0 => first.to_vec(),
             count => self.sum.iter().map(|sum| (sum / count as f64) as f32).collect(),
@@ -97,11 +105,12 @@ impl CodeWriter {
         self.capacity = (2 * self.count).clamp(BLOCK_CODES_MIN, BLOCK_CODES_MAX);
         (self.sum, self.count) = (vec![0.0; first.len()], 0);
         if let Some(full) = self.blocks.last_mut() {
-            full.shrink_to_fit();
+            full.bytes.shrink_to_fit();
         }
         let dimension = u32::try_from(first.len()).expect("a record is smaller than 4 GiB");
         let centre = self.centre.iter().flat_map(|x| x.to_le_bytes());
-        self.blocks.push_mut(dimension.to_le_bytes().into_iter().chain(centre).collect()).len()
+        let bytes = dimension.to_le_bytes().into_iter().chain(centre).collect();
+        self.blocks.push_mut(EncodedCodes { bytes, first_row, count: 0 }).bytes.len()
     }
 
     /// Appends the code of a rotated vector to the last block, and returns its size.
@@ -128,9 +137,10 @@ impl CodeWriter {
             _ => [scale, along_centre - scale * signs_along_centre, error],
         };
         let block = self.blocks.last_mut().expect("a block was started");
-        block.extend(row.to_le_bytes());
-        block.extend(factors.into_iter().flat_map(|factor| (factor as f32).to_le_bytes()));
-        block.extend_from_slice(&bits);
+        block.count += 1;
+        block.bytes.extend(row.to_le_bytes());
+        block.bytes.extend(factors.into_iter().flat_map(|factor| (factor as f32).to_le_bytes()));
+        block.bytes.extend_from_slice(&bits);
         HEAD_BYTES + bits.len()
     }
 }

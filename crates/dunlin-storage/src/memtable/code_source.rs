@@ -32,7 +32,8 @@ impl CodeSource for Memtable {
                     let (token, _) = stripe.rows.get(row as usize)?;
                     tokens.contains(*token).then_some((token.0 & !ROW_MASK) | u64::from(row))
                 };
-                if query.estimate_block(&stripe.codes.blocks[number], place_of, &mut estimates).is_none() {
+                let block = &stripe.codes.blocks[number].bytes;
+                if query.estimate_block(block, place_of, &mut estimates).is_none() {
                     return Ok(false);
                 }
                 drop(stripe);

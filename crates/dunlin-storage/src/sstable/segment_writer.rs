@@ -7,7 +7,7 @@ use super::segment::{
     CODES_TERM, IndexSegment, Posting, SegmentSummary, StoredIndex, TERM_TOKEN, TermBlock, term_hash,
 };
 use crate::LogPosition;
-use crate::codes::{CodeBlock, CodeWriter};
+use crate::codes::CodeWriter;
 use crate::terms::{TermExtractor, term_prefix};
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -108,11 +108,13 @@ impl SegmentWriter {
         let (mut blocks, mut count) = (Vec::new(), 0);
         self.code_bytes = 0;
         for block in std::mem::take(&mut self.codes.blocks) {
-            let mut rows = CodeBlock::parse(&block).into_iter().flat_map(CodeBlock::rows);
-            let first = rows.next().expect("a block is started for a code");
-            count += 1 + rows.count();
-            let posting = Posting::decode(first.to_le_bytes());
-            blocks.push(TermBlock { term: CODES_TERM.into(), posting, handle: out.append_plain(&block) });
+            count += block.count;
+            let posting = Posting::decode(block.first_row.to_le_bytes());
+            blocks.push(TermBlock {
+                term: CODES_TERM.into(),
+                posting,
+                handle: out.append_plain(&block.bytes),
+            });
         }
         (blocks, count)
     }
