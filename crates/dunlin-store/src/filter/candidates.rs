@@ -93,7 +93,8 @@ impl CandidateSearch<'_, '_> {
         }
     }
 
-    /// Examines the rows that a vector index has found. They are read again, so that the ranking holds no records.
+    /// Examines the rows that a vector index has found. They are read again, so that the ranking holds no records:
+    /// it has up to 1,024 rows of any size, whereas a step ends at its limit in bytes.
     fn examine_nearest(&mut self, nearest: NearestRows) -> Result<LogPosition, EngineError> {
         self.list.set_floor(nearest.floor);
         for RankedRow { score, token, key, .. } in nearest.rows {
