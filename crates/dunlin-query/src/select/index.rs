@@ -16,7 +16,7 @@ pub(super) struct IndexChoice {
     /// Number of changes of the leading predicate.
     changes: usize,
     /// Each index that has led, and whether all replicas had built it.
-    used: Vec<(IndexId, bool)>,
+    pub used: Vec<(IndexId, bool)>,
 }
 
 impl IndexChoice {
@@ -58,13 +58,10 @@ impl IndexChoice {
             let name = index.map_or("", |index| &index.name);
             diagnostics.trace(services, || format!("used index {name}"));
             if !is_built {
-                let warning = format!(
+                diagnostics.warnings.push(format!(
                     "index {name} is still being built: the result is complete, but queries are slower; nodetool \
                      indexes shows the progress"
-                );
-                // A vector search may have several attempts.
-                diagnostics.warnings.retain(|earlier| *earlier != warning);
-                diagnostics.warnings.push(warning);
+                ));
             }
         }
     }

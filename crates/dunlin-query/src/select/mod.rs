@@ -34,7 +34,6 @@ use dunlin_types::runtime::boxed;
 use dunlin_types::{ErrorCode, MonoTime};
 use page::ResultPage;
 use partition::PartitionReader;
-use std::ops::ControlFlow;
 
 /// Maximum number of times that a page is read at a serial level while its partitions change.
 const SERIAL_ATTEMPTS_MAX: u8 = 32;
@@ -47,9 +46,9 @@ pub(crate) async fn select(
     diagnostics: &mut StatementDiagnostics,
 ) -> Result<QueryRows, QueryError> {
     let services = metering.services;
-    let (mut attempts, mut search) = (1, 0);
+    let mut attempts = 1;
     loop {
-        let outcome = read_page(metering, request, started, attempts > 1, search, diagnostics).await;
+        let outcome = read_page(metering, request, started, attempts > 1, diagnostics).await;
         match outcome {
             Err(_) if follow_truncation(services, &mut request.table) => {}
             Err(error) if error.code == ErrorCode::Stale && request.serial().is_some() => {
@@ -59,40 +58,39 @@ pub(crate) async fn select(
                 }
                 attempts += 1;
             }
-            Err(error) => return Err(error),
-            Ok(ControlFlow::Break(rows)) => return Ok(rows),
-            Ok(ControlFlow::Continue(next)) => search = next,
+            outcome => return outcome,
         }
     }
 }
 
-/// Returns the page, or the number of the attempt with which a vector search must be repeated.
+/// Reads the page. A vector search may need several attempts, and reports the indexes that any of them has used.
 async fn read_page(
     metering: &Metering<'_>,
     request: &SelectOperation,
     started: MonoTime,
     is_retry: bool,
-    search: u8,
     diagnostics: &mut StatementDiagnostics,
-) -> Result<ControlFlow<QueryRows, u8>, QueryError> {
+) -> Result<QueryRows, QueryError> {
     let open = |text: &String| PageCursor::open(request.table.lineage, text).ok_or_else(invalid_page_token);
-    let cursor = request.page.as_ref().map(open).transpose()?;
-    let mut page =
-        ResultPage::new(metering, request, cursor.as_ref().and_then(|cursor| cursor.left), started);
-    (page.is_retry, page.nearest.number) = (is_retry, search);
-    // The rarer cases are boxed to keep the future of a single-partition read small.
-    let next = match (&request.partitions, cursor.map(|cursor| cursor.position)) {
-        (Partitions::Keys(keys), None) if keys.len() == 1 && request.token_filter.is_none() => {
-            let mut reader = PartitionReader::of_key(request, &keys[0])?;
-            reader.fill(&mut page).await?;
-            (!reader.is_done()).then(|| reader.position())
+    let (mut search, mut used) = (0, Vec::new());
+    loop {
+        let cursor = request.page.as_ref().map(open).transpose()?;
+        let mut page =
+            ResultPage::new(metering, request, cursor.as_ref().and_then(|cursor| cursor.left), started);
+        (page.is_retry, page.nearest.number, page.indexes.used) = (is_retry, search, used);
+        // The rarer cases are boxed to keep the future of a single-partition read small.
+        let next = match (&request.partitions, cursor.map(|cursor| cursor.position)) {
+            (Partitions::Keys(keys), None) if keys.len() == 1 && request.token_filter.is_none() => {
+                let mut reader = PartitionReader::of_key(request, &keys[0])?;
+                reader.fill(&mut page).await?;
+                (!reader.is_done()).then(|| reader.position())
+            }
+            (Partitions::Keys(keys), from) => boxed(scan::read_keys(&mut page, keys, from)).await?,
+            (Partitions::Tokens(bounds), from) => boxed(scan::read_tokens(&mut page, bounds, from)).await?,
+        };
+        match page.nearest.next(page.rows.threshold).filter(|_| next.is_none()) {
+            Some(number) => (search, used) = (number, page.indexes.used),
+            None => return page.finish(next, diagnostics),
         }
-        (Partitions::Keys(keys), from) => boxed(scan::read_keys(&mut page, keys, from)).await?,
-        (Partitions::Tokens(bounds), from) => boxed(scan::read_tokens(&mut page, bounds, from)).await?,
-    };
-    if let Some(search) = page.nearest.next(page.rows.threshold).filter(|_| next.is_none()) {
-        page.indexes.report(page.services, request, diagnostics);
-        return Ok(ControlFlow::Continue(search));
     }
-    page.finish(next, diagnostics).map(ControlFlow::Break)
 }
