@@ -28,8 +28,7 @@ pub struct CandidateList<'a> {
     /// Keys, and the records to return.
     buffer: Vec<u8>,
     listed: Vec<ListedRow>,
-    /// In a vector search, the score of the current key, and that below which rows are left out.
-    pub score: Option<f64>,
+    /// In a vector search, the score below which rows are left out.
     floor: Option<f64>,
 }
 
@@ -58,7 +57,6 @@ impl<'a> CandidateList<'a> {
             is_full: false,
             buffer: Vec::new(),
             listed: Vec::new(),
-            score: None,
             floor: None,
         }
     }
@@ -88,9 +86,15 @@ impl<'a> CandidateList<'a> {
         ControlFlow::Continue(())
     }
 
-    /// Lists the record of the current key, or before it the static row of its partition. `filter` is called only
-    /// if more than the digest was requested.
-    pub fn add(&mut self, key: &[u8], record: &[u8], filter: impl FnOnce() -> RowVerdict) {
+    /// Lists the record of the current key, or before it the static row of its partition. Only a row that a
+    /// vector index has found has a `score`. `filter` is called only if more than the digest was requested.
+    pub fn add(
+        &mut self,
+        key: &[u8],
+        record: &[u8],
+        score: Option<f64>,
+        filter: impl FnOnce() -> RowVerdict,
+    ) {
         let token = self.last.0;
         let verdict = self.request.data_tokens.overlaps(TokenRange::single(token)).then(filter);
         self.add_left.0 = self.add_left.0.saturating_sub((key == self.last.1).into());
@@ -101,7 +105,7 @@ impl<'a> CandidateList<'a> {
             self.buffer.extend_from_slice(record);
         }
         let digest = xxh3_128(record).to_le_bytes();
-        let score = self.score.filter(|_| key == self.last.1).map(f64::to_bits);
+        let score = score.map(f64::to_bits);
         self.listed.push(ListedRow { token, digest, score, verdict, ends: (key_end, self.buffer.len()) });
     }
 

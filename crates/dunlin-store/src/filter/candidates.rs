@@ -85,7 +85,10 @@ impl CandidateSearch<'_, '_> {
                 // A range includes its start, and a lookup does not.
                 let found = self.engine.read(KeyRef::new(self.table.id, *token, &start), self.mode)?;
                 self.visible_at = found.visible_at;
-                if found.record.is_some_and(|record| self.examine(*token, &start, Some(&record)).is_break()) {
+                if found
+                    .record
+                    .is_some_and(|record| self.examine(*token, &start, Some(&record), None).is_break())
+                {
                     return Ok(self.visible_at);
                 }
                 self.search(Some((*token, &start)), Some(&end))
@@ -100,8 +103,7 @@ impl CandidateSearch<'_, '_> {
         for RankedRow { score, token, key, .. } in nearest.rows {
             let found = self.engine.read(KeyRef::new(self.table.id, token, &key), self.mode)?;
             self.visible_at = self.visible_at.max(found.visible_at);
-            self.list.score = Some(score);
-            if self.examine(token, &key, found.record.as_deref()).is_break() {
+            if self.examine(token, &key, found.record.as_deref(), Some(score)).is_break() {
                 break;
             }
         }
@@ -123,7 +125,7 @@ impl CandidateSearch<'_, '_> {
             }
             match finds_partitions {
                 true => self.examine_partition(token, key, record),
-                false => self.examine(token, key, record),
+                false => self.examine(token, key, record, None),
             }
         };
         match &terms {
@@ -151,7 +153,7 @@ impl CandidateSearch<'_, '_> {
             // A source without the index proposes every row, including those that were just examined.
             return ControlFlow::Continue(());
         }
-        self.examine(token, key, record)?;
+        self.examine(token, key, record, None)?;
         let mut flow = ControlFlow::Continue(());
         if prefix == self.partition {
             let CandidateSearch { engine, table, request, mode, .. } = *self;
@@ -163,7 +165,7 @@ impl CandidateSearch<'_, '_> {
                     if *key >= *end {
                         return ControlFlow::Break(());
                     }
-                    flow = self.examine(token, key, record);
+                    flow = self.examine(token, key, record, None);
                     flow
                 });
             self.visible_at = self.or_break(read)?.max(self.visible_at);
@@ -171,8 +173,15 @@ impl CandidateSearch<'_, '_> {
         flow
     }
 
-    /// Lists a record if it is a candidate. `None` stands for a key that the engine has passed over.
-    fn examine(&mut self, token: Token, key: &[u8], record: Option<&[u8]>) -> ControlFlow<()> {
+    /// Lists a record if it is a candidate, with its `score` in a vector search. A key that the engine has passed over
+    /// has no record.
+    fn examine(
+        &mut self,
+        token: Token,
+        key: &[u8],
+        record: Option<&[u8]>,
+        score: Option<f64>,
+    ) -> ControlFlow<()> {
         let bytes = record.map_or(0, <[u8]>::len);
         self.list.advance(token, key, bytes)?;
         (self.pace)(key.len() + bytes);
@@ -193,7 +202,7 @@ impl CandidateSearch<'_, '_> {
                 self.add_statics(token, &[prefix, &[STATICS]].concat())?;
             }
         }
-        self.add(key, record);
+        self.add(key, record, score);
         ControlFlow::Continue(())
     }
 
@@ -201,13 +210,13 @@ impl CandidateSearch<'_, '_> {
         let found = self.or_break(self.engine.read(KeyRef::new(self.table.id, token, key), self.mode))?;
         self.visible_at = self.visible_at.max(found.visible_at);
         if let Some(record) = found.record {
-            self.add(key, &record);
+            self.add(key, &record, None);
         }
         ControlFlow::Continue(())
     }
 
-    fn add(&mut self, key: &[u8], record: &[u8]) {
-        self.list.add(key, record, || verdict(&mut self.filter, key, record));
+    fn add(&mut self, key: &[u8], record: &[u8], score: Option<f64>) {
+        self.list.add(key, record, score, || verdict(&mut self.filter, key, record));
     }
 
     fn or_break<T>(&mut self, read: Result<T, EngineError>) -> ControlFlow<(), T> {
