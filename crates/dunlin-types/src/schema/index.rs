@@ -84,7 +84,7 @@ pub enum IndexKind {
     /// The same with `'mode': 'CONTAINS'`, which also permits patterns that start with `%`. They are not looked up.
     SasiContains,
     /// Like [`IndexKind::Vector`], but it stores nothing, and every search scans: `'exact': true`, or a column that is
-    /// static or in the primary key.
+    /// static, is in the primary key, or has more than 16,384 dimensions.
     ExactVector(Similarity),
 }
 
