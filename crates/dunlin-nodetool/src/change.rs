@@ -5,7 +5,7 @@ use crate::hints;
 use crate::render::{CommandReport, placement};
 use crate::session::NodeSession;
 use crate::wait::describe_progress;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use dunlin_admin::client::AdminReply;
 use dunlin_admin::{
     ChangeParams, PlanParams, PlannedChange, StagedResponse, StatusResponse, endpoint as api,
@@ -123,8 +123,8 @@ fn removal_started(StagedResponse { name, .. }: &StagedResponse) -> String {
 async fn wait(node: &mut NodeSession, host: Option<&str>, abort: &str) -> anyhow::Result<StatusResponse> {
     // Use one signal listener for the whole loop, so that a signal arriving during a request is not lost.
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
+    let mut status = node.admin.poll(api::Status, &()).await?.read()?;
     loop {
-        let status = node.admin.poll(api::Status, &()).await?.read()?;
         let changes = &status.transition.changes;
         let waits = match host {
             // Only the node's final state tells a completed change from an aborted one.
@@ -139,15 +139,14 @@ async fn wait(node: &mut NodeSession, host: Option<&str>, abort: &str) -> anyhow
         }
         let (text, share) = describe_progress(&status.transition);
         let advice = format!("`nodetool wait` resumes waiting, `{abort}` cancels it");
-        let is_in_time = tokio::select! {
+        tokio::select! {
             biased;
             _ = &mut interrupted => bail!("interrupted; the change continues in the background: {advice}"),
-            is_in_time = node.pause(&text, share) => is_in_time,
-        };
-        ensure!(
-            is_in_time,
-            "the change did not complete within --timeout and continues in the background: {advice}"
-        );
+            () = node.pause(&text, share) => {}
+        }
+        let pending =
+            format!("the change did not complete within --timeout and continues in the background: {advice}");
+        status = node.poll_again(api::Status, &(), &pending).await?.read()?;
     }
 }
 

@@ -75,21 +75,22 @@ async fn wait_for_targets(
         }
         let share = waited_for.saturating_sub(left) as f64 / waited_for.max(1) as f64;
         let pending = format!("{left} of {waited_for} hints are still pending");
-        ensure!(node.pause(&pending, Some(share)).await, "{pending}; see `nodetool hints list`");
-        now = node.admin.poll(api::Hints, &()).await?.read()?;
+        node.pause(&pending, Some(share)).await;
+        let pending = format!("{pending}; see `nodetool hints list`");
+        now = node.poll_again(api::Hints, &(), &pending).await?.read()?;
     }
 }
 
 /// Waits until a node that has left has replayed its logged batches, or passed them to another node.
 pub async fn wait_for_batches(node: &mut NodeSession) -> anyhow::Result<()> {
-    loop {
-        let batches = node.admin.poll(api::Hints, &()).await?.read()?.batches;
-        if batches == 0 {
-            return Ok(());
-        }
+    let mut batches = node.admin.poll(api::Hints, &()).await?.read()?.batches;
+    while batches > 0 {
         let pending = format!("{batches} logged batches are still pending");
-        ensure!(node.pause(&pending, None).await, "{pending}; keep the node running until another is up");
+        node.pause(&pending, None).await;
+        let pending = format!("{pending}; keep the node running until another is up");
+        batches = node.poll_again(api::Hints, &(), &pending).await?.read()?.batches;
     }
+    Ok(())
 }
 
 const COLUMNS: [&str; 10] =

@@ -4,7 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "command-line tools run on tokio, never in the simulator")]
 
 use crate::args::NodetoolCli;
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use dunlin_admin::client::{AdminAddress, AdminClient, AdminResult, POLL_EVERY};
 use dunlin_admin::endpoint::{self as api, Endpoint};
 use dunlin_admin::{InfoResponse, NodeStatusEntry, StatusResponse};
@@ -50,11 +50,28 @@ impl NodeSession {
         self.admin.call_and_wait(endpoint, request, &mut self.progress).await
     }
 
-    /// Shows progress and pauses before the next poll. Returns false if `--timeout` has expired.
-    pub async fn pause(&mut self, text: &str, share: Option<f64>) -> bool {
+    /// Shows progress and pauses before the next poll.
+    pub async fn pause(&mut self, text: &str, share: Option<f64>) {
         self.progress.show(text, share);
         sleep(POLL_EVERY).await;
-        !self.admin.is_past_deadline()
+    }
+
+    /// Asks for the progress of work that the previous response has shown to be unfinished.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the message `pending` if `--timeout` expires before the response, and otherwise as
+    /// [`AdminClient::poll`].
+    pub async fn poll_again<E: Endpoint>(
+        &mut self,
+        endpoint: E,
+        request: &E::Request,
+        pending: &str,
+    ) -> AdminResult<E::Response> {
+        match self.admin.poll(endpoint, request).await {
+            Err(_) if self.admin.is_past_deadline() => bail!("{pending}"),
+            reply => reply,
+        }
     }
 }
 

@@ -28,11 +28,11 @@ pub async fn run<E: TaskEndpoint>(
     let kind = now.verb.clone();
     while now.running {
         let id = now.id;
-        ensure!(
-            node.pause(&line(&now), Some(now.share)).await,
+        node.pause(&line(&now), Some(now.share)).await;
+        let pending = format!(
             "{kind} did not finish within --timeout and is still running; `nodetool tasks --cancel {id}` cancels it"
         );
-        now = node.admin.poll(api::Task, &TaskParams { id }).await?.read()?;
+        now = node.poll_again(api::Task, &TaskParams { id }, &pending).await?.read()?;
     }
     match now.error {
         Some(error) => bail!("{kind} failed: {error}"),
@@ -68,19 +68,17 @@ pub async fn repair(node: &mut NodeSession, args: &RepairArgs) -> anyhow::Result
             return Ok(CommandReport::checked(reply, repaired, |repair| check_compared(repair, &request)));
         }
         let text = format!("repair: {done} of {total} exchanges, {} keys differed", all.records_differing);
-        let is_in_time = tokio::select! {
+        tokio::select! {
             biased;
             _ = &mut interrupted => {
                 node.admin.call(api::CancelRepairs, &CancelRepairParams { id: Some(id) }).await?;
                 bail!("the repair was cancelled; ranges completed so far remain repaired");
             }
-            is_in_time = node.pause(&text, Some(done as f64 / total.max(1) as f64)) => is_in_time,
-        };
-        ensure!(
-            is_in_time,
-            "the repair did not finish within --timeout and is still running; `nodetool repair --cancel` cancels it"
-        );
-        reply = node.admin.poll(api::Repair, &TaskParams { id }).await?;
+            () = node.pause(&text, Some(done as f64 / total.max(1) as f64)) => {}
+        }
+        let pending = "the repair did not finish within --timeout and is still running; `nodetool repair --cancel` \
+                       cancels it";
+        reply = node.poll_again(api::Repair, &TaskParams { id }, pending).await?;
     }
 }
 

@@ -27,9 +27,9 @@ async fn listens(address: &AdminAddress) -> bool {
 ///
 /// Fails if a request fails or the timeout expires.
 pub async fn run(node: &mut NodeSession, goal: WaitGoal) -> anyhow::Result<CommandReport> {
+    let mut info = node.admin.poll(api::Info, &()).await?.read()?;
+    let mut status = node.admin.poll(api::Status, &()).await?.read()?;
     loop {
-        let info = node.admin.poll(api::Info, &()).await?.read()?;
-        let status = node.admin.poll(api::Status, &()).await?.read()?;
         let Some(missing) = missing(goal, &info, &status) else {
             let done = match goal {
                 WaitGoal::Ready => "serves clients",
@@ -43,7 +43,10 @@ pub async fn run(node: &mut NodeSession, goal: WaitGoal) -> anyhow::Result<Comma
         } else {
             describe_progress(&status.transition)
         };
-        ensure!(node.pause(&text, share).await, "--timeout expired: {missing}");
+        node.pause(&text, share).await;
+        let pending = format!("--timeout expired: {missing}");
+        info = node.poll_again(api::Info, &(), &pending).await?.read()?;
+        status = node.poll_again(api::Status, &(), &pending).await?.read()?;
     }
 }
 
@@ -104,10 +107,10 @@ pub fn describe_progress(transition: &Transition) -> (String, Option<f64>) {
 /// Fails if the request fails or the node does not stop within the timeout.
 pub async fn stop(node: &mut NodeSession, address: &AdminAddress) -> anyhow::Result<CommandReport> {
     node.admin.call(api::Stop, &()).await?;
-    let mut is_in_time = !node.admin.is_past_deadline();
     while listens(address).await {
+        let is_in_time = !node.admin.is_past_deadline();
         ensure!(is_in_time, "the node at {address} did not stop within --timeout and is still shutting down");
-        is_in_time = node.pause(&format!("the node at {address} is stopping"), None).await;
+        node.pause(&format!("the node at {address} is stopping"), None).await;
     }
     Ok(CommandReport::done(&format!("the node at {address} has stopped")))
 }

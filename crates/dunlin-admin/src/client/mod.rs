@@ -222,9 +222,8 @@ impl AdminClient {
         within: Duration,
     ) -> AdminResult<E::Response> {
         let began = Instant::now();
-        // An explicit --timeout replaces the default timeout, so it can also extend the wait. The last poll before
-        // it expires still gets time for its response, or the node would be reported as busy.
-        let limit = self.deadline.map_or(began + within, |until| until.max(began + POLL_EVERY));
+        // An explicit --timeout replaces the default timeout, so it can also extend the wait.
+        let limit = self.deadline.unwrap_or(began + within);
         if let Ok(response) = timeout_at(limit, self.exchange(endpoint, request, body)).await {
             return response;
         }

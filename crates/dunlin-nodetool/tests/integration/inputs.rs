@@ -6,7 +6,9 @@ use crate::scripted;
 
 use crate::scripted::{admin, nodetool, outcome, sample_response};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -203,4 +205,43 @@ fn decommission_waits_for_hint_delivery() {
         assert_eq!((status, out.contains("can be stopped")), (expected, expected == 0), "{out}{err}");
         assert_eq!(err.contains("hints are still pending"), expected == 1, "{err}");
     }
+}
+
+/// Starts a node that has unfinished work of every kind, and never responds when an endpoint is requested again.
+fn node_that_responds_once() -> String {
+    let requested = Mutex::new(BTreeSet::new());
+    admin(move |endpoint| {
+        let is_first = requested.lock().unwrap().insert(endpoint.to_owned());
+        if !is_first {
+            loop {
+                std::thread::park();
+            }
+        }
+        match endpoint {
+            "status" => json!({ "layout": { "active": 2 } }),
+            "hints" => json!({ "targets": [{ "host_id": "h2", "count": 3, "kept_ever": 3 }] }),
+            _ => json!({ "version": "1", "name": "n1", "id": 7, "verb": "compact", "running": true }),
+        }
+    })
+}
+
+#[test]
+fn timeout_during_a_poll_reports_the_pending_work() {
+    let cases: [(&[&str], &str); 5] = [
+        (&["hints", "wait"], "3 of 3 hints are still pending"),
+        (&["wait", "ready"], "--timeout expired: n1 is not ready"),
+        (&["wait"], "the change did not complete within --timeout"),
+        (&["compact"], "`nodetool tasks --cancel 7` cancels it"),
+        (&["repair"], "the repair did not finish within --timeout"),
+    ];
+    std::thread::scope(|scope| {
+        for (command, pending) in cases {
+            scope.spawn(move || {
+                let port = node_that_responds_once();
+                let arguments = [&["--port", &port, "--timeout", "2"], command].concat();
+                let (status, _, err) = outcome(&nodetool(&arguments, &[]));
+                assert!(status == 1 && err.contains(pending), "{command:?}: {err}");
+            });
+        }
+    });
 }
