@@ -21,6 +21,7 @@ use closing::ClosingQueues;
 use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::peer::Latency;
+use dunlin_ring::LayoutStamp;
 use dunlin_types::MonoTime;
 use parking_lot::Mutex;
 use queue::ProposalQueues;
@@ -38,8 +39,8 @@ pub struct Proposer {
     closing: Arc<ClosingQueues>,
     /// Time that proposers take for this worker's operations: in the global scope, and in a local one.
     latency: [Latency; 2],
-    /// Version of the last ring layout under which this worker has used a new local shard, and when it first did.
-    new_shards: Mutex<(u64, MonoTime)>,
+    /// The last ring layout under which this worker has used a new local shard, and when it first did.
+    new_shards: Mutex<(LayoutStamp, MonoTime)>,
     /// Counters of this worker.
     pub stats: PaxosStats,
 }

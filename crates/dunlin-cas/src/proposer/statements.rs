@@ -140,10 +140,11 @@ impl Proposer {
         if *scope == PaxosScope::Global || !table.def.has_counters() || !table.keyspace.is_gaining_shards() {
             return false;
         }
-        let (version, now) = (target.view.fence.newest.version, self.core.runtime.mono());
+        let (layout, now) = (target.view.fence.newest, self.core.runtime.mono());
         let mut first_use = self.new_shards.lock();
-        if first_use.0 < version {
-            *first_use = (version, now);
+        // Versions cannot be compared: the last layout may have been dropped, and its version used again.
+        if first_use.0 != layout {
+            *first_use = (layout, now);
         }
         now.since(first_use.1) < SHARD_CHANGE_WINDOW
     }
