@@ -83,9 +83,12 @@ pub(crate) async fn merge_chain(
 /// Exchanges chains with the node at `address`.
 pub(crate) async fn fetch_chain(core: &Arc<MembershipCore>, address: SocketAddr) {
     let message = MembershipMessage::Chain(chain_message(core));
-    if let Some(MembershipMessage::Chain(response)) = core.send_request(address, &message).await
-        && let Err(reason) = merge_chain(core, response, true).await
-    {
+    let reports = core.views.report_count();
+    let Some(MembershipMessage::Chain(response)) = core.send_request(address, &message).await else { return };
+    if let Some(chain) = &response.chain {
+        core.views.lower_report(response.from, chain.newest().version, reports);
+    }
+    if let Err(reason) = merge_chain(core, response, true).await {
         core.contacts.log_rejection(address, &reason);
     }
 }

@@ -109,6 +109,13 @@ impl Gossiper {
                     false => state.gossip.choose_peers(&*self.core.runtime),
                 };
                 chosen.extend(state.startup_sync_targets());
+                for peer in self.core.views.peers_ahead() {
+                    match state.status(peer) {
+                        // It may never respond again.
+                        "left" => self.core.views.lower_report(peer, 0, u64::MAX),
+                        _ => chosen.extend(state.address(peer)),
+                    }
+                }
                 if reads_clocks {
                     chosen.extend(state.live_members().into_iter().map(|(_, address)| address));
                 }
@@ -153,7 +160,8 @@ impl Gossiper {
     }
 
     /// Fetches a peer's chain and schema if its gossiped digests differ from this node's, or if this node is
-    /// starting and has not compared them with that peer yet.
+    /// starting and has not compared them with that peer yet. Also fetches the chain of a peer that was last seen with
+    /// a newer ring layout, which it may have dropped since.
     pub(crate) fn reconcile_with(self: &Arc<Self>, peer: HostId) {
         self.gate.report_progress(peer);
         let (chain, schema, address) = {
@@ -167,6 +175,7 @@ impl Gossiper {
             }
             (differs(key::CHAIN_DIGEST), differs(key::SCHEMA_DIGEST), state.address(peer))
         };
+        let chain = chain || self.core.views.peers_ahead().contains(&peer);
         if let Some(address) = address
             && (chain || schema)
         {

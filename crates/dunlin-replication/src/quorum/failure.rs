@@ -83,10 +83,8 @@ impl RetryReasons {
     /// Records the rejection by `host` of a request sent under `view`.
     pub fn record(&mut self, view: &View, host: HostId, rejection: &ReplicaRejection) {
         match rejection {
-            ReplicaRejection::StaleLayout(stamp) | ReplicaRejection::NotOwner(stamp)
-                if stamp.version >= view.fence.newest.version =>
-            {
-                // Of two layouts with the same version, the replica may have the older one. With the same
+            ReplicaRejection::StaleLayout(stamp) | ReplicaRejection::NotOwner(stamp) => {
+                // The replica may lack this node's newest layout, or know that it was dropped. With the same
                 // layout, the nodes must differ in their schema.
                 match view.is_ahead_of(*stamp) || *stamp == view.fence.newest {
                     true => self.behind = true,

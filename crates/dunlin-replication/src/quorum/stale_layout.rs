@@ -84,7 +84,9 @@ impl<'a> LayoutRetry<'a> {
         };
         // Reporting the stamp makes the server fetch the peer's layouts, which produces the awaited view.
         views.report(peer, stamp);
-        let newer = std::pin::pin!(views.wait_until(|view| view.supersedes(old)));
+        // If the peer turns out to have dropped that layout, no such view comes.
+        let is_dropped = || stamp.version > old.fence.newest.version && !views.peers_ahead().contains(&peer);
+        let newer = std::pin::pin!(views.wait_until(|view| view.supersedes(old) || is_dropped()));
         tokio::select! {
             biased;
             view = newer => Some(view),

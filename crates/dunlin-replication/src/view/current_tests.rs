@@ -1,7 +1,8 @@
-//! Tests of the workers' copies of the view.
+//! Tests of the workers' copies of the view, and of the reports of newer layouts.
 
 use crate::view::current::Views;
 use crate::view::{View, ViewParts};
+use dunlin_ring::LayoutStamp;
 use dunlin_types::HostId;
 use std::sync::Arc;
 
@@ -30,4 +31,44 @@ fn worker_has_its_own_copy_of_the_view_that_any_worker_published_last() {
     assert!(!Arc::ptr_eq(&first, &main.load()) && !Arc::ptr_eq(&first.schema, &other.load().schema));
     other.set(view(2));
     assert_eq!([&main, &one, &other].map(|views| views.peek().revision), [2; 3]);
+}
+
+fn stamp(version: u64) -> LayoutStamp {
+    LayoutStamp { version, digest: 0 }
+}
+
+/// Returns a view with the given newest layout, which reads from layout 3.
+fn view_of_layout(version: u64) -> View {
+    let mut view = view(1);
+    (view.fence.newest, view.fence.read) = (stamp(version), 3);
+    view
+}
+
+#[test]
+fn node_is_behind_until_every_reported_peer_has_dropped_its_layout() {
+    let (views, one, other) = (Views::new(view_of_layout(5)), HostId([2; 16]), HostId([3; 16]));
+    views.report(one, stamp(5));
+    views.report(other, stamp(5));
+    assert!(!views.is_behind());
+    views.set(view_of_layout(4));
+    assert_eq!(views.peers_ahead(), [one, other]);
+    views.lower_report(one, 4, views.report_count());
+    views.lower_report(other, 5, views.report_count());
+    assert_eq!((views.is_behind(), views.peers_ahead()), (true, vec![other]));
+    views.lower_report(other, 4, views.report_count());
+    assert!(!views.is_behind());
+}
+
+#[test]
+fn only_a_response_to_a_later_request_lowers_a_report() {
+    let (views, peer) = (Views::new(view_of_layout(4)), HostId([2; 16]));
+    views.report(peer, stamp(5));
+    let count = views.report_count();
+    // The peer responds with version 4, and then learns of another layout with version 5.
+    views.report(peer, LayoutStamp { version: 5, digest: 1 });
+    views.lower_report(peer, 4, count);
+    assert!(views.is_behind());
+    // A delayed message.
+    views.report(peer, stamp(4));
+    assert!(views.is_behind());
 }

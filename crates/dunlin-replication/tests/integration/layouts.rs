@@ -176,6 +176,58 @@ fn write_with_a_stale_layout_does_not_wait_for_an_unresponsive_replica() {
     });
 }
 
+/// Returns the layout that aborts the change of [`joining`].
+fn aborting(cluster: &RequestTestCluster) -> Arc<Layout> {
+    Arc::new(cluster.layout.next(4, (0..3).map(member).collect(), Vec::new()))
+}
+
+#[test]
+fn write_is_retried_when_the_replicas_have_dropped_their_newer_layout() {
+    let (cluster, next, key) = joining();
+    let abort = aborting(&cluster);
+    activate_both(&cluster, &next, &[0]);
+    (1..4).for_each(|node| cluster.set_layouts(node, &[&cluster.layout, &next, &abort], 2));
+    cluster.sim.run(async {
+        let learn = async {
+            cluster.pause(100).await;
+            activate_both(&cluster, &next, &[1, 2, 3]);
+            let views = &cluster.nodes[0].views;
+            assert!(views.is_behind());
+            (1..4).for_each(|node| views.lower_report(host(node), 3, views.report_count()));
+        };
+        let (outcome, ()) = futures::join!(cluster.put(0, cluster.write(&key, "v", Consistency::All)), learn);
+        outcome.unwrap();
+    });
+}
+
+#[test]
+fn read_under_a_dropped_layout_is_retried() {
+    let (cluster, next, key) = joining();
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "v", Consistency::All)).await.unwrap();
+        cluster.set_layouts(0, &[&cluster.layout, &next, &aborting(&cluster)], 2);
+        let commit = |node| cluster.set_layouts(node, &[&cluster.layout, &next], 3);
+        (1..4).for_each(commit);
+        let learn = async {
+            cluster.pause(100).await;
+            commit(0);
+        };
+        let (found, ()) = futures::join!(cluster.get(0, cluster.read(&key, Consistency::All)), learn);
+        assert_eq!(dunlin_testcluster::visible_values(found.unwrap()), ["v"]);
+    });
+}
+
+#[test]
+fn write_under_a_dropped_candidate_on_a_retired_layout_is_rejected() {
+    let (cluster, next, key) = joining();
+    cluster.set_layouts(0, &[&cluster.layout, &next, &aborting(&cluster)], 2);
+    (1..4).for_each(|node| cluster.set_layouts(node, &[&next], 3));
+    cluster.sim.run(async {
+        cluster.put(0, cluster.write(&key, "v", Consistency::Quorum)).await.unwrap_err();
+        assert!((1..4).all(|node| cluster.stored_values(node, &key).is_empty()));
+    });
+}
+
 /// Simulates two proposers after a network partition: returns two layouts with the same version, the second
 /// with the higher digest.
 fn proposed_twice() -> (RequestTestCluster, [Arc<Layout>; 2]) {
