@@ -22,8 +22,11 @@ impl SimCluster {
         if self.options.faults == 0 || self.is_healed() {
             return None;
         }
-        // Hints would otherwise repair most rows before an index query finds that their replicas differ.
-        if self.options.indexes.is_some() && percent > 0 && delivers_hints(body) {
+        // Hints would otherwise repair most rows before an index query, or a read after a poll, finds that their
+        // replicas differ.
+        let needs_stale_replicas =
+            self.options.indexes.is_some() || self.options.planted == Some(Bug::WatchRepairsNothing);
+        if needs_stale_replicas && percent > 0 && delivers_hints(body) {
             return Some(rejection());
         }
         // This bug shows only if two replicas lack different writes to a row, and most reads would repair the first.

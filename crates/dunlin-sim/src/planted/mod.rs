@@ -398,9 +398,19 @@ fn watch_options(drawn: SimOptions, bug: Bug) -> SimOptions {
             mode: TableMode::LastWriteWins,
             ..under(&[])
         },
+        // A poll must find a write on only one replica, and a read must then ask the other two. With many keys, few
+        // writes are repaired by a read before that poll, and scans read all keys after it. A coordinator still repairs
+        // its own replica, so more nodes have none.
         Bug::WatchRepairsNothing => SimOptions {
-            focus: Some(SimFocus { request_fault_percent: 40, topology_change: None }),
+            focus: Some(SimFocus { request_fault_percent: 50, topology_change: None }),
+            nodes: 5,
             replicas: [3, 0],
+            write_levels: vec![(Consistency::One, 1)],
+            clients: 6,
+            keys: 30,
+            scans: 0.1,
+            duration: 4 * SECOND,
+            network_conditions: NetworkConditions { delay_max: 3 * MILLISECOND, ..base.network_conditions },
             ..under(&[])
         },
         Bug::ResetAfterRestart => under(&["kill"]),

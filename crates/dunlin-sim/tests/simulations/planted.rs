@@ -107,6 +107,7 @@ caught! {
     detects_cursor_that_passes_undelivered_changes: Bug::CursorAhead,
     detects_unreported_purge: Bug::PurgeUnreported,
     detects_poll_that_is_not_woken: Bug::PollNotWoken,
+    detects_change_delivered_from_a_minority: Bug::WatchRepairsNothing,
     detects_needless_reset: Bug::ResetAfterRestart,
     detects_candidate_of_one_replica_only: Bug::SilentIndexReplicaUnasked,
     detects_limit_applied_to_candidates: Bug::LimitBeforeJoin,
