@@ -101,6 +101,7 @@ caught! {
     detects_filter_on_one_replica_only: Bug::SilentReplicaUnasked,
     detects_broken_promise: Bug::PromiseBroken,
     detects_dropped_pending_change: Bug::PendingDropped,
+    detects_pending_change_that_is_not_stored: Bug::PendingNotStored,
     detects_statement_decided_twice: Bug::ReceiptIgnored,
     detects_paxos_state_left_on_the_former_owner: Bug::PaxosStateNotTransferred,
     detects_repeated_increment: Bug::IncrementRepeated,
