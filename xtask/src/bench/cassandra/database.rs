@@ -10,8 +10,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Number of nodes in a cluster.
-pub(super) const NODES: usize = 3;
 /// Share of one core below which a cluster counts as idle.
 const IDLE_SHARE: f64 = 0.15;
 /// Maximum wait for an idle cluster, in seconds.
@@ -42,6 +40,10 @@ impl BenchDatabase {
         }
     }
 
+    pub(super) fn nodes(&self) -> usize {
+        self.pids().len()
+    }
+
     fn dir(&self) -> &Path {
         match self {
             BenchDatabase::Dunlin(cluster) => &cluster.dir,
@@ -58,7 +60,7 @@ impl BenchDatabase {
 
     /// Flushes the memtables of all nodes.
     pub(super) fn flush(&self) -> Result<()> {
-        for node in 1..=NODES {
+        for node in 1..=self.nodes() {
             match self {
                 BenchDatabase::Dunlin(cluster) => cluster.nodetool(node, "flush bench").read()?,
                 BenchDatabase::Cassandra(cluster) => cluster.nodetool(node, "flush bench")?,
@@ -69,22 +71,23 @@ impl BenchDatabase {
 
     /// Drains and stops one node, and returns the seconds from its next start until it serves.
     pub(super) fn restart(&mut self) -> Result<f64> {
+        let last = self.nodes();
         match self {
             BenchDatabase::Dunlin(cluster) => {
-                cluster.stop_node(NODES, Signal::TERM)?;
-                timed(|| cluster.start_node(NODES, "").and_then(|()| cluster.wait_ready(NODES)))
+                cluster.stop_node(last, Signal::TERM)?;
+                timed(|| cluster.start_node(last, "").and_then(|()| cluster.wait_ready(last)))
             }
             BenchDatabase::Cassandra(cluster) => {
-                cluster.nodetool(NODES, "drain")?;
-                cluster.stop_node(NODES);
-                timed(|| cluster.start_node(NODES))
+                cluster.nodetool(last, "drain")?;
+                cluster.stop_node(last);
+                timed(|| cluster.start_node(last))
             }
         }
     }
 
     /// Returns the mean resident memory of a node, in MiB.
     pub(super) fn resident_mib(&self) -> Result<f64> {
-        Ok(self.pids().into_iter().map(system::resident_mib).sum::<Result<f64>>()? / NODES as f64)
+        Ok(self.pids().into_iter().map(system::resident_mib).sum::<Result<f64>>()? / self.nodes() as f64)
     }
 
     /// Waits until flushes and compactions have ended, so that they do not slow the next workload down.

@@ -24,6 +24,9 @@ pub(super) struct BenchMethod {
     /// Number of rows in the large tables; the other tables are in proportion
     #[arg(long, default_value_t = 2_000_000, value_parser = clap::value_parser!(u64).range(2000..))]
     pub rows: u64,
+    /// Number of nodes, each with a replica of every row
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=3))]
+    pub nodes: u8,
     /// Number of rounds; medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub runs: u32,
@@ -91,7 +94,7 @@ impl BenchMethod {
         database.prioritise_compilers()?;
         let target = NativeLoad::new(database.host())?;
         // Without durable writes, Dunlin syncs its commit log in the background, but Cassandra writes none.
-        tables::create_keyspace(&target, self.durable || database.is_cassandra())?;
+        tables::create_keyspace(&target, database.nodes(), self.durable || database.is_cassandra())?;
         let mut run = DatabaseRun { method: self, database, target, results: DatabaseResults::default() };
         // Cold reads come last, because they evict the other tables too.
         let (cold, cached): (Vec<_>, Vec<_>) = workloads.iter().partition(|workload| workload.is_cold);

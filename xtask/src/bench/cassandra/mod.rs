@@ -14,7 +14,7 @@ use crate::cluster::BenchCluster;
 use crate::native_load::NativeLoad;
 use crate::process::{RunCommand, absolute, command, root};
 use anyhow::Result;
-use database::{BenchDatabase, NODES};
+use database::BenchDatabase;
 use measure::BenchMethod;
 use output::ComparisonReport;
 use std::fmt::Write;
@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 /// Measure Dunlin beside a warmed-up Cassandra, and update docs/benchmarks.md and its charts
 ///
-/// Each database in turn runs three nodes, and gets the same prepared statements from the same driver. Needs Java 17
+/// Each database in turn runs a cluster, and gets the same prepared statements from the same driver. Needs Java 17
 /// and Maven, which downloads Cassandra. The data is in the temporary directory: set TMPDIR to a directory on a disk.
 #[derive(clap::Args)]
 pub struct CassandraBench {
@@ -65,10 +65,13 @@ impl CassandraBench {
         let mut report = ComparisonReport { workloads, results: Vec::new() };
         if !self.dunlin_only {
             let settings = CassandraSettings { heap_gib: method.heap, is_durable: method.durable };
-            let start = || CassandraCluster::start_with(work, NODES, settings).map(BenchDatabase::Cassandra);
+            let start = || {
+                CassandraCluster::start_with(work, method.nodes.into(), settings)
+                    .map(BenchDatabase::Cassandra)
+            };
             report.results.push(method.measure(workloads, start)?);
         }
-        let start = || BenchCluster::start(&bin, work, NODES).map(BenchDatabase::Dunlin);
+        let start = || BenchCluster::start(&bin, work, method.nodes.into()).map(BenchDatabase::Dunlin);
         report.results.insert(0, method.measure(workloads, start)?);
         let tables = report.markdown(method)?;
         print!("{tables}");
@@ -93,7 +96,7 @@ fn page_with(docs: &Path, results: &str) -> Result<String> {
 pub(crate) fn train(host: String) -> Result<()> {
     let target = NativeLoad::new(host)?;
     let all = workloads::all(40_000);
-    tables::create_keyspace(&target, true)?;
+    tables::create_keyspace(&target, 3, true)?;
     tables::create(&target, all.iter().map(|workload| &workload.table))?;
     for workload in &all {
         eprintln!("training: {}", workload.label);

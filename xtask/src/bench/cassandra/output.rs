@@ -101,9 +101,10 @@ impl ComparisonReport<'_> {
 
     fn description(&self, method: &BenchMethod) -> Result<String> {
         let BenchMethod { runs, seconds, heap, .. } = method;
+        let nodes = ["One node", "Two nodes", "Three nodes"][usize::from(method.nodes) - 1];
         let (rows, when) = (thousands(method.rows as f64), if method.durable { "after" } else { "before" });
         let mut text = format!(
-            "Three nodes and the load generator share this machine's cores. Large tables have {rows} rows.\n\
+            "{nodes} and the load generator share this machine's cores. Large tables have {rows} rows.\n\
              Writes are acknowledged {when} fsync, and up to {CLIENTS} requests are in flight.\n\
              Each figure is the median of {runs} rounds of {seconds} s; brackets give the range.\n"
         );
@@ -188,7 +189,8 @@ mod tests {
         let workloads = &select(2000, &["index-put".to_owned()]).unwrap();
         let report =
             ComparisonReport { workloads, results: vec![database(800.0, 200.0), database(400.0, 300.0)] };
-        let method = BenchMethod { rows: 2000, runs: 1, seconds: 1, durable: false, heap: 1, warm_up: 0.0 };
+        let method =
+            BenchMethod { rows: 2000, nodes: 3, runs: 1, seconds: 1, durable: false, heap: 1, warm_up: 0.0 };
         let text = report.markdown(&method).unwrap();
         assert!(text.contains("| put with an index ÷ put | 0.25 | 0.75 |"), "{text}");
         assert!(text.contains("not fully warmed up"), "{text}");

@@ -74,9 +74,10 @@ impl BenchTable {
     }
 }
 
-/// Creates the keyspace `bench`, with three replicas.
-pub(super) fn create_keyspace(target: &NativeLoad, durable_writes: bool) -> Result<()> {
-    let replication = "replication = {'class': 'SimpleStrategy', 'replication_factor': 3}";
+/// Creates the keyspace `bench`.
+pub(super) fn create_keyspace(target: &NativeLoad, replicas: usize, durable_writes: bool) -> Result<()> {
+    let replication =
+        format!("replication = {{'class': 'SimpleStrategy', 'replication_factor': {replicas}}}");
     let statement = format!("CREATE KEYSPACE bench WITH {replication} AND durable_writes = {durable_writes}");
     target.run("", &statement).map(drop)
 }
