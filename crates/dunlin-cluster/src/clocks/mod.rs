@@ -191,12 +191,23 @@ impl ClusterClock {
     pub(crate) fn history(&self) -> MutexGuard<'_, ClockHistory> {
         // The time is read under the lock, so that no reading from before a step is recorded after it.
         let mut history = self.shared.history.lock();
-        if let Some(time) = self.confirmed(CLOCK_ERROR_MAX) {
+        if let Some(time) = self.read_confirmed(CLOCK_ERROR_MAX) {
             let mono = micros(self.mono());
             history.observe(mono, time, offset_of(time, mono));
         }
         self.publish(&history);
         history
+    }
+
+    /// Returns [`Clock::confirmed`] without using the history.
+    fn read_confirmed(&self, tolerance: Duration) -> Option<Micros> {
+        let (own, agreed, mono) = self.offsets();
+        if self.shared.own.load(Ordering::Acquire).abs_diff(own) > STEP_MIN_US {
+            self.update_bounds(&self.shared.peers.lock());
+        }
+        let (offset, (low, high)) = (corrected(own, agreed), &self.shared.majority);
+        let span = (low.load(Ordering::Relaxed), high.load(Ordering::Relaxed));
+        (u128::from(distance(span, offset)) <= tolerance.as_micros()).then(|| time_at(mono, offset))
     }
 
     /// Sets the history that an earlier process has saved.
@@ -335,13 +346,12 @@ impl Clock for ClusterClock {
 
     /// Implements invariant T1: a majority includes a right clock, as long as the wrong ones are a minority.
     fn confirmed(&self, tolerance: Duration) -> Option<Micros> {
-        let (own, agreed, mono) = self.offsets();
-        if self.shared.own.load(Ordering::Acquire).abs_diff(own) > STEP_MIN_US {
-            self.update_bounds(&self.shared.peers.lock());
+        let time = self.read_confirmed(tolerance)?;
+        // Invariant T3: a step back begins an epoch before its time is used, however soon it is corrected.
+        if time < Micros(self.shared.highest_us.load(Ordering::Relaxed)).before(CLOCK_ERROR_MAX) {
+            drop(self.history());
         }
-        let (offset, (low, high)) = (corrected(own, agreed), &self.shared.majority);
-        let span = (low.load(Ordering::Relaxed), high.load(Ordering::Relaxed));
-        (u128::from(distance(span, offset)) <= tolerance.as_micros()).then(|| time_at(mono, offset))
+        Some(time)
     }
 
     /// Implements invariant T2: a forward step of the confirmed time deletes nothing until it has lasted.

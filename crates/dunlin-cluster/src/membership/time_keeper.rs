@@ -19,6 +19,8 @@ const FILE: StateFile<TimeFile> = StateFile::json(TIME_FILE, 1).with_digest();
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two writes of the file. After a restart, the steady time has lost up to this much.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+/// Time in which the peers follow a step back, and report their lower offsets.
+const STEP_REPORTED_WITHIN: Duration = Duration::from_secs(60);
 /// Step that is saved without waiting for the interval, in microseconds.
 const STEP_SAVED_US: u64 = 10_000_000;
 
@@ -87,19 +89,33 @@ impl TimeKeeper {
         };
         let (mut epoch, mut offset) = (self.epoch, offset_of(first, mono));
         let mut saved: Option<(MonoTime, ClockEpoch, [i64; 2])> = None;
+        let (mut stepped, mut is_first_check): (Option<MonoTime>, bool) = (None, true);
         loop {
             let now = runtime.mono();
             let mono = micros(now);
             let history = clocks.history().clone();
             if let Some(time) = runtime.confirmed(CLOCK_ERROR_MAX) {
                 offset = offset_of(time, mono);
-                steady.raise(clocks.lasting_offset().unwrap_or(i64::MIN));
+                // The peers' offsets may still be from before a step back.
+                if stepped.is_none_or(|at| now.since(at) >= hold.min(STEP_REPORTED_WITHIN)) {
+                    steady.raise(clocks.lasting_offset().unwrap_or(i64::MIN));
+                }
                 steady.observe(mono, offset, hold);
                 if epoch.number < history.epoch.number {
                     // This node may have been down from a step back until the clocks went forward again.
                     steady.observe(mono, offset.min(clocks.lowest_of_peers().unwrap_or(i64::MAX)), hold);
+                    if !is_first_check {
+                        // They may also have done so between two checks, so that no node has seen the lower offset.
+                        let starts = history.epoch.starts_after(epoch.number);
+                        steady.observe(
+                            mono,
+                            starts.map(|(_, at)| offset_of(at, mono)).fold(offset, i64::min),
+                            hold,
+                        );
+                        stepped = Some(now);
+                    }
                 }
-                epoch = history.epoch;
+                (epoch, is_first_check) = (history.epoch, false);
             }
             let lowest = if hold.is_zero() { i64::MAX } else { steady.lowest() };
             clocks.set_lowest(lowest);

@@ -9,6 +9,7 @@ use dunlin_sim::fault::{KINDS, PlannedFault, SimFault};
 use dunlin_sim::options::SimOptions;
 use dunlin_sim::run::{SimPlan, run};
 use dunlin_types::time::SECOND;
+use std::time::Duration;
 
 const MONTH: i64 = 30 * 86_400_000_000;
 
@@ -261,5 +262,20 @@ fn hint_from_a_time_when_all_clocks_were_ahead_resurrects_no_row() {
         };
         script.until("the hints have arrived", || is_decided(1) && is_decided(2)).await;
         assert_eq!(script.read(0, "ALL").await, None);
+    });
+}
+
+#[test]
+fn step_back_that_one_node_has_used_holds_the_steady_time_of_all_however_short_it_was() {
+    let options = SimOptions { clock_step_hold_s: 86_400, repair_interval_s: 0, ..script::options(3) };
+    script::run(options, "'dc1': 3", |script| async move {
+        script.sleep(5).await;
+        let (runtime, behind) =
+            (script.node(0).runtime.clone(), script.now().before(Duration::from_secs(86_400)));
+        script.set_clocks(&script.machines(), -MONTH);
+        script.until("the step is confirmed", || runtime.steady().is_some_and(|time| time < behind)).await;
+        script.set_clocks(&script.machines(), 0);
+        script.sleep(120).await;
+        assert!((0..3).all(|machine| lag_s(&script, machine) > 29 * 86_400));
     });
 }
