@@ -3,8 +3,9 @@
 use crate::address::{ListedPeer, listed_peers};
 use crate::node::{PoolSettings, PooledNode};
 use crate::reply::StatementReply;
+use parking_lot::RwLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 /// Maximum number of nodes, so that a peer list cannot grow the client without limit.
 const NODES_MAX: usize = 1000;
@@ -24,28 +25,24 @@ impl NodePool {
         NodePool { settings, nodes: RwLock::new(nodes), turn: AtomicUsize::new(0) }
     }
 
-    fn nodes(&self) -> RwLockReadGuard<'_, Vec<Arc<PooledNode>>> {
-        self.nodes.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the addresses of all known nodes.
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.nodes().iter().map(|node| node.addr.clone()).collect()
+        self.nodes.read().iter().map(|node| node.addr.clone()).collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.nodes().len()
+        self.nodes.read().len()
     }
 
     /// Returns whether a node exists that is not in `tried` and not in backoff.
     pub(crate) fn has_untried(&self, tried: &[Arc<PooledNode>]) -> bool {
-        self.nodes().iter().any(|node| !is_in(node, tried) && node.backoff_until().is_none())
+        self.nodes.read().iter().any(|node| !is_in(node, tried) && node.backoff_until().is_none())
     }
 
     /// Picks the node for the next attempt. Prefers nodes that are not in `tried` and not in backoff; of the
     /// next two in round-robin order, takes the one with fewer statements in flight.
     pub(crate) fn pick(&self, tried: &[Arc<PooledNode>]) -> Arc<PooledNode> {
-        let nodes = self.nodes();
+        let nodes = self.nodes.read();
         let healthy: Vec<&Arc<PooledNode>> =
             nodes.iter().filter(|node| node.backoff_until().is_none()).collect();
         let untried: Vec<&Arc<PooledNode>> =
@@ -72,7 +69,7 @@ impl NodePool {
     /// nodes that are no longer listed, except the reporting node.
     pub(crate) fn update_from_peers(&self, peers: &StatementReply, reporter: &PooledNode) {
         let Some(listed) = listed_peers(peers) else { return };
-        let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.nodes.write();
         nodes.retain(|node| {
             let is_listed = || listed.iter().any(|peer| node.is_at(peer.addr));
             node.is_contact || std::ptr::eq(&**node, reporter) || is_listed()

@@ -5,9 +5,9 @@ use crate::connection::{Connection, HANDSHAKE_MAX, MaybeTlsStream};
 use crate::error::{ClientError, timed_out};
 use crate::tls::{self, ClientTls};
 use dunlin_cql::Literal;
-use std::sync::Arc;
+use dunlin_types::schema::role::Secret;
+use std::io;
 use std::time::Duration;
-use std::{fmt, io};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -19,28 +19,13 @@ pub const LONG_QUERY_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// Opens connections with a common timeout, TLS configuration and login.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Connector {
     timeout: Duration,
     pub(crate) long_query_timeout: Option<Duration>,
     tls: Option<ClientTls>,
-    login: Option<Arc<ConnectorLogin>>,
-}
-
-struct ConnectorLogin {
-    user: String,
-    password: String,
-}
-
-impl fmt::Debug for Connector {
-    /// Formats the connector without its password.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connector")
-            .field("timeout", &self.timeout)
-            .field("tls", &self.tls)
-            .field("user", &self.login.as_ref().map(|login| &login.user))
-            .finish()
-    }
+    /// User name and password.
+    login: Option<(String, Secret)>,
 }
 
 impl Connector {
@@ -75,7 +60,7 @@ impl Connector {
 
     /// Logs in on every connection before it is used.
     pub fn login(mut self, user: impl Into<String>, password: impl Into<String>) -> Connector {
-        self.login = Some(Arc::new(ConnectorLogin { user: user.into(), password: password.into() }));
+        self.login = Some((user.into(), Secret(password.into())));
         self
     }
 
@@ -102,9 +87,8 @@ impl Connector {
             Some(tls) => Box::new(tls_handshake(tls, &node, stream).await?),
         };
         let mut connection = Connection::new(node, stream, self.tls.is_some(), self.timeout);
-        if let Some(login) = &self.login {
-            let user = Literal::Text(login.user.clone());
-            let password = Literal::Text(login.password.clone());
+        if let Some((user, Secret(password))) = &self.login {
+            let (user, password) = (Literal::Text(user.clone()), Literal::Text(password.clone()));
             connection.execute(&format!("LOGIN {user} {password}")).await?;
         }
         Ok(connection)

@@ -12,8 +12,9 @@ use crate::schema::TableSchema;
 use bytes::Bytes;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_types::Consistency;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -331,7 +332,7 @@ impl SchemaCache {
     /// Returns a table's schema, or `None` if the caller must fetch it. While one caller refreshes an expired
     /// schema, the others keep using it.
     pub(crate) fn get(&self, table: &TableName) -> Option<Arc<TableSchema>> {
-        let mut schemas = self.lock();
+        let mut schemas = self.0.lock();
         let (schema, refreshed) = schemas.get_mut(&table.to_string())?;
         if refreshed.elapsed() < SCHEMA_AGE_MAX {
             return Some(schema.clone());
@@ -343,16 +344,12 @@ impl SchemaCache {
     /// Stores a table's schema; `None` means that the table does not exist.
     pub(crate) fn set(&self, table: &TableName, schema: Option<Arc<TableSchema>>) {
         match schema {
-            Some(schema) => self.lock().insert(table.to_string(), (schema, Instant::now())),
-            None => self.lock().remove(&table.to_string()),
+            Some(schema) => self.0.lock().insert(table.to_string(), (schema, Instant::now())),
+            None => self.0.lock().remove(&table.to_string()),
         };
     }
 
     pub(crate) fn clear(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, CachedSchemas> {
-        self.0.lock().expect("the schema cache mutex is not poisoned")
+        self.0.lock().clear();
     }
 }

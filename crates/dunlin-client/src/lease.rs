@@ -11,8 +11,8 @@ use crate::row::{CqlKey, CqlRow};
 use dunlin_cql::limits::TTL_S_MAX;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_types::Consistency;
+use parking_lot::Mutex;
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -185,7 +185,7 @@ impl Lease {
     ///
     /// Fails with [`LeaseError::Lost`] if none remains, and from then on always.
     pub fn remaining(&self) -> Result<Duration, LeaseError> {
-        let mut renewed = self.lock();
+        let mut renewed = self.renewed.lock();
         let remaining = renewed.and_then(|since| self.settings.validity().checked_sub(since.elapsed()));
         *renewed = remaining.and(*renewed);
         remaining.ok_or(LeaseError::Lost)
@@ -201,7 +201,7 @@ impl Lease {
         let outcome = self.settings.write(self.id, self.remaining()?).if_equal("id", self.id).await;
         self.remaining()?;
         let was_applied = outcome?.was_applied();
-        let mut renewed = self.lock();
+        let mut renewed = self.renewed.lock();
         *renewed = renewed.and(was_applied.then_some(sent));
         renewed.map(drop).ok_or(LeaseError::Lost)
     }
@@ -251,9 +251,5 @@ impl Lease {
                 Err(error) => return error,
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<DualStopwatch>> {
-        self.renewed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -11,10 +11,10 @@ use crate::error::timed_out;
 use crate::reply::{ErrorReply, StatementReply, outcome};
 use bytes::Bytes;
 use dunlin_cql::text::reply::ReplyReader;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
@@ -176,13 +176,9 @@ impl PendingReply {
 }
 
 impl PendingReplies {
-    fn waiting(&self) -> MutexGuard<'_, VecDeque<PendingReply>> {
-        self.waiting.lock().expect("the pending reply mutex is not poisoned")
-    }
-
     fn push(&self, request: SubmittedStatement) -> Bytes {
         let SubmittedStatement { text, stall_timeout, response, permit } = request;
-        self.waiting().push_back(PendingReply {
+        self.waiting.lock().push_back(PendingReply {
             response,
             stall_timeout,
             since: Instant::now(),
@@ -194,7 +190,7 @@ impl PendingReplies {
     }
 
     fn pop(&self) -> Option<PendingReply> {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         let oldest = waiting.pop_front();
         if let Some(next) = waiting.front_mut() {
             // Replies arrive in order, so time spent behind earlier statements does not count as a stall.
@@ -205,11 +201,11 @@ impl PendingReplies {
 
     /// Returns when the oldest statement times out, or `None` if none is pending.
     fn overdue_at(&self) -> Option<Instant> {
-        self.waiting().front().map(|oldest| oldest.since + oldest.stall_timeout)
+        self.waiting.lock().front().map(|oldest| oldest.since + oldest.stall_timeout)
     }
 
     fn fail_all(&self, lost: &io::Error) {
-        let all = std::mem::take(&mut *self.waiting());
+        let all = std::mem::take(&mut *self.waiting.lock());
         for waiting in all {
             waiting.complete(Err(io::Error::new(lost.kind(), lost.to_string())));
         }

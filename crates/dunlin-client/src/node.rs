@@ -8,9 +8,10 @@ use crate::multiplexer::{SharedConnection, SubmittedStatement};
 use crate::reply::StatementReply;
 use bytes::Bytes;
 use dunlin_types::{Backoff, Consistency, ErrorCode};
+use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -130,14 +131,12 @@ impl PooledNode {
 
     /// Returns whether `addr` is this node's configured or resolved address.
     pub(crate) fn is_at(&self, addr: &str) -> bool {
-        let resolved_addr = *self.resolved_addr.lock().expect("the address mutex is not poisoned");
-        self.addr == addr || resolved_addr.is_some_and(|at| addr.parse() == Ok(at))
+        self.addr == addr || self.resolved_addr.lock().is_some_and(|at| addr.parse() == Ok(at))
     }
 
     /// Returns the end of the node's backoff, or `None` if it is not in backoff.
     pub(crate) fn backoff_until(&self) -> Option<Instant> {
-        let until = self.backoff.lock().expect("the backoff mutex is not poisoned").until;
-        until.filter(|until| *until > Instant::now())
+        self.backoff.lock().until.filter(|until| *until > Instant::now())
     }
 
     /// Starts, extends or clears the time for which this node is avoided, depending on whether an attempt on
@@ -153,7 +152,7 @@ impl PooledNode {
             // Other errors say nothing about the node's health.
             Err(_) => return,
         };
-        let mut backoff = self.backoff.lock().expect("the backoff mutex is not poisoned");
+        let mut backoff = self.backoff.lock();
         if failed {
             let pause = BACKOFF.delay(backoff.failures);
             *backoff = NodeBackoff { failures: backoff.failures + 1, until: Some(Instant::now() + pause) };
@@ -211,8 +210,8 @@ impl PooledNode {
     ) -> Result<StatementReply, ClientError> {
         let permit = timeout_at(limits.response, self.long_queries.acquire()).await;
         let _permit = permit.map_err(|_| ClientError::Busy { addr: self.addr.clone() })?;
-        let idle = || self.idle.lock().expect("the mutex of idle connections is not poisoned");
-        let reused = idle().pop().and_then(|mut connection| connection.is_usable().then_some(connection));
+        let reused =
+            self.idle.lock().pop().and_then(|mut connection| connection.is_usable().then_some(connection));
         let mut connection = match reused {
             Some(connection) => connection,
             None => {
@@ -224,7 +223,7 @@ impl PooledNode {
         match connection.execute_long_query(&String::from_utf8_lossy(&statement.text), timeout).await {
             Err(ClientError::Broken { source, .. }) => Err(self.no_response_error(source, statement)),
             outcome => {
-                idle().push(connection);
+                self.idle.lock().push(connection);
                 outcome
             }
         }
@@ -236,7 +235,7 @@ impl PooledNode {
         on_peers: impl Fn(&StatementReply),
     ) -> Result<Connection, ClientError> {
         let (connection, peers) = open_session(&self.addr, &self.settings).await?;
-        *self.resolved_addr.lock().expect("the address mutex is not poisoned") = connection.peer_addr();
+        *self.resolved_addr.lock() = connection.peer_addr();
         if let Some(peers) = peers {
             on_peers(&peers);
         }

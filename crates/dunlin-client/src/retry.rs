@@ -142,20 +142,14 @@ impl ExactlyOnceStatement {
             return None;
         }
         let is_local = is_local(using) || members.iter().any(|write| is_local(&write.using));
-        match *using.request.get_or_insert_with(|| Bindable::Given(new_request_id())) {
+        // A version 7 UUID starts with the time, so replicas store new ids next to each other.
+        match *using.request.get_or_insert_with(|| Bindable::Given(Uuid::now_v7())) {
             Bindable::Given(request) => {
                 Some(ExactlyOnceStatement { text: format!("{statement};\n"), request, is_local })
             }
             Bindable::Marker(_) => None,
         }
     }
-}
-
-/// Returns a version 7 UUID (RFC 9562). It starts with the time, so that replicas store new ids next to each other.
-pub(crate) fn new_request_id() -> Uuid {
-    let millis = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-    let random = Uuid::new_v4().as_u128() & (u128::MAX >> 48);
-    uuid::Builder::from_u128((millis << 80) | random).with_version(uuid::Version::SortRand).into_uuid()
 }
 
 fn uses_paxos(write: &WriteStatement) -> bool {

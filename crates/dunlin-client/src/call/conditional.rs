@@ -5,7 +5,7 @@ use super::write::{WriteCondition, WriteKeyCall};
 use crate::dispatch::CallDeadline;
 use crate::error::ClientError;
 use crate::reply::StatementReply;
-use crate::retry::{Idempotence, new_request_id, server_timeout};
+use crate::retry::{Idempotence, server_timeout};
 use crate::row::CqlRow;
 use crate::schema::TableSchema;
 use crate::value::CqlValue;
@@ -14,6 +14,7 @@ use dunlin_types::SerialConsistency;
 use futures::future::BoxFuture;
 use std::future::IntoFuture;
 use std::time::Duration;
+use uuid::Uuid;
 
 /// The result of a conditional write or batch.
 #[derive(Debug, Clone, PartialEq)]
@@ -152,7 +153,7 @@ impl<'a> ConditionalCall<'a> {
         let first = &mut self.writes[0].0;
         let is_local = first.using.serial == Some(SerialConsistency::LocalSerial);
         let idempotence = Idempotence::ExactlyOnce { is_local };
-        first.using.request.get_or_insert_with(new_request_id);
+        first.using.request.get_or_insert_with(Uuid::now_v7);
         first.using.timeout = server_timeout(first.timeout, idempotence);
         let (dispatch, table) = (first.dispatch, first.table);
         let batch = (self.writes.len() > 1).then(|| self.take_batch_options());

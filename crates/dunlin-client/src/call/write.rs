@@ -3,7 +3,7 @@
 use super::clauses::{CallOptions, ClusteringBounds, check_key, joined, row_condition, slice_condition};
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
-use crate::retry::{Idempotence, new_request_id, server_timeout};
+use crate::retry::{Idempotence, server_timeout};
 use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, KEYSPACE, TableSchema};
 use crate::tokens::Context;
@@ -151,7 +151,7 @@ impl<'a> WriteKeyCall<'a> {
     pub(super) async fn run_until(mut self, deadline: CallDeadline) -> Result<WriteReceipt, ClientError> {
         let dispatch = self.dispatch;
         if matches!(self.change, KeyChange::Increment(..)) {
-            self.using.request.get_or_insert_with(new_request_id);
+            self.using.request.get_or_insert_with(Uuid::now_v7);
         }
         // A repeated range deletion could remove rows that were written since the first attempt.
         if dispatch.idempotent_writes && !matches!(self.change, KeyChange::DeleteRange(_)) {
