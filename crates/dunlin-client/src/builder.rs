@@ -37,7 +37,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct ClientBuilder {
     nodes: Vec<String>,
     pool: PoolSettings,
-    timeout: Duration,
     idempotent_writes: bool,
     discovery: bool,
 }
@@ -71,7 +70,6 @@ impl Default for ClientBuilder {
                 connections_per_node: 2,
                 in_flight_max: 512,
             },
-            timeout: TIMEOUT,
             idempotent_writes: true,
             discovery: true,
         }
@@ -100,7 +98,6 @@ impl ClientBuilder {
     /// Uses this connector instead of [`ClientBuilder::tls`] and [`ClientBuilder::user`]. Its timeout becomes
     /// the [`ClientBuilder::timeout`].
     pub fn connector(mut self, connector: Connector) -> ClientBuilder {
-        self.timeout = connector.timeout();
         self.pool.connector = connector;
         self
     }
@@ -115,8 +112,7 @@ impl ClientBuilder {
     /// Sets the timeout of a call, including connecting and all retries. For a scan it applies to each page.
     /// Default: 10 s, and [`LONG_QUERY_TIMEOUT`] for a long query.
     pub fn timeout(mut self, timeout: Duration) -> ClientBuilder {
-        self.timeout = timeout;
-        self.pool.connector = self.pool.connector.with_long_query_timeout(timeout);
+        self.pool.connector = self.pool.connector.with_timeout(timeout).with_long_query_timeout(timeout);
         self
     }
 
@@ -166,11 +162,9 @@ impl ClientBuilder {
         if given.is_empty() {
             return Err(BuildError::NoNodes);
         }
-        let settings =
-            PoolSettings { connector: self.pool.connector.with_timeout(self.timeout), ..self.pool };
         Ok(Client::from_dispatch(Dispatch {
-            cluster: NodePool::new(given, settings.into()),
-            timeout: self.timeout,
+            timeout: self.pool.connector.timeout(),
+            cluster: NodePool::new(given, self.pool.into()),
             idempotent_writes: self.idempotent_writes,
             discovery: self.discovery,
             schemas: Default::default(),

@@ -5,7 +5,7 @@ use crate::cluster::NodePool;
 use crate::connection::Connection;
 use crate::connector::TIMEOUT_MAX;
 use crate::error::ClientError;
-use crate::node::{AttemptLimits, OutgoingStatement, PooledNode};
+use crate::node::{PooledNode, StatementAttempt};
 use crate::reply::StatementReply;
 use crate::retry::{DualStopwatch, Idempotence, RETRY_WINDOW, retry_delay};
 use crate::schema::TableSchema;
@@ -98,7 +98,6 @@ impl Dispatch {
             _ => (None, false),
         };
         let mut data_center = None;
-        let statement = OutgoingStatement { text, changes: idempotence != Idempotence::ReadOnly };
         let mut tried: Vec<Arc<PooledNode>> = Vec::new();
         let mut earlier: Option<ClientError> = None;
         loop {
@@ -106,12 +105,12 @@ impl Dispatch {
             // Recomputed for each attempt, because connecting to a node may have discovered others.
             let attempts_max = (self.cluster.len() + 1).max(ATTEMPTS_MIN);
             let is_last = tried.len() + 1 >= attempts_max;
-            let limits = self.limits(deadline, Instant::now(), idempotence, is_last);
+            let attempt = self.plan_attempt(text.clone(), idempotence, deadline, is_last);
             let outcome = async {
                 if is_local {
-                    Box::pin(self.check_data_center(&node, data_center.as_ref(), limits)).await?;
+                    Box::pin(self.check_data_center(&node, data_center.as_ref(), &attempt)).await?;
                 }
-                self.attempt(&node, &statement, limits, deadline.is_long_query).await
+                self.attempt(&node, &attempt).await
             };
             let error = match outcome.await {
                 Ok(reply) => return Ok(reply),
@@ -141,32 +140,30 @@ impl Dispatch {
     async fn attempt(
         &self,
         node: &PooledNode,
-        statement: &OutgoingStatement,
-        limits: AttemptLimits,
-        is_long_query: bool,
+        attempt: &StatementAttempt,
     ) -> Result<StatementReply, ClientError> {
         let began = Instant::now();
         let on_peers = |peers: &StatementReply| self.discover(peers, node);
-        let outcome = match is_long_query {
+        let outcome = match attempt.is_long_query {
             // Boxed to keep the future of every other call small.
-            true => Box::pin(node.attempt_long_query(statement, limits)).await,
-            false => node.attempt(statement, limits, on_peers).await,
+            true => Box::pin(node.attempt_long_query(attempt)).await,
+            false => node.attempt(attempt, on_peers).await,
         };
         node.record_outcome(outcome.as_ref(), began.elapsed());
         outcome
     }
 
-    /// Looks up the node's data centre, and fails if another one is required.
+    /// Looks up the node's data centre, within the time of `attempt`, and fails if another one is required.
     async fn check_data_center(
         &self,
         node: &PooledNode,
         required: Option<&String>,
-        limits: AttemptLimits,
+        attempt: &StatementAttempt,
     ) -> Result<(), ClientError> {
         if node.data_center.get().is_none() {
-            let query =
-                OutgoingStatement { text: "SELECT data_center FROM system.local;\n".into(), changes: false };
-            let reply = self.attempt(node, &query, limits, false).await?;
+            let text = Bytes::from("SELECT data_center FROM system.local;\n");
+            let query = StatementAttempt { text, changes: false, is_long_query: false, ..*attempt };
+            let reply = self.attempt(node, &query).await?;
             let name = reply.rows.first().and_then(|row| row.first()?.as_deref());
             node.data_center.get_or_init(|| name.unwrap_or(&node.addr).to_owned());
         }
@@ -181,13 +178,14 @@ impl Dispatch {
 
     /// Computes the deadlines of one attempt. While other nodes can be tried, connecting gets at most half of
     /// the remaining time, and so does the response if the statement is safe to retry.
-    fn limits(
+    fn plan_attempt(
         &self,
-        deadline: CallDeadline,
-        now: Instant,
+        text: Bytes,
         idempotence: Idempotence,
+        deadline: CallDeadline,
         is_last: bool,
-    ) -> AttemptLimits {
+    ) -> StatementAttempt {
+        let (now, changes) = (Instant::now(), idempotence != Idempotence::ReadOnly);
         let CallDeadline { at, stall_timeout, is_long_query } = deadline;
         let can_retry = !is_last && self.cluster.len() > 1;
         let half = now + at.saturating_duration_since(now) / 2;
@@ -195,7 +193,7 @@ impl Dispatch {
         let response =
             if can_retry && !is_long_query && idempotence != Idempotence::NotIdempotent { half } else { at };
         let connect = if can_retry { half.min(now + CONNECT_MAX) } else { at };
-        AttemptLimits { response, connect, stall_timeout }
+        StatementAttempt { text, changes, is_long_query, response, connect, stall_timeout }
     }
 
     /// Builds a statement from the table's schema, executes it and decodes the reply. If the columns or values do
@@ -249,8 +247,7 @@ impl Dispatch {
         table: &TableName,
         deadline: CallDeadline,
     ) -> Result<Arc<TableSchema>, ClientError> {
-        let query = Bytes::from(format!("{};\n", TableSchema::query(table)));
-        let listed = self.run(query, Idempotence::ReadOnly, deadline).await?;
+        let listed = self.run(text(TableSchema::query(table)), Idempotence::ReadOnly, deadline).await?;
         let found = TableSchema::find(&listed, table).map(Arc::new);
         self.schemas.set(table, found.clone());
         found.ok_or_else(|| ClientError::NoTable { table: table.to_string() })
@@ -277,25 +274,18 @@ impl Dispatch {
             self.refresh_task.get_or_init(|| tokio::spawn(refresh(Arc::downgrade(self))));
         }
     }
-
-    async fn refresh_nodes(self: &Arc<Self>) {
-        let node = self.cluster.pick(&[]);
-        let statement = OutgoingStatement { text: Bytes::from(format!("{PEERS_QUERY};\n")), changes: false };
-        let deadline = self.deadline(None);
-        let limits = self.limits(deadline, Instant::now(), Idempotence::ReadOnly, true);
-        // On failure, keep the current list until the next refresh.
-        if let Ok(peers) = self.attempt(&node, &statement, limits, false).await {
-            self.cluster.update_from_peers(&peers, &node);
-        }
-    }
 }
 
+/// Refreshes the node list periodically, until the client is dropped.
 async fn refresh(dispatch: Weak<Dispatch>) {
     loop {
         sleep(REFRESH_INTERVAL).await;
-        match dispatch.upgrade() {
-            Some(dispatch) => dispatch.refresh_nodes().await,
-            None => return,
+        let Some(dispatch) = dispatch.upgrade() else { return };
+        let (node, query) = (dispatch.cluster.pick(&[]), text(PEERS_QUERY.to_owned()));
+        let attempt = dispatch.plan_attempt(query, Idempotence::ReadOnly, dispatch.deadline(None), true);
+        // On failure, keep the current list until the next refresh.
+        if let Ok(peers) = dispatch.attempt(&node, &attempt).await {
+            dispatch.cluster.update_from_peers(&peers, &node);
         }
     }
 }

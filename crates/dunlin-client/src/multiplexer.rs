@@ -34,7 +34,14 @@ pub(crate) struct SubmittedStatement {
     /// Channel that delivers the reply or connection error to the caller.
     pub response: oneshot::Sender<ReplyOutcome>,
     /// In-flight permit, released when the reply arrives even if the caller was cancelled.
-    pub permit: OwnedSemaphorePermit,
+    pub _permit: OwnedSemaphorePermit,
+}
+
+impl SubmittedStatement {
+    fn complete(self, outcome: ReplyOutcome) {
+        // The caller may have been cancelled.
+        let _ = self.response.send(outcome);
+    }
 }
 
 /// Result of a statement that was sent: its reply, the node's error reply, or the loss of the connection.
@@ -155,58 +162,40 @@ fn protocol_error(what: impl std::fmt::Display) -> io::Error {
 /// Statements that were sent and await their replies, oldest first.
 #[derive(Default)]
 struct PendingReplies {
-    waiting: Mutex<VecDeque<PendingReply>>,
+    /// Each statement with the time at which it was sent or, if later, became the oldest one.
+    waiting: Mutex<VecDeque<(SubmittedStatement, Instant)>>,
     /// Notified when a statement is added, so that an idle reader starts its timeout.
     added: Notify,
 }
 
-struct PendingReply {
-    response: oneshot::Sender<ReplyOutcome>,
-    stall_timeout: Duration,
-    /// When the statement was sent or, if later, became the oldest one awaiting a reply.
-    since: Instant,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl PendingReply {
-    fn complete(self, response: ReplyOutcome) {
-        // The caller may have been cancelled.
-        let _ = self.response.send(response);
-    }
-}
-
 impl PendingReplies {
-    fn push(&self, request: SubmittedStatement) -> Bytes {
-        let SubmittedStatement { text, stall_timeout, response, permit } = request;
-        self.waiting.lock().push_back(PendingReply {
-            response,
-            stall_timeout,
-            since: Instant::now(),
-            _permit: permit,
-        });
+    /// Adds a statement, and takes its text.
+    fn push(&self, mut request: SubmittedStatement) -> Bytes {
+        let text = std::mem::take(&mut request.text);
+        self.waiting.lock().push_back((request, Instant::now()));
         // `notify_one` stores a permit, so the wakeup is not lost if the reader is not waiting yet.
         self.added.notify_one();
         text
     }
 
-    fn pop(&self) -> Option<PendingReply> {
+    fn pop(&self) -> Option<SubmittedStatement> {
         let mut waiting = self.waiting.lock();
-        let oldest = waiting.pop_front();
-        if let Some(next) = waiting.front_mut() {
+        let (oldest, _) = waiting.pop_front()?;
+        if let Some((_, since)) = waiting.front_mut() {
             // Replies arrive in order, so time spent behind earlier statements does not count as a stall.
-            next.since = Instant::now();
+            *since = Instant::now();
         }
-        oldest
+        Some(oldest)
     }
 
     /// Returns when the oldest statement times out, or `None` if none is pending.
     fn overdue_at(&self) -> Option<Instant> {
-        self.waiting.lock().front().map(|oldest| oldest.since + oldest.stall_timeout)
+        self.waiting.lock().front().map(|(oldest, since)| *since + oldest.stall_timeout)
     }
 
     fn fail_all(&self, lost: &io::Error) {
         let all = std::mem::take(&mut *self.waiting.lock());
-        for waiting in all {
+        for (waiting, _) in all {
             waiting.complete(Err(io::Error::new(lost.kind(), lost.to_string())));
         }
     }

@@ -34,18 +34,15 @@ pub(crate) struct PoolSettings {
     pub in_flight_max: usize,
 }
 
-/// An encoded statement, ready to send.
-#[derive(Debug, Clone)]
-pub(crate) struct OutgoingStatement {
+/// One attempt to execute a statement.
+#[derive(Debug)]
+pub(crate) struct StatementAttempt {
     /// The complete statement, including its terminator.
     pub text: Bytes,
     /// Whether the statement modifies data or schema, and so may have been applied if no reply arrives.
     pub changes: bool,
-}
-
-/// Deadlines of one attempt.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct AttemptLimits {
+    /// Whether the statement needs a connection to itself.
+    pub is_long_query: bool,
     /// Deadline for the reply.
     pub response: Instant,
     /// Deadline for obtaining a connection.
@@ -166,8 +163,7 @@ impl PooledNode {
     /// reply is discarded.
     pub(crate) async fn attempt(
         &self,
-        statement: &OutgoingStatement,
-        limits: AttemptLimits,
+        attempt: &StatementAttempt,
         on_peers: impl Fn(&StatementReply),
     ) -> Result<StatementReply, ClientError> {
         let slot = self.choose();
@@ -175,23 +171,23 @@ impl PooledNode {
         let busy = || ClientError::Busy { addr: self.addr.clone() };
         // If the connection closes between the check and the send, replace it once.
         for _ in 0..2 {
-            let permit = timeout_at(limits.response, slot.permits.clone().acquire_owned());
+            let permit = timeout_at(attempt.response, slot.permits.clone().acquire_owned());
             let permit = permit.await.map_err(|_| busy())?.map_err(|_| busy())?;
-            let opened = timeout_at(limits.connect.min(limits.response), slot.pipe(self, &on_peers));
+            let opened = timeout_at(attempt.connect.min(attempt.response), slot.pipe(self, &on_peers));
             let pipe = opened.await.map_err(|_| self.connect_error(timed_out()))??;
             let (response, receiver) = oneshot::channel();
             pipe.send(SubmittedStatement {
-                text: statement.text.clone(),
-                stall_timeout: limits.stall_timeout,
+                text: attempt.text.clone(),
+                stall_timeout: attempt.stall_timeout,
                 response,
-                permit,
+                _permit: permit,
             });
-            match timeout_at(limits.response, receiver).await {
+            match timeout_at(attempt.response, receiver).await {
                 Ok(Ok(Ok(outcome))) => return Ok(outcome?),
-                Ok(Ok(Err(lost))) => return Err(self.no_response_error(lost, statement)),
+                Ok(Ok(Err(lost))) => return Err(self.no_response_error(lost, attempt)),
                 // The statement was never written, so resending is safe even if it is not idempotent.
                 Ok(Err(_never_sent)) => {}
-                Err(_) => return Err(self.no_response_error(timed_out(), statement)),
+                Err(_) => return Err(self.no_response_error(timed_out(), attempt)),
             }
         }
         let source = std::io::Error::new(
@@ -205,23 +201,22 @@ impl PooledNode {
     /// query would delay every call behind it. Dropping the future cancels the statement.
     pub(crate) async fn attempt_long_query(
         &self,
-        statement: &OutgoingStatement,
-        limits: AttemptLimits,
+        attempt: &StatementAttempt,
     ) -> Result<StatementReply, ClientError> {
-        let permit = timeout_at(limits.response, self.long_queries.acquire()).await;
+        let permit = timeout_at(attempt.response, self.long_queries.acquire()).await;
         let _permit = permit.map_err(|_| ClientError::Busy { addr: self.addr.clone() })?;
         let reused =
             self.idle.lock().pop().and_then(|mut connection| connection.is_usable().then_some(connection));
         let mut connection = match reused {
             Some(connection) => connection,
             None => {
-                let opened = timeout_at(limits.connect, open_session(&self.addr, &self.settings)).await;
-                opened.map_err(|_| self.connect_error(timed_out()))??.0
+                let opened = timeout_at(attempt.connect, self.connect(|_| ())).await;
+                opened.map_err(|_| self.connect_error(timed_out()))??
             }
         };
-        let timeout = limits.response.saturating_duration_since(Instant::now());
-        match connection.execute_long_query(&String::from_utf8_lossy(&statement.text), timeout).await {
-            Err(ClientError::Broken { source, .. }) => Err(self.no_response_error(source, statement)),
+        let timeout = attempt.response.saturating_duration_since(Instant::now());
+        match connection.execute_long_query(&String::from_utf8_lossy(&attempt.text), timeout).await {
+            Err(ClientError::Broken { source, .. }) => Err(self.no_response_error(source, attempt)),
             outcome => {
                 self.idle.lock().push(connection);
                 outcome
@@ -229,14 +224,31 @@ impl PooledNode {
         }
     }
 
-    /// Opens a connection, and calls `on_peers` with the node's peer list.
+    /// Connects, sets the session's consistency level and passes the node's peers to `on_peers`. That query also
+    /// verifies that the server is a Dunlin node. No caller's statement has been sent yet, so a broken connection is
+    /// reported as a connect error.
     pub(crate) async fn connect(
         &self,
         on_peers: impl Fn(&StatementReply),
     ) -> Result<Connection, ClientError> {
-        let (connection, peers) = open_session(&self.addr, &self.settings).await?;
+        let not_broken = |error| match error {
+            ClientError::Broken { addr, source } => ClientError::Connect { addr, source },
+            other => other,
+        };
+        let mut connection = self.settings.connector.connect(&self.addr).await.map_err(not_broken)?;
+        let level = self.settings.consistency;
+        if let Some(level) = level {
+            connection.queue(&format!("CONSISTENCY {level}"));
+        }
+        connection.queue(PEERS_QUERY);
+        connection.flush().await.map_err(not_broken)?;
+        if level.is_some() {
+            connection.receive().await.map_err(not_broken)??;
+        }
+        // Even an error reply proves that the server is a Dunlin node.
+        let peers = connection.receive().await.map_err(not_broken)?;
         *self.resolved_addr.lock() = connection.peer_addr();
-        if let Some(peers) = peers {
+        if let Ok(peers) = peers {
             on_peers(&peers);
         }
         Ok(connection)
@@ -246,8 +258,8 @@ impl PooledNode {
         ClientError::Connect { addr: self.addr.clone(), source }
     }
 
-    fn no_response_error(&self, source: std::io::Error, statement: &OutgoingStatement) -> ClientError {
-        ClientError::NoResponse { addr: self.addr.clone(), source, changes: statement.changes }
+    fn no_response_error(&self, source: std::io::Error, attempt: &StatementAttempt) -> ClientError {
+        ClientError::NoResponse { addr: self.addr.clone(), source, changes: attempt.changes }
     }
 
     /// Returns the first connection slot that is not busy, or else the least busy one.
@@ -282,30 +294,4 @@ impl ConnectionSlot {
         *held = Some(pipe.clone());
         Ok(pipe)
     }
-}
-
-/// Connects, sets the session's consistency level and queries the peers, which also verifies that the server
-/// is a Dunlin node. No caller's statement has been sent yet, so a broken connection is reported as a connect
-/// error.
-async fn open_session(
-    addr: &str,
-    settings: &PoolSettings,
-) -> Result<(Connection, Option<StatementReply>), ClientError> {
-    let not_broken = |error| match error {
-        ClientError::Broken { addr, source } => ClientError::Connect { addr, source },
-        other => other,
-    };
-    let mut connection = settings.connector.connect(addr).await.map_err(not_broken)?;
-    let level = settings.consistency;
-    if let Some(level) = level {
-        connection.queue(&format!("CONSISTENCY {level}"));
-    }
-    connection.queue(PEERS_QUERY);
-    connection.flush().await.map_err(not_broken)?;
-    if level.is_some() {
-        connection.receive().await.map_err(not_broken)??;
-    }
-    // Even an error reply proves that the server is a Dunlin node.
-    let peers = connection.receive().await.map_err(not_broken)?.ok();
-    Ok((connection, peers))
 }
