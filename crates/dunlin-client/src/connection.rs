@@ -104,8 +104,9 @@ impl Connection {
     /// has not closed it, and no statement or reply is pending.
     pub fn is_usable(&mut self) -> bool {
         let quiet = self.waiting == 0 && self.outgoing.is_empty() && !self.reader.has_partial_reply();
-        // No reply is expected, so a readable stream means that it was closed or the protocol was violated.
-        quiet && self.stream.is_quiet()
+        // No reply is expected, so a readable stream was closed or violates the protocol, and may lose a byte.
+        let mut context = Context::from_waker(Waker::noop());
+        quiet && Pin::new(&mut self.stream).poll_read(&mut context, &mut ReadBuf::new(&mut [0])).is_pending()
     }
 
     /// Returns the number of sent or queued statements whose replies have not been received.
@@ -115,7 +116,7 @@ impl Connection {
 
     /// Returns the peer's socket address, if available.
     pub(crate) fn peer_addr(&self) -> Option<SocketAddr> {
-        self.stream.peer_addr()
+        self.stream.socket().peer_addr().ok()
     }
 
     /// Splits a connection with no pending replies into its stream and its reply reader.
@@ -228,7 +229,8 @@ impl Connection {
         statement: &str,
         timeout: Duration,
     ) -> Result<StatementReply, ClientError> {
-        self.stream.reset_on_drop();
+        // If this fails, the node sees an orderly close instead.
+        let _ = self.stream.socket().set_zero_linger();
         let usual = std::mem::replace(&mut self.timeout, timeout);
         let outcome = self.execute(statement).await;
         self.timeout = usual;
@@ -260,25 +262,21 @@ impl Connection {
         ClientError::Handshake { addr: self.addr.clone(), what }
     }
 
+    /// Returns the error for input that is no valid reply. The first bytes of a peer may show that it is the wrong port.
     fn protocol(&self, what: String) -> ClientError {
-        let addr = self.addr.clone();
-        if self.peer_protocol != PeerProtocol::Node && self.reader.unread().starts_with(b"HTTP/") {
-            let what = "the port is served by a web server: if this is the node's admin port, use its client port \
-                 instead (9041 by default)";
-            return ClientError::Handshake { addr, what: what.to_owned() };
-        }
-        if self.peer_protocol != PeerProtocol::Node && is_native_response(self.reader.unread()) {
-            let what = "the port serves Cassandra's native protocol: use the node's text protocol port instead \
-                 (9041 by default)";
-            return ClientError::Handshake { addr, what: what.to_owned() };
-        }
-        ClientError::Protocol { addr, what }
+        let (addr, is_first) = (self.addr.clone(), self.peer_protocol != PeerProtocol::Node);
+        let wrong_port = match self.reader.unread() {
+            bytes if is_first && bytes.starts_with(b"HTTP/") => {
+                "the port is served by a web server: if this is the node's admin port, use its client port"
+            }
+            // A response frame of version 3 to 5.
+            [0x83..=0x85, ..] if is_first => {
+                "the port serves Cassandra's native protocol: use the node's text protocol port"
+            }
+            _ => return ClientError::Protocol { addr, what },
+        };
+        ClientError::Handshake { addr, what: format!("{wrong_port} instead (9041 by default)") }
     }
-}
-
-/// Returns whether the peer's first bytes are a response frame of the native protocol, version 3 to 5.
-fn is_native_response(bytes: &[u8]) -> bool {
-    matches!(bytes, [0x83..=0x85, ..])
 }
 
 /// Returns whether the peer's first bytes are a TLS alert or handshake record.
@@ -303,27 +301,6 @@ impl NodeStream for TcpStream {
 impl NodeStream for TlsStream<TcpStream> {
     fn socket(&self) -> &TcpStream {
         self.get_ref().0
-    }
-}
-
-impl dyn NodeStream {
-    /// Returns whether the peer has neither sent data nor closed the connection, without blocking. May
-    /// consume a byte, which is harmless because no reply is expected.
-    pub(crate) fn is_quiet(&mut self) -> bool {
-        let mut byte = [0];
-        let mut context = Context::from_waker(Waker::noop());
-        Pin::new(self).poll_read(&mut context, &mut ReadBuf::new(&mut byte)).is_pending()
-    }
-
-    /// Returns the peer's socket address, if available.
-    pub(crate) fn peer_addr(&self) -> Option<SocketAddr> {
-        self.socket().peer_addr().ok()
-    }
-
-    /// Makes dropping the stream reset the connection, if the socket allows it.
-    pub(crate) fn reset_on_drop(&self) {
-        // If this fails, the peer sees an orderly close instead.
-        let _ = self.socket().set_zero_linger();
     }
 }
 

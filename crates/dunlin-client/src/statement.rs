@@ -6,7 +6,7 @@
 
 use dunlin_cql::limits::WATCH_WAIT_DEFAULT;
 use dunlin_cql::syntax::lexer::{Lexer, TokenKind};
-use dunlin_cql::syntax::splitter::{statements, without_comments};
+use dunlin_cql::syntax::splitter::statements;
 use dunlin_cql::syntax::statement::Bindable;
 use dunlin_cql::{Splitter, Statement};
 use std::time::Duration;
@@ -84,18 +84,13 @@ pub(crate) fn append(out: &mut Vec<u8>, text: &str) -> Result<(), StatementTextE
 /// Appends a statement like [`append`], but also rejects session statements, because the connection is
 /// shared.
 pub(crate) fn append_shared(out: &mut Vec<u8>, text: &str) -> Result<(), StatementTextError> {
-    if let Some(piece) = statements(text).next() {
-        let mut tokens = split_tokens(piece.body);
-        let first = tokens.next().unwrap_or_default();
-        if let Some(keyword) = SESSION_KEYWORDS.iter().find(|keyword| keyword.eq_ignore_ascii_case(first)) {
-            return Err(StatementTextError::SessionStatement(keyword));
-        }
-        if first.eq_ignore_ascii_case("SHOW") {
-            let rest = without_comments(piece.body);
-            if split_tokens(&rest).nth(1).is_some_and(|keyword| keyword.eq_ignore_ascii_case("SESSION")) {
-                return Err(StatementTextError::SessionStatement("SHOW SESSION"));
-            }
-        }
+    let mut tokens = tokens(text);
+    let first = tokens.next().unwrap_or(TokenKind::End);
+    if let Some(keyword) = SESSION_KEYWORDS.into_iter().find(|keyword| is_among(&first, &[*keyword])) {
+        return Err(StatementTextError::SessionStatement(keyword));
+    }
+    if is_among(&first, &["SHOW"]) && tokens.next().is_some_and(|second| is_among(&second, &["SESSION"])) {
+        return Err(StatementTextError::SessionStatement("SHOW SESSION"));
     }
     append(out, text)
 }
@@ -111,14 +106,9 @@ pub(crate) fn is_read_only(text: &str) -> bool {
 /// Returns whether a node may scan a whole table before it replies: the statement is a SELECT with an aggregate or
 /// a filter.
 pub(crate) fn is_long_query(text: &str) -> bool {
-    let is_among = |token: &TokenKind<'_>, words: &[&str]| {
-        let TokenKind::Word(word) = token else { return false };
-        words.iter().any(|known| known.eq_ignore_ascii_case(word))
-    };
-    let mut lexer = Lexer::new(text);
-    let mut tokens = std::iter::from_fn(|| Some(lexer.next_token().ok()?.kind));
+    let mut tokens = tokens(text);
     let Some(mut previous) = tokens.next().filter(|first| is_among(first, &["SELECT"])) else { return false };
-    for token in tokens.take_while(|token| *token != TokenKind::End) {
+    for token in tokens {
         let is_call = token == TokenKind::Symbol("(");
         if is_call && is_among(&previous, &["COUNT", "MIN", "MAX", "SUM", "AVG"])
             || is_among(&token, &["ALLOW"])
@@ -133,8 +123,7 @@ pub(crate) fn is_long_query(text: &str) -> bool {
 /// Returns how long a node may wait for a change before it replies, if the statement is a WATCH.
 pub(crate) fn watch_wait(text: &str) -> Option<Duration> {
     // Other statements are not parsed.
-    let first = Lexer::new(text).next_token().ok()?.kind;
-    if !matches!(first, TokenKind::Word(word) if word.eq_ignore_ascii_case("WATCH")) {
+    if !starts_with_keyword(text, &["WATCH"]) {
         return None;
     }
     let Ok(Statement::Watch(watch)) = dunlin_cql::parse(text) else { return None };
@@ -146,12 +135,17 @@ pub(crate) fn watch_wait(text: &str) -> Option<Duration> {
 
 /// Returns whether the statement's first word is one of `keywords`.
 pub(crate) fn starts_with_keyword(text: &str, keywords: &[&str]) -> bool {
-    let first = statements(text).next().and_then(|piece| split_tokens(piece.body).next());
-    first.is_some_and(|first| keywords.iter().any(|keyword| keyword.eq_ignore_ascii_case(first)))
+    tokens(text).next().is_some_and(|first| is_among(&first, keywords))
 }
 
-fn split_tokens(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|keyword| !keyword.is_empty())
+fn is_among(token: &TokenKind<'_>, keywords: &[&str]) -> bool {
+    matches!(token, TokenKind::Word(word) if keywords.iter().any(|known| known.eq_ignore_ascii_case(word)))
+}
+
+/// Returns the tokens of a text, up to the first that is invalid.
+fn tokens(text: &str) -> impl Iterator<Item = TokenKind<'_>> {
+    let mut lexer = Lexer::new(text);
+    std::iter::from_fn(move || Some(lexer.next_token().ok()?.kind).filter(|kind| *kind != TokenKind::End))
 }
 
 #[cfg(test)]

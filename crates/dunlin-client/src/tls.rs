@@ -98,9 +98,7 @@ impl ClientTls {
     ///
     /// Fails if `name` is neither a valid DNS name nor an IP address.
     pub fn with_server_name(mut self, name: &str) -> Result<ClientTls, ClientTlsError> {
-        let name =
-            ServerName::try_from(name.to_owned()).map_err(|_| ClientTlsError::ServerName(name.to_owned()))?;
-        self.server_name = Some(name);
+        self.server_name = Some(server_name(name)?);
         Ok(self)
     }
 
@@ -115,13 +113,12 @@ impl ClientTls {
 
     /// Returns the name that the certificate of the node at `host` must be valid for.
     pub(crate) fn name_for(&self, host: &str) -> Result<ServerName<'static>, ClientTlsError> {
-        match &self.server_name {
-            Some(name) => Ok(name.clone()),
-            None => {
-                ServerName::try_from(host.to_owned()).map_err(|_| ClientTlsError::ServerName(host.to_owned()))
-            }
-        }
+        self.server_name.clone().map_or_else(|| server_name(host), Ok)
     }
+}
+
+fn server_name(name: &str) -> Result<ServerName<'static>, ClientTlsError> {
+    ServerName::try_from(name.to_owned()).map_err(|_| ClientTlsError::ServerName(name.to_owned()))
 }
 
 fn builder(
@@ -204,19 +201,10 @@ fn explain_certificate_error(why: &CertificateError, name: &str) -> String {
         CertificateError::ExpiredContext { time, not_after } => {
             format!("the server's certificate expired {} ago", days(not_after.as_secs(), time.as_secs()))
         }
-        CertificateError::NotValidYet => {
-            "the server's certificate is not valid yet: check this machine's clock".to_owned()
-        }
         CertificateError::NotValidYetContext { time, not_before } => format!(
             "the server's certificate is not valid yet and becomes valid in {}: check this machine's clock",
             days(time.as_secs(), not_before.as_secs())
         ),
-        CertificateError::NotValidForName => {
-            format!(
-                "the server's certificate is not valid for {name}: pass a name from the certificate with \
-                 --tls-server-name"
-            )
-        }
         CertificateError::NotValidForNameContext { presented, .. } => format!(
             "the server's certificate is for {} and not for {name}: pass one of those names with \
              --tls-server-name",
