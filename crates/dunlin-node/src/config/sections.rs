@@ -1,464 +1,283 @@
 //! Configuration sections and their defaults.
 
 use super::Size;
-use dunlin_query::audit::AuditCategory;
+use dunlin_query::audit::AuditCategory::{self, Admin, Login, Rejected, Role, Schema};
 use dunlin_ring::Partitioner;
 use dunlin_types::limits;
 use serde::{Deserialize, Serialize};
 use std::num::NonZero;
 use std::path::PathBuf;
 
-/// `[cluster]`: settings that all nodes of a cluster must share.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ClusterSection {
-    /// Cluster name. Nodes configured with a different name are rejected.
-    pub name: String,
-    /// Internode addresses (`host:port`) that a node contacts to find the cluster. If no seed belongs to a
-    /// cluster, one of them bootstraps it. If empty, this node bootstraps a cluster of its own.
-    pub seeds: Vec<String>,
-    /// Replication factor of the keyspace `dunlin`, which the bootstrap node creates.
-    pub default_replication_factor: u32,
-    /// Number of vnodes in the ring, a power of two; fixed at cluster bootstrap.
-    pub vnodes: u32,
-    /// Hash function that maps keys to tokens; fixed at cluster bootstrap.
-    pub partitioner: Partitioner,
-}
+/// Declares sections of the configuration. Each key is followed by the value that it has if it is left out.
+macro_rules! sections {
+    ($(
+        $(#[$doc:meta])*
+        pub struct $section:ident { $($(#[$key_doc:meta])* pub $key:ident: $ty:ty = $default:expr,)* }
+    )*) => {$(
+        $(#[$doc])*
+        #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+        #[serde(default, deny_unknown_fields)]
+        pub struct $section { $($(#[$key_doc])* pub $key: $ty,)* }
 
-impl Default for ClusterSection {
-    fn default() -> Self {
-        ClusterSection {
-            name: "dunlin".into(),
-            seeds: Vec::new(),
-            default_replication_factor: 3,
-            vnodes: 256,
-            partitioner: Partitioner::default(),
+        impl Default for $section {
+            fn default() -> Self {
+                $section { $($key: $default,)* }
+            }
         }
+    )*};
+}
+
+sections! {
+    /// `[cluster]`: settings that all nodes of a cluster must share.
+    pub struct ClusterSection {
+        /// Cluster name. Nodes configured with a different name are rejected.
+        pub name: String = "dunlin".into(),
+        /// Internode addresses (`host:port`) that a node contacts to find the cluster. If no seed belongs to a
+        /// cluster, one of them bootstraps it. If empty, this node bootstraps a cluster of its own.
+        pub seeds: Vec<String> = Vec::new(),
+        /// Replication factor of the keyspace `dunlin`, which the bootstrap node creates.
+        pub default_replication_factor: u32 = 3,
+        /// Number of vnodes in the ring, a power of two; fixed at cluster bootstrap.
+        pub vnodes: u32 = 256,
+        /// Hash function that maps keys to tokens; fixed at cluster bootstrap.
+        pub partitioner: Partitioner = Partitioner::default(),
     }
-}
 
-/// `[node]`: name, location and data directory of this node.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct NodeSection {
-    /// Node name; must match the name in the node's certificate.
-    pub name: String,
-    /// Path of the data directory.
-    pub data_dir: PathBuf,
-    /// Rack of the node. Replicas of a key are placed on different racks if there are enough.
-    pub rack: String,
-    /// Data centre of the node. If empty, a member keeps its data centre, and a new node is in `datacenter1`.
-    pub data_center: String,
-    /// Weight of the node: its share of the ring relative to the other nodes.
-    pub weight: u32,
-    /// Number of workers, the threads that serve requests: 1 to 32, or 0 for three quarters of the cores that
-    /// the process may use.
-    pub workers: usize,
-    /// Whether Linux may back the node's memory with transparent huge pages, which trades memory for speed.
-    pub huge_pages: bool,
-}
-
-impl Default for NodeSection {
-    fn default() -> Self {
-        NodeSection {
-            name: "n1".into(),
-            data_dir: "dunlin-data".into(),
-            rack: "r1".into(),
-            data_center: String::new(),
-            weight: 100,
-            workers: 0,
-            huge_pages: false,
-        }
+    /// `[node]`: name, location and data directory of this node.
+    pub struct NodeSection {
+        /// Node name; must match the name in the node's certificate.
+        pub name: String = "n1".into(),
+        /// Path of the data directory.
+        pub data_dir: PathBuf = "dunlin-data".into(),
+        /// Rack of the node. Replicas of a key are placed on different racks if there are enough.
+        pub rack: String = "r1".into(),
+        /// Data centre of the node. If empty, a member keeps its data centre, and a new node is in `datacenter1`.
+        pub data_center: String = String::new(),
+        /// Weight of the node: its share of the ring relative to the other nodes.
+        pub weight: u32 = 100,
+        /// Number of workers, the threads that serve requests: 1 to 32, or 0 for three quarters of the cores that
+        /// the process may use.
+        pub workers: usize = 0,
+        /// Whether Linux may back the node's memory with transparent huge pages, which trades memory for speed.
+        pub huge_pages: bool = false,
     }
-}
 
-/// `[internode]`: QUIC with mutual TLS between nodes.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct InternodeSection {
-    /// UDP address to listen on.
-    pub address: String,
-    /// Address that other nodes use to reach this node; if empty, `address`.
-    pub advertise: String,
-    /// UDP port of worker 1; further workers use the following ports, and worker 0 uses `address`. If 0, it
-    /// is derived from the advertised port: 11000 for port 7000.
-    pub worker_port: u16,
-    /// Path of the cluster's CA certificate (PEM).
-    pub ca: PathBuf,
-    /// Path of this node's certificate (PEM).
-    pub certificate: PathBuf,
-    /// Path of this node's private key (PEM).
-    pub key: PathBuf,
-}
-
-impl Default for InternodeSection {
-    fn default() -> Self {
-        InternodeSection {
-            address: "127.0.0.1:7000".into(),
-            advertise: String::new(),
-            worker_port: 0,
-            ca: "certs/ca.crt".into(),
-            certificate: "certs/n1.crt".into(),
-            key: "certs/n1.key".into(),
-        }
+    /// `[internode]`: QUIC with mutual TLS between nodes.
+    pub struct InternodeSection {
+        /// UDP address to listen on.
+        pub address: String = "127.0.0.1:7000".into(),
+        /// Address that other nodes use to reach this node; if empty, `address`.
+        pub advertise: String = String::new(),
+        /// UDP port of worker 1; further workers use the following ports, and worker 0 uses `address`. If 0, it
+        /// is derived from the advertised port: 11000 for port 7000.
+        pub worker_port: u16 = 0,
+        /// Path of the cluster's CA certificate (PEM).
+        pub ca: PathBuf = "certs/ca.crt".into(),
+        /// Path of this node's certificate (PEM).
+        pub certificate: PathBuf = "certs/n1.crt".into(),
+        /// Path of this node's private key (PEM).
+        pub key: PathBuf = "certs/n1.key".into(),
     }
-}
 
-/// `[client]`: client ports for the text protocol and the CQL native protocol.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ClientSection {
-    /// TCP address to listen on.
-    pub address: String,
-    /// Address that clients use to reach this node; if empty, `address`.
-    pub advertise: String,
-    /// Port of the CQL native protocol (v3 to v5) for Cassandra drivers and tools, on the host of `address`;
-    /// 0 disables it.
-    pub cql_port: u16,
-    /// Enables TLS on both client ports.
-    pub tls: bool,
-    /// Path of the certificate for the client ports (PEM); if empty, that of `[internode]`.
-    pub certificate: PathBuf,
-    /// Path of the private key for the client ports (PEM); if empty, that of `[internode]`.
-    pub key: PathBuf,
-    /// Path of the CA certificates (PEM) that issue client certificates; if empty, none is requested. A client with such
-    /// a certificate is logged in as the role in its common name.
-    pub ca: PathBuf,
-    /// Rejects connections without a client certificate.
-    pub require_certificate: bool,
-    /// Accepts TLS 1.2 on the client ports, in addition to TLS 1.3.
-    pub allow_tls_1_2: bool,
-    /// Allows unencrypted connections on an address other than loopback.
-    pub allow_plaintext: bool,
-    /// File containing the password of the superuser `admin`. If set on any node, clients must log in on all.
-    pub superuser_file: PathBuf,
-    /// Seconds allowed for receiving a complete statement before the connection is closed.
-    pub receive_timeout_s: u64,
-    /// Seconds without a statement after which a connection is closed; 0 disables the timeout.
-    pub idle_timeout_s: u64,
-}
-
-impl ClientSection {
-    /// Returns whether `superuser_file` is set.
-    pub fn has_superuser(&self) -> bool {
-        !self.superuser_file.as_os_str().is_empty()
+    /// `[client]`: client ports for the text protocol and the CQL native protocol.
+    pub struct ClientSection {
+        /// TCP address to listen on.
+        pub address: String = "127.0.0.1:9041".into(),
+        /// Address that clients use to reach this node; if empty, `address`.
+        pub advertise: String = String::new(),
+        /// Port of the CQL native protocol (v3 to v5) for Cassandra drivers and tools, on the host of `address`;
+        /// 0 disables it.
+        pub cql_port: u16 = 9042,
+        /// Enables TLS on both client ports.
+        pub tls: bool = false,
+        /// Path of the certificate for the client ports (PEM); if empty, that of `[internode]`.
+        pub certificate: PathBuf = PathBuf::new(),
+        /// Path of the private key for the client ports (PEM); if empty, that of `[internode]`.
+        pub key: PathBuf = PathBuf::new(),
+        /// Path of the CA certificates (PEM) that issue client certificates; if empty, none is requested. A client
+        /// with such a certificate is logged in as the role in its common name.
+        pub ca: PathBuf = PathBuf::new(),
+        /// Rejects connections without a client certificate.
+        pub require_certificate: bool = false,
+        /// Accepts TLS 1.2 on the client ports, in addition to TLS 1.3.
+        pub allow_tls_1_2: bool = false,
+        /// Allows unencrypted connections on an address other than loopback.
+        pub allow_plaintext: bool = false,
+        /// File containing the password of the superuser `admin`. If set on any node, clients must log in on all.
+        pub superuser_file: PathBuf = PathBuf::new(),
+        /// Seconds allowed for receiving a complete statement before the connection is closed.
+        pub receive_timeout_s: u64 = 600,
+        /// Seconds without a statement after which a connection is closed; 0 disables the timeout.
+        pub idle_timeout_s: u64 = 28_800,
     }
-}
 
-impl Default for ClientSection {
-    fn default() -> Self {
-        ClientSection {
-            address: "127.0.0.1:9041".into(),
-            advertise: String::new(),
-            cql_port: 9042,
-            tls: false,
-            certificate: PathBuf::new(),
-            key: PathBuf::new(),
-            ca: PathBuf::new(),
-            require_certificate: false,
-            allow_tls_1_2: false,
-            allow_plaintext: false,
-            superuser_file: PathBuf::new(),
-            receive_timeout_s: 600,
-            idle_timeout_s: 28_800,
-        }
+    /// `[admin]`: the HTTP port for the admin API, metrics and health probes.
+    pub struct AdminSection {
+        /// TCP address to listen on.
+        pub address: String = "127.0.0.1:7199".into(),
+        /// Enables TLS, with the certificate of the client ports.
+        pub tls: bool = false,
+        /// Host names accepted in the `Host` header, in addition to the node's own names.
+        pub names: Vec<String> = Vec::new(),
+        /// File containing the admin token that changes and, with logins, sensitive reads must present; if empty,
+        /// no token is required.
+        pub token_file: PathBuf = PathBuf::new(),
+        /// Allows a wildcard address, and all requests from other machines, without a token.
+        pub allow_open: bool = false,
     }
-}
 
-/// `[admin]`: the HTTP port for the admin API, metrics and health probes.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct AdminSection {
-    /// TCP address to listen on.
-    pub address: String,
-    /// Enables TLS, with the certificate of the client ports.
-    pub tls: bool,
-    /// Host names accepted in the `Host` header, in addition to the node's own names.
-    pub names: Vec<String>,
-    /// File containing the admin token that changes and, with logins, sensitive reads must present; if empty, no token
-    /// is required.
-    pub token_file: PathBuf,
-    /// Allows a wildcard address, and all requests from other machines, without a token.
-    pub allow_open: bool,
-}
-
-impl Default for AdminSection {
-    fn default() -> Self {
-        AdminSection {
-            address: "127.0.0.1:7199".into(),
-            tls: false,
-            names: Vec::new(),
-            token_file: PathBuf::new(),
-            allow_open: false,
-        }
+    /// `[metrics]`: an HTTP port that serves only metrics and health probes.
+    pub struct MetricsSection {
+        /// TCP address to listen on; if empty, the port is not opened.
+        pub address: String = String::new(),
     }
-}
 
-/// `[metrics]`: an HTTP port that serves only metrics and health probes.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct MetricsSection {
-    /// TCP address to listen on; if empty, the port is not opened.
-    pub address: String,
-}
-
-/// `[storage]`: storage engine settings.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct StorageSection {
-    /// Size at which a table's memtable is flushed to an SSTable.
-    pub memtable_size: Size,
-    /// Total size of all memtables at which writes are rejected.
-    pub memtables_size_max: Size,
-    /// Size of a commit log segment.
-    pub log_segment_size: Size,
-    /// Maximum size of the commit log; tables are flushed to keep it below this size.
-    pub log_size_max: Size,
-    /// Capacity of the cache of decompressed blocks.
-    pub block_cache_size: Size,
-    /// Makes block cache misses bypass the operating system's page cache while the SSTables are larger than
-    /// the block cache.
-    pub direct_reads: bool,
-    /// Maximum number of threads that read SSTables from disk; they are started on demand.
-    pub read_threads: usize,
-    /// Number of compaction threads.
-    pub compaction_threads: usize,
-    /// Maximum combined write rate of all compaction threads, in bytes per second; 0 means unlimited.
-    pub compaction_bytes_per_second: Size,
-    /// Takes a snapshot of a table before it is dropped or truncated.
-    pub auto_snapshot: bool,
-    /// Seconds after which an automatic snapshot is deleted.
-    pub auto_snapshot_keep_s: u64,
-    /// Copies the commit log to `archive/` in the data directory, from where `dunlin backup archive` collects
-    /// it.
-    pub archive: bool,
-    /// Maximum size of `archive/`; beyond it, the oldest data is dropped.
-    pub archive_size_max: Size,
-}
-
-impl Default for StorageSection {
-    fn default() -> Self {
-        StorageSection {
-            memtable_size: Size::mib(64),
-            memtables_size_max: Size::mib(512),
-            log_segment_size: Size::mib(64),
-            log_size_max: Size::mib(512),
-            block_cache_size: Size::mib(256),
-            direct_reads: false,
-            read_threads: 64,
-            compaction_threads: 1,
-            compaction_bytes_per_second: Size::mib(64),
-            auto_snapshot: true,
-            auto_snapshot_keep_s: 604_800,
-            archive: false,
-            archive_size_max: Size::mib(4096),
-        }
+    /// `[storage]`: storage engine settings.
+    pub struct StorageSection {
+        /// Size at which a table's memtable is flushed to an SSTable.
+        pub memtable_size: Size = Size::mib(64),
+        /// Total size of all memtables at which writes are rejected.
+        pub memtables_size_max: Size = Size::mib(512),
+        /// Size of a commit log segment.
+        pub log_segment_size: Size = Size::mib(64),
+        /// Maximum size of the commit log; tables are flushed to keep it below this size.
+        pub log_size_max: Size = Size::mib(512),
+        /// Capacity of the cache of decompressed blocks.
+        pub block_cache_size: Size = Size::mib(256),
+        /// Makes block cache misses bypass the operating system's page cache while the SSTables are larger than
+        /// the block cache.
+        pub direct_reads: bool = false,
+        /// Maximum number of threads that read SSTables from disk; they are started on demand.
+        pub read_threads: usize = 64,
+        /// Number of compaction threads.
+        pub compaction_threads: usize = 1,
+        /// Maximum combined write rate of all compaction threads, in bytes per second; 0 means unlimited.
+        pub compaction_bytes_per_second: Size = Size::mib(64),
+        /// Takes a snapshot of a table before it is dropped or truncated.
+        pub auto_snapshot: bool = true,
+        /// Seconds after which an automatic snapshot is deleted.
+        pub auto_snapshot_keep_s: u64 = 604_800,
+        /// Copies the commit log to `archive/` in the data directory, from where `dunlin backup archive` collects
+        /// it.
+        pub archive: bool = false,
+        /// Maximum size of `archive/`; beyond it, the oldest data is dropped.
+        pub archive_size_max: Size = Size::mib(4096),
     }
-}
 
-/// `[replication]`: request timeouts and hinted handoff.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ReplicationSection {
-    /// Timeout of a read that does not specify one, in milliseconds.
-    pub read_timeout_ms: u64,
-    /// Timeout of a write that does not specify one, in milliseconds.
-    pub write_timeout_ms: u64,
-    /// Maximum milliseconds that a read waits for a response before it queries one more replica. A table's
-    /// `speculative_retry` may shorten the delay.
-    pub speculative_after_ms: u64,
-    /// Hint window in seconds: no new hints are stored for a node whose oldest hint is older than this.
-    pub hints_window_s: u64,
-    /// Maximum total size of the hints stored for one node.
-    pub hints_target_size_max: Size,
-    /// Maximum rate at which this node receives hints from all senders together, in bytes per second. Reduced
-    /// under client load.
-    pub hints_rate: Size,
-}
-
-impl Default for ReplicationSection {
-    fn default() -> Self {
-        ReplicationSection {
-            read_timeout_ms: 5_000,
-            write_timeout_ms: 5_000,
-            speculative_after_ms: 50,
-            hints_window_s: 10_800,
-            hints_target_size_max: Size::mib(1024),
-            hints_rate: Size::mib(16),
-        }
+    /// `[replication]`: request timeouts and hinted handoff.
+    pub struct ReplicationSection {
+        /// Timeout of a read that does not specify one, in milliseconds.
+        pub read_timeout_ms: u64 = 5_000,
+        /// Timeout of a write that does not specify one, in milliseconds.
+        pub write_timeout_ms: u64 = 5_000,
+        /// Maximum milliseconds that a read waits for a response before it queries one more replica. A table's
+        /// `speculative_retry` may shorten the delay.
+        pub speculative_after_ms: u64 = 50,
+        /// Hint window in seconds: no new hints are stored for a node whose oldest hint is older than this.
+        pub hints_window_s: u64 = 10_800,
+        /// Maximum total size of the hints stored for one node.
+        pub hints_target_size_max: Size = Size::mib(1024),
+        /// Maximum rate at which this node receives hints from all senders together, in bytes per second. Reduced
+        /// under client load.
+        pub hints_rate: Size = Size::mib(16),
     }
-}
 
-/// `[repair]`: anti-entropy repair settings.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct RepairSection {
-    /// Seconds in which each vnode is repaired about once against every other replica; 0 repairs only on
-    /// demand.
-    pub interval_s: u64,
-    /// Seconds that a tombstone is kept in addition to the table's `gc_grace_seconds`. Must exceed the
-    /// maximum message delay plus the maximum clock error.
-    pub purge_margin_s: u64,
-    /// Seconds of uptime for which nothing is deleted by age on account of a forward step of the cluster's time; 0
-    /// accepts a step at once.
-    pub clock_step_hold_s: u64,
-    /// Seconds within which all data is read again and compared with its Merkle trees; 0 disables this.
-    pub verify_interval_s: u64,
-    /// Maximum rate at which this node sends and receives the data of a topology change, in bytes per second; 0 is no
-    /// fixed limit. Reduced under client load.
-    pub stream_rate: Size,
-}
-
-impl Default for RepairSection {
-    fn default() -> Self {
-        RepairSection {
-            interval_s: 600,
-            purge_margin_s: 240,
-            clock_step_hold_s: 24 * 3600,
-            verify_interval_s: 7 * 24 * 3600,
-            stream_rate: Size(0),
-        }
+    /// `[repair]`: anti-entropy repair settings.
+    pub struct RepairSection {
+        /// Seconds in which each vnode is repaired about once against every other replica; 0 repairs only on
+        /// demand.
+        pub interval_s: u64 = 600,
+        /// Seconds that a tombstone is kept in addition to the table's `gc_grace_seconds`. Must exceed the
+        /// maximum message delay plus the maximum clock error.
+        pub purge_margin_s: u64 = 240,
+        /// Seconds of uptime for which nothing is deleted by age on account of a forward step of the cluster's time; 0
+        /// accepts a step at once.
+        pub clock_step_hold_s: u64 = 24 * 3600,
+        /// Seconds within which all data is read again and compared with its Merkle trees; 0 disables this.
+        pub verify_interval_s: u64 = 7 * 24 * 3600,
+        /// Maximum rate at which this node sends and receives the data of a topology change, in bytes per second; 0
+        /// is no fixed limit. Reduced under client load.
+        pub stream_rate: Size = Size(0),
     }
-}
 
-/// `[gossip]`: membership and failure detection. All nodes should use the same values.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct GossipSection {
-    /// Milliseconds between gossip rounds.
-    pub interval_ms: u64,
-    /// Suspicion level (phi) at which the failure detector marks a silent node down.
-    pub phi_threshold: f64,
-}
-
-impl Default for GossipSection {
-    fn default() -> Self {
-        GossipSection { interval_ms: 200, phi_threshold: 8.0 }
+    /// `[gossip]`: membership and failure detection. All nodes should use the same values.
+    pub struct GossipSection {
+        /// Milliseconds between gossip rounds.
+        pub interval_ms: u64 = 200,
+        /// Suspicion level (phi) at which the failure detector marks a silent node down.
+        pub phi_threshold: f64 = 8.0,
     }
-}
 
-/// `[limits]`: limits on connections, sizes and concurrency.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct LimitsSection {
-    /// Maximum number of client connections.
-    pub connections: usize,
-    /// Maximum number of pipelined statements read from one connection before the first has a response.
-    pub pipeline: usize,
-    /// Maximum size of a statement.
-    pub statement_size_max: Size,
-    /// Maximum size of a value.
-    pub value_size_max: Size,
-    /// Maximum number of concurrent requests from other nodes; further requests are rejected as overloaded.
-    pub internode_requests: usize,
-    /// Maximum number of statements executed concurrently, over all clients.
-    pub statements: usize,
-    /// Mean latency, in milliseconds, above which the statement concurrency limit is reduced.
-    pub latency_target_ms: u64,
-    /// Maximum milliseconds that a statement waits in the admission queue.
-    pub queue_wait_ms: u64,
-    /// Maximum number of `WATCH` statements in progress.
-    pub watch_polls: usize,
-    /// Maximum number of concurrent admin requests.
-    pub admin_requests: usize,
-}
-
-impl Default for LimitsSection {
-    fn default() -> Self {
-        LimitsSection {
-            connections: limits::CONNECTIONS_MAX,
-            pipeline: limits::PIPELINE_MAX,
-            statement_size_max: Size(limits::STATEMENT_BYTES_MAX as u64),
-            value_size_max: Size(limits::VALUE_BYTES_MAX as u64),
-            internode_requests: 16_384,
-            statements: 8192,
-            latency_target_ms: 100,
-            queue_wait_ms: 250,
-            watch_polls: 4096,
-            admin_requests: 32,
-        }
+    /// `[limits]`: limits on connections, sizes and concurrency.
+    pub struct LimitsSection {
+        /// Maximum number of client connections.
+        pub connections: usize = limits::CONNECTIONS_MAX,
+        /// Maximum number of pipelined statements read from one connection before the first has a response.
+        pub pipeline: usize = limits::PIPELINE_MAX,
+        /// Maximum size of a statement.
+        pub statement_size_max: Size = Size(limits::STATEMENT_BYTES_MAX as u64),
+        /// Maximum size of a value.
+        pub value_size_max: Size = Size(limits::VALUE_BYTES_MAX as u64),
+        /// Maximum number of concurrent requests from other nodes; further requests are rejected as overloaded.
+        pub internode_requests: usize = 16_384,
+        /// Maximum number of statements executed concurrently, over all clients.
+        pub statements: usize = 8192,
+        /// Mean latency, in milliseconds, above which the statement concurrency limit is reduced.
+        pub latency_target_ms: u64 = 100,
+        /// Maximum milliseconds that a statement waits in the admission queue.
+        pub queue_wait_ms: u64 = 250,
+        /// Maximum number of `WATCH` statements in progress.
+        pub watch_polls: usize = 4096,
+        /// Maximum number of concurrent admin requests.
+        pub admin_requests: usize = 32,
     }
-}
 
-/// `[tracing]`: export of request traces to OpenTelemetry.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct TracingSection {
-    /// `host:port` of a collector that accepts OTLP over plain HTTP; if empty, no traces are sent.
-    pub otlp_address: String,
-    /// Fraction of statements that are traced and exported, from 0 to 1.
-    pub probability: f64,
-}
-
-impl Default for TracingSection {
-    fn default() -> Self {
-        TracingSection { otlp_address: String::new(), probability: 0.001 }
+    /// `[tracing]`: export of request traces to OpenTelemetry.
+    pub struct TracingSection {
+        /// `host:port` of a collector that accepts OTLP over plain HTTP; if empty, no traces are sent.
+        pub otlp_address: String = String::new(),
+        /// Fraction of statements that are traced and exported, from 0 to 1.
+        pub probability: f64 = 0.001,
     }
-}
 
-/// `[audit]`: the audit log and the slow query log.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct AuditSection {
-    /// Kinds of events to record: `login`, `role`, `schema`, `admin`, `rejected`, `read` and `write`.
-    pub categories: Vec<AuditCategory>,
-    /// Keyspaces whose reads and writes are recorded; if empty, all.
-    pub keyspaces: Vec<String>,
-    /// Roles whose reads and writes are recorded; if empty, all.
-    pub roles: Vec<String>,
-    /// Milliseconds from which a statement is written to the slow query log; 0 disables that log.
-    pub slow_query_ms: u64,
-    /// Directory of this node's files; if empty, `audit/` in the data directory.
-    pub dir: PathBuf,
-    /// Size at which a stream continues in a new file.
-    pub file_size: Size,
-    /// Number of files that are kept of each stream.
-    pub files: usize,
-}
+    /// `[audit]`: the audit log and the slow query log.
+    pub struct AuditSection {
+        /// Kinds of events to record: `login`, `role`, `schema`, `admin`, `rejected`, `read` and `write`.
+        pub categories: Vec<AuditCategory> = vec![Login, Role, Schema, Admin, Rejected],
+        /// Keyspaces whose reads and writes are recorded; if empty, all.
+        pub keyspaces: Vec<String> = Vec::new(),
+        /// Roles whose reads and writes are recorded; if empty, all.
+        pub roles: Vec<String> = Vec::new(),
+        /// Milliseconds from which a statement is written to the slow query log; 0 disables that log.
+        pub slow_query_ms: u64 = 500,
+        /// Directory of this node's files; if empty, `audit/` in the data directory.
+        pub dir: PathBuf = PathBuf::new(),
+        /// Size at which a stream continues in a new file.
+        pub file_size: Size = Size::mib(16),
+        /// Number of files that are kept of each stream.
+        pub files: usize = 4,
+    }
 
-impl Default for AuditSection {
-    fn default() -> Self {
-        use AuditCategory::{Admin, Login, Rejected, Role, Schema};
-        AuditSection {
-            categories: vec![Login, Role, Schema, Admin, Rejected],
-            keyspaces: Vec::new(),
-            roles: Vec::new(),
-            slow_query_ms: 500,
-            dir: PathBuf::new(),
-            file_size: Size::mib(16),
-            files: 4,
-        }
+    /// `[log]`: log level, format and destination.
+    pub struct LogSection {
+        /// Log level: `off`, `error`, `warn`, `info`, `debug` or `trace`, optionally followed by per-target
+        /// levels, as in `info,dunlin_gossip=debug`.
+        pub level: String = "info".into(),
+        /// Log format: `text` or `json`.
+        pub format: LogFormat = LogFormat::Text,
+        /// File to which log lines are appended; if empty, standard error.
+        pub file: PathBuf = PathBuf::new(),
     }
 }
 
 /// Output format of log lines.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Human-readable text.
-    #[default]
     Text,
     /// One JSON object per line.
     Json,
-}
-
-/// `[log]`: log level, format and destination.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct LogSection {
-    /// Log level: `off`, `error`, `warn`, `info`, `debug` or `trace`, optionally followed by per-target
-    /// levels, as in `info,dunlin_gossip=debug`.
-    pub level: String,
-    /// Log format: `text` or `json`.
-    pub format: LogFormat,
-    /// File to which log lines are appended; if empty, standard error.
-    pub file: PathBuf,
-}
-
-impl Default for LogSection {
-    fn default() -> Self {
-        LogSection { level: "info".into(), format: LogFormat::Text, file: PathBuf::new() }
-    }
 }
 
 /// Maximum number of workers of a node.
@@ -469,6 +288,13 @@ const MAIN_PORT: u16 = 7000;
 /// Number of default port ranges. It is prime, so that main ports that differ by 1, 10, 100 or 1,000 get
 /// different ranges. All of them lie below the ports that the kernel assigns.
 const RANGES: u16 = 127;
+
+impl ClientSection {
+    /// Returns whether `superuser_file` is set.
+    pub fn has_superuser(&self) -> bool {
+        !self.superuser_file.as_os_str().is_empty()
+    }
+}
 
 impl NodeSection {
     /// Returns the number of workers: `workers`, or if that is 0, three quarters of the cores that the process
