@@ -199,9 +199,7 @@ fn reachable(listen: SocketAddr, internode: SocketAddr) -> SocketAddr {
     if listen.ip().is_unspecified() { SocketAddr::new(internode.ip(), listen.port()) } else { listen }
 }
 
-fn literal(key: &'static str, address: &str) -> Result<SocketAddr, ConfigError> {
-    address.parse().map_err(|_| ConfigError::Invalid {
-        key,
-        message: format!("{address:?} is not an IP address with a port"),
-    })
+/// Parses an address of the configuration, whose host name has been resolved. `key` names it in the error.
+pub fn literal(key: &str, address: &str) -> Result<SocketAddr, ConfigError> {
+    address.parse().map_err(|_| ConfigError::at(key, format!("{address:?} is not an IP address with a port")))
 }

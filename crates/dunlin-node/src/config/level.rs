@@ -78,7 +78,7 @@ fn level(text: &str) -> Result<LevelFilter, ConfigError> {
 }
 
 fn invalid(message: String) -> ConfigError {
-    ConfigError::Invalid { key: "log.level", message }
+    ConfigError::at("log.level", message)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ struct InvalidValues(Vec<ConfigError>);
 
 impl InvalidValues {
     fn reject(&mut self, key: &'static str, message: String) {
-        self.0.push(ConfigError::Invalid { key, message });
+        self.0.push(ConfigError::at(key, message));
     }
 
     /// Records an error for `key` unless it `is_valid`.

@@ -9,7 +9,7 @@ use toml::{Spanned, Value};
 
 const PREFIX: &str = "DUNLIN_";
 
-/// Returns the overrides in the process environment, sorted by name.
+/// Returns the overrides among the variables of an environment, sorted by name.
 ///
 /// Names without a double underscore are ignored, because Kubernetes sets `DUNLIN_PORT`,
 /// `DUNLIN_SERVICE_HOST` and the like for a Service called dunlin. Empty values are ignored too, because
@@ -18,11 +18,7 @@ const PREFIX: &str = "DUNLIN_";
 /// # Errors
 ///
 /// Fails if a value is not UTF-8.
-pub(super) fn from_process() -> Result<Vec<(String, String)>, ConfigError> {
-    overrides(std::env::vars_os())
-}
-
-fn overrides(
+pub(super) fn overrides(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<(String, String)>, ConfigError> {
     let mut found = Vec::new();
@@ -32,24 +28,20 @@ fn overrides(
         if !ours || value.is_empty() {
             continue;
         }
-        match value.into_string() {
-            Ok(value) => found.push((name, value)),
-            Err(_) => {
-                let message = "the value is not valid UTF-8".to_owned();
-                return Err(ConfigError::Environment { variable: name, message });
-            }
-        }
+        let value =
+            value.into_string().map_err(|_| ConfigError::at(&name, "the value is not valid UTF-8"))?;
+        found.push((name, value));
     }
     found.sort();
     Ok(found)
 }
 
 /// Sets one key in the parsed TOML table, before deserialisation, so that all other keys stay exactly as
-/// written. The value is parsed as the key's type; lists are comma-separated.
+/// written. The value is parsed as the key's type; lists are comma-separated. An operator's request gives
+/// `SECTION.KEY` in place of a variable.
 pub(super) fn apply<'a>(table: &mut DeTable<'a>, variable: &str, value: &'a str) -> Result<(), ConfigError> {
-    let invalid = |message: String| ConfigError::Environment { variable: variable.to_owned(), message };
     let path = variable.strip_prefix(PREFIX).unwrap_or(variable).to_lowercase();
-    let (section, key) = path.split_once("__").unwrap_or((&path, ""));
+    let (section, key) = path.split_once("__").or_else(|| path.split_once('.')).unwrap_or((&path, ""));
     let known = keys::known();
     let Some(default) = known.get(section).and_then(|keys| keys.get(key)) else {
         let near = if known.contains_key(section) {
@@ -57,18 +49,16 @@ pub(super) fn apply<'a>(table: &mut DeTable<'a>, variable: &str, value: &'a str)
         } else {
             nearest(section, known.keys().map(String::as_str)).map(|s| format!("{s}.{key}"))
         };
-        let hint = near.map(|n| format!("; did you mean {PREFIX}{}?", n.replace('.', "__").to_uppercase()));
-        return Err(ConfigError::UnknownKey {
-            location: format!("environment variable {variable}"),
-            key: format!("{section}.{key}"),
-            hint: hint.unwrap_or_default(),
-        });
+        let hint = near.map(|n| format!("{PREFIX}{}", n.replace('.', "__").to_uppercase()));
+        let place = format!("environment variable {variable}");
+        return Err(keys::unknown_key(&place, &format!("{section}.{key}"), hint));
     };
-    let value = parse_as(value, default).map_err(|what| invalid(format!("{value:?} is {what}")))?;
+    let value =
+        parse_as(value, default).map_err(|what| ConfigError::at(variable, format!("{value:?} is {what}")))?;
     // Deserialise the override on its own first, so that an error names the variable rather than the file.
     let alone = DeTable::from_iter([(spanned_key(key), spanned(value.clone()))]);
     let alone = DeTable::from_iter([(spanned_key(section), spanned(DeValue::Table(alone)))]);
-    deserialize(alone).map_err(|error| invalid(error.message().to_owned()))?;
+    deserialize(alone).map_err(|error| ConfigError::at(variable, error.message()))?;
     let section =
         table.entry(spanned_key(section)).or_insert_with(|| spanned(DeValue::Table(DeTable::new())));
     if let DeValue::Table(keys) = section.get_mut() {

@@ -12,6 +12,12 @@ pub(super) fn known() -> toml::Table {
     toml::Table::try_from(Config::default()).expect("the default configuration is a table of plain values")
 }
 
+/// Returns the error for an unknown key, which may suggest a replacement.
+pub(super) fn unknown_key(place: &str, key: &str, suggestion: Option<String>) -> ConfigError {
+    let hint = suggestion.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
+    ConfigError::at(place, format!("unknown key {key:?}{hint}"))
+}
+
 /// Returns an error for every unknown key, in file order. Returns none for invalid TOML, which the parser
 /// reports.
 pub(super) fn unknown(file: &str, text: &str) -> Vec<ConfigError> {
@@ -19,12 +25,8 @@ pub(super) fn unknown(file: &str, text: &str) -> Vec<ConfigError> {
     let known = known();
     let mut found = Vec::new();
     let mut add = |at: usize, key: String, hint: Option<String>| {
-        let error = ConfigError::UnknownKey {
-            location: format!("{file}:{}", text[..at].matches('\n').count() + 1),
-            key,
-            hint: hint.map(|near| format!("; did you mean {near:?}?")).unwrap_or_default(),
-        };
-        found.push((at, error));
+        let place = format!("{file}:{}", text[..at].matches('\n').count() + 1);
+        found.push((at, unknown_key(&place, &key, hint.map(|near| format!("{near:?}")))));
     };
     for (section, value) in table.get_ref() {
         let name = section.get_ref().as_ref();
@@ -69,21 +71,25 @@ pub(crate) fn value_of(config: &Config, key: &str) -> Result<serde_json::Value, 
     all[section].get(key_name).cloned().ok_or_else(|| {
         let near = suggest_key(section, key_name, &known()).map(|near| format!("did you mean {near}?"));
         let advice = near.unwrap_or_else(|| "`nodetool config` lists all keys".to_owned());
-        ConfigError::UnknownSetting { key: key.to_owned(), advice }
+        ConfigError(format!("unknown key {key}; {advice}"))
     })
+}
+
+/// Returns each key, as `SECTION.KEY`, with its value.
+fn values(config: &Config) -> Vec<(String, serde_json::Value)> {
+    let all = serde_json::to_value(config).unwrap_or_default();
+    let mut values = Vec::new();
+    for (section, keys) in all.as_object().into_iter().flatten() {
+        let keys = keys.as_object().into_iter().flatten();
+        values.extend(keys.map(|(key, value)| (format!("{section}.{key}"), value.clone())));
+    }
+    values
 }
 
 /// Returns the keys, as `SECTION.KEY`, whose values differ between two configurations.
 pub(crate) fn changed_keys(one: &Config, other: &Config) -> Vec<String> {
-    let values = |config| serde_json::to_value(config).unwrap_or_default();
-    let (one, other) = (values(one), values(other));
-    let mut changed = Vec::new();
-    for (section, keys) in one.as_object().into_iter().flatten() {
-        let keys = keys.as_object().into_iter().flatten();
-        let keys = keys.filter(|(key, value)| other[section][*key] != **value);
-        changed.extend(keys.map(|(key, _)| format!("{section}.{key}")));
-    }
-    changed
+    let pairs = values(one).into_iter().zip(values(other));
+    pairs.filter(|(old, new)| old != new).map(|((key, _), _)| key).collect()
 }
 
 /// The keys that `nodetool config set` or SIGHUP can change while the node runs, each with the function that
@@ -162,14 +168,8 @@ pub(crate) fn effective_config(node: &Node, mut config: Config) -> Config {
 
 /// Returns each key, as `SECTION.KEY`, with the value in effect. Values other than strings are in JSON.
 pub(crate) fn effective_values(node: &Node) -> Vec<(String, String)> {
-    let all = serde_json::to_value(effective_config(node, node.config.clone())).unwrap_or_default();
-    let mut values = Vec::new();
-    for (section, keys) in all.as_object().into_iter().flatten() {
-        values.extend(keys.as_object().into_iter().flatten().map(|(key, value)| {
-            (format!("{section}.{key}"), value.as_str().map_or_else(|| value.to_string(), str::to_owned))
-        }));
-    }
-    values
+    let all = values(&effective_config(node, node.config.clone())).into_iter();
+    all.map(|(key, value)| (key, value.as_str().map_or_else(|| value.to_string(), str::to_owned))).collect()
 }
 
 /// Applies one key of a valid configuration. Returns false if the key is not reloadable.

@@ -21,45 +21,38 @@ use toml::de::DeTable;
 ///
 /// Returns the first syntax error, unknown key, invalid override or invalid value.
 pub fn parse(file: &str, text: &str, overrides: &[(String, String)]) -> Result<Config, ConfigError> {
-    first_error(parse_with_errors(file, text, overrides))
+    parse_with_errors(file, text, overrides).map_err(first_error)
 }
 
-fn first_error((config, errors): (Config, Vec<ConfigError>)) -> Result<Config, ConfigError> {
-    errors.into_iter().next().map_or(Ok(config), Err)
+fn first_error(mut errors: Vec<ConfigError>) -> ConfigError {
+    errors.swap_remove(0)
 }
 
-/// Like [`parse`], but returns all errors together with a best-effort configuration.
-pub fn parse_with_errors(
+/// Like [`parse`], but fails with all errors, of which there is at least one.
+fn parse_with_errors(
     file: &str,
     text: &str,
     overrides: &[(String, String)],
-) -> (Config, Vec<ConfigError>) {
+) -> Result<Config, Vec<ConfigError>> {
     let mut errors = keys::unknown(file, text);
     // Unknown keys are checked first, because this check gives line numbers and suggestions that serde
     // does not.
     if !errors.is_empty() {
-        return (Config::default(), errors);
+        return Err(errors);
     }
-    let mut config: Config = match toml::from_str(text) {
-        Ok(config) => config,
-        Err(error) => {
-            let message = error.to_string().trim_end().to_owned();
-            return (Config::default(), vec![ConfigError::Malformed { file: file.to_owned(), message }]);
-        }
-    };
+    let malformed = |error: toml::de::Error| ConfigError::at(file, error.to_string().trim_end());
+    let mut config: Config = toml::from_str(text).map_err(|error| vec![malformed(error)])?;
     if !overrides.is_empty() {
         let mut table = DeTable::parse(text).map(Spanned::into_inner).unwrap_or_default();
         let set = overrides.iter().map(|(variable, value)| env::apply(&mut table, variable, value));
         errors.extend(set.filter_map(Result::err));
         match env::deserialize(table) {
             Ok(set) => config = set,
-            Err(error) => {
-                errors.push(ConfigError::Malformed { file: file.to_owned(), message: error.to_string() })
-            }
+            Err(error) => errors.push(malformed(error)),
         }
     }
     errors.extend(config.errors());
-    (config, errors)
+    if errors.is_empty() { Ok(config) } else { Err(errors) }
 }
 
 /// Loads a configuration file and applies the overrides in the process environment.
@@ -68,21 +61,16 @@ pub fn parse_with_errors(
 ///
 /// Fails if the file is unreadable or the resulting configuration is invalid.
 pub fn load(file: &Path) -> Result<Config, ConfigError> {
-    load_with_errors(file).and_then(first_error)
+    load_with_errors(file).map_err(first_error)
 }
 
-/// Loads a file with the environment overrides and returns all configuration errors; see
-/// [`parse_with_errors`].
-///
-/// # Errors
-///
-/// Fails if the file is unreadable or an override is not UTF-8.
+/// Like [`load`], but fails with all errors, of which there is at least one.
 #[allow(clippy::disallowed_methods, reason = "I/O boundary: read before the node and its I/O traits exist")]
-pub fn load_with_errors(file: &Path) -> Result<(Config, Vec<ConfigError>), ConfigError> {
+pub(crate) fn load_with_errors(file: &Path) -> Result<Config, Vec<ConfigError>> {
     let name = file.display().to_string();
     let text = std::fs::read_to_string(file)
-        .map_err(|error| ConfigError::Unreadable { file: name.clone(), reason: error.to_string() })?;
-    Ok(parse_with_errors(&name, &text, &env::from_process()?))
+        .map_err(|error| vec![ConfigError(format!("cannot read {name}: {error}"))])?;
+    parse_with_errors(&name, &text, &env::overrides(std::env::vars_os()).map_err(|error| vec![error])?)
 }
 
 /// Returns a copy with one key set to `value`, written as in an environment variable. Fails if the key or
@@ -90,13 +78,6 @@ pub fn load_with_errors(file: &Path) -> Result<(Config, Vec<ConfigError>), Confi
 pub(crate) fn with_value(config: &Config, key: &str, value: &str) -> Result<Config, ConfigError> {
     const SOURCE: &str = "the current configuration";
     value_of(config, key)?;
-    let malformed = |message: String| ConfigError::Malformed { file: SOURCE.to_owned(), message };
-    let text = toml::to_string(config).map_err(|error| malformed(error.to_string()))?;
-    parse(SOURCE, &text, &[(key.replace('.', "__"), value.to_owned())]).map_err(|mut error| {
-        // The operator gave a key, not the variable that stands for it.
-        if let ConfigError::Environment { variable, .. } = &mut error {
-            key.clone_into(variable);
-        }
-        error
-    })
+    let text = toml::to_string(config).map_err(|error| ConfigError::at(SOURCE, error))?;
+    parse(SOURCE, &text, &[(key.to_owned(), value.to_owned())])
 }

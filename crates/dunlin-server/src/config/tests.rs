@@ -33,6 +33,13 @@ fn changed_keys_are_listed() {
 }
 
 #[test]
+fn operator_sets_a_key_by_its_name() {
+    let set = |value: &str| super::with_value(&Config::default(), "repair.interval_s", value);
+    assert_eq!(set("7").unwrap().repair.interval_s, 7);
+    assert_eq!(set("x").unwrap_err().to_string(), "repair.interval_s: \"x\" is not a whole number");
+}
+
+#[test]
 fn empty_file_gives_the_defaults() {
     assert_eq!(parse("").unwrap(), Config::default());
 }
@@ -94,7 +101,7 @@ fn storage_sizes_must_be_consistent() {
 #[test]
 fn all_errors_are_reported_together() {
     let all = |text: &str, overrides: &[(String, String)]| {
-        let (_, wrong) = parse_with_errors("f", text, overrides);
+        let wrong = parse_with_errors("f", text, overrides).unwrap_err();
         wrong.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
     };
     let text =
@@ -188,7 +195,7 @@ fn override_changes_only_its_own_key() {
             pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         parse_with_errors("f", text, &pairs)
     };
-    assert_eq!(set(&[("DUNLIN_NODE__RACK", "r2")]), (expected.clone(), vec![]));
+    assert_eq!(set(&[("DUNLIN_NODE__RACK", "r2")]), Ok(expected.clone()));
     expected.limits.value_size_max = Size(12_345);
     expected.repair.interval_s = u64::MAX;
     let both = [
@@ -196,8 +203,9 @@ fn override_changes_only_its_own_key() {
         ("DUNLIN_NODE__RACK", "r2"),
         ("DUNLIN_REPAIR__INTERVAL_S", "18446744073709551615"),
     ];
-    assert_eq!(set(&both), (expected, vec![]));
-    let (_, wrong) = set(&[("DUNLIN_STORAGE__MEMTABLE_SIZE", "64 apples"), ("DUNLIN_LOG__FORMAT", "xml")]);
+    assert_eq!(set(&both), Ok(expected));
+    let wrong =
+        set(&[("DUNLIN_STORAGE__MEMTABLE_SIZE", "64 apples"), ("DUNLIN_LOG__FORMAT", "xml")]).unwrap_err();
     let wrong: Vec<String> = wrong.iter().map(ToString::to_string).collect();
     assert!(
         wrong.len() == 2

@@ -38,30 +38,25 @@ impl ConfigReport {
 pub fn check(file: &Path, text_only: bool) -> ConfigReport {
     let mut report = ConfigReport::default();
     let config = match config::load_with_errors(file) {
-        Ok((config, wrong)) => {
-            report.problems.extend(wrong.iter().map(ToString::to_string));
-            config
-        }
-        Err(error) => {
-            report.problems.push(error.to_string());
+        Ok(config) => config,
+        Err(errors) => {
+            report.problems.extend(errors.iter().map(ToString::to_string));
             return report;
         }
     };
-    if report.problems.is_empty() {
-        report.notes.extend(config.warnings());
-        report.warnings.extend(risks::of_settings(&config).into_iter().map(str::to_owned));
-        if !text_only {
-            report.warnings.extend(risks::of_files(file, &config));
-            log_file(&config, &mut report);
-            certificates(&config, &mut report);
-            let runs = data_dir(&config, &mut report);
-            let secrets = [AdminGuard::new(&config).err(), super::superuser(&config).err()];
-            report.problems.extend(secrets.into_iter().flatten().map(|error| format!("{error:#}")));
-            let seeds = seeds(&config, &mut report);
-            addresses(&config, runs, &mut report);
-            workers(&config, runs, &mut report);
-            check_reachability(&config, &seeds, &mut report);
-        }
+    report.notes.extend(config.warnings());
+    report.warnings.extend(risks::of_settings(&config).into_iter().map(str::to_owned));
+    if !text_only {
+        report.warnings.extend(risks::of_files(file, &config));
+        log_file(&config, &mut report);
+        certificates(&config, &mut report);
+        let runs = data_dir(&config, &mut report);
+        let secrets = [AdminGuard::new(&config).err(), super::superuser(&config).err()];
+        report.problems.extend(secrets.into_iter().flatten().map(|error| format!("{error:#}")));
+        let seeds = seeds(&config, &mut report);
+        addresses(&config, runs, &mut report);
+        workers(&config, runs, &mut report);
+        check_reachability(&config, &seeds, &mut report);
     }
     report
 }

@@ -150,16 +150,16 @@ impl Server {
     pub fn start(config: Config, entry: JoinMode) -> anyhow::Result<Server> {
         let dir = &config.node.data_dir;
         let fs = OsFs::new(dir).map_err(|error| identity::data_dir_error(dir, error))?;
-        let internode: SocketAddr = parse("internode.address", &config.internode.address)?;
+        let internode = settings::literal("internode.address", &config.internode.address)?;
         let advertise = match config.internode.advertise.as_str() {
             "" => None,
-            address => Some(parse("internode.advertise", address)?),
+            address => Some(settings::literal("internode.advertise", address)?),
         };
         let credentials = Credentials::read(&config).map_err(|wrong| anyhow::anyhow!(wrong.join("\n")))?;
         let PortAcceptors { clients: client_tls, admin: admin_tls } = credentials.ports.clone();
         let guard = Arc::new(AdminGuard::new(&config)?);
         let superuser = superuser(&config)?;
-        let client: SocketAddr = parse("client.address", &config.client.address)?;
+        let client = settings::literal("client.address", &config.client.address)?;
         let workers = WorkerThreads::start(&config, internode, advertise, credentials.identity)?;
         let admin = HttpListener::bind("admin.address", &config.admin.address, admin_tls)?;
         let metrics = match config.metrics.address.as_str() {
@@ -301,10 +301,6 @@ fn listen_cql(
 /// Reads the superuser's password from `client.superuser_file`, if one is configured.
 fn superuser(config: &Config) -> anyhow::Result<Option<FileSecret>> {
     FileSecret::read("client.superuser_file", &config.client.superuser_file)
-}
-
-fn parse(key: &str, address: &str) -> anyhow::Result<SocketAddr> {
-    address.parse().with_context(|| format!("{key} = {address:?}"))
 }
 
 /// Allows or disables transparent huge pages for all threads of the process. Logs a warning if the kernel

@@ -40,7 +40,7 @@ impl HttpListener {
         address: &str,
         tls: Option<SharedAcceptor>,
     ) -> anyhow::Result<HttpListener> {
-        let address: SocketAddr = address.parse().with_context(|| format!("{key} = {address:?}"))?;
+        let address = dunlin_node::settings::literal(key, address)?;
         let socket = std::net::TcpListener::bind(address)
             .with_context(|| format!("cannot listen on {key} {address}"))?;
         socket.set_nonblocking(true)?;
