@@ -2,7 +2,7 @@
 // This module inspects real files, host names and ports.
 #![allow(clippy::disallowed_methods)]
 
-use super::resolve::{advertised, check_advertised};
+use super::resolve::{advertised, check_advertised, resolve};
 use super::risks;
 use super::tls::Credentials;
 use crate::admin::AdminGuard;
@@ -214,15 +214,8 @@ fn workers(config: &Config, runs: bool, report: &mut ConfigReport) {
 
 /// Checks that other nodes can reach this node at its advertised address.
 fn check_reachability(config: &Config, seeds: &[SocketAddr], report: &mut ConfigReport) {
-    let advertised = advertised(config);
+    let (_, text) = advertised(config);
     // An unresolvable name has already been reported.
-    let Ok(address) = resolve(&advertised.text) else { return };
-    let checked = check_advertised(&advertised, address, &config.cluster.seeds, seeds);
-    report.problems.extend(checked.err().map(|error| error.to_string()));
-}
-
-fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
-    let cannot = |reason: String| anyhow::anyhow!("cannot resolve {address}: {reason}");
-    let mut resolved = address.to_socket_addrs().map_err(|error| cannot(error.to_string()))?;
-    resolved.next().ok_or_else(|| cannot("the name has no address".to_owned()))
+    let Ok(address) = resolve(text) else { return };
+    report.problems.extend(check_advertised(config, address, seeds).err().map(|error| error.to_string()));
 }

@@ -1,12 +1,13 @@
 //! Host name resolution. The node's own addresses are resolved once at startup; seeds are resolved repeatedly
 //! ([`SystemResolver`]).
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use dunlin_cluster::NameResolver;
 use dunlin_node::config::Config;
+use dunlin_node::settings::literal;
 use dunlin_types::runtime::BoxFuture;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep};
@@ -27,7 +28,7 @@ impl NameResolver for SystemResolver {
 
 /// Resolves the node's own addresses in the configuration to IP literals and checks the advertised address.
 pub(super) async fn addresses(mut config: Config) -> anyhow::Result<Config> {
-    let configured = advertised(&config);
+    let configured = config.clone();
     for (key, value) in [
         ("internode.address", &mut config.internode.address),
         ("internode.advertise", &mut config.internode.advertise),
@@ -37,60 +38,51 @@ pub(super) async fn addresses(mut config: Config) -> anyhow::Result<Config> {
         ("metrics.address", &mut config.metrics.address),
     ] {
         if !value.is_empty() {
-            *value = resolve(value).await.with_context(|| key.to_owned())?.to_string();
+            *value = resolve_with_retries(value).await.with_context(|| key.to_owned())?.to_string();
         }
     }
-    let literal = advertised(&config).text.parse().context("internode.address")?;
+    let (key, text) = advertised(&config);
     let seeds: Vec<SocketAddr> = config.cluster.seeds.iter().filter_map(|seed| seed.parse().ok()).collect();
-    check_advertised(&configured, literal, &config.cluster.seeds, &seeds)?;
+    check_advertised(&configured, literal(key, text)?, &seeds)?;
     Ok(config)
 }
 
-async fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
+/// Returns the first address of `HOST:PORT`. Blocks while a name is looked up.
+pub(super) fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
+    let cannot = |reason: String| anyhow!("cannot resolve {address}: {reason}");
+    let mut resolved = address.to_socket_addrs().map_err(|error| cannot(error.to_string()))?;
+    resolved.next().ok_or_else(|| cannot("the name has no address".to_owned()))
+}
+
+async fn resolve_with_retries(address: &str) -> anyhow::Result<SocketAddr> {
     let until = Instant::now() + RESOLVE_TIMEOUT;
-    if let Ok(literal) = address.parse() {
-        return Ok(literal);
-    }
     loop {
-        let reason = match SystemResolver.addresses(address).await {
-            Ok(found) => match found.first() {
-                Some(first) => return Ok(*first),
-                None => "the name has no address".to_owned(),
-            },
-            Err(error) => error.to_string(),
-        };
-        if Instant::now() >= until {
-            bail!("cannot resolve {address}: {reason}");
+        let name = address.to_owned();
+        let resolved = tokio::task::spawn_blocking(move || resolve(&name)).await?;
+        if resolved.is_ok() || Instant::now() >= until {
+            return resolved;
         }
         sleep(RETRY).await;
     }
 }
 
-/// Internode address that this node advertises to other nodes.
-pub(super) struct Advertised {
-    /// Configuration key that the address comes from.
-    pub(super) key: &'static str,
-    /// Address as configured, before name resolution.
-    pub(super) text: String,
-}
-
-pub(super) fn advertised(config: &Config) -> Advertised {
+/// Returns the key and the value of the internode address that this node advertises to other nodes.
+pub(super) fn advertised(config: &Config) -> (&'static str, &str) {
     match config.internode.advertise.as_str() {
-        "" => Advertised { key: "internode.address", text: config.internode.address.clone() },
-        text => Advertised { key: "internode.advertise", text: text.to_owned() },
+        "" => ("internode.address", config.internode.address.as_str()),
+        text => ("internode.advertise", text),
     }
 }
 
 /// Rejects an advertised address at which other nodes cannot reach this node; the error names the setting to
-/// change. `address` is the resolved advertised address, and `known` the seed addresses that have been
-/// resolved.
+/// change. `config` has the addresses as written, `address` is the resolved advertised address, and `known` the
+/// seed addresses that have been resolved.
 pub(super) fn check_advertised(
-    advertised: &Advertised,
+    config: &Config,
     address: SocketAddr,
-    seeds: &[String],
     known: &[SocketAddr],
 ) -> anyhow::Result<()> {
-    let Advertised { key, text } = advertised;
+    let (key, text) = advertised(config);
     ensure!(
         !address.ip().is_unspecified(),
         "{key} is {text}, a wildcard address: set internode.advertise to the address at which other nodes can \
@@ -101,7 +93,7 @@ pub(super) fn check_advertised(
         return Ok(());
     }
     let local = |name: &str| name.parse::<SocketAddr>().is_ok() || name.starts_with("localhost:");
-    if !local(text) && !seeds.is_empty() {
+    if !local(text) && !config.cluster.seeds.is_empty() {
         bail!(
             "{key} is {text}, which this machine resolves to {address}, a loopback address that other \
              machines cannot reach (Debian's /etc/hosts has such an entry): set internode.advertise, or \
@@ -122,10 +114,11 @@ mod tests {
     use super::*;
 
     fn checked(text: &str, address: &str, seeds: &[&str]) -> String {
-        let advertised = Advertised { key: "internode.address", text: text.into() };
+        let mut config = Config::default();
+        config.internode.address = text.into();
         let known: Vec<SocketAddr> = seeds.iter().filter_map(|seed| seed.parse().ok()).collect();
-        let seeds: Vec<String> = seeds.iter().map(|seed| (*seed).to_owned()).collect();
-        check_advertised(&advertised, address.parse().unwrap(), &seeds, &known)
+        config.cluster.seeds = seeds.iter().map(|seed| (*seed).to_owned()).collect();
+        check_advertised(&config, address.parse().unwrap(), &known)
             .err()
             .map(|error| error.to_string())
             .unwrap_or_default()
