@@ -1,6 +1,6 @@
 //! The node's TLS certificates: expiry monitoring and reloading without a restart.
 //!
-//! `process::tls` reads the files; this module reports on them to operators. A simulated node has no
+//! `dunlin-server` reads the files; this module reports on them to operators. A simulated node has no
 //! certificates.
 
 use dunlin_transport::tls::{ExpiryStage, Validity};
@@ -61,20 +61,16 @@ impl Certificate {
     /// there is nothing to report.
     pub fn warning(&self, now: Micros) -> Option<String> {
         let status = self.validity.warning(seconds(now))?;
-        let renew = "replace the file and run `nodetool reloadssl`";
-        Some(match (self.holder, self.validity.stage(seconds(now))) {
-            (_, ExpiryStage::NotYet) => format!("the certificate {status}"),
-            (CertificateRole::Node, ExpiryStage::Expired) => {
-                format!("the certificate {status}: other nodes reject this node; {renew}")
-            }
-            (CertificateRole::Clients, ExpiryStage::Expired) => {
-                format!("the certificate {status}: clients reject it; {renew}")
-            }
+        let consequence = match (self.holder, self.validity.stage(seconds(now))) {
+            (_, ExpiryStage::NotYet) => return Some(format!("the certificate {status}")),
+            (CertificateRole::Node, ExpiryStage::Expired) => "other nodes reject this node; ",
+            (CertificateRole::Clients, ExpiryStage::Expired) => "clients reject it; ",
             (CertificateRole::Authority, ExpiryStage::Expired) => {
-                format!("the certificate {status}: nodes still trust it, but clients may not; {renew}")
+                "nodes still trust it, but clients may not; "
             }
-            _ => format!("the certificate {status}: {renew}"),
-        })
+            _ => "",
+        };
+        Some(format!("the certificate {status}: {consequence}replace the file and run `nodetool reloadssl`"))
     }
 }
 

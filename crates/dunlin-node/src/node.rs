@@ -14,7 +14,7 @@ use crate::maintenance::last_backup::LastBackup;
 use crate::maintenance::{Archiver, auto_snapshot, fold_loop, save_trees, save_trees_loop};
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
-use crate::settings::{self, VERSION};
+use crate::settings::VERSION;
 use crate::worker_ports;
 use dunlin_cluster::Membership;
 use dunlin_cluster::clocks::ClusterClock;
@@ -193,7 +193,7 @@ impl Node {
             hints: self.hints.clone(),
             metrics: self.metrics.clone(),
             cores: self.workers.iter().map(|worker| worker.coordinator.core().clone()).collect(),
-            keep_dropped: settings::auto_snapshot(&self.config).retention,
+            keep_dropped: Duration::from_secs(self.config.storage.auto_snapshot_keep_s),
         };
         self.spawn_background("report", reporter.run());
         if let Some(archiver) = self.archiver() {

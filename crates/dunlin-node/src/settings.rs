@@ -1,7 +1,6 @@
 //! Translates the configuration into the settings of the node's components.
 
 use crate::config::{AuditSection, ClientSection, Config, ConfigError};
-use crate::maintenance::auto_snapshot::AutoSnapshotPolicy;
 use dunlin_cluster::{JoinMode, MembershipSettings};
 use dunlin_query::ClientSettings;
 use dunlin_query::admission::AdmissionSettings;
@@ -135,15 +134,6 @@ pub fn clients(config: &Config, workers: usize) -> ClientSettings {
 pub fn audit_filter(config: &Config) -> AuditFilter {
     let AuditSection { categories, keyspaces, roles, .. } = config.audit.clone();
     AuditFilter { categories, keyspaces, roles }
-}
-
-/// Returns the retention policy for dropped tables.
-pub fn auto_snapshot(config: &Config) -> AutoSnapshotPolicy {
-    let storage = &config.storage;
-    AutoSnapshotPolicy {
-        enabled: storage.auto_snapshot,
-        retention: Duration::from_secs(storage.auto_snapshot_keep_s),
-    }
 }
 
 /// Returns the settings of membership. `is_new` tells whether the cluster is being set up.

@@ -14,15 +14,6 @@ use std::time::Duration;
 /// Maximum number of automatic snapshots, and again of placeholders; each costs a directory of hard links.
 const SNAPSHOTS_MAX: usize = 1000;
 
-/// Retention policy for the data of dropped tables.
-#[derive(Clone, Copy, Debug)]
-pub struct AutoSnapshotPolicy {
-    /// Whether a table is snapshotted before it is dropped.
-    pub enabled: bool,
-    /// Maximum age of an automatic snapshot.
-    pub retention: Duration,
-}
-
 /// Drops a table. If `metadata` is given, first takes a snapshot of the table with
 /// that metadata.
 ///

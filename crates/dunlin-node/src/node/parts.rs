@@ -77,35 +77,11 @@ pub enum StartError {
         /// Underlying engine error.
         source: OpenError,
     },
-    /// A file with the state of the token ranges cannot be read or written.
-    #[error(
-        "cannot start the node: failed to read or write system/lost, system/held or system/repaired (the state of \
-         its token ranges) in data directory {dir}: {source}"
-    )]
-    Lost {
-        /// The data directory.
-        dir: String,
-        /// Underlying I/O error.
-        source: io::Error,
-    },
-    /// The file `system/runs`, the start history used to detect a rolled-back data directory, cannot be read
-    /// or written.
-    #[error(
-        "cannot start the node: failed to read or write system/runs (the start history that detects a \
-         rolled-back disk) in data directory {dir}: {source}"
-    )]
-    Runs {
-        /// The data directory.
-        dir: String,
-        /// Underlying I/O error.
-        source: io::Error,
-    },
-    /// A file cannot be checked against its digest.
-    #[error(
-        "cannot start the node: failed to check hints/ and system/ against commitlog/digests/ in data directory \
-         {dir}: {source}"
-    )]
-    Digests {
+    /// A file with the node's own state cannot be read, written or checked against its digest.
+    #[error("cannot start the node: failed to {action} in data directory {dir}: {source}")]
+    StateFile {
+        /// Operation that failed, with the files and their purpose.
+        action: &'static str,
         /// The data directory.
         dir: String,
         /// Underlying I/O error.

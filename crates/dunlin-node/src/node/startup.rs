@@ -16,9 +16,9 @@ use dunlin_replication::coordinator::Coordinator;
 use dunlin_replication::core::{CoreParts, ReplicationCore};
 use dunlin_replication::hints::HintStore;
 use dunlin_replication::readiness::Readiness;
-use dunlin_storage::Engine;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
+use dunlin_storage::{Engine, OpenError};
 use dunlin_store::{Disk, StoreHandle, StoreMode};
 use dunlin_types::runtime::{SharedRuntime, wait_confirmed};
 use dunlin_types::{HlcClock, Micros, MonoTime};
@@ -28,6 +28,12 @@ use std::time::Duration;
 
 /// Interval at which a restored node checks whether the time of a restore lies in the future.
 const RESTORE_TIMES_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Operations on the node's state files, as errors name them.
+const ACCESS_RANGES: &str =
+    "read or write system/lost, system/held or system/repaired (the state of its token ranges)";
+const ACCESS_RUNS: &str = "read or write system/runs (the start history that detects a rolled-back disk)";
+const CHECK_DIGESTS: &str = "check hints/ and system/ against commitlog/digests/";
 
 /// The node's open data directory.
 pub(super) struct LocalData {
@@ -70,26 +76,26 @@ impl LocalData {
             (u128::from(runtime.random()) << 64 | u128::from(runtime.random())).to_le_bytes();
         let started = runtime.mono();
         let mut engine = tables::open_engine(fs, options, files.schema(), identity.was_rolled_back())
-            .map_err(|source| StartError::Store { dir: dir.display().to_string(), source })?;
+            .map_err(|error| store_error(config, error))?;
         if files.mark_partial_rollback(&**fs, &identity, engine.recovered_end(), now)? {
             // The generation and the engine's recovery depend on the marker. The second attempt finds it.
             drop((engine, identity, disk));
             return LocalData::open(parts, now);
         }
-        let failed = |error| lost_error(config, error);
-        create_dirs(&**fs, "system").map_err(failed)?;
+        create_dirs(&**fs, "system").map_err(file_error(config, ACCESS_RANGES))?;
         let replaced_files = find_replaced_files(&**fs, &[TIME_FILE, REQUEST_IDS.path()])
-            .map_err(|source| StartError::Digests { dir: dir.display().to_string(), source })?;
+            .map_err(file_error(config, CHECK_DIGESTS))?;
         let run = (identity.generation(), runtime.random());
         let runs = RunLog::open(&**fs, run, engine.recovered_end(), identity.was_rolled_back())
-            .map_err(|source| StartError::Runs { dir: dir.display().to_string(), source })?;
+            .map_err(file_error(config, ACCESS_RUNS))?;
         engine.set_history(runs.log_history());
         let last_run = match identity.clean_predecessor() {
             Some(_) => LastRun::Clean,
             None if identity.was_rolled_back() => LastRun::RolledBack,
             None => LastRun::Unclean,
         };
-        let mut states = RangeStates::new(StoredRanges::load(&**fs, last_run).map_err(failed)?);
+        let mut states =
+            RangeStates::new(StoredRanges::load(&**fs, last_run).map_err(file_error(config, ACCESS_RANGES))?);
         if let Some(horizons) = states.restored_snapshot().and_then(|taken| purge_horizons(&engine, taken)) {
             states.set_restored_horizons(horizons);
         }
@@ -143,7 +149,7 @@ impl LocalData {
             tables: Arc::new(EngineTables {
                 store: store.clone(),
                 runtime: runtime.clone(),
-                auto_snapshot: settings::auto_snapshot(config).enabled,
+                auto_snapshot: config.storage.auto_snapshot,
                 ranges: ranges.clone(),
                 lineages: Arc::default(),
             }),
@@ -165,7 +171,7 @@ impl LocalData {
         }
         let stored = store.engine().tables();
         ranges.update(|states| states.open_tables(&stored));
-        ranges.save(&**fs).map_err(|error| lost_error(config, error))?;
+        ranges.save(&**fs).map_err(file_error(config, ACCESS_RANGES))?;
         if identity.was_rolled_back() {
             tracing::warn!(
                 "this node's data was restored from a snapshot or a copy: it serves no reads until it has been \
@@ -226,11 +232,8 @@ fn lose_replaced_tables(
              node serves it, and SSTables that the copy does not list are kept in quarantine/"
         );
         ranges.apply(table, RangeEvent::Replaced(now));
-        ranges.save_file(&**fs, RangeFile::Lost).map_err(|error| lost_error(config, error))?;
-        engine.accept_replaced(table, runtime.random()).map_err(|error| StartError::Store {
-            dir: config.node.data_dir.display().to_string(),
-            source: error.into(),
-        })?;
+        ranges.save_file(&**fs, RangeFile::Lost).map_err(file_error(config, ACCESS_RANGES))?;
+        engine.accept_replaced(table, runtime.random()).map_err(|error| store_error(config, error))?;
     }
     Ok(())
 }
@@ -254,8 +257,12 @@ pub(super) async fn correct_restore_times(
     }
 }
 
-fn lost_error(config: &Config, source: io::Error) -> StartError {
-    StartError::Lost { dir: config.node.data_dir.display().to_string(), source }
+fn file_error(config: &Config, action: &'static str) -> impl FnOnce(io::Error) -> StartError {
+    move |source| StartError::StateFile { action, dir: config.node.data_dir.display().to_string(), source }
+}
+
+fn store_error(config: &Config, source: impl Into<OpenError>) -> StartError {
+    StartError::Store { dir: config.node.data_dir.display().to_string(), source: source.into() }
 }
 
 /// Request ids of recent writes, kept across a clean shutdown so that a retry is not applied twice.

@@ -325,7 +325,7 @@ fn component_settings(config: &Config) -> String {
         settings::clients(config, 1),
         settings::membership(config, JoinMode::Discover, false),
         settings::member(config, host, at).unwrap(),
-        settings::auto_snapshot(config),
+        (config.storage.auto_snapshot, config.storage.auto_snapshot_keep_s),
         config.cluster.seeds,
     )
 }
