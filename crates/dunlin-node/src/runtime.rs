@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::io::{BufReader, Read};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +27,8 @@ pub struct TokioRuntime {
     tokio: Option<Handle>,
     /// Creation time on the system's monotonic clock, in nanoseconds.
     started: u64,
-    random: Mutex<Random>,
+    /// Random number generator: BLAKE3 in counter mode, keyed by the operating system.
+    random: Mutex<BufReader<blake3::OutputReader>>,
     /// Task statistics by task name, reported to operators.
     tasks: Mutex<BTreeMap<&'static str, Arc<TaskCounts>>>,
     flush_log: fn(),
@@ -58,13 +60,6 @@ const CPU_TIME_RESOLUTION_NS: u64 = 500_000;
 /// as sleep.
 const BETWEEN_STEPS_NS: u64 = 20_000;
 
-/// Random number generator: BLAKE3 in counter mode, keyed by the operating system.
-struct Random {
-    stream: blake3::OutputReader,
-    bytes: [u8; RANDOM_BYTES],
-    used: usize,
-}
-
 impl TokioRuntime {
     /// Creates a runtime whose random number generator is seeded by the operating system. Its tasks run on
     /// the current tokio runtime or, if there is none, on the one from which they are spawned.
@@ -89,7 +84,7 @@ impl TokioRuntime {
         seed[..16].copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         seed[16..].copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         let stream = blake3::Hasher::new_keyed(&seed).finalize_xof();
-        let random = Random { stream, bytes: [0; RANDOM_BYTES], used: RANDOM_BYTES };
+        let random = BufReader::with_capacity(RANDOM_BYTES, stream);
         TokioRuntime { tokio, started, random: Mutex::new(random), tasks: Mutex::default(), flush_log }
     }
 
@@ -171,15 +166,8 @@ impl Clock for TokioRuntime {
 
 impl Rng for TokioRuntime {
     fn random(&self) -> u64 {
-        let mut random = self.random.lock();
-        if random.used >= RANDOM_BYTES {
-            let Random { stream, bytes, used } = &mut *random;
-            stream.fill(bytes);
-            *used = 0;
-        }
-        let at = random.used;
-        random.used += 8;
-        let bytes = random.bytes[at..at + 8].try_into().expect("the slice has eight bytes");
+        let mut bytes = [0; 8];
+        self.random.lock().read_exact(&mut bytes).expect("the output of BLAKE3 has no end");
         u64::from_le_bytes(bytes)
     }
 }
