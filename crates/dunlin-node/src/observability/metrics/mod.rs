@@ -52,13 +52,12 @@ impl Metrics {
 
     /// Renders all metrics as OpenMetrics text: the recorded metrics, the `node` samples, and the `process`
     /// samples, whose names get no prefix.
-    pub fn render(&self, node: Vec<MetricSample>, process: Vec<MetricSample>) -> String {
+    pub fn render(&self, mut node: Vec<MetricSample>, process: Vec<MetricSample>) -> String {
         let mut text = String::with_capacity(64 << 10);
+        Recorded::sum(&self.workers).write_samples(&mut SampleWriter::new(&mut node));
         let node = sample::registry(Some("dunlin"), node);
         let process = sample::registry(None, process);
-        let mut requests = Registry::with_prefix("dunlin");
-        requests.register_collector(Box::new(Recorded::sum(&self.workers)));
-        [&requests, &self.registry, &node, &process]
+        [&self.registry, &node, &process]
             .into_iter()
             .try_for_each(|registry| encode_registry(&mut text, registry))
             .and_then(|()| encode_eof(&mut text))
@@ -158,6 +157,7 @@ mod tests {
             "dunlin_client_request_seconds_sum{operation=\"put\",consistency=\"QUORUM\"} 0.004",
             "dunlin_client_errors_total{operation=\"get\",code=\"UNAVAILABLE\"} 2",
             "dunlin_replica_request_seconds_count{lane=\"request\"} 1",
+            "# UNIT dunlin_client_request_seconds seconds",
             "dunlin_commitlog_syncs_total 7",
             "dunlin_commitlog_sync_seconds_count 1",
             "dunlin_commitlog_batch_sum 3.0",

@@ -2,17 +2,13 @@
 //! they are read.
 
 use super::histogram::RequestHistogram;
+use super::sample::SampleWriter;
 use dunlin_query::TableAccess;
 use dunlin_replication::load::latencies::LatencyBuckets;
 use dunlin_transport::Lane;
 use dunlin_types::{Consistency, ErrorCode, TableId};
 use parking_lot::Mutex;
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Unit;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -178,58 +174,28 @@ impl Recorded {
         all
     }
 
-    fn encode_statements(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Latency of client statements.";
-        let mut metric =
-            encoder.encode_descriptor("client_request", help, Some(&Unit::Seconds), MetricType::Histogram)?;
+    /// Writes the histograms and the error counters.
+    pub(super) fn write_samples(&self, out: &mut SampleWriter<'_>) {
         for (row, operation) in OPERATIONS.into_iter().enumerate() {
+            let mut out = out.with("operation", operation);
             for level in Consistency::ALL.into_iter().map(Some).chain([None]) {
                 let histogram = &self.statements[row][level.map_or(LEVELS - 1, |level| level as usize)];
                 // These series exist from the start, so that alerts see their first increment.
                 let is_usual = row < SINGLE_KEY_OPERATIONS && level == Some(Consistency::default());
                 if is_usual || histogram.buckets.count() > 0 {
-                    let labels =
-                        [("operation", operation), ("consistency", level.map_or("", Consistency::name))];
-                    histogram.encode(&mut metric.encode_family(&labels)?)?;
+                    let mut out = out.with("consistency", level.map_or("", Consistency::name));
+                    out.histogram("client_request_seconds", "Latency of client statements.", histogram);
                 }
             }
-        }
-        Ok(())
-    }
-
-    fn encode_errors(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Client statements that returned an error.";
-        let mut metric = encoder.encode_descriptor("client_errors", help, None, MetricType::Counter)?;
-        for operation in OPERATIONS {
             for code in ErrorCode::ALL {
                 let count = self.errors.get(&(operation, code.name())).copied().unwrap_or(0);
-                let labels = [("operation", operation), ("code", code.name())];
-                metric.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
+                let help = "Client statements that returned an error.";
+                out.with("code", code.name()).counter("client_errors", help, count);
             }
         }
-        Ok(())
-    }
-
-    fn encode_calls(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Time taken by this node to handle a request from another node.";
-        let mut metric = encoder.encode_descriptor(
-            "replica_request",
-            help,
-            Some(&Unit::Seconds),
-            MetricType::Histogram,
-        )?;
         for (lane, histogram) in ["request", "bulk"].into_iter().zip(&self.calls) {
-            let labels = [("lane", lane)];
-            histogram.encode(&mut metric.encode_family(&labels)?)?;
+            let help = "Time taken by this node to handle a request from another node.";
+            out.with("lane", lane).histogram("replica_request_seconds", help, histogram);
         }
-        Ok(())
-    }
-}
-
-impl Collector for Recorded {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        self.encode_statements(&mut encoder)?;
-        self.encode_errors(&mut encoder)?;
-        self.encode_calls(&mut encoder)
     }
 }

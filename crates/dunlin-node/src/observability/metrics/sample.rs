@@ -4,7 +4,7 @@ use super::histogram::RequestHistogram;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Registry;
+use prometheus_client::registry::{Registry, Unit};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -126,7 +126,11 @@ impl Collector for SampleCollector {
             by_name.entry(sample.name).or_default().push(sample);
         }
         for (name, samples) in by_name {
-            let mut encoder = encoder.encode_descriptor(name, samples[0].help, None, samples[0].kind)?;
+            let MetricSample { help, kind, .. } = *samples[0];
+            // The encoder appends the unit to the name.
+            let stem = name.strip_suffix("_seconds").filter(|_| matches!(kind, MetricType::Histogram));
+            let unit = stem.map(|_| Unit::Seconds);
+            let mut encoder = encoder.encode_descriptor(stem.unwrap_or(name), help, unit.as_ref(), kind)?;
             for sample in samples {
                 match sample.labels.is_empty() {
                     true => sample.encode(&mut encoder)?,
