@@ -77,8 +77,10 @@ fn paged() -> (String, ReceivedStatements) {
         let Ok(dunlin_cql::Statement::Select(select)) = dunlin_cql::parse(statement) else {
             return Some("OK\n".to_owned());
         };
-        let first: u32 =
-            select.using.page.map_or(0, |page| page.to_string().trim_matches('\'').parse().unwrap());
+        let first: u32 = match select.using.page {
+            Some(dunlin_cql::syntax::statement::Bindable::Given(page)) => page.parse().unwrap(),
+            _ => 0,
+        };
         let last = 25.min(first + 10);
         let rows: String = (first..last).map(|i| format!("ROW\tk{i}\n")).collect();
         let page = if last < 25 { format!("\tpage={last}") } else { String::new() };

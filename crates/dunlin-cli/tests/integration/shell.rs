@@ -178,8 +178,10 @@ fn paged(fails: Option<u32>) -> (String, ReceivedStatements) {
         let Ok(dunlin_cql::Statement::Select(select)) = dunlin_cql::parse(statement) else {
             return Some("ERROR\tINVALID\tno\n".to_owned());
         };
-        let first: u32 =
-            select.using.page.map_or(0, |page| page.to_string().trim_matches('\'').parse().unwrap());
+        let first: u32 = match select.using.page {
+            Some(dunlin_cql::syntax::statement::Bindable::Given(page)) => page.parse().unwrap(),
+            _ => 0,
+        };
         if fails == Some(first) {
             return Some("ERROR\tREAD_TIMEOUT\ttoo few replicas\trequired=2\treceived=1\n".to_owned());
         }

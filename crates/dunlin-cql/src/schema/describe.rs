@@ -1,6 +1,6 @@
 //! Formats schema definitions as the statements that recreate them, for `DESCRIBE`.
 
-use crate::syntax::literal::write_string;
+use crate::syntax::literal::StringLiteral;
 use crate::syntax::name::{Quoted, TableName};
 use crate::syntax::statement::{ColumnDeclaration, IndexColumnDeclaration, PrimaryKey};
 use crate::syntax::type_name::TypeName;
@@ -56,7 +56,7 @@ pub fn virtual_table(def: &TableDef) -> String {
     let order =
         def.is_clustered().then(|| format!("CLUSTERING ORDER BY {}\n    AND ", clustering_order(def)));
     let columns = column_list(def, declared(def)).join(",\n    ");
-    let options = format!("{}comment = {}", order.unwrap_or_default(), quote_string(&def.comment));
+    let options = format!("{}comment = {}", order.unwrap_or_default(), StringLiteral(&def.comment));
     virtual_definition("Table", &name_of(def).to_string(), &format!(" (\n    {columns}\n) WITH {options}"))
 }
 
@@ -80,7 +80,7 @@ pub fn replication(replication: &Replication) -> String {
 
 /// Formats that map with `quote` around each replication factor.
 fn replication_map(replication: &Replication, quote: &str) -> String {
-    let entry = |name: &str, factor: &u32| format!(", {}: {quote}{factor}{quote}", quote_string(name));
+    let entry = |name: &str, factor: &u32| format!(", {}: {quote}{factor}{quote}", StringLiteral(name));
     let (class, entries): (_, String) = match replication {
         Replication::Simple(factor) => ("SimpleStrategy", entry("replication_factor", factor)),
         Replication::NetworkTopology(factors) => {
@@ -99,7 +99,7 @@ pub fn table(def: &TableDef) -> String {
 pub fn index(table: &TableDef, def: &IndexDef) -> String {
     let common = format!("INDEX {} ON {} ({})", Quoted(&def.name), name_of(table), index_target(table, def));
     let mut options = def.options.clone();
-    match options.remove(IndexDef::CLASS_OPTION).map(|class| quote_string(&class)) {
+    match options.remove(IndexDef::CLASS_OPTION).as_deref().map(StringLiteral) {
         None => format!("CREATE {common};"),
         Some(class) if options.is_empty() => format!("CREATE CUSTOM {common} USING {class};"),
         Some(class) => {
@@ -295,10 +295,10 @@ fn option(name: &str, value: &KeptOption) -> String {
         {
             format!("{name} = {text}")
         }
-        KeptOption::Scalar(text) => format!("{name} = {}", quote_string(text)),
+        KeptOption::Scalar(text) => format!("{name} = {}", StringLiteral(text)),
         KeptOption::Map(entries) => {
             let entries =
-                entries.iter().map(|(key, text)| format!("{}: {}", quote_string(key), quote_string(text)));
+                entries.iter().map(|(key, text)| format!("{}: {}", StringLiteral(key), StringLiteral(text)));
             format!("{name} = {{{}}}", entries.collect::<Vec<_>>().join(", "))
         }
     }
@@ -382,12 +382,6 @@ fn is_default_table(def: &TableDef) -> bool {
 /// Returns the statements that recreate all keyspaces and tables.
 pub fn schema(schema: &Schema) -> Vec<String> {
     schema.keyspaces().flat_map(|def| keyspace_and_tables(schema, &def.name)).collect()
-}
-
-fn quote_string(text: &str) -> String {
-    let mut out = String::new();
-    let _ = write_string(&mut out, text);
-    out
 }
 
 /// Java package of Cassandra's compaction strategies.

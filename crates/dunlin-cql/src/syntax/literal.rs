@@ -73,26 +73,24 @@ macro_rules! from_float {
 
 from_float!(f32, f64);
 
-/// Writes `text` as a string literal: in single quotes, with inner quotes doubled.
-///
-/// # Errors
-///
-/// Fails if writing to `out` fails.
-pub fn write_string(out: &mut impl fmt::Write, text: &str) -> fmt::Result {
-    out.write_char('\'')?;
-    for (i, part) in text.split('\'').enumerate() {
-        if i > 0 {
-            out.write_str("''")?;
+/// Formats text as a string literal: in single quotes, with inner quotes doubled.
+#[derive(Clone, Copy)]
+pub(crate) struct StringLiteral<'a>(pub &'a str);
+
+impl fmt::Display for StringLiteral<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (at, part) in self.0.split('\'').enumerate() {
+            f.write_str(if at == 0 { "'" } else { "''" })?;
+            f.write_str(part)?;
         }
-        out.write_str(part)?;
+        f.write_str("'")
     }
-    out.write_char('\'')
 }
 
 impl fmt::Display for Literal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Literal::Text(text) => write_string(f, text),
+            Literal::Text(text) => fmt::Display::fmt(&StringLiteral(text), f),
             Literal::Blob(bytes) => write!(f, "0x{}", HEXLOWER.encode(bytes)),
             Literal::Integer(n) => write!(f, "{n}"),
             Literal::Number(text) | Literal::Duration(text) | Literal::MalformedBlob(text) => {

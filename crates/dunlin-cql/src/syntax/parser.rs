@@ -17,7 +17,7 @@ mod type_name;
 
 use crate::syntax::error::{ExpectedSyntax, SyntaxError, backslash_hint, join};
 use crate::syntax::lexer::{LexToken, Lexer, TokenKind, shorten};
-use crate::syntax::literal::{Literal, write_string};
+use crate::syntax::literal::{Literal, StringLiteral};
 use crate::syntax::name::{TableName, is_reserved};
 use crate::syntax::statement::{Bindable, SessionStatement, Statement};
 use dunlin_types::ErrorCode;
@@ -453,9 +453,7 @@ fn for_unexpected_token(
     if wants(&[ExpectedSyntax::Constant, ExpectedSyntax::Text, ExpectedSyntax::Uuid]) {
         return match &found.kind {
             TokenKind::QuotedName(name) => {
-                let mut string = String::new();
-                let _ = write_string(&mut string, &shorten(name));
-                format!("; strings use single quotes: {string}")
+                format!("; strings use single quotes: {}", StringLiteral(&shorten(name)))
             }
             TokenKind::Word(_) => "; strings use single quotes".to_owned(),
             TokenKind::Symbol("?") if has_markers => "; a bind marker is not supported here".to_owned(),

@@ -2,10 +2,10 @@
 
 mod data;
 
-use crate::syntax::literal::write_string;
+use crate::syntax::literal::StringLiteral;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
-    ColumnDeclaration, CreateIndex, CreateTable, CreateType, DescribeStatement, FieldDeclaration,
+    Bindable, ColumnDeclaration, CreateIndex, CreateTable, CreateType, DescribeStatement, FieldDeclaration,
     IndexColumnDeclaration, OptionValue, PrimaryKey, Relation, RoleStatement, SchemaStatement, Scope,
     SelectStatement, SessionStatement, Statement, TableAlteration, TypeAlteration, WithOption,
 };
@@ -97,6 +97,18 @@ fn list(items: impl IntoIterator<Item: Display> + Clone) -> impl Display {
     clause("", ", ", items)
 }
 
+/// Formats a bind marker, or with `given` a value.
+fn bindable<T>(value: &Bindable<T>, given: impl Fn(&T) -> String) -> String {
+    match value {
+        Bindable::Given(value) => given(value),
+        Bindable::Marker(marker) => marker.to_string(),
+    }
+}
+
+fn integer(value: &Bindable<i128>) -> String {
+    bindable(value, i128::to_string)
+}
+
 fn names(names: &[String]) -> impl Display {
     list(names.iter().map(|name| Quoted(name)))
 }
@@ -119,15 +131,6 @@ impl Display for OptionValue {
                 write!(f, "{{{}}}", list(entries.iter().map(|(key, value)| format!("{key}: {value}"))))
             }
         }
-    }
-}
-
-#[derive(Clone, Copy)]
-struct StringLiteral<'a>(&'a str);
-
-impl Display for StringLiteral<'_> {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        write_string(f, self.0)
     }
 }
 
@@ -232,8 +235,8 @@ fn write_select(select: &SelectStatement, keyword: &str, f: &mut Formatter<'_>) 
     write!(f, " FROM {}{}", select.table, where_clause(&select.relations))?;
     clause(" GROUP BY ", ", ", &select.group_by).fmt(f)?;
     clause(" ORDER BY ", ", ", &select.order).fmt(f)?;
-    optional(" PER PARTITION LIMIT ", select.per_partition_limit.as_ref()).fmt(f)?;
-    optional(" LIMIT ", select.limit.as_ref()).fmt(f)?;
+    optional(" PER PARTITION LIMIT ", select.per_partition_limit.as_ref().map(integer)).fmt(f)?;
+    optional(" LIMIT ", select.limit.as_ref().map(integer)).fmt(f)?;
     if select.allow_filtering {
         f.write_str(" ALLOW FILTERING")?;
     }

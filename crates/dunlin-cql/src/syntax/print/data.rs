@@ -1,16 +1,16 @@
 //! Formats `SELECT`, `INSERT`, `UPDATE` and `DELETE`, and their expressions.
 
-use super::{StringLiteral, clause, list, names, optional, where_clause, write_select};
+use super::{bindable, clause, integer, list, names, optional, where_clause, write_select};
+use crate::syntax::literal::StringLiteral;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
     Bindable, ColumnPart, ColumnUpdate, ElementPredicate, IfClause, IfCondition, IfPredicate, OrderItem,
     Predicate, Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
 };
 use crate::syntax::term::{BindMarker, Selector, Term};
-use dunlin_types::schema::{ColumnType, SortOrder};
+use dunlin_types::schema::ColumnType;
 use std::fmt::{Display, Formatter, Result, from_fn};
 use std::time::Duration;
-use uuid::Uuid;
 
 impl Display for WriteStatement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -27,7 +27,7 @@ impl Display for WriteStatement {
             }
             WriteAction::InsertJson { document, default_unset } => {
                 let default = if *default_unset { " DEFAULT UNSET" } else { "" };
-                write!(f, "INSERT INTO {table} JSON {document}{default}{condition}{using}")
+                write!(f, "INSERT INTO {table} JSON {}{default}{condition}{using}", string(document))
             }
             WriteAction::Update { assignments, relations } => {
                 let assignments = list(assignments.iter().map(|(column, update)| assignment(column, update)));
@@ -96,7 +96,7 @@ impl Display for SelectStatement {
 
 impl Display for OrderItem {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let direction = if self.direction == SortOrder::Descending { "DESC" } else { "ASC" };
+        let direction = self.direction.name();
         write!(f, "{}{} {direction}", Quoted(&self.column), optional(" ANN OF ", self.ann_of.as_ref()))
     }
 }
@@ -124,102 +124,50 @@ impl Display for Relation {
 
 impl Display for Predicate {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let tuple = |values: &Vec<Term>| format!("({})", list(values));
         match self {
             Predicate::Compare(comparison, value) => write!(f, "{} {value}", comparison.symbol()),
-            Predicate::In(values) => write!(f, "IN {values}"),
-            Predicate::NotIn(values) => write!(f, "NOT IN {values}"),
-        }
-    }
-}
-
-impl Display for Bindable<Vec<Term>> {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            Bindable::Given(values) => write!(f, "({})", list(values)),
-            Bindable::Marker(marker) => marker.fmt(f),
-        }
-    }
-}
-
-impl Display for Bindable<i128> {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            Bindable::Given(number) => number.fmt(f),
-            Bindable::Marker(marker) => marker.fmt(f),
-        }
-    }
-}
-
-impl Display for Bindable<String> {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            Bindable::Given(text) => StringLiteral(text).fmt(f),
-            Bindable::Marker(marker) => marker.fmt(f),
-        }
-    }
-}
-
-impl Display for Bindable<Since> {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            Bindable::Given(Since::Now) => f.write_str("NOW"),
-            Bindable::Given(Since::Token(token)) => StringLiteral(token).fmt(f),
-            Bindable::Marker(marker) => marker.fmt(f),
-        }
-    }
-}
-
-impl Display for Bindable<Duration> {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            Bindable::Given(duration) => Timeout(*duration).fmt(f),
-            Bindable::Marker(marker) => marker.fmt(f),
-        }
-    }
-}
-
-impl Display for Bindable<Uuid> {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            Bindable::Given(id) => write!(f, "'{id}'"),
-            Bindable::Marker(marker) => marker.fmt(f),
+            Predicate::In(values) => write!(f, "IN {}", bindable(values, tuple)),
+            Predicate::NotIn(values) => write!(f, "NOT IN {}", bindable(values, tuple)),
         }
     }
 }
 
 impl Display for UsingOptions {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        fn shown<T: Display>(value: Option<&T>) -> Option<&dyn Display> {
-            value.map(|value| value as &dyn Display)
-        }
-        let timeout = self.timeout.map(Timeout);
-        let durability = self.durability.map(|mode| mode.name());
         let options = [
-            ("CONSISTENCY", shown(self.consistency.as_ref())),
-            ("SERIAL CONSISTENCY", shown(self.serial.as_ref())),
-            ("TTL", shown(self.ttl_s.as_ref())),
-            ("CONTEXT", shown(self.context.as_ref())),
-            ("AFTER", shown(self.after.as_ref())),
-            ("TIMESTAMP", shown(self.timestamp_us.as_ref())),
-            ("TIMEOUT", shown(timeout.as_ref())),
-            ("DURABILITY", shown(durability.as_ref())),
-            ("REQUEST", shown(self.request.as_ref())),
-            ("PAGE", shown(self.page.as_ref())),
-            ("SINCE", shown(self.since.as_ref())),
-            ("WAIT", shown(self.wait.as_ref())),
+            ("CONSISTENCY", self.consistency.map(|level| level.to_string())),
+            ("SERIAL CONSISTENCY", self.serial.map(|level| level.to_string())),
+            ("TTL", self.ttl_s.as_ref().map(integer)),
+            ("CONTEXT", self.context.as_ref().map(string)),
+            ("AFTER", self.after.as_ref().map(string)),
+            ("TIMESTAMP", self.timestamp_us.as_ref().map(integer)),
+            ("TIMEOUT", self.timeout.as_ref().map(duration)),
+            ("DURABILITY", self.durability.map(|mode| mode.name().to_owned())),
+            ("REQUEST", self.request.as_ref().map(|request| bindable(request, |id| format!("'{id}'")))),
+            ("PAGE", self.page.as_ref().map(string)),
+            ("SINCE", self.since.as_ref().map(|start| bindable(start, since))),
+            ("WAIT", self.wait.as_ref().map(|wait| bindable(wait, duration))),
         ];
-        let given = options.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value?)));
+        let given = options.iter().filter_map(|(name, value)| Some(format!("{name} {}", value.as_ref()?)));
         clause(" USING ", " AND ", given).fmt(f)
     }
 }
 
-struct Timeout(Duration);
+fn string(value: &Bindable<String>) -> String {
+    bindable(value, |text| StringLiteral(text).to_string())
+}
 
-impl Display for Timeout {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let micros = self.0.as_micros();
-        if micros.is_multiple_of(1000) { write!(f, "{}ms", micros / 1000) } else { write!(f, "{micros}us") }
+fn since(start: &Since) -> String {
+    match start {
+        Since::Now => "NOW".to_owned(),
+        Since::Token(token) => StringLiteral(token).to_string(),
     }
+}
+
+fn duration(length: &Duration) -> String {
+    let micros = length.as_micros();
+    if micros.is_multiple_of(1000) { format!("{}ms", micros / 1000) } else { format!("{micros}us") }
 }
 
 impl Display for BindMarker {
