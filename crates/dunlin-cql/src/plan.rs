@@ -75,7 +75,7 @@ pub fn plan_metered(
             PreparedStatement::new(statement, schema, session)?.bind(&[], schema, session, meter)
         }
         Statement::Explain(statement) => planner.explain(statement, meter),
-        Statement::Schema(statement) => planner.schema_statement(statement),
+        Statement::Schema { statement, if_needed } => planner.schema_statement(statement, if_needed),
         Statement::Use { keyspace } => {
             if !system::is_keyspace(&keyspace) {
                 planner.keyspace(&keyspace)?;

@@ -115,9 +115,10 @@ impl SchemaCatalog {
     /// Applies a `CREATE` statement to the schema, without the table options that Dunlin rejects.
     fn define(&mut self, text: &str, notes: &mut Vec<String>) -> Result<Statement> {
         let mut statement = dunlin_cql::parse(text).map_err(|error| anyhow!(error.message))?;
-        if let Statement::Schema(SchemaStatement::CreateTable(create)) = &mut statement {
+        if let Statement::Schema { statement: SchemaStatement::CreateTable(create), .. } = &mut statement {
             let plan = |create: &CreateTable| {
-                self.plan(Statement::Schema(SchemaStatement::CreateTable(create.clone()))).map(drop)
+                let statement = SchemaStatement::CreateTable(create.clone());
+                self.plan(Statement::Schema { statement, if_needed: false }).map(drop)
             };
             notes.extend(remove_rejected(create, plan)?);
         }

@@ -17,8 +17,8 @@ pub struct StatementClass {
     pub conditional_table: Option<TableName>,
     /// Whether the statement may create, alter or drop a keyspace or table.
     pub changes_schema: bool,
-    /// The parsed statement if it is a `CREATE TABLE`.
-    pub created_table: Option<CreateTable>,
+    /// The parsed statement if it is a `CREATE TABLE`, and whether it has `IF NOT EXISTS`.
+    pub created_table: Option<(CreateTable, bool)>,
     /// Name of the session setting that the statement changes, which must be reapplied on a new connection.
     pub setting: Option<&'static str>,
     /// Whether the response is text, such as help or CQL definitions, rather than data rows.
@@ -45,15 +45,14 @@ impl StatementClass {
             Statement::Session(SessionStatement::Login { .. }) => Some("LOGIN"),
             _ => None,
         };
-        let changes_schema = matches!(statement, Statement::Schema(_));
+        let changes_schema = matches!(statement, Statement::Schema { .. });
         let changes = changes_schema
             || matches!(
                 statement,
                 Statement::Write(_)
                     | Statement::Batch { .. }
                     | Statement::Role(
-                        RoleStatement::Create { .. }
-                            | RoleStatement::Alter { .. }
+                        RoleStatement::Set { .. }
                             | RoleStatement::Drop { .. }
                             | RoleStatement::Grant { .. }
                             | RoleStatement::Membership { .. }
@@ -79,7 +78,9 @@ impl StatementClass {
         let conditional_table =
             writes.iter().find(|write| write.condition.is_some()).map(|write| write.table.clone());
         let created_table = match &statement {
-            Statement::Schema(SchemaStatement::CreateTable(create)) => Some(create.clone()),
+            Statement::Schema { statement: SchemaStatement::CreateTable(create), if_needed } => {
+                Some((create.clone(), *if_needed))
+            }
             _ => None,
         };
         let (select, watch, exactly_once) = match statement {

@@ -127,8 +127,10 @@ async fn schema(
 ) -> anyhow::Result<TableSchema> {
     let described = query_with_retry(session, &format!("DESCRIBE TABLE {table}"), copy_progress).await?;
     let text = described.rows.first().and_then(|row| row.last()?.as_deref()).unwrap_or_default();
-    let Ok(Statement::Schema(SchemaStatement::CreateTable(CreateTable { table: qualified, .. }))) =
-        dunlin_cql::parse(text)
+    let Ok(Statement::Schema {
+        statement: SchemaStatement::CreateTable(CreateTable { table: qualified, .. }),
+        ..
+    }) = dunlin_cql::parse(text)
     else {
         bail!("cannot parse the definition of {table} returned by the node");
     };

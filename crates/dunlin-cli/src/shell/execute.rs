@@ -163,8 +163,8 @@ impl ShellState {
         self.print_elapsed(ctx.origin, started);
         // The default mode depends on the definition, and cannot be changed later. If an existing table has another
         // definition, a warning has said so.
-        if let Some(create) =
-            class.created_table.filter(|create| !create.if_not_exists || reply.warnings.is_empty())
+        if let Some((create, if_not_exists)) = class.created_table
+            && (!if_not_exists || reply.warnings.is_empty())
             && let Ok(mode) = conflict_mode(&create, ClientProtocol::Text)
         {
             errln!("table {} has conflicts = '{}'", create.table, mode.name());

@@ -132,8 +132,9 @@ impl ShellState {
         // The definition qualifies the name with the session's keyspace.
         let reply = self.exchange(&format!("DESCRIBE TABLE {table};"), &class).await?;
         let text = reply.rows.first().and_then(|row| row.first()?.as_deref()).unwrap_or_default();
-        let Ok(Statement::Schema(SchemaStatement::CreateTable(CreateTable { table, .. }))) =
-            dunlin_cql::parse(text)
+        let Ok(Statement::Schema {
+            statement: SchemaStatement::CreateTable(CreateTable { table, .. }), ..
+        }) = dunlin_cql::parse(text)
         else {
             return Ok(None);
         };

@@ -21,16 +21,13 @@ impl Planner<'_> {
     pub fn role_statement(&self, statement: RoleStatement) -> PlanResult<Operation> {
         let role_change = |if_needed, planned| change(if_needed, SchemaChange::Role(planned));
         Ok(match statement {
-            RoleStatement::Create { if_not_exists, name, options } => {
-                set_role(role_name(name)?, true, options, if_not_exists)?
-            }
-            RoleStatement::Alter { options, .. } if options.is_empty() => {
+            RoleStatement::Set { is_new: false, options, .. } if options.is_empty() => {
                 return Err(invalid(
                     "ALTER ROLE requires an option: WITH PASSWORD = '...', LOGIN = ... or SUPERUSER = ...",
                 ));
             }
-            RoleStatement::Alter { if_exists, name, options } => {
-                set_role(role_name(name)?, false, options, if_exists)?
+            RoleStatement::Set { is_new, if_needed, name, options } => {
+                set_role(role_name(name)?, is_new, options, if_needed)?
             }
             RoleStatement::Drop { if_exists, name } => {
                 role_change(if_exists, RoleChange::Drop(role_name(name)?))

@@ -14,7 +14,7 @@ use crate::operation::{ColumnChange, FieldChange, Operation, SchemaChange, TypeC
 use crate::schema::new_keyspace;
 use crate::syntax::name::{Quoted, TableName};
 use crate::syntax::statement::{
-    CreateIndex, CreateTable, CreateType, FieldDeclaration, OptionValue, SchemaStatement, TableAlteration,
+    CreateIndex, CreateTable, FieldDeclaration, OptionValue, SchemaStatement, TableAlteration,
     TypeAlteration, WithOption,
 };
 use crate::syntax::type_name::TypeName;
@@ -51,64 +51,57 @@ pub fn conflict_mode(create: &CreateTable, protocol: ClientProtocol) -> Result<C
 }
 
 impl Planner<'_> {
-    pub fn schema_statement(&self, statement: SchemaStatement) -> PlanResult<Operation> {
-        match statement {
-            SchemaStatement::AlterKeyspace { if_exists: true, name, .. }
-            | SchemaStatement::DropKeyspace { if_exists: true, name }
-                if !system::is_keyspace(&name) && self.schema.keyspace(&name).is_none() =>
-            {
-                Ok(Operation::Nothing)
+    /// Plans a schema statement. `if_needed` is its `IF [NOT] EXISTS`.
+    pub fn schema_statement(&self, statement: SchemaStatement, if_needed: bool) -> PlanResult<Operation> {
+        if if_needed && self.lacks_object(&statement) {
+            return Ok(Operation::Nothing);
+        }
+        let planned = match statement {
+            SchemaStatement::CreateKeyspace(name, options) => {
+                self.create_keyspace(name, options, if_needed)?
             }
-            SchemaStatement::AlterTable { if_exists: true, table, .. }
-            | SchemaStatement::DropTable { if_exists: true, table }
-                if self.is_missing(&table, Schema::table) =>
-            {
-                Ok(Operation::Nothing)
-            }
-            SchemaStatement::CreateKeyspace { if_not_exists, name, options } => {
-                self.create_keyspace(if_not_exists, name, options)
-            }
-            SchemaStatement::AlterKeyspace { if_exists, name, mut options } => {
-                // As in Cassandra, an empty map leaves the replication unchanged.
-                options.retain(|option| {
-                    option.name != "replication" || option.value != OptionValue::Map(Vec::new())
-                });
-                let from = self.keyspace(&name)?.clone();
-                let mut to = from.clone();
-                let sets_replication = options.iter().any(|option| option.name == "replication");
-                set_keyspace_options(&mut to, options)?;
-                Ok(change(if_exists, SchemaChange::AlterKeyspace { from, to, sets_replication }))
-            }
-            SchemaStatement::DropKeyspace { if_exists, name } => {
+            SchemaStatement::AlterKeyspace(name, options) => alter_keyspace(self.keyspace(&name)?, options)?,
+            SchemaStatement::DropKeyspace(name) => {
                 self.keyspace(&name)?;
-                Ok(change(if_exists, SchemaChange::DropKeyspace(name)))
+                SchemaChange::DropKeyspace(name)
             }
-            SchemaStatement::CreateTable(create) => self.create_table(create),
-            SchemaStatement::AlterTable { if_exists, table, alteration } => {
-                Ok(change(if_exists, alter_table(self.schema, self.table(&table)?.clone(), alteration)?))
+            SchemaStatement::CreateTable(create) => self.create_table(create, if_needed)?,
+            SchemaStatement::AlterTable(name, alteration) => {
+                alter_table(self.schema, self.table(&name)?.clone(), alteration)?
             }
-            SchemaStatement::DropTable { if_exists, table } => {
-                Ok(change(if_exists, SchemaChange::DropTable(self.table(&table)?.clone())))
+            SchemaStatement::DropTable(name) => SchemaChange::DropTable(self.table(&name)?.clone()),
+            SchemaStatement::CreateIndex(create) => return self.create_index(&create, if_needed),
+            SchemaStatement::DropIndex(name) => {
+                let (table, index) = self.index(&name)?;
+                SchemaChange::DropIndex { table: table.clone(), index: index.clone() }
             }
-            SchemaStatement::CreateIndex(create) => self.create_index(&create),
-            SchemaStatement::DropIndex { if_exists, name } => self.drop_index(if_exists, &name),
-            SchemaStatement::CreateType(create) => self.create_type(&create),
-            SchemaStatement::AlterType { if_exists: true, name, .. }
-            | SchemaStatement::DropType { if_exists: true, name }
-                if self.is_missing(&name, Schema::user_type) =>
-            {
-                Ok(Operation::Nothing)
+            SchemaStatement::CreateType(name, fields) => SchemaChange::Type(self.create_type(name, &fields)?),
+            SchemaStatement::AlterType(name, change) => SchemaChange::Type(self.alter_type(&name, change)?),
+            SchemaStatement::DropType(name) => {
+                SchemaChange::Type(TypeChange::Drop(self.user_type(&name)?.clone()))
             }
-            SchemaStatement::AlterType { if_exists, name, alteration } => {
-                Ok(change(if_exists, SchemaChange::Type(self.alter_type(&name, alteration)?)))
+            SchemaStatement::DropUnsupported { .. } => return Ok(Operation::Nothing),
+            SchemaStatement::Truncate(name) => SchemaChange::Truncate(self.table(&name)?.clone()),
+        };
+        Ok(change(if_needed, planned))
+    }
+
+    /// Returns whether the statement alters or drops an object that does not exist.
+    fn lacks_object(&self, statement: &SchemaStatement) -> bool {
+        match statement {
+            SchemaStatement::AlterKeyspace(name, _) | SchemaStatement::DropKeyspace(name) => {
+                !system::is_keyspace(name) && self.schema.keyspace(name).is_none()
             }
-            SchemaStatement::DropType { if_exists, name } => {
-                Ok(change(if_exists, SchemaChange::Type(TypeChange::Drop(self.user_type(&name)?.clone()))))
+            SchemaStatement::AlterTable(name, _) | SchemaStatement::DropTable(name) => {
+                self.is_missing(name, Schema::table)
             }
-            SchemaStatement::DropUnsupported { .. } => Ok(Operation::Nothing),
-            SchemaStatement::Truncate { table } => {
-                Ok(Operation::Schema(SchemaChange::Truncate(self.table(&table)?.clone())))
+            SchemaStatement::AlterType(name, _) | SchemaStatement::DropType(name) => {
+                self.is_missing(name, Schema::user_type)
             }
+            SchemaStatement::DropIndex(name) => {
+                self.is_missing(name, |schema, keyspace, name| Some(schema.index(keyspace, name)?.1))
+            }
+            _ => false,
         }
     }
 
@@ -124,14 +117,14 @@ impl Planner<'_> {
             && find(self.schema, keyspace, &name.table).is_none()
     }
 
-    fn create_index(&self, create: &CreateIndex) -> PlanResult<Operation> {
+    fn create_index(&self, create: &CreateIndex, if_not_exists: bool) -> PlanResult<Operation> {
         let table = self.table(&create.table)?.clone();
         let options = index::options_of(create)?;
         let existing = create.name.as_ref().and_then(|name| self.schema.index(&table.keyspace, name));
         match (index::define(&table, create, options), existing) {
-            (Ok(index), _) => Ok(change(create.if_not_exists, SchemaChange::CreateIndex { table, index })),
+            (Ok(index), _) => Ok(change(if_not_exists, SchemaChange::CreateIndex { table, index })),
             // As in Cassandra, a name that is taken makes the rest of the definition irrelevant.
-            (Err(_), Some(_)) if create.if_not_exists => Ok(Operation::Nothing),
+            (Err(_), Some(_)) if if_not_exists => Ok(Operation::Nothing),
             (Err(_), Some((_, index))) => {
                 Err(invalid(format!("index {} already exists", Quoted(&index.name))))
             }
@@ -139,21 +132,12 @@ impl Planner<'_> {
         }
     }
 
-    fn drop_index(&self, if_exists: bool, name: &TableName) -> PlanResult<Operation> {
-        if if_exists && self.is_missing(name, |schema, keyspace, name| Some(schema.index(keyspace, name)?.1))
-        {
-            return Ok(Operation::Nothing);
-        }
-        let (table, index) = self.index(name)?;
-        Ok(change(if_exists, SchemaChange::DropIndex { table: table.clone(), index: index.clone() }))
-    }
-
     fn create_keyspace(
         &self,
-        if_not_exists: bool,
         name: String,
         options: Vec<WithOption>,
-    ) -> PlanResult<Operation> {
+        if_not_exists: bool,
+    ) -> PlanResult<SchemaChange> {
         check_name(&name, "keyspace", NAME_BYTES_MAX)?;
         if system::is_keyspace(&name) {
             return Err(invalid(format!("the name {name} is reserved for a system keyspace")));
@@ -171,10 +155,10 @@ impl Planner<'_> {
         if !if_not_exists && self.schema.keyspace(&def.name).is_some() {
             return Err(already_exists(format!("keyspace {}", Quoted(&def.name))));
         }
-        Ok(change(if_not_exists, SchemaChange::CreateKeyspace(def)))
+        Ok(SchemaChange::CreateKeyspace(def))
     }
 
-    fn create_table(&self, create: CreateTable) -> PlanResult<Operation> {
+    fn create_table(&self, create: CreateTable, if_not_exists: bool) -> PlanResult<SchemaChange> {
         let keyspace = &self.keyspace(self.keyspace_of(&create.table))?.name;
         check_name(&create.table.table, "table", TABLE_NAME_BYTES_MAX)
             .map_err(|error| config(error.message))?;
@@ -184,22 +168,20 @@ impl Planner<'_> {
         def.is_compact = create.is_compact;
         compact::check_columns(&def)?;
         set_table_options(&mut def, create.options, true)?;
-        if !create.if_not_exists && self.schema.table(keyspace, &def.name).is_some() {
+        if !if_not_exists && self.schema.table(keyspace, &def.name).is_some() {
             let message =
                 format!("table {} already exists in keyspace {}", Quoted(&def.name), Quoted(keyspace));
             return Err(PlanError { code: ErrorCode::AlreadyExists, message });
         }
-        Ok(change(create.if_not_exists, SchemaChange::CreateTable(def)))
+        Ok(SchemaChange::CreateTable(def))
     }
 
-    fn create_type(&self, create: &CreateType) -> PlanResult<Operation> {
-        let keyspace = self.keyspace(self.keyspace_of(&create.name))?.name.clone();
-        let name = create.name.table.clone();
-        columns::check_name(&name, "type")?;
+    fn create_type(&self, name: TableName, fields: &[FieldDeclaration]) -> PlanResult<TypeChange> {
+        let keyspace = self.keyspace(self.keyspace_of(&name))?.name.clone();
+        columns::check_name(&name.table, "type")?;
         let fields =
-            create.fields.iter().map(|field| self.field_def(field, &keyspace)).collect::<PlanResult<_>>()?;
-        let def = Arc::new(UserType { keyspace, name, fields });
-        Ok(change(create.if_not_exists, SchemaChange::Type(TypeChange::Create(def))))
+            fields.iter().map(|field| self.field_def(field, &keyspace)).collect::<PlanResult<_>>()?;
+        Ok(TypeChange::Create(Arc::new(UserType { keyspace, name: name.table, fields })))
     }
 
     fn alter_type(&self, name: &TableName, alteration: TypeAlteration) -> PlanResult<TypeChange> {
@@ -228,6 +210,15 @@ impl Planner<'_> {
         }
         Ok(FieldDef { name: name.clone(), ty, is_multi_cell: type_name.is_multi_cell() })
     }
+}
+
+fn alter_keyspace(from: &KeyspaceDef, mut options: Vec<WithOption>) -> PlanResult<SchemaChange> {
+    // As in Cassandra, an empty map leaves the replication unchanged.
+    options.retain(|option| option.name != "replication" || option.value != OptionValue::Map(Vec::new()));
+    let sets_replication = options.iter().any(|option| option.name == "replication");
+    let mut to = from.clone();
+    set_keyspace_options(&mut to, options)?;
+    Ok(SchemaChange::AlterKeyspace { from: from.clone(), to, sets_replication })
 }
 
 /// Plans an `ALTER TABLE`. Whether columns exist is checked when the change is applied to the latest schema.

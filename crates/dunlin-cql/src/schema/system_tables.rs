@@ -43,7 +43,8 @@ pub fn columns(def: &TableDef) -> impl Iterator<Item = &ColumnDef> {
 
 fn define(text: &str, id: TableId) -> TableDef {
     let (comment, statement) = text.split_once('\n').expect("a comment precedes each system table");
-    let Ok(Statement::Schema(SchemaStatement::CreateTable(create))) = parse(statement) else {
+    let Ok(Statement::Schema { statement: SchemaStatement::CreateTable(create), .. }) = parse(statement)
+    else {
         panic!("invalid definition of a system table: {statement}");
     };
     let keyspace = create.table.keyspace.as_deref().expect("the name of a system table is qualified");

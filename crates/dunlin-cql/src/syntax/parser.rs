@@ -42,7 +42,7 @@ pub(crate) const STATEMENTS: [(&str, ParseStatement); 33] = [
     ("GRANT", |parser| parser.after_keyword()?.grant(true)),
     ("REVOKE", |parser| parser.after_keyword()?.grant(false)),
     ("LIST", |parser| parser.after_keyword()?.list_roles()),
-    ("USE", |parser| parser.after_keyword()?.use_keyspace()),
+    ("USE", |parser| Ok(Statement::Use { keyspace: parser.after_keyword()?.keyspace()? })),
     ("CONSISTENCY", |parser| parser.after_keyword()?.session_consistency().map(Statement::Session)),
     ("SERIAL", |parser| parser.after_keyword()?.session_serial_consistency().map(Statement::Session)),
     ("TRACING", |parser| parser.after_keyword()?.tracing().map(Statement::Session)),
@@ -317,6 +317,10 @@ impl<'a> StatementParser<'a> {
         };
         self.advance()?;
         Ok(name)
+    }
+
+    fn keyspace(&mut self) -> ParseResult<String> {
+        self.name(ExpectedSyntax::Keyspace)
     }
 
     fn table(&mut self) -> ParseResult<TableName> {

@@ -3,9 +3,9 @@
 mod data;
 
 use crate::syntax::literal::StringLiteral;
-use crate::syntax::name::Quoted;
+use crate::syntax::name::{Quoted, TableName};
 use crate::syntax::statement::{
-    Bindable, ColumnDeclaration, CreateIndex, CreateTable, CreateType, DescribeStatement, FieldDeclaration,
+    Bindable, ColumnDeclaration, CreateIndex, CreateTable, DescribeStatement, FieldDeclaration,
     IndexColumnDeclaration, OptionValue, PrimaryKey, Relation, RoleStatement, SchemaStatement, Scope,
     SelectStatement, SessionStatement, Statement, TableAlteration, TypeAlteration, WithOption,
 };
@@ -17,7 +17,7 @@ use std::fmt::{Display, Formatter, Result, from_fn};
 impl Display for Statement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Statement::Schema(statement) => statement.fmt(f),
+            Statement::Schema { statement, if_needed } => write_schema(statement, *if_needed, f),
             Statement::Role(role) => role.fmt(f),
             Statement::Use { keyspace } => write!(f, "USE {}", Quoted(keyspace)),
             Statement::Write(write) => write.fmt(f),
@@ -180,11 +180,11 @@ impl Display for Scope {
 impl Display for RoleStatement {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            RoleStatement::Create { if_not_exists, name, options } => {
-                write!(f, "CREATE ROLE {}{}{}", not_exists(*if_not_exists), Quoted(name), with(options))
+            RoleStatement::Set { is_new: true, if_needed, name, options } => {
+                write!(f, "CREATE ROLE {}{}{}", not_exists(*if_needed), Quoted(name), with(options))
             }
-            RoleStatement::Alter { if_exists, name, options } => {
-                write!(f, "ALTER ROLE {}{}{}", exists(*if_exists), Quoted(name), with(options))
+            RoleStatement::Set { is_new: false, if_needed, name, options } => {
+                write!(f, "ALTER ROLE {}{}{}", exists(*if_needed), Quoted(name), with(options))
             }
             RoleStatement::Drop { if_exists, name } => {
                 write!(f, "DROP ROLE {}{}", exists(*if_exists), Quoted(name))
@@ -255,74 +255,56 @@ fn where_clause(relations: &[Relation]) -> impl Display {
     clause(" WHERE ", " AND ", relations)
 }
 
-impl Display for SchemaStatement {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            SchemaStatement::CreateKeyspace { if_not_exists, name, options } => {
-                write!(f, "CREATE KEYSPACE {}{}{}", not_exists(*if_not_exists), Quoted(name), with(options))
-            }
-            SchemaStatement::AlterKeyspace { if_exists, name, options } => {
-                write!(f, "ALTER KEYSPACE {}{}{}", exists(*if_exists), Quoted(name), with(options))
-            }
-            SchemaStatement::DropKeyspace { if_exists, name } => {
-                write!(f, "DROP KEYSPACE {}{}", exists(*if_exists), Quoted(name))
-            }
-            SchemaStatement::CreateTable(create) => create.fmt(f),
-            SchemaStatement::AlterTable { if_exists, table, alteration } => {
-                write!(f, "ALTER TABLE {}{table}{alteration}", exists(*if_exists))
-            }
-            SchemaStatement::DropTable { if_exists, table } => {
-                write!(f, "DROP TABLE {}{table}", exists(*if_exists))
-            }
-            SchemaStatement::CreateIndex(create) => create.fmt(f),
-            SchemaStatement::DropIndex { if_exists, name } => {
-                write!(f, "DROP INDEX {}{name}", exists(*if_exists))
-            }
-            SchemaStatement::CreateType(CreateType { if_not_exists, name, fields }) => {
-                let name = TypeName::User(name.clone());
-                write!(f, "CREATE TYPE {}{name} ({})", not_exists(*if_not_exists), list(fields))
-            }
-            SchemaStatement::AlterType { if_exists, name, alteration } => {
-                write!(f, "ALTER TYPE {}{}", exists(*if_exists), TypeName::User(name.clone()))?;
-                match alteration {
-                    TypeAlteration::Add { if_not_exists, field } => {
-                        write!(f, " ADD {}{field}", not_exists(*if_not_exists))
-                    }
-                    TypeAlteration::Rename { if_exists, fields } => write_renames(f, *if_exists, fields),
-                }
-            }
-            SchemaStatement::DropType { if_exists, name } => {
-                write!(f, "DROP TYPE {}{}", exists(*if_exists), TypeName::User(name.clone()))
-            }
-            SchemaStatement::DropUnsupported { kind, name } => write!(f, "DROP {kind} IF EXISTS {name}"),
-            SchemaStatement::Truncate { table } => write!(f, "TRUNCATE {table}"),
+fn write_schema(statement: &SchemaStatement, if_needed: bool, f: &mut Formatter<'_>) -> Result {
+    let (if_not_exists, if_exists) = (not_exists(if_needed), exists(if_needed));
+    let user_type = |name: &TableName| TypeName::User(name.clone());
+    match statement {
+        SchemaStatement::CreateKeyspace(name, options) => {
+            write!(f, "CREATE KEYSPACE {if_not_exists}{}{}", Quoted(name), with(options))
         }
+        SchemaStatement::AlterKeyspace(name, options) => {
+            write!(f, "ALTER KEYSPACE {if_exists}{}{}", Quoted(name), with(options))
+        }
+        SchemaStatement::DropKeyspace(name) => write!(f, "DROP KEYSPACE {if_exists}{}", Quoted(name)),
+        SchemaStatement::CreateTable(create) => write_create_table(create, if_not_exists, f),
+        SchemaStatement::AlterTable(name, change) => write!(f, "ALTER TABLE {if_exists}{name}{change}"),
+        SchemaStatement::DropTable(name) => write!(f, "DROP TABLE {if_exists}{name}"),
+        SchemaStatement::CreateIndex(create) => write_create_index(create, if_not_exists, f),
+        SchemaStatement::DropIndex(name) => write!(f, "DROP INDEX {if_exists}{name}"),
+        SchemaStatement::CreateType(name, fields) => {
+            write!(f, "CREATE TYPE {if_not_exists}{} ({})", user_type(name), list(fields))
+        }
+        SchemaStatement::AlterType(name, alteration) => {
+            write!(f, "ALTER TYPE {if_exists}{}", user_type(name))?;
+            match alteration {
+                TypeAlteration::Add { if_not_exists, field } => {
+                    write!(f, " ADD {}{field}", not_exists(*if_not_exists))
+                }
+                TypeAlteration::Rename { if_exists, fields } => write_renames(f, *if_exists, fields),
+            }
+        }
+        SchemaStatement::DropType(name) => write!(f, "DROP TYPE {if_exists}{}", user_type(name)),
+        SchemaStatement::DropUnsupported { kind, name } => write!(f, "DROP {kind} {if_exists}{name}"),
+        SchemaStatement::Truncate(name) => write!(f, "TRUNCATE {name}"),
     }
 }
 
-impl Display for CreateTable {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let keys = clause(if self.columns.is_empty() { "" } else { ", " }, ", ", &self.primary_keys);
-        write!(f, "CREATE TABLE {}{} ", not_exists(self.if_not_exists), self.table)?;
-        let order =
-            self.clustering_order.iter().map(|(name, order)| format!("{} {}", Quoted(name), order.name()));
-        let order =
-            (!self.clustering_order.is_empty()).then(|| format!("CLUSTERING ORDER BY ({})", list(order)));
-        let compact = self.is_compact.then(|| "COMPACT STORAGE".to_owned());
-        let options: Vec<_> =
-            self.options.iter().map(ToString::to_string).chain(compact).chain(order).collect();
-        write!(f, "({}{keys}){}", list(&self.columns), clause(" WITH ", " AND ", &options))
-    }
+fn write_create_table(create: &CreateTable, if_not_exists: &str, f: &mut Formatter<'_>) -> Result {
+    let CreateTable { table, columns, primary_keys, is_compact, clustering_order, options } = create;
+    let keys = clause(if columns.is_empty() { "" } else { ", " }, ", ", primary_keys);
+    let order = clustering_order.iter().map(|(name, order)| format!("{} {}", Quoted(name), order.name()));
+    let order = (!clustering_order.is_empty()).then(|| format!("CLUSTERING ORDER BY ({})", list(order)));
+    let compact = is_compact.then(|| "COMPACT STORAGE".to_owned());
+    let options: Vec<_> = options.iter().map(ToString::to_string).chain(compact).chain(order).collect();
+    let options = clause(" WITH ", " AND ", &options);
+    write!(f, "CREATE TABLE {if_not_exists}{table} ({}{keys}){options}", list(columns))
 }
 
-impl Display for CreateIndex {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let custom = if self.is_custom { "CUSTOM " } else { "" };
-        write!(f, "CREATE {custom}INDEX {}", not_exists(self.if_not_exists))?;
-        self.name.iter().try_for_each(|name| write!(f, "{} ", Quoted(name)))?;
-        let class = optional(" USING ", self.class.as_deref().map(StringLiteral));
-        write!(f, "ON {} ({}){class}{}", self.table, list(&self.columns), with(&self.options))
-    }
+fn write_create_index(create: &CreateIndex, if_not_exists: &str, f: &mut Formatter<'_>) -> Result {
+    write!(f, "CREATE {}INDEX {if_not_exists}", if create.is_custom { "CUSTOM " } else { "" })?;
+    create.name.iter().try_for_each(|name| write!(f, "{} ", Quoted(name)))?;
+    let class = optional(" USING ", create.class.as_deref().map(StringLiteral));
+    write!(f, "ON {} ({}){class}{}", create.table, list(&create.columns), with(&create.options))
 }
 
 impl Display for IndexColumnDeclaration {

@@ -86,7 +86,7 @@ pub fn redact(text: &str) -> String {
 pub fn redact_unparsed(text: &str) -> String {
     let text = &text[..text.floor_char_boundary(REPARSED_BYTES_MAX)];
     match parse_with_markers(text) {
-        Err(_) | Ok(Statement::Role(RoleStatement::Create { .. } | RoleStatement::Alter { .. })) => {}
+        Err(_) | Ok(Statement::Role(RoleStatement::Set { .. })) => {}
         Ok(_) => return redact(text),
     }
     let mut lexer = Lexer::new(text);

@@ -15,15 +15,20 @@ pub use data::{
     OrderItem, Predicate, Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
 };
 pub use schema::{
-    ColumnDeclaration, CreateIndex, CreateTable, CreateType, FieldDeclaration, IndexColumnDeclaration,
-    OptionValue, PrimaryKey, SchemaStatement, TableAlteration, TypeAlteration, WithOption,
+    ColumnDeclaration, CreateIndex, CreateTable, FieldDeclaration, IndexColumnDeclaration, OptionValue,
+    PrimaryKey, SchemaStatement, TableAlteration, TypeAlteration, WithOption,
 };
 
 /// Parsed CQL statement, not yet validated against the schema.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Statement {
     /// Statement that changes a keyspace, table, index or user type.
-    Schema(SchemaStatement),
+    Schema {
+        /// The requested change.
+        statement: SchemaStatement,
+        /// `IF NOT EXISTS` or `IF EXISTS`: do nothing if the object to create exists, or the one to change does not.
+        if_needed: bool,
+    },
     /// Role or permission statement.
     Role(RoleStatement),
     /// `USE`.
@@ -92,19 +97,12 @@ pub(crate) const HASHED_PASSWORD: &str = "hashed password";
 /// Parsed role or permission statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RoleStatement {
-    /// `CREATE ROLE` or `CREATE USER`.
-    Create {
-        /// `IF NOT EXISTS`: do nothing if the role exists.
-        if_not_exists: bool,
-        /// Role name.
-        name: String,
-        /// `WITH ...`.
-        options: Vec<WithOption>,
-    },
-    /// `ALTER ROLE` or `ALTER USER`.
-    Alter {
-        /// `IF EXISTS`: do nothing if the role does not exist.
-        if_exists: bool,
+    /// `CREATE ROLE` or `ALTER ROLE`, also with `USER` instead of `ROLE`.
+    Set {
+        /// `true` for `CREATE`, `false` for `ALTER`.
+        is_new: bool,
+        /// `IF NOT EXISTS` or `IF EXISTS`: do nothing if the role to create exists, or the one to alter does not.
+        if_needed: bool,
         /// Role name.
         name: String,
         /// `WITH ...`.

@@ -82,9 +82,10 @@ fn plan_other(
 /// Returns the keyspace and table that a `CREATE` statement names, for the fields of an `ALREADY_EXISTS`
 /// error.
 fn created_object(statement: &Parsed, keyspace: &str) -> Option<(String, String)> {
+    let Parsed::Schema { statement, .. } = statement else { return None };
     match statement {
-        Parsed::Schema(SchemaStatement::CreateKeyspace { name, .. }) => Some((name.clone(), String::new())),
-        Parsed::Schema(SchemaStatement::CreateTable(CreateTable { table, .. })) => {
+        SchemaStatement::CreateKeyspace(name, _) => Some((name.clone(), String::new())),
+        SchemaStatement::CreateTable(CreateTable { table, .. }) => {
             Some((table.keyspace.as_deref().unwrap_or(keyspace).to_owned(), table.table.clone()))
         }
         _ => None,

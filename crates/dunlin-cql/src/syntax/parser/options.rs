@@ -34,8 +34,9 @@ pub(crate) const USING_OPTIONS: [(&str, ParseOption); 12] = [
 ];
 
 impl StatementParser<'_> {
-    /// Parses the options after an already consumed `WITH`.
+    /// Parses `WITH` and its options.
     pub(super) fn with_options(&mut self) -> ParseResult<Vec<WithOption>> {
+        self.expect_keyword("WITH")?;
         self.conjunction(OPTIONS_MAX, "options", Self::with_option)
     }
 

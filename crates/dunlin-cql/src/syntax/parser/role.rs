@@ -13,47 +13,15 @@ use dunlin_types::schema::role::Permission;
 const FUNCTIONS_AND_MBEANS: [&str; 3] = ["EXECUTE", "FUNCTIONS", "MBEANS"];
 
 impl StatementParser<'_> {
-    /// Parses the rest of a `CREATE ROLE` statement.
-    pub(super) fn create_role(&mut self) -> ParseResult<Statement> {
-        let (if_not_exists, name) = (self.if_not_exists()?, self.role()?);
-        Ok(Statement::Role(RoleStatement::Create { if_not_exists, name, options: self.role_options()? }))
-    }
-
-    /// Parses the rest of an `ALTER ROLE` statement.
-    pub(super) fn alter_role(&mut self) -> ParseResult<Statement> {
-        let (if_exists, name) = (self.if_exists()?, self.role()?);
-        Ok(Statement::Role(RoleStatement::Alter { if_exists, name, options: self.role_options()? }))
-    }
-
-    /// Parses the rest of a `DROP ROLE` statement.
-    pub(super) fn drop_role(&mut self) -> ParseResult<Statement> {
-        Ok(Statement::Role(RoleStatement::Drop { if_exists: self.if_exists()?, name: self.role()? }))
-    }
-
-    /// Parses the rest of a `CREATE USER` statement.
-    pub(super) fn create_user(&mut self) -> ParseResult<Statement> {
-        let (if_not_exists, name) = (self.if_not_exists()?, self.user()?);
-        let mut options = self.user_options()?;
-        options.push(option("login", Literal::Boolean(true)));
-        Ok(Statement::Role(RoleStatement::Create { if_not_exists, name, options }))
-    }
-
-    /// Parses the rest of an `ALTER USER` statement.
-    pub(super) fn alter_user(&mut self) -> ParseResult<Statement> {
-        let (if_exists, name) = (self.if_exists()?, self.user()?);
-        Ok(Statement::Role(RoleStatement::Alter { if_exists, name, options: self.user_options()? }))
-    }
-
-    /// Parses the rest of a `DROP USER` statement.
-    pub(super) fn drop_user(&mut self) -> ParseResult<Statement> {
-        Ok(Statement::Role(RoleStatement::Drop { if_exists: self.if_exists()?, name: self.user()? }))
-    }
-
-    fn role_options(&mut self) -> ParseResult<Vec<WithOption>> {
-        if !self.accept_keyword("WITH")? {
-            return Ok(Vec::new());
+    /// Parses a `CREATE ROLE` (`is_new`) or `ALTER ROLE` from its name on.
+    pub(super) fn set_role(&mut self, is_new: bool, if_needed: bool) -> ParseResult<Statement> {
+        let name = self.role()?;
+        let mut options = Vec::new();
+        if self.accept_keyword("WITH")? {
+            options
+                .extend(self.conjunction(OPTIONS_MAX, "options", Self::role_option)?.into_iter().flatten());
         }
-        Ok(self.conjunction(OPTIONS_MAX, "options", Self::role_option)?.into_iter().flatten().collect())
+        Ok(Statement::Role(RoleStatement::Set { is_new, if_needed, name, options }))
     }
 
     /// Parses one option of a role. An `ACCESS` clause that restricts nothing gives `None`.
@@ -74,19 +42,22 @@ impl StatementParser<'_> {
         self.expect_keyword(last).map(|()| None)
     }
 
-    /// Parses `[WITH [HASHED] PASSWORD 'text'] [SUPERUSER | NOSUPERUSER]`.
-    fn user_options(&mut self) -> ParseResult<Vec<WithOption>> {
+    /// Parses a `CREATE USER` (`is_new`) or `ALTER USER` from its name on:
+    /// `name [WITH [HASHED] PASSWORD 'text'] [SUPERUSER | NOSUPERUSER]`.
+    pub(super) fn set_user(&mut self, is_new: bool, if_needed: bool) -> ParseResult<Statement> {
+        let name = self.user()?;
         let mut options = Vec::new();
         if self.accept_keyword("WITH")? {
-            let name = if self.accept_keyword("HASHED")? { HASHED_PASSWORD } else { "password" };
+            let kind = if self.accept_keyword("HASHED")? { HASHED_PASSWORD } else { "password" };
             self.expect_keyword("PASSWORD")?;
-            options.push(option(name, Literal::Text(self.text()?)));
+            options.push(option(kind, Literal::Text(self.text()?)));
         }
         let is_superuser = self.accept_keyword("SUPERUSER")?;
         if is_superuser || self.accept_keyword("NOSUPERUSER")? {
             options.push(option("superuser", Literal::Boolean(is_superuser)));
         }
-        Ok(options)
+        options.extend(is_new.then(|| option("login", Literal::Boolean(true))));
+        Ok(Statement::Role(RoleStatement::Set { is_new, if_needed, name, options }))
     }
 
     /// Parses the rest of a `GRANT` or `REVOKE` statement.
@@ -161,13 +132,13 @@ impl StatementParser<'_> {
                 return Ok(Scope::AllKeyspaces);
             }
             if self.accept_keywords("TABLES", &["IN", "KEYSPACE"])? {
-                return self.name(ExpectedSyntax::Keyspace).map(Scope::AllTables);
+                return self.keyspace().map(Scope::AllTables);
             }
             self.reject_functions_and_mbeans()?;
             return self.expect_keyword("ROLES").map(|()| Scope::AllRoles);
         }
         if self.accept_keyword("KEYSPACE")? {
-            return self.name(ExpectedSyntax::Keyspace).map(Scope::Keyspace);
+            return self.keyspace().map(Scope::Keyspace);
         }
         // A table may be called `role`.
         if self.is_keyword("ROLE") && is_role_name(&self.peek()) {
@@ -179,7 +150,7 @@ impl StatementParser<'_> {
     }
 
     /// Parses a role name, written as an identifier or as a string.
-    fn role(&mut self) -> ParseResult<String> {
+    pub(super) fn role(&mut self) -> ParseResult<String> {
         match self.current.kind {
             TokenKind::Text(_) => self.text(),
             _ => self.name(ExpectedSyntax::Role),
@@ -187,7 +158,7 @@ impl StatementParser<'_> {
     }
 
     /// Parses the name in a `USER` statement. As in Cassandra, it keeps its case without quotes.
-    fn user(&mut self) -> ParseResult<String> {
+    pub(super) fn user(&mut self) -> ParseResult<String> {
         let unquoted =
             if let TokenKind::Word(word) = self.current.kind { Some(word.to_owned()) } else { None };
         self.role().map(|name| unquoted.unwrap_or(name))

@@ -4,10 +4,9 @@ use super::{ParseResult, StatementParser};
 use crate::limits::{self, COLUMNS_MAX, OPTIONS_MAX};
 use crate::syntax::error::ExpectedSyntax;
 use crate::syntax::lexer::TokenKind;
-use crate::syntax::name::TableName;
 use crate::syntax::statement::{
-    ColumnDeclaration, CreateIndex, CreateTable, CreateType, FieldDeclaration, IndexColumnDeclaration,
-    PrimaryKey, SchemaStatement, Statement, TableAlteration, TypeAlteration,
+    ColumnDeclaration, CreateIndex, CreateTable, FieldDeclaration, IndexColumnDeclaration, PrimaryKey,
+    RoleStatement, SchemaStatement, Statement, TableAlteration, TypeAlteration,
 };
 use dunlin_types::schema::{IndexTarget, SortOrder};
 
@@ -42,73 +41,55 @@ enum ObjectKind {
 
 impl StatementParser<'_> {
     pub(super) fn create(&mut self) -> ParseResult<Statement> {
-        if self.is_keyword("INDEX") || self.is_unlisted_keyword("CUSTOM") {
-            return Ok(Statement::Schema(SchemaStatement::CreateIndex(self.create_index()?)));
+        let is_custom = self.accept_unlisted_keyword("CUSTOM")?;
+        if is_custom || self.is_keyword("INDEX") {
+            self.expect_keyword("INDEX")?;
+            let if_needed = self.if_not_exists()?;
+            let statement = SchemaStatement::CreateIndex(self.create_index(is_custom)?);
+            return Ok(Statement::Schema { statement, if_needed });
         }
-        Ok(Statement::Schema(match self.object_kind()? {
-            ObjectKind::Role => return self.create_role(),
-            ObjectKind::User => return self.create_user(),
-            ObjectKind::Type => SchemaStatement::CreateType(self.create_type()?),
+        let (kind, if_needed) = (self.object_kind()?, self.if_not_exists()?);
+        let statement = match kind {
+            ObjectKind::Role => return self.set_role(true, if_needed),
+            ObjectKind::User => return self.set_user(true, if_needed),
+            ObjectKind::Type => SchemaStatement::CreateType(self.user_type_name()?, self.fields()?),
             ObjectKind::Table => SchemaStatement::CreateTable(self.create_table()?),
-            ObjectKind::Keyspace => {
-                let if_not_exists = self.if_not_exists()?;
-                let name = self.name(ExpectedSyntax::Keyspace)?;
-                self.expect_keyword("WITH")?;
-                SchemaStatement::CreateKeyspace { if_not_exists, name, options: self.with_options()? }
-            }
-        }))
+            ObjectKind::Keyspace => SchemaStatement::CreateKeyspace(self.keyspace()?, self.with_options()?),
+        };
+        Ok(Statement::Schema { statement, if_needed })
     }
 
     pub(super) fn alter(&mut self) -> ParseResult<Statement> {
-        Ok(Statement::Schema(match self.object_kind()? {
-            ObjectKind::Role => return self.alter_role(),
-            ObjectKind::User => return self.alter_user(),
-            ObjectKind::Type => {
-                let if_exists = self.if_exists()?;
-                let name = self.user_type_name()?;
-                SchemaStatement::AlterType { if_exists, name, alteration: self.type_alteration()? }
-            }
-            ObjectKind::Table => {
-                let if_exists = self.if_exists()?;
-                let table = self.table()?;
-                SchemaStatement::AlterTable { if_exists, table, alteration: self.alteration()? }
-            }
-            ObjectKind::Keyspace => {
-                let if_exists = self.if_exists()?;
-                let name = self.name(ExpectedSyntax::Keyspace)?;
-                self.expect_keyword("WITH")?;
-                SchemaStatement::AlterKeyspace { if_exists, name, options: self.with_options()? }
-            }
-        }))
+        let (kind, if_needed) = (self.object_kind()?, self.if_exists()?);
+        let statement = match kind {
+            ObjectKind::Role => return self.set_role(false, if_needed),
+            ObjectKind::User => return self.set_user(false, if_needed),
+            ObjectKind::Type => SchemaStatement::AlterType(self.user_type_name()?, self.type_alteration()?),
+            ObjectKind::Table => SchemaStatement::AlterTable(self.table()?, self.alteration()?),
+            ObjectKind::Keyspace => SchemaStatement::AlterKeyspace(self.keyspace()?, self.with_options()?),
+        };
+        Ok(Statement::Schema { statement, if_needed })
     }
 
     pub(super) fn drop(&mut self) -> ParseResult<Statement> {
         if self.accept_keyword("INDEX")? {
-            let if_exists = self.if_exists()?;
-            let name = self.index_name()?;
-            return Ok(Statement::Schema(SchemaStatement::DropIndex { if_exists, name }));
+            let (if_needed, name) = (self.if_exists()?, self.qualified_name(ExpectedSyntax::Index)?);
+            return Ok(Statement::Schema { statement: SchemaStatement::DropIndex(name), if_needed });
         }
-        if let TokenKind::Word(word) = self.current.kind
-            && let Some(kind) = DROPPABLE_OBJECTS
-                .iter()
-                .find(|kind| kind.split(' ').take(1).any(|first| first.eq_ignore_ascii_case(word)))
-        {
-            return self.drop_unsupported(kind).map(Statement::Schema);
+        let starts_here = |kind: &&str| kind.split(' ').take(1).any(|first| self.is_unlisted_keyword(first));
+        if let Some(kind) = DROPPABLE_OBJECTS.into_iter().find(starts_here) {
+            return Ok(Statement::Schema { statement: self.drop_unsupported(kind)?, if_needed: true });
         }
-        Ok(Statement::Schema(match self.object_kind()? {
-            ObjectKind::Role => return self.drop_role(),
-            ObjectKind::User => return self.drop_user(),
-            ObjectKind::Type => {
-                SchemaStatement::DropType { if_exists: self.if_exists()?, name: self.user_type_name()? }
-            }
-            ObjectKind::Table => {
-                SchemaStatement::DropTable { if_exists: self.if_exists()?, table: self.table()? }
-            }
-            ObjectKind::Keyspace => SchemaStatement::DropKeyspace {
-                if_exists: self.if_exists()?,
-                name: self.name(ExpectedSyntax::Keyspace)?,
-            },
-        }))
+        let (kind, if_exists) = (self.object_kind()?, self.if_exists()?);
+        let drop_role = |name| Statement::Role(RoleStatement::Drop { if_exists, name });
+        let statement = match kind {
+            ObjectKind::Role => return self.role().map(drop_role),
+            ObjectKind::User => return self.user().map(drop_role),
+            ObjectKind::Type => SchemaStatement::DropType(self.user_type_name()?),
+            ObjectKind::Table => SchemaStatement::DropTable(self.table()?),
+            ObjectKind::Keyspace => SchemaStatement::DropKeyspace(self.keyspace()?),
+        };
+        Ok(Statement::Schema { statement, if_needed: if_exists })
     }
 
     fn drop_unsupported(&mut self, kind: &'static str) -> ParseResult<SchemaStatement> {
@@ -126,7 +107,7 @@ impl StatementParser<'_> {
 
     pub(super) fn truncate(&mut self) -> ParseResult<Statement> {
         self.accept_either("TABLE", "COLUMNFAMILY")?;
-        Ok(Statement::Schema(SchemaStatement::Truncate { table: self.table()? }))
+        Ok(Statement::Schema { statement: SchemaStatement::Truncate(self.table()?), if_needed: false })
     }
 
     fn object_kind(&mut self) -> ParseResult<ObjectKind> {
@@ -165,15 +146,7 @@ impl StatementParser<'_> {
     }
 
     fn create_table(&mut self) -> ParseResult<CreateTable> {
-        let mut create = CreateTable {
-            if_not_exists: self.if_not_exists()?,
-            table: self.table()?,
-            columns: Vec::new(),
-            primary_keys: Vec::new(),
-            is_compact: false,
-            clustering_order: Vec::new(),
-            options: Vec::new(),
-        };
+        let mut create = CreateTable { table: self.table()?, ..CreateTable::default() };
         self.reject_cassandra_6("LIKE", "copies of a definition (CREATE TABLE ... LIKE)")?;
         self.expect_symbol("(")?;
         // One more item than columns, for the PRIMARY KEY clause.
@@ -240,9 +213,7 @@ impl StatementParser<'_> {
         Ok(ColumnDeclaration { name, type_name, is_static })
     }
 
-    fn create_type(&mut self) -> ParseResult<CreateType> {
-        let if_not_exists = self.if_not_exists()?;
-        let name = self.user_type_name()?;
+    fn fields(&mut self) -> ParseResult<Vec<FieldDeclaration>> {
         let mut fields = Vec::new();
         self.expect_symbol("(")?;
         self.list(COLUMNS_MAX, "fields", |parser| {
@@ -252,7 +223,7 @@ impl StatementParser<'_> {
             }
             Ok(())
         })?;
-        Ok(CreateType { if_not_exists, name, fields })
+        Ok(fields)
     }
 
     fn field_definition(&mut self) -> ParseResult<FieldDeclaration> {
@@ -315,7 +286,6 @@ impl StatementParser<'_> {
             return Ok(TableAlteration::Rename { if_exists: self.if_exists()?, columns: self.renames()? });
         }
         self.reject_keyword("ALTER", "changes to the type, mask or constraints of a column")?;
-        self.expect_keyword("WITH")?;
         self.with_options().map(TableAlteration::Options)
     }
 
@@ -327,11 +297,8 @@ impl StatementParser<'_> {
         })
     }
 
-    /// Parses the statement after its `CREATE`.
-    pub(super) fn create_index(&mut self) -> ParseResult<CreateIndex> {
-        let is_custom = self.accept_keyword("CUSTOM")?;
-        self.expect_keyword("INDEX")?;
-        let if_not_exists = self.if_not_exists()?;
+    /// Parses a `CREATE INDEX` from its optional name on.
+    fn create_index(&mut self, is_custom: bool) -> ParseResult<CreateIndex> {
         let name = if self.is_keyword("ON") { None } else { Some(self.name(ExpectedSyntax::Index)?) };
         self.expect_keyword("ON")?;
         let table = self.table()?;
@@ -347,9 +314,9 @@ impl StatementParser<'_> {
             if !self.is_keyword("OPTIONS") && !matches!(self.current.kind, TokenKind::QuotedName(_)) {
                 return self.fail(ExpectedSyntax::Keyword("OPTIONS"));
             }
-            options = self.with_options()?;
+            options = self.conjunction(OPTIONS_MAX, "options", Self::with_option)?;
         }
-        Ok(CreateIndex { is_custom, if_not_exists, name, table, columns, class, options })
+        Ok(CreateIndex { is_custom, name, table, columns, class, options })
     }
 
     fn index_column(&mut self) -> ParseResult<IndexColumnDeclaration> {
@@ -363,9 +330,5 @@ impl StatementParser<'_> {
         let name = self.name(ExpectedSyntax::Column)?;
         self.expect_symbol(")")?;
         Ok(IndexColumnDeclaration { name, target: Some(target) })
-    }
-
-    pub(super) fn index_name(&mut self) -> ParseResult<TableName> {
-        self.qualified_name(ExpectedSyntax::Index)
     }
 }

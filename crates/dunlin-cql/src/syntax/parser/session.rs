@@ -12,10 +12,6 @@ use dunlin_types::schema::role::Secret;
 const TOPIC_KEYWORDS_MAX: usize = 3;
 
 impl StatementParser<'_> {
-    pub(super) fn use_keyspace(&mut self) -> ParseResult<Statement> {
-        Ok(Statement::Use { keyspace: self.name(ExpectedSyntax::Keyspace)? })
-    }
-
     /// Parses the rest of a `CONSISTENCY` statement.
     pub(super) fn session_consistency(&mut self) -> ParseResult<SessionStatement> {
         self.record_expected(ExpectedSyntax::Consistency);
@@ -52,7 +48,7 @@ impl StatementParser<'_> {
         }
         if self.accept_keyword("REPLICAS")? {
             let token = self.integer()?;
-            let keyspace = if self.is_end() { None } else { Some(self.name(ExpectedSyntax::Keyspace)?) };
+            let keyspace = if self.is_end() { None } else { Some(self.keyspace()?) };
             return Ok(Statement::Describe(DescribeStatement::Replicas { token, keyspace }));
         }
         self.expect_keyword("SESSION")?;
@@ -123,7 +119,7 @@ impl StatementParser<'_> {
             self.expect_keyword("KEYSPACE")?;
             self.record_expected(ExpectedSyntax::Keyspace);
             let is_named = !self.is_end() && !self.is_unlisted_keyword("WITH");
-            let name = if is_named { Some(self.name(ExpectedSyntax::Keyspace)?) } else { None };
+            let name = if is_named { Some(self.keyspace()?) } else { None };
             DescribeStatement::Keyspace { name, only }
         } else if self.accept_keyword("TYPES")? {
             DescribeStatement::Types
@@ -138,7 +134,7 @@ impl StatementParser<'_> {
             self.advance()?;
             DescribeStatement::Unsupported(kind)
         } else if self.accept_keyword("INDEX")? {
-            DescribeStatement::Index(self.index_name()?)
+            DescribeStatement::Index(self.qualified_name(ExpectedSyntax::Index)?)
         } else if self.accept_either("TABLE", "COLUMNFAMILY")? {
             DescribeStatement::Table(self.table()?)
         } else {

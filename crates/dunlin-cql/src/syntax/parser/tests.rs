@@ -225,9 +225,14 @@ fn create_table() -> BoxedStrategy<CreateTable> {
     let key = (vec(name(), 1..3), vec(name(), 0..3))
         .prop_map(|(partition, clustering)| PrimaryKey { partition, clustering });
     let order = (name(), prop_oneof![Just(SortOrder::Ascending), Just(SortOrder::Descending)]);
-    (any::<[bool; 2]>(), table(), vec(column(), 1..4), vec(key, 0..3), vec(order, 0..3), options(0))
-        .prop_map(|([if_not_exists, is_compact], table, columns, primary_keys, clustering_order, options)| {
-            CreateTable { if_not_exists, table, columns, primary_keys, is_compact, clustering_order, options }
+    (any::<bool>(), table(), vec(column(), 1..4), vec(key, 0..3), vec(order, 0..3), options(0))
+        .prop_map(|(is_compact, table, columns, primary_keys, clustering_order, options)| CreateTable {
+            table,
+            columns,
+            primary_keys,
+            is_compact,
+            clustering_order,
+            options,
         })
         .boxed()
 }
@@ -249,30 +254,27 @@ fn alteration() -> BoxedStrategy<TableAlteration> {
 
 fn definition() -> BoxedStrategy<Statement> {
     use SchemaStatement as Ddl;
-    prop_oneof![
-        (any::<bool>(), name(), options(1)).prop_map(|(if_not_exists, name, options)| Ddl::CreateKeyspace {
-            if_not_exists,
-            name,
-            options
-        }),
-        (any::<bool>(), name(), options(1)).prop_map(|(if_exists, name, options)| Ddl::AlterKeyspace {
-            if_exists,
-            name,
-            options
-        }),
-        (any::<bool>(), name()).prop_map(|(if_exists, name)| Ddl::DropKeyspace { if_exists, name }),
+    let statement = prop_oneof![
+        (name(), options(1)).prop_map(|(name, options)| Ddl::CreateKeyspace(name, options)),
+        (name(), options(1)).prop_map(|(name, options)| Ddl::AlterKeyspace(name, options)),
+        name().prop_map(Ddl::DropKeyspace),
         create_table().prop_map(Ddl::CreateTable),
-        (any::<bool>(), table(), alteration()).prop_map(|(if_exists, table, alteration)| Ddl::AlterTable {
-            if_exists,
-            table,
-            alteration
-        }),
-        (any::<bool>(), table()).prop_map(|(if_exists, table)| Ddl::DropTable { if_exists, table }),
+        (table(), alteration()).prop_map(|(table, alteration)| Ddl::AlterTable(table, alteration)),
+        table().prop_map(Ddl::DropTable),
+        table().prop_map(Ddl::DropIndex),
         table().prop_map(|name| Ddl::DropUnsupported { kind: "MATERIALIZED VIEW", name }),
-        table().prop_map(|table| Ddl::Truncate { table }),
-    ]
-    .prop_map(Statement::Schema)
-    .boxed()
+        table().prop_map(Ddl::Truncate),
+    ];
+    (statement, any::<bool>())
+        .prop_map(|(statement, if_needed)| {
+            let if_needed = match statement {
+                Ddl::DropUnsupported { .. } => true,
+                Ddl::Truncate(_) => false,
+                _ => if_needed,
+            };
+            Statement::Schema { statement, if_needed }
+        })
+        .boxed()
 }
 
 fn role() -> BoxedStrategy<Statement> {
@@ -289,13 +291,8 @@ fn role() -> BoxedStrategy<Statement> {
     };
     let of = || prop::option::of(name());
     prop_oneof![
-        (any::<bool>(), name(), options(0)).prop_map(|(if_not_exists, name, options)| {
-            RoleStatement::Create { if_not_exists, name, options }
-        }),
-        (any::<bool>(), name(), options(0)).prop_map(|(if_exists, name, options)| RoleStatement::Alter {
-            if_exists,
-            name,
-            options
+        (any::<[bool; 2]>(), name(), options(0)).prop_map(|([is_new, if_needed], name, options)| {
+            RoleStatement::Set { is_new, if_needed, name, options }
         }),
         (any::<bool>(), name()).prop_map(|(if_exists, name)| RoleStatement::Drop { if_exists, name }),
         (any::<bool>(), permissions(), scope(), name()).prop_map(|(is_grant, permissions, on, role)| {

@@ -68,7 +68,7 @@ impl StatementParser<'_> {
     pub(super) fn user_type_name(&mut self) -> ParseResult<TableName> {
         let mut keyspace = None;
         if self.peek() == TokenKind::Symbol(".") {
-            keyspace = Some(self.name(ExpectedSyntax::Keyspace)?);
+            keyspace = Some(self.keyspace()?);
             self.advance()?;
         }
         if let TokenKind::Word(identifier) = self.current.kind

@@ -5,79 +5,33 @@ use crate::syntax::name::TableName;
 use crate::syntax::type_name::TypeName;
 use dunlin_types::schema::{IndexTarget, SortOrder};
 
-/// Parsed `CREATE`, `ALTER`, `DROP` or `TRUNCATE` of a keyspace, table, index or user type.
+/// Parsed `CREATE`, `ALTER`, `DROP` or `TRUNCATE` of a keyspace, table, index or user type, without its
+/// `IF [NOT] EXISTS`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SchemaStatement {
-    /// `CREATE KEYSPACE`.
-    CreateKeyspace {
-        /// `IF NOT EXISTS`: do nothing if the keyspace exists.
-        if_not_exists: bool,
-        /// Keyspace name.
-        name: String,
-        /// `WITH ...`.
-        options: Vec<WithOption>,
-    },
-    /// `ALTER KEYSPACE`.
-    AlterKeyspace {
-        /// `IF EXISTS`: do nothing if the keyspace does not exist.
-        if_exists: bool,
-        /// Keyspace name.
-        name: String,
-        /// `WITH ...`.
-        options: Vec<WithOption>,
-    },
-    /// `DROP KEYSPACE`.
-    DropKeyspace {
-        /// `IF EXISTS`: do nothing if the keyspace does not exist.
-        if_exists: bool,
-        /// Keyspace name.
-        name: String,
-    },
+    /// `CREATE KEYSPACE name WITH options`.
+    CreateKeyspace(String, Vec<WithOption>),
+    /// `ALTER KEYSPACE name WITH options`.
+    AlterKeyspace(String, Vec<WithOption>),
+    /// `DROP KEYSPACE name`.
+    DropKeyspace(String),
     /// `CREATE TABLE`.
     CreateTable(CreateTable),
-    /// `ALTER TABLE`.
-    AlterTable {
-        /// `IF EXISTS`: do nothing if the table does not exist.
-        if_exists: bool,
-        /// Table name.
-        table: TableName,
-        /// What to change.
-        alteration: TableAlteration,
-    },
-    /// `DROP TABLE`.
-    DropTable {
-        /// `IF EXISTS`: do nothing if the table does not exist.
-        if_exists: bool,
-        /// Table name.
-        table: TableName,
-    },
-    /// `CREATE [CUSTOM] INDEX`.
+    /// `ALTER TABLE name alteration`.
+    AlterTable(TableName, TableAlteration),
+    /// `DROP TABLE name`.
+    DropTable(TableName),
+    /// `CREATE [CUSTOM] INDEX`. With `IF NOT EXISTS`, it does nothing if the name is taken, or the same index exists
+    /// under another name.
     CreateIndex(CreateIndex),
-    /// `DROP INDEX`.
-    DropIndex {
-        /// `IF EXISTS`: do nothing if the index does not exist.
-        if_exists: bool,
-        /// Index name.
-        name: TableName,
-    },
-    /// `CREATE TYPE`.
-    CreateType(CreateType),
-    /// `ALTER TYPE`.
-    AlterType {
-        /// `IF EXISTS`: do nothing if the type does not exist.
-        if_exists: bool,
-        /// Type name.
-        name: TableName,
-        /// What to change.
-        alteration: TypeAlteration,
-    },
-    /// `DROP TYPE`.
-    DropType {
-        /// `IF EXISTS`: do nothing if the type does not exist.
-        if_exists: bool,
-        /// Type name.
-        name: TableName,
-    },
+    /// `DROP INDEX name`.
+    DropIndex(TableName),
+    /// `CREATE TYPE name (fields)`, with at least one field.
+    CreateType(TableName, Vec<FieldDeclaration>),
+    /// `ALTER TYPE name alteration`.
+    AlterType(TableName, TypeAlteration),
+    /// `DROP TYPE name`.
+    DropType(TableName),
     /// `DROP ... IF EXISTS` of a kind of object that Dunlin does not have, which therefore does nothing.
     DropUnsupported {
         /// Keywords of the kind, such as `MATERIALIZED VIEW`.
@@ -85,18 +39,13 @@ pub enum SchemaStatement {
         /// Name of the object.
         name: TableName,
     },
-    /// `TRUNCATE`.
-    Truncate {
-        /// Table name.
-        table: TableName,
-    },
+    /// `TRUNCATE name`.
+    Truncate(TableName),
 }
 
 /// Parsed `CREATE TABLE` statement.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct CreateTable {
-    /// `IF NOT EXISTS`: do nothing if the table exists.
-    pub if_not_exists: bool,
     /// Table name.
     pub table: TableName,
     /// Column definitions, in statement order.
@@ -166,8 +115,6 @@ pub enum TableAlteration {
 pub struct CreateIndex {
     /// `CUSTOM`, which requires a class.
     pub is_custom: bool,
-    /// `IF NOT EXISTS`: do nothing if the name is taken, or the same index exists under another name.
-    pub if_not_exists: bool,
     /// Index name; `None` for the default name.
     pub name: Option<String>,
     /// Table name.
@@ -187,17 +134,6 @@ pub struct IndexColumnDeclaration {
     pub name: String,
     /// The keyword before the name, if there is one.
     pub target: Option<IndexTarget>,
-}
-
-/// Parsed `CREATE TYPE` statement.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CreateType {
-    /// `IF NOT EXISTS`: do nothing if the type exists.
-    pub if_not_exists: bool,
-    /// Type name.
-    pub name: TableName,
-    /// Field definitions; at least one.
-    pub fields: Vec<FieldDeclaration>,
 }
 
 /// Field definition in `CREATE TYPE` or `ALTER TYPE ... ADD`.

@@ -8,7 +8,7 @@ use dunlin_cluster::schema::{check_data_centers, too_few_nodes};
 use dunlin_cql::operation::{RoleChange, SchemaChange, TypeChange};
 use dunlin_cql::schema::describe;
 use dunlin_cql::syntax::name::TableName;
-use dunlin_cql::syntax::statement::{CreateIndex, CreateTable, CreateType, SchemaStatement};
+use dunlin_cql::syntax::statement::SchemaStatement;
 use dunlin_cql::syntax::type_name::TypeName;
 use dunlin_cql::{Operation, SessionState, Statement};
 use dunlin_node::Node;
@@ -126,12 +126,12 @@ fn plan_definition(schema: &Schema, definition: &str) -> Result<SchemaChange, Ad
     let mut schema = schema.clone();
     let mut session = SessionState::default();
     let first = statements.remove(0);
-    if let Statement::Schema(SchemaStatement::CreateTable(create)) = &first {
+    if let Statement::Schema { statement: SchemaStatement::CreateTable(create), .. } = &first {
         session.keyspace = create.table.keyspace.clone().unwrap_or(session.keyspace);
     }
     let mut indexes = Vec::new();
     for statement in statements {
-        if let Statement::Schema(SchemaStatement::CreateIndex(create)) = statement {
+        if let Statement::Schema { statement: SchemaStatement::CreateIndex(create), .. } = statement {
             indexes.push(create);
             continue;
         }
@@ -149,7 +149,9 @@ fn plan_definition(schema: &Schema, definition: &str) -> Result<SchemaChange, Ad
     schema.set_table(&table.keyspace, &table.name, next_stamp(&schema), Some(table.clone()));
     for mut create in indexes {
         create.table = TableName { keyspace: None, table: table.name.clone() };
-        match plan_create(Statement::Schema(SchemaStatement::CreateIndex(create)), &schema, &session)? {
+        let statement =
+            Statement::Schema { statement: SchemaStatement::CreateIndex(create), if_needed: true };
+        match plan_create(statement, &schema, &session)? {
             Some(SchemaChange::CreateIndex { index, .. }) => table.indexes.push(index),
             _ => return Err(not_a_definition(definition)),
         }
@@ -168,13 +170,12 @@ fn plan_create(
     schema: &Schema,
     session: &SessionState,
 ) -> Result<Option<SchemaChange>, AdminError> {
+    use SchemaStatement::{CreateIndex, CreateKeyspace, CreateTable, CreateType};
     match &mut statement {
-        Statement::Schema(
-            SchemaStatement::CreateKeyspace { if_not_exists, .. }
-            | SchemaStatement::CreateType(CreateType { if_not_exists, .. })
-            | SchemaStatement::CreateIndex(CreateIndex { if_not_exists, .. })
-            | SchemaStatement::CreateTable(CreateTable { if_not_exists, .. }),
-        ) => *if_not_exists = true,
+        Statement::Schema {
+            statement: CreateKeyspace(..) | CreateType(..) | CreateIndex(_) | CreateTable(_),
+            if_needed,
+        } => *if_needed = true,
         _ => return Ok(None),
     }
     match dunlin_cql::plan(statement, schema, session) {

@@ -183,7 +183,7 @@ fn kinds(text: &str) -> Vec<(&'static str, String)> {
     let statement =
         dunlin_cql::parse(&text.replace('$', "ks")).unwrap_or_else(|error| panic!("{text}: {error}"));
     let inner = match &statement {
-        Statement::Schema(inner) => Some(("SchemaStatement", format!("{inner:?}"))),
+        Statement::Schema { statement: inner, .. } => Some(("SchemaStatement", format!("{inner:?}"))),
         Statement::Role(inner) => Some(("RoleStatement", format!("{inner:?}"))),
         Statement::Session(inner) => Some(("SessionStatement", format!("{inner:?}"))),
         Statement::Describe(inner) => Some(("DescribeStatement", format!("{inner:?}"))),
