@@ -7,8 +7,8 @@ mod read;
 mod schema;
 mod write;
 
-use crate::syntax::statement::SessionStatement;
-use dunlin_types::schema::role::{Permission, Resource, Secret};
+use crate::syntax::statement::{RoleListing, SessionStatement};
+use dunlin_types::schema::role::Secret;
 use dunlin_types::schema::{IndexDef, UserType};
 use dunlin_types::{Consistency, Key, KeyspaceDef, TableDef, Token};
 use std::sync::Arc;
@@ -56,26 +56,8 @@ pub enum Operation {
         /// Whether to succeed if there is nothing to do (`IF NOT EXISTS`).
         if_needed: bool,
     },
-    /// `LIST ROLES`.
-    ListRoles {
-        /// If set, list only this role and those of which it is a member.
-        of: Option<String>,
-        /// Whether indirect memberships count.
-        is_recursive: bool,
-    },
-    /// `LIST USERS`.
-    ListUsers,
-    /// `LIST ... PERMISSIONS`.
-    ListPermissions {
-        /// Permissions to list.
-        permissions: Vec<Permission>,
-        /// If set, list only permissions that apply to this resource.
-        on: Option<Resource>,
-        /// If set, list only the permissions that this role has or inherits.
-        of: Option<String>,
-        /// Whether grants on the resources that contain `on` count.
-        is_recursive: bool,
-    },
+    /// `LIST` of roles or permissions.
+    List(RoleListing),
     /// `DESCRIBE`, with a target that is known to exist.
     Describe(Describe),
     /// `SHOW VERSION`.

@@ -16,6 +16,7 @@ pub use roles::existing_role;
 
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::operation::{ColumnChange, RoleChange, SchemaChange};
+use crate::syntax::statement::RoleGrant;
 use context::ChangeContext;
 use dunlin_types::schema::{ColumnError, Replication, Schema, SchemaStamp};
 use dunlin_types::{ConflictMode, ErrorCode, KeyspaceDef, TableDef, TableId};
@@ -46,7 +47,7 @@ pub(crate) fn new_keyspace(name: String, replication_factor: u32) -> KeyspaceDef
 /// retries needs this, because a concurrent change to the same object overwrites the stamp of its earlier attempt.
 pub fn is_applied(schema: &Schema, change: &SchemaChange) -> bool {
     match change.inner() {
-        SchemaChange::Role(RoleChange::Membership { is_grant, role, member }) => {
+        SchemaChange::Role(RoleChange::Membership(RoleGrant { is_grant, role, member })) => {
             schema.role(member).is_some_and(|member| member.member_of.contains(role) == *is_grant)
         }
         SchemaChange::AlterColumns { table, change, .. } => schema
@@ -218,6 +219,7 @@ fn table_label(def: &TableDef) -> String {
 mod tests {
     use super::*;
     use crate::operation::SetRole;
+    use crate::syntax::statement::PermissionGrant;
     use dunlin_types::schema::role::{Permission, Resource};
     use dunlin_types::{HostId, Micros};
 
@@ -271,7 +273,8 @@ mod tests {
         let schema = apply(&schema, SchemaChange::Role(RoleChange::Set(ann)), stamp(8), 1).unwrap();
         let on = Resource::Table("dunlin".into(), "kv".into());
         let permissions = vec![Permission::Select];
-        let grant = RoleChange::Grant { is_grant: true, permissions, on, role: "ann".into() };
+        let grant =
+            RoleChange::Grant(PermissionGrant { is_grant: true, permissions, on, role: "ann".into() });
         assert_eq!(
             apply(&schema, SchemaChange::Role(grant), stamp(9), 0).unwrap_err().code,
             ErrorCode::Invalid

@@ -5,8 +5,8 @@
 use crate::connection::{DriverSession, InvalidRequest};
 use anyhow::{Context, Result};
 use dunlin_cql::Literal;
-use dunlin_cql::syntax::name::{Quoted, TableName};
-use dunlin_cql::syntax::statement::{RoleStatement, Scope};
+use dunlin_cql::syntax::name::Quoted;
+use dunlin_cql::syntax::statement::{PermissionGrant, RoleGrant, RoleStatement};
 use dunlin_terminal::{errln, explain, printable};
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef, SUPERUSER, Secret};
@@ -85,9 +85,9 @@ pub(crate) async fn copy(
 /// copy of the source's. Hashes are salted, so equal ones have one origin.
 fn unrelated_role<'g>(grant: &'g RoleStatement, source: &Roles, existing: &Roles) -> Option<&'g String> {
     let named = match grant {
-        RoleStatement::Membership { role, member: other, .. }
-        | RoleStatement::Grant { role, on: Scope::Role(other), .. } => vec![role, other],
-        RoleStatement::Grant { role, .. } => vec![role],
+        RoleStatement::Membership(RoleGrant { role, member: other, .. })
+        | RoleStatement::Grant(PermissionGrant { role, on: Resource::Role(other), .. }) => vec![role, other],
+        RoleStatement::Grant(grant) => vec![&grant.role],
         _ => Vec::new(),
     };
     let is_copy = |held: &RoleDef| {
@@ -186,9 +186,8 @@ fn missing_grants(
     is_wanted: impl Fn(&Resource) -> bool,
 ) -> Vec<(String, RoleStatement)> {
     let memberships = role.member_of.difference(&held.member_of).map(|of| {
-        let statement =
-            RoleStatement::Membership { is_grant: true, role: of.clone(), member: role.name.clone() };
-        (format!("the membership in {of}"), statement)
+        let grant = RoleGrant { is_grant: true, role: of.clone(), member: role.name.clone() };
+        (format!("the membership in {of}"), RoleStatement::Membership(grant))
     });
     let grants = role.grants.iter().filter(|(on, _)| is_wanted(on)).filter_map(|(on, granted)| {
         // Older releases accept any permission on system tables, but Dunlin's are read-only.
@@ -200,23 +199,12 @@ fn missing_grants(
         };
         let permissions: Vec<_> = granted.iter().copied().filter(is_missing).collect();
         (!permissions.is_empty()).then(|| {
-            let statement =
-                RoleStatement::Grant { is_grant: true, permissions, on: scope(on), role: role.name.clone() };
-            (format!("the permissions on {on}"), statement)
+            let grant =
+                PermissionGrant { is_grant: true, permissions, on: on.clone(), role: role.name.clone() };
+            (format!("the permissions on {on}"), RoleStatement::Grant(grant))
         })
     });
     memberships.chain(grants).collect()
-}
-
-fn scope(on: &Resource) -> Scope {
-    match on.clone() {
-        Resource::AllKeyspaces => Scope::AllKeyspaces,
-        Resource::Keyspace(name) => Scope::Keyspace(name),
-        Resource::AllTables(keyspace) => Scope::AllTables(keyspace),
-        Resource::Table(keyspace, table) => Scope::Table(TableName { keyspace: Some(keyspace), table }),
-        Resource::AllRoles => Scope::AllRoles,
-        Resource::Role(name) => Scope::Role(name),
-    }
 }
 
 #[cfg(test)]

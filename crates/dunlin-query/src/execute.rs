@@ -17,6 +17,7 @@ use crate::{cas, routing, schema, select, system, watch, write};
 use dunlin_cql::Operation;
 use dunlin_cql::operation::Partitions;
 use dunlin_cql::operation::authorization::requirements;
+use dunlin_cql::syntax::statement::RoleListing;
 use dunlin_replication::trace::within;
 use dunlin_types::mutation::ChangeKind;
 use dunlin_types::runtime::boxed;
@@ -236,16 +237,16 @@ async fn execute_other(
         }
         Operation::Nothing => return Ok(QueryResult::Done),
         Operation::System(query) => system::read(services, query, login, |rows| rows).await?,
-        Operation::ListRoles { of, is_recursive } => {
+        Operation::List(RoleListing::Roles { of, is_recursive }) => {
             let of = of.or_else(|| roles::restricted_to(services, login));
             system::read_catalog(services, move |services| roles::list_roles(services, of, is_recursive))
                 .await?
         }
-        Operation::ListUsers => {
+        Operation::List(RoleListing::Users) => {
             let of = roles::restricted_to(services, login);
             system::read_catalog(services, move |services| roles::list_users(services, of)).await?
         }
-        Operation::ListPermissions { permissions, on, of, is_recursive } => {
+        Operation::List(RoleListing::Permissions { permissions, on, of, is_recursive }) => {
             roles::check_visible_role(services, login, on.as_ref())?;
             let list = move |services: &ClientServices| {
                 roles::list_permissions(services, &permissions, on, of, is_recursive)

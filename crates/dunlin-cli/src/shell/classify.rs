@@ -46,18 +46,10 @@ impl StatementClass {
             _ => None,
         };
         let changes_schema = matches!(statement, Statement::Schema { .. });
-        let changes = changes_schema
-            || matches!(
-                statement,
-                Statement::Write(_)
-                    | Statement::Batch { .. }
-                    | Statement::Role(
-                        RoleStatement::Set { .. }
-                            | RoleStatement::Drop { .. }
-                            | RoleStatement::Grant { .. }
-                            | RoleStatement::Membership { .. }
-                    )
-            );
+        let changes = match &statement {
+            Statement::Role(role) => !matches!(role, RoleStatement::List(_)),
+            other => changes_schema || matches!(other, Statement::Write(_) | Statement::Batch { .. }),
+        };
         let is_text = match &statement {
             Statement::Help(_) => true,
             Statement::Describe(target) => !matches!(

@@ -2,6 +2,7 @@
 //! them.
 
 use crate::operation::{Operation, RoleChange, SchemaChange, SetRole, TypeChange, WriteOperation};
+use crate::syntax::statement::{PermissionGrant, RoleGrant, RoleListing};
 use dunlin_types::TableDef;
 use dunlin_types::schema::Schema;
 use dunlin_types::schema::role::{Permission, Resource, RoleDef};
@@ -41,21 +42,22 @@ pub fn requirements(operation: &Operation) -> Vec<AuthRequirement> {
         Operation::Explain { table, .. } => vec![select_permission(table)],
         Operation::Schema(change) | Operation::SchemaIfNeeded(change) => schema_change_requirements(change),
         Operation::SetRole { role, .. } => vec![set_role(role)],
-        Operation::ListRoles { of: Some(name), .. } => {
+        Operation::List(RoleListing::Roles { of: Some(name), .. }) => {
             vec![AuthRequirement::Member(name.clone(), Resource::AllRoles)]
         }
-        Operation::ListPermissions { of: Some(name), .. } => {
+        Operation::List(RoleListing::Permissions { of: Some(name), .. }) => {
             vec![AuthRequirement::Member(name.clone(), Resource::Role(name.clone()))]
         }
-        Operation::ListPermissions { of: None, .. } => {
+        Operation::List(RoleListing::Permissions { of: None, .. }) => {
             vec![AuthRequirement::Permission(Permission::Describe, Resource::AllRoles)]
         }
         Operation::System(_)
         | Operation::Nothing
         | Operation::Use(_)
         | Operation::Describe(_)
-        | Operation::ListRoles { of: None, .. }
-        | Operation::ListUsers => vec![AuthRequirement::Login],
+        | Operation::List(RoleListing::Roles { of: None, .. } | RoleListing::Users) => {
+            vec![AuthRequirement::Login]
+        }
         Operation::Session(_) | Operation::ShowVersion | Operation::Help(_) => Vec::new(),
     }
 }
@@ -109,10 +111,10 @@ pub(crate) fn schema_change_requirements(change: &SchemaChange) -> Vec<AuthRequi
         SchemaChange::Role(RoleChange::Set(role)) => return vec![set_role(role)],
         SchemaChange::Role(RoleChange::Restore(_)) => return vec![AuthRequirement::Superuser],
         SchemaChange::Role(RoleChange::Drop(name)) => (Permission::Drop, Resource::Role(name.clone())),
-        SchemaChange::Role(RoleChange::Membership { role, .. }) => {
+        SchemaChange::Role(RoleChange::Membership(RoleGrant { role, .. })) => {
             (Permission::Authorize, Resource::Role(role.clone()))
         }
-        SchemaChange::Role(RoleChange::Grant { permissions, on, .. }) => {
+        SchemaChange::Role(RoleChange::Grant(PermissionGrant { permissions, on, .. })) => {
             // Granting or revoking requires AUTHORIZE and each of the affected permissions.
             let all = [Permission::Authorize].into_iter().chain(permissions.iter().copied());
             return all.map(|permission| AuthRequirement::Permission(permission, on.clone())).collect();

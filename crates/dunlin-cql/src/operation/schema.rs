@@ -1,8 +1,9 @@
 //! Planned changes to keyspaces, tables, indexes, user types and roles.
 
+use crate::syntax::statement::{PermissionGrant, RoleGrant};
 use crate::syntax::type_name::TypeName;
 use dunlin_types::Micros;
-use dunlin_types::schema::role::{Permission, Resource, RoleDef, Secret};
+use dunlin_types::schema::role::{RoleDef, Secret};
 use dunlin_types::schema::{
     ColumnDef, ColumnError, ColumnType, Columns, FieldDef, IndexDef, KeyspaceDef, TableDef, UserType,
 };
@@ -218,25 +219,9 @@ pub enum RoleChange {
     /// other.
     Restore(Vec<RoleDef>),
     /// Grants a role to another, or revokes it.
-    Membership {
-        /// `true` for `GRANT`, `false` for `REVOKE`.
-        is_grant: bool,
-        /// Role that is granted or revoked.
-        role: String,
-        /// Role that gains or loses it.
-        member: String,
-    },
+    Membership(RoleGrant),
     /// Grants or revokes permissions.
-    Grant {
-        /// `true` for `GRANT`, `false` for `REVOKE`.
-        is_grant: bool,
-        /// Permissions to grant or revoke.
-        permissions: Vec<Permission>,
-        /// Resource that the permissions apply to.
-        on: Resource,
-        /// Role that gains or loses the permissions.
-        role: String,
-    },
+    Grant(PermissionGrant),
 }
 
 /// Role attributes set by `CREATE ROLE` or `ALTER ROLE`. Omitted attributes stay unchanged, or are off for a

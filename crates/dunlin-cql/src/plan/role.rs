@@ -9,7 +9,8 @@ use crate::error::{PlanError, PlanResult, invalid};
 use crate::limits::{PASSWORD_BYTES_MAX, ROLE_NAME_BYTES_MAX};
 use crate::operation::{Operation, RoleChange, SchemaChange, SetRole};
 use crate::syntax::literal::Literal;
-use crate::syntax::statement::{HASHED_PASSWORD, OptionValue, RoleStatement, Scope, WithOption};
+use crate::syntax::name::TableName;
+use crate::syntax::statement::{HASHED_PASSWORD, OptionValue, RoleListing, RoleStatement, WithOption};
 use crate::system;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::role::{Permission, Resource, RoleLimits, SUPERUSER, Secret};
@@ -27,55 +28,53 @@ impl Planner<'_> {
                 ));
             }
             RoleStatement::Set { is_new, if_needed, name, options } => {
-                set_role(role_name(name)?, is_new, options, if_needed)?
+                set_role(name, is_new, options, if_needed)?
             }
             RoleStatement::Drop { if_exists, name } => {
-                role_change(if_exists, RoleChange::Drop(role_name(name)?))
+                check_role_name(&name)?;
+                role_change(if_exists, RoleChange::Drop(name))
             }
-            RoleStatement::Grant { is_grant, permissions, on, role } => {
-                let on = self.resource(on)?;
-                let permissions = grantable(permissions, &on)?;
-                role_change(false, RoleChange::Grant { is_grant, permissions, on, role: role_name(role)? })
+            RoleStatement::Grant(mut grant) => {
+                grant.on = self.resource(grant.on)?;
+                grant.permissions = grantable(grant.permissions, &grant.on)?;
+                check_role_name(&grant.role)?;
+                role_change(false, RoleChange::Grant(grant))
             }
-            RoleStatement::Membership { is_grant, role, member } => {
-                let (role, member) = (role_name(role)?, role_name(member)?);
-                role_change(false, RoleChange::Membership { is_grant, role, member })
+            RoleStatement::Membership(grant) => {
+                check_role_name(&grant.role)?;
+                check_role_name(&grant.member)?;
+                role_change(false, RoleChange::Membership(grant))
             }
-            RoleStatement::List { of, is_recursive } => {
-                Operation::ListRoles { of: of.map(role_name).transpose()?, is_recursive }
-            }
-            RoleStatement::ListUsers => Operation::ListUsers,
-            RoleStatement::ListPermissions { permissions, on, of, is_recursive } => {
-                let on = on.map(|on| self.resource(on)).transpose()?;
-                Operation::ListPermissions {
-                    permissions,
-                    on,
-                    of: of.map(role_name).transpose()?,
-                    is_recursive,
+            RoleStatement::List(mut listing) => {
+                if let RoleListing::Permissions { on, .. } = &mut listing {
+                    *on = on.take().map(|on| self.resource(on)).transpose()?;
                 }
+                if let RoleListing::Roles { of, .. } | RoleListing::Permissions { of, .. } = &listing {
+                    of.as_deref().map_or(Ok(()), check_role_name)?;
+                }
+                Operation::List(listing)
             }
         })
     }
 
-    fn resource(&self, scope: Scope) -> PlanResult<Resource> {
-        let keyspace = |name: String| match system::is_keyspace(&name) {
-            true => Ok(name),
-            false => self.keyspace(&name).map(|_| name),
-        };
-        Ok(match scope {
-            Scope::AllKeyspaces => Resource::AllKeyspaces,
-            Scope::Keyspace(name) => Resource::Keyspace(keyspace(name)?),
-            Scope::AllTables(name) => Resource::AllTables(keyspace(name)?),
-            Scope::Table(name) => {
+    /// Validates a resource, and fills in the keyspace of a table.
+    fn resource(&self, on: Resource) -> PlanResult<Resource> {
+        match on {
+            Resource::Keyspace(ref name) | Resource::AllTables(ref name) if !system::is_keyspace(name) => {
+                self.keyspace(name)?;
+            }
+            Resource::Table(keyspace, table) => {
+                let name = TableName { keyspace: (!keyspace.is_empty()).then_some(keyspace), table };
                 let table = match self.keyspace_of(&name) {
                     keyspace if system::is_keyspace(keyspace) => system_table(keyspace, &name.table)?,
                     _ => self.table(&name)?,
                 };
-                Resource::Table(table.keyspace.clone(), table.name.clone())
+                return Ok(Resource::Table(table.keyspace.clone(), table.name.clone()));
             }
-            Scope::AllRoles => Resource::AllRoles,
-            Scope::Role(name) => Resource::Role(role_name(name)?),
-        })
+            Resource::Role(ref name) => check_role_name(name)?,
+            _ => {}
+        }
+        Ok(on)
     }
 }
 
@@ -95,8 +94,8 @@ fn grantable(mut permissions: Vec<Permission>, on: &Resource) -> PlanResult<Vec<
     Ok(permissions)
 }
 
-/// Returns `name` if a role can have it.
-fn role_name(name: String) -> PlanResult<String> {
+/// Checks that a role can have this name.
+fn check_role_name(name: &str) -> PlanResult<()> {
     if name == SUPERUSER {
         return Err(invalid(format!(
             "{SUPERUSER} is not a role: the name is reserved for the superuser defined in the node configuration \
@@ -104,7 +103,7 @@ fn role_name(name: String) -> PlanResult<String> {
         )));
     }
     if (1..=ROLE_NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control) {
-        return Ok(name);
+        return Ok(());
     }
     Err(invalid(format!(
         "a role name must be 1 to {ROLE_NAME_BYTES_MAX} bytes long and contain no control characters"
@@ -112,6 +111,7 @@ fn role_name(name: String) -> PlanResult<String> {
 }
 
 fn set_role(name: String, is_new: bool, options: Vec<WithOption>, if_needed: bool) -> PlanResult<Operation> {
+    check_role_name(&name)?;
     check_options(&options, &ROLE_OPTIONS)?;
     let mut role = SetRole { name, is_new, ..SetRole::default() };
     let mut password = None;

@@ -4,6 +4,7 @@ use super::context::{ChangeContext, SchemaOutcome};
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::operation::authorization::{check_requirements, schema_change_requirements};
 use crate::operation::{RoleChange, SchemaChange, SetRole};
+use crate::syntax::statement::{PermissionGrant, RoleGrant};
 use crate::system;
 use dunlin_types::ErrorCode;
 use dunlin_types::schema::Schema;
@@ -37,10 +38,10 @@ pub(super) fn apply(context: ChangeContext<'_>, change: RoleChange) -> PlanResul
             return Ok(context.changed(|next| next.set_role(&name, stamp, None)));
         }
         RoleChange::Restore(roles) => return restore(context, roles),
-        RoleChange::Membership { is_grant, role, member } => {
+        RoleChange::Membership(RoleGrant { is_grant, role, member }) => {
             with_membership(schema, is_grant, &role, existing_role(schema, &member)?.clone())?
         }
-        RoleChange::Grant { is_grant, permissions, on, role } => {
+        RoleChange::Grant(PermissionGrant { is_grant, permissions, on, role }) => {
             let present = existing_role(schema, &role)?;
             check_resource(schema, &on)?;
             let next = with_permissions(present.clone(), is_grant, &permissions, &on);
@@ -118,7 +119,7 @@ pub(super) fn check_author(
         }
         RoleChange::Set(SetRole { name, is_new: false, .. })
         | RoleChange::Drop(name)
-        | RoleChange::Membership { role: name, .. }
+        | RoleChange::Membership(RoleGrant { role: name, .. })
             if schema.role(name).is_some_and(|role| schema.is_superuser(role)) =>
         {
             unauthorized("alter, drop, grant or revoke a superuser")

@@ -6,12 +6,13 @@ use crate::syntax::literal::StringLiteral;
 use crate::syntax::name::{Quoted, TableName};
 use crate::syntax::statement::{
     Bindable, ColumnDeclaration, CreateIndex, CreateTable, DescribeStatement, FieldDeclaration,
-    IndexColumnDeclaration, OptionValue, PrimaryKey, Relation, RoleStatement, SchemaStatement, Scope,
-    SelectStatement, SessionStatement, Statement, TableAlteration, TypeAlteration, WithOption,
+    IndexColumnDeclaration, OptionValue, PermissionGrant, PrimaryKey, Relation, RoleGrant, RoleListing,
+    RoleStatement, SchemaStatement, SelectStatement, SessionStatement, Statement, TableAlteration,
+    TypeAlteration, WithOption,
 };
 use crate::syntax::type_name::TypeName;
 use dunlin_types::mutation::BatchKind;
-use dunlin_types::schema::role::Permission;
+use dunlin_types::schema::role::{Permission, Resource};
 use std::fmt::{Display, Formatter, Result, from_fn};
 
 impl Display for Statement {
@@ -164,16 +165,15 @@ impl Display for DescribeStatement {
     }
 }
 
-impl Display for Scope {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        match self {
-            Scope::AllKeyspaces => f.write_str("ALL KEYSPACES"),
-            Scope::Keyspace(name) => write!(f, "KEYSPACE {}", Quoted(name)),
-            Scope::Table(name) => write!(f, "TABLE {name}"),
-            Scope::AllTables(keyspace) => write!(f, "ALL TABLES IN KEYSPACE {}", Quoted(keyspace)),
-            Scope::AllRoles => f.write_str("ALL ROLES"),
-            Scope::Role(name) => write!(f, "ROLE {}", Quoted(name)),
-        }
+fn resource(on: &Resource) -> String {
+    match on {
+        Resource::AllKeyspaces => "ALL KEYSPACES".to_owned(),
+        Resource::Keyspace(name) => format!("KEYSPACE {}", Quoted(name)),
+        Resource::Table(keyspace, name) if keyspace.is_empty() => format!("TABLE {}", Quoted(name)),
+        Resource::Table(keyspace, name) => format!("TABLE {}.{}", Quoted(keyspace), Quoted(name)),
+        Resource::AllTables(keyspace) => format!("ALL TABLES IN KEYSPACE {}", Quoted(keyspace)),
+        Resource::AllRoles => "ALL ROLES".to_owned(),
+        Resource::Role(name) => format!("ROLE {}", Quoted(name)),
     }
 }
 
@@ -189,20 +189,27 @@ impl Display for RoleStatement {
             RoleStatement::Drop { if_exists, name } => {
                 write!(f, "DROP ROLE {}{}", exists(*if_exists), Quoted(name))
             }
-            RoleStatement::Grant { is_grant, permissions, on, role } => {
+            RoleStatement::Grant(PermissionGrant { is_grant, permissions, on, role }) => {
                 let (keyword, to) = if *is_grant { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
-                write!(f, "{keyword} {} ON {on} {to} {}", permission_names(permissions), Quoted(role))
+                write!(
+                    f,
+                    "{keyword} {} ON {} {to} {}",
+                    permission_names(permissions),
+                    resource(on),
+                    Quoted(role)
+                )
             }
-            RoleStatement::Membership { is_grant, role, member } => {
+            RoleStatement::Membership(RoleGrant { is_grant, role, member }) => {
                 let (keyword, to) = if *is_grant { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
                 write!(f, "{keyword} {} {to} {}", Quoted(role), Quoted(member))
             }
-            RoleStatement::List { of, is_recursive } => {
+            RoleStatement::List(RoleListing::Roles { of, is_recursive }) => {
                 write!(f, "LIST ROLES{}", of_role(of.as_deref(), *is_recursive))
             }
-            RoleStatement::ListUsers => f.write_str("LIST USERS"),
-            RoleStatement::ListPermissions { permissions, on, of, is_recursive } => {
-                let (on, of) = (optional(" ON ", on.as_ref()), of_role(of.as_deref(), *is_recursive));
+            RoleStatement::List(RoleListing::Users) => f.write_str("LIST USERS"),
+            RoleStatement::List(RoleListing::Permissions { permissions, on, of, is_recursive }) => {
+                let on = optional(" ON ", on.as_ref().map(resource));
+                let of = of_role(of.as_deref(), *is_recursive);
                 write!(f, "LIST {} PERMISSIONS{on}{of}", permission_names(permissions))
             }
         }

@@ -7,7 +7,7 @@ mod schema;
 
 use crate::syntax::name::TableName;
 use dunlin_types::mutation::BatchKind;
-use dunlin_types::schema::role::{Permission, Secret};
+use dunlin_types::schema::role::{Permission, Resource, Secret};
 use dunlin_types::{Consistency, SerialConsistency};
 
 pub use data::{
@@ -115,63 +115,62 @@ pub enum RoleStatement {
         /// Role name.
         name: String,
     },
-    /// `GRANT ... TO`, and `REVOKE ... FROM`.
-    Grant {
-        /// `true` for `GRANT`, `false` for `REVOKE`.
-        is_grant: bool,
-        /// Permissions to grant or revoke.
-        permissions: Vec<Permission>,
-        /// Resource that the permissions apply to.
-        on: Scope,
-        /// Role that gains or loses the permissions.
-        role: String,
-    },
-    /// `GRANT role TO member`, and `REVOKE role FROM member`.
-    Membership {
-        /// `true` for `GRANT`, `false` for `REVOKE`.
-        is_grant: bool,
-        /// Role that is granted or revoked.
-        role: String,
-        /// Role that gains or loses it.
-        member: String,
-    },
+    /// `GRANT` or `REVOKE` of permissions.
+    Grant(PermissionGrant),
+    /// `GRANT` or `REVOKE` of a role.
+    Membership(RoleGrant),
+    /// `LIST`.
+    List(RoleListing),
+}
+
+/// `GRANT permissions ON resource TO role`, or `REVOKE permissions ON resource FROM role`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PermissionGrant {
+    /// `true` for `GRANT`, `false` for `REVOKE`.
+    pub is_grant: bool,
+    /// Permissions to grant or revoke.
+    pub permissions: Vec<Permission>,
+    /// Resource that the permissions apply to. A table that is written without a keyspace has an empty one until the
+    /// statement is planned.
+    pub on: Resource,
+    /// Role that gains or loses the permissions.
+    pub role: String,
+}
+
+/// `GRANT role TO member`, or `REVOKE role FROM member`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RoleGrant {
+    /// `true` for `GRANT`, `false` for `REVOKE`.
+    pub is_grant: bool,
+    /// Role that is granted or revoked.
+    pub role: String,
+    /// Role that gains or loses it.
+    pub member: String,
+}
+
+/// The part of a `LIST` statement after its keyword.
+#[derive(Debug, Clone, PartialEq)]
+pub enum RoleListing {
     /// `LIST ROLES`.
-    List {
+    Roles {
         /// `OF`: list only this role and those of which it is a member.
         of: Option<String>,
         /// `false` for `NORECURSIVE`: omit indirect memberships.
         is_recursive: bool,
     },
     /// `LIST USERS`.
-    ListUsers,
+    Users,
     /// `LIST ... PERMISSIONS`.
-    ListPermissions {
+    Permissions {
         /// Permissions to list.
         permissions: Vec<Permission>,
-        /// `ON`: list only permissions that apply to this resource.
-        on: Option<Scope>,
+        /// `ON`: list only permissions that apply to this resource, which is as in [`PermissionGrant::on`].
+        on: Option<Resource>,
         /// `OF`: list only the permissions that this role has or inherits.
         of: Option<String>,
         /// `false` for `NORECURSIVE`: omit grants on the resources that contain `on`.
         is_recursive: bool,
     },
-}
-
-/// Resource named in the `ON` clause of a permission statement.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Scope {
-    /// `ALL KEYSPACES`.
-    AllKeyspaces,
-    /// `KEYSPACE ks`.
-    Keyspace(String),
-    /// `ALL TABLES IN KEYSPACE ks`.
-    AllTables(String),
-    /// `[TABLE] t`.
-    Table(TableName),
-    /// `ALL ROLES`.
-    AllRoles,
-    /// `ROLE r`.
-    Role(String),
 }
 
 /// Parsed `DESCRIBE` statement.

@@ -5,7 +5,7 @@ use super::reply::{ResponseFormat, invalid};
 use super::statement_id::result_id_of;
 use dunlin_cql::operation::{Describe, SchemaChange, TypeChange, WriteOperation};
 use dunlin_cql::syntax::statement::Statement as Parsed;
-use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement, Since};
+use dunlin_cql::syntax::statement::{CreateTable, RoleListing, SchemaStatement, Since};
 use dunlin_cql::{InMemoryQuery, Meter, Operation, SessionState, plan_metered};
 use dunlin_native::column::ColumnSpecs;
 use dunlin_native::request::Parameters;
@@ -129,9 +129,8 @@ fn response_format(operation: &Operation, shape: ResponseFormat) -> ResponseForm
             ResponseFormat { only_context, is_paged: select.page_rows.is_some(), ..shape }
         }
         Operation::Watch(watch) => ResponseFormat { is_paged: watch.is_paged, ..shape },
-        Operation::ListRoles { .. } | Operation::ListUsers => {
-            let columns =
-                if matches!(operation, Operation::ListUsers) { user_columns() } else { role_columns() };
+        Operation::List(listing @ (RoleListing::Roles { .. } | RoleListing::Users)) => {
+            let columns = if matches!(listing, RoleListing::Users) { user_columns() } else { role_columns() };
             let specs = ColumnSpecs::new("system_auth", "roles", columns);
             ResponseFormat { columns: Some(Arc::new(specs)), ..shape }
         }

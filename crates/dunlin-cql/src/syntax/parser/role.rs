@@ -6,8 +6,11 @@ use crate::syntax::error::ExpectedSyntax;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::literal::Literal;
 use crate::syntax::name::is_reserved;
-use crate::syntax::statement::{HASHED_PASSWORD, OptionValue, RoleStatement, Scope, Statement, WithOption};
-use dunlin_types::schema::role::Permission;
+use crate::syntax::statement::{
+    HASHED_PASSWORD, OptionValue, PermissionGrant, RoleGrant, RoleListing, RoleStatement, Statement,
+    WithOption,
+};
+use dunlin_types::schema::role::{Permission, Resource};
 
 /// The keywords of the permissions and resources that Dunlin lacks.
 const FUNCTIONS_AND_MBEANS: [&str; 3] = ["EXECUTE", "FUNCTIONS", "MBEANS"];
@@ -61,35 +64,35 @@ impl StatementParser<'_> {
     }
 
     /// Parses the rest of a `GRANT` or `REVOKE` statement.
-    pub(super) fn grant(&mut self, is_grant: bool) -> ParseResult<Statement> {
+    pub(super) fn grant(&mut self, is_grant: bool) -> ParseResult<RoleStatement> {
         let to = if is_grant { "TO" } else { "FROM" };
         let precedes_to = matches!(self.peek(), TokenKind::Word(word) if word.eq_ignore_ascii_case(to));
         if precedes_to && is_role_name(&self.current.kind) {
             let role = self.role()?;
             self.expect_keyword(to)?;
-            return Ok(Statement::Role(RoleStatement::Membership { is_grant, role, member: self.role()? }));
+            return Ok(RoleStatement::Membership(RoleGrant { is_grant, role, member: self.role()? }));
         }
         let permissions = self.permissions()?;
         self.expect_keyword("ON")?;
-        let on = self.scope()?;
+        let on = self.resource()?;
         self.expect_keyword(to)?;
-        Ok(Statement::Role(RoleStatement::Grant { is_grant, permissions, on, role: self.role()? }))
+        Ok(RoleStatement::Grant(PermissionGrant { is_grant, permissions, on, role: self.role()? }))
     }
 
     /// Parses the rest of a `LIST` statement.
-    pub(super) fn list_roles(&mut self) -> ParseResult<Statement> {
+    pub(super) fn list_roles(&mut self) -> ParseResult<RoleStatement> {
         if self.accept_keyword("ROLES")? {
             let (of, is_recursive) = self.of_role()?;
-            return Ok(Statement::Role(RoleStatement::List { of, is_recursive }));
+            return Ok(RoleStatement::List(RoleListing::Roles { of, is_recursive }));
         }
         if self.accept_keyword("USERS")? {
-            return Ok(Statement::Role(RoleStatement::ListUsers));
+            return Ok(RoleStatement::List(RoleListing::Users));
         }
         self.reject_cassandra_6("SUPERUSERS", "LIST SUPERUSERS statements")?;
         let permissions = self.permissions()?;
-        let on = if self.accept_keyword("ON")? { Some(self.scope()?) } else { None };
+        let on = if self.accept_keyword("ON")? { Some(self.resource()?) } else { None };
         let (of, is_recursive) = self.of_role()?;
-        Ok(Statement::Role(RoleStatement::ListPermissions { permissions, on, of, is_recursive }))
+        Ok(RoleStatement::List(RoleListing::Permissions { permissions, on, of, is_recursive }))
     }
 
     /// Parses `[OF role] [NORECURSIVE]`. Returns the role, and whether the listing is recursive.
@@ -126,27 +129,27 @@ impl StatementParser<'_> {
         FUNCTIONS_AND_MBEANS.iter().try_for_each(|keyword| self.reject_keyword(keyword, features))
     }
 
-    fn scope(&mut self) -> ParseResult<Scope> {
+    fn resource(&mut self) -> ParseResult<Resource> {
         if self.accept_keyword("ALL")? {
             if self.accept_keyword("KEYSPACES")? {
-                return Ok(Scope::AllKeyspaces);
+                return Ok(Resource::AllKeyspaces);
             }
             if self.accept_keywords("TABLES", &["IN", "KEYSPACE"])? {
-                return self.keyspace().map(Scope::AllTables);
+                return self.keyspace().map(Resource::AllTables);
             }
             self.reject_functions_and_mbeans()?;
-            return self.expect_keyword("ROLES").map(|()| Scope::AllRoles);
+            return self.expect_keyword("ROLES").map(|()| Resource::AllRoles);
         }
         if self.accept_keyword("KEYSPACE")? {
-            return self.keyspace().map(Scope::Keyspace);
+            return self.keyspace().map(Resource::Keyspace);
         }
         // A table may be called `role`.
         if self.is_keyword("ROLE") && is_role_name(&self.peek()) {
             self.advance()?;
-            return self.role().map(Scope::Role);
+            return self.role().map(Resource::Role);
         }
         self.accept_either("TABLE", "COLUMNFAMILY")?;
-        self.table().map(Scope::Table)
+        self.table().map(|name| Resource::Table(name.keyspace.unwrap_or_default(), name.table))
     }
 
     /// Parses a role name, written as an identifier or as a string.

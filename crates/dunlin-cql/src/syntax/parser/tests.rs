@@ -8,7 +8,7 @@ use crate::syntax::type_name::TypeName;
 use dunlin_types::mutation::BatchKind;
 use dunlin_types::schema::ColumnType;
 use dunlin_types::schema::SortOrder;
-use dunlin_types::schema::role::{Permission, Secret};
+use dunlin_types::schema::role::{Permission, Resource, Secret};
 use dunlin_types::{Consistency, Durability};
 use proptest::prelude::*;
 use std::time::Duration;
@@ -279,14 +279,14 @@ fn definition() -> BoxedStrategy<Statement> {
 
 fn role() -> BoxedStrategy<Statement> {
     let permissions = || prop::sample::subsequence(&Permission::ALL[..], 1..=Permission::ALL.len());
-    let scope = || {
+    let resource = || {
         prop_oneof![
-            Just(Scope::AllKeyspaces),
-            name().prop_map(Scope::Keyspace),
-            name().prop_map(Scope::AllTables),
-            table().prop_map(Scope::Table),
-            Just(Scope::AllRoles),
-            name().prop_map(Scope::Role),
+            Just(Resource::AllKeyspaces),
+            name().prop_map(Resource::Keyspace),
+            name().prop_map(Resource::AllTables),
+            table().prop_map(|name| Resource::Table(name.keyspace.unwrap_or_default(), name.table)),
+            Just(Resource::AllRoles),
+            name().prop_map(Resource::Role),
         ]
     };
     let of = || prop::option::of(name());
@@ -295,19 +295,18 @@ fn role() -> BoxedStrategy<Statement> {
             RoleStatement::Set { is_new, if_needed, name, options }
         }),
         (any::<bool>(), name()).prop_map(|(if_exists, name)| RoleStatement::Drop { if_exists, name }),
-        (any::<bool>(), permissions(), scope(), name()).prop_map(|(is_grant, permissions, on, role)| {
-            RoleStatement::Grant { is_grant, permissions, on, role }
+        (any::<bool>(), permissions(), resource(), name()).prop_map(|(is_grant, permissions, on, role)| {
+            RoleStatement::Grant(PermissionGrant { is_grant, permissions, on, role })
         }),
-        (any::<bool>(), name(), name()).prop_map(|(is_grant, role, member)| RoleStatement::Membership {
-            is_grant,
-            role,
-            member
+        (any::<bool>(), name(), name()).prop_map(|(is_grant, role, member)| {
+            RoleStatement::Membership(RoleGrant { is_grant, role, member })
         }),
-        (of(), any::<bool>()).prop_map(|(of, is_recursive)| RoleStatement::List { of, is_recursive }),
-        Just(RoleStatement::ListUsers),
-        (permissions(), prop::option::of(scope()), of(), any::<bool>()).prop_map(
+        (of(), any::<bool>())
+            .prop_map(|(of, is_recursive)| RoleStatement::List(RoleListing::Roles { of, is_recursive })),
+        Just(RoleStatement::List(RoleListing::Users)),
+        (permissions(), prop::option::of(resource()), of(), any::<bool>()).prop_map(
             |(permissions, on, of, is_recursive)| {
-                RoleStatement::ListPermissions { permissions, on, of, is_recursive }
+                RoleStatement::List(RoleListing::Permissions { permissions, on, of, is_recursive })
             }
         ),
     ]

@@ -4,6 +4,7 @@ use super::roles::node_with_roles;
 use super::session::TestShell;
 use super::{TestNode, run};
 use dunlin_cql::operation::{RoleChange, SchemaChange, SetRole};
+use dunlin_cql::syntax::statement::PermissionGrant;
 use dunlin_query::ClientBackend;
 use dunlin_types::ErrorCode::{self, Invalid, Unauthenticated, Unauthorized};
 use dunlin_types::schema::role::{Permission, Resource, Secret};
@@ -115,7 +116,7 @@ fn role_change_in_flight_cannot_undo_a_revocation() {
         let (node, mut admin, _ann) = node_with_roles().await;
         let name = || "ann".to_owned();
         let (permissions, on) = (vec![Permission::Select], Resource::AllKeyspaces);
-        let grant = RoleChange::Grant { is_grant: true, permissions, on, role: name() };
+        let grant = RoleChange::Grant(PermissionGrant { is_grant: true, permissions, on, role: name() });
         let promote =
             RoleChange::Set(SetRole { name: "bob".to_owned(), superuser: Some(true), ..SetRole::default() });
         expect(&mut admin, None, &["CREATE ROLE bob"]).await;

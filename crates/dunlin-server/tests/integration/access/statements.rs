@@ -2,6 +2,7 @@
 //! prefix of the roles on which that caller works.
 
 use dunlin_cql::Statement;
+use dunlin_cql::syntax::statement::RoleStatement;
 use std::collections::BTreeSet;
 
 /// What a caller needs in order to run a statement.
@@ -157,6 +158,7 @@ pub fn entries() -> Vec<(String, Need)> {
         "Statement",
         "SchemaStatement",
         "RoleStatement",
+        "RoleListing",
         "SessionStatement",
         "DescribeStatement",
         "WriteAction",
@@ -190,8 +192,12 @@ fn kinds(text: &str) -> Vec<(&'static str, String)> {
         Statement::Write(write) => Some(("WriteAction", format!("{:?}", write.action))),
         _ => None,
     };
-    let both = inner.into_iter().chain([("Statement", format!("{statement:?}"))]);
-    both.map(|(name, debug)| (name, first_word(&debug).to_owned())).collect()
+    let listing = match &statement {
+        Statement::Role(RoleStatement::List(inner)) => Some(("RoleListing", format!("{inner:?}"))),
+        _ => None,
+    };
+    let all = inner.into_iter().chain(listing).chain([("Statement", format!("{statement:?}"))]);
+    all.map(|(name, debug)| (name, first_word(&debug).to_owned())).collect()
 }
 
 fn first_word(text: &str) -> &str {
