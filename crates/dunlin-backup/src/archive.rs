@@ -3,13 +3,13 @@
 
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: the CLI sleeps in real time")]
 
-use crate::output::{BackupOutput, format_time};
+use crate::output::format_time;
 use crate::probe;
 use crate::store::{BackupStore, COMMITLOG};
 use anyhow::{Context, bail};
 use dunlin_storage::archive::{ArchiveChunk, DIR, chunk_path, list_chunks};
 use dunlin_storage::fs::{Fs, OsFs, read_file};
-use dunlin_terminal::explain;
+use dunlin_terminal::{errln, explain, outln};
 use dunlin_types::Micros;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -66,20 +66,15 @@ pub fn prune(store: &BackupStore, host: &str, until_us: u64) -> anyhow::Result<u
 ///
 /// Fails if archiving is not enabled, the store fails its probe, the first pass fails, or (without `interval`) a
 /// chunk is unreadable. Errors in later passes are reported and retried.
-pub async fn archive(
-    store: &BackupStore,
-    dir: &Path,
-    interval: Option<Duration>,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<()> {
+pub async fn archive(store: &BackupStore, dir: &Path, interval: Option<Duration>) -> anyhow::Result<()> {
     if !dir.join(DIR).is_dir() {
         bail!("{} does not exist: set storage.archive = true and restart the node", dir.join(DIR).display());
     }
     let fs = OsFs::new(dir).with_context(|| format!("cannot open data directory {}", dir.display()))?;
     // Uploaded chunks are deleted from the node, so first check that the store can read back what is written.
-    probe::run(store, out)?;
+    probe::run(store)?;
     let mut sent = BTreeSet::new();
-    let unreadable = upload_pending(store, &fs, &mut sent, out).with_context(|| dir.display().to_string())?;
+    let unreadable = upload_pending(store, &fs, &mut sent).with_context(|| dir.display().to_string())?;
     if interval.is_none() && unreadable > 0 {
         bail!(
             "{unreadable} commit log chunks could not be read; all others were moved: run this command \
@@ -87,16 +82,14 @@ pub async fn archive(
         );
     }
     match sent.last().copied() {
-        None => out.line("the node has not archived any commit log yet")?,
-        Some(sent_us) => {
-            out.line(&format!("{} has the commit log up to {}", store.location, format_time(sent_us)))?
-        }
+        None => outln!("the node has not archived any commit log yet")?,
+        Some(sent_us) => outln!("{} has the commit log up to {}", store.location, format_time(sent_us))?,
     }
     let Some(interval) = interval else { return Ok(()) };
     loop {
         tokio::time::sleep(interval).await;
-        if let Err(error) = upload_pending(store, &fs, &mut sent, out) {
-            out.warn(&format!("{}; retrying in {} s", explain(&error), interval.as_secs()));
+        if let Err(error) = upload_pending(store, &fs, &mut sent) {
+            errln!("{}; retrying in {} s", explain(&error), interval.as_secs());
         }
     }
 }
@@ -104,12 +97,7 @@ pub async fn archive(
 /// Uploads the node's archived commit log chunks to the backup store, skipping those in `sent`, which holds
 /// the end times of chunks already uploaded. Returns the number of unreadable chunks, which are left for the
 /// next call.
-pub fn upload_pending(
-    store: &BackupStore,
-    fs: &dyn Fs,
-    sent: &mut BTreeSet<u64>,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<usize> {
+pub fn upload_pending(store: &BackupStore, fs: &dyn Fs, sent: &mut BTreeSet<u64>) -> anyhow::Result<usize> {
     let node: toml::Table = toml::from_slice(
         &read_file(fs, "node.toml").context("cannot read the node's identity file node.toml")?,
     )?;
@@ -138,10 +126,10 @@ pub fn upload_pending(
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             Err(error) => {
                 if unreadable == 0 {
-                    out.warn(&format!(
+                    errln!(
                         "cannot read {path}: {error}; the archive has a gap until this commit log chunk can \
                          be read"
-                    ));
+                    );
                 }
                 unreadable += 1;
                 continue;

@@ -7,7 +7,6 @@
 )]
 
 use crate::options::AdminOptions;
-use crate::output::BackupOutput;
 use crate::sort::{LoadPosition, SortPass, SortSpace, SortedPass};
 use anyhow::Context;
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use dunlin_ring::Partitioner;
 use dunlin_storage::EngineError;
 use dunlin_storage::archive::SortedRecords;
 use dunlin_storage::fs::Fs;
-use dunlin_terminal::ProgressReporter;
+use dunlin_terminal::{ProgressReporter, errln};
 use dunlin_transport::codec;
 use dunlin_types::codec::put_bytes;
 use dunlin_types::{KeyspaceDef, Micros, PartitionerKey, TableDef, Token};
@@ -69,7 +68,6 @@ pub struct BulkLoader<'a> {
     /// Admin addresses of the others.
     peers: Vec<String>,
     space: &'a SortSpace,
-    out: &'a dyn BackupOutput,
     keys_sent: Cell<u64>,
     has_fallen_back: Cell<bool>,
 }
@@ -84,7 +82,6 @@ impl<'a> BulkLoader<'a> {
         node: &'a AdminOptions,
         table: &str,
         space: &'a SortSpace,
-        out: &'a dyn BackupOutput,
     ) -> anyhow::Result<BulkLoader<'a>> {
         let mut client = node.connect().await?;
         let info = client.call(api::Info, &()).await?.read()?;
@@ -102,7 +99,6 @@ impl<'a> BulkLoader<'a> {
             info,
             peers: nodes,
             space,
-            out,
             keys_sent: Cell::new(0),
             has_fallen_back: Cell::new(false),
         })
@@ -187,10 +183,10 @@ impl<'a> BulkLoader<'a> {
         let mut clients: VecDeque<_> = clients.into_values().collect();
         if clients.len() == 1 {
             if !self.peers.is_empty() {
-                self.out.warn(&format!(
+                errln!(
                     "only {} gets batches: no other node is reachable at its admin address and accepts the token",
                     info.name
-                ));
+                );
             }
             clients.push_back(to_named(self.node.connect().await?));
         }
@@ -242,8 +238,7 @@ impl<'a> BulkLoader<'a> {
         if let Some(reason) = fallback
             && !self.has_fallen_back.replace(true)
         {
-            self.out
-                .warn(&format!("{}: rows are written one by one, which is slower: {reason}", request.table));
+            errln!("{}: rows are written one by one, which is slower: {reason}", request.table);
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use crate::catalog::{self, BackupPart};
 use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::options::AdminOptions;
-use crate::output::{BackupOutput, format_count, format_size, format_time};
+use crate::output::{format_count, format_size, format_time};
 use crate::probe;
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
@@ -14,7 +14,7 @@ use dunlin_admin::{
 };
 use dunlin_storage::fs::{Fs, OsFs, read_file};
 use dunlin_storage::snapshot;
-use dunlin_terminal::{ProgressReporter, explain};
+use dunlin_terminal::{ProgressReporter, errln, explain, outln};
 use std::path::{Path, PathBuf};
 
 /// Uploads the node's snapshot called `name`, skipping SSTables that the store already has. If there is no
@@ -31,22 +31,18 @@ pub async fn create(
     name: &str,
     data_dir: Option<PathBuf>,
     node: &AdminOptions,
-    out: &dyn BackupOutput,
 ) -> anyhow::Result<()> {
-    probe::run(store, out)?;
+    probe::run(store)?;
     if let Some(dir) = data_dir {
-        return add_existing(store, name, &dir, None, out).map(drop);
+        return add_existing(store, name, &dir, None).map(drop);
     }
     let mut admin = node.connect().await?;
-    let backup = add_from_node(store, name, &mut admin, out).await?;
+    let backup = add_from_node(store, name, &mut admin).await?;
     if let Some(taken_us) = backup.taken_us().filter(|_| backup.is_complete())
         && let Err(error) =
             admin.call(api::RecordBackup, &CompleteBackup { taken_s: taken_us / 1_000_000 }).await
     {
-        out.warn(&format!(
-            "the backup is complete, but the node's metrics will not show it: {}",
-            explain(&error)
-        ));
+        errln!("the backup is complete, but the node's metrics will not show it: {}", explain(&error));
     }
     Ok(())
 }
@@ -56,7 +52,6 @@ async fn add_from_node(
     store: &BackupStore,
     name: &str,
     admin: &mut AdminClient,
-    out: &dyn BackupOutput,
 ) -> anyhow::Result<Assessment> {
     let info = admin.call(api::Info, &()).await?.read()?;
     let dir = PathBuf::from(&info.data_dir);
@@ -77,13 +72,13 @@ async fn add_from_node(
     {
         let name = &snapshot.name;
         let bytes = format_size(snapshot.size_bytes);
-        out.warn(&format!(
+        errln!(
             "snapshot {name} ({bytes}) belongs to an unfinished backup: remove it with `nodetool \
              clearsnapshot {name}`"
-        ));
+        );
     }
     if snapshot_exists(name) {
-        return add_existing(store, name, &dir, Some(&info), out);
+        return add_existing(store, name, &dir, Some(&info));
     }
     let take = SnapshotParams { name: Some(temporary_name.clone()), ..SnapshotParams::default() };
     let clear = ClearSnapshotParams { name: take.name.clone(), all: false };
@@ -104,13 +99,13 @@ async fn add_from_node(
     let (fs, part) = open_snapshot(&dir, &temporary_name, Some(&info))?;
     let admitted = admit(name, &before, &part);
     if admitted.is_ok() {
-        upload(store, name, &fs, &part, out)?;
+        upload(store, name, &fs, &part)?;
     }
     // A snapshot that was not admitted is cleared too: no later run could resume from it.
     admin.call_and_wait(api::ClearSnapshot, &clear, &mut ProgressReporter::silent()).await?;
     admitted?;
     let backup = assess(store, name)?;
-    report(name, &backup, &part, out)?;
+    report(name, &backup, &part)?;
     Ok(backup)
 }
 
@@ -120,7 +115,6 @@ fn add_existing(
     name: &str,
     dir: &Path,
     node: Option<&InfoResponse>,
-    out: &dyn BackupOutput,
 ) -> anyhow::Result<Assessment> {
     let (fs, part) = open_snapshot(dir, name, node)?;
     let context = || {
@@ -131,9 +125,9 @@ fn add_existing(
         )
     };
     admit(name, &assess(store, name)?, &part).with_context(context)?;
-    upload(store, name, &fs, &part, out)?;
+    upload(store, name, &fs, &part)?;
     let backup = assess(store, name)?;
-    report(name, &backup, &part, out).with_context(context)?;
+    report(name, &backup, &part).with_context(context)?;
     Ok(backup)
 }
 
@@ -212,28 +206,22 @@ fn admit(name: &str, backup: &Assessment, part: &BackupPart) -> anyhow::Result<(
     }
 }
 
-fn upload(
-    store: &BackupStore,
-    name: &str,
-    from: &dyn Fs,
-    part: &BackupPart,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<()> {
-    let sent = format_size(sstables::upload(store, name, from, part, out)?);
+fn upload(store: &BackupStore, name: &str, from: &dyn Fs, part: &BackupPart) -> anyhow::Result<()> {
+    let sent = format_size(sstables::upload(store, name, from, part)?);
     let node = &part.of.node;
     let at = format_time(part.created_us);
     let files = format_count(part.files.len() as u64, "SSTable");
     let all = format_size(part.bytes());
-    out.line(&format!(
+    outln!(
         "backup {name} has the snapshot of {node} taken at {at}: {files}, {all}, of which {sent} were sent"
-    ))?;
+    )?;
     Ok(())
 }
 
 /// Prints whether the backup is complete. Fails if node snapshots conflict, if this node's (`part`) has a
 /// problem, and, if this is the last node to upload, on any problem. The snapshot stays in the store
 /// regardless, since it may be the only remaining replica.
-fn report(name: &str, backup: &Assessment, part: &BackupPart, out: &dyn BackupOutput) -> anyhow::Result<()> {
+fn report(name: &str, backup: &Assessment, part: &BackupPart) -> anyhow::Result<()> {
     // A concurrent `prune` may have removed the part since the upload finished.
     if !backup.parts.iter().any(|stored| stored.of.host_id == part.of.host_id) {
         bail!(
@@ -246,10 +234,10 @@ fn report(name: &str, backup: &Assessment, part: &BackupPart, out: &dyn BackupOu
     };
     let fatal: Vec<&Problem> = backup.problems.iter().filter(is_fatal).collect();
     if fatal.is_empty() {
-        out.line(&format!("backup {name} is {}", backup.summary()))?;
+        outln!("backup {name} is {}", backup.summary())?;
         return Ok(());
     }
-    fatal.iter().for_each(|problem| out.warn(&problem.with_remedy()));
+    fatal.iter().for_each(|problem| errln!("{}", problem.with_remedy()));
     bail!("the snapshot of {} is stored, but backup {name} is incomplete", part.of.node)
 }
 

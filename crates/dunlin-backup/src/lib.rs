@@ -3,7 +3,7 @@
 //! A [`BackupStore`] holds backups, each with one part (an uploaded snapshot) per node. [`create()`] uploads
 //! a node's snapshot, and [`archive()`] its commit log, for point-in-time restore. [`list`], [`verify`] and
 //! [`prune`] maintain the store, and [`restore()`] loads the data of all nodes into a running cluster. Each
-//! operation sends its messages to a [`BackupOutput`]; only progress is drawn directly, on standard error.
+//! operation writes its results to standard output, and warnings and progress to standard error.
 //!
 //! A restore sorts its records in a [`SortSpace`], and sends them with a [`BulkLoader`]. So does `dunlin load`.
 //!
@@ -49,7 +49,6 @@ pub use create::create;
 pub use key::BackupKey;
 pub use maintenance::{list, prune, verify};
 pub use options::{AdminOptions, RestoreOptions};
-pub use output::BackupOutput;
 pub use restore::restore;
 pub use sort::{LoadPosition, SortPass, SortSpace};
 pub use store::BackupStore;

@@ -2,7 +2,6 @@
 
 use crate::bulk::BulkLoader;
 use crate::options::RestoreOptions;
-use crate::output::BackupOutput;
 use crate::sort::{LoadPosition, SortPass, SortSpace};
 use crate::store::BackupStore;
 use anyhow::Context;
@@ -11,6 +10,7 @@ use dunlin_admin::{LoadParams, SnapshotTableDef};
 use dunlin_storage::EngineError;
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{self, SstFile, UnreadableSstRanges};
+use dunlin_terminal::errln;
 use dunlin_types::{Key, Micros, Token};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -72,7 +72,6 @@ pub struct RestoreRun<'a> {
     pub store: &'a BackupStore,
     pub options: &'a RestoreOptions,
     pub space: &'a SortSpace,
-    pub out: &'a dyn BackupOutput,
     pub admin: AdminClient,
     /// Whether checkpoints are saved. The store may be read-only; the restore then runs without them.
     pub has_checkpoints: bool,
@@ -92,7 +91,7 @@ impl RestoreRun<'_> {
     ) -> anyhow::Result<u64> {
         let mut count = 0;
         if !table.files.is_empty() {
-            let loader = BulkLoader::new(&self.options.node, &table.name, self.space, self.out).await?;
+            let loader = BulkLoader::new(&self.options.node, &table.name, self.space).await?;
             checkpoint.begin(loader.time, loader.holds_rows);
             self.save_checkpoint(table, &checkpoint)?;
             let request = LoadParams {
@@ -132,10 +131,12 @@ impl RestoreRun<'_> {
             if has_room? { read } else { Ok(()) }
         })?;
         for (path, range) in lost.iter().flat_map(|lost| lost.lock().clone()) {
-            self.out.warn(&format!(
+            errln!(
                 "{path} is corrupt: rows or tombstones of {} with tokens {} to {} may be missing",
-                table.name, range.first.0, range.last.0
-            ));
+                table.name,
+                range.first.0,
+                range.last.0
+            );
         }
         Ok(())
     }

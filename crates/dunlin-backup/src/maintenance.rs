@@ -3,12 +3,12 @@
 use crate::catalog::{self, Backup, BackupPart};
 use crate::completeness::{self, Assessment, Problem};
 use crate::forward::{self, LATEST, RollForward};
-use crate::output::{BackupOutput, format_count, format_size, format_time, show_progress};
+use crate::output::{format_count, format_size, format_time, show_progress};
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
 use crate::{archive, probe};
 use anyhow::bail;
-use dunlin_terminal::ProgressReporter;
+use dunlin_terminal::{ProgressReporter, errln, outln};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reports each backup, oldest first: recovery point, size, nodes, and the reason if it is incomplete.
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// # Errors
 ///
 /// Fails if the store cannot be read or the output cannot be written.
-pub fn list(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result<()> {
+pub fn list(store: &BackupStore) -> anyhow::Result<()> {
     let backups = catalog::all(store)?;
     let mut lines = Vec::new();
     let mut inventory = Inventory::new(store);
@@ -34,7 +34,7 @@ pub fn list(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result<()> {
     }
     lines.sort();
     for (_, line) in lines {
-        out.line(&line)?;
+        outln!("{line}")?;
     }
     Ok(())
 }
@@ -44,7 +44,7 @@ pub fn list(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result<()> {
 /// # Errors
 ///
 /// Fails if the backup does not exist, cannot be read, is incomplete or is corrupt.
-pub fn verify(store: &BackupStore, name: &str, out: &dyn BackupOutput) -> anyhow::Result<()> {
+pub fn verify(store: &BackupStore, name: &str) -> anyhow::Result<()> {
     let backup = completeness::check(&catalog::find(store, name)?, &mut Inventory::new(store))?;
     let mut problems: Vec<String> = backup.problems.iter().map(Problem::with_remedy).collect();
     let total: u64 = backup.parts.iter().map(BackupPart::bytes).sum();
@@ -63,34 +63,29 @@ pub fn verify(store: &BackupStore, name: &str, out: &dyn BackupOutput) -> anyhow
         let remedy = "remove them, and the next `dunlin backup create` uploads them again";
         problems.push(format!("later backups share these files, which are corrupt or unreadable: {remedy}"));
     }
-    verify_logs(store, &backup, &mut problems, out)?;
+    verify_logs(store, &backup, &mut problems)?;
     if problems.is_empty() {
         let nodes = format_count(backup.parts.len() as u64, "node");
-        out.line(&format!("backup {name} is valid: {nodes}, {}", format_size(total)))?;
+        outln!("backup {name} is valid: {nodes}, {}", format_size(total))?;
         return Ok(());
     }
-    problems.iter().for_each(|problem| out.warn(problem));
+    problems.iter().for_each(|problem| errln!("{problem}"));
     bail!("backup {name} failed verification")
 }
 
 /// Reports how far each archived commit log reaches, and adds any read errors to `problems`.
-fn verify_logs(
-    store: &BackupStore,
-    backup: &Assessment,
-    problems: &mut Vec<String>,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<()> {
+fn verify_logs(store: &BackupStore, backup: &Assessment, problems: &mut Vec<String>) -> anyhow::Result<()> {
     let is_archived = backup.parts.iter().any(|part| part.of.archived_us.is_some());
     let Some(schema) = backup.schema().filter(|_| is_archived) else { return Ok(()) };
     let forward = RollForward::find(store, &backup.parts, schema, LATEST)?;
-    forward.log_ends().try_for_each(|line| out.line(&line))?;
+    forward.log_ends().try_for_each(|line| outln!("{line}"))?;
     problems.extend(forward.logs.values().flat_map(|log| log.read_errors.iter().cloned()));
     // A gap only limits how far the backup can be rolled forward; the backup itself is still valid.
     forward
         .problems()
         .iter()
         .filter(|problem| !problems.contains(problem))
-        .for_each(|problem| out.warn(problem));
+        .for_each(|problem| errln!("{problem}"));
     Ok(())
 }
 
@@ -116,7 +111,7 @@ struct PruneCandidate {
 /// # Errors
 ///
 /// Fails if the store cannot be read or changed, or a catalog record is corrupt.
-pub fn prune(store: &BackupStore, keep: usize, out: &dyn BackupOutput) -> anyhow::Result<()> {
+pub fn prune(store: &BackupStore, keep: usize) -> anyhow::Result<()> {
     let mut clusters: BTreeMap<Option<String>, Vec<PruneCandidate>> = BTreeMap::new();
     let backups = catalog::created(store)?;
     let mut inventory = Inventory::new(store);
@@ -142,21 +137,21 @@ pub fn prune(store: &BackupStore, keep: usize, out: &dyn BackupOutput) -> anyhow
         let oldest_kept =
             all[..old_by_time].partition_point(|candidate| !uploaded_last.contains(&candidate.name));
         for PruneCandidate { name, .. } in &all[oldest_kept..old_by_time] {
-            out.warn(&format!(
+            errln!(
                 "keeping {name}: it was uploaded after a backup with a later time, so the clocks may have been wrong"
-            ));
+            );
         }
         for PruneCandidate { name, backup, .. } in &all[..oldest_kept] {
             catalog::remove(store, name, backup)?;
-            out.line(&format!("removed {name}"))?;
+            outln!("removed {name}")?;
         }
-        prune_logs(store, &all, &all[oldest_kept..], out)?;
+        prune_logs(store, &all, &all[oldest_kept..])?;
     }
     // Sweep last: an interruption then leaves unreferenced SSTables, never a backup with missing ones.
-    let (files, bytes) = sstables::sweep(store, out)?;
+    let (files, bytes) = sstables::sweep(store)?;
     let note =
         if store.objects.is_some() { " (a bucket with versioning keeps them as old versions)" } else { "" };
-    out.line(&format!("deleted {files} unreferenced SSTables: {}{note}", format_size(bytes)))?;
+    outln!("deleted {files} unreferenced SSTables: {}{note}", format_size(bytes))?;
     probe::prune(store)
 }
 
@@ -166,12 +161,7 @@ fn count_superseded(all: &[PruneCandidate], keep: usize) -> usize {
 }
 
 /// Deletes the archived commit logs of a cluster's members that predate the retained backups.
-fn prune_logs(
-    store: &BackupStore,
-    all: &[PruneCandidate],
-    kept: &[PruneCandidate],
-    out: &dyn BackupOutput,
-) -> anyhow::Result<()> {
+fn prune_logs(store: &BackupStore, all: &[PruneCandidate], kept: &[PruneCandidate]) -> anyhow::Result<()> {
     // Includes the members of removed backups, so that the logs of nodes that have left are pruned too.
     let members = all.iter().flat_map(|candidate| &candidate.backup.parts).flat_map(|part| &part.of.members);
     let mut files = 0;
@@ -181,7 +171,7 @@ fn prune_logs(
         files += archive::prune(store, host, needed_after.unwrap_or_default())?;
     }
     if files > 0 {
-        out.line(&format!("removed {files} commit log files older than the oldest backup"))?;
+        outln!("removed {files} commit log files older than the oldest backup")?;
     }
     Ok(())
 }
@@ -189,7 +179,7 @@ fn prune_logs(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testkit::{Silent, add, part, store_on};
+    use crate::testkit::{add, part, store_on};
     use dunlin_testkit::fs::MemFs;
 
     fn names(store: &BackupStore) -> Vec<String> {
@@ -204,7 +194,7 @@ mod tests {
             part.of.cluster_id = Some(cluster.to_owned());
             add(&store, name, &part).unwrap();
         }
-        prune(&store, 1, &Silent).unwrap();
+        prune(&store, 1).unwrap();
         assert_eq!(names(&store), ["first", "last"]);
     }
 
@@ -214,7 +204,7 @@ mod tests {
         for (name, second) in [("a", 1), ("b", 9000), ("c", 9001), ("d", 2)] {
             add(&store, name, &part("n1", &["n1"], second, &[second])).unwrap();
         }
-        prune(&store, 2, &Silent).unwrap();
+        prune(&store, 2).unwrap();
         assert_eq!(names(&store), ["b", "c", "d"]);
     }
 
@@ -225,7 +215,7 @@ mod tests {
         add(&store, "good", &part("n1", &["n1"], 1, &[1])).unwrap();
         add(&store, "broken", &part("n1", &["n1"], 2, &[2])).unwrap();
         store.remove(&catalog::read(&store, "broken").unwrap().parts[0].files[0].path).unwrap();
-        prune(&store, 1, &Silent).unwrap();
+        prune(&store, 1).unwrap();
         assert_eq!(names(&store), ["broken", "good"]);
     }
 }

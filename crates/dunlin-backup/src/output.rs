@@ -1,20 +1,7 @@
-//! Reporting to the caller: results, warnings and progress.
+//! Formatting of counts, sizes and times in messages, and the progress display.
 
 use bytesize::ByteSize;
 use dunlin_terminal::ProgressReporter;
-
-/// Receives the messages of a backup operation while it runs.
-pub trait BackupOutput {
-    /// Reports one line of the operation's result.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the line cannot be delivered, which stops the operation.
-    fn line(&self, text: &str) -> anyhow::Result<()>;
-
-    /// Reports a problem.
-    fn warn(&self, text: &str);
-}
 
 /// Formats a count with a noun, which gets an "s" unless the count is 1.
 pub fn format_count(count: u64, noun: &str) -> String {

@@ -1,11 +1,10 @@
 //! Probes a backup store with a few bytes, so that unsupported operations are detected before any data is
 //! uploaded.
 
-use crate::output::BackupOutput;
 use crate::store::{BackupStore, new_tag};
 use anyhow::{Context, ensure};
 use dunlin_storage::fs::{Fs, OpenMode, read_exact_at};
-use dunlin_terminal::explain;
+use dunlin_terminal::{errln, explain};
 
 const DIR: &str = "probe";
 const CONTENT: &[u8] = b"Dunlin tests its backup store with this file. It may be deleted.\n";
@@ -21,7 +20,7 @@ const ABANDONED_AFTER_S: i64 = 86_400;
 /// # Errors
 ///
 /// Fails with the name of the first operation that does not work.
-pub fn run(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result<()> {
+pub fn run(store: &BackupStore) -> anyhow::Result<()> {
     let stem = format!("{}-{}", jiff::Timestamp::now().as_second(), new_tag());
     let mut written = Vec::new();
     let tried = try_features(store, &stem, &mut written);
@@ -34,12 +33,12 @@ pub fn run(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result<()> {
         format!("{} cannot be used as a backup store; nothing was uploaded", store.location)
     })?;
     if let Err(error) = deleted {
-        out.warn(&format!(
+        errln!(
             "cannot delete files in {}: backups work, but `dunlin backup prune` needs credentials with \
              delete permission ({})",
             store.location,
             explain(&error)
-        ));
+        );
     }
     store.mark_key()
 }
@@ -92,7 +91,7 @@ pub fn prune(store: &BackupStore) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testkit::{Silent, store_on};
+    use crate::testkit::store_on;
     use dunlin_testkit::fs::{FsFault, FsOperationKind, MemFs};
     use std::io::ErrorKind;
 
@@ -100,7 +99,7 @@ mod tests {
         let disk = MemFs::new();
         let denied = FsFault::Error(ErrorKind::PermissionDenied);
         disk.set_hook(Some(Box::new(move |operation| (operation.kind == kind).then_some(denied))));
-        (run(&store_on(disk.clone()), &Silent), disk.files().len())
+        (run(&store_on(disk.clone())), disk.files().len())
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::forward::RollForward;
 use crate::loader::{RestoreCheckpoint, RestoreRun, RestoreTable, SnapshotTimes};
 use crate::options::RestoreOptions;
-use crate::output::{BackupOutput, format_count};
+use crate::output::format_count;
 use crate::sort::{LoadPosition, SORT_MEMORY_BYTES, SortSpace};
 use crate::sstables::Inventory;
 use crate::store::BackupStore;
@@ -22,6 +22,7 @@ use dunlin_cql::syntax::name::TableName;
 use dunlin_storage::archive::RecordSorter;
 use dunlin_storage::fs::remove_tree;
 use dunlin_storage::snapshot::SstFile;
+use dunlin_terminal::{errln, outln};
 use dunlin_types::{TableId, TokenRanges};
 use std::collections::BTreeMap;
 
@@ -40,19 +41,14 @@ fn short_path(path: &str) -> String {
 ///
 /// Fails if the backup is missing or incomplete (without `--partial`), a destination table holds rows
 /// (without `--merge`), another process is restoring it, or a request to the store or the cluster fails.
-pub async fn restore(
-    store: &BackupStore,
-    options: &RestoreOptions,
-    space: &SortSpace,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<()> {
+pub async fn restore(store: &BackupStore, options: &RestoreOptions, space: &SortSpace) -> anyhow::Result<()> {
     let backup = completeness::check(&catalog::find(store, &options.name)?, &mut Inventory::new(store))?;
     let parts = &backup.parts;
     if options.until.is_some() && parts.iter().any(|part| part.of.is_partial) {
         bail!("snapshot {} has only some tables, so the archive cannot be applied to it", options.name);
     }
-    let schema = schema_to_restore(options, &backup, out)?;
-    let forward = roll_forward(store, options, parts, schema, out)?;
+    let schema = schema_to_restore(options, &backup)?;
+    let forward = roll_forward(store, options, parts, schema)?;
     let schema = forward.as_ref().map_or(schema, |forward| &forward.schema.origin);
     let mut admin = options.node.connect().await?;
     let info = admin.call(api::Info, &()).await?.read()?;
@@ -67,8 +63,8 @@ pub async fn restore(
     let _locks = locks.collect::<anyhow::Result<Vec<_>>>()?;
     let mut snapshot_times: SnapshotTimes =
         parts.iter().map(|part| (part.of.host_id.clone(), part.created_us)).collect();
-    let roles = roles_to_restore(options, schema, out);
-    let mut run = RestoreRun { store, options, space, out, admin, has_checkpoints: false };
+    let roles = roles_to_restore(options, schema);
+    let mut run = RestoreRun { store, options, space, admin, has_checkpoints: false };
     let load = async {
         if let Some(forward) = &forward {
             sort_logs(store, forward, &sorted, &mut tables)?;
@@ -84,7 +80,7 @@ pub async fn restore(
         // Restore roles before rows, so that the rows are never readable without the logins that protected them.
         run.restore_roles(roles).await?;
         if schema.requires_logins && !run.admin.call(api::Info, &()).await?.read()?.requires_logins {
-            out.warn(
+            errln!(
                 "the backup's cluster required logins, but this one does not: any client can read the restored rows \
                  until a node has client.superuser_file",
             );
@@ -96,7 +92,7 @@ pub async fn restore(
     if forward.is_some()
         && let Err(error) = remove_tree(&*store.fs, &sorted)
     {
-        out.warn(&format!("cannot remove {sorted}: {error}"));
+        errln!("cannot remove {sorted}: {error}");
     }
     loaded?;
     if !run.has_checkpoints {
@@ -108,27 +104,23 @@ pub async fn restore(
 }
 
 /// Returns the roles to restore. Warns, before anything is changed, of what they change or of the grants that are lost.
-fn roles_to_restore<'s>(
-    options: &RestoreOptions,
-    schema: &'s SnapshotMetadata,
-    out: &dyn BackupOutput,
-) -> &'s [SnapshotRole] {
+fn roles_to_restore<'s>(options: &RestoreOptions, schema: &'s SnapshotMetadata) -> &'s [SnapshotRole] {
     if let Some(table) = &options.table {
         let resource = format!("data/{}", table.replacen('.', "/", 1));
         for SnapshotRole { name, .. } in
             schema.roles.iter().filter(|role| role.grants.contains_key(&resource))
         {
-            out.warn(&format!("role {name} had grants on {table}: --table restores no roles and no grants"));
+            errln!("role {name} had grants on {table}: --table restores no roles and no grants");
         }
     }
     if options.table.is_some() || options.without_roles || schema.roles.is_empty() {
         return &[];
     }
-    out.warn(&format!(
+    errln!(
         "this restore brings back {}, with the passwords and permissions of the backup. From then on every client must \
          log in, and admin can do so only on nodes with client.superuser_file. --without-roles restores no roles",
         format_count(schema.roles.len() as u64, "role")
-    ));
+    );
     &schema.roles
 }
 
@@ -208,10 +200,9 @@ impl RestoreRun<'_> {
             return Ok(());
         }
         let defined = self.admin.upload(api::LoadRole, &(), serde_json::to_vec(roles)?.into()).await;
-        let defined = defined.and_then(|reply| self.warn_of(&reply));
+        let defined = defined.and_then(|reply| read_definition(&reply));
         defined.context("cannot restore the roles (--without-roles skips them)")?;
-        self.out
-            .line(&format!("the cluster has the backup's {}", format_count(roles.len() as u64, "role")))?;
+        outln!("the cluster has the backup's {}", format_count(roles.len() as u64, "role"))?;
         Ok(())
     }
 
@@ -226,16 +217,16 @@ impl RestoreRun<'_> {
             .zip(&checkpoints)
             .try_for_each(|(table, checkpoint)| self.store.write(&table.checkpoint_path, checkpoint));
         if let Err(error) = &saved {
-            self.out.warn(&format!(
+            errln!(
                 "{error:#}: cannot save checkpoints, so an interrupted restore must be restarted from the \
                  beginning with --merge"
-            ));
+            );
         }
         self.has_checkpoints = saved.is_ok();
         for (table, checkpoint) in tables.iter().zip(checkpoints) {
             let name = &table.name;
             if checkpoint.done {
-                self.out.line(&format!("{name}: already restored"))?;
+                outln!("{name}: already restored")?;
                 continue;
             }
             let noun = if checkpoint.position == LoadPosition::default() { "key" } else { "more key" };
@@ -245,7 +236,7 @@ impl RestoreRun<'_> {
                      {name} to undo it if the table holds nothing else"
                 )
             })?;
-            self.out.line(&format!("{name}: {}", format_count(count, noun)))?;
+            outln!("{name}: {}", format_count(count, noun))?;
         }
         Ok(())
     }
@@ -260,17 +251,17 @@ impl RestoreRun<'_> {
         let (of, lineage) = (of.map(|of| of.id.clone()), of.and_then(|of| of.lineage.clone()));
         let request = DefineParams { statement: None, for_rows: has_rows, of, lineage };
         let reply = self.admin.upload(api::Define, &request, statement.to_owned().into()).await?;
-        self.warn_of(&reply)
+        read_definition(&reply)
     }
+}
 
-    /// Reads the response to a schema or role definition, and reports its warning if it has one.
-    fn warn_of(&self, reply: &AdminReply<DefineResponse>) -> anyhow::Result<DefineResponse> {
-        let defined = reply.read()?;
-        if let Some(warning) = &defined.warning {
-            self.out.warn(warning);
-        }
-        Ok(defined)
+/// Reads the response to a schema or role definition, and reports its warning if it has one.
+fn read_definition(reply: &AdminReply<DefineResponse>) -> anyhow::Result<DefineResponse> {
+    let defined = reply.read()?;
+    if let Some(warning) = &defined.warning {
+        errln!("{warning}");
     }
+    Ok(defined)
 }
 
 /// Finds the archived commit logs up to `--until`, if it is given. Fails if any are missing, unless `--partial` is.
@@ -279,12 +270,11 @@ fn roll_forward(
     options: &RestoreOptions,
     parts: &[BackupPart],
     schema: &SnapshotMetadata,
-    out: &dyn BackupOutput,
 ) -> anyhow::Result<Option<RollForward>> {
     let Some(until_us) = options.until else { return Ok(None) };
     let forward = RollForward::find(store, parts, schema, until_us)?;
     let problems = forward.problems();
-    problems.iter().for_each(|problem| out.warn(problem));
+    problems.iter().for_each(|problem| errln!("{problem}"));
     if !problems.is_empty() && !options.partial {
         bail!(
             "commit logs are incomplete, so nothing was restored: run `dunlin backup archive --once` on \
@@ -292,7 +282,7 @@ fn roll_forward(
              in the logs of a quorum of its replicas)"
         );
     }
-    forward.log_ends().try_for_each(|line| out.line(&line))?;
+    forward.log_ends().try_for_each(|line| outln!("{line}"))?;
     Ok(Some(forward))
 }
 
@@ -322,7 +312,6 @@ fn sort_logs(
 fn schema_to_restore<'b>(
     options: &RestoreOptions,
     backup: &'b Assessment,
-    out: &dyn BackupOutput,
 ) -> anyhow::Result<&'b SnapshotMetadata> {
     let name = &options.name;
     let schema = backup.schema().with_context(|| format!("backup {name} is {}", backup.summary()))?;
@@ -338,11 +327,11 @@ fn schema_to_restore<'b>(
     let matters =
         |problem: &&Problem| only.zip(problem.table.as_ref()).is_none_or(|(only, table)| only == table);
     let problems: Vec<&Problem> = backup.problems.iter().filter(matters).collect();
-    problems.iter().for_each(|problem| out.warn(&format!("backup {name}: {}", problem.text)));
+    problems.iter().for_each(|problem| errln!("backup {name}: {}", problem.text));
     match (problems.is_empty(), options.partial) {
         (true, _) => {}
         (false, true) => {
-            out.warn(&format!("backup {name} is incomplete: rows with no other replica will not be restored"))
+            errln!("backup {name} is incomplete: rows with no other replica will not be restored")
         }
         (false, false) => bail!(
             "backup {name} is incomplete, so nothing was restored: restore another backup, or use --partial \

@@ -15,11 +15,11 @@
 //! At least one of them sees the other. The full argument is in `docs/decisions/backup.md`.
 
 use crate::catalog::{self, BackupPart, StoredSstable};
-use crate::output::{BackupOutput, show_progress};
+use crate::output::show_progress;
 use crate::store::{BackupStore, SSTABLES, new_tag};
 use anyhow::{Context, bail};
 use dunlin_storage::fs::{Fs, parent};
-use dunlin_terminal::ProgressReporter;
+use dunlin_terminal::{ProgressReporter, errln};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Directory in the backup store in which each `prune` lists the SSTables that it may delete, so that
@@ -101,21 +101,20 @@ impl<'a> Inventory<'a> {
 /// list.
 type DeletionLists = BTreeMap<String, Option<BTreeSet<String>>>;
 
-fn deletion_lists(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result<DeletionLists> {
+fn deletion_lists(store: &BackupStore) -> anyhow::Result<DeletionLists> {
     let mut lists = DeletionLists::new();
     for name in store.names(PRUNING)?.iter().filter(|name| name.ends_with(".json")) {
         let path = format!("{PRUNING}/{name}");
         // The sweep that wrote the list may have finished and removed it since the listing.
         let Some(bytes) = store.get(&path)? else { continue };
-        let list = bytes
-            .and_then(|bytes| Ok(serde_json::from_slice::<BTreeSet<String>>(&bytes)?))
-            .inspect_err(|error| {
-                out.warn(&format!(
+        let list = bytes.and_then(|bytes| Ok(serde_json::from_slice::<BTreeSet<String>>(&bytes)?));
+        if let Err(error) = &list {
+            errln!(
                 "{}/{path} is corrupt ({error}), so every backup uploads all its SSTables: remove the file \
                  while no `dunlin backup prune` is running",
                 store.location
-            ));
-            });
+            );
+        }
         lists.insert(path, list.ok());
     }
     Ok(lists)
@@ -129,13 +128,7 @@ fn deletion_lists(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result
 ///
 /// Fails if a source SSTable cannot be read, a store operation fails, or the backup is removed during the
 /// upload.
-pub fn upload(
-    store: &BackupStore,
-    name: &str,
-    from: &dyn Fs,
-    local: &BackupPart,
-    out: &dyn BackupOutput,
-) -> anyhow::Result<u64> {
+pub fn upload(store: &BackupStore, name: &str, from: &dyn Fs, local: &BackupPart) -> anyhow::Result<u64> {
     let stored = catalog::created(store)?.into_values().flat_map(|backup| backup.parts);
     // Nothing is listed before its first use below.
     let mut inventory = Inventory::new(store);
@@ -151,7 +144,7 @@ pub fn upload(
     }
     // Safety depends on this order: write the part, read the deletion lists, then list the copies.
     let part_upload = catalog::begin(store, name, &part)?;
-    let lists = deletion_lists(store, out)?;
+    let lists = deletion_lists(store)?;
     // A corrupt deletion list could name any copy, so it makes all existing copies unsafe to reuse.
     let is_safe = |copy: &String| lists.values().all(|list| list.as_ref().is_some_and(|l| !l.contains(copy)));
     let mut uploads = Vec::new();
@@ -214,10 +207,10 @@ fn retain_unneeded(store: &BackupStore, files: &mut BTreeMap<String, u64>) -> an
 /// # Errors
 ///
 /// Fails if a store operation fails or a catalog record is corrupt.
-pub fn sweep(store: &BackupStore, out: &dyn BackupOutput) -> anyhow::Result<(usize, u64)> {
+pub fn sweep(store: &BackupStore) -> anyhow::Result<(usize, u64)> {
     // Read the lists before listing the files. A newer list could name files missing from `present`, and
     // would be removed below as if they had been deleted.
-    let earlier_lists = deletion_lists(store, out)?;
+    let earlier_lists = deletion_lists(store)?;
     let mut present = BTreeMap::new();
     for host in store.entries(SSTABLES)?.iter().filter(|entry| entry.is_dir) {
         let dir = format!("{SSTABLES}/{}", host.name);

@@ -2,7 +2,6 @@
 
 use crate::catalog::{BackupPart, StoredSstable};
 use crate::completeness::{self, Assessment};
-use crate::output::BackupOutput;
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
 use dunlin_admin::{SnapshotMember, SnapshotMetadata, SnapshotTableDef};
@@ -15,17 +14,6 @@ pub const TABLE: &str = "shop.orders";
 pub const TABLE_ID: &str = "0000000000000007";
 /// Size in bytes of every test SSTable.
 const FILE_BYTES: usize = 16;
-
-/// Discards all messages.
-pub struct Silent;
-
-impl BackupOutput for Silent {
-    fn line(&self, _: &str) -> anyhow::Result<()> {
-        Ok(())
-    }
-
-    fn warn(&self, _: &str) {}
-}
 
 pub fn store_on(fs: impl Fs + 'static) -> BackupStore {
     BackupStore { fs: Arc::new(fs), objects: None, location: "store".to_owned(), key_id: None }
@@ -91,7 +79,7 @@ pub fn add(store: &BackupStore, name: &str, part: &BackupPart) -> anyhow::Result
     for file in &part.files {
         replace_file(&node, &file.path, &[0; FILE_BYTES])?;
     }
-    sstables::upload(store, name, &node, part, &Silent)
+    sstables::upload(store, name, &node, part)
 }
 
 pub fn assess(store: &BackupStore, name: &str) -> Assessment {

@@ -1,10 +1,10 @@
-//! `dunlin backup`: runs an operation of [`dunlin_backup`] and prints its messages.
+//! `dunlin backup`: runs an operation of [`dunlin_backup`].
 
 use crate::sort_directory::{SortArgs, SortDirectory};
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use dunlin_backup::{AdminOptions, BackupKey, BackupOutput, BackupStore, RestoreOptions};
-use dunlin_terminal::{errln, or_variable, outln};
+use dunlin_backup::{AdminOptions, BackupKey, BackupStore, RestoreOptions};
+use dunlin_terminal::{errln, or_variable};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,19 +12,6 @@ use std::time::Duration;
 
 /// Maximum number of bytes read from a key file. A post-quantum one has its long public key in a comment.
 const KEY_FILE_BYTES_MAX: u64 = 8192;
-
-/// Prints results to standard output and warnings to standard error.
-pub struct TerminalOutput;
-
-impl BackupOutput for TerminalOutput {
-    fn line(&self, text: &str) -> anyhow::Result<()> {
-        Ok(outln!("{text}")?)
-    }
-
-    fn warn(&self, text: &str) {
-        errln!("{text}");
-    }
-}
 
 fn read_key(path: &Path) -> anyhow::Result<BackupKey> {
     if let Some(warning) = dunlin_server::process::readable_by_others("the backup key", path) {
@@ -47,24 +34,23 @@ pub async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
     let key_file = or_variable(args.key_file, "DUNLIN_BACKUP_KEY_FILE")?;
     let key = key_file.as_deref().map(read_key).transpose()?;
     let open = |url: &str| BackupStore::open(url, key.clone());
-    let out = &TerminalOutput;
     match args.command {
         BackupCommand::Create { name, to, data_dir, node } => {
-            dunlin_backup::create(&open(&to)?, &name, data_dir, &node, out).await?
+            dunlin_backup::create(&open(&to)?, &name, data_dir, &node).await?
         }
         BackupCommand::Archive { to, data_dir, every, once } => {
             let interval = (!once).then_some(Duration::from_secs(every));
-            dunlin_backup::archive(&open(&to)?, &data_dir, interval, out).await?
+            dunlin_backup::archive(&open(&to)?, &data_dir, interval).await?
         }
-        BackupCommand::List { from } => dunlin_backup::list(&open(&from)?, out)?,
-        BackupCommand::Verify { name, from } => dunlin_backup::verify(&open(&from)?, &name, out)?,
+        BackupCommand::List { from } => dunlin_backup::list(&open(&from)?)?,
+        BackupCommand::Verify { name, from } => dunlin_backup::verify(&open(&from)?, &name)?,
         BackupCommand::Restore { options, sort } => {
             // All SSTables of a table are open at the same time.
             dunlin_server::process::raise_descriptors();
             let (store, directory) = (open(&options.from)?, SortDirectory::create(&sort)?);
-            dunlin_backup::restore(&store, &options, &directory.space, out).await?
+            dunlin_backup::restore(&store, &options, &directory.space).await?
         }
-        BackupCommand::Prune { keep, from } => dunlin_backup::prune(&open(&from)?, keep as usize, out)?,
+        BackupCommand::Prune { keep, from } => dunlin_backup::prune(&open(&from)?, keep as usize)?,
     }
     Ok(ExitCode::SUCCESS)
 }

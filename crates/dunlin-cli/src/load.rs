@@ -1,7 +1,6 @@
 //! `dunlin load`: turns a file of COPY into records, sorts them, and has their owners ingest them as SSTables.
 
 use crate::atomic_file::AtomicFile;
-use crate::backup::TerminalOutput;
 use crate::copy::records::{FileRecord, RecordReader};
 use crate::copy::{self, CopyProgress, CopyStatement, EncodedLine, LineEncoder};
 use crate::sort_directory::{SortArgs, SortDirectory};
@@ -175,7 +174,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let directory = SortDirectory::create(&args.sort)?;
     let table =
         format!("{}.{}", statement.table.keyspace.as_deref().unwrap_or("dunlin"), statement.table.table);
-    let loader = BulkLoader::new(&args.node, &table, &directory.space, &TerminalOutput).await?;
+    let loader = BulkLoader::new(&args.node, &table, &directory.space).await?;
 
     let (mut lines, rejects) =
         (RecordReader::new(file, &statement.format), copy::start_progress(&statement)?);

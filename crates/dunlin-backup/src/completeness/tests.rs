@@ -1,7 +1,7 @@
 //! Tests of backups that look complete but are not.
 
 use super::*;
-use crate::testkit::{Silent, TABLE, TABLE_ID, add, assess, part, store_on, truncated};
+use crate::testkit::{TABLE, TABLE_ID, add, assess, part, store_on, truncated};
 use dunlin_testkit::fs::MemFs;
 
 const ALL: [&str; 3] = ["n1", "n2", "n3"];
@@ -137,7 +137,7 @@ fn corrupt_record_is_reported_and_blocks_sweep() {
     store.put(&path, text.replacen(TABLE_ID, "0000000000000006", 1).as_bytes()).unwrap();
     let problems = assess(&store, "monday").problems;
     assert!(problems.iter().any(|problem| problem.kind == BackupProblemKind::CorruptRecord), "{problems:?}");
-    assert!(crate::sstables::sweep(&store, &Silent).is_err());
+    assert!(crate::sstables::sweep(&store).is_err());
     assert_eq!(add(&store, "tuesday", &part("n1", &["n1"], 2, &[1])).unwrap(), 0);
 }
 

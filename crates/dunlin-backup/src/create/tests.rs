@@ -1,7 +1,7 @@
 //! Tests of which parts a backup accepts, and of when `create` fails even though its part was stored.
 
 use super::*;
-use crate::testkit::{Silent, TABLE_ID, add, part, store_on, truncated};
+use crate::testkit::{TABLE_ID, add, part, store_on, truncated};
 use dunlin_testkit::fs::MemFs;
 
 const BOTH: [&str; 2] = ["n1", "n2"];
@@ -54,7 +54,7 @@ fn incomplete_backup_rejects_conflicting_or_superseding_parts() {
 fn a_node_whose_snapshot_missed_a_truncation_may_add_another() {
     let stored = [part("n1", &BOTH, 1, &[1]), truncated(part("n2", &BOTH, 2, &[1]))];
     assert!(
-        report("night", &Assessment::from_parts(stored.to_vec()), &stored[1], &Silent).is_err(),
+        report("night", &Assessment::from_parts(stored.to_vec()), &stored[1]).is_err(),
         "the last node reports it"
     );
     let again = truncated(part("n1", &BOTH, 3, &[1]));
@@ -67,9 +67,7 @@ fn stale_part_fails_create_on_its_node_and_the_last_node() {
     let all = ["n1", "n2", "n3"];
     let mut parts = all.map(|node| part(node, &all, 1, &[1]));
     parts[0].of.tables_stale.push(TABLE_ID.to_owned());
-    let fails = |n: usize| {
-        report("night", &Assessment::from_parts(parts[..=n].to_vec()), &parts[n], &Silent).is_err()
-    };
+    let fails = |n: usize| report("night", &Assessment::from_parts(parts[..=n].to_vec()), &parts[n]).is_err();
     assert_eq!([0, 1, 2].map(fails), [true, false, true]);
 }
 
@@ -81,5 +79,5 @@ fn concurrent_uploads_from_nodes_with_same_name_do_not_overwrite() {
     }
     let found = assess(&store, "night").unwrap();
     assert_eq!(found.parts.len(), 2);
-    assert!(report("night", &found, &successor(), &Silent).is_err());
+    assert!(report("night", &found, &successor()).is_err());
 }

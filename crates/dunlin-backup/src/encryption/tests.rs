@@ -3,7 +3,7 @@
 use super::*;
 use crate::key::BackupKey;
 use crate::store::BackupStore;
-use crate::testkit::{Silent, add, assess, part, store_on};
+use crate::testkit::{add, assess, part, store_on};
 use crate::{catalog, probe, prune};
 use dunlin_storage::fs::{read_file, replace_file};
 use dunlin_testkit::fs::MemFs;
@@ -140,9 +140,9 @@ fn store_has_one_key_or_none() {
 
     // All three find the store empty.
     let [first, same, other] = [1, 1, 2].map(|key| open(&secret, Some(key)).unwrap());
-    probe::run(&first, &Silent).unwrap();
-    probe::run(&same, &Silent).unwrap();
-    assert!(probe::run(&other, &Silent).is_err());
+    probe::run(&first).unwrap();
+    probe::run(&same).unwrap();
+    assert!(probe::run(&other).is_err());
     assert!(rejection(&secret, None).contains("--key-file"));
     assert!(rejection(&secret, Some(2)).contains("wrong key"));
     assert!(open(&secret, Some(1)).is_ok());
@@ -164,11 +164,11 @@ fn forged_plain_backup_is_never_read_with_a_key() {
 fn encrypted_backups_share_sstables_and_a_changed_record_affects_only_its_own() {
     let disk = MemFs::new();
     let store = open(&disk, Some(1)).unwrap();
-    probe::run(&store, &Silent).unwrap();
+    probe::run(&store).unwrap();
     let sent = [("a", 1, [1, 2]), ("b", 2, [2, 3]), ("c", 3, [2, 3])]
         .map(|(name, second, files)| add(&store, name, &part("n1", &["n1"], second, &files)).unwrap());
     assert_eq!(sent, [32, 16, 0]);
-    prune(&store, 2, &Silent).unwrap();
+    prune(&store, 2).unwrap();
     assert_eq!(store.names("sstables/n1").unwrap().len(), 2);
 
     let end = store.names("backups/b").unwrap().pop().unwrap();

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::archive::upload_pending;
-use crate::testkit::{Silent, part, store_on};
+use crate::testkit::{part, store_on};
 use dunlin_storage::archive::{chunk_path, list_chunks};
 use dunlin_storage::fs::{Fs, replace_file};
 use dunlin_storage::{Engine, EngineOptions};
@@ -54,7 +54,7 @@ fn replayed(store: &BackupStore, forward: &RollForward) -> anyhow::Result<Vec<u6
 fn end_of_log_is_reported_only_if_a_chunk_is_replayed() {
     let (node, store, _) = archived(&[1, 2]);
     assert_eq!(forward(&store, 2).log_ends().count(), 0);
-    upload_pending(&store, &node, &mut BTreeSet::new(), &Silent).expect("a round");
+    upload_pending(&store, &node, &mut BTreeSet::new()).expect("a round");
     assert_eq!(forward(&store, 2).log_ends().count(), 1);
 }
 
@@ -63,7 +63,7 @@ fn chunk_discarded_by_node_during_upload_is_not_an_error() {
     for (kind, expected) in [(FsOperationKind::Open, &[3][..]), (FsOperationKind::Remove, &[2, 3])] {
         let (node, store, _) = archived(&[1, 2, 3]);
         fail(&node, kind, 2, ErrorKind::NotFound);
-        assert_eq!(upload_pending(&store, &node, &mut BTreeSet::new(), &Silent).expect("a round"), 0);
+        assert_eq!(upload_pending(&store, &node, &mut BTreeSet::new()).expect("a round"), 0);
         assert_eq!(replayed(&store, &forward(&store, 3)).expect("replay"), expected);
     }
 }
@@ -74,11 +74,11 @@ fn unreadable_or_unlisted_chunks_are_uploaded_in_a_later_pass() {
     let (mut sent, unlisted) = (BTreeSet::new(), chunk_path(Micros(4 * SECOND)));
     fail(&node, FsOperationKind::Read, 2, ErrorKind::Other);
     node.rename(&unlisted, "aside").expect("rename");
-    assert_eq!(upload_pending(&store, &node, &mut sent, &Silent).expect("a round"), 1);
+    assert_eq!(upload_pending(&store, &node, &mut sent).expect("a round"), 1);
     assert_eq!(forward(&store, 5).problems().len(), 2);
     node.set_hook(None);
     node.rename("aside", &unlisted).expect("rename");
-    assert_eq!(upload_pending(&store, &node, &mut sent, &Silent).expect("a round"), 0);
+    assert_eq!(upload_pending(&store, &node, &mut sent).expect("a round"), 0);
     assert_eq!(replayed(&store, &forward(&store, 5)).expect("replay"), [2, 3, 4, 5]);
     assert!(list_chunks(&node).expect("a directory").iter().map(|file| file.0.0).eq([5 * SECOND]));
 }
@@ -86,7 +86,7 @@ fn unreadable_or_unlisted_chunks_are_uploaded_in_a_later_pass() {
 #[test]
 fn target_time_within_archiving_pause_is_reported() {
     let (node, store, _) = archived(&[1, 2, 60, 61]);
-    upload_pending(&store, &node, &mut BTreeSet::new(), &Silent).expect("a round");
+    upload_pending(&store, &node, &mut BTreeSet::new()).expect("a round");
     assert_eq!([3, 30, 60].map(|second| forward(&store, second).problems().len()), [0, 1, 0]);
 }
 
@@ -94,7 +94,7 @@ fn target_time_within_archiving_pause_is_reported() {
 fn backup_from_after_a_step_back_of_the_clocks_is_rolled_forward() {
     const AHEAD: u64 = 9000 * SECOND;
     let (node, store, _) = archived(&[1, 9000, 3, 4, 5, 6]);
-    upload_pending(&store, &node, &mut BTreeSet::new(), &Silent).expect("a round");
+    upload_pending(&store, &node, &mut BTreeSet::new()).expect("a round");
     let mut parts = [part("h", &["h"], 3, &[])];
     parts[0].of.archived_us = Some(AHEAD + 1);
     let found = RollForward::find(&store, &parts, &parts[0].of, 5 * SECOND).expect("logs");
@@ -108,7 +108,7 @@ fn backup_from_after_a_step_back_of_the_clocks_is_rolled_forward() {
 fn unreadable_bundle_is_reported_and_the_rest_is_replayed() {
     let (node, store, disk) = archived(&[1, 2, 3, 4]);
     node.remove(&chunk_path(Micros(3 * SECOND))).expect("removed");
-    upload_pending(&store, &node, &mut BTreeSet::new(), &Silent).expect("a round");
+    upload_pending(&store, &node, &mut BTreeSet::new()).expect("a round");
     let before = forward(&store, 4);
     fail(&disk, FsOperationKind::Read, 2, ErrorKind::Other);
     assert!(replayed(&store, &before).is_err(), "chunks found by the scan must not be skipped silently");
@@ -128,7 +128,7 @@ fn archive_reports(store: &BackupStore, seconds: &[u64], report: &SnapshotMetada
         engine.archive(&|| Micros(second * SECOND), about).expect("a chunk");
     }
     replace_file(&node, "node.toml", format!("host_id = '{}'", report.host_id).as_bytes()).expect("written");
-    upload_pending(store, &node, &mut BTreeSet::new(), &Silent).expect("a round");
+    upload_pending(store, &node, &mut BTreeSet::new()).expect("a round");
 }
 
 #[test]

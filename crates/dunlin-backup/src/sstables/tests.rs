@@ -3,7 +3,7 @@
 
 use super::scheduler::{PausedCommand, StoreCommand};
 use super::*;
-use crate::testkit::{Silent, add, assess, part, store_on};
+use crate::testkit::{add, assess, part, store_on};
 use dunlin_testkit::fs::MemFs;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 /// new.
 const FIRST: StoreCommand = |store| add(store, "first", &part("n1", &["n1"], 2, &[1, 3])).is_ok();
 const SECOND: StoreCommand = |store| add(store, "second", &part("n1", &["n1"], 3, &[1, 3])).is_ok();
-const SWEEP: StoreCommand = |store| sweep(store, &Silent).is_ok();
+const SWEEP: StoreCommand = |store| sweep(store).is_ok();
 
 fn remove(store: &BackupStore, name: &str) {
     catalog::remove(store, name, &catalog::read(store, name).unwrap()).unwrap();
