@@ -7,7 +7,7 @@
 )]
 
 use crate::options::AdminOptions;
-use crate::sort::{LoadPosition, SortPass, SortSpace, SortedPass};
+use crate::sort::{LoadPosition, SortPass, SortSpace};
 use anyhow::Context;
 use bytes::Bytes;
 use dunlin_admin::client::{AdminClient, InvalidAdminRequest};
@@ -135,7 +135,7 @@ impl<'a> BulkLoader<'a> {
         request: &LoadParams,
         save: &mut dyn FnMut(LoadPosition) -> anyhow::Result<()>,
     ) -> anyhow::Result<Option<LoadPosition>> {
-        let SortedPass { records, mut position, bytes } = pass.finish();
+        let (records, mut position, bytes) = pass.finish();
         // Only now, because a node closes a connection that is idle for long.
         let clients = self.connect(&request.table, bytes >= PARALLEL_FROM_BYTES).await?;
         let (in_flight, idle) = (clients.len(), &RefCell::new(clients));

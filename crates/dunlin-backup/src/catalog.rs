@@ -5,7 +5,7 @@
 //! snapshots below the store's directory are also read as parts.
 
 use crate::store::{BACKUPS, BackupStore, COMMITLOG, SSTABLES, new_tag};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use dunlin_admin::SnapshotMetadata;
 use dunlin_storage::format::FORMAT;
 use dunlin_storage::snapshot::{self, EngineSnapshot, SstFile};
@@ -68,21 +68,13 @@ impl BackupPart {
             table: table.to_string(),
             sequence,
             bytes,
-            encrypted_bytes: None,
-            is_missing: false,
+            ..StoredSstable::default()
         };
         let files = snapshot.tables.iter().flat_map(|table| table.files(dir)).map(stored).collect();
         let present: Vec<String> = snapshot.tables.iter().map(|table| table.table.to_string()).collect();
         let defined = of.tables.values().map(|table| table.id.clone());
         let absent_tables = defined.filter(|id| !present.contains(id)).collect();
-        BackupPart {
-            unfinished: false,
-            created_us: snapshot.created.0,
-            upload_number: 0,
-            of,
-            absent_tables,
-            files,
-        }
+        BackupPart { created_us: snapshot.created.0, of, absent_tables, files, ..BackupPart::default() }
     }
 
     /// Returns an upper bound on the time of any write in the snapshot, in microseconds since the Unix epoch.
@@ -138,49 +130,40 @@ pub struct Backup {
 /// Backups by name.
 pub type Backups = BTreeMap<String, Backup>;
 
-/// An upload of one node's snapshot in progress. The catalog record written at its start keeps any later
-/// `prune` from deleting the snapshot's SSTables.
-pub struct PartUpload<'a> {
-    store: &'a BackupStore,
-    name: &'a str,
-    /// Path of this upload's two catalog records, without the `.begin.json` or `.end.json` suffix.
-    stem: String,
-}
-
 /// Starts the upload of a backup part (one node's snapshot) by durably writing its `.begin.json` catalog
-/// record.
+/// record, which keeps any later `prune` from deleting the snapshot's SSTables. Returns the path of the upload's
+/// two records, without their suffixes.
 ///
 /// # Errors
 ///
 /// Fails if the record cannot be written.
-pub fn begin<'a>(store: &'a BackupStore, name: &'a str, part: &BackupPart) -> anyhow::Result<PartUpload<'a>> {
+pub fn begin(store: &BackupStore, name: &str, part: &BackupPart) -> anyhow::Result<String> {
     let stem = format!("{BACKUPS}/{name}/{}.{}", part.of.node, new_tag());
     write(store, &format!("{stem}{BEGIN}"), &BackupPart { unfinished: true, ..part.clone() })?;
-    Ok(PartUpload { store, name, stem })
+    Ok(stem)
 }
 
-impl PartUpload<'_> {
-    /// Writes the `.end.json` catalog record, which states that all SSTables of the node's snapshot are in
-    /// the store.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a store error, or if the backup was removed during the upload.
-    pub fn finish(self, part: &BackupPart) -> anyhow::Result<()> {
-        let PartUpload { store, name, stem } = self;
-        let path = format!("{stem}{END}");
-        write(store, &path, part)?;
-        // Check after writing: if `prune` removed the begin record, it may also have deleted this part's
-        // SSTables.
-        if store.length(&format!("{stem}{BEGIN}"))?.is_none() {
-            store.remove(&path)?;
-            bail!(
-                "backup {name} was removed while this node's snapshot was being uploaded: run this command \
-                 again"
-            );
-        }
-        Ok(())
+/// Writes the `.end.json` catalog record, which states that all SSTables of the node's snapshot are in
+/// the store. `stem` is the result of [`begin`].
+///
+/// # Errors
+///
+/// Fails on a store error, or if the backup was removed during the upload.
+pub fn finish(store: &BackupStore, name: &str, stem: &str, part: &BackupPart) -> anyhow::Result<()> {
+    let path = format!("{stem}{END}");
+    write(store, &path, part)?;
+    // Check after writing: if `prune` removed the begin record, it may also have deleted this part's
+    // SSTables.
+    if store.length(&format!("{stem}{BEGIN}"))?.is_none() {
+        store.remove(&path)?;
+        return Err(removed_error(name));
     }
+    Ok(())
+}
+
+/// Returns the error for an upload whose backup a concurrent `prune` has removed.
+pub fn removed_error(name: &str) -> anyhow::Error {
+    anyhow!("backup {name} was removed while this node's snapshot was being uploaded: run this command again")
 }
 
 fn checksum(record: &Value) -> Value {

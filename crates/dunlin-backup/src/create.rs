@@ -224,9 +224,7 @@ fn upload(store: &BackupStore, name: &str, from: &dyn Fs, part: &BackupPart) -> 
 fn report(name: &str, backup: &Assessment, part: &BackupPart) -> anyhow::Result<()> {
     // A concurrent `prune` may have removed the part since the upload finished.
     if !backup.parts.iter().any(|stored| stored.of.host_id == part.of.host_id) {
-        bail!(
-            "backup {name} was removed while this node's snapshot was being uploaded: run this command again"
-        );
+        return Err(catalog::removed_error(name));
     }
     let is_last = backup.problems.iter().all(|problem| problem.kind != BackupProblemKind::MissingNodes);
     let is_fatal = |problem: &&Problem| {

@@ -152,9 +152,7 @@ impl RollForward {
     }
 
     fn record_metadata(&mut self, origin: &SnapshotMetadata, reported_us: u64) {
-        // Metadata from versions that report no schema version is ordered by time alone.
-        let version = origin.schema_version.clone().or_else(|| self.schema.rank.0.clone());
-        self.schema.offer(origin, version, reported_us);
+        self.schema.offer(origin, origin.schema_version.clone(), reported_us);
         self.members.offer(origin, origin.layout_version, reported_us);
     }
 

@@ -76,14 +76,6 @@ pub struct SortPass<'a> {
     progress: ProgressReporter,
 }
 
-/// The records of one pass, in memory and as SSTables in the temporary space.
-pub struct SortedPass {
-    pub records: SortedRecords,
-    pub position: LoadPosition,
-    /// Size of the records in bytes.
-    pub bytes: u64,
-}
-
 impl<'a> SortPass<'a> {
     /// Removes the files of the previous pass, and begins the one at `position`.
     pub(crate) fn begin(
@@ -126,10 +118,10 @@ impl<'a> SortPass<'a> {
         Ok(true)
     }
 
-    /// Ends the pass.
-    pub(crate) fn finish(self) -> SortedPass {
-        let SortPass { table, sorter, position, bytes, .. } = self;
-        SortedPass { records: sorter.into_records(table.id), position, bytes }
+    /// Ends the pass. Returns its records, which are in memory and in SSTables of the temporary space, its position,
+    /// and the size of the records in bytes.
+    pub(crate) fn finish(self) -> (SortedRecords, LoadPosition, u64) {
+        (self.sorter.into_records(self.table.id), self.position, self.bytes)
     }
 }
 
@@ -151,7 +143,7 @@ mod tests {
             let partitioner = (Partitioner::Murmur3, PartitionerKey([0; 16]));
             let mut pass = SortPass::begin(&space, &table, partitioner, position).unwrap();
             assert_eq!((1..9).find(|at| !pass.push(*at, &key, &record).unwrap()), Some(end));
-            assert_eq!(pass.finish().position, LoadPosition { to: Some(end), ..position });
+            assert_eq!(pass.finish().1, LoadPosition { to: Some(end), ..position });
         }
     }
 }

@@ -143,7 +143,7 @@ pub fn upload(store: &BackupStore, name: &str, from: &dyn Fs, local: &BackupPart
         file.path = format!("{SSTABLES}/{host}/{table}-{sequence:016x}-{mark:016x}.sst");
     }
     // Safety depends on this order: write the part, read the deletion lists, then list the copies.
-    let part_upload = catalog::begin(store, name, &part)?;
+    let stem = catalog::begin(store, name, &part)?;
     let lists = deletion_lists(store)?;
     // A corrupt deletion list could name any copy, so it makes all existing copies unsafe to reuse.
     let is_safe = |copy: &String| lists.values().all(|list| list.as_ref().is_some_and(|l| !l.contains(copy)));
@@ -174,7 +174,7 @@ pub fn upload(store: &BackupStore, name: &str, from: &dyn Fs, local: &BackupPart
             }
         }
     }
-    part_upload.finish(&part)?;
+    catalog::finish(store, name, &stem, &part)?;
     Ok(total)
 }
 

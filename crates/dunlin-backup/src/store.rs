@@ -163,38 +163,31 @@ impl BackupStore {
         path: &str,
         on_progress: &mut dyn FnMut(u64),
     ) -> anyhow::Result<()> {
-        match self.copy(from, source, path, on_progress) {
+        let mut copy = || -> io::Result<()> {
+            create_dirs(&*self.fs, parent(path))?;
+            let input = from.open(source, OpenMode::Read)?;
+            let mut at = 0;
+            // Copy under a temporary name, so that an interrupted copy is never taken for a complete file.
+            let output = self.fs.open(&format!("{path}.tmp"), OpenMode::Truncate)?;
+            let mut buffer = vec![0; COPY_BUFFER_BYTES];
+            loop {
+                let read = input.read_at(at, &mut buffer)?;
+                if read == 0 {
+                    break;
+                }
+                output.write_at(at, &buffer[..read])?;
+                at += read as u64;
+                on_progress(read as u64);
+            }
+            output.sync()?;
+            install_temporary(&*self.fs, path)
+        };
+        match copy() {
             // Objects appear atomically: if this one exists, only the response to the completion request was
             // lost.
             Err(_) if self.objects.is_some() && matches!(self.length(path), Ok(Some(_))) => Ok(()),
             copied => copied.with_context(|| format!("cannot copy {source} to {}/{path}", self.location)),
         }
-    }
-
-    fn copy(
-        &self,
-        from: &dyn Fs,
-        source: &str,
-        path: &str,
-        on_progress: &mut dyn FnMut(u64),
-    ) -> io::Result<()> {
-        create_dirs(&*self.fs, parent(path))?;
-        let input = from.open(source, OpenMode::Read)?;
-        let mut at = 0;
-        // Copy under a temporary name, so that an interrupted copy is never taken for a complete file.
-        let output = self.fs.open(&format!("{path}.tmp"), OpenMode::Truncate)?;
-        let mut buffer = vec![0; COPY_BUFFER_BYTES];
-        loop {
-            let read = input.read_at(at, &mut buffer)?;
-            if read == 0 {
-                break;
-            }
-            output.write_at(at, &buffer[..read])?;
-            at += read as u64;
-            on_progress(read as u64);
-        }
-        output.sync()?;
-        install_temporary(&*self.fs, path)
     }
 
     /// Returns the size in bytes of a file's content, or `None` if it does not exist or cannot be decrypted.
