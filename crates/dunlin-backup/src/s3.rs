@@ -10,12 +10,13 @@
 use crate::object_storage::ObjectStorage;
 use crate::s3_settings;
 use anyhow::Context;
-use dunlin_storage::fs::{DirEntry, Fs, FsFile, LockGuard, OpenMode, Space};
+use dunlin_storage::fs::{DirEntry, Fs, FsFile, OpenMode, unsupported};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, WriteMultipart};
+use parking_lot::Mutex;
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use tokio::runtime::{Builder, Handle};
 
 /// Read-ahead size in bytes; amortises the high fixed cost of a request.
@@ -90,10 +91,6 @@ impl ObjectFs {
     }
 }
 
-fn unsupported<T>() -> io::Result<T> {
-    Err(ErrorKind::Unsupported.into())
-}
-
 impl ObjectStorage for ObjectFs {
     fn put_multipart(&self, path: &str, bytes: &'static [u8]) -> io::Result<()> {
         let name = self.name(path)?;
@@ -126,10 +123,6 @@ impl Fs for ObjectFs {
         if from.strip_suffix(TEMPORARY) == Some(to) { Ok(()) } else { unsupported() }
     }
 
-    fn hard_link(&self, _: &str, _: &str) -> io::Result<()> {
-        unsupported()
-    }
-
     fn remove(&self, path: &str) -> io::Result<()> {
         let name = self.name(path)?;
         self.wait(|store| async move { store.delete(&name).await })
@@ -159,14 +152,6 @@ impl Fs for ObjectFs {
     fn sync_dir(&self, _: &str) -> io::Result<()> {
         Ok(())
     }
-
-    fn lock(&self, _: &str) -> io::Result<Box<dyn LockGuard>> {
-        unsupported()
-    }
-
-    fn space(&self) -> io::Result<Space> {
-        unsupported()
-    }
 }
 
 /// An existing object opened for reading.
@@ -184,7 +169,7 @@ impl FsFile for ObjectReader {
         if end <= offset {
             return Ok(0);
         }
-        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.window.lock();
         if offset < window.0 || end > window.0 + window.1.len() as u64 {
             let name = self.name.clone();
             let range = offset..self.bytes.min(end.max(offset + READ_AHEAD_BYTES));
@@ -204,10 +189,6 @@ impl FsFile for ObjectReader {
 
     fn length(&self) -> io::Result<u64> {
         Ok(self.bytes)
-    }
-
-    fn set_length(&self, _: u64) -> io::Result<()> {
-        unsupported()
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -265,10 +246,6 @@ impl FsFile for Upload {
     }
 
     fn length(&self) -> io::Result<u64> {
-        unsupported()
-    }
-
-    fn set_length(&self, _: u64) -> io::Result<()> {
         unsupported()
     }
 

@@ -2,10 +2,11 @@
 
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, Encryptor, Identity, Recipient};
-use dunlin_storage::fs::FsFile;
+use dunlin_storage::fs::{FsFile, unsupported};
+use parking_lot::Mutex;
 use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::iter::once;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Maximum size of a header, which `age` reads into memory before it is authenticated.
 const HEADER_BYTES_MAX: usize = 4096;
@@ -20,10 +21,6 @@ fn explain(error: io::Error) -> io::Error {
         ErrorKind::InvalidData | ErrorKind::UnexpectedEof => io::Error::new(ErrorKind::InvalidData, message),
         _ => error,
     }
-}
-
-fn unsupported<T>() -> io::Result<T> {
-    Err(ErrorKind::Unsupported.into())
 }
 
 /// A file and a position in it.
@@ -107,15 +104,11 @@ impl EncryptedFile {
         let writer = encryptor.wrap_output(FileCursor { file, offset: 0 })?;
         Ok(EncryptedFile(Mutex::new(AgeStream::Writing(writer))))
     }
-
-    fn stream(&self) -> MutexGuard<'_, AgeStream> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl FsFile for EncryptedFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut stream = self.stream();
+        let mut stream = self.0.lock();
         let AgeStream::Reading(reader, length) = &mut *stream else {
             return unsupported();
         };
@@ -127,21 +120,17 @@ impl FsFile for EncryptedFile {
 
     // As in object storage, the offset is ignored: callers write sequentially.
     fn write_at(&self, _: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut stream = self.stream();
+        let mut stream = self.0.lock();
         let AgeStream::Writing(writer) = &mut *stream else { return unsupported() };
         writer.write_all(bytes)
     }
 
     fn length(&self) -> io::Result<u64> {
-        if let AgeStream::Reading(_, length) = *self.stream() { Ok(length) } else { unsupported() }
-    }
-
-    fn set_length(&self, _: u64) -> io::Result<()> {
-        unsupported()
+        if let AgeStream::Reading(_, length) = *self.0.lock() { Ok(length) } else { unsupported() }
     }
 
     fn sync(&self) -> io::Result<()> {
-        let stream = std::mem::replace(&mut *self.stream(), AgeStream::Closed);
+        let stream = std::mem::replace(&mut *self.0.lock(), AgeStream::Closed);
         if let AgeStream::Writing(writer) = stream { writer.finish()?.file.sync() } else { unsupported() }
     }
 }

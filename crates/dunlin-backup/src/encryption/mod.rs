@@ -8,9 +8,9 @@ mod tests;
 use age::secrecy::ExposeSecret;
 use age::{DecryptError, EncryptError, Identity, Recipient, pq, x25519};
 use age_core::format::{FileKey, Stanza};
-use dunlin_storage::fs::{DirEntry, Fs, FsFile, LockGuard, OpenMode, Space};
+use dunlin_storage::fs::{DirEntry, Fs, FsFile, OpenMode, unsupported};
 use file::EncryptedFile;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::Arc;
 
 /// Type of the header stanza that binds a file to its path.
@@ -96,16 +96,12 @@ impl Fs for EncryptedFs {
         match mode {
             OpenMode::Read => Ok(Arc::new(EncryptedFile::open(self.inner.open(path, mode)?, &key)?)),
             OpenMode::Truncate => Ok(Arc::new(EncryptedFile::create(self.inner.open(path, mode)?, &key)?)),
-            _ => Err(ErrorKind::Unsupported.into()),
+            _ => unsupported(),
         }
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        if final_path(from) == to { self.inner.rename(from, to) } else { Err(ErrorKind::Unsupported.into()) }
-    }
-
-    fn hard_link(&self, _: &str, _: &str) -> io::Result<()> {
-        Err(ErrorKind::Unsupported.into())
+        if final_path(from) == to { self.inner.rename(from, to) } else { unsupported() }
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -126,13 +122,5 @@ impl Fs for EncryptedFs {
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {
         self.inner.sync_dir(path)
-    }
-
-    fn lock(&self, path: &str) -> io::Result<Box<dyn LockGuard>> {
-        self.inner.lock(path)
-    }
-
-    fn space(&self) -> io::Result<Space> {
-        self.inner.space()
     }
 }

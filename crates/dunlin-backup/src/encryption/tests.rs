@@ -7,6 +7,7 @@ use crate::testkit::{add, assess, part, store_on};
 use crate::{catalog, probe, prune};
 use dunlin_storage::fs::{read_file, replace_file};
 use dunlin_testkit::fs::MemFs;
+use std::io::ErrorKind;
 
 /// Identities from `age-keygen` and `age-keygen -pq`.
 const KEYS: [&str; 2] = [

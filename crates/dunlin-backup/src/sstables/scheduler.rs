@@ -3,7 +3,7 @@
 
 use crate::store::BackupStore;
 use crate::testkit::store_on;
-use dunlin_storage::fs::{DirEntry, Fs, FsFile, LockGuard, OpenMode, Space};
+use dunlin_storage::fs::{DirEntry, Fs, FsFile, OpenMode};
 use dunlin_testkit::fs::MemFs;
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -50,15 +50,6 @@ impl Fs for GatedFs {
     }
     fn sync_dir(&self, path: &str) -> io::Result<()> {
         self.disk.sync_dir(path)
-    }
-    fn hard_link(&self, _: &str, _: &str) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-    fn lock(&self, _: &str) -> io::Result<Box<dyn LockGuard>> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-    fn space(&self) -> io::Result<Space> {
-        Err(io::ErrorKind::Unsupported.into())
     }
 }
 

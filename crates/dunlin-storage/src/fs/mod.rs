@@ -81,7 +81,13 @@ pub struct Space {
     pub free_bytes: u64,
 }
 
-/// File system interface, rooted at one data directory.
+/// Returns the error of an operation that a file system does not have.
+pub fn unsupported<T>() -> io::Result<T> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// File system interface, rooted at one data directory. Hard links, locks, free space and [`FsFile::set_length`] are
+/// [`unsupported`] by default: a node needs them, but a backup store does not.
 pub trait Fs: Send + Sync {
     /// Opens a file.
     ///
@@ -102,7 +108,9 @@ pub trait Fs: Send + Sync {
     /// # Errors
     ///
     /// Fails if `to` exists, `from` or the directory of `to` does not, or on an I/O error.
-    fn hard_link(&self, from: &str, to: &str) -> io::Result<()>;
+    fn hard_link(&self, _from: &str, _to: &str) -> io::Result<()> {
+        unsupported()
+    }
     /// Unlinks a file. Open handles keep working.
     ///
     /// # Errors
@@ -139,13 +147,17 @@ pub trait Fs: Send + Sync {
     /// # Errors
     ///
     /// Fails with `WouldBlock` if the file is already locked, or on an I/O error.
-    fn lock(&self, path: &str) -> io::Result<Box<dyn LockGuard>>;
+    fn lock(&self, _path: &str) -> io::Result<Box<dyn LockGuard>> {
+        unsupported()
+    }
     /// Returns the total and free space of the file system.
     ///
     /// # Errors
     ///
     /// Fails if the file system cannot be queried.
-    fn space(&self) -> io::Result<Space>;
+    fn space(&self) -> io::Result<Space> {
+        unsupported()
+    }
 }
 
 /// Holds a lock until it is dropped.
@@ -206,7 +218,9 @@ pub trait FsFile: Send + Sync {
     /// # Errors
     ///
     /// Fails on an I/O error.
-    fn set_length(&self, bytes: u64) -> io::Result<()>;
+    fn set_length(&self, _bytes: u64) -> io::Result<()> {
+        unsupported()
+    }
     /// Preallocates disk space for the first `bytes` bytes, without writing them if the file system supports
     /// that. The file is at least that long afterwards.
     ///
