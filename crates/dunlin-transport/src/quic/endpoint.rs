@@ -3,7 +3,7 @@
 use super::congestion::{ACK_THRESHOLD, PathControllerFactory};
 use super::runtime::{PACKET_BYTES_MAX, TransportSpawner};
 use crate::tls::{PeerCertVerifier, TlsIdentity, TlsIdentityError};
-use quinn::crypto::{CryptoError, HmacKey};
+use aws_lc_rs::hmac;
 use quinn::{
     AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
     ServerConfig, TransportConfig, VarInt,
@@ -73,7 +73,7 @@ pub(super) fn open(
     if worker > 0 {
         key = *blake3::keyed_hash(&key, &(worker as u64).to_le_bytes()).as_bytes();
     }
-    let mut config = EndpointConfig::new(Arc::new(ResetKey(key)));
+    let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &key)));
     // The library's default ids carry a per-process checksum, which would prevent stateless resets for packets
     // addressed to an earlier process.
     config.cid_generator(|| Box::new(RandomConnectionIdGenerator::new(8)));
@@ -139,25 +139,6 @@ fn socket(listen: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
     Ok(socket.into())
 }
 
-/// Keyed BLAKE3 as the MAC of stateless reset tokens.
-struct ResetKey([u8; 32]);
-
-impl HmacKey for ResetKey {
-    fn sign(&self, data: &[u8], signature_out: &mut [u8]) {
-        signature_out.copy_from_slice(blake3::keyed_hash(&self.0, data).as_bytes());
-    }
-
-    fn signature_len(&self) -> usize {
-        blake3::OUT_LEN
-    }
-
-    fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
-        let signature: [u8; blake3::OUT_LEN] = signature.try_into().map_err(|_| CryptoError)?;
-        // `blake3::Hash` comparison is constant-time.
-        if blake3::keyed_hash(&self.0, data) == signature { Ok(()) } else { Err(CryptoError) }
-    }
-}
-
 /// Shortens `delay` at random by up to half.
 pub(super) fn jittered(delay: Duration) -> Duration {
     let fraction = (random_u64() >> 11) as f64 / (1u64 << 53) as f64;
@@ -167,9 +148,6 @@ pub(super) fn jittered(delay: Duration) -> Duration {
 /// Returns 64 random bits.
 pub(super) fn random_u64() -> u64 {
     let mut bytes = [0; 8];
-    rustls::crypto::aws_lc_rs::default_provider()
-        .secure_random
-        .fill(&mut bytes)
-        .expect("the operating system provides random bytes");
+    aws_lc_rs::rand::fill(&mut bytes).expect("the operating system provides random bytes");
     u64::from_le_bytes(bytes)
 }
