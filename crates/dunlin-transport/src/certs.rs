@@ -228,9 +228,7 @@ fn read(path: &Path) -> Result<String, CertsError> {
 /// Writes a temporary file and renames it over `path`, so that readers see either the old or the new contents
 /// in full.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), CertsError> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let temporary = path.with_file_name(name);
+    let temporary = path.with_added_extension("new");
     // The file mode applies only on creation, so never reuse a temporary file from an earlier run.
     match std::fs::remove_file(&temporary) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

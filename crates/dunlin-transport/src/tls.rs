@@ -57,14 +57,17 @@ impl TlsIdentity {
         let authorities = read_certificates("CA", ca)?;
         let chain = read_certificates("certificate", cert)?;
         let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable("key", key, error))?;
-        let name = peer_name(&chain).ok_or_else(|| TlsIdentityError::NoName(cert.display().to_string()))?;
+        let shown = cert.display();
+        let name = peer_name(&chain).ok_or_else(|| {
+            TlsIdentityError(format!(
+                "certificate {shown} has no DNS name, which is required as the node name"
+            ))
+        })?;
         let validity = [Validity::of("certificate", cert, &chain)?, Validity::of("CA", ca, &authorities)?];
         let trust = Arc::new(NodeTrustStore::new(ca, &authorities)?);
         let identity = TlsIdentity { trust, chain, key: secret, name, validity };
-        identity.server_config().map_err(|error| TlsIdentityError::Mismatch {
-            certificate: cert.display().to_string(),
-            key: key.display().to_string(),
-            reason: error.to_string(),
+        identity.server_config().map_err(|error| {
+            TlsIdentityError(format!("certificate {shown} and key {} do not match: {error}", key.display()))
         })?;
         Ok(identity)
     }

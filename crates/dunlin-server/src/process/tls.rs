@@ -111,8 +111,8 @@ fn name_mismatch(config: &Config, certified: &str) -> Option<String> {
 }
 
 fn load_client_certificate(certificate: &Path, key: &Path) -> anyhow::Result<(CertifiedKey, Validity)> {
-    let validity = Validity::read("certificate", certificate)?;
     let chain = read_certificates("certificate", certificate)?;
+    let validity = Validity::of("certificate", certificate, &chain)?;
     let secret = PrivateKeyDer::from_pem_file(key)
         .map_err(|error| anyhow!("cannot read the key from {}: {error}", key.display()))?;
     let certified =

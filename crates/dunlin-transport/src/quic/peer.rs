@@ -18,6 +18,7 @@ use crate::interface::{Lane, TransportError};
 use crate::tls::{self, TlsIdentity};
 use bytes::{Bytes, BytesMut};
 use dunlin_types::limits::MESSAGE_BYTES_MAX;
+use futures::future::join_all;
 use parking_lot::MutexGuard;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use std::pin::pin;
@@ -210,12 +211,8 @@ async fn run_connection(shared: &Arc<TransportShared>, peer: &Arc<OutboundPeer>,
             writers.iter().for_each(JoinHandle::abort);
             readers.iter().for_each(JoinHandle::abort);
             // Wait for the tasks to stop, so that they cannot touch the frames of the next connection.
-            for task in writers {
-                let _ = task.await;
-            }
-            for task in readers {
-                let _ = task.await;
-            }
+            join_all(writers).await;
+            join_all(readers).await;
             return;
         };
         // Writers stop at a frame boundary; responses to requests already sent still arrive on the old

@@ -2,43 +2,17 @@
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 const DAY_S: i64 = 24 * 3600;
 
-/// Error from loading or using a node's TLS identity.
+/// Error from loading or using a node's TLS identity, with a message meant for the operator.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum TlsIdentityError {
-    /// A file is unreadable or is not the expected kind of PEM.
-    #[error("cannot read the {what} from {path}: {reason}")]
-    File {
-        /// Role of the file: CA, certificate or key.
-        what: &'static str,
-        /// Path of the file.
-        path: String,
-        /// Description of the failure.
-        reason: String,
-    },
-    /// The certificate has no DNS name to identify the node.
-    #[error("certificate {0} has no DNS name, which is required as the node name")]
-    NoName(String),
-    /// The private key does not match the certificate.
-    #[error("certificate {certificate} and key {key} do not match: {reason}")]
-    Mismatch {
-        /// Path of the certificate file.
-        certificate: String,
-        /// Path of the key file.
-        key: String,
-        /// Error reported by the TLS library.
-        reason: String,
-    },
-    /// The TLS library rejected the certificate, key or CA.
-    #[error("the certificate cannot be used: {0}")]
-    Unusable(String),
-}
+#[error("{0}")]
+pub struct TlsIdentityError(pub(super) String);
 
 impl From<rustls::Error> for TlsIdentityError {
     fn from(error: rustls::Error) -> TlsIdentityError {
@@ -46,12 +20,14 @@ impl From<rustls::Error> for TlsIdentityError {
     }
 }
 
-pub(super) fn unusable(reason: impl ToString) -> TlsIdentityError {
-    TlsIdentityError::Unusable(reason.to_string())
+/// Returns the error for a certificate, key or CA that the TLS library has rejected.
+pub(super) fn unusable(reason: impl Display) -> TlsIdentityError {
+    TlsIdentityError(format!("the certificate cannot be used: {reason}"))
 }
 
-pub(super) fn unreadable(what: &'static str, path: &Path, reason: impl ToString) -> TlsIdentityError {
-    TlsIdentityError::File { what, path: path.display().to_string(), reason: reason.to_string() }
+/// Returns the error for a file that is unreadable or is not the expected kind of PEM. `what` names its role.
+pub(super) fn unreadable(what: &str, path: &Path, reason: impl Display) -> TlsIdentityError {
+    TlsIdentityError(format!("cannot read the {what} from {}: {reason}", path.display()))
 }
 
 /// Returns a peer's node name: the first DNS name in its certificate.
@@ -89,10 +65,7 @@ impl ClientSubject {
 /// # Errors
 ///
 /// Fails if the file is unreadable or contains no certificate.
-pub fn read_certificates(
-    what: &'static str,
-    path: &Path,
-) -> Result<Vec<CertificateDer<'static>>, TlsIdentityError> {
+pub fn read_certificates(what: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsIdentityError> {
     let certificates = CertificateDer::pem_file_iter(path)
         .and_then(|items| items.collect::<Result<Vec<_>, _>>())
         .map_err(|error| unreadable(what, path, error))?;
@@ -131,17 +104,13 @@ pub enum ExpiryStage {
 }
 
 impl Validity {
-    /// Reads the validity period of a PEM file. `what` names the file's role in error messages.
+    /// Returns the validity period of the certificates from `file`. `what` names the file's role in error messages.
     ///
     /// # Errors
     ///
-    /// Fails if the file is unreadable or contains no valid certificate.
-    pub fn read(what: &'static str, file: &Path) -> Result<Validity, TlsIdentityError> {
-        Validity::of(what, file, &read_certificates(what, file)?)
-    }
-
-    pub(super) fn of(
-        what: &'static str,
+    /// Fails if a certificate is malformed.
+    pub fn of(
+        what: &str,
         file: &Path,
         certificates: &[CertificateDer<'_>],
     ) -> Result<Validity, TlsIdentityError> {
