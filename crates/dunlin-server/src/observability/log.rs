@@ -52,13 +52,9 @@ pub(crate) fn start(section: &LogSection) -> anyhow::Result<()> {
 /// Applies the level and file of a reloaded configuration. The file is reopened even if its name is
 /// unchanged, to support log rotation.
 pub(crate) fn reconfigure(section: &LogSection) -> anyhow::Result<()> {
-    if let Some(lines) = LOG.get() {
-        lines.reopen(&section.file);
-    }
-    let Some((handle, configured)) = LEVELS.get() else { return Ok(()) };
-    apply_levels(handle, section)?;
-    configured.lock().level.clone_from(&section.level);
-    Ok(())
+    let Some(lines) = LOG.get() else { return Ok(()) };
+    lines.reopen(&section.file);
+    set_level(&section.level).map(drop)
 }
 
 /// Changes the log levels until the next configuration reload and returns the previous setting. Fails if
@@ -67,7 +63,7 @@ pub(crate) fn set_level(level: &str) -> anyhow::Result<String> {
     let (handle, configured) =
         LEVELS.get().context("cannot change the log level: logging was not set up by this node")?;
     let mut configured = configured.lock();
-    apply_levels(handle, &LogSection { level: level.to_owned(), ..configured.clone() })?;
+    handle.reload(parse_log_levels(level)?)?;
     Ok(std::mem::replace(&mut configured.level, level.to_owned()))
 }
 
@@ -76,10 +72,6 @@ pub(crate) fn current_config() -> Option<LogSection> {
     let mut section = LEVELS.get()?.1.lock().clone();
     section.file.clone_from(&LOG.get()?.shared.file.lock());
     Some(section)
-}
-
-pub(crate) fn apply_levels(handle: &LogLevelHandle, section: &LogSection) -> anyhow::Result<()> {
-    Ok(handle.reload(parse_log_levels(&section.level)?)?)
 }
 
 /// Builds the subscriber that formats events into `lines`, and the handle for changing its levels.

@@ -5,7 +5,7 @@ use crate::observability::log;
 use KeyEffect::{Log, Settings, SettingsWith, Start};
 use dunlin_admin::http::HttpConnection;
 use dunlin_cluster::JoinMode;
-use dunlin_node::config::Config;
+use dunlin_node::config::{Config, parse_log_levels};
 use dunlin_node::settings;
 use dunlin_store::StoreMode;
 use dunlin_types::HostId;
@@ -260,7 +260,7 @@ fn log_level_can_change_at_runtime() {
     let (dispatch, running) = log::subscriber(&config("'warn'"), &lines).unwrap();
     tracing::dispatcher::with_default(&dispatch, || {
         tracing::info!("first");
-        log::apply_levels(&running, &config("'info'")).unwrap();
+        running.reload(parse_log_levels("info").unwrap()).unwrap();
         tracing::info!("second");
     });
     lines.flush(TIMEOUT);

@@ -37,7 +37,6 @@ use dunlin_admin::{
 use dunlin_frontend::ClientPort;
 use dunlin_node::Node;
 use dunlin_node::runtime::TokioRuntime;
-use dunlin_query::audit::AuditLog;
 use dunlin_transport::quic::QuicTransport;
 use dunlin_types::runtime::BoxFuture;
 use repairs::Repairs;
@@ -50,7 +49,7 @@ use work::off_worker;
 /// Implementation of the admin API endpoints for a running node.
 #[derive(Clone)]
 pub struct AdminApi {
-    node: Arc<Node>,
+    pub(crate) node: Arc<Node>,
     /// Source of task statistics for `tpstats` and metrics, by worker; empty in tests.
     runtimes: Vec<Arc<TokioRuntime>>,
     /// Source of network statistics for `netstats`, by worker; empty in tests.
@@ -81,19 +80,9 @@ impl AdminApi {
         }
     }
 
-    /// Returns the node's audit log.
-    pub(crate) fn audit_log(&self) -> Arc<AuditLog> {
-        self.node.main().clients.audit.clone()
-    }
-
     /// Waits until an operator runs `stopdaemon`.
     pub(crate) async fn stop_requested(&self) {
         self.stop.notified().await;
-    }
-
-    /// Returns whether clients must log in.
-    pub(crate) fn requires_login(&self) -> bool {
-        self.node.main().clients.requires_login()
     }
 
     /// Checks that the node is serving clients.

@@ -155,8 +155,15 @@ impl Repairs {
             primary: params.primary,
             preview: params.preview,
         };
-        let first = self.add(others, params.preview, node.runtime.mono())?;
-        let id = first.id;
+        let mut states = self.states.lock();
+        if !make_room(&mut *states, |job| job.status.running) {
+            return Err(AdminError::conflict("too many repairs are running; wait for one to finish"));
+        }
+        // Repairs and maintenance tasks share one id space, so that `tasks` and `cancel` cover both.
+        let (id, preview, started) = (others.next_id(), params.preview, node.runtime.mono());
+        let status = RepairStatus { id, running: true, preview, total: 1, ..RepairStatus::default() };
+        states.insert(id, RepairJob { status: status.clone(), started, ..RepairJob::default() });
+        drop(states);
         let repairs = Arc::clone(self);
         let repairer = node.repairer.clone();
         let view = node.view();
@@ -171,23 +178,6 @@ impl Repairs {
         };
         let task = node.runtime.spawn("repair-manual", Box::pin(task));
         self.with(id, |state| state.task = Some(task));
-        Ok(first)
-    }
-
-    fn add(
-        &self,
-        others: &OperatorTasks,
-        preview: bool,
-        started: MonoTime,
-    ) -> Result<RepairStatus, AdminError> {
-        let mut states = self.states.lock();
-        if !make_room(&mut *states, |job| job.status.running) {
-            return Err(AdminError::conflict("too many repairs are running; wait for one to finish"));
-        }
-        // Repairs and maintenance tasks share one id space, so that `tasks` and `cancel` cover both.
-        let id = others.next_id();
-        let status = RepairStatus { id, running: true, preview, total: 1, ..RepairStatus::default() };
-        states.insert(id, RepairJob { status: status.clone(), started, ..RepairJob::default() });
         Ok(status)
     }
 

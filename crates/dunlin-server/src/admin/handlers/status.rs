@@ -1,6 +1,7 @@
 //! Status endpoints: the cluster, the token ring and topology changes, as seen by this node.
 
 use crate::admin::AdminError;
+use data_encoding::HEXLOWER;
 use dunlin_admin::{
     ChainProgress, ClusterDescription, EndpointsResponse, GossipEntry, GossipInfo, InfoResponse, KeyParams,
     LayoutEntry, LayoutResponse, LayoutSummary, LocalStreaming, NodeStatusEntry, NodeVersion, NodeWatermarks,
@@ -181,7 +182,7 @@ pub(super) fn describe_cluster(node: &Node) -> ClusterDescription {
     let layout = view.read_layout();
     let mut schemas: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (host, digest) in node.membership.status().schema_digests() {
-        let digest = digest.map_or_else(|| "unknown".to_owned(), |d| hex(&d));
+        let digest = digest.map_or_else(|| "unknown".to_owned(), |d| HEXLOWER.encode(&d));
         schemas.entry(digest).or_default().push(view.name_of(host));
     }
     ClusterDescription {
@@ -226,7 +227,7 @@ pub(super) fn layout(node: &Node) -> LayoutResponse {
     let view = node.view();
     let layouts = chain.write_layouts().iter().map(|layout| LayoutEntry {
         version: layout.version,
-        digest: hex(&layout.digest()[..8]),
+        digest: HEXLOWER.encode(&layout.digest()[..8]),
         members: layout.members.iter().map(|m| m.name.as_str()).collect::<Vec<_>>().join(" "),
     });
     let staged = chain.pending_changes().map(|(host, change)| StagedNodeChange {
@@ -346,8 +347,4 @@ pub(super) fn endpoints(node: &Node, params: &KeyParams) -> Result<EndpointsResp
         }
     });
     Ok(EndpointsResponse { token: token.0.to_string(), vnode: vnode.0, endpoints: endpoints.collect() })
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }

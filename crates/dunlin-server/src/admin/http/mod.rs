@@ -112,7 +112,7 @@ pub fn admin_routes(api: AdminApi, guard: Arc<AdminGuard>, requests_max: usize) 
         .layer(middleware::from_fn_with_state(Arc::clone(&admin), limit_requests))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state((guard, admin.api.clone()), check_access))
-        .layer(middleware::from_fn_with_state(admin.api.audit_log(), audit::record))
+        .layer(middleware::from_fn_with_state(admin.api.node.main().clients.audit.clone(), audit::record))
         .merge(health_probes())
         .with_state(admin)
 }
@@ -139,7 +139,8 @@ async fn check_access(
     request: Request,
     next: Next,
 ) -> Response {
-    let access = guard::access_level(request.method(), request.uri().path(), api.requires_login());
+    let requires_login = api.node.main().clients.requires_login();
+    let access = guard::access_level(request.method(), request.uri().path(), requires_login);
     match guard.check(access, request.headers(), caller) {
         Ok(()) => next.run(request).await,
         Err(rejected) => {
