@@ -38,11 +38,11 @@ pub(crate) use listener::HttpListener;
 use crate::admin::AdminError;
 use crate::admin::handlers::AdminApi;
 use axum::body::{Body, HttpBody as _};
-use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
+use axum::extract::{Path, Query, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{Html, IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::get;
 use axum::{Extension, Json, Router};
 use bytes::Bytes;
 use dunlin_admin::endpoint::{Access, Define, Endpoint as _, Load, LoadRole, PREFIX};
@@ -60,9 +60,9 @@ use uuid::Uuid;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of read-only queries that run at once; further ones wait.
 const QUERIES_MAX: usize = 4;
-/// Maximum body size of an ordinary admin request.
-const BODY_BYTES_MAX: usize = 64 << 10;
-/// Maximum body size of `define`, `load` and `loadrole` requests.
+/// The endpoints that have a body. That of any other request is not read.
+const UPLOADS: [&str; 3] = [Define::PATH, Load::PATH, LoadRole::PATH];
+/// Maximum size of the body of an upload.
 const RECORDS_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 /// The challenge that makes a browser ask for the admin token.
 const BROWSER_CHALLENGE: &str = "Basic realm=\"Dunlin: any user name, and the admin token as the password\"";
@@ -105,12 +105,10 @@ pub fn admin_routes(api: AdminApi, guard: Arc<AdminGuard>, requests_max: usize) 
     Router::new()
         .route("/", get(page))
         .route("/metrics", get(metrics))
-        .merge(uploads())
         // A layer wraps only the routes added before it, and the last layer runs first: the guard rejects a
         // request before it takes a permit.
         .route(&format!("{PREFIX}{{name}}"), get(show).post(execute))
         .layer(middleware::from_fn_with_state(Arc::clone(&admin), limit_requests))
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state((guard, admin.api.clone()), check_access))
         .layer(middleware::from_fn_with_state(admin.api.node.main().clients.audit.clone(), audit::record))
         .merge(health_probes())
@@ -198,23 +196,13 @@ async fn execute(
     State(admin): State<Arc<AdminServer>>,
     Path(endpoint): Path<String>,
     Query(params): Query<Params>,
+    body: Body,
 ) -> Response {
-    json_response(admin.api.execute(endpoint, params).await)
-}
-
-/// Returns the routes of the endpoints that have a body, which may be large.
-fn uploads() -> Router<Arc<AdminServer>> {
-    [Define::PATH, Load::PATH, LoadRole::PATH].into_iter().fold(Router::new(), |router, name| {
-        let upload = move |State(admin): State<Arc<AdminServer>>,
-                           Query(params): Query<Params>,
-                           body: Body| async move {
-            match read_upload(body).await {
-                Ok(body) => json_response(admin.api.upload(name, &params, body).await),
-                Err((status, error)) => error_response(status, &error),
-            }
-        };
-        router.route(&format!("{PREFIX}{name}"), post(upload))
-    })
+    let body = if UPLOADS.contains(&endpoint.as_str()) { read_upload(body).await } else { Ok(Bytes::new()) };
+    match body {
+        Ok(body) => json_response(admin.api.upload(&endpoint, &params, body).await),
+        Err((status, error)) => error_response(status, &error),
+    }
 }
 
 /// Reads a body, and copies each chunk as it arrives. Joining them at the end would block the worker, and need twice the
