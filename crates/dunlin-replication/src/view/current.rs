@@ -178,10 +178,11 @@ impl Views {
         &*self.node.peer_sync
     }
 
-    /// Returns whether a peer was last seen with a newer ring layout than the current cluster view's. Writes
-    /// made under that layout may already be stored here.
+    /// Returns whether a [peer is ahead](Views::peers_ahead). Writes made under its ring layout may already be stored
+    /// here.
     pub fn is_behind(&self) -> bool {
-        !self.peers_ahead().is_empty()
+        let mine = self.peek().fence.newest.version;
+        self.node.reports.lock().by_peer.values().any(|(version, _)| *version > mine)
     }
 
     /// Waits until the current cluster view satisfies `condition`, and returns it. Has no timeout; the caller
