@@ -19,7 +19,7 @@ use dunlin_replication::message::paxos::{
 };
 use dunlin_replication::paxos_table::{ballot_floor, check_may_vote};
 use dunlin_replication::replica::Replica;
-use dunlin_replication::replica::checks::{check_read, check_write, is_witness, store_rejection};
+use dunlin_replication::replica::checks::{check_read, check_write, is_witness};
 use dunlin_replication::replica::store::{DurabilityFuture, StoreError, TokenRecords};
 use dunlin_replication::trace::local_span;
 use dunlin_ring::Fence;
@@ -129,13 +129,12 @@ pub(crate) async fn begin_step<'a>(
                 return Ok(step);
             }
             Err(StoreError::NotInMemory) => {}
-            Err(error) => return Err(store_rejection(core, error)),
+            Err(error) => return Err(error.into()),
         }
-        let pinned = before_deadline(core, deadline, core.local.pin(at)).await;
-        _pin = Some(pinned.map_err(|error| store_rejection(core, error))?);
+        _pin = Some(before_deadline(core, deadline, core.local.pin(at)).await?);
         // Invariant P8: purging relies on no write being applied long after it was sent.
         if core.remaining(deadline).is_zero() {
-            return Err(store_rejection(core, StoreError::Overloaded));
+            return Err(StoreError::Overloaded.into());
         }
         step.admit_again()?;
     }
@@ -167,7 +166,7 @@ fn must_withhold(
     let view = core.views.peek();
     match sender.read < view.fence.newest.version && is_witness(&view, sender, at.table, at.token) {
         true => Ok(true),
-        false => Err(store_rejection(core, error)),
+        false => Err(error.into()),
     }
 }
 
@@ -188,7 +187,7 @@ fn admit_proposal(
         let Ok(rows) = RecordView::parse(changes.rows) else { continue };
         // Rows without a receipt are read repairs.
         if !is_recovery && !changes.receipts.is_empty() {
-            core.local.check_space_for(&rows).map_err(|error| store_rejection(core, error))?;
+            core.local.check_space_for(&rows)?;
         }
         core.local.observe(&rows);
     }
@@ -276,7 +275,7 @@ impl AcceptorStep<'_> {
     /// Fails if durability cannot be confirmed, a read fails or misses the deadline, or the request would no
     /// longer be admitted. The vote remains stored, but must not be counted.
     pub async fn finish(mut self) -> Result<PaxosResponse, ReplicaRejection> {
-        self.complete_vote().await.map_err(|error| store_rejection(self.core, error))?;
+        self.complete_vote().await?;
         // Invariant P2: the layouts and lost ranges must still allow the vote.
         self.admit_again()?;
         if self.is_withheld

@@ -4,20 +4,16 @@ use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+/// Delay in milliseconds that errors suggest before a retry, if a node is overloaded or not ready.
+pub const RETRY_AFTER_MS: u32 = 100;
+
 /// Settings for coordinating and serving requests.
 #[derive(Clone, Debug)]
 pub struct ReplicationConfig {
     /// Speculative retry delay: a read queries one more replica if a response takes longer than this.
     pub speculative_after: Duration,
-    /// Budget for speculative reads, as a percentage of all reads.
-    pub speculative_budget_percent: u64,
-    /// Number of request ids that a replica remembers in order to recognise retried writes. Must exceed the
-    /// number of writes that can arrive while one message is in flight.
-    pub idempotency_cache_max: usize,
     /// Approximate maximum size in bytes of the records that one part of a scan examines.
     pub scan_page_bytes: u32,
-    /// Retry delay that an OVERLOADED error suggests to the client.
-    pub retry_after: Duration,
     /// Length of the period whose range tombstones share a record, as a power of two of microseconds.
     pub tombstone_period_bits: u32,
     /// Minimum number of deleted or expired elements for which a collection is folded.
@@ -26,21 +22,11 @@ pub struct ReplicationConfig {
     pub repair: RepairConfig,
 }
 
-impl ReplicationConfig {
-    /// Returns [`ReplicationConfig::retry_after`] in milliseconds, as errors report it.
-    pub fn retry_after_ms(&self) -> u32 {
-        u32::try_from(self.retry_after.as_millis()).unwrap_or(u32::MAX)
-    }
-}
-
 impl Default for ReplicationConfig {
     fn default() -> Self {
         ReplicationConfig {
             speculative_after: Duration::from_millis(50),
-            speculative_budget_percent: 5,
-            idempotency_cache_max: 262_144,
             scan_page_bytes: 1 << 20,
-            retry_after: Duration::from_millis(100),
             tombstone_period_bits: dunlin_types::partition::key::PERIOD_BITS,
             fold_elements_min: 64,
             repair: RepairConfig::default(),

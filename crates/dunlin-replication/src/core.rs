@@ -1,6 +1,6 @@
 //! State shared by the coordinator, replica, hint delivery and repair: a node's I/O interfaces and settings.
 
-use crate::config::ReplicationConfig;
+use crate::config::{RETRY_AFTER_MS, ReplicationConfig};
 use crate::load::foreground::ForegroundLoad;
 use crate::load::record_memory::{KeptRecords, RecordMemory};
 use crate::message::{MergeRequest, ReplicaResponse};
@@ -210,7 +210,7 @@ impl ReplicationCore {
         }
         let message = "node overloaded: reads of large records use all of their memory; retry later";
         let error = ClusterError::new(ErrorCode::Overloaded, message);
-        Err(Box::new(ClusterError { retry_after_ms: Some(self.config.retry_after_ms()), ..error }))
+        Err(Box::new(ClusterError { retry_after_ms: Some(RETRY_AFTER_MS), ..error }))
     }
 
     /// Calls a peer, updates its latency and liveness, and decodes the response.

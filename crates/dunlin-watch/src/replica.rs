@@ -5,7 +5,7 @@ use crate::subscriptions::{Subscriber, WatchSubscriptions};
 use dunlin_replication::core::{ReplicationCore, decode_response};
 use dunlin_replication::message::watch::{WatchAction, WatchMessage, WatchReply};
 use dunlin_replication::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use dunlin_replication::replica::checks::{is_witness, store_rejection};
+use dunlin_replication::replica::checks::is_witness;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_ring::Fence;
 use dunlin_transport::Lane;
@@ -61,8 +61,7 @@ impl WatchReplica {
         };
         core.runtime.preemption_point("watch_read");
         let reply = runtime::timeout(&*core.runtime, timeout, self.execute(sender.0, action)).await;
-        let mut reply =
-            reply.unwrap_or(Err(StoreError::Overloaded)).map_err(|error| store_rejection(core, error))?;
+        let mut reply = reply.unwrap_or(Err(StoreError::Overloaded))?;
         let withheld: TokenRanges = before.into_iter().chain(check()?).collect();
         if !withheld.is_empty() {
             withhold(&mut reply, &tokens, &withheld);
@@ -106,7 +105,7 @@ impl WatchReplica {
                 match core.local.store.check_readable(table, *range) {
                     Ok(()) => {}
                     Err(_) if is_witness(&view, sender, table, range.first) => withheld.push(*range),
-                    Err(error) => return Err(store_rejection(core, error)),
+                    Err(error) => return Err(error.into()),
                 }
             }
         }

@@ -10,7 +10,7 @@ use dunlin_paxos::NextProposal;
 use dunlin_replication::coordinator::{PutRequest, WriteTime};
 use dunlin_replication::core::count;
 use dunlin_replication::message::paxos::{ProposeOutcome, ProposedOperation, ProposedWrite};
-use dunlin_replication::quorum::errors::{store_error, with_applied};
+use dunlin_replication::quorum::errors::{rejection_error, with_applied};
 use dunlin_replication::replica::store::ClientWrite;
 use dunlin_types::codec::DecodeError;
 use dunlin_types::error::WriteApplied;
@@ -194,10 +194,9 @@ impl<'a> BatchEvaluation<'a> {
     }
 
     fn check_space(&self, record: &Record) -> Result<(), Box<ClusterError>> {
-        let core = &*self.proposer.core;
         let kind = if record.is_tombstone() { ClientWrite::Deletion } else { ClientWrite::Value };
-        let checked = core.local.store.check_client_write(kind);
-        checked.map_err(|error| store_error(error, self.voters.target.level, core.config.retry_after_ms()))
+        let checked = self.proposer.core.local.store.check_client_write(kind);
+        checked.map_err(|error| rejection_error(&error.into(), self.voters.target.level))
     }
 
     /// Invariant P5: a statement that is not applied gets a receipt too. A delayed attempt of it might otherwise be.

@@ -20,7 +20,6 @@ use dunlin_replication::quorum::fanout::{Event, Fanout, Response};
 use dunlin_replication::quorum::levels::Mask;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
-use dunlin_replication::replica::checks::store_rejection;
 use dunlin_replication::view::View;
 use dunlin_replication::write::missed::MissedReplicas;
 use dunlin_replication::write::stragglers::BackgroundCalls;
@@ -122,7 +121,7 @@ impl<'a> PaxosRound<'a> {
         }
         self.finish_in_background(committed);
         if let Err(error) = check_may_vote(core, voters.register.table, voters.register.token) {
-            return Err(self.own_rejection(store_rejection(core, error)));
+            return Err(self.own_rejection(error.into()));
         }
         // This node may have lost its vote, and been resynchronised before the others received the request.
         if core.ranges.resyncs() != resyncs {

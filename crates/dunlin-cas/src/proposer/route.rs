@@ -7,6 +7,7 @@ use super::Proposer;
 use super::partition::PartitionProposer;
 use super::queue::{Enqueued, QUEUED_MAX, Submission};
 use super::voters::PartitionVoters;
+use dunlin_replication::config::RETRY_AFTER_MS;
 use dunlin_replication::core::{CallError, count, decode_response};
 use dunlin_replication::load::hot_keys::KeyAccess;
 use dunlin_replication::message::paxos::{ProposeRequest, ProposeResult, ProposedOperation};
@@ -138,7 +139,7 @@ impl Proposer {
                 if let ReplicaRejection::StaleLayout(stamp) = rejection {
                     core.views.report(peer.host, stamp);
                 }
-                return Err(rejection_error(&rejection, Consistency::Serial, core.config.retry_after_ms()));
+                return Err(rejection_error(&rejection, Consistency::Serial));
             }
             Err(CallError::NotSent(outcome)) => (outcome.name(), WriteApplied::No),
             Err(CallError::Unknown(outcome)) => (outcome.name(), WriteApplied::Maybe),
@@ -216,7 +217,7 @@ impl Proposer {
             }
             Enqueued::Full => {
                 let message = format!("{QUEUED_MAX} statements are waiting for this partition: retry later");
-                return Err(overloaded(message, level, self.coordinator.retry_after_ms()));
+                return Err(overloaded(message, level, RETRY_AFTER_MS));
             }
         }
         Ok(())

@@ -10,7 +10,6 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::repair::{ROOTS_MAX, RepairPurpose};
 use dunlin_replication::message::stream::{PulledTokens, StreamAction, StreamRequest, StreamResponse};
 use dunlin_replication::message::{ReplicaRejection, ReplicaResponse};
-use dunlin_replication::replica::checks::store_rejection;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::view::View;
 use dunlin_ring::LayoutStamp;
@@ -68,13 +67,9 @@ impl StreamSource<'_> {
             if !view.owns(table, range.first, view.me) {
                 return Err(ReplicaRejection::NotOwner(view.fence.newest));
             }
-            self.core.local.store.check_readable(self.table, *range).map_err(|error| self.reject(error))?;
+            self.core.local.store.check_readable(self.table, *range)?;
         }
         Ok(())
-    }
-
-    fn reject(&self, error: StoreError) -> ReplicaRejection {
-        store_rejection(self.core, error)
     }
 
     async fn blocks(
@@ -91,10 +86,9 @@ impl StreamSource<'_> {
         {
             return Err(ReplicaRejection::Failed("it has not streamed the range yet".to_owned()));
         }
-        let _permit = streams.pages.try_acquire().map_err(|_| self.reject(StoreError::Overloaded))?;
+        let _permit = streams.pages.try_acquire().map_err(|_| StoreError::Overloaded)?;
         let page =
-            self.core.local.store.export(self.table, range, after, bytes.clamp(1, PAGE_BYTES_MAX)).await;
-        let page = page.map_err(|error| self.reject(error))?;
+            self.core.local.store.export(self.table, range, after, bytes.clamp(1, PAGE_BYTES_MAX)).await?;
         self.check(&[range])?;
         streams.pace(self.core, page.blocks.len()).await;
         Ok(StreamResponse::Blocks(page))
@@ -120,8 +114,7 @@ impl StreamSource<'_> {
         let mut pulled = PulledTokens([(view.me, TokenRanges::from(own))].into());
         ranges.iter().for_each(|range| pulled.add(&all, *range));
         // Read last, because the receiver fetches nothing of an empty range.
-        let stored = self.core.local.store.stored_bytes(self.table, ranges.to_vec()).await;
-        let stored = stored.map_err(|error| self.reject(error))?;
+        let stored = self.core.local.store.stored_bytes(self.table, ranges.to_vec()).await?;
         self.check(ranges)?;
         let sizes: Vec<Option<u64>> = ranges
             .iter()
@@ -150,7 +143,7 @@ impl StreamSource<'_> {
     ) -> Result<(), ReplicaRejection> {
         let streams = &self.repairer.streams;
         let avoided = timeout(&*self.core.runtime, WAIT_MAX, streams.avoided.lock()).await;
-        let mut avoided = avoided.ok_or_else(|| self.reject(StoreError::Overloaded))?;
+        let mut avoided = avoided.ok_or(StoreError::Overloaded)?;
         let now = self.core.runtime.mono();
         avoided.retain(|_, until| *until > now);
         let pulled = streams.pulled(self.core, self.layout, self.table);

@@ -3,6 +3,7 @@
 //! A batch is logged on its coordinator and another node before any part of it is applied. Each of them replays
 //! it unless it is removed first. See `docs/decisions/batch-log.md`.
 
+use crate::config::RETRY_AFTER_MS;
 use crate::core::ReplicationCore;
 use crate::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
 use crate::message::{ReplicaRejection, ReplicaResponse};
@@ -165,7 +166,7 @@ impl BatchLog {
         core.local.store.check_client_write(kind).map_err(|_| ReplicaRejection::DiskFull)?;
         let (bytes, mut state) = (batch.size(), self.state.lock());
         if state.bytes >= BYTES_MAX {
-            return Err(ReplicaRejection::Overloaded { retry_after_ms: core.config.retry_after_ms() });
+            return Err(ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
         state.insert(batch, bytes, due);
         drop(state);

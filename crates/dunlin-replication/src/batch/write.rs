@@ -194,7 +194,7 @@ impl Coordinator {
         log.add(core, Arc::clone(&batch), None).map_err(|rejection| {
             let message =
                 "this node has no space for another logged batch: check `nodetool status`".to_owned();
-            Box::new(ClusterError { message, ..*rejection_error(&rejection, level, self.retry_after_ms()) })
+            Box::new(ClusterError { message, ..*rejection_error(&rejection, level) })
         })?;
         count(&log.stats.coordinated);
         let peers = BatchPeers::choose(&core.views.load(), batch.id);

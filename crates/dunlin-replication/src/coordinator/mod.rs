@@ -3,6 +3,7 @@
 //!
 //! Its methods are in [`crate::write`], [`crate::read`] and [`crate::batch`].
 
+use crate::config::RETRY_AFTER_MS;
 use crate::core::{CallError, ReplicationCore, decode_response};
 use crate::hints::HintStore;
 use crate::message::scan::{ScanFilter, ScanSource};
@@ -23,6 +24,10 @@ use dunlin_types::{
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Number of request ids that a node remembers in order to recognise retried writes. Must exceed the number of writes
+/// that can arrive while one message is in flight.
+const REQUEST_IDS_MAX: usize = 262_144;
 
 /// Coordinates the client reads, writes and scans of one worker. Cheap to clone.
 #[derive(Clone)]
@@ -146,7 +151,7 @@ pub struct IndexCoverage {
 impl Coordinator {
     /// Creates a coordinator from the node's shared core and hint store.
     pub fn new(core: Arc<ReplicationCore>, hints: Arc<HintStore>) -> Coordinator {
-        let requests = Arc::new(IdempotencyCache::new(core.config.idempotency_cache_max));
+        let requests = Arc::new(IdempotencyCache::new(REQUEST_IDS_MAX));
         Coordinator::with_requests(core, hints, requests)
     }
 
@@ -183,16 +188,11 @@ impl Coordinator {
         &self.core
     }
 
-    /// Returns the delay in milliseconds that errors suggest before a retry.
-    pub fn retry_after_ms(&self) -> u32 {
-        self.core.config.retry_after_ms()
-    }
-
     /// Looks up a table in `view`. Fails if this node has not joined a cluster yet or the table was dropped.
     pub fn table_view(&self, view: &View, def: &TableDef) -> Result<TableView, Box<ClusterError>> {
         if view.layouts.is_empty() {
             let error = ClusterError::new(ErrorCode::NotReady, "this node has not joined a cluster yet");
-            return Err(Box::new(ClusterError { retry_after_ms: Some(self.retry_after_ms()), ..error }));
+            return Err(Box::new(ClusterError { retry_after_ms: Some(RETRY_AFTER_MS), ..error }));
         }
         view.table(def.id).cloned().ok_or_else(|| {
             Box::new(ClusterError::new(

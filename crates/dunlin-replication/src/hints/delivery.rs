@@ -27,6 +27,8 @@ use std::time::Duration;
 /// A batch of hints gets one extra multiple of the configured timeout per this many bytes. Otherwise a very
 /// large hint could always time out and block the hints behind it.
 const BYTES_PER_TIMEOUT: usize = 8 << 20;
+/// Maximum backoff after a failed delivery.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Runs the hint service: writes pending hints to files, delivers those whose targets are up, and replays logged
 /// batches. Never returns; drop the future to stop it. Undelivered hints and batches remain for the next run.
@@ -36,7 +38,7 @@ pub async fn run(core: Arc<ReplicationCore>, hints: Arc<HintStore>) {
 
 async fn deliver_hints(core: &Arc<ReplicationCore>, hints: &Arc<HintStore>) {
     let mut active = FuturesUnordered::new();
-    let backoff = Backoff { initial: hints.config.tick * 2, max: hints.config.backoff_max };
+    let backoff = Backoff { initial: hints.config.tick * 2, max: BACKOFF_MAX };
     // For each target whose last delivery failed: the end of its backoff and the number of retries so far.
     let mut backoffs: BTreeMap<QueueTarget, (MonoTime, u32)> = BTreeMap::new();
     let mut busy: Vec<QueueTarget> = Vec::new();

@@ -60,8 +60,6 @@ pub struct HintConfig {
     pub tick: Duration,
     /// Timeout for delivering one batch of hints.
     pub timeout: Duration,
-    /// Maximum backoff after a failed delivery.
-    pub backoff_max: Duration,
 }
 
 impl Default for HintConfig {
@@ -74,7 +72,6 @@ impl Default for HintConfig {
             rate_bytes: (16 << 20).into(),
             tick: Duration::from_millis(200),
             timeout: Duration::from_secs(5),
-            backoff_max: Duration::from_secs(30),
         }
     }
 }

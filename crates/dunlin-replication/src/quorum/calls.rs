@@ -1,6 +1,6 @@
 //! Calls to replicas: how a request is executed on this node or sent to another, and how it can end.
 
-use super::errors::{outcome_of, rejection_of};
+use super::errors::outcome_of;
 use crate::core::{ReplicationCore, decode_response};
 use crate::message::{ReplicaRejection, ReplicaResponse};
 use crate::replica::store::StoreError;
@@ -95,7 +95,7 @@ impl ReplicaError {
 
 impl From<StoreError> for ReplicaError {
     fn from(error: StoreError) -> ReplicaError {
-        ReplicaError::Failed(outcome_of(&rejection_of(error, 0)))
+        ReplicaError::Failed(outcome_of(&error.into()))
     }
 }
 

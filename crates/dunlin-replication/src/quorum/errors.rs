@@ -1,6 +1,7 @@
 //! Errors that do not depend on the responses of several replicas, and the conversions from a store's error to a
 //! replica's rejection to a client's error.
 
+use crate::config::RETRY_AFTER_MS;
 use crate::message::ReplicaRejection;
 use crate::replica::store::StoreError;
 use dunlin_types::error::WriteApplied;
@@ -80,12 +81,9 @@ pub fn overloaded(message: impl Into<String>, level: Consistency, retry_after_ms
     Box::new(ClusterError { retry_after_ms: Some(retry_after_ms), ..*error })
 }
 
-/// Converts the last replica's rejection of a forwarded write into the client's error.
-pub fn rejection_error(
-    rejection: &ReplicaRejection,
-    level: Consistency,
-    retry_after_ms: u32,
-) -> Box<ClusterError> {
+/// Converts the rejection of a write by the last or only replica that was asked into the client's error, with
+/// `applied=no`.
+pub fn rejection_error(rejection: &ReplicaRejection, level: Consistency) -> Box<ClusterError> {
     let code = match rejection {
         ReplicaRejection::Overloaded { .. } => ErrorCode::Overloaded,
         ReplicaRejection::DiskFull | ReplicaRejection::NotServing(NotReadyReason::DiskFull) => {
@@ -105,30 +103,26 @@ pub fn rejection_error(
     };
     let retry_after_ms = match rejection {
         ReplicaRejection::Overloaded { retry_after_ms } => Some(*retry_after_ms),
-        _ => (code == ErrorCode::NotReady).then_some(retry_after_ms),
+        _ => (code == ErrorCode::NotReady).then_some(RETRY_AFTER_MS),
     };
     let error = not_applied(code, format!("no replica accepted the write: {rejection}"), level);
     Box::new(ClusterError { retry_after_ms, ..*error })
 }
 
-/// Converts the local store's refusal of a write into the client's error, with `applied=no`.
-pub fn store_error(error: StoreError, level: Consistency, retry_after_ms: u32) -> Box<ClusterError> {
-    rejection_error(&rejection_of(error, retry_after_ms), level, retry_after_ms)
-}
-
-/// Converts a store error into a replica rejection. Callers handle `StoreError::Rejected` first, because it
-/// carries its own client error.
-pub(crate) fn rejection_of(error: StoreError, retry_after_ms: u32) -> ReplicaRejection {
-    match error {
-        StoreError::UnknownTable(_) => ReplicaRejection::UnknownTable,
-        StoreError::DiskFull(_) => ReplicaRejection::DiskFull,
-        StoreError::RowTooLarge => ReplicaRejection::RowTooLarge,
-        StoreError::BelowFloor(floor) => ReplicaRejection::BelowFloor(floor),
-        StoreError::Overloaded => ReplicaRejection::Overloaded { retry_after_ms },
-        StoreError::Stopping => ReplicaRejection::NotServing(NotReadyReason::Draining),
-        StoreError::ReadOnly(why) => ReplicaRejection::ReadOnly(why),
-        StoreError::Corrupt(what) => ReplicaRejection::Corrupt(what),
-        other => ReplicaRejection::Failed(other.to_string()),
+/// Callers handle [`StoreError::Rejected`] first, because it carries its own client error.
+impl From<StoreError> for ReplicaRejection {
+    fn from(error: StoreError) -> ReplicaRejection {
+        match error {
+            StoreError::UnknownTable(_) => ReplicaRejection::UnknownTable,
+            StoreError::DiskFull(_) => ReplicaRejection::DiskFull,
+            StoreError::RowTooLarge => ReplicaRejection::RowTooLarge,
+            StoreError::BelowFloor(floor) => ReplicaRejection::BelowFloor(floor),
+            StoreError::Overloaded => ReplicaRejection::Overloaded { retry_after_ms: RETRY_AFTER_MS },
+            StoreError::Stopping => ReplicaRejection::NotServing(NotReadyReason::Draining),
+            StoreError::ReadOnly(why) => ReplicaRejection::ReadOnly(why),
+            StoreError::Corrupt(what) => ReplicaRejection::Corrupt(what),
+            other => ReplicaRejection::Failed(other.to_string()),
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! The same failure is worded differently for a read, a write, and the read that precedes a write. It is therefore
 //! passed on as a [`Failure`], and converted once, when the request gives up.
 
+use crate::config::RETRY_AFTER_MS;
 use crate::message::ReplicaRejection;
 use crate::view::View;
 use dunlin_ring::LayoutStamp;
@@ -26,17 +27,11 @@ pub enum FailureCause {
     /// Too few replicas are up, so nothing was sent.
     Unavailable,
     /// Like [`FailureCause::Unavailable`], because too many calls to a replica are in flight.
-    TooManyCalls {
-        /// Suggested delay before a retry, in milliseconds.
-        retry_after_ms: u32,
-    },
+    TooManyCalls,
     /// Too few replicas succeeded before the deadline.
     TooFewReplies,
     /// Every live replica rejected a write for overload.
-    Overloaded {
-        /// Suggested delay before a retry, in milliseconds.
-        retry_after_ms: u32,
-    },
+    Overloaded,
     /// The node with this name, to which a write was forwarded, did not respond.
     ForwardingFailed(String),
     /// Replicas differ, and too few stored the merged record.
@@ -126,7 +121,7 @@ pub fn corrupt(reason: impl std::fmt::Display) -> Box<Failure> {
 
 impl FailureCause {
     pub(super) fn is_unsent(&self) -> bool {
-        matches!(self, FailureCause::Unavailable | FailureCause::TooManyCalls { .. })
+        matches!(self, FailureCause::Unavailable | FailureCause::TooManyCalls)
     }
 }
 
@@ -185,19 +180,16 @@ impl Failure {
     fn into_error(self, missed: ErrorCode, verb: &str) -> ClusterError {
         let Failure { cause, replicas, .. } = self;
         let received = if cause.is_unsent() { 0 } else { replicas.available };
-        let overloaded = |message: &str, retry_after_ms| ClusterError {
-            retry_after_ms: Some(retry_after_ms),
+        let overloaded = |message: &str| ClusterError {
+            retry_after_ms: Some(RETRY_AFTER_MS),
             ..ClusterError::new(ErrorCode::Overloaded, message)
         };
         let error = match cause {
             FailureCause::Unavailable => ClusterError::new(ErrorCode::Unavailable, replicas.too_few_up()),
-            FailureCause::TooManyCalls { retry_after_ms } => {
-                overloaded(&replicas.too_few_up(), retry_after_ms)
-            }
+            FailureCause::TooManyCalls => overloaded(&replicas.too_few_up()),
             FailureCause::TooFewReplies => ClusterError::new(missed, replicas.too_few_replies(verb)),
-            FailureCause::Overloaded { retry_after_ms } => overloaded(
+            FailureCause::Overloaded => overloaded(
                 "every live replica is overloaded: retry later, and check `nodetool status` for a compaction backlog",
-                retry_after_ms,
             ),
             FailureCause::ForwardingFailed(name) => ClusterError::new(
                 missed,

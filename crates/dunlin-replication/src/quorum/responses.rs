@@ -86,8 +86,8 @@ impl<'a> Responses<'a> {
         let is_timeout = match cause {
             FailureCause::ForwardingFailed(_) => true,
             FailureCause::Unavailable
-            | FailureCause::TooManyCalls { .. }
-            | FailureCause::Overloaded { .. }
+            | FailureCause::TooManyCalls
+            | FailureCause::Overloaded
             | FailureCause::Other(_) => false,
             // Corruption is reported as a failure even if other replicas also timed out.
             _ if self.outcomes.contains(&Some(ReplicaOutcome::Corrupt)) => false,

@@ -35,6 +35,8 @@ use std::time::Duration;
 /// If a read lacks responses after `timeout / FORCED_RETRY_DIVISOR`, it queries another replica even if the
 /// budget for speculative reads is used up.
 const FORCED_RETRY_DIVISOR: u32 = 4;
+/// Budget for speculative reads, as a percentage of all reads.
+const SPECULATIVE_BUDGET_PERCENT: u64 = 5;
 /// Minimum interval between further retries of a read.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
@@ -335,7 +337,7 @@ impl<'a> ReadExecutor<'a> {
         }
         let extra = stats.speculative_reads.load(Ordering::Relaxed);
         // The constant allows about ten speculative reads before any budget has accumulated.
-        extra * 100 <= reads * self.core.config.speculative_budget_percent + 1000
+        extra * 100 <= reads * SPECULATIVE_BUDGET_PERCENT + 1000
     }
 
     /// Queries the remaining replicas until the merged record includes every version in the client's causal

@@ -2,8 +2,6 @@
 
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
-use crate::quorum::errors::rejection_of;
-use crate::replica::store::StoreError;
 use crate::view::View;
 use dunlin_ring::Fence;
 use dunlin_types::{HostId, TableId, Token};
@@ -53,9 +51,4 @@ pub fn check_read(
 /// which this node is no owner.
 pub fn is_witness(view: &View, sender: Fence, table: TableId, token: Token) -> bool {
     sender.read == view.fence.read && !view.is_read_from(table, token, view.me)
-}
-
-/// Converts an error of the local store into the response to a request.
-pub fn store_rejection(core: &ReplicationCore, error: StoreError) -> ReplicaRejection {
-    rejection_of(error, core.config.retry_after_ms())
 }

@@ -3,7 +3,6 @@
 use crate::core::ReplicationCore;
 use crate::message::ReplicaRejection;
 use crate::message::restore::IngestRequest;
-use crate::replica::checks::store_rejection;
 use crate::replica::store::{ClientWrite, StoreError};
 use crate::view::current::Views;
 use bytes::Bytes;
@@ -84,11 +83,11 @@ impl OpenIngestions {
         request: IngestRequest,
     ) -> Result<(), ReplicaRejection> {
         let IngestRequest { table, made, file: id, part, is_last, pages } = request;
-        let (store, rejection) = (&core.local.store, |error| store_rejection(core, error));
+        let store = &core.local.store;
         if store.is_archiving() {
             return Err(ReplicaRejection::Failed("storage.archive is enabled".to_owned()));
         }
-        let PartialIngestion { mut file, mut ranges } = self.take(core, (from, table, id, part))?;
+        let PartialIngestion { mut file, mut ranges } = self.take((from, table, id, part))?;
         ranges.extend(pages.iter().map(|(range, _)| *range));
         let conditions = BatchConditions {
             views: Arc::clone(&core.views),
@@ -100,9 +99,9 @@ impl OpenIngestions {
             ranges,
         };
         conditions.check()?;
-        store.check_client_write(ClientWrite::Value).map_err(rejection)?;
+        store.check_client_write(ClientWrite::Value)?;
         for (_, page) in pages {
-            file = Some(store.append_blocks(table, file, page).await.map_err(rejection)?);
+            file = Some(store.append_blocks(table, file, page).await?);
         }
         if !is_last {
             self.keep(
@@ -114,16 +113,16 @@ impl OpenIngestions {
         }
         let (file, repeated) = (file.ok_or(ReplicaRejection::Malformed)?, conditions.clone());
         let check = Box::new(move || repeated.check().is_ok());
-        store.ingest(file, Bytes::new(), check).await.map_err(rejection)?;
+        store.ingest(file, Bytes::new(), check).await?;
         // Invariant S3: a new owner may meanwhile have streamed from this replica.
         conditions.check()
     }
 
     /// Returns the parts before the one that `key` names.
-    fn take(&self, core: &ReplicationCore, key: AwaitedPart) -> Result<PartialIngestion, ReplicaRejection> {
+    fn take(&self, key: AwaitedPart) -> Result<PartialIngestion, ReplicaRejection> {
         let mut open = self.0.lock();
         match key.3 {
-            0 if open.len() >= OPEN_FILES_MAX => Err(store_rejection(core, StoreError::Overloaded)),
+            0 if open.len() >= OPEN_FILES_MAX => Err(StoreError::Overloaded.into()),
             0 => Ok(PartialIngestion::default()),
             _ => match open.remove(&key) {
                 Some((parts, _)) => Ok(parts),

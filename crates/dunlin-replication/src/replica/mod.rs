@@ -21,7 +21,7 @@ use crate::message::{
 use crate::quorum::errors::outcome_of;
 use crate::quorum::stale_layout::UnknownTables;
 use crate::readiness::Readiness;
-use crate::replica::checks::{check_read, check_write, is_witness, store_rejection};
+use crate::replica::checks::{check_read, check_write, is_witness};
 use crate::replica::ingest::OpenIngestions;
 use crate::replica::local::later_write;
 use crate::replica::store::{DurabilityFuture, StoreError};
@@ -137,11 +137,11 @@ impl Replica {
                     let superseded_by = later_write((&mut merging.superseded_by).await);
                     self.finish_merge(merging, superseded_by)
                 }
-                Err(error) => Err(store_rejection(&self.core, error)),
+                Err(error) => Err(error.into()),
             },
             StartedRequest::Read(PendingRead { record, table, wanted, layout }) => match record.await {
                 Ok(record) => self.finish_read(*layout).map(|()| self.read_response(record, *table, *wanted)),
-                Err(error) => Err(store_rejection(&self.core, error)),
+                Err(error) => Err(error.into()),
             },
             StartedRequest::Other(response) => response.await,
             StartedRequest::Rejected(rejection) => Err(rejection.clone()),
@@ -171,7 +171,7 @@ impl Replica {
             }
             drop(response);
             if !boxed(core.response_memory.wait(&mut kept, 1, &*core.runtime, call.timeout)).await {
-                return self.reject(store_rejection(core, StoreError::Overloaded)).encode();
+                return self.reject(StoreError::Overloaded.into()).encode();
             }
         }
     }
@@ -218,8 +218,7 @@ impl Replica {
                 Ok(ReplicaResponse::IndexStep(Box::new(reply.await?)))
             }
             ReplicaRequest::LookupRequestId(request) => {
-                let found = self.coordinator.lookup_request_id(&request, timeout).await;
-                found.map(ReplicaResponse::Lookup).map_err(|error| store_rejection(&self.core, error))
+                Ok(ReplicaResponse::Lookup(self.coordinator.lookup_request_id(&request, timeout).await?))
             }
             ReplicaRequest::Hints(request) => {
                 let received = boxed(self.coordinator.hints.receive(&self.core, sender, request));
@@ -315,7 +314,7 @@ impl Replica {
             false => MaybeReady::ready(Ok(None)),
         };
         if *reason != MergeReason::Repair {
-            local.check_space_for(&times).map_err(|error| store_rejection(&self.core, error))?;
+            local.check_space_for(&times)?;
             backdated::note_write(&self.core, &request);
         }
         let merged = local.merge_request(&request, &times, self.core.floor_needed_before(&request, &times));
@@ -415,8 +414,7 @@ impl Replica {
         let page = read(Arc::clone(&view.table(table).ok_or(ReplicaRejection::UnknownTable)?.def));
         // The store reads ranges one at a time, so a scan whose sender has timed out must leave the queue.
         let page = runtime::timeout(&*self.core.runtime, timeout, page).await;
-        let page = page.ok_or_else(|| ReplicaRejection::Failed("the scan timed out".into()))?;
-        let page = page.map_err(|error| store_rejection(&self.core, error))?;
+        let page = page.ok_or_else(|| ReplicaRejection::Failed("the scan timed out".into()))??;
         self.finish_read(sender.1.read)?;
         Ok(page)
     }

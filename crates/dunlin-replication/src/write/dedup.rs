@@ -7,6 +7,7 @@
 //! acknowledged write. The coordinator assigns a later timestamp when replicas report this. If it missed
 //! their responses, they report it again to the coordinator of the retry.
 
+use crate::config::RETRY_AFTER_MS;
 use crate::coordinator::Coordinator;
 use crate::message::{
     KnownWrite, Lookup, ReplicaRequest, ReplicaResponse, RequestId, RequestIdLookup, WriteMark,
@@ -126,9 +127,7 @@ impl Coordinator {
         // a response, the caller would take this node for unreachable and apply the write again.
         let read = self.read_covering(at.borrowed(), rows, write.mark);
         Ok(match timeout(&*self.core.runtime, wait / 2, read).await {
-            None | Some(Err(StoreError::Overloaded)) => {
-                Lookup::Busy { retry_after_ms: self.retry_after_ms() }
-            }
+            None | Some(Err(StoreError::Overloaded)) => Lookup::Busy { retry_after_ms: RETRY_AFTER_MS },
             Some(record) => record?
                 .map_or(Lookup::Unknown, |record| Lookup::Applied(KnownWrite { mark: write.mark, record })),
         })

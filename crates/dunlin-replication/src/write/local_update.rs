@@ -9,7 +9,7 @@ use super::version::{Author, LocalRangeState, Versioner};
 use crate::coordinator::{Coordinator, WriteTime};
 use crate::core::{ReplicationCore, count};
 use crate::message::{IdempotentWrite, KnownWrite, ReplicaRejection, SiblingWrite, WriteMark};
-use crate::quorum::errors::{not_applied, not_started_error, rejection_of, write_error};
+use crate::quorum::errors::{not_applied, not_started_error, write_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::{ClientWrite, RecordUpdate, StoreError, Updated};
 use crate::view::{TableView, View};
@@ -272,7 +272,7 @@ impl CoordinatedWrite<'_> {
             StoreError::Unconfirmed(reason) => {
                 write_error(ErrorCode::WriteFailure, reason, level, WriteApplied::Maybe).into()
             }
-            other => rejection_of(other, self.coordinator.retry_after_ms()).into(),
+            other => CoordinateError::Rejected(other.into()),
         }
     }
 }

@@ -5,7 +5,7 @@ use super::version::{VersionedWrite, Versioner};
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::core::count;
 use crate::message::IdempotentWrite;
-use crate::quorum::errors::{not_started_error, store_error};
+use crate::quorum::errors::{not_started_error, rejection_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
@@ -145,6 +145,6 @@ impl Coordinator {
                 .await
                 .ok_or_else(|| not_started_error(level))?,
         };
-        later_write(found).map_err(|error| store_error(error, level, self.retry_after_ms()))
+        later_write(found).map_err(|error| rejection_error(&error.into(), level))
     }
 }

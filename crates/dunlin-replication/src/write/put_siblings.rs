@@ -47,7 +47,7 @@ impl Coordinator {
                 Attempt::Rejected(rejection, reasons) => (rejection, reasons),
             };
             let Some(next) = boxed(layout_retry.next(&target.view, &reasons)).await else {
-                return Err(rejection_error(&rejection, level, self.retry_after_ms()));
+                return Err(rejection_error(&rejection, level));
             };
             view = next;
         }
@@ -132,16 +132,15 @@ impl Coordinator {
         unavailable: Option<Box<ClusterError>>,
         rejection: Option<ReplicaRejection>,
     ) -> Box<ClusterError> {
-        let retry_after_ms = self.retry_after_ms();
         let cause = match (unavailable, rejection) {
             (Some(error), _) => return error,
             (None, Some(rejection)) => {
-                FailureCause::Other(rejection_error(&rejection, responses.target.level, retry_after_ms))
+                FailureCause::Other(rejection_error(&rejection, responses.target.level))
             }
             (None, None) => {
                 count(&self.core.stats.unavailable);
                 match responses.outcomes.contains(&Some(ReplicaOutcome::Overloaded)) {
-                    true => FailureCause::TooManyCalls { retry_after_ms },
+                    true => FailureCause::TooManyCalls,
                     false => FailureCause::Unavailable,
                 }
             }

@@ -310,8 +310,7 @@ impl<'a> WriteFanout<'a> {
         {
             debug_assert!(fanout.calls.is_empty(), "a write reported as not applied is in flight nowhere");
             // No hints: they would apply the write later.
-            let cause = FailureCause::Overloaded { retry_after_ms: self.coordinator.retry_after_ms() };
-            return fanout.failure(cause).into_write_error(WriteApplied::No);
+            return fanout.failure(FailureCause::Overloaded).into_write_error(WriteApplied::No);
         }
         let failure = fanout.failure(FailureCause::TooFewReplies);
         if failure.is_timeout() {

@@ -13,7 +13,6 @@ use crate::message::{
     MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef,
 };
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
-use crate::quorum::errors::rejection_of;
 use crate::replica::store::DurabilityFuture;
 use crate::view::View;
 use bytes::Bytes;
@@ -55,7 +54,7 @@ impl Future for PendingWrite {
         match self.get_mut() {
             PendingWrite::Local(durable) => (durable.as_mut().poll(context))
                 .map_ok(|()| Acknowledgement::Merged { superseded_by: None })
-                .map_err(|error| ReplicaError::Rejected(rejection_of(error, 0))),
+                .map_err(|error| ReplicaError::Rejected(error.into())),
             PendingWrite::StaleCopy => Poll::Ready(Err(ReplicaError::Rejected(ReplicaRejection::StaleCopy))),
             PendingWrite::Fallback(stored) => stored
                 .as_mut()
