@@ -52,6 +52,7 @@ pub struct CoreParts {
 
 /// Request counters, exported as metrics.
 #[derive(Debug, Default)]
+#[repr(align(128))]
 pub struct RequestStats {
     /// Reads coordinated by this node.
     pub reads: AtomicU64,
@@ -88,6 +89,7 @@ pub struct RequestStats {
 }
 
 /// A worker's I/O interfaces, settings and counters, shared by all replication components on that worker.
+#[derive(Clone)]
 #[repr(align(128))]
 pub struct ReplicationCore {
     /// Clock, timers, task spawning and randomness.
@@ -95,7 +97,7 @@ pub struct ReplicationCore {
     /// Source of the current cluster view.
     pub views: Arc<Views>,
     /// Transport to other nodes.
-    pub transport: Arc<dyn Transport>,
+    pub transport: TracingTransport,
     /// The local replica.
     pub local: LocalReplica,
     /// The node's hybrid logical clock.
@@ -107,7 +109,7 @@ pub struct ReplicationCore {
     /// Replication settings.
     pub config: ReplicationConfig,
     /// Request counters of this worker.
-    pub stats: RequestStats,
+    pub stats: Arc<RequestStats>,
     /// Client load on this node, used to throttle background work.
     pub foreground: Arc<ForegroundLoad>,
     /// Memory for the records of coordinated reads that wait for other replicas.
@@ -133,7 +135,7 @@ impl ReplicationCore {
         let observer = Arc::new(RangeObserver::new(parts.ranges.clone(), Some(parts.views.clone())));
         parts.store.observe(observer.clone());
         let local = LocalReplica::new(parts.store, parts.runtime.clone(), parts.clock.clone());
-        let transport = Arc::new(TracingTransport { transport: parts.transport, views: parts.views.clone() });
+        let transport = TracingTransport { inner: parts.transport, views: parts.views.clone() };
         Arc::new(ReplicationCore {
             runtime: parts.runtime,
             views: parts.views,
@@ -143,7 +145,7 @@ impl ReplicationCore {
             actor: parts.actor,
             dots: parts.dots,
             config: parts.config,
-            stats: RequestStats::default(),
+            stats: Arc::default(),
             foreground: Arc::default(),
             read_memory: RecordMemory::default(),
             response_memory: RecordMemory::default(),
@@ -166,24 +168,13 @@ impl ReplicationCore {
     ) -> Arc<ReplicationCore> {
         let views = Arc::new(self.views.for_worker());
         Arc::new(ReplicationCore {
-            transport: Arc::new(TracingTransport { transport, views: views.clone() }),
+            transport: TracingTransport { inner: transport, views: views.clone() },
             local: self.local.for_worker(store, runtime.clone()),
             runtime,
             views,
-            clock: self.clock.clone(),
-            actor: self.actor,
-            dots: self.dots.clone(),
-            config: self.config.clone(),
-            stats: RequestStats::default(),
+            stats: Arc::default(),
             foreground: Arc::new(self.foreground.for_worker()),
-            read_memory: self.read_memory.clone(),
-            response_memory: self.response_memory.clone(),
-            large_siblings: self.large_siblings.clone(),
-            folded_rows: self.folded_rows.clone(),
-            ranges: self.ranges.clone(),
-            observer: self.observer.clone(),
-            unfinished: self.unfinished.clone(),
-            traces: self.traces.clone(),
+            ..self.clone()
         })
     }
 

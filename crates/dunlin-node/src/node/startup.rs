@@ -273,7 +273,7 @@ const REQUEST_IDS: StateFile<Vec<u8>> =
 /// shutdown was clean.
 fn load_request_ids(fs: &dyn Fs, coordinator: &Coordinator) {
     match REQUEST_IDS.load(fs) {
-        Ok(saved) => coordinator.restore_request_ids(&saved.unwrap_or_default()),
+        Ok(saved) => coordinator.requests.decode(&saved.unwrap_or_default()),
         Err(error) => {
             tracing::warn!(%error, "failed to load saved request ids: writes retried now may be applied twice")
         }
@@ -282,5 +282,5 @@ fn load_request_ids(fs: &dyn Fs, coordinator: &Coordinator) {
 
 /// Saves the ids that deduplicate retried writes, at shutdown. No write may follow.
 pub(super) fn save_request_ids(fs: &dyn Fs, coordinator: &Coordinator) -> io::Result<()> {
-    REQUEST_IDS.save(fs, &coordinator.export_request_ids())
+    REQUEST_IDS.save(fs, &coordinator.requests.encode())
 }

@@ -34,7 +34,8 @@ const REQUEST_IDS_MAX: usize = 262_144;
 pub struct Coordinator {
     pub(crate) core: Arc<ReplicationCore>,
     pub(crate) hints: Arc<HintStore>,
-    pub(crate) requests: Arc<IdempotencyCache>,
+    /// Request ids of the recent writes on this node.
+    pub requests: Arc<IdempotencyCache>,
     /// Updates of this worker that wait for the disk.
     pub updates: Arc<UpdateQueue>,
     /// Calls of this worker that outlive their requests.
@@ -152,35 +153,14 @@ impl Coordinator {
     /// Creates a coordinator from the node's shared core and hint store.
     pub fn new(core: Arc<ReplicationCore>, hints: Arc<HintStore>) -> Coordinator {
         let requests = Arc::new(IdempotencyCache::new(REQUEST_IDS_MAX));
-        Coordinator::with_requests(core, hints, requests)
+        let background_calls = Arc::new(BackgroundCalls::new(core.clone(), hints.clone()));
+        Coordinator { core, hints, requests, updates: Arc::default(), background_calls }
     }
 
     /// Creates the coordinator of another worker of the same node. It shares the hints
     /// and the request ids, because a retry may come to any worker.
     pub fn for_worker(&self, core: Arc<ReplicationCore>) -> Coordinator {
-        let Coordinator { hints, requests, .. } = self.clone();
-        Coordinator::with_requests(core, hints, requests)
-    }
-
-    fn with_requests(
-        core: Arc<ReplicationCore>,
-        hints: Arc<HintStore>,
-        requests: Arc<IdempotencyCache>,
-    ) -> Coordinator {
-        let background_calls = Arc::new(BackgroundCalls::new(core.clone(), hints.clone()));
-        Coordinator { core, hints, requests, updates: Arc::default(), background_calls }
-    }
-
-    /// Serializes the request ids of recent writes at a clean shutdown, for
-    /// [`Coordinator::restore_request_ids`] at the next start.
-    pub fn export_request_ids(&self) -> Vec<u8> {
-        self.requests.encode()
-    }
-
-    /// Restores the idempotency cache saved at a clean shutdown. Must not be used after a crash, when the
-    /// saved ids may refer to writes that were lost.
-    pub fn restore_request_ids(&self, bytes: &[u8]) {
-        self.requests.decode(bytes);
+        Coordinator { requests: self.requests.clone(), ..Coordinator::new(core, self.hints.clone()) }
     }
 
     /// Returns the runtime, transport, store and settings that all replication components share.

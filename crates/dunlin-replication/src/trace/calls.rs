@@ -7,7 +7,7 @@ use crate::message::{
 };
 use crate::view::current::Views;
 use bytes::Bytes;
-use dunlin_transport::{Handler, Lane, Transport, TransportError};
+use dunlin_transport::{Lane, Transport, TransportError};
 use dunlin_types::HostId;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use std::net::SocketAddr;
@@ -19,9 +19,11 @@ use std::time::Duration;
 const WRAPPED_BYTES_MAX: usize = 32 << 20;
 
 /// Transport wrapper that records a span for each call of a traced request.
-pub(crate) struct TracingTransport {
-    pub transport: Arc<dyn Transport>,
-    pub views: Arc<Views>,
+#[derive(Clone)]
+pub struct TracingTransport {
+    /// The worker's transport.
+    pub inner: Arc<dyn Transport>,
+    pub(crate) views: Arc<Views>,
 }
 
 impl TracingTransport {
@@ -38,10 +40,9 @@ impl TracingTransport {
         }
         Some(span)
     }
-}
 
-impl Transport for TracingTransport {
-    fn call(
+    /// Like [`Transport::call`].
+    pub fn call(
         &self,
         to: SocketAddr,
         lane: Lane,
@@ -49,7 +50,7 @@ impl Transport for TracingTransport {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let span = current().and_then(|trace| Some((self.open(&trace, to, &mut body)?, trace)));
-        let call = self.transport.call(to, lane, body, timeout);
+        let call = self.inner.call(to, lane, body, timeout);
         let Some((span, trace)) = span else { return call };
         Box::pin(async move {
             let response =
@@ -63,18 +64,6 @@ impl Transport for TracingTransport {
             trace.close(span, error, remote);
             Ok(response)
         })
-    }
-
-    fn listen(&self, handler: Arc<dyn Handler>) {
-        self.transport.listen(handler);
-    }
-
-    fn local_addr(&self) -> SocketAddr {
-        self.transport.local_addr()
-    }
-
-    fn close(&self) {
-        self.transport.close();
     }
 }
 

@@ -9,8 +9,7 @@
 mod calls;
 
 pub use crate::message::trace::{Span, SpanKind};
-pub(crate) use calls::TracingTransport;
-pub use calls::serve;
+pub use calls::{TracingTransport, serve};
 
 use crate::message::trace::{TraceId, TraceSession};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};

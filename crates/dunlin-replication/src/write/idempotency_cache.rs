@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// ([`IdempotencyCache::encode`]). All workers share it, so it is divided by request id into stripes, each with
 /// its own lock and an equal part of the capacity.
 #[derive(Debug)]
-pub(crate) struct IdempotencyCache {
+pub struct IdempotencyCache {
     /// Maximum number of ids in each stripe.
     max: usize,
     stripes: Box<[Padded<Mutex<IdempotencyEntries>>]>,
@@ -127,7 +127,7 @@ impl IdempotencyCache {
     ///
     /// The result must not be restored after a crash: a write that was not fsynced is lost, yet a version
     /// vector in which its incarnation is closed still covers it.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut entries: Vec<(RequestId, IdempotencyEntry)> = Vec::new();
         for stripe in &self.stripes {
             let inner = stripe.lock();
@@ -149,7 +149,7 @@ impl IdempotencyCache {
     }
 
     /// Loads the output of [`IdempotencyCache::encode`]. A trailing partial entry is ignored.
-    pub(crate) fn decode(&self, bytes: &[u8]) {
+    pub fn decode(&self, bytes: &[u8]) {
         for entry in bytes.chunks_exact(ENTRY_BYTES) {
             let half = |at: usize| entry[at..at + 16].try_into().expect("16 bytes");
             let number = |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("8 bytes"));

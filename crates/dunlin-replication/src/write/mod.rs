@@ -20,7 +20,7 @@ pub mod confirmed_time;
 pub(crate) mod coordinate;
 pub(crate) mod dedup;
 pub(crate) mod fold;
-pub(crate) mod idempotency_cache;
+pub mod idempotency_cache;
 #[cfg(test)]
 mod idempotency_cache_tests;
 mod ingest;

@@ -45,7 +45,7 @@ pub fn wrap(
         bug,
         read: Arc::default(),
     };
-    let core = real.core().for_worker(runtime, real.core().transport.clone(), Arc::new(store));
+    let core = real.core().for_worker(runtime, real.core().transport.inner.clone(), Arc::new(store));
     let mut dispatcher = node.workers[worker].dispatcher.clone();
     dispatcher.replica = dispatcher.replica.for_worker(real.for_worker(core));
     Arc::new(ForwardedWrites { inner, bug, dispatcher })
