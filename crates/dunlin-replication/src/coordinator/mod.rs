@@ -4,10 +4,10 @@
 //! Its methods are in [`crate::write`], [`crate::read`] and [`crate::batch`].
 
 use crate::config::RETRY_AFTER_MS;
-use crate::core::{CallError, ReplicationCore, decode_response};
+use crate::core::{ReplicationCore, decode_response};
 use crate::hints::HintStore;
 use crate::message::scan::{ScanFilter, ScanSource};
-use crate::message::{ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestId};
+use crate::message::{ReplicaRequest, ReplicaResponse, RequestId};
 use crate::replica::store::SnapshotRequest;
 use crate::view::{TableView, View};
 use crate::write::idempotency_cache::IdempotencyCache;
@@ -195,34 +195,14 @@ pub(crate) fn check_read_level(level: Consistency) -> Result<(), Box<ClusterErro
 /// Timeout for one member's snapshot. It is long because memtables are flushed first.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Reason why a member has not confirmed its snapshot.
-#[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
-    /// The member is marked down, and was not asked.
-    #[error("the node is down")]
-    Down,
-    /// The member's store failed with this message.
-    #[error("{0}")]
-    Failed(String),
-    /// The member rejected the request.
-    #[error(transparent)]
-    Rejected(ReplicaRejection),
-    /// The member's response is of another kind.
-    #[error("unexpected response to the snapshot request: check whether the node runs a different version")]
-    UnexpectedResponse,
-    /// The call failed or timed out.
-    #[error("no response: {}", .0.outcome().name())]
-    NoResponse(CallError),
-}
-
 /// Takes a cluster-wide snapshot: every member snapshots its tables under the same name.
 ///
 /// Requests it from the given members concurrently, and returns each member's result in input order.
-/// A member that reports an error may still have taken the snapshot.
+/// An error is a message for the operator, and its member may still have taken the snapshot.
 pub async fn snapshot_cluster(
     core: &ReplicationCore,
     requests: impl IntoIterator<Item = (HostId, SnapshotRequest)>,
-) -> Vec<(HostId, Result<(), SnapshotError>)> {
+) -> Vec<(HostId, Result<(), String>)> {
     let snapshot = |(host, request)| async move { (host, snapshot_member(core, host, request).await) };
     join_all(requests.into_iter().map(snapshot)).await
 }
@@ -231,17 +211,20 @@ async fn snapshot_member(
     core: &ReplicationCore,
     host: HostId,
     request: SnapshotRequest,
-) -> Result<(), SnapshotError> {
+) -> Result<(), String> {
     if host == core.me() {
-        return core.local.snapshot(request).await.map_err(SnapshotError::Failed);
+        return core.local.snapshot(request).await;
     }
     let view = core.views.load();
-    let peer = view.peers.get(&host).filter(|_| view.is_alive(host)).ok_or(SnapshotError::Down)?;
+    let peer = view.peers.get(&host).filter(|_| view.is_alive(host)).ok_or("the node is down")?;
     let body = view.encode(ReplicaRequest::Snapshot(request));
     match decode_response(core.transport.call(peer.address, Lane::Bulk, body, SNAPSHOT_TIMEOUT).await) {
-        Ok(ReplicaResponse::Snapshot(done)) => done.map_err(SnapshotError::Failed),
-        Ok(ReplicaResponse::Rejected(rejection)) => Err(SnapshotError::Rejected(rejection)),
-        Ok(_) => Err(SnapshotError::UnexpectedResponse),
-        Err(error) => Err(SnapshotError::NoResponse(error)),
+        Ok(ReplicaResponse::Snapshot(done)) => done,
+        Ok(ReplicaResponse::Rejected(rejection)) => Err(rejection.to_string()),
+        Ok(_) => Err(
+            "unexpected response to the snapshot request: check whether the node runs a different version"
+                .to_owned(),
+        ),
+        Err(error) => Err(format!("no response: {}", error.outcome().name())),
     }
 }

@@ -3,37 +3,18 @@
 
 use crate::coordinator::Coordinator;
 use crate::message::trace::{TraceId, TraceSession};
-use crate::message::{ReadRequest, ReplicaReadKind, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use crate::replica::store::StoreError;
+use crate::message::{ReadRequest, ReplicaReadKind, ReplicaRequest, ReplicaResponse};
 use crate::view::View;
 use dunlin_transport::Lane;
-use dunlin_types::codec::DecodeError;
 use dunlin_types::partition::Slice;
 use dunlin_types::{HostId, KeyAddress, Record, ReplicaOutcome};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Reason why a replica's copy of a key could not be read.
-#[derive(Debug, thiserror::Error)]
-pub enum InspectError {
-    /// This node's store failed.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The replica rejected the read.
-    #[error(transparent)]
-    Rejected(ReplicaRejection),
-    /// The replica is down, or sent no valid response.
-    #[error("{}", .0.name())]
-    NoResponse(ReplicaOutcome),
-    /// The replica returned a corrupt record.
-    #[error(transparent)]
-    Undecodable(#[from] DecodeError),
-}
-
 impl Coordinator {
     /// Reads a key or a slice from each of `hosts` concurrently, skipping those marked down. Returns each
-    /// host's record or error, in the order of `hosts`. Cancel-safe.
+    /// host's record or error message, in the order of `hosts`. Cancel-safe.
     pub async fn read_each_replica(
         &self,
         view: &View,
@@ -41,7 +22,7 @@ impl Coordinator {
         slice: Option<&Slice>,
         hosts: &[HostId],
         timeout: Duration,
-    ) -> Vec<Result<Option<Record>, InspectError>> {
+    ) -> Vec<Result<Option<Record>, String>> {
         let read_one = |host: &HostId| {
             let request =
                 ReadRequest { at: at.clone(), wanted: ReplicaReadKind::Record, slice: slice.cloned() };
@@ -73,21 +54,24 @@ impl Coordinator {
         host: HostId,
         request: ReadRequest,
         timeout: Duration,
-    ) -> Result<Option<Record>, InspectError> {
+    ) -> Result<Option<Record>, String> {
         let core = &self.core;
         let record = if host == core.me() {
-            core.local.read(request.at.borrowed(), request.slice.as_ref()).await?
+            core.local
+                .read(request.at.borrowed(), request.slice.as_ref())
+                .await
+                .map_err(|error| error.to_string())?
         } else {
             let peer = view.peers.get(&host).filter(|_| view.is_alive(host));
-            let peer = peer.ok_or(InspectError::NoResponse(ReplicaOutcome::Down))?;
+            let peer = peer.ok_or(ReplicaOutcome::Down.name())?;
             let body = view.encode(ReplicaRequest::Read(request));
             match core.call(peer, Lane::Request, body, timeout).await {
                 Ok(ReplicaResponse::Record(record)) => record,
-                Ok(ReplicaResponse::Rejected(rejection)) => return Err(InspectError::Rejected(rejection)),
-                Ok(_) => return Err(InspectError::NoResponse(ReplicaOutcome::Failed)),
-                Err(error) => return Err(InspectError::NoResponse(error.outcome())),
+                Ok(ReplicaResponse::Rejected(rejection)) => return Err(rejection.to_string()),
+                Ok(_) => return Err(ReplicaOutcome::Failed.name().to_owned()),
+                Err(error) => return Err(error.outcome().name().to_owned()),
             }
         };
-        Ok(record.map(|record| record.decode()).transpose()?)
+        record.map(|record| record.decode()).transpose().map_err(|error| error.to_string())
     }
 }

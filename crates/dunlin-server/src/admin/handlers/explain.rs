@@ -61,7 +61,7 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
                 replica.is_behind = copy != merged;
                 copy.iter().for_each(|copy| describe(replica, copy, node.runtime.wall()));
             }
-            Err(error) => replica.error = Some(error.to_string()),
+            Err(error) => replica.error = Some(error),
         }
     }
     Ok(ExplainResponse {

@@ -248,10 +248,8 @@ pub(super) async fn take_snapshot(
     }
     let done = snapshot_cluster(node.coordinator().core(), requests).await;
     let view = node.view();
-    let results = done.into_iter().map(|(host, done)| NodeSnapshot {
-        node: view.name_of(host),
-        error: done.err().map(|error| error.to_string()),
-    });
+    let results =
+        done.into_iter().map(|(host, done)| NodeSnapshot { node: view.name_of(host), error: done.err() });
     let mut nodes: Vec<NodeSnapshot> = results.collect();
     nodes.sort_unstable_by(|a, b| a.node.cmp(&b.node));
     Ok(ClusterSnapshot { name, nodes })
