@@ -143,7 +143,7 @@ pub(crate) fn explain(
     }
     let replicas = view.replicas(found, token);
     let required: u32 = view
-        .needs(found, &replicas, CountedLayouts::Read, consistency)
+        .needs(found, &replicas, CountedLayouts::Read, consistency, None)
         .iter()
         .map(|need| need.required)
         .sum();

@@ -16,7 +16,7 @@ use dunlin_replication::paxos_table::check_may_vote;
 use dunlin_replication::quorum::calls::{Call, ReplicaError};
 use dunlin_replication::quorum::errors::{not_applied, outcome_of};
 use dunlin_replication::quorum::failure::FailureCause;
-use dunlin_replication::quorum::fanout::{Event, Fanout, Response};
+use dunlin_replication::quorum::fanout::{Event, Fanout, Response, or_timer};
 use dunlin_replication::quorum::levels::Mask;
 use dunlin_replication::quorum::target::RequestTarget;
 use dunlin_replication::quorum::tracker::QuorumProgress;
@@ -238,7 +238,7 @@ impl<'a> PaxosRound<'a> {
         let core = &*self.proposer.core;
         let mut timer =
             core.runtime.sleep(REMAINING_VOTES_WAIT.min(core.remaining(self.fanout.deadline) / 2));
-        while let Event::Response(response) = self.fanout.next_or(&mut timer).await {
+        while let Event::Response(response) = or_timer(self.fanout.next_response(), &mut timer).await {
             if let Some((index, vote)) = vote_in(core, &self.voters.target, response) {
                 self.record_vote(index, vote);
             }

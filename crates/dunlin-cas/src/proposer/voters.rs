@@ -144,7 +144,7 @@ impl PartitionVoters {
                 .iter()
                 .any(|vote| vote.required >= wanted.required + (vote.members & !wanted.members).count_ones())
         };
-        view.needs(table, replicas, CountedLayouts::All, level).iter().all(is_met)
+        view.needs(table, replicas, CountedLayouts::All, level, None).iter().all(is_met)
     }
 
     pub fn request(&self, action: PaxosAction, reads: PaxosReads) -> PaxosRequest {
@@ -180,7 +180,7 @@ fn needs_of(
     scope: &PaxosScope,
 ) -> QuorumRequirements {
     let level = if *scope == PaxosScope::Global { Consistency::Serial } else { Consistency::LocalSerial };
-    view.needs_in(Some(scope.name()), table, replicas, CountedLayouts::All, level)
+    view.needs(table, replicas, CountedLayouts::All, level, Some(scope.name()))
 }
 
 /// Returns the error for a malformed record in a response.

@@ -391,16 +391,6 @@ impl ReplicaResponse {
     pub fn decode(bytes: &Bytes) -> Result<ReplicaResponse, CodecError> {
         codec::decode(bytes)
     }
-
-    /// Returns the rejection in an encoded response, if it is one. Other responses are not decoded.
-    pub(crate) fn rejection_in(bytes: &Bytes) -> Option<ReplicaRejection> {
-        /// Number of the variant, which follows the codec's version.
-        const REJECTED: u8 = 5;
-        match (bytes.get(1) == Some(&REJECTED)).then(|| ReplicaResponse::decode(bytes)) {
-            Some(Ok(ReplicaResponse::Rejected(rejection))) => Some(rejection),
-            _ => None,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -108,9 +108,20 @@ pub(crate) struct OutstandingCall<C: Call> {
     execution: Execution<C::Local>,
 }
 
-enum Execution<L> {
+/// The work of a call: `L` on this node, or the wait for another node's encoded response.
+pub(super) enum Execution<L> {
     Local(L),
     Remote(BoxFuture<'static, Result<Bytes, TransportError>>),
+}
+
+impl<L> Execution<L> {
+    /// Sends an encoded request to another node.
+    pub fn remote(core: &ReplicationCore, view: &View, host: HostId, body: Bytes, timeout: Duration) -> Self {
+        Execution::Remote(match view.peers.get(&host) {
+            Some(peer) => core.transport.call(peer.address, Lane::Request, body, timeout),
+            None => Box::pin(std::future::ready(Err(TransportError::Unreachable("not a member".into())))),
+        })
+    }
 }
 
 /// A call that has ended.
@@ -124,37 +135,7 @@ pub(crate) struct EndedCall<C: Call> {
 }
 
 impl<C: Call> OutstandingCall<C> {
-    /// Wraps an execution that was started on this node.
-    pub fn local(tag: usize, now: MonoTime, local: C::Local) -> OutstandingCall<C> {
-        OutstandingCall::new(tag, now, Execution::Local(local))
-    }
-
-    /// Sends an encoded request to another node.
-    pub fn remote(
-        core: &ReplicationCore,
-        view: &View,
-        (tag, host): (usize, HostId),
-        body: Bytes,
-        now: MonoTime,
-        deadline: MonoTime,
-    ) -> OutstandingCall<C> {
-        let response = match view.peers.get(&host) {
-            Some(peer) => core.transport.call(peer.address, Lane::Request, body, deadline.since(now)),
-            None => Box::pin(std::future::ready(Err(TransportError::Unreachable("not a member".into())))),
-        };
-        OutstandingCall::new(tag, now, Execution::Remote(response))
-    }
-
-    /// Wraps a call that was sent through a relay.
-    pub fn relayed(
-        tag: usize,
-        now: MonoTime,
-        response: BoxFuture<'static, Result<Bytes, TransportError>>,
-    ) -> OutstandingCall<C> {
-        OutstandingCall::new(tag, now, Execution::Remote(response))
-    }
-
-    fn new(tag: usize, started: MonoTime, execution: Execution<C::Local>) -> OutstandingCall<C> {
+    pub(super) fn new(tag: usize, started: MonoTime, execution: Execution<C::Local>) -> OutstandingCall<C> {
         let tag = u32::try_from(tag).expect("a request makes a bounded number of calls");
         OutstandingCall { tag, started, has_waited: false, execution }
     }

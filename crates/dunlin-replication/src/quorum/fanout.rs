@@ -4,7 +4,7 @@
 //! decode and count the responses, collect the reasons for a retry and update the health of the peers. The caller
 //! decides whom to call, and how long to wait.
 
-use super::calls::{Call, CallResult, EndedCall, OutstandingCall, ReplicaCalls, ReplicaError};
+use super::calls::{Call, CallResult, EndedCall, Execution, OutstandingCall, ReplicaCalls, ReplicaError};
 use super::failure::{Failure, FailureCause, RetryReasons};
 use super::levels::{Mask, indexes, is_strong};
 use super::relay::{RelayKind, call_through_relay};
@@ -15,6 +15,7 @@ use crate::view::View;
 use bytes::Bytes;
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{HostId, MonoTime, ReplicaOutcome};
+use futures::FutureExt;
 use smallvec::SmallVec;
 use std::future::poll_fn;
 use std::iter::repeat_n;
@@ -80,9 +81,9 @@ impl<'a, C: Call> Fanout<'a, C> {
             }
             let bodies = repeat_n(body, others.count_ones() as usize);
             for (index, body) in indexes(others).zip(bodies) {
-                let to = (index, set.hosts[index]);
-                self.responses.record_call(index);
-                self.calls.push(OutstandingCall::remote(self.core, view, to, body, now, self.deadline));
+                let remote =
+                    Execution::remote(self.core, view, set.hosts[index], body, self.deadline.since(now));
+                self.start(index, remote, now);
             }
         }
         // This node is last, so that the other calls are in flight while it works.
@@ -106,8 +107,7 @@ impl<'a, C: Call> Fanout<'a, C> {
             let hosts: SmallVec<[HostId; 3]> = target.hosts(group).collect();
             let calls = call_through_relay(self.core, view, &hosts, (body.clone(), kind), self.deadline);
             for (index, call) in indexes(group).zip(calls) {
-                self.responses.record_call(index);
-                self.calls.push(OutstandingCall::relayed(index, now, call));
+                self.start(index, Execution::Remote(call), now);
             }
             replicas &= !group;
         }
@@ -116,21 +116,17 @@ impl<'a, C: Call> Fanout<'a, C> {
 
     /// Adds work that was started in another way, and counts as the call to replica `index`.
     pub fn add(&mut self, index: usize, work: C::Local, now: MonoTime) {
+        self.start(index, Execution::Local(work), now);
+    }
+
+    fn start(&mut self, index: usize, execution: Execution<C::Local>, now: MonoTime) {
         self.responses.record_call(index);
-        self.calls.push(OutstandingCall::local(index, now, work));
+        self.calls.push(OutstandingCall::new(index, now, execution));
     }
 
     /// Waits for the next call to end; `None` if there is no call. Cancel-safe.
-    pub fn next_response(&mut self) -> impl Future<Output = Option<Response<C::Reply>>> {
+    pub fn next_response(&mut self) -> impl Future<Output = Option<Response<C::Reply>>> + Unpin {
         poll_fn(|context| self.poll_next(context))
-    }
-
-    /// Waits for the next call to end, or for `timer`. Cancel-safe.
-    pub fn next_or(
-        &mut self,
-        timer: &mut BoxFuture<'static, ()>,
-    ) -> impl Future<Output = Event<Response<C::Reply>>> {
-        poll_fn(|context| or_timer(self.poll_next(context), timer, context))
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Response<C::Reply>>> {
@@ -218,15 +214,14 @@ impl<'a, C: Call> RangeFanout<'a, C> {
         if !self.view.is_alive(host) {
             return;
         }
-        let tag = self.sent.len();
         let now = self.core.runtime.mono();
-        self.calls.push(if host == self.core.me() {
+        let execution = if host == self.core.me() {
             let Some(local) = call.local(self.core) else { return };
-            OutstandingCall::local(tag, now, local)
+            Execution::Local(local)
         } else {
-            let body = call.encode(self.view);
-            OutstandingCall::remote(self.core, self.view, (tag, host), body, now, self.deadline)
-        });
+            Execution::remote(self.core, self.view, host, call.encode(self.view), self.deadline.since(now))
+        };
+        self.calls.push(OutstandingCall::new(self.sent.len(), now, execution));
         self.update(host, &targets, Responses::record_call);
         self.sent.push(Some((host, targets)));
     }
@@ -250,16 +245,8 @@ impl<'a, C: Call> RangeFanout<'a, C> {
     }
 
     /// Waits for the next call to end; `None` if there is no call. Cancel-safe.
-    pub fn next_response(&mut self) -> impl Future<Output = Option<RangeResponse<C::Reply>>> {
+    pub fn next_response(&mut self) -> impl Future<Output = Option<RangeResponse<C::Reply>>> + Unpin {
         poll_fn(|context| self.poll_next(context))
-    }
-
-    /// Waits for the next call to end, or for `timer`. Cancel-safe.
-    pub fn next_or(
-        &mut self,
-        timer: &mut BoxFuture<'static, ()>,
-    ) -> impl Future<Output = Event<RangeResponse<C::Reply>>> {
-        poll_fn(|context| or_timer(self.poll_next(context), timer, context))
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<RangeResponse<C::Reply>>> {
@@ -294,14 +281,13 @@ fn observe<C: Call>(
     ended.measure(core, view, host)
 }
 
-/// Polls `timer` unless a call has ended.
-fn or_timer<T>(
-    next: Poll<Option<T>>,
+/// Waits for the `next` response of a fanout, or for `timer`. Cancel-safe.
+pub fn or_timer<T>(
+    mut next: impl Future<Output = Option<T>> + Unpin,
     timer: &mut BoxFuture<'static, ()>,
-    context: &mut Context<'_>,
-) -> Poll<Event<T>> {
-    match next {
+) -> impl Future<Output = Event<T>> {
+    poll_fn(move |context| match next.poll_unpin(context) {
         Poll::Ready(response) => Poll::Ready(response.map_or(Event::Idle, Event::Response)),
         Poll::Pending => timer.as_mut().poll(context).map(|()| Event::Timer),
-    }
+    })
 }

@@ -220,8 +220,9 @@ impl RelayedCall {
 fn after_duplicate(response: EncodedResponse) -> EncodedResponse {
     use ReplicaRejection::{BelowFloor, Overloaded, RowTooLarge};
     let is_declined = matches!(
-        response.as_ref().map(ReplicaResponse::rejection_in),
-        Ok(Some(Overloaded { .. } | RowTooLarge | BelowFloor(_))) | Err(TransportError::Overloaded)
+        response.as_ref().map(ReplicaResponse::decode),
+        Ok(Ok(ReplicaResponse::Rejected(Overloaded { .. } | RowTooLarge | BelowFloor(_))))
+            | Err(TransportError::Overloaded)
     );
     if is_declined { Err(TransportError::Broken) } else { response }
 }

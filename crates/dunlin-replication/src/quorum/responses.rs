@@ -48,12 +48,9 @@ impl<'a> Responses<'a> {
     /// Records the outcome at a replica, in place of any earlier one.
     #[inline]
     pub fn record(&mut self, index: usize, outcome: ReplicaOutcome) {
-        self.record_call(index);
+        self.called |= 1 << index;
         self.outcomes[index] = Some(outcome);
-        match is_success(outcome) {
-            true => self.tally.add_success(index),
-            false => self.tally.add_failure(index),
-        }
+        self.tally.record(index, is_success(outcome));
     }
 
     /// Records an outcome for those of `replicas` that have none.

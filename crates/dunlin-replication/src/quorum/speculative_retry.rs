@@ -14,9 +14,7 @@ const STEP: f64 = 16.0;
 /// A table's speculative retry policy.
 #[derive(Clone, Debug)]
 pub enum SpeculativeRetry {
-    /// No early speculative retry: the delay is unlimited.
-    Unlimited,
-    /// Retry after a fixed delay.
+    /// Retry after a fixed delay, which is unlimited for `none`.
     Fixed(Duration),
     /// Retry after a percentile of the table's recent read latencies. The estimate is preserved when the
     /// cluster view is rebuilt.
@@ -31,7 +29,7 @@ impl SpeculativeRetry {
     pub fn parse(text: &str, previous: Option<&SpeculativeRetry>) -> SpeculativeRetry {
         let text = text.trim();
         if text.eq_ignore_ascii_case("none") {
-            return SpeculativeRetry::Unlimited;
+            return SpeculativeRetry::Fixed(Duration::MAX);
         }
         if let Some(ms) = text.strip_suffix("ms").and_then(|n| n.trim().parse().ok()) {
             return SpeculativeRetry::Fixed(Duration::from_millis(ms));
@@ -52,7 +50,6 @@ impl SpeculativeRetry {
     /// delay.
     pub fn delay(&self, fallback: Duration) -> Duration {
         match self {
-            SpeculativeRetry::Unlimited => Duration::MAX,
             SpeculativeRetry::Fixed(wait) => *wait,
             SpeculativeRetry::Percentile(quantile) => {
                 quantile.estimate().map_or(fallback, |wait| wait.clamp(DELAY_MIN.min(fallback), fallback))

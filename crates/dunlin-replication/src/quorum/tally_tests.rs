@@ -176,8 +176,8 @@ fn tally_of<'a>(
     let mut tally = QuorumTally::new(needs);
     for i in order {
         match states[i] {
-            1 => tally.add_success(i),
-            2 => tally.add_failure(i),
+            1 => tally.record(i, true),
+            2 => tally.record(i, false),
             _ => {}
         }
     }
@@ -255,11 +255,7 @@ fn progress_is_correct_after_each_response_in_every_order() {
                     let mut tally = QuorumTally::new(&needs);
                     for &i in &order {
                         states[i] = 1 + outcomes[i];
-                        if outcomes[i] == 0 {
-                            tally.add_success(i)
-                        } else {
-                            tally.add_failure(i)
-                        }
+                        tally.record(i, outcomes[i] == 0);
                         check_progress(&case, level, &tally, &states);
                     }
                 }
@@ -284,16 +280,18 @@ fn shortfall_reports_the_requirement_furthest_from_met() {
 }
 
 #[test]
-fn success_is_final_and_reopen_clears_a_failure() {
+fn last_result_counts_and_reopen_clears_it() {
     let needs = case(&[2], None, true).needs(Consistency::All);
     let mut tally = QuorumTally::new(&needs);
-    tally.add_success(0);
-    tally.add_failure(0);
+    tally.record(0, false);
+    tally.record(0, true);
     assert_eq!(tally.progress(), QuorumProgress::Pending);
-    tally.add_failure(1);
+    tally.record(1, false);
     assert_eq!(tally.progress(), QuorumProgress::Impossible);
     tally.reopen(1);
     assert_eq!(tally.progress(), QuorumProgress::Pending);
-    tally.add_success(1);
+    tally.record(1, true);
     assert_eq!(tally.progress(), QuorumProgress::Enough);
+    tally.record(0, false);
+    assert_eq!((tally.done(), tally.failed()), (0b10, 0b01));
 }

@@ -33,7 +33,7 @@ impl RequestTarget {
     /// layout and must meet its consistency level in each.
     pub fn of_write(view: Arc<View>, table: TableView, token: Token, level: Consistency) -> RequestTarget {
         let replicas = view.replicas(&table, token);
-        let needs = view.needs(&table, &replicas, CountedLayouts::All, level);
+        let needs = view.needs(&table, &replicas, CountedLayouts::All, level, None);
         debug_assert!(
             needs.len() >= replicas.layouts.len(),
             "invariant L1: a write counts in every active layout"
@@ -49,7 +49,7 @@ impl RequestTarget {
     pub fn of_read(view: Arc<View>, table: TableView, token: Token, level: Consistency) -> RequestTarget {
         let replicas = view.replicas(&table, token);
         let counted = if is_strong(level) { CountedLayouts::All } else { CountedLayouts::Read };
-        let needs = view.needs(&table, &replicas, counted, level);
+        let needs = view.needs(&table, &replicas, counted, level, None);
         debug_assert!(
             is_strong(level) || needs.iter().all(|need| need.members & !replicas.read_mask() == 0),
             "invariant L1: a single replica that is read has finished streaming"

@@ -31,15 +31,11 @@ impl<'a> QuorumTally<'a> {
         QuorumTally { needs, done: 0, failed: 0 }
     }
 
-    /// Records a success of replica `index`. A later failure of that replica is ignored.
-    pub fn add_success(&mut self, index: usize) {
-        self.done |= 1 << index;
-        self.failed &= !self.done;
-    }
-
-    /// Records a failure of replica `index`, unless it has already succeeded.
-    pub fn add_failure(&mut self, index: usize) {
-        self.failed |= 1 << index & !self.done;
+    /// Records the success or failure of replica `index`, in place of any earlier result.
+    pub fn record(&mut self, index: usize, is_success: bool) {
+        self.reopen(index);
+        self.done |= Mask::from(is_success) << index;
+        self.failed |= Mask::from(!is_success) << index;
     }
 
     /// Clears the result of replica `index`, which is being queried again.

@@ -92,11 +92,11 @@ fn check_read(needs: &QuorumRequirements, slow: &[(OwnerIndexes, usize)], patter
     let mut tally = QuorumTally::new(needs);
     for (i, state) in pattern.iter().enumerate() {
         if *state >= 2 {
-            tally.add_success(i);
+            tally.record(i, true);
         }
         match state {
             0 => {}
-            1 => tally.add_failure(i),
+            1 => tally.record(i, false),
             2..5 => tracker.add_reply(
                 i,
                 ReadReply::Digest(
@@ -143,9 +143,9 @@ fn refetch_discards_the_earlier_reply() {
     let mut tally = QuorumTally::new(&quorum);
     for (index, reply) in [ReadReply::Record(None), ReadReply::Digest(None)].into_iter().enumerate() {
         tracker.add_reply(index, reply);
-        tally.add_success(index);
+        tally.record(index, true);
     }
-    tally.add_failure(2);
+    tally.record(2, false);
     assert_eq!((tracker.step(&tally), tally.failed()), (ReadStep::Agreed, 0b100));
     for index in [1, 2] {
         tracker.discard(index);
@@ -159,6 +159,6 @@ fn refetch_discards_the_earlier_reply() {
 fn choose_skips_responded_and_non_member_replicas() {
     let quorum = needs(Consistency::Quorum, &[vec![1, 2, 3]], 3, 4);
     let mut tally = QuorumTally::new(&quorum);
-    tally.add_success(1);
+    tally.record(1, true);
     assert_eq!(tally.choose(0..4), 0b0100);
 }

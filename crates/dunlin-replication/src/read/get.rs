@@ -10,7 +10,7 @@ use crate::load::record_memory::KeptRecords;
 use crate::message::{ReplicaReadKind, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::quorum::failure::{Failure, FailureCause};
-use crate::quorum::fanout::{Event, Fanout, Response};
+use crate::quorum::fanout::{Event, Fanout, Response, or_timer};
 use crate::quorum::levels::{Mask, indexes, is_strong};
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
@@ -296,7 +296,7 @@ impl<'a> ReadExecutor<'a> {
                 ReadStep::Wait => {}
             }
             self.keep_replies()?;
-            match self.fanout.next_or(&mut timer).await {
+            match or_timer(self.fanout.next_response(), &mut timer).await {
                 Event::Response(response) => self.handle_response(response),
                 // A replica queried in place of a failed one may own the key in only one layout, so another may
                 // be needed.
@@ -384,7 +384,7 @@ impl<'a> ReadExecutor<'a> {
                 }
             }
             self.keep_replies()?;
-            match self.fanout.next_or(&mut timer).await {
+            match or_timer(self.fanout.next_response(), &mut timer).await {
                 Event::Response(response) => self.handle_response(response),
                 _ if far == 0 => return Err(self.failure(FailureCause::ContextNotCovered)),
                 Event::Idle | Event::Timer => {

@@ -5,7 +5,7 @@ use crate::coordinator::Coordinator;
 use crate::core::count;
 use crate::message::MergeRequest;
 use crate::quorum::failure::{Failure, FailureCause, RetryReasons, corrupt};
-use crate::quorum::fanout::{Event, Fanout};
+use crate::quorum::fanout::{Event, Fanout, or_timer};
 use crate::quorum::levels::{Mask, is_strong};
 use crate::quorum::responses::Responses;
 use crate::quorum::target::RequestTarget;
@@ -126,7 +126,7 @@ impl<'a> ReadRepair<'a> {
         let mut timer = core.runtime.sleep(core.config.speculative_after.min(core.remaining(self.deadline)));
         let mut is_first_wait = true;
         while fanout.responses.progress() == QuorumProgress::Pending {
-            match fanout.next_or(&mut timer).await {
+            match or_timer(fanout.next_response(), &mut timer).await {
                 Event::Response(response) => match response.result {
                     Ok(_) => continue,
                     Err(error) => read.outcomes[response.index] = Some(error.outcome()),

@@ -8,7 +8,7 @@ use crate::message::scan::{IndexStepReply, IndexStepRequest, ScanBatch, ScanStep
 use crate::message::{ReplicaRequest, ReplicaResponse, ScanReplicaRequest};
 use crate::quorum::calls::{Call, CallResult, Measures};
 use crate::quorum::failure::Failure;
-use crate::quorum::fanout::{Event, RangeFanout, RangeResponse, TargetPositions};
+use crate::quorum::fanout::{Event, RangeFanout, RangeResponse, TargetPositions, or_timer};
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
 use crate::replica::store::all_decodable;
@@ -141,7 +141,7 @@ async fn gather_once<C: Call>(
             let call = request(&assignment);
             fanout.send(host, assignment.targets, &call);
         }
-        let short_of_replicas = match fanout.next_or(&mut timer).await {
+        let short_of_replicas = match or_timer(fanout.next_response(), &mut timer).await {
             Event::Response(RangeResponse { host, targets, reply: Some(reply) }) => {
                 kept.bytes += C::record_bytes(&reply);
                 replies.push((host, targets, reply));

@@ -362,26 +362,16 @@ impl View {
         placed.is_some_and(|placed| placed.replicas(token).contains(&host))
     }
 
-    /// Returns the quorum requirements of `level` for the given replicas.
+    /// Returns the quorum requirements of `level` for the given replicas. Local levels are counted in `data_center`, or
+    /// else in this node's. Invariant L1: each ring layout has its own names, so a node that moves counts for its old
+    /// data centre in one and for its new one in the next.
     pub fn needs(
         &self,
         table: &TableView,
         replicas: &ReplicaSet,
         counted: CountedLayouts,
         level: Consistency,
-    ) -> QuorumRequirements {
-        self.needs_in(None, table, replicas, counted, level)
-    }
-
-    /// Like [`View::needs`], with local levels counted in `data_center` if one is given. Invariant L1: each ring layout
-    /// has its own names, so a node that moves counts for its old data centre in one and for its new one in the next.
-    pub fn needs_in(
-        &self,
         data_center: Option<&str>,
-        table: &TableView,
-        replicas: &ReplicaSet,
-        counted: CountedLayouts,
-        level: Consistency,
     ) -> QuorumRequirements {
         let KeyspaceView { def, placements: placed, read, .. } = &*table.keyspace;
         let counted = match counted {

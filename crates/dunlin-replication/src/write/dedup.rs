@@ -14,7 +14,7 @@ use crate::message::{
 };
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
 use crate::quorum::errors::overloaded;
-use crate::quorum::fanout::{Event, Fanout, Response};
+use crate::quorum::fanout::{Event, Fanout, Response, or_timer};
 use crate::quorum::levels::{Mask, indexes};
 use crate::quorum::target::RequestTarget;
 use crate::replica::store::StoreError;
@@ -174,7 +174,9 @@ impl Coordinator {
         let mut fanout = Fanout::new(core, target, now.after(wait));
         fanout.send(silent, request, now);
         let mut timer = core.runtime.sleep(wait);
-        while let Event::Response(Response { index, result, .. }) = fanout.next_or(&mut timer).await {
+        while let Event::Response(Response { index, result, .. }) =
+            or_timer(fanout.next_response(), &mut timer).await
+        {
             match result {
                 Ok(response) => lookup.record(index, response),
                 Err(ReplicaError::Rejected(_)) => {}

@@ -13,7 +13,7 @@ use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
 use crate::quorum::calls::ReplicaError;
 use crate::quorum::errors::{below_floor, outcome_unknown, row_too_large, with_applied};
 use crate::quorum::failure::FailureCause;
-use crate::quorum::fanout::{Event, Fanout};
+use crate::quorum::fanout::{Event, Fanout, or_timer};
 use crate::quorum::levels::indexes;
 use crate::quorum::responses::is_success;
 use crate::quorum::stale_layout::LayoutRetry;
@@ -331,7 +331,9 @@ impl WriteRound<'_> {
             if self.fanout.retry.has_newer_layout() {
                 return false;
             }
-            let Event::Response(response) = self.fanout.next_or(timer).await else { return false };
+            let Event::Response(response) = or_timer(self.fanout.next_response(), timer).await else {
+                return false;
+            };
             match response.result {
                 Ok(Acknowledgement::Merged { superseded_by }) => {
                     self.superseded_by = self.superseded_by.max(superseded_by);

@@ -90,6 +90,6 @@ fn lacks_local_majority(view: &View, table: &TableView, token: Token, record: &R
     let Record::Paxos(state) = record else { return false };
     let Some((_, PaxosScope::Local(name))) = state.register() else { return false };
     let replicas = view.replicas(table, token);
-    let needs = view.needs_in(Some(&*name), table, &replicas, CountedLayouts::All, Consistency::LocalSerial);
+    let needs = view.needs(table, &replicas, CountedLayouts::All, Consistency::LocalSerial, Some(&*name));
     needs.iter().all(|need| (1..need.required).contains(&need.members.count_ones()))
 }
