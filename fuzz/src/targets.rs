@@ -16,7 +16,7 @@ use dunlin_native::frame::{self, FrameFormat, NativeFrameError};
 use dunlin_native::request::DecodedRequest;
 use dunlin_native::segment::{SegmentEncoder, SegmentFormat};
 use dunlin_repair::merkle::tree_cache::TreeCache;
-use dunlin_replication::hints::segment::{HEADER_BYTES, HintSegmentReader, header, put_hint};
+use dunlin_replication::hints::segment::{HEADER_BYTES, header, put_hint, read_hints};
 use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::relay::RelayRequest;
 use dunlin_replication::message::scan::{
@@ -158,13 +158,13 @@ fn record(data: &[u8]) {
 }
 
 fn hint_segment(data: &[u8]) {
-    HintSegmentReader::new(Bytes::copy_from_slice(data)).for_each(drop);
+    drop(read_hints(Bytes::copy_from_slice(data), HostId([1; 16])));
     // Also wrap the data as a single hint with a valid checksum.
     let mut segment = header(HostId([1; 16])).to_vec();
     segment.extend_from_slice(&(data.len() as u32).to_le_bytes());
     segment.extend_from_slice(&crc32fast::hash(data).to_le_bytes());
     segment.extend_from_slice(data);
-    HintSegmentReader::new(segment.into()).for_each(drop);
+    drop(read_hints(segment.into(), HostId([1; 16])));
 }
 
 fn hint_seeds() -> Vec<Vec<u8>> {

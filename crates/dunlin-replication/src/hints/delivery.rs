@@ -15,7 +15,7 @@ use crate::quorum::relay::{RelayKind, call_through_relay};
 use crate::view::{LayoutPlacement, TableView, View};
 use bytes::Bytes;
 use dunlin_transport::Lane;
-use dunlin_types::{Backoff, Durability, HostId, MonoTime, Record};
+use dunlin_types::{Backoff, Durability, HostId, MonoTime};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -106,10 +106,7 @@ fn merge_by_key(
         } else if is_too_old(core, &view, &hint) {
             merged.gc_grace += 1;
         } else if let Some(whole) = &mut merged.hint {
-            debug_assert!(!matches!(hint.record, Record::Bundle(_)), "invariant V2: bundles are not merged");
-            // Keep the earlier time, so that merging cannot extend the life of the older hint.
-            whole.created = whole.created.min(hint.created);
-            whole.record.merge(&hint.record);
+            whole.merge(&hint);
         } else {
             merged.hint = Some(hint);
         }
@@ -163,9 +160,10 @@ fn redirect(view: &View, table: &TableView, hint: &Hint, target: HostId) -> Opti
 }
 
 /// Result of a fully processed batch of hints.
+#[derive(Default)]
 struct SentHintBatch {
-    /// For each hint, whether it was moved to another node instead of being delivered.
-    moved: Vec<bool>,
+    /// Indexes of the hints that were moved to another node instead of being delivered.
+    moved: Vec<usize>,
     /// Indexes of the hints that their target discarded as obsolete.
     obsolete: Vec<usize>,
     bytes: u64,
@@ -219,11 +217,14 @@ impl HintStore {
                     let merged = &mut batch[index].1;
                     merged.gc_grace = merged.count - merged.table;
                 }
-                for ((_, merged), moved) in batch.iter().zip(sent.moved) {
+                for (index, (_, merged)) in batch.iter().enumerate() {
                     progress.gc_grace += merged.gc_grace;
                     progress.table += merged.table;
                     let done = merged.count - merged.gc_grace - merged.table;
-                    *(if moved { &mut progress.moved } else { &mut progress.delivered }) += done;
+                    match sent.moved.contains(&index) {
+                        true => progress.moved += done,
+                        false => progress.delivered += done,
+                    }
                 }
                 progress.done = batch.last().map(|(address, _)| address.clone());
                 // Saved after every batch, so that a retry after a failure does not resend the whole segment.
@@ -237,7 +238,9 @@ impl HintStore {
                     core.runtime.sleep(whole.saturating_sub(core.runtime.mono().since(started))).await;
                 }
             }
-            self.off_worker(move |hints| hints.remove_segment(target, number, &progress)).await;
+            let remove =
+                move |queue: &mut queue::HintQueue| Vec::from_iter(queue.remove_first(number, &progress));
+            self.off_worker(move |hints| hints.remove_segments(target, remove)).await;
         }
     }
 
@@ -302,7 +305,7 @@ impl HintStore {
             return None;
         }
         let bytes = hints.iter().map(weight).sum();
-        Some(SentHintBatch { moved: vec![false; batch.len()], obsolete: Vec::new(), bytes, rate_bytes })
+        Some(SentHintBatch { bytes, rate_bytes, ..SentHintBatch::default() })
     }
 
     /// Stores copies of shared hints for `host`, and returns for each whether it is durable. A leaving node moves those
@@ -363,13 +366,6 @@ impl HintStore {
         let Some((number, progress)) = first else { return Ok(None) };
         Ok(Some((number, progress, queue::read(&*self.fs, target, number)?)))
     }
-
-    fn remove_segment(&self, target: QueueTarget, number: u64, progress: &HintDeliveryProgress) {
-        self.remove_segments(|targets| {
-            let removed = targets.get_mut(&target).and_then(|queue| queue.remove_first(number, progress));
-            vec![(target, Vec::from_iter(removed))]
-        });
-    }
 }
 
 /// Sends hints under one cluster view.
@@ -384,12 +380,7 @@ impl HintSender<'_> {
     /// Sends each hint of a batch to its destination. Returns `None` if any part must be retried.
     async fn send(self, host: HostId, batch: &[(HintKey, MergedHints)]) -> Option<SentHintBatch> {
         let view = self.view;
-        let mut sent = SentHintBatch {
-            moved: vec![false; batch.len()],
-            obsolete: Vec::new(),
-            bytes: 0,
-            rate_bytes: None,
-        };
+        let mut sent = SentHintBatch::default();
         let is_up = QueueTarget::Node(host).is_up(view);
         let (mut direct, mut to_move) = (Vec::new(), Vec::new());
         for (index, (_, merged)) in batch.iter().enumerate() {
@@ -397,7 +388,7 @@ impl HintSender<'_> {
             let Some(table) = view.table(hint.at.table) else { continue };
             match redirect(view, table, hint, host) {
                 None => direct.push((index, hint.clone())),
-                Some(_) if !is_up => to_move.push((index, hint)),
+                Some(_) if !is_up => to_move.push((index, hint.clone())),
                 Some(owners) => {
                     sent.bytes += weight(hint);
                     self.deliver_to_owners(hint, &owners).await?;
@@ -423,10 +414,10 @@ impl HintSender<'_> {
             if !is_leaving(view) {
                 return None;
             }
-            let hints: Vec<Hint> = to_move.iter().map(|(_, hint)| (*hint).clone()).collect();
+            let (positions, hints): (Vec<usize>, Vec<Hint>) = to_move.into_iter().unzip();
             sent.bytes += hints.iter().map(weight).sum::<u64>();
             sent.rate_bytes = Some(self.move_elsewhere(host, hints).await?);
-            to_move.iter().for_each(|(index, _)| sent.moved[*index] = true);
+            sent.moved = positions;
         }
         Some(sent)
     }

@@ -315,7 +315,7 @@ impl HintStore {
             .targets
             .lock()
             .iter()
-            .filter(|(_, t)| durability == Durability::Synced || !t.pending.is_empty())
+            .filter(|(_, t)| durability == Durability::Synced || t.pending.count() > 0)
             .map(|(target, _)| *target)
             .collect();
         for target in pending {
@@ -343,16 +343,16 @@ impl HintStore {
             let closed = if sync { queue.take_unsynced() } else { Vec::new() };
             (queue.take_pending(), closed, queue.added)
         });
-        let Some(((mut open, mut pending), closed, added)) = taken else { return true };
+        let Some(((mut open, pending), closed, added)) = taken else { return true };
         // Encoding and I/O run without the `targets` lock, so that new hints can be added meanwhile.
-        let pending = pending.take();
+        let encoded = pending.encode();
         let synced = closed.into_iter().try_for_each(|mut segment| segment.sync(&*self.fs, target));
-        let written = synced.and_then(|()| queue::append(&*self.fs, target, &mut open, &pending, durability));
+        let written = synced.and_then(|()| queue::append(&*self.fs, target, &mut open, &encoded, durability));
         let mut targets = self.targets.lock();
         let Some(queue) = targets.get_mut(&target) else { return written.is_ok() };
         match written {
             Ok(()) => {
-                queue.put_open(open, pending, self.config.segment_bytes);
+                queue.put_open(open, &pending, encoded.len() as u64, self.config.segment_bytes);
                 if sync {
                     queue.synced = added;
                 }
@@ -360,7 +360,7 @@ impl HintStore {
             }
             Err(error) => {
                 tracing::warn!(queue = %target, %error, "failed to write hints to disk; they are dropped");
-                queue.record_failed_write(pending);
+                queue.record_failed_write(&pending);
                 false
             }
         }
@@ -436,23 +436,18 @@ impl HintStore {
 
     /// Deletes the hints for one target, or for all if `only` is `None`. Blocks on disk I/O.
     pub fn truncate(&self, only: Option<QueueTarget>) {
-        self.remove_segments(|targets| {
-            let selected = targets.iter_mut().filter(|(target, _)| only.is_none_or(|o| o == **target));
-            selected.map(|(target, queue)| (*target, queue.truncate())).collect()
-        });
+        let selected: Vec<QueueTarget> =
+            only.map_or_else(|| self.targets.lock().keys().copied().collect(), |target| vec![target]);
+        selected.into_iter().for_each(|target| self.remove_segments(target, HintQueue::truncate));
     }
 
-    /// Deletes the files of the segments that `remove` takes out of the queues and returns, by target and
-    /// number. Blocks on disk I/O.
-    fn remove_segments(
-        &self,
-        remove: impl FnOnce(&mut BTreeMap<QueueTarget, HintQueue>) -> Vec<(QueueTarget, Vec<u64>)>,
-    ) {
+    /// Deletes the files of the segments that `remove` takes out of a queue, and whose numbers it returns. Blocks on
+    /// disk I/O.
+    fn remove_segments(&self, target: QueueTarget, remove: impl FnOnce(&mut HintQueue) -> Vec<u64>) {
         let is_open = self.is_open.lock();
         if *is_open {
-            let removed = remove(&mut self.targets.lock());
-            for (target, numbers) in removed {
-                numbers.into_iter().for_each(|number| queue::remove_file(&*self.fs, target, number));
+            for number in self.with_queue(target, remove).unwrap_or_default() {
+                queue::remove_file(&*self.fs, target, number);
             }
         }
     }

@@ -33,15 +33,6 @@ pub(super) struct PendingHints {
     pub oldest: Option<Micros>,
 }
 
-/// Encoded hints, ready to be appended to a segment.
-pub(super) struct EncodedHints {
-    pub bytes: Vec<u8>,
-    pub count: u64,
-    pub oldest: Micros,
-    /// Size that was estimated for these hints while they were pending.
-    pub estimate: u64,
-}
-
 impl PendingHints {
     /// Adds a hint. Returns `false` if it was merged into an existing hint for the same key.
     pub(super) fn add(&mut self, hint: Hint) -> bool {
@@ -52,35 +43,24 @@ impl PendingHints {
                 true
             }
             Entry::Occupied(mut entry) => {
-                debug_assert!(
-                    !matches!(hint.record, Record::Bundle(_)),
-                    "invariant V2: bundles are not merged"
-                );
                 let merged = entry.get_mut();
                 let before = weight(merged);
-                // Use the oldest creation time, because data older than `gc_grace` must not be delivered.
-                merged.created = merged.created.min(hint.created);
-                merged.record.merge(&hint.record);
+                merged.merge(&hint);
                 self.bytes = self.bytes - before + weight(merged);
                 false
             }
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.hints.is_empty()
+    pub(super) fn count(&self) -> u64 {
+        self.hints.len() as u64
     }
 
-    /// Removes all pending hints and encodes them in segment format.
-    pub(super) fn take(&mut self) -> EncodedHints {
-        let taken = std::mem::take(self);
-        let oldest = taken.oldest.unwrap_or_default();
-        let mut bytes = Vec::with_capacity(usize::try_from(taken.bytes).unwrap_or(0));
-        let count = taken.hints.len() as u64;
-        for hint in taken.hints.values() {
-            segment::put_hint(&mut bytes, hint);
-        }
-        EncodedHints { bytes, count, oldest, estimate: taken.bytes }
+    /// Encodes the hints in segment format.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(usize::try_from(self.bytes).unwrap_or(0));
+        self.hints.values().for_each(|hint| segment::put_hint(&mut bytes, hint));
+        bytes
     }
 }
 
@@ -128,11 +108,9 @@ mod tests {
         let mut other = PendingHints::default();
         other.add(hint("a", 3, "seven"));
         assert_eq!(alone, other.bytes, "the size estimate is that of the merged hint");
-        let encoded = pending.take();
-        assert_eq!((encoded.count, encoded.oldest, pending.hints.len(), pending.bytes), (2, Micros(3), 0, 0));
         let mut bytes = segment::header(HostId([9; 16])).to_vec();
-        bytes.extend(&encoded.bytes);
-        let read: Vec<Hint> = segment::HintSegmentReader::new(bytes.into()).collect();
+        bytes.extend(pending.encode());
+        let read: Vec<Hint> = segment::read_hints(bytes.into(), HostId([9; 16]));
         assert_eq!(read[0], Hint { created: Micros(3), ..hint("a", 7, "seven") });
         assert_eq!(read[1], hint("b", 9, "nine"));
     }

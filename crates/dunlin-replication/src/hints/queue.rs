@@ -1,10 +1,9 @@
 //! Hint queue of one target: its segment files, its write buffer and its counters.
 
-use super::pending::{EncodedHints, HintKey, PendingHints};
+use super::pending::{HintKey, PendingHints};
 use super::target::QueueTarget;
 use super::{HintsDropped, segment};
 use crate::message::hints::Hint;
-use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
 use dunlin_storage::prefix_digests::{self, PrefixDigest};
 use dunlin_types::{Durability, Micros};
@@ -13,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 
 /// Metadata of one hint segment file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct HintSegment {
     number: u64,
     count: u64,
@@ -34,6 +33,7 @@ pub(super) struct HintDeliveryProgress {
 }
 
 /// The segment currently being appended to.
+#[derive(Default)]
 pub(super) struct OpenHintSegment {
     number: u64,
     length: u64,
@@ -108,13 +108,8 @@ impl HintQueue {
                 remove(fs, target, number)?;
                 continue;
             };
-            let segment = HintSegment {
-                number,
-                count: hints.len() as u64,
-                bytes: entry.bytes,
-                oldest,
-                progress: HintDeliveryProgress::default(),
-            };
+            let count = hints.len() as u64;
+            let segment = HintSegment { number, count, bytes: entry.bytes, oldest, ..HintSegment::default() };
             queue.count += segment.count;
             queue.bytes += segment.bytes;
             queue.segments.push_back(segment);
@@ -149,37 +144,37 @@ impl HintQueue {
         self.writing = pending.oldest;
         let open = self.open.take().unwrap_or_else(|| {
             self.next_number += 1;
-            OpenHintSegment {
-                number: self.next_number - 1,
-                length: 0,
-                file: None,
-                dirty: false,
-                digest: PrefixDigest::default(),
-            }
+            OpenHintSegment { number: self.next_number - 1, ..OpenHintSegment::default() }
         });
         (open, pending)
     }
 
-    /// Returns the segment to the queue after `pending` was appended to it, and adds those hints to its count
-    /// and size. Closes the segment once it is full.
-    pub(super) fn put_open(&mut self, open: OpenHintSegment, pending: EncodedHints, segment_bytes: u64) {
+    /// Returns the segment to the queue after `pending` was appended to it as `bytes` bytes, and adds those hints to
+    /// its count and size. Closes the segment once it is full.
+    pub(super) fn put_open(
+        &mut self,
+        open: OpenHintSegment,
+        pending: &PendingHints,
+        bytes: u64,
+        segment_bytes: u64,
+    ) {
         self.writing = None;
-        if pending.count > 0 {
-            let bytes = pending.bytes.len() as u64;
+        if let Some(oldest) = pending.oldest {
             // Replace the size estimate with the actual encoded size.
-            self.bytes = (self.bytes + bytes).saturating_sub(pending.estimate);
-            match self.segments.back_mut().filter(|s| s.number == open.number) {
+            self.bytes = (self.bytes + bytes).saturating_sub(pending.bytes);
+            let (number, count) = (open.number, pending.count());
+            match self.segments.back_mut().filter(|s| s.number == number) {
                 Some(segment) => {
-                    segment.count += pending.count;
+                    segment.count += count;
                     segment.bytes += bytes;
-                    segment.oldest = segment.oldest.min(pending.oldest);
+                    segment.oldest = segment.oldest.min(oldest);
                 }
                 None => self.segments.push_back(HintSegment {
-                    number: open.number,
-                    count: pending.count,
+                    number,
+                    count,
                     bytes,
-                    oldest: pending.oldest,
-                    progress: HintDeliveryProgress::default(),
+                    oldest,
+                    ..HintSegment::default()
                 }),
             }
         }
@@ -204,11 +199,11 @@ impl HintQueue {
 
     /// Removes hints whose disk write failed from the queue's count and size, and counts them as dropped.
     /// Their segment is not appended to again.
-    pub(super) fn record_failed_write(&mut self, pending: EncodedHints) {
+    pub(super) fn record_failed_write(&mut self, pending: &PendingHints) {
         self.writing = None;
-        self.count -= pending.count;
-        self.bytes = self.bytes.saturating_sub(pending.estimate);
-        self.dropped.failed += pending.count;
+        self.count -= pending.count();
+        self.bytes = self.bytes.saturating_sub(pending.bytes);
+        self.dropped.failed += pending.count();
         self.failed_writes += 1;
     }
 
@@ -270,15 +265,15 @@ fn remove(fs: &dyn Fs, target: QueueTarget, number: u64) -> io::Result<()> {
     fs.remove(&path)
 }
 
-/// Appends pending hints to the open segment, creating its file if necessary.
+/// Appends encoded hints to the open segment, creating its file if necessary.
 pub(super) fn append(
     fs: &dyn Fs,
     target: QueueTarget,
     open: &mut OpenHintSegment,
-    pending: &EncodedHints,
+    encoded: &[u8],
     durability: Durability,
 ) -> io::Result<()> {
-    if pending.bytes.is_empty() && open.file.is_none() {
+    if encoded.is_empty() && open.file.is_none() {
         return Ok(());
     }
     let file = match &open.file {
@@ -296,10 +291,10 @@ pub(super) fn append(
             file
         }
     };
-    file.write_at(open.length, &pending.bytes)?;
-    open.length += pending.bytes.len() as u64;
-    open.dirty |= !pending.bytes.is_empty();
-    open.digest.append(&pending.bytes);
+    file.write_at(open.length, encoded)?;
+    open.length += encoded.len() as u64;
+    open.dirty |= !encoded.is_empty();
+    open.digest.append(encoded);
     if durability == Durability::Synced {
         open.sync(fs, target)?;
     }
@@ -309,14 +304,10 @@ pub(super) fn append(
 /// Reads the hints of a segment, stopping at the first corruption. A missing file has none, so that it does not
 /// block the later segments.
 pub(super) fn read(fs: &dyn Fs, target: QueueTarget, number: u64) -> io::Result<Vec<Hint>> {
-    let bytes = match fs::read_file(fs, &path(target, number)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        bytes => Bytes::from(bytes?),
-    };
-    if !segment::check_header(&bytes, target.host()) {
-        return Ok(Vec::new());
+    match fs::read_file(fs, &path(target, number)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        bytes => Ok(segment::read_hints(bytes?.into(), target.host())),
     }
-    Ok(segment::HintSegmentReader::new(bytes).collect())
 }
 
 fn directory(target: QueueTarget) -> String {
@@ -348,11 +339,11 @@ mod tests {
                 at: KeyAddress { table: TableId(1), token: Token(token), key },
                 record,
             });
-            let (mut open, mut pending) = target.take_pending();
-            let pending = pending.take();
-            append(&fs, host.into(), &mut open, &pending, Durability::Buffered).unwrap();
+            let (mut open, pending) = target.take_pending();
+            let encoded = pending.encode();
+            append(&fs, host.into(), &mut open, &encoded, Durability::Buffered).unwrap();
             let file = Arc::downgrade(open.file.as_ref().unwrap());
-            target.put_open(open, pending, 1);
+            target.put_open(open, &pending, encoded.len() as u64, 1);
             file
         });
         let (number, progress) = target.first_segment().unwrap();

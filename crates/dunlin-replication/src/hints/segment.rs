@@ -2,7 +2,7 @@
 //! checksum. Segments are append-only and are deleted as a whole.
 
 use crate::message::hints::Hint;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use dunlin_types::{HostId, Key, KeyAddress, Micros, Record, TableId, Token};
 
@@ -25,11 +25,6 @@ pub fn header(target: HostId) -> [u8; HEADER_BYTES] {
     bytes
 }
 
-/// Returns whether `bytes` starts with a valid segment header for `target`.
-pub fn check_header(bytes: &[u8], target: HostId) -> bool {
-    bytes.get(..HEADER_BYTES) == Some(&header(target)[..])
-}
-
 /// Encodes a hint, with its length and checksum, and appends it to `out`.
 pub fn put_hint(out: &mut Vec<u8>, Hint { created, epoch, at, record }: &Hint) {
     let start = out.len();
@@ -48,37 +43,24 @@ pub fn put_hint(out: &mut Vec<u8>, Hint { created, epoch, at, record }: &Hint) {
     out[start + 4..start + 8].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// Iterator over the hints in a segment. Stops at the first torn or corrupt record.
-pub struct HintSegmentReader {
-    bytes: Bytes,
-    at: usize,
+/// Returns the hints in a whole segment, up to the first that is torn or corrupt. Returns none unless the segment
+/// starts with a valid header for `target`.
+pub fn read_hints(mut segment: Bytes, target: HostId) -> Vec<Hint> {
+    if !segment.starts_with(&header(target)) {
+        return Vec::new();
+    }
+    segment.advance(HEADER_BYTES);
+    std::iter::from_fn(|| take_hint(&mut segment)).collect()
 }
 
-impl HintSegmentReader {
-    /// Creates a reader over a whole segment whose header has already been checked.
-    pub fn new(segment: Bytes) -> HintSegmentReader {
-        HintSegmentReader { bytes: segment, at: HEADER_BYTES }
+/// Removes the first record from `records`, and returns its hint if it is complete and valid.
+fn take_hint(records: &mut Bytes) -> Option<Hint> {
+    let length = records.try_get_u32_le().ok()? as usize;
+    let sum = records.try_get_u32_le().ok()?;
+    if crc32fast::hash(records.get(..length)?) != sum {
+        return None;
     }
-
-    fn frame(&self) -> Option<Bytes> {
-        let frame = self.bytes.get(self.at..self.at + FRAME_BYTES)?;
-        let length = u32::from_le_bytes(frame[..4].try_into().ok()?) as usize;
-        let sum = u32::from_le_bytes(frame[4..].try_into().ok()?);
-        let start = self.at + FRAME_BYTES;
-        let body = self.bytes.get(start..start.checked_add(length)?)?;
-        (crc32fast::hash(body) == sum).then(|| self.bytes.slice(start..start + length))
-    }
-}
-
-impl Iterator for HintSegmentReader {
-    type Item = Hint;
-
-    fn next(&mut self) -> Option<Hint> {
-        let body = self.frame()?;
-        let hint = decode(&body).ok()?;
-        self.at += FRAME_BYTES + body.len();
-        Some(hint)
-    }
+    decode(&records.split_to(length)).ok()
 }
 
 fn decode(body: &Bytes) -> Result<Hint, DecodeError> {
@@ -135,14 +117,14 @@ mod tests {
         #[test]
         fn truncated_segment_yields_a_prefix_of_its_hints(values: Vec<Vec<u8>>, cut: prop::sample::Index) {
             let bytes = segment(&values);
-            let whole: Vec<Hint> = HintSegmentReader::new(bytes.clone().into()).collect();
+            let whole: Vec<Hint> = read_hints(bytes.clone().into(), HostId([1; 16]));
             prop_assert_eq!(whole.len(), values.len());
             for (i, (hint, value)) in whole.iter().zip(&values).enumerate() {
                 prop_assert_eq!(hint.created, Micros(i as u64));
                 prop_assert_eq!(&hint.record, &record(value.clone()));
             }
             let end = cut.index(bytes.len() + 1);
-            let torn: Vec<Hint> = HintSegmentReader::new(bytes[..end].to_vec().into()).collect();
+            let torn: Vec<Hint> = read_hints(bytes[..end].to_vec().into(), HostId([1; 16]));
             prop_assert!(torn.len() <= whole.len());
             prop_assert_eq!(&torn[..], &whole[..torn.len()]);
         }
@@ -150,12 +132,12 @@ mod tests {
         #[test]
         fn bit_flip_never_yields_a_different_hint(values: Vec<Vec<u8>>, at: prop::sample::Index, bit in 0..8u32) {
             let mut bytes = segment(&values);
-            let whole: Vec<Hint> = HintSegmentReader::new(bytes.clone().into()).collect();
+            let whole: Vec<Hint> = read_hints(bytes.clone().into(), HostId([1; 16]));
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;
-            let corrupt: Vec<Hint> = HintSegmentReader::new(bytes.clone().into()).collect();
+            let corrupt: Vec<Hint> = read_hints(bytes.into(), HostId([1; 16]));
             prop_assert_eq!(&corrupt[..], &whole[..corrupt.len()]);
-            prop_assert_eq!(check_header(&bytes, HostId([1; 16])), at >= HEADER_BYTES);
+            prop_assert!(at >= HEADER_BYTES || corrupt.is_empty());
         }
     }
 }

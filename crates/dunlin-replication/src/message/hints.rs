@@ -27,6 +27,14 @@ impl Hint {
     pub(crate) fn since(&self) -> Micros {
         oldest_sibling(&self.record).unwrap_or(self.created).min(self.created)
     }
+
+    /// Merges another hint for the same key into this one. The earlier time is kept, so that merging cannot extend the
+    /// life of the older hint.
+    pub(crate) fn merge(&mut self, other: &Hint) {
+        debug_assert!(!matches!(other.record, Record::Bundle(_)), "invariant V2: bundles are not merged");
+        self.created = self.created.min(other.created);
+        self.record.merge(&other.record);
+    }
 }
 
 /// Returns the lowest timestamp in a record of a `last_write_wins` table.
