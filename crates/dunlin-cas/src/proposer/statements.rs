@@ -46,10 +46,9 @@ impl Proposer {
         request: CasRequest,
     ) -> Result<CasOutcome, Box<ClusterError>> {
         let core = &*self.core;
-        let started = self.core.runtime.mono();
-        let access = (KeyAccess::Write, request.table.id, &request.partition);
-        let _in_flight = core.foreground.enter(&*core.runtime, started, access);
-        let deadline = started.after(request.timeout);
+        let in_flight =
+            core.foreground.enter(&*core.runtime, KeyAccess::Write, request.table.id, &request.partition);
+        let deadline = in_flight.started.after(request.timeout);
         let mut result = match request.shard_deletions {
             Some(_) => boxed(self.decide_in_every_shard(request, deadline)).await,
             None => self.decide(request, None, deadline).await,
@@ -189,11 +188,10 @@ impl Proposer {
         serial: SerialConsistency,
     ) -> Result<SerialRead, Box<ClusterError>> {
         let core = &*self.core;
-        let started = self.core.runtime.mono();
-        let access = (KeyAccess::Read, request.table.id, &request.key);
-        let _in_flight = core.foreground.enter(&*core.runtime, started, access);
+        let in_flight =
+            core.foreground.enter(&*core.runtime, KeyAccess::Read, request.table.id, &request.key);
         count(&self.stats.serial_reads);
-        let read = self.read_serial(request, serial, started.after(request.timeout)).await;
+        let read = self.read_serial(request, serial, in_flight.started.after(request.timeout)).await;
         read.map_err(|error| as_read_error(*error))
     }
 

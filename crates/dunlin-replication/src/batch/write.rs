@@ -57,20 +57,12 @@ impl Coordinator {
     /// Fails like [`Coordinator::put`] for any of the requests, or if the batch is too large or cannot be logged.
     pub async fn put_logged(&self, requests: &[PutRequest]) -> Result<(), BatchError> {
         let core = &*self.core;
-        let started = self.core.runtime.mono();
         let Some(first) = requests.first() else { return Ok(()) };
-        let _in_flight = core.foreground.enter(
-            &*core.runtime,
-            started,
-            (KeyAccess::Write, first.table.id, &first.mutation.partition),
-        );
+        let partition = &first.mutation.partition;
+        let in_flight = core.foreground.enter(&*core.runtime, KeyAccess::Write, first.table.id, partition);
         // Purging relies on a record not being sent long after it was built.
-        let end = started.after(
-            requests
-                .iter()
-                .map(|request| request.timeout)
-                .fold(core.config.repair.purge_margin / 4, Duration::max),
-        );
+        let timeouts = requests.iter().map(|request| request.timeout);
+        let end = in_flight.started.after(timeouts.fold(core.config.repair.purge_margin / 4, Duration::max));
         let begin =
             |time| BatchPreparation { open: self.hints.batches.begin(core.actor), time, bytes: 0.into() };
         let wall =

@@ -101,6 +101,13 @@ pub struct GetRequest {
     pub after: Option<Context>,
 }
 
+impl GetRequest {
+    /// Returns a read of one key, without a slice or a causal context.
+    pub fn new(table: &Arc<TableDef>, key: Key, consistency: Consistency, timeout: Duration) -> GetRequest {
+        GetRequest { table: Arc::clone(table), key, slice: None, consistency, timeout, after: None }
+    }
+}
+
 /// Client request to scan a token range in (token, key) order.
 #[derive(Clone, Debug)]
 pub struct ScanRequest {

@@ -95,13 +95,15 @@ impl ForegroundLoad {
         }
     }
 
-    /// Counts a request as in flight until the returned guard is dropped.
+    /// Counts a request that begins now as in flight, until the returned guard is dropped.
     pub fn enter<'a>(
         &'a self,
         runtime: &'a dyn Runtime,
-        started: MonoTime,
-        (kind, table, key): (KeyAccess, TableId, &Key),
+        kind: KeyAccess,
+        table: TableId,
+        key: &Key,
     ) -> ForegroundGuard<'a> {
+        let started = runtime.mono();
         self.node.in_flight.add(1);
         let sample = self.sampler.begin(kind, table, key, started);
         ForegroundGuard { foreground: self, started, runtime, sample }
@@ -111,7 +113,8 @@ impl ForegroundLoad {
 /// Guard for an in-flight request; records its latency when dropped.
 pub struct ForegroundGuard<'a> {
     foreground: &'a ForegroundLoad,
-    started: MonoTime,
+    /// Time at which the request began.
+    pub started: MonoTime,
     runtime: &'a dyn Runtime,
     sample: Option<SampledRequest>,
 }

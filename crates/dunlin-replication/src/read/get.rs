@@ -56,9 +56,9 @@ impl Coordinator {
     pub(crate) async fn read_key(&self, request: &GetRequest) -> Result<Option<RecordBytes>, Box<Failure>> {
         check_read_level(request.consistency)?;
         let core = &*self.core;
-        let mut started = core.runtime.mono();
-        let access = (KeyAccess::Read, request.table.id, &request.key);
-        let _in_flight = core.foreground.enter(&*core.runtime, started, access);
+        let in_flight =
+            core.foreground.enter(&*core.runtime, KeyAccess::Read, request.table.id, &request.key);
+        let mut started = in_flight.started;
         let deadline = started.after(request.timeout);
         count(&core.stats.reads);
         let mut layout_retry = LayoutRetry::new(core, deadline);

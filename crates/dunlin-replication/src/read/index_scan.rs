@@ -203,12 +203,8 @@ impl CandidateMerge<'_> {
         let key_of = |suffix: &[u8]| Key::new([prefix, suffix].concat()).map_err(corrupt);
         let last = end.and_then(|(_, key)| key.as_bytes().strip_prefix(prefix)).unwrap_or(&[END]);
         let get = GetRequest {
-            table: Arc::clone(table),
-            key: key_of(&[])?,
             slice: table.is_clustered().then(|| Slice::new(self.ranges_to_read(rows, last))),
-            consistency: self.request.consistency,
-            timeout: core.remaining(self.deadline),
-            after: None,
+            ..GetRequest::new(table, key_of(&[])?, self.request.consistency, core.remaining(self.deadline))
         };
         let whole = key_of(if table.is_clustered() { &[END] } else { &[] })?;
         let mut batch = ScanBatch { last: Some((token, whole)), ..ScanBatch::default() };

@@ -102,14 +102,7 @@ impl Coordinator {
             return self.restore_record(table, key, record, level, timeout).await.map(|()| true);
         };
         let def = Arc::clone(&self.target(self.core.views.load(), table, &key, level)?.table.def);
-        let read = GetRequest {
-            table: def,
-            key: key.clone(),
-            slice: None,
-            consistency: level,
-            timeout,
-            after: None,
-        };
+        let read = GetRequest::new(&def, key.clone(), level, timeout);
         let (stored, now) = (self.read_stored_row(&read).await?, self.core.runtime.wall());
         let conflicts_with =
             |other: &Row| row.loses_elements_to(other, now) || other.loses_elements_to(&row, now);

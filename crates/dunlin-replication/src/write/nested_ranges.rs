@@ -81,8 +81,7 @@ impl Coordinator {
         let timeout = self.core.remaining(deadline);
         let key = table.storage_key(partition, suffix).ok().filter(|_| !timeout.is_zero());
         let Some(key) = key else { return RangeTombstones::default() };
-        let read =
-            GetRequest { table: Arc::clone(table), key, slice: None, consistency, timeout, after: None };
+        let read = GetRequest::new(table, key, consistency, timeout);
         let found = self.read_key(&read).await.ok().flatten();
         found.and_then(|record| RangeTombstones::decode(record.as_slice()).ok()).unwrap_or_default()
     }

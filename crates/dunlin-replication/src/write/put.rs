@@ -62,10 +62,13 @@ impl Coordinator {
         time: Option<WriteTime>,
     ) -> Result<PutOutcome, Box<ClusterError>> {
         let core = &*self.core;
-        let started = self.core.runtime.mono();
-        let access = (KeyAccess::Write, request.table.id, &request.mutation.partition);
-        let _in_flight = core.foreground.enter(&*core.runtime, started, access);
-        let deadline = started.after(request.timeout);
+        let in_flight = core.foreground.enter(
+            &*core.runtime,
+            KeyAccess::Write,
+            request.table.id,
+            &request.mutation.partition,
+        );
+        let deadline = in_flight.started.after(request.timeout);
         let wall = match time.map(|time| time.wall).or_else(|| core.runtime.confirmed(CLOCK_ERROR_MAX)) {
             Some(wall) => wall,
             None => boxed(self.write_time(std::slice::from_ref(request))).await?.wall,

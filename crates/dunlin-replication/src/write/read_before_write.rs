@@ -65,14 +65,7 @@ impl PutRequest {
     pub(crate) fn read_of(&self, key: &Key, slice: Option<Slice>) -> GetRequest {
         let consistency =
             if self.consistency == Consistency::Any { Consistency::One } else { self.consistency };
-        GetRequest {
-            table: Arc::clone(&self.table),
-            key: key.clone(),
-            slice,
-            consistency,
-            timeout: self.timeout,
-            after: None,
-        }
+        GetRequest { slice, ..GetRequest::new(&self.table, key.clone(), consistency, self.timeout) }
     }
 }
 
@@ -90,23 +83,18 @@ impl<'a> PriorRead<'a> {
     fn of(write: &'a RowWrite, target: &RequestTarget, me: HostId) -> Option<PriorRead<'a>> {
         let needs_rows = write.inherits(&target.table.def);
         match &write.context {
-            None => PriorRead::at_write_level(needs_rows, target, me),
-            Some(context) if needs_rows && !context.is_empty() => Some(PriorRead::of_context(write, target)),
+            // The write supersedes what a read at its level returns.
+            None => {
+                let is_enough = target.level == Consistency::Any || target.is_met_by(|host| host == me);
+                (!is_enough).then_some(PriorRead { level: target.level, needs_rows, covering: None })
+            }
+            // It inherits cells from the row from which its context was read.
+            Some(context) if needs_rows && !context.is_empty() => {
+                let level = if target.level.is_local() { Consistency::LocalOne } else { Consistency::One };
+                Some(PriorRead { level, needs_rows, covering: Some(context) })
+            }
             Some(_) => None,
         }
-    }
-
-    /// Returns a read at the level of the write; `None` if the replica `me` alone satisfies it.
-    fn at_write_level(needs_rows: bool, target: &RequestTarget, me: HostId) -> Option<PriorRead<'a>> {
-        let local = target.replicas.index_of(me).map_or(0, |index| 1 << index);
-        let is_enough = target.level == Consistency::Any || target.tally().possible_with(local);
-        (!is_enough).then_some(PriorRead { level: target.level, needs_rows, covering: None })
-    }
-
-    /// Returns a read of the row from which the context of `write` was read.
-    fn of_context(write: &'a RowWrite, target: &RequestTarget) -> PriorRead<'a> {
-        let level = if target.level.is_local() { Consistency::LocalOne } else { Consistency::One };
-        PriorRead { level, needs_rows: true, covering: write.context.as_ref() }
     }
 
     fn wanted(&self) -> ReplicaReadKind {

@@ -141,14 +141,7 @@ async fn check_row(
     key: &Key,
     record: &Record,
 ) -> Result<(), RestoreWriteError> {
-    let read = GetRequest {
-        table: Arc::clone(table),
-        key: key.clone(),
-        slice: None,
-        consistency: Consistency::All,
-        timeout: STEP_TIMEOUT,
-        after: None,
-    };
+    let read = GetRequest::new(table, key.clone(), Consistency::All, STEP_TIMEOUT);
     let stored =
         coordinator.get(&read).await.map_err(|error| RestoreWriteError::Unacknowledged(error.message))?;
     let Some(mut row) = stored.and_then(|bytes| bytes.decode().ok()).filter(is_full) else { return Ok(()) };
