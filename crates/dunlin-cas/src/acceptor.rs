@@ -48,7 +48,7 @@ pub(crate) struct AcceptorStep<'a> {
     durable: Option<DurabilityFuture>,
 }
 
-/// Executes the request of another node's proposer, which waits until `deadline`. The caller has checked that this
+/// Executes the request of a proposer or a serial read, which waits until `deadline`. The caller has checked that this
 /// node is ready.
 ///
 /// # Errors

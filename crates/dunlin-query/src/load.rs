@@ -4,7 +4,7 @@ use crate::list_editor::{ListEditor, by_list};
 use dunlin_cql::operation::WriteOperation;
 use dunlin_cql::{Meter, Operation, PreparedStatement, SessionState};
 use dunlin_replication::coordinator::PutRequest;
-use dunlin_replication::write::LoadVersioner;
+use dunlin_replication::write::loaded_record;
 use dunlin_types::schema::Schema;
 use dunlin_types::{BoundValue, HostId, Key, KeyspaceDef, Micros, Record, TableDef};
 use std::sync::atomic::AtomicUsize;
@@ -15,7 +15,6 @@ pub struct RowEncoder {
     insert: PreparedStatement,
     schema: Schema,
     session: SessionState,
-    versioner: LoadVersioner,
     time: Micros,
 }
 
@@ -37,7 +36,7 @@ impl RowEncoder {
         let session = SessionState { keyspace: keyspace.name.clone(), ..SessionState::default() };
         let insert = dunlin_cql::parse_with_markers(insert).map_err(|error| error.message)?;
         let insert = PreparedStatement::new(insert, &schema, &session).map_err(|error| error.message)?;
-        Ok(RowEncoder { insert, schema, session, versioner: LoadVersioner::default(), time })
+        Ok(RowEncoder { insert, schema, session, time })
     }
 
     /// Returns the key and record of `line`, from 1. `values` has one value for each bind marker. The record is a bundle
@@ -76,7 +75,7 @@ impl RowEncoder {
             timeout: Duration::ZERO,
             durability,
         };
-        self.versioner.record(&request, self.time, line).map_err(|error| error.message)
+        loaded_record(&request, self.time, line).map_err(|error| error.message)
     }
 }
 

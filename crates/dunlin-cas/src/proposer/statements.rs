@@ -3,7 +3,7 @@
 use super::Proposer;
 use super::round::vote_in;
 use super::voters::{PartitionVoters, corrupt};
-use crate::acceptor::begin_step;
+use crate::acceptor;
 use crate::request::{CasOutcome, CasReads, CasRequest, SerialRead};
 use dunlin_paxos::is_quiescent;
 use dunlin_replication::coordinator::GetRequest;
@@ -23,8 +23,8 @@ use dunlin_types::paxos::{PaxosScope, ReceiptId};
 use dunlin_types::record::row::{Row, sibling_rows};
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{
-    ClusterError, Consistency, ErrorCode, Key, Micros, MonoTime, Record, RecordBytes, ReplicaOutcome,
-    SerialConsistency, TableId,
+    ClusterError, Consistency, ErrorCode, Key, Micros, MonoTime, Record, ReplicaOutcome, SerialConsistency,
+    TableId,
 };
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -119,9 +119,12 @@ impl Proposer {
         let write = ProposedWrite { id, fingerprint, statement, rows, any_row, deleted, returns_rows };
         match self.route(&voters, request_for(&voters, ProposedOperation::Write(write)), deadline).await? {
             ProposeOutcome::Applied { written, rows } => {
+                // A majority of the voters does not meet the level, so the rows are written to further replicas.
                 if let Some(rows) = rows {
-                    let committed = boxed(self.commit_at(consistency, &voters, rows, deadline)).await;
-                    committed.map_err(|error| outcome_unknown(*error))?;
+                    let rows = rows.decode().map_err(|error| outcome_unknown(*corrupt(error)))?;
+                    let commit =
+                        self.coordinator.commit_decided(&table, (&voters.key, &rows), consistency, deadline);
+                    boxed(commit).await.map_err(|error| outcome_unknown(*error))?;
                 }
                 Ok(CasOutcome::Applied { written })
             }
@@ -162,18 +165,6 @@ impl Proposer {
                 .push_str("; just after a second data centre is added, counters need a global majority");
             with_applied(error, WriteApplied::No)
         })
-    }
-
-    /// Writes decided rows at a level that a majority of the voters does not meet.
-    async fn commit_at(
-        &self,
-        level: Consistency,
-        voters: &PartitionVoters,
-        rows: RecordBytes,
-        deadline: MonoTime,
-    ) -> Result<(), Box<ClusterError>> {
-        let target = self.coordinator.target(self.core.views.load(), voters.table(), &voters.key, level)?;
-        self.coordinator.commit_decided(target, &voters.key, &rows.decode().map_err(corrupt)?, deadline).await
     }
 
     /// Reads like [`Coordinator::get`](dunlin_replication::coordinator::Coordinator::get), but linearizably with the partition's conditional statements. Ignores
@@ -259,8 +250,7 @@ impl Proposer {
         fanout.send(voters.members, &request, core.runtime.mono());
         let local = async {
             let own = voters.own_index(voters.members)?;
-            let step = begin_step(core, (core.me(), target.view.fence), &request, deadline).await.ok()?;
-            Some((own, step.finish().await.ok()?))
+            Some((own, acceptor::serve(core, (core.me(), target.view.fence), &request, deadline).await.ok()?))
         };
         let mut local = std::pin::pin!(local);
         let mut is_local_done = false;

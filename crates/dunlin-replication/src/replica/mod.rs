@@ -238,19 +238,7 @@ impl Replica {
             }
             // Invalid steps and nested traces are malformed; merges and reads are handled in `start`; the rest has other
             // receivers.
-            ReplicaRequest::ScanStep(_)
-            | ReplicaRequest::IndexStep(_)
-            | ReplicaRequest::Traced(_)
-            | ReplicaRequest::Merge(_)
-            | ReplicaRequest::Read(_)
-            | ReplicaRequest::Paxos(_)
-            | ReplicaRequest::PaxosClose(_)
-            | ReplicaRequest::Propose(_)
-            | ReplicaRequest::Relay(_)
-            | ReplicaRequest::Watch(_)
-            | ReplicaRequest::Restore(_)
-            | ReplicaRequest::Stream(_)
-            | ReplicaRequest::Repair(_) => Err(ReplicaRejection::Malformed),
+            _ => Err(ReplicaRejection::Malformed),
         }
     }
 

@@ -6,13 +6,11 @@ use super::version::{Author, PriorRow, Versioner};
 use crate::coordinator::{Coordinator, PutRequest, WriteTime};
 use crate::message::MergeReason;
 use crate::quorum::errors::row_too_large;
-use crate::quorum::target::RequestTarget;
 use crate::replica::local::size_limit;
 use dunlin_types::limits::ROW_BYTES_MAX;
 use dunlin_types::paxos::PaxosScope;
 use dunlin_types::record::Bundle;
-use dunlin_types::{ClusterError, ConflictMode, Durability, Key, Micros, MonoTime, Record, RecordBytes};
-use std::sync::Arc;
+use dunlin_types::{ClusterError, ConflictMode, Durability, Key, Micros, MonoTime, Record, TableDef};
 
 impl Coordinator {
     /// Returns the record of `request`, as a bundle if the table has clustering columns; `None` if it changes
@@ -51,20 +49,20 @@ impl Coordinator {
         Ok(Some(record).filter(|record| !matches!(record, Record::Bundle(rows) if rows.members().is_empty())))
     }
 
-    /// Writes a record that Paxos has decided to the replicas of `target`. Like a repair, it is accepted on a full
-    /// disk.
+    /// Writes a record that Paxos has decided to the replicas of `key`. Like a repair, other nodes accept it on a
+    /// full disk.
     ///
     /// # Errors
     ///
-    /// Fails if too few replicas acknowledge it before `deadline`.
+    /// Fails if too few replicas for `level` are up, or acknowledge it before `deadline`.
     pub async fn commit_decided(
         &self,
-        target: Arc<RequestTarget>,
-        key: &Key,
-        record: &Record,
+        table: &TableDef,
+        (key, record): (&Key, &Record),
+        level: Consistency,
         deadline: MonoTime,
     ) -> Result<(), Box<ClusterError>> {
-        let record = RecordBytes::from_record(record);
+        let target = self.target(self.core.views.load(), table, key, level)?;
         let mut fanout = WriteFanout::new(self, target, (key, record), Durability::Synced, deadline);
         fanout.write.reason = MergeReason::Repair;
         fanout.run().await.map(drop)

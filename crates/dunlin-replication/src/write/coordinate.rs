@@ -101,7 +101,7 @@ impl Coordinator {
             require_durable_hint(stored, level)?;
         } else {
             count(&core.stats.writes);
-            let write = (key, RecordBytes::from_record(&record));
+            let write = (key, &record);
             let mut fanout = WriteFanout::new(self, Arc::clone(target), write, request.durability, deadline);
             fanout.write.idempotent = idempotent;
             fanout.run().await?;
@@ -165,8 +165,8 @@ impl<'a> CoordinatedWrite<'a> {
             );
             detached_write = detached_for_hints(request, dot, &record, table);
         }
-        let write = (request.key(), RecordBytes::from_record(&record));
-        let mut fanout = WriteFanout::new(coordinator, target, write, durability, deadline);
+        let mut fanout =
+            WriteFanout::new(coordinator, target, (request.key(), &record), durability, deadline);
         fanout.detached_write = detached_write;
         fanout.write.idempotent = idempotent;
         // The fanout awaits the local commit log write together with the remote calls, so that they overlap.

@@ -10,7 +10,7 @@ use crate::write::confirmed_time::confirmed_time;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{CLOCK_ERROR_MAX, boxed};
 use dunlin_types::schema::ConflictMode;
-use dunlin_types::{ClusterError, Consistency, Durability, Key, Record, RecordBytes, TableDef};
+use dunlin_types::{ClusterError, Consistency, Durability, Key, Record, TableDef};
 use std::time::Duration;
 
 impl Coordinator {
@@ -121,8 +121,7 @@ impl Coordinator {
                 .into_write_error(WriteApplied::No));
         }
         let deadline = core.runtime.mono().after(timeout);
-        let record = RecordBytes::from_record(&record);
-        let mut fanout = WriteFanout::new(self, target, (&key, record), Durability::Synced, deadline);
+        let mut fanout = WriteFanout::new(self, target, (&key, &record), Durability::Synced, deadline);
         (fanout.stores_hints, fanout.needs_replicas) = (false, true);
         fanout.write.reason = MergeReason::Restore;
         core.ranges.note_backdated(fanout.write.made);

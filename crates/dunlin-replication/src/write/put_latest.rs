@@ -9,7 +9,7 @@ use crate::quorum::errors::{not_started_error, rejection_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
 use dunlin_types::runtime::{MaybeReady, boxed, timeout};
-use dunlin_types::{ClusterError, ConflictMode, Consistency, Key, Micros, MonoTime, RecordBytes};
+use dunlin_types::{ClusterError, ConflictMode, Consistency, Key, Micros, MonoTime};
 use std::sync::Arc;
 
 impl Coordinator {
@@ -93,9 +93,8 @@ impl Coordinator {
         write: &VersionedWrite,
         deadline: MonoTime,
     ) -> WriteFanout<'_> {
-        let record = RecordBytes::from_record(&write.record);
         let mut fanout =
-            WriteFanout::new(self, Arc::clone(target), (key, record), request.durability, deadline);
+            WriteFanout::new(self, Arc::clone(target), (key, &write.record), request.durability, deadline);
         fanout.write.idempotent = request.request_id.map(|id| IdempotentWrite { id, mark: write.mark });
         fanout.write.reason = write.reason;
         let before = self.core.backdated_before(fanout.write.made);

@@ -25,8 +25,8 @@ use crate::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{BoxFuture, boxed};
 use dunlin_types::{
-    ClusterError, Consistency, Durability, ErrorCode, Hlc, HostId, Key, Micros, MonoTime, RecordBytes,
-    ReplicaOutcome,
+    ClusterError, Consistency, Durability, ErrorCode, Hlc, HostId, Key, Micros, MonoTime, Record,
+    RecordBytes, ReplicaOutcome,
 };
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -72,13 +72,13 @@ impl<'a> WriteFanout<'a> {
     pub fn new(
         coordinator: &'a Coordinator,
         target: Arc<RequestTarget>,
-        (key, record): (&Key, RecordBytes),
+        (key, record): (&Key, &Record),
         durability: Durability,
         deadline: MonoTime,
     ) -> WriteFanout<'a> {
         let write = MergeRequest {
             at: target.address(key.clone()),
-            record,
+            record: RecordBytes::from_record(record),
             made: coordinator.core.runtime.wall(),
             durability,
             reason: MergeReason::Write,
@@ -216,16 +216,12 @@ impl<'a> WriteFanout<'a> {
 
     /// Merges the record into the local replica, unless the disk is too full or a row declines it.
     fn merge_locally(&self) -> DurabilityFuture {
-        let local = &self.coordinator.core.local;
+        let core = &*self.coordinator.core;
         let merge = || {
             let view = self.write.record.view()?;
-            local.check_space_for(&view)?;
-            note_write(&self.coordinator.core, &self.write);
-            Ok(local.merge_request(
-                &self.write,
-                &view,
-                self.coordinator.core.floor_needed_before(&self.write, &view),
-            ))
+            core.local.check_space_for(&view)?;
+            note_write(core, &self.write);
+            Ok(core.local.merge_request(&self.write, &view, core.floor_needed_before(&self.write, &view)))
         };
         merge().unwrap_or_else(|error: StoreError| boxed(std::future::ready(Err(error))))
     }

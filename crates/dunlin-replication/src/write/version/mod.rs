@@ -8,7 +8,7 @@ mod load;
 mod timestamp;
 
 pub(crate) use dot::{Author, LocalRangeState, PriorRow};
-pub use load::LoadVersioner;
+pub use load::loaded_record;
 
 use super::large_siblings::LargeSiblingSets;
 use crate::core::{FoldedRows, ReplicationCore};
