@@ -49,8 +49,8 @@ impl Coordinator {
         Ok(Some(record).filter(|record| !matches!(record, Record::Bundle(rows) if rows.members().is_empty())))
     }
 
-    /// Writes a record that Paxos has decided to the replicas of `key`. Like a repair, other nodes accept it on a
-    /// full disk.
+    /// Writes a record that Paxos has decided to the replicas of `key`. Like a repair, it is accepted on a full
+    /// disk.
     ///
     /// # Errors
     ///

@@ -214,12 +214,14 @@ impl<'a> WriteFanout<'a> {
         WriteRound { fanout, superseded_by: None, declined: 0, floor: Micros(0) }
     }
 
-    /// Merges the record into the local replica, unless the disk is too full or a row declines it.
+    /// Merges the record into the local replica, unless a row declines it, or the disk is too full and it is no repair.
     fn merge_locally(&self) -> DurabilityFuture {
         let core = &*self.coordinator.core;
         let merge = || {
             let view = self.write.record.view()?;
-            core.local.check_space_for(&view)?;
+            if self.write.reason != MergeReason::Repair {
+                core.local.check_space_for(&view)?;
+            }
             note_write(core, &self.write);
             Ok(core.local.merge_request(&self.write, &view, core.floor_needed_before(&self.write, &view)))
         };

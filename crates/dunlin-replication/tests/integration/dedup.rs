@@ -217,6 +217,18 @@ fn write_rejected_by_the_local_store_is_applied_on_retry() {
 }
 
 #[test]
+fn retry_of_an_applied_write_succeeds_on_a_coordinator_with_a_full_disk() {
+    let cluster = RequestTestCluster::new(3, 3);
+    cluster.sim.run(async {
+        let mut write = cluster.write(&key("k"), "v", Consistency::All);
+        (write.table, write.request_id) = (Arc::clone(&cluster.latest), Some(ID));
+        cluster.put(0, write.clone()).await.unwrap();
+        cluster.nodes[0].store.full.store(true, Ordering::SeqCst);
+        cluster.put(0, write).await.unwrap();
+    });
+}
+
+#[test]
 fn retry_at_any_applies_a_write_that_was_rejected() {
     let cluster = RequestTestCluster::new(1, 1);
     let overloaded = &cluster.nodes[0].store.overloaded;
