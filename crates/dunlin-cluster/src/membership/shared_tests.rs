@@ -1,20 +1,23 @@
 //! Tests of the order in which a change of the membership state becomes visible to other workers, of the
-//! end of an upgrade, and of the time of a rollback.
+//! layouts under which a node votes, and of the time of a rollback.
 
 use crate::clocks::ClusterClock;
 use crate::error::MetadataError;
 use crate::identity::Identity;
 use crate::membership::shared::{MembershipCore, rollback_time};
-use crate::schema::acceptor::SchemaAcceptor;
+use crate::schema::acceptor::{SchemaAcceptor, Vote, VoteRequest};
+use crate::schema::distributor::SchemaDistributor;
+use crate::schema::proposer::SchemaProposer;
 use crate::{JoinMode, MembershipParts, MembershipSettings, NameResolver, RunLog, SchemaSink};
 use bytes::Bytes;
+use dunlin_paxos::Ballot;
 use dunlin_ranges::{RangeStates, Ranges, StoredRanges};
 use dunlin_replication::view::View;
-use dunlin_ring::{Layout, LayoutChain, Member, Partitioner, VnodeCount};
+use dunlin_ring::{Layout, LayoutChain, LayoutStamp, Member, Partitioner, VnodeCount};
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::{Engine, EngineOptions};
-use dunlin_testkit::InstantRuntime;
 use dunlin_testkit::fs::MemFs;
+use dunlin_testkit::{InstantRuntime, run};
 use dunlin_transport::{Handler, Lane, Transport, TransportError};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime};
 use dunlin_types::schema::Schema;
@@ -27,7 +30,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The resolver, transport and tables of a node that uses none of them.
+/// The resolver, transport and tables of a node that uses none of them, except to run disk jobs.
 struct UnusedParts;
 
 impl NameResolver for UnusedParts {
@@ -69,8 +72,9 @@ impl SchemaSink for UnusedParts {
         unreachable!()
     }
 
-    fn run(&self, _: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<(), MetadataError>> {
-        unreachable!()
+    fn run(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<(), MetadataError>> {
+        job();
+        Box::pin(std::future::ready(Ok(())))
     }
 
     fn orphaned_table(&self, _: &Schema, _: &str, _: &str) -> Option<TableId> {
@@ -185,6 +189,29 @@ fn sole_member_is_not_ready_while_it_would_reject_reads() {
     assert_eq!(reasons(&core), [NotReadyReason::Starting]);
     core.update_state(|state| state.ranges = Arc::default());
     assert_eq!(reasons(&core), []);
+}
+
+/// A removed node may have proposed candidates of any version on the layout that its removal has retired.
+#[test]
+fn node_votes_only_under_its_own_newest_layout() {
+    let (core, from, cluster) = (new_node(), HostId([0xff; 16]), ClusterId([1; 16]));
+    observe_join(&core, &[], |_| ());
+    core.update_state(|state| state.gossip.set_cluster(cluster));
+    let distributor =
+        SchemaDistributor::new(&core, SchemaAcceptor::open(core.fs.clone()).unwrap(), Vec::new());
+    let proposer = SchemaProposer::new(&core, &distributor, 0);
+    let (ballot, base) = (Ballot { round: 1, host: from }, Schema::default().version());
+    let vote = |newest| {
+        let request = VoteRequest { from, cluster: Some(cluster), newest, ballot, base, proposal: None };
+        run(proposer.vote(request)).unwrap()
+    };
+    let mine = core.views.load().fence.newest;
+    for version in [mine.version - 1, mine.version, mine.version + 1] {
+        let response = vote(LayoutStamp { version, digest: !mine.digest });
+        assert!(matches!(response, Vote::StaleLayout(stamp) if stamp == mine), "{version}: {response:?}");
+    }
+    assert_eq!(core.views.peers_ahead(), [from], "the proposer's chain is fetched");
+    assert!(matches!(vote(mine), Vote::Promised { .. }));
 }
 
 #[test]

@@ -38,7 +38,7 @@ pub struct VoteRequest {
     pub from: HostId,
     /// Cluster id of the proposer.
     pub cluster: Option<ClusterId>,
-    /// Newest ring layout known to the proposer, which determines the voters. A member that has a newer one
+    /// Newest ring layout known to the proposer, which determines the voters. A member that has another one
     /// rejects the request.
     pub newest: LayoutStamp,
     /// Ballot of this attempt.
@@ -80,7 +80,7 @@ pub enum Vote {
     /// Rejected: the acceptor lacks the schema version that the proposal is a delta from; contains the
     /// version that it has.
     Behind(SchemaStamp),
-    /// Rejected: the proposer's list of voters is outdated; contains the acceptor's newer ring layout.
+    /// Rejected: the proposer's or the acceptor's list of voters is outdated; contains the acceptor's newest layout.
     StaleLayout(LayoutStamp),
 }
 

@@ -366,18 +366,18 @@ impl SchemaProposer {
         None
     }
 
-    /// Casts this node's Paxos vote on a schema change. A request made under an older ring layout gets
-    /// `StaleLayout`, because its quorum may no longer be a majority of the members.
+    /// Casts this node's Paxos vote on a schema change. A request made under another ring layout than this node's
+    /// newest gets `StaleLayout`, because its quorum may not be a majority of the members.
     pub(crate) async fn vote(&self, request: VoteRequest) -> Result<Vote, ExchangeError> {
         if request.cluster.is_none() || request.cluster != self.core.cluster() {
             return ExchangeError::conflict("vote request from a different cluster");
         }
         let mine = self.core.views.load().fence.newest;
-        // A proposer with a newer layout still gets a vote: it is this node's list of members that is
-        // outdated.
-        if request.newest.version > mine.version {
-            self.core.views.report(request.from, request.newest);
-        } else if request.newest != mine {
+        // Invariant L6: a higher version is no exception. It may be that of a dropped candidate on a retired layout.
+        if request.newest != mine {
+            if request.newest.version > mine.version {
+                self.core.views.report(request.from, request.newest);
+            }
             return Ok(Vote::StaleLayout(mine));
         }
         self.highest_round.fetch_max(request.ballot.round, Ordering::Relaxed);
