@@ -1,71 +1,41 @@
 //! Consistency levels and write durability modes.
 
+use crate::named::named_enum;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::str::FromStr;
 
-/// Consistency level: the number of replicas that must respond to a request. Chosen per request; see
-/// `docs/semantics.md`, "Consistency levels".
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
-pub enum Consistency {
-    /// One acknowledgement, where a stored hint counts as one. Valid only for writes.
-    Any,
-    /// One replica.
-    One,
-    /// Two replicas.
-    Two,
-    /// Three replicas.
-    Three,
-    /// A majority of all replicas: `floor(sum of RF / 2) + 1`.
-    #[default]
-    Quorum,
-    /// Every replica.
-    All,
-    /// One replica in the coordinator's data centre.
-    LocalOne,
-    /// A majority in the coordinator's data centre.
-    LocalQuorum,
-    /// A majority in every data centre.
-    EachQuorum,
-    /// A linearizable read, from a majority of all replicas. Valid only for reads.
-    Serial,
-    /// A read that is linearizable within the coordinator's data centre. Valid only for reads.
-    LocalSerial,
+named_enum! {
+    /// Consistency level: the number of replicas that must respond to a request. Chosen per request; see
+    /// `docs/semantics.md`, "Consistency levels".
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+    pub enum Consistency {
+        /// One acknowledgement, where a stored hint counts as one. Valid only for writes.
+        Any = "ANY",
+        /// One replica.
+        One = "ONE",
+        /// Two replicas.
+        Two = "TWO",
+        /// Three replicas.
+        Three = "THREE",
+        /// A majority of all replicas: `floor(sum of RF / 2) + 1`.
+        #[default]
+        Quorum = "QUORUM",
+        /// Every replica.
+        All = "ALL",
+        /// One replica in the coordinator's data centre.
+        LocalOne = "LOCAL_ONE",
+        /// A majority in the coordinator's data centre.
+        LocalQuorum = "LOCAL_QUORUM",
+        /// A majority in every data centre.
+        EachQuorum = "EACH_QUORUM",
+        /// A linearizable read, from a majority of all replicas. Valid only for reads.
+        Serial = "SERIAL",
+        /// A read that is linearizable within the coordinator's data centre. Valid only for reads.
+        LocalSerial = "LOCAL_SERIAL",
+    }
 }
 
 impl Consistency {
-    /// All consistency levels, in documentation order.
-    pub const ALL: [Consistency; 11] = [
-        Consistency::Any,
-        Consistency::One,
-        Consistency::Two,
-        Consistency::Three,
-        Consistency::Quorum,
-        Consistency::All,
-        Consistency::LocalOne,
-        Consistency::LocalQuorum,
-        Consistency::EachQuorum,
-        Consistency::Serial,
-        Consistency::LocalSerial,
-    ];
-
-    /// Returns the level's name as used in statements and replies, such as `LOCAL_QUORUM`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Consistency::Any => "ANY",
-            Consistency::One => "ONE",
-            Consistency::Two => "TWO",
-            Consistency::Three => "THREE",
-            Consistency::Quorum => "QUORUM",
-            Consistency::All => "ALL",
-            Consistency::LocalOne => "LOCAL_ONE",
-            Consistency::LocalQuorum => "LOCAL_QUORUM",
-            Consistency::EachQuorum => "EACH_QUORUM",
-            Consistency::Serial => "SERIAL",
-            Consistency::LocalSerial => "LOCAL_SERIAL",
-        }
-    }
-
     /// Returns whether the level counts only replicas in the coordinator's data centre.
     pub fn is_local(self) -> bool {
         matches!(self, Consistency::LocalOne | Consistency::LocalQuorum | Consistency::LocalSerial)
@@ -86,22 +56,19 @@ impl Consistency {
     }
 }
 
-/// Serial consistency level: the replicas of which a Paxos round needs a majority.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
-pub enum SerialConsistency {
-    /// All replicas of the partition.
-    #[default]
-    Serial,
-    /// The replicas in the coordinator's data centre.
-    LocalSerial,
+named_enum! {
+    /// Serial consistency level: the replicas of which a Paxos round needs a majority.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+    pub enum SerialConsistency {
+        /// All replicas of the partition.
+        #[default]
+        Serial = "SERIAL",
+        /// The replicas in the coordinator's data centre.
+        LocalSerial = "LOCAL_SERIAL",
+    }
 }
 
 impl SerialConsistency {
-    /// Returns `SERIAL` or `LOCAL_SERIAL`.
-    pub fn name(self) -> &'static str {
-        self.level().name()
-    }
-
     /// Returns the consistency level of the same name.
     pub fn level(self) -> Consistency {
         match self {
@@ -119,42 +86,22 @@ impl SerialConsistency {
     }
 }
 
-/// Durability mode: the point at which a replica acknowledges a write.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Durability {
-    /// Acknowledge after the commit log is fsynced. The write survives a power failure.
-    #[default]
-    Synced,
-    /// Acknowledge once the write is handed to the operating system. The write survives a process crash, but
-    /// not a power failure.
-    Buffered,
-}
-
-impl Durability {
-    /// Returns the mode's name as used in `USING DURABILITY`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Durability::Synced => "synced",
-            Durability::Buffered => "buffered",
-        }
+named_enum! {
+    /// Durability mode: the point at which a replica acknowledges a write. Named as in `USING DURABILITY`.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+    pub enum Durability {
+        /// Acknowledge after the commit log is fsynced. The write survives a power failure.
+        #[default]
+        Synced = "synced",
+        /// Acknowledge once the write is handed to the operating system. The write survives a process crash, but
+        /// not a power failure.
+        Buffered = "buffered",
     }
 }
 
 /// Returns the quorum size for a number of replicas: `floor(replicas / 2) + 1`.
 pub fn majority(replicas: usize) -> usize {
     replicas / 2 + 1
-}
-
-impl fmt::Display for Consistency {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
-    }
-}
-
-impl fmt::Display for SerialConsistency {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
-    }
 }
 
 /// Error for text that is not the name of a level.

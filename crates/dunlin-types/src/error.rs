@@ -1,149 +1,94 @@
 //! Errors returned to clients. Each write error states whether the write may have been applied.
 
 use crate::consistency::Consistency;
+use crate::named::named_enum;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
-macro_rules! codes {
-    ($($(#[$doc:meta])* $variant:ident = $text:literal,)*) => {
-        /// Error codes of the text protocol.
-        #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-        #[non_exhaustive]
-        pub enum ErrorCode { $($(#[$doc])* $variant,)* }
-
-        impl ErrorCode {
-            /// All error codes.
-            pub const ALL: &'static [ErrorCode] = &[$(ErrorCode::$variant,)*];
-            /// Returns the code's name as sent in an `ERROR<TAB>CODE` line.
-            pub fn name(self) -> &'static str {
-                match self { $(ErrorCode::$variant => $text,)* }
-            }
-            /// Looks up an error code by its protocol name.
-            pub fn from_name(name: &str) -> Option<ErrorCode> {
-                match name { $($text => Some(ErrorCode::$variant),)* _ => None }
-            }
-        }
-    };
-}
-codes! {
-    /// The statement has a syntax error; `line=` and `column=` give its position.
-    Syntax = "SYNTAX",
-    /// The statement is syntactically correct but cannot be executed.
-    Invalid = "INVALID",
-    /// The keyspace or table already exists.
-    AlreadyExists = "ALREADY_EXISTS",
-    /// Credentials are missing or wrong.
-    Unauthenticated = "UNAUTHENTICATED",
-    /// The user lacks the permission that the statement requires.
-    Unauthorized = "UNAUTHORIZED",
-    /// Too few live replicas; nothing was sent or applied.
-    Unavailable = "UNAVAILABLE",
-    /// The write was sent, but too few replicas acknowledged it in time; reported with `applied=maybe`.
-    WriteTimeout = "WRITE_TIMEOUT",
-    /// Too few replicas responded to the read in time.
-    ReadTimeout = "READ_TIMEOUT",
-    /// The write was rejected by, or failed on, too many replicas.
-    WriteFailure = "WRITE_FAILURE",
-    /// The read failed on too many replicas.
-    ReadFailure = "READ_FAILURE",
-    /// The request was rejected under load before anything was applied; `retry_after_ms=` suggests when to
-    /// retry.
-    Overloaded = "OVERLOADED",
-    /// The read could not return data that includes the writes of the causal context given with
-    /// `USING AFTER`.
-    Stale = "STALE",
-    /// The key has reached its sibling limit. The error's `context=` field holds a causal context with which
-    /// a write supersedes all the siblings.
-    TooManySiblings = "TOO_MANY_SIBLINGS",
-    /// The causal context sent by the client is corrupt or belongs to a different key.
-    BadContext = "BAD_CONTEXT",
-    /// The disk is too full for client writes.
-    DiskFull = "DISK_FULL",
-    /// The node is not serving requests, for example because it is starting or draining.
-    NotReady = "NOT_READY",
-    /// The request exceeds a size limit.
-    TooLarge = "TOO_LARGE",
-    /// Internal server error, caused by a bug.
-    Internal = "INTERNAL",
-    /// An option of a keyspace or table has an invalid value.
-    Config = "CONFIG",
-    /// A function or operator failed on its arguments, as in a division by zero; nothing was applied.
-    FunctionFailure = "FUNCTION_FAILURE",
-    /// An operator cancelled the statement; nothing was applied.
-    Cancelled = "CANCELLED",
-}
-
-impl fmt::Display for ErrorCode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
+named_enum! {
+    /// Error codes of the text protocol, named as in an `ERROR<TAB>CODE` line.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub enum ErrorCode {
+        /// The statement has a syntax error; `line=` and `column=` give its position.
+        Syntax = "SYNTAX",
+        /// The statement is syntactically correct but cannot be executed.
+        Invalid = "INVALID",
+        /// The keyspace or table already exists.
+        AlreadyExists = "ALREADY_EXISTS",
+        /// Credentials are missing or wrong.
+        Unauthenticated = "UNAUTHENTICATED",
+        /// The user lacks the permission that the statement requires.
+        Unauthorized = "UNAUTHORIZED",
+        /// Too few live replicas; nothing was sent or applied.
+        Unavailable = "UNAVAILABLE",
+        /// The write was sent, but too few replicas acknowledged it in time; reported with `applied=maybe`.
+        WriteTimeout = "WRITE_TIMEOUT",
+        /// Too few replicas responded to the read in time.
+        ReadTimeout = "READ_TIMEOUT",
+        /// The write was rejected by, or failed on, too many replicas.
+        WriteFailure = "WRITE_FAILURE",
+        /// The read failed on too many replicas.
+        ReadFailure = "READ_FAILURE",
+        /// The request was rejected under load before anything was applied; `retry_after_ms=` suggests when to
+        /// retry.
+        Overloaded = "OVERLOADED",
+        /// The read could not return data that includes the writes of the causal context given with
+        /// `USING AFTER`.
+        Stale = "STALE",
+        /// The key has reached its sibling limit. The error's `context=` field holds a causal context with which
+        /// a write supersedes all the siblings.
+        TooManySiblings = "TOO_MANY_SIBLINGS",
+        /// The causal context sent by the client is corrupt or belongs to a different key.
+        BadContext = "BAD_CONTEXT",
+        /// The disk is too full for client writes.
+        DiskFull = "DISK_FULL",
+        /// The node is not serving requests, for example because it is starting or draining.
+        NotReady = "NOT_READY",
+        /// The request exceeds a size limit.
+        TooLarge = "TOO_LARGE",
+        /// Internal server error, caused by a bug.
+        Internal = "INTERNAL",
+        /// An option of a keyspace or table has an invalid value.
+        Config = "CONFIG",
+        /// A function or operator failed on its arguments, as in a division by zero; nothing was applied.
+        FunctionFailure = "FUNCTION_FAILURE",
+        /// An operator cancelled the statement; nothing was applied.
+        Cancelled = "CANCELLED",
     }
 }
 
-/// Indicates whether a failed write may nevertheless have been applied.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum WriteApplied {
-    /// The write was definitely not applied on any replica.
-    No,
-    /// The write may have been applied on some replicas and may still become visible.
-    Maybe,
-}
-
-impl WriteApplied {
-    /// Returns the protocol name: `no` or `maybe`.
-    pub fn name(self) -> &'static str {
-        match self {
-            WriteApplied::No => "no",
-            WriteApplied::Maybe => "maybe",
-        }
+named_enum! {
+    /// Indicates whether a failed write may nevertheless have been applied.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    pub enum WriteApplied {
+        /// The write was definitely not applied on any replica.
+        No = "no",
+        /// The write may have been applied on some replicas and may still become visible.
+        Maybe = "maybe",
     }
 }
 
-/// Reason why a running node is not serving requests or not accepting writes. Ordered from most to least
-/// severe.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Serialize, Deserialize)]
-pub enum NotReadyReason {
-    /// The node has permanently left the cluster or was removed from it.
-    Left,
-    /// The node is shutting down.
-    Draining,
-    /// The node is still joining: it is not yet a member with a complete set of data.
-    Joining,
-    /// The node has started but has not yet received the current ring and schema from enough members.
-    Starting,
-    /// The node's commit log was closed after a failure.
-    LogClosed,
-    /// The node's disk is too full for client writes.
-    DiskFull,
+named_enum! {
+    /// Reason why a running node is not serving requests or not accepting writes. Ordered from most to least
+    /// severe. The names appear in the `replicas=` field of client errors, in metrics and in gossip.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Serialize, Deserialize)]
+    pub enum NotReadyReason {
+        /// The node has permanently left the cluster or was removed from it.
+        Left = "left",
+        /// The node is shutting down.
+        Draining = "draining",
+        /// The node is still joining: it is not yet a member with a complete set of data.
+        Joining = "joining",
+        /// The node has started but has not yet received the current ring and schema from enough members.
+        Starting = "starting",
+        /// The node's commit log was closed after a failure.
+        LogClosed = "log_closed",
+        /// The node's disk is too full for client writes.
+        DiskFull = "disk_full",
+    }
 }
 
 impl NotReadyReason {
-    /// All reasons, from most to least severe.
-    pub const ALL: [NotReadyReason; 6] = [
-        NotReadyReason::Left,
-        NotReadyReason::Draining,
-        NotReadyReason::Joining,
-        NotReadyReason::Starting,
-        NotReadyReason::LogClosed,
-        NotReadyReason::DiskFull,
-    ];
-
-    /// Returns the reason's name as used in the `replicas=` field of client errors, in metrics and in gossip.
-    pub fn name(self) -> &'static str {
-        match self {
-            NotReadyReason::Left => "left",
-            NotReadyReason::Draining => "draining",
-            NotReadyReason::Joining => "joining",
-            NotReadyReason::Starting => "starting",
-            NotReadyReason::LogClosed => "log_closed",
-            NotReadyReason::DiskFull => "disk_full",
-        }
-    }
-
-    /// Looks up a reason by its name.
-    pub fn from_name(name: &str) -> Option<NotReadyReason> {
-        NotReadyReason::ALL.into_iter().find(|reason| reason.name() == name)
-    }
-
     /// Returns whether only writes to the local replica are rejected. In that case the node still serves
     /// clients and sends their writes to other replicas.
     pub fn affects_only_writes(self) -> bool {

@@ -2,6 +2,7 @@
 //!
 //! All values are in the native protocol's encoding. `dunlin-cql` evaluates the conditions.
 
+use crate::named::named_enum;
 use crate::schema::{ColumnId, IndexId, IndexTarget, Similarity, TextOptions};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -83,42 +84,24 @@ pub enum TextPosition {
     Substring,
 }
 
-/// Comparison operator.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Comparison {
-    /// `=`
-    Equal,
-    /// `<`
-    Less,
-    /// `<=`
-    LessOrEqual,
-    /// `>`
-    Greater,
-    /// `>=`
-    GreaterOrEqual,
+named_enum! {
+    /// Comparison operator, named as it is written in CQL.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+    pub enum Comparison {
+        /// `=`
+        Equal = "=",
+        /// `<`
+        Less = "<",
+        /// `<=`
+        LessOrEqual = "<=",
+        /// `>`
+        Greater = ">",
+        /// `>=`
+        GreaterOrEqual = ">=",
+    }
 }
 
 impl Comparison {
-    /// All operators.
-    pub const ALL: [Comparison; 5] = [
-        Comparison::Equal,
-        Comparison::Less,
-        Comparison::LessOrEqual,
-        Comparison::Greater,
-        Comparison::GreaterOrEqual,
-    ];
-
-    /// Returns the operator as written in CQL.
-    pub fn symbol(self) -> &'static str {
-        match self {
-            Comparison::Equal => "=",
-            Comparison::Less => "<",
-            Comparison::LessOrEqual => "<=",
-            Comparison::Greater => ">",
-            Comparison::GreaterOrEqual => ">=",
-        }
-    }
-
     /// Returns whether a value satisfies the comparison, given its order relative to the right-hand side.
     pub fn accepts(self, ordering: std::cmp::Ordering) -> bool {
         match self {

@@ -5,8 +5,8 @@
 //!
 //! | modules | contents |
 //! |---|---|
-//! | [`ids`], [`time`], [`codec`], [`limits`], [`consistency`] | ids, clocks, binary primitives, hard limits, consistency levels |
-//! | [`key`], [`version`], [`runtime`], [`rate`], [`striped`] | keys and tokens, **vector clocks**, the I/O traits, rate limits |
+//! | [`ids`], [`time`], [`codec`], [`limits`], `named` | ids, clocks, binary primitives, hard limits, enums with names |
+//! | [`key`], [`version`], [`runtime`], [`rate`], [`striped`], [`consistency`] | keys and tokens, **vector clocks**, the I/O traits, rate limits, consistency levels |
 //! | [`partition`], [`ranges`], [`error`], [`random`] | slices of partitions, token ranges, errors for clients, seeded randomness |
 //! | [`schema`], [`mutation`], [`paxos`] | definitions of tables, writes without versions, ballots and proposals |
 //! | [`record`], [`filter`] | **what a replica stores, and how two replicas merge it**; conditions on columns |
@@ -21,6 +21,7 @@ pub mod ids;
 pub mod key;
 pub mod limits;
 pub mod mutation;
+mod named;
 pub mod partition;
 pub mod paxos;
 pub mod random;

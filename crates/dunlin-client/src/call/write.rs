@@ -58,7 +58,7 @@ impl WriteCondition {
     fn clause(&self, schema: &TableSchema) -> Result<String, ClientError> {
         let relation = |(name, comparison, value): &(String, Comparison, CqlValue)| {
             let column = schema.value_column(name)?;
-            Ok(format!("{column} {} {}", comparison.symbol(), value.clone().into_term(&column.ty)?))
+            Ok(format!("{column} {} {}", comparison.name(), value.clone().into_term(&column.ty)?))
         };
         Ok(match self {
             WriteCondition::Always => String::new(),

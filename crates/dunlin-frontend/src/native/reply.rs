@@ -313,7 +313,7 @@ mod tests {
         let shape = ResponseFormat { writes: true, ..ResponseFormat::default() };
         for code in ErrorCode::ALL {
             let reply =
-                Err(QueryError { applied: Some(WriteApplied::Maybe), ..QueryError::new(*code, "x") }).into();
+                Err(QueryError { applied: Some(WriteApplied::Maybe), ..QueryError::new(code, "x") }).into();
             let NativeResponse::Error(failure) = shape.to_response(reply).message else { panic!("{code}") };
             assert!(!repeated.contains(&failure.kind.code()), "{code} becomes {:?}", failure.kind);
         }

@@ -2,6 +2,7 @@
 
 use super::column_type::{ColumnType, NestingError};
 use crate::limits::TYPE_SIZE_MAX;
+use crate::named::named_enum;
 use serde::{Deserialize, Serialize};
 
 /// Id under which the cells of a column are stored. 0 is the row marker. A table never reuses an id, so a
@@ -15,22 +16,14 @@ pub const MARKER: ColumnId = 0;
 /// Maximum number of columns in a table, including the primary key.
 pub const COLUMNS_MAX: usize = 4096;
 
-/// Direction in which a clustering column sorts the rows of a partition.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum SortOrder {
-    /// `ASC`.
-    Ascending,
-    /// `DESC`.
-    Descending,
-}
-
-impl SortOrder {
-    /// Returns `ASC` or `DESC`.
-    pub fn name(self) -> &'static str {
-        match self {
-            SortOrder::Ascending => "ASC",
-            SortOrder::Descending => "DESC",
-        }
+named_enum! {
+    /// Direction in which a clustering column sorts the rows of a partition.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    pub enum SortOrder {
+        /// `ASC`.
+        Ascending = "ASC",
+        /// `DESC`.
+        Descending = "DESC",
     }
 }
 

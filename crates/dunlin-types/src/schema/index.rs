@@ -1,6 +1,7 @@
 //! Definitions of secondary indexes.
 
 use super::column::ColumnId;
+use crate::named::named_enum;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,28 +20,18 @@ impl fmt::Display for IndexId {
     }
 }
 
-/// Part of a column's value that an index covers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum IndexTarget {
-    /// The whole value of a single-cell column; written `FULL(column)` for a frozen collection.
-    Full,
-    /// The keys of a map that is not frozen, for `CONTAINS KEY`.
-    Keys,
-    /// The elements of a list or set, or the values of a map, that is not frozen, for `CONTAINS`.
-    Values,
-    /// The entries of a map that is not frozen, for `column[key] = value`.
-    Entries,
-}
-
-impl IndexTarget {
-    /// Returns the target's CQL keyword in lower case.
-    pub fn name(self) -> &'static str {
-        match self {
-            IndexTarget::Full => "full",
-            IndexTarget::Keys => "keys",
-            IndexTarget::Values => "values",
-            IndexTarget::Entries => "entries",
-        }
+named_enum! {
+    /// Part of a column's value that an index covers, named by its CQL keyword in lower case.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    pub enum IndexTarget {
+        /// The whole value of a single-cell column; written `FULL(column)` for a frozen collection.
+        Full = "full",
+        /// The keys of a map that is not frozen, for `CONTAINS KEY`.
+        Keys = "keys",
+        /// The elements of a list or set, or the values of a map, that is not frozen, for `CONTAINS`.
+        Values = "values",
+        /// The entries of a map that is not frozen, for `column[key] = value`.
+        Entries = "entries",
     }
 }
 

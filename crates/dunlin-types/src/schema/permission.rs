@@ -1,5 +1,6 @@
 //! Permissions, and the resources on which they are granted. Both have Cassandra's names and hierarchy.
 
+use crate::named::named_enum;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -7,61 +8,28 @@ use std::fmt;
 pub const SYSTEM_KEYSPACES: [&str; 6] =
     ["system", "system_auth", "system_schema", "system_traces", "system_views", "system_virtual_schema"];
 
-/// Permission that can be granted on a [`Resource`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Permission {
-    /// Create keyspaces, tables, user types or roles.
-    Create,
-    /// Alter their definitions.
-    Alter,
-    /// Drop them.
-    Drop,
-    /// Read data.
-    Select,
-    /// Write data and truncate tables.
-    Modify,
-    /// Grant and revoke the permissions that the role itself holds; on a role, also its membership.
-    Authorize,
-    /// List roles and their permissions.
-    Describe,
-    /// Read masked columns in clear. No statement needs it, because no column can be masked.
-    Unmask,
-    /// Restrict masked columns. No statement needs it, because no column can be masked.
-    SelectMasked,
-}
-
-impl Permission {
-    /// All permissions.
-    pub const ALL: [Permission; 9] = [
-        Permission::Create,
-        Permission::Alter,
-        Permission::Drop,
-        Permission::Select,
-        Permission::Modify,
-        Permission::Authorize,
-        Permission::Describe,
-        Permission::Unmask,
-        Permission::SelectMasked,
-    ];
-
-    /// Returns the permission's name as used in `GRANT`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Permission::Create => "CREATE",
-            Permission::Alter => "ALTER",
-            Permission::Drop => "DROP",
-            Permission::Select => "SELECT",
-            Permission::Modify => "MODIFY",
-            Permission::Authorize => "AUTHORIZE",
-            Permission::Describe => "DESCRIBE",
-            Permission::Unmask => "UNMASK",
-            Permission::SelectMasked => "SELECT_MASKED",
-        }
-    }
-
-    /// Returns the permission with this [name](Permission::name).
-    pub fn from_name(name: &str) -> Option<Permission> {
-        Permission::ALL.into_iter().find(|permission| permission.name() == name)
+named_enum! {
+    /// Permission that can be granted on a [`Resource`], named as in `GRANT`.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+    pub enum Permission {
+        /// Create keyspaces, tables, user types or roles.
+        Create = "CREATE",
+        /// Alter their definitions.
+        Alter = "ALTER",
+        /// Drop them.
+        Drop = "DROP",
+        /// Read data.
+        Select = "SELECT",
+        /// Write data and truncate tables.
+        Modify = "MODIFY",
+        /// Grant and revoke the permissions that the role itself holds; on a role, also its membership.
+        Authorize = "AUTHORIZE",
+        /// List roles and their permissions.
+        Describe = "DESCRIBE",
+        /// Read masked columns in clear. No statement needs it, because no column can be masked.
+        Unmask = "UNMASK",
+        /// Restrict masked columns. No statement needs it, because no column can be masked.
+        SelectMasked = "SELECT_MASKED",
     }
 }
 

@@ -6,6 +6,7 @@ use super::index::IndexDef;
 use crate::ids::TableId;
 use crate::key::{Key, KeyLengthError};
 use crate::limits::TYPE_SIZE_MAX;
+use crate::named::named_enum;
 use crate::partition::key;
 use crate::time::{Hlc, Micros};
 use serde::{Deserialize, Serialize};
@@ -20,46 +21,29 @@ const DROPPED_COLUMNS_MAX: usize = 256;
 /// Suffix that turns a table's name into that of its Paxos table. No name that a user chooses contains `$`.
 pub const PAXOS_TABLE_SUFFIX: &str = "$paxos";
 
-/// Policy of a table for resolving concurrent writes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum ConflictMode {
-    /// Keep all concurrent writes as siblings (`'siblings'`).
-    #[default]
-    Siblings,
-    /// Keep only the write with the highest timestamp (`'last_write_wins'`).
-    LastWriteWins,
-}
-
-impl ConflictMode {
-    /// Returns the mode's name as used in `WITH conflicts = '...'`.
-    pub fn name(self) -> &'static str {
-        match self {
-            ConflictMode::Siblings => "siblings",
-            ConflictMode::LastWriteWins => "last_write_wins",
-        }
+named_enum! {
+    /// Policy of a table for resolving concurrent writes, named as in `WITH conflicts = '...'`.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+    pub enum ConflictMode {
+        /// Keep all concurrent writes as siblings (`'siblings'`).
+        #[default]
+        Siblings = "siblings",
+        /// Keep only the write with the highest timestamp (`'last_write_wins'`).
+        LastWriteWins = "last_write_wins",
     }
 }
 
-/// Compression of SSTable blocks.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Compression {
-    /// LZ4 block format.
-    #[default]
-    Lz4,
-    /// Zstandard.
-    Zstd,
-    /// No compression.
-    None,
-}
-
-impl Compression {
-    /// Returns the algorithm's name as used in `WITH compression = '...'`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Compression::Lz4 => "lz4",
-            Compression::Zstd => "zstd",
-            Compression::None => "none",
-        }
+named_enum! {
+    /// Compression of SSTable blocks, named as in `WITH compression = '...'`.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+    pub enum Compression {
+        /// LZ4 block format.
+        #[default]
+        Lz4 = "lz4",
+        /// Zstandard.
+        Zstd = "zstd",
+        /// No compression.
+        None = "none",
     }
 }
 

@@ -402,7 +402,7 @@ impl StatementParser<'_> {
 
     pub(super) fn comparison(&mut self) -> ParseResult<Option<Comparison>> {
         for comparison in Comparison::ALL {
-            if self.accept_symbol(comparison.symbol())? {
+            if self.accept_symbol(comparison.name())? {
                 return Ok(Some(comparison));
             }
         }

@@ -116,7 +116,7 @@ impl Display for Relation {
             }
             Relation::Like(column, pattern) => write!(f, "{} LIKE {pattern}", Quoted(column)),
             Relation::Token(columns, comparison, value) => {
-                write!(f, "TOKEN({}) {} {value}", names(columns), comparison.symbol())
+                write!(f, "TOKEN({}) {} {value}", names(columns), comparison.name())
             }
         }
     }
@@ -126,7 +126,7 @@ impl Display for Predicate {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let tuple = |values: &Vec<Term>| format!("({})", list(values));
         match self {
-            Predicate::Compare(comparison, value) => write!(f, "{} {value}", comparison.symbol()),
+            Predicate::Compare(comparison, value) => write!(f, "{} {value}", comparison.name()),
             Predicate::In(values) => write!(f, "IN {}", bindable(values, tuple)),
             Predicate::NotIn(values) => write!(f, "NOT IN {}", bindable(values, tuple)),
         }

@@ -299,7 +299,7 @@ mod tests {
             let row = prop::collection::vec(cell.clone(), width);
             (prop::collection::vec(any::<String>(), width), prop::collection::vec(row, 0..4), fields())
         });
-        let code = prop::sample::select(ErrorCode::ALL);
+        let code = prop::sample::select(&ErrorCode::ALL[..]);
         prop_oneof![
             fields().prop_map(Body::Ok),
             rows.prop_map(|(columns, rows, end)| Body::Rows { columns, rows, end }),
