@@ -27,7 +27,7 @@ pub struct Ballot {
 
 impl Ballot {
     /// Ballot that is lower than any ballot a proposer uses.
-    pub const NONE: Ballot = Ballot { round: 0, host: HostId([0; 16]) };
+    pub const NONE: Ballot = Ballot { round: 0, host: HostId::NONE };
 
     /// Returns the ballot of `host` for the following round.
     pub fn next(self, host: HostId) -> Ballot {

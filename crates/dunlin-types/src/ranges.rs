@@ -33,8 +33,7 @@ impl TokenRange {
 impl TokenRanges {
     /// Creates the set from the first and last tokens of ranges.
     pub fn from_bounds(bounds: &[(u64, u64)]) -> TokenRanges {
-        let valid = bounds.iter().filter(|(first, last)| first <= last);
-        valid.map(|&(first, last)| TokenRange { first: Token(first), last: Token(last) }).collect()
+        bounds.iter().map(|&(first, last)| TokenRange { first: Token(first), last: Token(last) }).collect()
     }
 
     /// Returns the first and last token of each range.

@@ -18,7 +18,7 @@ use role::{Permission, Resource, RoleDef};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use table::merge_option;
+use table::alter;
 
 pub use column::{COLUMNS_MAX, ColumnDef, ColumnError, ColumnId, ColumnKind, Columns, MARKER, SortOrder};
 pub use column_type::{ColumnType, DATE_EPOCH_DAYS, FieldDef, NestingError, UserType, VectorType};
@@ -60,13 +60,11 @@ impl KeyspaceDef {
     /// Applies an `ALTER KEYSPACE` to this definition: only the options that differ between `from` and `to`
     /// take their values from `to`, so concurrent changes to other options are kept.
     pub fn with_changes(&self, from: &KeyspaceDef, to: &KeyspaceDef) -> KeyspaceDef {
-        KeyspaceDef {
-            name: self.name.clone(),
-            replication: merge_option(&self.replication, &from.replication, &to.replication),
-            sloppy_quorum: merge_option(&self.sloppy_quorum, &from.sloppy_quorum, &to.sloppy_quorum),
-            durable_writes: merge_option(&self.durable_writes, &from.durable_writes, &to.durable_writes),
-            id: self.id,
-        }
+        let mut def = self.clone();
+        alter(&mut def.replication, &from.replication, &to.replication);
+        alter(&mut def.sloppy_quorum, &from.sloppy_quorum, &to.sloppy_quorum);
+        alter(&mut def.durable_writes, &from.durable_writes, &to.durable_writes);
+        def
     }
 }
 
@@ -352,7 +350,7 @@ impl Schema {
     /// Returns the schema version: the stamp of the latest change. Of two committed schemas, the one with the
     /// larger version descends from the other.
     pub fn version(&self) -> SchemaStamp {
-        self.latest.unwrap_or((Hlc::default(), HostId([0; 16])))
+        self.latest.unwrap_or((Hlc::default(), HostId::NONE))
     }
 
     /// Returns the highest timestamp of any change.

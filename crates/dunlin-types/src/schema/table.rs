@@ -332,31 +332,20 @@ impl TableDef {
     /// Applies an `ALTER TABLE` to this definition: only the options that differ between `from` and `to` take
     /// their values from `to`, so concurrent changes to other options are kept.
     pub fn with_changes(&self, from: &TableDef, to: &TableDef) -> TableDef {
-        let mut kept_options = self.kept_options.clone();
-        kept_options
+        let mut def = self.clone();
+        def.kept_options
             .retain(|name, _| to.kept_options.contains_key(name) || !from.kept_options.contains_key(name));
         let changed =
             to.kept_options.iter().filter(|(name, value)| from.kept_options.get(*name) != Some(value));
-        kept_options.extend(changed.map(|(name, value)| (name.clone(), value.clone())));
-        TableDef {
-            kept_options,
-            default_time_to_live_s: merge_option(
-                &self.default_time_to_live_s,
-                &from.default_time_to_live_s,
-                &to.default_time_to_live_s,
-            ),
-            gc_grace_s: merge_option(&self.gc_grace_s, &from.gc_grace_s, &to.gc_grace_s),
-            compression: merge_option(&self.compression, &from.compression, &to.compression),
-            compaction: merge_option(&self.compaction, &from.compaction, &to.compaction),
-            speculative_retry: merge_option(
-                &self.speculative_retry,
-                &from.speculative_retry,
-                &to.speculative_retry,
-            ),
-            comment: merge_option(&self.comment, &from.comment, &to.comment),
-            has_paxos_table: self.has_paxos_table || to.has_paxos_table,
-            ..self.clone()
-        }
+        def.kept_options.extend(changed.map(|(name, value)| (name.clone(), value.clone())));
+        alter(&mut def.default_time_to_live_s, &from.default_time_to_live_s, &to.default_time_to_live_s);
+        alter(&mut def.gc_grace_s, &from.gc_grace_s, &to.gc_grace_s);
+        alter(&mut def.compression, &from.compression, &to.compression);
+        alter(&mut def.compaction, &from.compaction, &to.compaction);
+        alter(&mut def.speculative_retry, &from.speculative_retry, &to.speculative_retry);
+        alter(&mut def.comment, &from.comment, &to.comment);
+        def.has_paxos_table |= to.has_paxos_table;
+        def
     }
 
     /// Returns the time that precedes `now` by the table's `gc_grace` and `margin`, or the epoch.
@@ -365,7 +354,9 @@ impl TableDef {
     }
 }
 
-/// Returns `to` if an `ALTER` changes the option from `from`, and otherwise its `present` value.
-pub(super) fn merge_option<T: PartialEq + Clone>(present: &T, from: &T, to: &T) -> T {
-    if from == to { present.clone() } else { to.clone() }
+/// Sets an option to `to` if an `ALTER` changes it from `from`, and otherwise keeps its `present` value.
+pub(super) fn alter<T: PartialEq + Clone>(present: &mut T, from: &T, to: &T) {
+    if from != to {
+        present.clone_from(to);
+    }
 }
