@@ -24,8 +24,8 @@ mod reachability;
 pub mod state;
 
 pub use config::GossipConfig;
-pub use membership::{Gossip, PeerView};
+pub use membership::Gossip;
 pub use message::{Ack, Delta, GossipDigest, GossipHeader, GossipRejection, Syn, SynAck};
-pub use peer::GossipEvent;
+pub use peer::{GossipEvent, GossipPeer};
 pub use reachability::{REACHABILITY_PEERS_MAX, UnreachablePeer};
 pub use state::{NodeDelta, NodeDigest};

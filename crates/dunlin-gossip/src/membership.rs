@@ -27,23 +27,6 @@ const SUSPECT_PHI: f64 = std::f64::consts::LOG10_2;
 /// that time as silence of its peers.
 const OWN_PAUSE: Duration = Duration::from_millis(600);
 
-/// Snapshot of this node's knowledge of one peer.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PeerView {
-    /// Host id of the peer.
-    pub host: HostId,
-    /// Latest known generation of the peer.
-    pub generation: Generation,
-    /// Whether the peer is believed to be up.
-    pub up: bool,
-    /// Whether the peer has announced its shutdown.
-    pub shut_down: bool,
-    /// Internode address of the peer, if it has advertised one.
-    pub address: Option<SocketAddr>,
-    /// Time at which the peer's heartbeat last increased.
-    pub last_heartbeat_at: MonoTime,
-}
-
 /// Gossip state machine holding one node's view of the cluster membership. Every `now` parameter is the
 /// node's monotonic time. The caller should collect [`Gossip::take_events`] after each call.
 #[derive(Debug)]
@@ -117,7 +100,7 @@ impl Gossip {
             "gossip key {name} or its value is too long"
         );
         assert!(
-            self.own.values().len() < key::VALUES_MAX || self.own.value(name).is_some(),
+            self.own.values.len() < key::VALUES_MAX || self.own.value(name).is_some(),
             "too many gossip values"
         );
         self.own.set(name, value)
@@ -131,23 +114,23 @@ impl Gossip {
         self.own.beat();
         let threshold = self.config.phi_threshold;
         let mut suspects = Vec::new();
-        for (&host, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.up) {
+        for peer in self.peers.values_mut().filter(|peer| peer.up) {
             let phi = peer.detector.phi(now);
             if phi >= threshold {
-                peer.mark_down(host, &mut self.events);
+                peer.mark_down(&mut self.events);
             } else if phi >= SUSPECT_PHI {
-                suspects.extend(peer.state.address().map(|address| (peer.last_advance, address)));
+                suspects.extend(peer.state.address.map(|address| (peer.last_advance, address)));
             }
         }
-        let contacts = self.peers.iter().map(|(&host, peer)| (host, peer.up, peer.last_direct_contact));
+        let contacts = self.peers.values().map(|peer| (peer.host, peer.up, peer.last_direct_contact));
         let GossipConfig { fanout, interval, .. } = self.config;
-        let report = self.reachability.update(contacts, fanout, interval, now, self.own.heartbeat());
+        let report = self.reachability.update(contacts, fanout, interval, now, self.own.heartbeat);
         // Do not publish the key until there is something to report; afterwards, keep it current.
         if !report.is_empty() || self.own.value(key::UNREACHABLE).is_some() {
             self.own.set(key::UNREACHABLE, report);
         }
         let peers = self.peers.iter().map(|(&host, peer)| (host, peer.up.then_some(peer.last_advance)));
-        self.selector.refresh(self.own.heartbeat(), peers);
+        self.selector.refresh(self.own.heartbeat, peers);
         let mut chosen = self.choose_peers(rng);
         suspects.retain(|(_, address)| !chosen.contains(address) && *address != self.config.address);
         // The peers that have been silent longest are closest to being marked down, so they are probed first.
@@ -162,7 +145,7 @@ impl Gossip {
         let me = self.config.address;
         let addresses = |up: bool| -> Vec<SocketAddr> {
             let peers = self.peers.values().filter(|p| p.up == up);
-            peers.filter_map(|p| p.state.address()).filter(|a| *a != me).collect()
+            peers.filter_map(|p| p.state.address).filter(|a| *a != me).collect()
         };
         let seeds: Vec<SocketAddr> = self.config.seeds.iter().copied().filter(|a| *a != me).collect();
         choose_peers(addresses(true), addresses(false), &seeds, self.config.fanout, rng)
@@ -237,9 +220,9 @@ impl Gossip {
     pub fn remove_peer(&mut self, host: HostId) {
         let Some(mut peer) = self.peers.remove(&host) else { return };
         if peer.up {
-            peer.mark_down(host, &mut self.events);
+            peer.mark_down(&mut self.events);
         }
-        self.removed.insert(host, peer.state.generation());
+        self.removed.insert(host, peer.state.generation);
         // Bounds memory. Forgetting an entry only means that gossip about that node is accepted again.
         if self.removed.len() > key::NODES_MAX / 4 {
             self.removed.pop_first();
@@ -258,8 +241,7 @@ impl Gossip {
 
     /// Returns all nodes believed to be up, including this one.
     pub fn live(&self) -> BTreeSet<HostId> {
-        let peers = self.peers.iter().filter(|(_, p)| p.up).map(|(&host, _)| host);
-        peers.chain([self.me]).collect()
+        self.peers().filter(|peer| peer.up).map(|peer| peer.host).chain([self.me]).collect()
     }
 
     /// Returns the failure detector's suspicion level (phi) for a peer, or `None` if it is unknown or down.
@@ -268,16 +250,8 @@ impl Gossip {
     }
 
     /// Returns all known peers, up or down, sorted by host id.
-    pub fn peers(&self) -> Vec<PeerView> {
-        let view = |(&host, peer): (&HostId, &GossipPeer)| PeerView {
-            host,
-            generation: peer.state.generation(),
-            up: peer.up,
-            shut_down: peer.state.is_shut_down(),
-            address: peer.state.address(),
-            last_heartbeat_at: peer.last_advance,
-        };
-        self.peers.iter().map(view).collect()
+    pub fn peers(&self) -> impl ExactSizeIterator<Item = &GossipPeer> {
+        self.peers.values()
     }
 
     /// Returns a gossip value of a peer or of this node.
@@ -297,7 +271,7 @@ impl Gossip {
         let reported = reachability::decode(state.value(key::UNREACHABLE).map_or(&[], |value| value));
         // Measured in the reporter's heartbeats, because monotonic clocks are not comparable between nodes.
         let age = |since: u32| {
-            let ticks = u32::try_from(state.heartbeat().saturating_sub(u64::from(since))).unwrap_or(u32::MAX);
+            let ticks = u32::try_from(state.heartbeat.saturating_sub(u64::from(since))).unwrap_or(u32::MAX);
             state.interval().saturating_mul(ticks)
         };
         reported.into_iter().map(|peer| (peer, age(peer.since))).collect()
@@ -309,8 +283,8 @@ impl Gossip {
             cluster: self.config.cluster,
             cluster_name: self.config.cluster_name.clone(),
             from: self.me,
-            generation: self.own.generation(),
-            heartbeat: self.own.heartbeat(),
+            generation: self.own.generation,
+            heartbeat: self.own.heartbeat,
         }
     }
 

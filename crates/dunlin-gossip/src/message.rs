@@ -142,9 +142,9 @@ impl Delta {
         let mut stale: Vec<(bool, u64, HostId, u64, &NodeState)> = Vec::new();
         for (host, state) in states {
             let after = match digest.get(host) {
-                Some(known) if known.generation > state.generation() => continue,
-                Some(known) if known.generation == state.generation() => {
-                    if known.version >= state.version() {
+                Some(known) if known.generation > state.generation => continue,
+                Some(known) if known.generation == state.generation => {
+                    if known.version >= state.version {
                         continue;
                     }
                     known.version
@@ -152,7 +152,7 @@ impl Delta {
                 // Versions restart in each generation, so a peer without this one needs all its values.
                 _ => 0,
             };
-            stale.push((host != first, state.version() - after, host, after, state));
+            stale.push((host != first, state.version - after, host, after, state));
         }
         stale.sort_by_key(|&(other, depth, host, ..)| (other, std::cmp::Reverse(depth), host));
         let mut delta = Delta::default();

@@ -10,15 +10,20 @@ use std::net::SocketAddr;
 /// one could be a delayed heartbeat of a dead node. A direct message from the node marks it up immediately.
 const INDIRECT_HEARTBEATS_MIN: u32 = 2;
 
+/// This node's knowledge of one peer.
 #[derive(Debug)]
-pub(crate) struct GossipPeer {
-    pub(crate) state: NodeState,
+pub struct GossipPeer {
+    /// Host id of the peer.
+    pub host: HostId,
+    /// State of the peer's latest known generation.
+    pub state: NodeState,
     pub(crate) detector: PhiDetector,
-    pub(crate) up: bool,
+    /// Whether the peer is believed to be up.
+    pub up: bool,
     /// Number of consecutive heartbeats received while the peer is marked down.
     pub(crate) advances: u32,
     /// Time at which the peer's heartbeat last increased.
-    pub(crate) last_advance: MonoTime,
+    pub last_advance: MonoTime,
     /// Time of the last message received directly from the peer.
     pub(crate) last_direct_contact: MonoTime,
     /// Cluster id of the node from which this peer was first learned.
@@ -28,13 +33,7 @@ pub(crate) struct GossipPeer {
 impl GossipPeer {
     /// Records an increase of the peer's heartbeat, marking it up if appropriate. `direct` is set if the
     /// message came from the peer itself.
-    pub(crate) fn record_heartbeat(
-        &mut self,
-        host: HostId,
-        direct: bool,
-        now: MonoTime,
-        events: &mut Vec<GossipEvent>,
-    ) {
+    pub(crate) fn record_heartbeat(&mut self, direct: bool, now: MonoTime, events: &mut Vec<GossipEvent>) {
         let silence = now.since(self.last_advance);
         self.last_advance = self.last_advance.max(now);
         if self.up {
@@ -42,28 +41,27 @@ impl GossipPeer {
             self.last_advance = now;
             return;
         }
-        if self.state.is_shut_down() {
+        if self.state.is_shut_down {
             return;
         }
         self.advances = if silence <= self.detector.acceptable_pause() { self.advances + 1 } else { 1 };
         if direct || self.advances >= INDIRECT_HEARTBEATS_MIN {
             self.up = true;
             self.detector.record_recovery(now);
-            events.push(GossipEvent::Up(host));
+            events.push(GossipEvent::Up(self.host));
         }
     }
 
-    pub(crate) fn mark_down(&mut self, host: HostId, events: &mut Vec<GossipEvent>) {
+    pub(crate) fn mark_down(&mut self, events: &mut Vec<GossipEvent>) {
         debug_assert!(self.up, "up and down events of a peer alternate");
         self.up = false;
         self.advances = 0;
-        events.push(GossipEvent::Down(host));
+        events.push(GossipEvent::Down(self.host));
     }
 }
 
 /// Membership change observed by gossip. Events are delivered in the order in which they occurred.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum GossipEvent {
     /// The node is up: its heartbeats are arriving.
     Up(HostId),

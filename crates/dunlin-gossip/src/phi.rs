@@ -75,9 +75,9 @@ impl PhiDetector {
         // Rounding can make the difference slightly negative, and its square root would be NaN.
         let variance = (self.squares_us as f64 / count - mean_us * mean_us).max(0.0);
         let (least, most) = (DEVIATION_MIN.max(self.interval / 2), DEVIATION_MAX.max(self.interval));
-        let deviation_us = variance.sqrt().clamp(micros(least) as f64, micros(most) as f64);
-        let expected_us = mean_us + micros(self.acceptable_pause()) as f64;
-        let y = (micros(now.since(self.last)) as f64 - expected_us) / deviation_us;
+        let deviation_us = variance.sqrt().clamp(least.as_micros() as f64, most.as_micros() as f64);
+        let expected_us = mean_us + self.acceptable_pause().as_micros() as f64;
+        let y = (now.since(self.last).as_micros() as f64 - expected_us) / deviation_us;
         let x = y * (1.5976 + 0.070566 * y * y);
         // log10(1 + e^x), which is x / ln 10 to full precision long before e^x overflows.
         if x > 50.0 { x / std::f64::consts::LN_10 } else { x.exp().ln_1p() / std::f64::consts::LN_10 }
@@ -96,10 +96,6 @@ impl PhiDetector {
             self.squares_us -= u128::from(old) * u128::from(old);
         }
     }
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

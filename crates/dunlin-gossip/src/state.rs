@@ -20,45 +20,30 @@ pub struct Versioned {
 /// Locally known gossip state of one generation of one node.
 ///
 /// Only the node itself changes its state, so copies are totally ordered by generation and then by version.
-/// Values are never removed within a generation.
+/// Values are never removed within a generation. The fields are public for reading only.
 ///
 /// Invariant: `values` contains every value whose latest update has a version of at most `version`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeState {
-    generation: Generation,
-    heartbeat: u64,
-    version: u64,
-    values: BTreeMap<String, Versioned>,
-    /// Internode address parsed from `values`. Cached, like `shut_down`, because every round reads it for
-    /// every node.
-    address: Option<SocketAddr>,
-    shut_down: bool,
+    /// Generation that this state belongs to.
+    pub generation: Generation,
+    /// Number of gossip rounds that the node has run since it started.
+    pub heartbeat: u64,
+    /// Highest version up to which all values are known.
+    pub version: u64,
+    /// All values, indexed by name.
+    pub values: BTreeMap<String, Versioned>,
+    /// Internode address, if the node has advertised one. It is parsed from `values` once, like `is_shut_down`,
+    /// because every round reads it for every node.
+    pub address: Option<SocketAddr>,
+    /// Whether the node has announced its shutdown in this generation.
+    pub is_shut_down: bool,
 }
 
 impl NodeState {
     /// Creates an empty state for the given generation.
     pub fn new(generation: Generation) -> NodeState {
         NodeState { generation, ..NodeState::default() }
-    }
-
-    /// Returns the generation that this state belongs to.
-    pub fn generation(&self) -> Generation {
-        self.generation
-    }
-
-    /// Returns the node's heartbeat: the number of gossip rounds that it has run since it started.
-    pub fn heartbeat(&self) -> u64 {
-        self.heartbeat
-    }
-
-    /// Returns the highest version up to which all values are known.
-    pub fn version(&self) -> u64 {
-        self.version
-    }
-
-    /// Returns all values, indexed by name.
-    pub fn values(&self) -> &BTreeMap<String, Versioned> {
-        &self.values
     }
 
     /// Returns the value with the given name.
@@ -71,20 +56,10 @@ impl NodeState {
         std::str::from_utf8(self.value(name)?).ok()
     }
 
-    /// Returns the node's internode address, if it has advertised one.
-    pub fn address(&self) -> Option<SocketAddr> {
-        self.address
-    }
-
     /// Returns the node's gossip interval, or zero if it has not advertised one.
     pub fn interval(&self) -> Duration {
         let ms = self.text(key::INTERVAL).and_then(|text| text.parse().ok());
         ms.map_or(Duration::ZERO, Duration::from_millis)
-    }
-
-    /// Returns whether the node has announced its shutdown in this generation.
-    pub fn is_shut_down(&self) -> bool {
-        self.shut_down
     }
 
     /// Increments the heartbeat. Called only on the local node's own state.
@@ -110,7 +85,7 @@ impl NodeState {
         self.version = version;
         let is_address = name == key::INTERNODE;
         if name == key::STATUS {
-            self.shut_down = value == key::STATUS_SHUTDOWN;
+            self.is_shut_down = value == key::STATUS_SHUTDOWN;
         }
         let before = self.values.insert(name, Versioned { version, value: value.clone() });
         if is_address {

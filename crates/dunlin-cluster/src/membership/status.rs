@@ -105,7 +105,7 @@ impl ClusterStatus {
 
     /// Returns the latest known generation of a node, or 0 if it is not in gossip.
     pub fn generation(&self, host: HostId) -> u64 {
-        self.core.state.lock().gossip.state(host).map_or(0, |node| node.generation().0)
+        self.core.state.lock().gossip.state(host).map_or(0, |node| node.generation.0)
     }
 
     /// Returns the reason why the last membership request to `host` failed, if it did.
@@ -223,15 +223,15 @@ impl ClusterStatus {
 
 fn observe_node(state: &MembershipState, host: HostId, skews: &[Skew], now: MonoTime) -> ObservedNode {
     let node = state.gossip.state(host);
-    let values = node.map(|n| n.values().iter().map(|(name, entry)| (name.clone(), text(entry))).collect());
+    let values = node.map(|n| n.values.iter().map(|(name, entry)| (name.clone(), text(entry))).collect());
     ObservedNode {
         host,
         name: state.name(host),
         up: state.gossip.is_up(host),
         down_for: state.down_peers.get(&host).map(|down| now.since(down.since)),
         state: state.status(host),
-        generation: node.map_or(0, |n| n.generation().0),
-        heartbeat: node.map_or(0, |n| n.heartbeat()),
+        generation: node.map_or(0, |n| n.generation.0),
+        heartbeat: node.map_or(0, |n| n.heartbeat),
         clock_ahead_us: skews.iter().find(|skew| skew.host == host).map(|skew| skew.ahead_us),
         not_ready: state.not_ready_reason_of(host),
         phi: state.gossip.phi(host, now),

@@ -11,7 +11,7 @@ use crate::membership::shared::MembershipCore;
 use crate::membership::state::MembershipState;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use dunlin_gossip::{PeerView, key};
+use dunlin_gossip::{GossipPeer, key};
 use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
 use dunlin_types::HostId;
 use dunlin_types::runtime::{self, BoxFuture};
@@ -74,7 +74,7 @@ impl TrafficGate {
             let state = self.core.state.lock();
             let member =
                 || state.members().find(|member| *member.name == **name).map(|member| member.internode);
-            peer_by_name(&state, name).and_then(|peer| peer.address).or_else(member)
+            peer_by_name(&state, name).and_then(|peer| peer.state.address).or_else(member)
         };
         let handshake = self.start_handshake(address.unwrap_or(incoming.peer_addr));
         let peer = runtime::timeout(&*self.core.runtime, incoming.timeout, handshake).await;
@@ -88,7 +88,7 @@ impl TrafficGate {
 
     fn is_address_verified(&self, address: SocketAddr) -> bool {
         let state = self.core.state.lock();
-        let peer = state.find_peer(|peer| peer.address == Some(address));
+        let peer = state.find_peer(|peer| peer.state.address == Some(address));
         let is_verified = peer.is_some_and(|peer| state.rollback.is_verified(peer.host));
         if is_verified {
             insert(&self.core.verified.addresses, address);
@@ -124,7 +124,7 @@ impl TrafficGate {
     async fn identify_and_handshake(&self, address: SocketAddr) -> Option<HostId> {
         let known = {
             let state = self.core.state.lock();
-            let peer = state.find_peer(|peer| peer.up && peer.address == Some(address));
+            let peer = state.find_peer(|peer| peer.up && peer.state.address == Some(address));
             peer.map(|peer| peer.host)
         };
         let host = match known {
@@ -167,8 +167,8 @@ fn insert<T: Ord + Clone>(cache: &ArcSwap<BTreeSet<T>>, peer: T) {
     cache.store(Arc::new(peers));
 }
 
-fn peer_by_name(state: &MembershipState, name: &str) -> Option<PeerView> {
-    state.find_peer(|peer| state.gossip.state(peer.host).and_then(|node| node.text(key::NAME)) == Some(name))
+fn peer_by_name<'a>(state: &'a MembershipState, name: &str) -> Option<&'a GossipPeer> {
+    state.find_peer(|peer| peer.state.text(key::NAME) == Some(name))
 }
 
 struct GatedTransport {

@@ -71,16 +71,10 @@ impl DigestSelector {
 }
 
 /// List whose items are taken in round-robin order.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct RotatingList<T> {
     items: Vec<T>,
     next: usize,
-}
-
-impl<T> Default for RotatingList<T> {
-    fn default() -> RotatingList<T> {
-        RotatingList { items: Vec::new(), next: 0 }
-    }
 }
 
 impl<T: Copy> RotatingList<T> {

@@ -14,8 +14,8 @@ impl Gossip {
         let Some(peer) = self.peers.get_mut(&header.from) else { return };
         peer.last_direct_contact = peer.last_direct_contact.max(now);
         // Heartbeats are comparable only within one generation.
-        if peer.state.generation() == header.generation && peer.state.learn_heartbeat(header.heartbeat) {
-            peer.record_heartbeat(header.from, true, now, &mut self.events);
+        if peer.state.generation == header.generation && peer.state.learn_heartbeat(header.heartbeat) {
+            peer.record_heartbeat(true, now, &mut self.events);
         }
     }
 
@@ -24,10 +24,10 @@ impl Gossip {
             if entry.host == self.me {
                 self.note_own_state(entry.generation, entry.heartbeat);
             } else if let Some(peer) = self.peers.get_mut(&entry.host)
-                && peer.state.generation() == entry.generation
+                && peer.state.generation == entry.generation
                 && peer.state.learn_heartbeat(entry.heartbeat)
             {
-                peer.record_heartbeat(entry.host, entry.host == header.from, now, &mut self.events);
+                peer.record_heartbeat(entry.host == header.from, now, &mut self.events);
             }
         }
     }
@@ -51,7 +51,7 @@ impl Gossip {
         if self.removed.get(&host).is_some_and(|g| *g >= delta.generation) {
             return;
         }
-        let known = self.peers.get(&host).map(|p| p.state.generation());
+        let known = self.peers.get(&host).map(|p| p.state.generation);
         if known.is_some_and(|g| g > delta.generation) {
             return;
         }
@@ -65,23 +65,23 @@ impl Gossip {
         }
         let Some(peer) = self.peers.get_mut(&host) else { return };
         let first = known != Some(delta.generation);
-        let is_new_heartbeat = delta.heartbeat > peer.state.heartbeat();
+        let is_new_heartbeat = delta.heartbeat > peer.state.heartbeat;
         let changed = peer.state.apply(delta);
         if !changed.is_empty() {
-            self.selector.note_update(host, self.own.heartbeat());
+            self.selector.note_update(host, self.own.heartbeat);
         }
         if changed.iter().any(|name| name == key::INTERVAL) {
             // The heartbeat intervals recorded so far do not apply to the peer's new gossip interval.
             peer.detector = PhiDetector::new(self.config.expected_interval(peer.state.interval()), now);
         }
         self.events.extend(changed.into_iter().map(|name| GossipEvent::Changed(host, name)));
-        if peer.up && peer.state.is_shut_down() {
-            peer.mark_down(host, &mut self.events);
+        if peer.up && peer.state.is_shut_down {
+            peer.mark_down(&mut self.events);
         } else if direct && (first || is_new_heartbeat) {
-            peer.record_heartbeat(host, true, now, &mut self.events);
+            peer.record_heartbeat(true, now, &mut self.events);
         // A node first seen through another peer may be long dead, so that sighting is not a heartbeat.
         } else if !first && is_new_heartbeat {
-            peer.record_heartbeat(host, false, now, &mut self.events);
+            peer.record_heartbeat(false, now, &mut self.events);
         }
     }
 
@@ -91,9 +91,8 @@ impl Gossip {
         if self.peers.len() < key::NODES_MAX {
             return true;
         }
-        let silent = self.peers.iter().filter(|(_, peer)| !peer.up).min_by_key(|(_, peer)| peer.last_advance);
-        let silent = silent.map(|(host, _)| *host);
-        silent.is_some_and(|host| self.peers.remove(&host).is_some())
+        let silent = self.peers.values().filter(|peer| !peer.up).min_by_key(|peer| peer.last_advance);
+        silent.map(|peer| peer.host).is_some_and(|host| self.peers.remove(&host).is_some())
     }
 
     /// Starts tracking a new node, or a new generation of a known one. A restarted node that was up stays up,
@@ -106,10 +105,11 @@ impl Gossip {
         now: MonoTime,
     ) {
         debug_assert!(
-            host != self.me && self.peers.get(&host).is_none_or(|peer| peer.state.generation() < generation),
+            host != self.me && self.peers.get(&host).is_none_or(|peer| peer.state.generation < generation),
             "only a later generation replaces the state of a peer"
         );
         let peer = GossipPeer {
+            host,
             state: NodeState::new(generation),
             detector: PhiDetector::new(self.config.expected_interval(Duration::ZERO), now),
             up: self.peers.get(&host).is_some_and(|p| p.up),
@@ -127,7 +127,7 @@ impl Gossip {
     /// Emits `Superseded`, once, if a peer knows a later generation or heartbeat of this host than the node
     /// itself.
     pub(super) fn note_own_state(&mut self, generation: Generation, heartbeat: u64) {
-        if (generation, heartbeat) > (self.own.generation(), self.own.heartbeat()) && !self.superseded {
+        if (generation, heartbeat) > (self.own.generation, self.own.heartbeat) && !self.superseded {
             self.superseded = true;
             self.events.push(GossipEvent::Superseded(generation));
         }

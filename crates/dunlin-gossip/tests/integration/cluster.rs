@@ -114,7 +114,7 @@ fn a_killed_node_is_convicted_in_three_to_five_seconds_and_comes_back() {
         cluster.running[2] = true;
         cluster.until(15, |c| c.all_see(&(0..count).collect::<Vec<_>>()));
         assert!(cluster.events[0].contains(&GossipEvent::Restarted(host(2))));
-        assert_eq!(cluster.nodes[0].state(host(2)).unwrap().generation(), Generation(11));
+        assert_eq!(cluster.nodes[0].state(host(2)).unwrap().generation, Generation(11));
     }
 }
 

@@ -24,7 +24,7 @@ fn replay(history: &[(usize, u8)]) -> Vec<NodeState> {
             Some(name) => {
                 state.set(name, vec![value; 10].into());
             }
-            None => state = NodeState::new(Generation(state.generation().0 + 1)),
+            None => state = NodeState::new(Generation(state.generation.0 + 1)),
         }
         state.beat();
         states.push(state.clone());
@@ -48,8 +48,8 @@ fn deliver(observer: &mut Gossip, delta: NodeDelta) {
 type Rank = (Generation, u64, u64, BTreeMap<String, u64>);
 
 fn rank(state: &NodeState) -> Rank {
-    let versions = state.values().iter().map(|(name, v)| (name.clone(), v.version)).collect();
-    (state.generation(), state.version(), state.heartbeat(), versions)
+    let versions = state.values.iter().map(|(name, v)| (name.clone(), v.version)).collect();
+    (state.generation, state.version, state.heartbeat, versions)
 }
 
 /// Returns whether `new` is at least as recent as `old` in every respect.
@@ -88,7 +88,7 @@ proptest! {
         for node in delta.nodes {
             deliver(&mut observer, node);
         }
-        prop_assert_eq!(observer.state(host(1)).unwrap().values(), last.values());
+        prop_assert_eq!(&observer.state(host(1)).unwrap().values, &last.values);
     }
 
     #[test]

@@ -116,10 +116,10 @@ impl MembershipState {
             address: self.address(member.host).or(Some(member.internode)),
             up: self.gossip.is_up(member.host),
         });
-        let others = self.gossip.peers().into_iter().filter(|peer| peer.up).map(|peer| IdentityHolder {
+        let others = self.gossip.peers().filter(|peer| peer.up).map(|peer| IdentityHolder {
             host: peer.host,
             name: self.name(peer.host),
-            address: peer.address,
+            address: peer.state.address,
             up: true,
         });
         [own].into_iter().chain(members).chain(others).collect()

@@ -18,7 +18,7 @@ use crate::message::common_revision;
 use crate::rollback::RollbackState;
 use bytes::Bytes;
 use down_log::DownPeer;
-use dunlin_gossip::{Gossip, PeerView, key};
+use dunlin_gossip::{Gossip, GossipPeer, key};
 use dunlin_paxos::Ballot;
 use dunlin_ranges::Ranges;
 use dunlin_replication::readiness::Readiness;
@@ -130,12 +130,12 @@ impl MembershipState {
 
     /// Returns the internode address that a node last announced through gossip.
     pub(crate) fn address(&self, host: HostId) -> Option<SocketAddr> {
-        self.gossip.state(host).and_then(|state| state.address())
+        self.gossip.state(host)?.address
     }
 
     /// Finds a peer in gossip. If a dead node and its replacement both match, returns the live or newer one.
-    pub(crate) fn find_peer(&self, matches: impl Fn(&PeerView) -> bool) -> Option<PeerView> {
-        self.gossip.peers().into_iter().filter(matches).max_by_key(|peer| (peer.up, peer.generation))
+    pub(crate) fn find_peer(&self, matches: impl Fn(&GossipPeer) -> bool) -> Option<&GossipPeer> {
+        self.gossip.peers().filter(|peer| matches(peer)).max_by_key(|peer| (peer.up, peer.state.generation))
     }
 
     /// Returns the reason why a node is not ready to serve, as it last gossiped.
@@ -182,7 +182,7 @@ impl MembershipState {
                 .into_iter()
                 .filter_map(|h| Some((h, self.not_ready_reason_of(h)?)))
                 .collect(),
-            addresses: self.gossip.peers().iter().filter_map(|p| Some((p.host, p.address?))).collect(),
+            addresses: self.gossip.peers().filter_map(|p| Some((p.host, p.state.address?))).collect(),
         };
         let mut view = View::build(parts, previous);
         let announced = view.peers.keys().chain([&me]).map(|host| self.gossip.text(*host, key::REVISION));
@@ -193,7 +193,7 @@ impl MembershipState {
 
     /// Returns this node, the members, and all other nodes in gossip.
     pub(crate) fn known_hosts(&self) -> BTreeSet<HostId> {
-        let peers = self.gossip.peers().into_iter().map(|peer| peer.host);
+        let peers = self.gossip.peers().map(|peer| peer.host);
         peers.chain([self.me()]).chain(self.members().map(|member| member.host)).collect()
     }
 
@@ -221,8 +221,7 @@ impl MembershipState {
 
     /// Returns the live peers and their addresses, excluding this node.
     pub(crate) fn live_members(&self) -> Vec<(HostId, SocketAddr)> {
-        let peers = self.gossip.peers().into_iter().filter(|p| p.up);
-        peers.filter_map(|p| Some((p.host, p.address?))).collect()
+        self.gossip.peers().filter(|p| p.up).filter_map(|p| Some((p.host, p.state.address?))).collect()
     }
 }
 

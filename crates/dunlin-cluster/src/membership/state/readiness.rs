@@ -19,7 +19,6 @@ use super::MembershipState;
 use super::join_request::LEFT;
 use crate::clocks::votes::ClockVoter;
 use dunlin_gossip::key;
-use dunlin_gossip::state::NodeState;
 use dunlin_replication::view::{LayoutPlacement, View};
 use dunlin_ring::{ChangeSubject, Layout, Member};
 use dunlin_types::consistency::majority;
@@ -248,7 +247,7 @@ impl MembershipState {
         {
             return Some("it is recovering from a scrub or a restore".to_owned());
         }
-        let may_respond = |host| !self.gossip.state(host).is_some_and(NodeState::is_shut_down);
+        let may_respond = |host| self.gossip.state(host).is_none_or(|node| !node.is_shut_down);
         let waits = runtime.mono().since(since) < STRAGGLER_WAIT
             && missing.iter().any(|member| may_respond(member.host));
         waits.then(|| format!("it is waiting briefly for {names}"))

@@ -157,7 +157,7 @@ impl MembershipState {
         if let Some(chain) = &self.chain {
             self.gossip.readmit(|host| chain.newest().contains(host));
         }
-        let departed = self.gossip.peers().into_iter().filter(|p| !p.up && self.status(p.host) == "left");
+        let departed = self.gossip.peers().filter(|p| !p.up && self.status(p.host) == "left");
         let departed: Vec<HostId> = departed.map(|p| p.host).collect();
         for host in departed {
             self.gossip.remove_peer(host);
@@ -183,18 +183,11 @@ impl MembershipState {
                 GossipEvent::Down(host) => {
                     changed = true;
                     runtime.event("peer_down", host.short(), 0);
-                    let peer = self.gossip.peers().into_iter().find(|peer| peer.host == host);
-                    let kind = match peer {
-                        Some(peer) if !peer.shut_down => {
-                            LivenessChangeKind::Unreachable(runtime.mono().since(peer.last_heartbeat_at))
-                        }
-                        _ => LivenessChangeKind::Stopped,
-                    };
-                    let down = DownPeer {
-                        since: runtime.mono(),
-                        unannounced: !matches!(kind, LivenessChangeKind::Stopped),
-                    };
-                    self.down_peers.insert(host, down);
+                    let now = runtime.mono();
+                    let peer = self.gossip.peers().find(|peer| peer.host == host && !peer.state.is_shut_down);
+                    let silence = peer.map(|peer| now.since(peer.last_advance));
+                    self.down_peers.insert(host, DownPeer { since: now, unannounced: silence.is_some() });
+                    let kind = silence.map_or(LivenessChangeKind::Stopped, LivenessChangeKind::Unreachable);
                     effects.liveness_changes.push(self.liveness_change(host, kind));
                 }
                 GossipEvent::Restarted(host) => {
@@ -216,7 +209,6 @@ impl MembershipState {
                     changed |=
                         [key::INTERNODE, key::NOT_READY_REASONS, key::REVISION].contains(&name.as_str())
                 }
-                _ => {}
             }
         }
         changed
