@@ -5,6 +5,7 @@
 //! its own timers, tasks, clocks, threads or randomness.
 
 use crate::time::{Micros, MonoTime};
+use futures::channel::oneshot;
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::pin::Pin;
@@ -234,9 +235,21 @@ pub async fn blocking<T: Send + 'static>(
     runtime: &dyn Runtime,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    let (done, mut result) = futures::channel::oneshot::channel();
+    let (done, mut result) = oneshot::channel();
     runtime.run_blocking(Box::new(move || drop(done.send(work())))).await;
     result.try_recv().ok().flatten()
+}
+
+/// Runs `future` in a task of its own, which continues if the caller is cancelled. The result yields its output, or
+/// an error if the runtime has stopped.
+pub fn spawn_detached<T: Send + 'static>(
+    runtime: &dyn Runtime,
+    name: &'static str,
+    future: impl Future<Output = T> + Send + 'static,
+) -> oneshot::Receiver<T> {
+    let (done, result) = oneshot::channel();
+    drop(runtime.spawn(name, Box::pin(async move { drop(done.send(future.await)) })));
+    result
 }
 
 /// Observer that [`instrumented`] notifies of the lifecycle and polls of all tasks with one name.

@@ -28,7 +28,7 @@ use dunlin_ring::{Layout, LayoutChain, Member};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{RESTORED, mark_restored, mark_stale};
 use dunlin_transport::{Lane, Transport};
-use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::runtime::{SharedRuntime, spawn_detached};
 use dunlin_types::schema::Schema;
 use dunlin_types::{ClusterId, Generation, HlcClock, HostId, Micros, MonoTime, NotReadyReason};
 use parking_lot::Mutex;
@@ -334,15 +334,13 @@ impl MembershipCore {
         if self.has_cluster() {
             return Ok(());
         }
-        let (done, result) = oneshot::channel();
         let task = async move {
-            drop(done.send(enter.await));
-            drop(entering);
+            let _entering = entering;
+            enter.await
         };
         // Cancellation between the disk write and the state update would let the node enter a second cluster,
         // so the work runs in its own task.
-        drop(self.runtime.spawn("bootstrap", Box::pin(task)));
-        result.await.unwrap_or(Err(MetadataError::Stopping.into()))
+        spawn_detached(&*self.runtime, "bootstrap", task).await.unwrap_or(Err(MetadataError::Stopping.into()))
     }
 
     /// Durably records `chain` and its cluster. Blocks on disk I/O.

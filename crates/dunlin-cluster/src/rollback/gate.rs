@@ -14,7 +14,7 @@ use bytes::Bytes;
 use dunlin_gossip::{GossipPeer, key};
 use dunlin_transport::{Handler, Incoming, Lane, Transport, TransportError};
 use dunlin_types::HostId;
-use dunlin_types::runtime::{self, BoxFuture};
+use dunlin_types::runtime::{self, BoxFuture, spawn_detached};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
@@ -98,25 +98,15 @@ impl TrafficGate {
 
     /// Starts the handshake with the node at `address`, or returns the one in progress.
     fn start_handshake(self: &Arc<Self>, address: SocketAddr) -> PendingHandshake {
-        let (done, result) = oneshot::channel();
-        let result = result.shared();
-        {
-            let mut handshakes = self.handshakes.lock();
-            if let Some(running) = handshakes.get(&address) {
-                return running.clone();
-            }
-            handshakes.insert(address, result.clone());
-        }
         let this = Arc::clone(self);
         let task = async move {
             let verified = this.identify_and_handshake(address).await;
             this.handshakes.lock().remove(&address);
-            // The send fails if no task is waiting for the result, which is fine.
-            let _ = done.send(verified);
+            verified
         };
         // The handshake is shared, so it runs in its own task and survives the timeout of any one caller.
-        drop(self.core.runtime.spawn("handshake", Box::pin(task)));
-        result
+        let start = || spawn_detached(&*self.core.runtime, "handshake", task).shared();
+        self.handshakes.lock().entry(address).or_insert_with(start).clone()
     }
 
     /// Performs the handshake with the node at `address`, after a gossip exchange if its host id is unknown.

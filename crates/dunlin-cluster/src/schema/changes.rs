@@ -12,7 +12,7 @@ use crate::schema::{self, keyspaces_with_tables};
 use dunlin_cql::operation::SchemaChange;
 use dunlin_replication::view::View;
 use dunlin_ring::{ChangeSubject, LayoutChain, StageError};
-use dunlin_types::runtime::timeout as within;
+use dunlin_types::runtime::{spawn_detached, timeout as within};
 use dunlin_types::{ClusterError, ErrorCode, KeyspaceDef, TableDef, TableId};
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -81,16 +81,15 @@ impl SchemaChanges {
         let from = self.core.views.load().table(base).map(|table| Arc::clone(&table.def));
         let Some(from) = from.filter(|def| !def.has_paxos_table) else { return Ok(()) };
         let start = || {
-            let (this, (done, result)) = (Arc::clone(&self), oneshot::channel());
+            let this = Arc::clone(&self);
             let to = TableDef { has_paxos_table: true, ..TableDef::clone(&from) };
             let task = async move {
                 let change = SchemaChange::AlterTable { from, to };
                 let committed = this.proposer.commit_definition(change, true, DEFINITION_TIMEOUT).await;
                 this.creating.lock().remove(&base);
-                drop(done.send(committed.map(drop)));
+                committed.map(drop)
             };
-            drop(self.core.runtime.spawn("schema", Box::pin(task)));
-            result.shared()
+            spawn_detached(&*self.core.runtime, "schema", task).shared()
         };
         let running = self.creating.lock().entry(base).or_insert_with(start).clone();
         running.await.unwrap_or_else(|_| Err(schema_error(ErrorCode::NotReady, "this node is stopping")))

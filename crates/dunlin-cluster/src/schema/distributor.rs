@@ -7,14 +7,13 @@ use crate::message::{MembershipMessage, SchemaMessage};
 use crate::schema::acceptor::SchemaAcceptor;
 use dunlin_gossip::key;
 use dunlin_paxos::Ballot;
-use dunlin_types::runtime::timeout as within;
+use dunlin_types::runtime::{spawn_detached, timeout as within};
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{HostId, TableDef, TableId};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Delay before retrying the removal of dropped tables.
 const RETRY: Duration = Duration::from_secs(5);
@@ -61,13 +60,11 @@ impl SchemaDistributor {
         ballot: Ballot,
         delta: Schema,
     ) -> Result<(), MetadataError> {
-        let (done, result) = oneshot::channel();
         let this = Arc::clone(self);
-        let task = async move { drop(done.send(this.apply_schema_inner(ballot, delta).await)) };
+        let task = async move { this.apply_schema_inner(ballot, delta).await };
         // Cancellation between the disk write and the state update would leave the two with different
         // schemas, so the work runs in its own task.
-        drop(self.core.runtime.spawn("schema", Box::pin(task)));
-        result.await.unwrap_or(Err(MetadataError::Stopping))
+        spawn_detached(&*self.core.runtime, "schema", task).await.unwrap_or(Err(MetadataError::Stopping))
     }
 
     async fn apply_schema_inner(&self, ballot: Ballot, delta: Schema) -> Result<(), MetadataError> {

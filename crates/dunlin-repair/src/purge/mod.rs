@@ -11,9 +11,8 @@ use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::view::View;
 use dunlin_storage::PurgeRule;
-use dunlin_types::runtime::SharedRuntime;
+use dunlin_types::runtime::{SharedRuntime, spawn_detached};
 use dunlin_types::{Micros, TableId, TokenRange, TokenRanges};
-use futures::channel::oneshot;
 use parking_lot::Mutex;
 use paxos::PaxosPurgeLimits;
 use std::collections::{BTreeMap, VecDeque};
@@ -94,9 +93,7 @@ impl PurgeMargin {
 /// Waits until each of `workers` has run a task or has stopped.
 async fn wait_for_workers(workers: &[SharedRuntime]) {
     for worker in workers {
-        let (sender, has_run) = oneshot::channel::<()>();
-        drop(worker.spawn("purge-margin", Box::pin(async move { drop(sender) })));
-        let _ = has_run.await;
+        let _ = spawn_detached(&**worker, "purge-margin", async {}).await;
     }
 }
 
