@@ -28,8 +28,8 @@ pub(crate) const LAYOUTS: StateFile<LayoutChain> = StateFile::new(
 
 /// The chain and the schema in a data directory. A start reads them once.
 pub struct ClusterFiles {
-    chain: Option<LayoutChain>,
-    acceptor: SchemaAcceptor,
+    pub(crate) chain: Option<LayoutChain>,
+    pub(crate) acceptor: SchemaAcceptor,
 }
 
 impl ClusterFiles {
@@ -105,6 +105,24 @@ impl ClusterFiles {
         self.acceptor.accept_digest()?;
         Ok(is_unmarked || forgotten.is_some())
     }
+
+    /// Checks the saved chain, and creates the schema's tables in storage. Returns the dropped tables whose files are
+    /// still on disk and must be removed.
+    pub(crate) fn open_tables(&mut self, parts: &MembershipParts) -> Result<Vec<TableId>, MembershipError> {
+        let MembershipParts { fs, identity, tables, .. } = parts;
+        create_dirs(&**fs, state_file::DIR)?;
+        if self.chain.is_none() && identity.cluster().is_none() {
+            // Any votes come from an unfinished bootstrap or join, and must not carry over into another
+            // cluster.
+            self.acceptor.reset()?;
+        }
+        match_cluster(identity, self.chain.as_ref().map(LayoutChain::cluster))?;
+        // Never drop tables for an empty schema: the schema file may have been lost, and peers have a copy.
+        match *self.schema() == Schema::default() {
+            true => Ok(Vec::new()),
+            false => tables.open(self.schema()).map_err(MembershipError::Tables),
+        }
+    }
 }
 
 /// Returns the replaced files whose content no other node can supply, and accepts them (invariant R15). It checks the
@@ -144,49 +162,12 @@ fn warn_replaced(files: &str, consequence: &str) {
     );
 }
 
-/// Chain and schema with which membership starts.
-pub(crate) struct StoredState {
-    pub(crate) chain: Option<LayoutChain>,
-    pub(crate) acceptor: SchemaAcceptor,
-    /// Dropped tables whose files are still on disk and must be removed.
-    pub(crate) dropped: Vec<TableId>,
-}
-
-impl StoredState {
-    /// Checks the saved chain, and creates the schema's tables in storage.
-    pub(crate) fn open(parts: &MembershipParts, files: ClusterFiles) -> Result<StoredState, MembershipError> {
-        let MembershipParts { fs, identity, tables, .. } = parts;
-        create_dirs(&**fs, state_file::DIR)?;
-        let ClusterFiles { chain, mut acceptor } = files;
-        if chain.is_none() && identity.cluster().is_none() {
-            // Any votes come from an unfinished bootstrap or join, and must not carry over into another
-            // cluster.
-            acceptor.reset()?;
-        }
-        match_cluster(identity, chain.as_ref().map(LayoutChain::cluster))?;
-        // Never drop tables for an empty schema: the schema file may have been lost, and peers have a copy.
-        let dropped = match **acceptor.schema() == Schema::default() {
-            true => Vec::new(),
-            false => tables.open(acceptor.schema()).map_err(MembershipError::Tables)?,
-        };
-        Ok(StoredState { chain, acceptor, dropped })
-    }
-}
-
-/// Checks, read-only, that a node with these ring settings could start from the data directory.
+/// Reads the saved chain, if there is one, and checks that a node with these ring settings could start from it.
 ///
 /// # Errors
 ///
 /// Fails if the saved ring is unreadable or was created with another vnode count or partitioner.
-pub fn check_data_directory(
-    fs: &dyn Fs,
-    vnodes: u32,
-    partitioner: Partitioner,
-) -> Result<(), MembershipError> {
-    load_chain(fs, vnodes, partitioner).map(drop)
-}
-
-fn load_chain(
+pub fn load_chain(
     fs: &dyn Fs,
     vnodes: u32,
     partitioner: Partitioner,

@@ -25,7 +25,7 @@ pub mod message;
 mod rollback;
 pub mod schema;
 
-pub use data_directory::{ClusterFiles, check_data_directory, find_replaced_files};
+pub use data_directory::{ClusterFiles, find_replaced_files, load_chain};
 pub use discovery::seeds::NameResolver;
 pub use error::{MembershipError, MetadataError};
 pub use layout::store::OperateError;

@@ -12,7 +12,7 @@ pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod time_keeper;
 
-use crate::data_directory::{ClusterFiles, StoredState};
+use crate::data_directory::ClusterFiles;
 use crate::discovery::bootstrap::Bootstrap;
 use crate::error::MembershipError;
 use crate::layout::streaming::RangeStreamer;
@@ -68,22 +68,24 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if the files contradict `node.toml`, or if that or the schema's tables cannot be written.
-    pub fn new(parts: MembershipParts, files: ClusterFiles) -> Result<Arc<Membership>, MembershipError> {
-        let stored = StoredState::open(&parts, files)?;
-        Ok(Arc::new_cyclic(|membership| {
-            Membership::assemble(parts, stored, MembershipCallbacks(membership.clone()))
-        }))
+    pub fn new(parts: MembershipParts, mut files: ClusterFiles) -> Result<Arc<Membership>, MembershipError> {
+        let dropped = files.open_tables(&parts)?;
+        Ok(Arc::new_cyclic(|this| Membership::assemble(parts, files, dropped, this.clone())))
     }
 
-    fn assemble(parts: MembershipParts, stored: StoredState, callbacks: MembershipCallbacks) -> Membership {
-        let StoredState { chain, acceptor, dropped } = stored;
+    fn assemble(
+        parts: MembershipParts,
+        files: ClusterFiles,
+        dropped: Vec<TableId>,
+        this: Weak<Self>,
+    ) -> Self {
+        let ClusterFiles { chain, acceptor } = files;
         let time_keeper = TimeKeeper::open(&parts);
-        let callbacks = Arc::new(callbacks);
+        let callbacks = Arc::new(MembershipCallbacks(this));
         let core = MembershipCore::new(parts, chain, &acceptor, callbacks.clone(), callbacks);
         let status = Arc::new(ClusterStatus { core: core.clone() });
-        let highest_round = acceptor.promised().round;
         let distributor = SchemaDistributor::new(&core, acceptor, dropped);
-        let proposer = SchemaProposer::new(&core, &distributor, highest_round);
+        let proposer = SchemaProposer::new(&core, &distributor);
         let rollback = RollbackDetector::new(&core);
         let gate = TrafficGate::new(&core, &rollback);
         Membership {

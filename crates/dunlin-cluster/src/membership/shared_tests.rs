@@ -199,7 +199,7 @@ fn node_votes_only_under_its_own_newest_layout() {
     core.update_state(|state| state.gossip.set_cluster(cluster));
     let distributor =
         SchemaDistributor::new(&core, SchemaAcceptor::open(core.fs.clone()).unwrap(), Vec::new());
-    let proposer = SchemaProposer::new(&core, &distributor, 0);
+    let proposer = SchemaProposer::new(&core, &distributor);
     let (ballot, base) = (Ballot { round: 1, host: from }, Schema::default().version());
     let vote = |newest| {
         let request = VoteRequest { from, cluster: Some(cluster), newest, ballot, base, proposal: None };

@@ -52,12 +52,11 @@ impl SchemaProposer {
     pub(crate) fn new(
         core: &Arc<MembershipCore>,
         distributor: &Arc<SchemaDistributor>,
-        highest_round: u64,
     ) -> Arc<SchemaProposer> {
         Arc::new(SchemaProposer {
             core: core.clone(),
             distributor: distributor.clone(),
-            highest_round: AtomicU64::new(highest_round),
+            highest_round: AtomicU64::new(distributor.acceptor.lock().promised().round),
             proposing: tokio::sync::Mutex::default(),
         })
     }

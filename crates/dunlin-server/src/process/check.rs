@@ -114,7 +114,7 @@ fn data_dir(config: &Config, report: &mut ConfigReport) -> bool {
     match examined {
         Ok((runs, fs)) => {
             if let Err(error) =
-                dunlin_cluster::check_data_directory(&fs, config.cluster.vnodes, config.cluster.partitioner)
+                dunlin_cluster::load_chain(&fs, config.cluster.vnodes, config.cluster.partitioner)
             {
                 report.problems.push(error.to_string());
             }
