@@ -194,7 +194,7 @@ impl RangeStreamer {
                 }
             });
             store::wait_until_saved(&self.core).await;
-            if !self.is_sync_pending(digest) {
+            if self.core.state.lock().layout_to_sync().is_none_or(|layout| layout.digest() != *digest) {
                 return;
             }
             self.core.runtime.sleep(RETRY).await;
@@ -205,18 +205,6 @@ impl RangeStreamer {
     /// that every node can compute the overall progress.
     fn announce_progress(&self, progress: StreamProgress) {
         self.core.update_state(|state| state.gossip.set(key::COPYING, progress.to_string()));
-    }
-
-    /// Returns whether this node has yet to record on disk that it finished streaming for the ring layout
-    /// with this digest.
-    fn is_sync_pending(&self, digest: &LayoutDigest) -> bool {
-        let state = self.core.state.lock();
-        let me = state.me();
-        state
-            .chain
-            .as_ref()
-            .and_then(|chain| chain.candidate_to_sync(me))
-            .is_some_and(|layout| layout.digest() == *digest)
     }
 
     /// Invariant L10: returns whether the nodes that respond now lack a quorum in the proposed ring layout. Once the last
@@ -249,8 +237,13 @@ impl RangeStreamer {
         state.chain.as_ref().is_some_and(|chain| !chain.unaccepted_loss(candidate, &keyspaces).is_empty())
     }
 
-    /// Implements [`SyncControl::change_sync`](crate::membership::shared::SyncControl::change_sync).
-    pub(crate) fn change_sync(self: &Arc<Self>, state: &mut MembershipState, wanted: Option<Arc<Layout>>) {
+    /// Implements [`SyncControl::follow_chain`](crate::membership::shared::SyncControl::follow_chain).
+    pub(crate) fn follow_chain(self: &Arc<Self>, state: &mut MembershipState) {
+        let wanted = state.layout_to_sync().filter(|_| !state.stopping).cloned();
+        if wanted.as_ref().map(|layout| layout.digest()) == state.syncing.as_ref().map(|(digest, _)| *digest)
+        {
+            return;
+        }
         if let Some((_, task)) = state.syncing.take() {
             task.abort();
         }

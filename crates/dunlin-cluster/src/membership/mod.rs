@@ -28,7 +28,7 @@ use dunlin_repair::Repairer;
 use dunlin_repair::maintenance::ClusterState;
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::{PeerSync, Views};
-use dunlin_ring::{Layout, LayoutChain, LayoutStamp};
+use dunlin_ring::{LayoutChain, LayoutStamp};
 use dunlin_transport::Lane;
 use dunlin_types::runtime::{BoxFuture, TaskHandle};
 use dunlin_types::{ClusterError, HostId, TableId, TokenRanges};
@@ -243,9 +243,9 @@ impl ClusterState for Membership {
 struct MembershipCallbacks(Weak<Membership>);
 
 impl SyncControl for MembershipCallbacks {
-    fn change_sync(&self, state: &mut MembershipState, wanted: Option<Arc<Layout>>) {
+    fn follow_chain(&self, state: &mut MembershipState) {
         if let Some(membership) = self.0.upgrade() {
-            membership.streamer.change_sync(state, wanted);
+            membership.streamer.follow_chain(state);
         }
     }
 }

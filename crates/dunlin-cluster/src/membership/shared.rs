@@ -15,7 +15,7 @@ use crate::membership::contacts::{ContactFailure, Contacts};
 use crate::membership::parts::{MembershipParts, MembershipSettings, SchemaSink};
 use crate::membership::state::join_request::JoinRequest;
 use crate::membership::state::loss_check::LossCheck;
-use crate::membership::state::{MembershipState, StartupSync, schema_digest};
+use crate::membership::state::{MembershipState, StartupSync};
 use crate::message::{MembershipMessage, MembershipRejection, gossiped_value};
 use crate::rollback::{RollbackState, VerifiedPeers};
 use crate::schema::acceptor::SchemaAcceptor;
@@ -24,7 +24,7 @@ use dunlin_paxos::Ballot;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::View;
 use dunlin_replication::view::current::{PeerSync, Views};
-use dunlin_ring::{Layout, LayoutChain, Member};
+use dunlin_ring::{LayoutChain, Member};
 use dunlin_storage::fs::Fs;
 use dunlin_storage::snapshot::{RESTORED, mark_restored, mark_stale};
 use dunlin_transport::{Lane, Transport};
@@ -54,9 +54,9 @@ pub(crate) struct CommittedSchema {
 /// Starts and stops the task that streams data during a topology change. It is called directly rather than
 /// notified, because the task must change atomically with the membership state.
 pub(crate) trait SyncControl: Send + Sync {
-    /// Stops any running streaming task, and starts one for the ring layout `wanted`, if given. Called under
-    /// the membership state lock.
-    fn change_sync(&self, state: &mut MembershipState, wanted: Option<Arc<Layout>>);
+    /// Makes the streaming task that of the ring layout for which this node is to stream now, and stops it if there is
+    /// none. Called under the membership state lock.
+    fn follow_chain(&self, state: &mut MembershipState);
 }
 
 /// Callback that is given each view before it is published. It runs under the membership state lock.
@@ -125,7 +125,6 @@ impl MembershipCore {
             gossip,
             chain,
             draft: None,
-            schema_digest: schema_digest(schema.version()),
             schema,
             schema_ballot: acceptor.ballot(),
             member,
@@ -200,9 +199,7 @@ impl MembershipCore {
                 "invariant S4: a node becomes ready only after its view is published"
             );
             state.clear_outdated_reasons();
-            if let Some(sync) = effects.sync.take() {
-                self.streamer.change_sync(&mut state, sync);
-            }
+            self.streamer.follow_chain(&mut state);
             (result, effects)
         };
         for change in effects.liveness_changes {

@@ -23,7 +23,7 @@ use dunlin_paxos::Ballot;
 use dunlin_ranges::Ranges;
 use dunlin_replication::readiness::Readiness;
 use dunlin_replication::view::{View, ViewParts};
-use dunlin_ring::{LayoutChain, LayoutDigest, Member};
+use dunlin_ring::{Layout, LayoutChain, LayoutDigest, Member};
 use dunlin_types::runtime::TaskHandle;
 use dunlin_types::schema::{Schema, SchemaStamp};
 use dunlin_types::{HostId, MonoTime, NotReadyReason};
@@ -43,8 +43,6 @@ pub(crate) struct MembershipState {
     pub(crate) schema: Arc<Schema>,
     /// Paxos ballot under which `schema` is known to be committed.
     pub(crate) schema_ballot: Ballot,
-    /// Digest of `schema`, as announced through gossip.
-    pub(crate) schema_digest: Bytes,
     /// This node's configured name, location, weight and addresses, which it requests to have recorded in the
     /// ring.
     pub(crate) member: Member,
@@ -79,7 +77,6 @@ impl MembershipState {
 
     /// Installs a committed schema.
     pub(crate) fn set_schema(&mut self, schema: Arc<Schema>, ballot: Ballot) {
-        self.schema_digest = schema_digest(schema.version());
         self.schema_ballot = self.schema_ballot.max(ballot);
         self.schema = schema;
     }
@@ -141,6 +138,11 @@ impl MembershipState {
     /// Returns the reason why a node is not ready to serve, as it last gossiped.
     pub(crate) fn not_ready_reason_of(&self, host: HostId) -> Option<NotReadyReason> {
         self.gossip.text(host, key::NOT_READY_REASONS)?.split(' ').find_map(NotReadyReason::from_name)
+    }
+
+    /// Returns the ring layout for which this node has yet to record on disk that it has finished streaming.
+    pub(crate) fn layout_to_sync(&self) -> Option<&Arc<Layout>> {
+        self.chain.as_ref()?.candidate_to_sync(self.me())
     }
 
     /// Returns whether every member is up.

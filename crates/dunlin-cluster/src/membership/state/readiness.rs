@@ -15,8 +15,8 @@
 //! falls back to the schema of a member that is serving, or of a majority of its own data center. It is then
 //! as current as a node that ran through the partition, and likewise misses changes made on the other side.
 
-use super::MembershipState;
 use super::join_request::LEFT;
+use super::{MembershipState, schema_digest};
 use crate::clocks::votes::ClockVoter;
 use dunlin_gossip::key;
 use dunlin_replication::view::{LayoutPlacement, View};
@@ -128,7 +128,7 @@ impl MembershipState {
                 && self.startup_sync.layouts.contains(&host)
                 && self.startup_sync.committed_schema.contains(&host)
                 // The member may have received a newer schema since the exchange.
-                && self.announces(host, key::SCHEMA_DIGEST, &self.schema_digest)
+                && self.announces(host, key::SCHEMA_DIGEST, &schema_digest(self.schema.version()))
         };
         let synced = || layout.members.iter().filter(|member| member.host != me).filter(is_synced);
         let is_serving = |member: &&Member| {

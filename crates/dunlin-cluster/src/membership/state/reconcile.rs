@@ -1,17 +1,16 @@
 //! The step that follows every change of the membership state: processes gossip events, takes the topology
 //! change steps that are due, and returns the side effects to carry out.
 
-use super::MembershipState;
 use super::down_log::{DownPeer, LivenessChange, LivenessChangeKind};
 use super::loss_check::BlockedChangeReport;
+use super::{MembershipState, schema_digest};
 use crate::schema::keyspaces_with_tables;
 use bytes::Bytes;
 use dunlin_gossip::{GossipEvent, key};
 use dunlin_replication::view::View;
-use dunlin_ring::{Layout, LayoutChain};
+use dunlin_ring::LayoutChain;
 use dunlin_types::runtime::Runtime;
 use dunlin_types::{Generation, HostId};
-use std::sync::Arc;
 
 /// Side effects of a state update, for the caller to carry out.
 #[derive(Default)]
@@ -24,9 +23,6 @@ pub(crate) struct Effects {
     pub(crate) broadcast_chain: bool,
     /// Whether this node's gossip values changed, so that a round should start immediately.
     pub(crate) gossip_now: bool,
-    /// Change to the task that streams data for a topology change: `Some(Some(layout))` starts it for that
-    /// ring layout, and `Some(None)` stops it.
-    pub(crate) sync: Option<Option<Arc<Layout>>>,
     /// Peers that went down or came up, to be logged.
     pub(crate) liveness_changes: Vec<LivenessChange>,
     /// Set if peers have seen a newer state of this node than it has itself, to that state's generation. The
@@ -66,7 +62,7 @@ impl MembershipState {
         if !self.chain.as_ref().is_some_and(LayoutChain::in_transition) && self.gossip.set(key::COPYING, "") {
             effects.gossip_now = true;
         }
-        if self.gossip.set(key::SCHEMA_DIGEST, self.schema_digest.clone()) {
+        if self.gossip.set(key::SCHEMA_DIGEST, schema_digest(self.schema.version())) {
             effects.gossip_now = true;
             changed = true;
         }
@@ -84,7 +80,6 @@ impl MembershipState {
             effects.view = Some(self.view(Some(previous)));
         }
         effects.gossip_now |= self.announce_resync(effects.view.as_ref().unwrap_or(previous));
-        effects.sync = self.sync_change();
         effects
     }
 
@@ -216,15 +211,6 @@ impl MembershipState {
 
     fn liveness_change(&self, host: HostId, kind: LivenessChangeKind) -> LivenessChange {
         LivenessChange { host, name: self.name(host), address: self.address(host), kind }
-    }
-
-    /// Returns the required change to the streaming task (start, switch ring layout or stop), if any.
-    fn sync_change(&mut self) -> Option<Option<Arc<Layout>>> {
-        let me = self.me();
-        let wanted =
-            self.chain.as_ref().and_then(|chain| chain.candidate_to_sync(me)).filter(|_| !self.stopping);
-        let running = self.syncing.as_ref().map(|(digest, _)| *digest);
-        if wanted.map(|layout| layout.digest()) == running { None } else { Some(wanted.cloned()) }
     }
 
     /// Recomputes which requested topology changes are held back because they would lose data, and logs the
