@@ -265,7 +265,6 @@ impl Repairer {
         let exchange = Exchange {
             reader: &self.reader,
             hasher,
-            local: &self.core.local,
             peer: &peer,
             is_higher: self.core.me() > params.host,
             table,

@@ -9,7 +9,6 @@ use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
     DifferingRange, RECORDS_MAX, RangeRoot, RepairDigest, RepairPurpose, RepairRequest, RepairResponse,
 };
-use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::{Key, MonoTime, Position, ScannedRecord, TableId, Token, TokenRange};
@@ -104,8 +103,6 @@ pub struct Exchange<'a> {
     pub reader: &'a RepairReader,
     /// Hasher for Merkle tree records.
     pub hasher: &'a RecordHasher,
-    /// Local replica, into which fetched records are merged.
-    pub local: &'a LocalReplica,
     /// The remote replica.
     pub peer: &'a dyn ExchangePeer,
     /// Whether this node's host id is higher than the peer's.
@@ -254,7 +251,7 @@ impl Exchange<'_> {
             let batch = &rest[..rest.len().min(self.reader.batch_size().0)];
             let (fetched, merged) = join(
                 self.fetch_some(batch),
-                merge_all(self.reader, self.local, self.table, std::mem::take(&mut received)),
+                merge_all(self.reader, self.table, std::mem::take(&mut received)),
             )
             .await;
             merged?;
@@ -268,7 +265,7 @@ impl Exchange<'_> {
             received = fetched.1;
             rest = &rest[fetched.0..];
         }
-        Ok(merge_all(self.reader, self.local, self.table, received).await?)
+        Ok(merge_all(self.reader, self.table, received).await?)
     }
 
     /// Fetches one batch. Returns the number of keys that the peer looked up, and the records it found.
@@ -312,7 +309,7 @@ impl Exchange<'_> {
             // Data loss on this replica may have been detected since the exchange started, or during the read.
             let check = || {
                 rest.iter().take(RECORDS_MAX).try_for_each(|(token, ..)| {
-                    self.local.store.check_readable(self.table, TokenRange::single(*token))
+                    self.reader.local.store.check_readable(self.table, TokenRange::single(*token))
                 })
             };
             check()?;

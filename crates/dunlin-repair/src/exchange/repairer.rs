@@ -117,20 +117,15 @@ impl Repairer {
                 }
             }
         }
-        let config = &core.config.repair;
         let reader = RepairReader {
             runtime: core.runtime.clone(),
-            store: core.local.store.clone(),
+            local: core.local.clone(),
             trees,
             foreground: core.foreground.clone(),
-            page_records: config.page_records,
-            page_bytes: config.page_bytes,
-            page_pause: config.page_pause,
-            chunk_bits: config.chunk_bits,
+            config: core.config.repair.clone(),
             unfinished: core.unfinished.clone(),
             ranges: core.ranges.clone(),
             hints,
-            purge_margin: config.purge_margin,
             records_read: Arc::default(),
         };
         let stats = RepairStats { records_read: reader.records_read.clone(), ..RepairStats::default() };
@@ -222,7 +217,7 @@ impl Repairer {
 impl Responder {
     /// Creates the responder of the node that has `repairer`.
     pub fn of(Repairer { core, reader, .. }: &Repairer) -> Responder {
-        Responder::new(reader.clone(), core.local.clone(), core.views.clone())
+        Responder::new(reader.clone(), core.views.clone())
     }
 
     /// Serves the request of another node, on the worker that has `core`.

@@ -9,11 +9,10 @@ use dunlin_ranges::horizon::{PurgeTime, Purged};
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
-    ChunkSummary, DifferingRange, ENDED_MAX, EndedRanges, KeySlice, KeySummary, LEVELS_MAX, OldRow,
-    PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RangeSums, RepairDigest,
+    ChunkSummary, DifferingRange, ENDED_MAX, EndedRanges, KeySlice, KeySummary, LEVELS_MAX, MemberTimes,
+    OldRow, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RangeSums, RepairDigest,
     RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX, SUMS_MAX, TokenTail,
 };
-use dunlin_replication::replica::local::LocalReplica;
 use dunlin_replication::replica::store::{StoreError, all_decodable};
 use dunlin_ring::LayoutStamp;
 use dunlin_types::partition::{KeyRange, KeyRanges, Slice, key};
@@ -64,7 +63,6 @@ pub(super) fn resets_labels(purpose: RepairPurpose, are_old_owners: impl FnOnce(
 /// Serves [`RepairRequest`]s from other replicas.
 pub struct Responder {
     reader: RepairReader,
-    local: LocalReplica,
     cluster: Arc<dyn RepairClusterInfo>,
     reads: Semaphore,
     /// Random number that differs after a restart.
@@ -73,9 +71,9 @@ pub struct Responder {
 
 impl Responder {
     /// Creates a responder over the local replica.
-    pub fn new(reader: RepairReader, local: LocalReplica, cluster: Arc<dyn RepairClusterInfo>) -> Responder {
+    pub fn new(reader: RepairReader, cluster: Arc<dyn RepairClusterInfo>) -> Responder {
         let run = reader.runtime.random();
-        Responder { reader, local, cluster, reads: Semaphore::new(READS_MAX), run }
+        Responder { reader, cluster, reads: Semaphore::new(READS_MAX), run }
     }
 
     /// Handles one repair request from `from`. A request that exceeds a size limit is rejected.
@@ -126,7 +124,9 @@ impl Responder {
                     self.read_as_source(table, purpose, tokens, covering(&self.reader, table, &rows)).await?;
                 Ok(RepairResponse::Covering(found.into_iter().collect()))
             }
-            RepairRequest::Times => Ok(RepairResponse::Times(self.reader.member_times(from))),
+            RepairRequest::Times => {
+                Ok(RepairResponse::Times(MemberTimes { backdated: self.reader.last_backdated(from) }))
+            }
             RepairRequest::Store { table, read_at, entries } => self.store(table, read_at, entries).await,
             RepairRequest::Ended { tables } => {
                 self.end(from, tables).await.map(|()| RepairResponse::Acknowledged)
@@ -143,7 +143,7 @@ impl Responder {
             return Err(ReplicaRejection::Failed(reason.to_owned()));
         }
         // Invariant S5: the repair time may advance only once everything received in the exchange is durable.
-        self.local.store.sync().await.map_err(store_rejection)?;
+        self.reader.local.store.sync().await.map_err(store_rejection)?;
         for ended in &tables {
             self.reader.save_horizons(ended.table).await?;
         }
@@ -158,7 +158,7 @@ impl Responder {
         purpose: RepairPurpose,
         range: TokenRange,
     ) -> Result<(), ReplicaRejection> {
-        match self.local.store.check_readable(table, range) {
+        match self.reader.local.store.check_readable(table, range) {
             Err(error) if !purpose.allows_stale_responder() => {
                 Err(ReplicaRejection::Failed(error.to_string()))
             }
@@ -216,11 +216,11 @@ impl Responder {
         ranges: Vec<RangeRoot>,
     ) -> Result<RepairResponse, ReplicaRejection> {
         ensure(ranges.iter().all(|theirs| theirs.range.first <= theirs.range.last))?;
-        let is_lost = |range: TokenRange| self.local.store.check_readable(table, range).is_err();
+        let is_lost = |range: TokenRange| self.reader.local.store.check_readable(table, range).is_err();
         let was_lost: Vec<bool> = ranges.iter().map(|theirs| is_lost(theirs.range)).collect();
         self.reader.check_horizon(ranges.iter().map(|theirs| theirs.horizon).max().unwrap_or_default())?;
         let time = self.reader.time();
-        let now = if purpose == RepairPurpose::Repair { self.local.now() } else { None };
+        let now = if purpose == RepairPurpose::Repair { self.reader.local.now() } else { None };
         // Invariant R8: all ranges are started before any is read, because small ones are read together.
         let (mut started, mut wanted) = (Vec::new(), Vec::new());
         for (index, theirs) in (0u32..).zip(&ranges) {
@@ -411,7 +411,7 @@ impl Responder {
             (0u32..).zip(entries).partition(|(_, entry)| self.cluster.owns(table, entry.token));
         let stored = owned.len() as u32;
         let owned = owned.into_iter().map(|(_, entry)| entry).collect();
-        merge_all(&self.reader, &self.local, table, owned).await.map_err(store_rejection)?;
+        merge_all(&self.reader, table, owned).await.map_err(store_rejection)?;
         Ok(RepairResponse::Stored { stored, rejected: others.into_iter().map(|(index, _)| index).collect() })
     }
 }
@@ -438,14 +438,13 @@ pub(super) async fn record_ended(
 /// throttling pause has elapsed.
 pub(super) async fn merge_all(
     reader: &RepairReader,
-    local: &LocalReplica,
     table: TableId,
     entries: Vec<ScannedRecord>,
 ) -> Result<(), StoreError> {
     let pause = reader.throttle(&entries);
     let merges = entries.into_iter().map(|entry| {
         let at = KeyRef::new(table, entry.token, &entry.key);
-        let durable = local.merge(at, &entry.record, Durability::Synced);
+        let durable = reader.local.merge(at, &entry.record, Durability::Synced);
         reader.unfinished.note_record(at, &entry.record);
         durable
     });
@@ -492,7 +491,7 @@ pub(super) async fn covering(
             latest.keys().filter(|row| key::is_row(row)).map(|row| KeyRange::single(row)).collect();
         loop {
             let slice = Slice::new(wanted);
-            let read = reader.store.read(KeyRef { table, token, key: prefix }, Some(&slice)).await?;
+            let read = reader.local.store.read(KeyRef { table, token, key: prefix }, Some(&slice)).await?;
             reader.runtime.yield_now().await;
             let Some(read) = read else { break };
             let RawBundle { members, cut } = RawBundle::parse(read.as_slice())?;

@@ -15,6 +15,7 @@ use crate::merkle::tree::RecordHasher;
 use crate::merkle::tree_cache::TreeCache;
 use dunlin_ranges::RangeEvent;
 use dunlin_ranges::Ranges;
+use dunlin_replication::config::RepairConfig;
 use dunlin_replication::hints::{HintConfig, HintStore};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
@@ -79,7 +80,6 @@ struct RepairTestNode {
     runtime: Arc<InstantRuntime>,
     store: Arc<FaultyStore>,
     reader: RepairReader,
-    local: LocalReplica,
     responder: Responder,
     is_clustered: bool,
     /// Stands for the host id, in the choice of a leader.
@@ -105,24 +105,25 @@ impl RepairTestNode {
             unfinished: Arc::default(),
             ranges: ranges.clone(),
             hints: HintStore::open(Arc::new(MemFs::new()), runtime.clone(), HintConfig::default()).unwrap(),
-            purge_margin: Duration::ZERO,
             runtime,
-            store: store.clone(),
+            local,
             trees,
             foreground: Arc::default(),
-            page_records,
-            page_bytes: 1 << 20,
-            page_pause: Duration::ZERO,
-            chunk_bits: 4,
+            config: RepairConfig {
+                page_records,
+                page_bytes: 1 << 20,
+                page_pause: Duration::ZERO,
+                chunk_bits: 4,
+                purge_margin: Duration::ZERO,
+                ..RepairConfig::default()
+            },
             records_read: Arc::default(),
         };
-        let responder =
-            Responder::new(reader.clone(), local.clone(), Arc::new(FixedClusterInfo { version: 5 }));
+        let responder = Responder::new(reader.clone(), Arc::new(FixedClusterInfo { version: 5 }));
         RepairTestNode {
             runtime: instant,
             store,
             reader,
-            local,
             responder,
             is_clustered: false,
             rank: 0,
@@ -240,11 +241,9 @@ fn exchange_all(
             let done = RangeRepairResult::new(mine.range, false);
             batch.0.insert(mine.range.first, RangeDiff { mine, theirs, done });
         }
-        let (reader, local, hasher) = (&a.reader, &a.local, &hasher);
         Exchange {
-            reader,
-            hasher,
-            local,
+            reader: &a.reader,
+            hasher: &hasher,
             peer: &peer,
             is_higher: a.rank > b.rank,
             table: TABLE,

@@ -82,7 +82,7 @@ impl<'a> ChunkScan<'a> {
     /// Reads and caches the next chunk of a gap.
     async fn read(&mut self, mut scan: GapScan<'a>) -> Result<Chunk, StoreError> {
         let cache = self.reader.trees.chunks();
-        let bits = cache.bits(self.reader.chunk_bits);
+        let bits = cache.bits(self.reader.config.chunk_bits);
         let mut read = LeafRead::default();
         let last: Option<Key> = loop {
             if let Some(entry) = scan.page.next() {
@@ -106,7 +106,7 @@ impl<'a> ChunkScan<'a> {
         if cache.store((self.table, self.rest.token), &scan.gap, &chunk) && chunk.last != scan.gap.upto {
             self.gap = Some(scan);
         }
-        cache.make_space(&*self.reader.runtime, self.reader.chunk_bits).await;
+        cache.make_space(&*self.reader.runtime, self.reader.config.chunk_bits).await;
         Ok(chunk)
     }
 }

@@ -37,7 +37,7 @@ impl RepairReader {
             |leads: bool| purpose == RepairPurpose::Repair && leads == (side == ExchangeRole::Initiator);
         if ranges.iter().any(|asked| is_leader(asked.leads)) {
             // Invariant R9: a read can see a write that has yet to reach its label. This waits for such writes (S5).
-            self.store.sync().await?;
+            self.local.store.sync().await?;
         }
         let mut nodes = Vec::new();
         for (asked, sums) in ranges.iter().zip(sums) {

@@ -5,13 +5,15 @@ use super::leaf::trimmed_digest;
 use super::tree_cache::TreeCache;
 use dunlin_ranges::horizon::PurgeTime;
 use dunlin_ranges::{RangeEvent, Ranges};
+use dunlin_replication::config::RepairConfig;
 use dunlin_replication::hints::{HintStore, QueueTarget};
 use dunlin_replication::load::foreground::ForegroundLoad;
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
-    KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, MemberTimes, RECORD_BYTES_MAX, RECORDS_MAX,
+    KEYS_BYTES_MAX, KeySlice, KeySummary, LISTED_MAX, RECORD_BYTES_MAX, RECORDS_MAX,
 };
-use dunlin_replication::replica::store::{ReplicaStore, StoreError};
+use dunlin_replication::replica::local::LocalReplica;
+use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::unfinished_registers::UnfinishedRegisters;
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, timeout};
 use dunlin_types::{HostId, Key, Micros, Position, Record, RecordPage, ScannedRecord, TableId, TokenRange};
@@ -50,20 +52,14 @@ impl ListBudget {
 pub struct RepairReader {
     /// Clock and timers.
     pub runtime: SharedRuntime,
-    /// Storage of the local replica.
-    pub store: Arc<dyn ReplicaStore>,
+    /// The local replica, into which received records are also merged.
+    pub local: LocalReplica,
     /// Merkle tree cache of the local replica.
     pub trees: Arc<TreeCache>,
     /// Client load, used for throttling.
     pub foreground: Arc<ForegroundLoad>,
-    /// Maximum number of records per page.
-    pub page_records: usize,
-    /// Approximate maximum size of a page in bytes.
-    pub page_bytes: usize,
-    /// Pause after each page, in addition to throttling for client load.
-    pub page_pause: Duration,
-    /// See [`RepairConfig::chunk_bits`](dunlin_replication::config::RepairConfig::chunk_bits).
-    pub chunk_bits: u32,
+    /// Settings at the start of the node. This copy does not follow the reloadable ones.
+    pub config: RepairConfig,
     /// Counter of the records that were read in pages.
     pub records_read: Arc<AtomicU64>,
     /// Index to which the Paxos state received from peers is reported.
@@ -72,8 +68,6 @@ pub struct RepairReader {
     pub ranges: Arc<Ranges>,
     /// Hints that this node has yet to deliver.
     pub hints: Arc<HintStore>,
-    /// See [`RepairConfig::purge_margin`](dunlin_replication::config::RepairConfig::purge_margin).
-    pub purge_margin: Duration,
 }
 
 /// Maximum time for which the end of an exchange waits for the purge horizons to be saved.
@@ -87,7 +81,7 @@ pub(crate) fn unconfirmed_time() -> ReplicaRejection {
 impl RepairReader {
     /// Returns the confirmed time, if there is one.
     pub(crate) fn time(&self) -> Option<PurgeTime> {
-        PurgeTime::read(&*self.runtime, self.purge_margin)
+        PurgeTime::read(&*self.runtime, self.config.purge_margin)
     }
 
     /// Returns the latest time at which a backdated write was on its way from this node to another than `asker`. Any
@@ -96,11 +90,6 @@ impl RepairReader {
         let own = QueueTarget::Node(asker);
         let has_hints = self.hints.stats().iter().any(|hints| hints.target != own && hints.count > 0);
         if has_hints { self.runtime.wall() } else { self.ranges.last_backdated() }
-    }
-
-    /// Returns the response to a request for this node's times.
-    pub(crate) fn member_times(&self, asker: HostId) -> MemberTimes {
-        MemberTimes { backdated: self.last_backdated(asker) }
     }
 
     /// Invariant R14: adopts the horizon of a repair. The peer does not send the older tombstones for which this replica
@@ -199,12 +188,12 @@ impl RepairReader {
         keys: impl Iterator<Item = Position>,
     ) -> BoxFuture<'static, Result<Vec<Option<ScannedRecord>>, StoreError>> {
         let (records, bytes) = self.batch_size();
-        self.store.read_many(table, keys.take(records).collect(), bytes)
+        self.local.store.read_many(table, keys.take(records).collect(), bytes)
     }
 
     /// Returns the number of records from which a partition is hashed and compared in chunks.
     pub(crate) fn wide_records(&self) -> u64 {
-        chunk_cache::wide_records(self.trees.chunks().bits(self.chunk_bits))
+        chunk_cache::wide_records(self.trees.chunks().bits(self.config.chunk_bits))
     }
 
     /// Returns the current record and byte limits of a message with single records.
@@ -220,16 +209,12 @@ impl RepairReader {
         after: Option<Position>,
         limit: usize,
     ) -> Result<RecordPage, StoreError> {
-        let (records, bytes) = self.page_size();
-        let page = self.store.scan(table, range, after, records.min(limit), bytes).await?;
+        let RepairConfig { page_records, page_bytes, .. } = self.config;
+        let (records, bytes) = self.foreground.limit_page(self.runtime.mono(), (page_records, page_bytes));
+        let page = self.local.store.scan(table, range, after, records.min(limit), bytes).await?;
         self.records_read.fetch_add(page.entries.len() as u64, Ordering::Relaxed);
         self.throttle(&page.entries).await;
         Ok(page)
-    }
-
-    /// Returns the current record and byte limits of a page.
-    pub(crate) fn page_size(&self) -> (usize, usize) {
-        self.foreground.limit_page(self.runtime.mono(), (self.page_records, self.page_bytes))
     }
 
     /// Calls [`ForegroundLoad::throttle`]. The pause starts at the call, not when the future is first polled.
@@ -251,22 +236,18 @@ pub(crate) struct SlicePages<'a> {
 }
 
 impl SlicePages<'_> {
-    /// Adds a pause of [`RepairReader::page_pause`] between full pages.
-    pub(crate) fn paced(self) -> Self {
-        SlicePages { since_pause: Some(0), ..self }
-    }
-
-    /// Supplies the first page, if it has already been read.
-    pub(crate) fn starting_with(self, first: Option<RecordPage>) -> Self {
-        SlicePages { first, ..self }
+    /// Adds a pause of [`RepairConfig::page_pause`] between full pages, and supplies the `first` page if it has already
+    /// been read.
+    pub(crate) fn paced(self, first: Option<RecordPage>) -> Self {
+        SlicePages { since_pause: Some(0), first, ..self }
     }
 
     /// Returns the next page, which may be empty; `None` after the last.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<ScannedRecord>>, StoreError> {
         let Some(KeySlice { tokens, after, upto, horizon }) = self.rest.take() else { return Ok(None) };
-        if self.since_pause >= Some(self.reader.page_records) {
+        if self.since_pause >= Some(self.reader.config.page_records) {
             self.since_pause = Some(0);
-            self.reader.runtime.sleep(self.reader.page_pause).await;
+            self.reader.runtime.sleep(self.reader.config.page_pause).await;
         }
         // Pages grow with what has been read, so that little is read beyond the end.
         let limit = if upto.is_some() { SHORT_PAGE_RECORDS.max(self.records / 2) } else { usize::MAX };

@@ -6,6 +6,7 @@ use crate::merkle::read::RepairReader;
 use crate::merkle::tree::RecordHasher;
 use crate::merkle::tree_cache::TreeCache;
 use bytes::Bytes;
+use dunlin_replication::config::RepairConfig;
 use dunlin_replication::message::repair::{LISTED_MAX, RangeSums, RepairPurpose};
 use dunlin_replication::replica::store::ReplicaStore;
 use dunlin_storage::TableObserver;
@@ -70,7 +71,8 @@ fn root(reader: &RepairReader) -> ([u8; 16], u64) {
 
 /// Returns the sum as computed without a cache and without chunks.
 fn true_root(node: &RepairTestNode) -> [u8; 16] {
-    root(&RepairReader { trees: Arc::default(), chunk_bits: 20, ..node.reader.clone() }).0
+    let config = RepairConfig { chunk_bits: 20, ..node.reader.config.clone() };
+    root(&RepairReader { trees: Arc::default(), config, ..node.reader.clone() }).0
 }
 
 fn rows(node: &RepairTestNode) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
@@ -103,7 +105,8 @@ fn few_differences_in_a_wide_partition_cost_few_reads_and_bytes() {
 #[test]
 fn wide_partition_is_hashed_without_pauses_while_no_client_is_active() {
     let (node, page_pause) = (replica(100, 2000), std::time::Duration::from_secs(1));
-    root(&RepairReader { page_pause, ..node.reader.clone() });
+    let config = RepairConfig { page_pause, ..node.reader.config.clone() };
+    root(&RepairReader { config, ..node.reader.clone() });
     assert_eq!(node.runtime.waits.load(Ordering::Relaxed), 0);
 }
 
@@ -199,7 +202,7 @@ proptest! {
         horizon in 0u64..18,
     ) {
         let (mut nodes, all) = ([replica(page, 100), replica(page + 3, 100)], replica(1, 100));
-        nodes[0].reader.chunk_bits = bits;
+        nodes[0].reader.config.chunk_bits = bits;
         nodes[page % 2].store.stops_early.store(true, Ordering::SeqCst);
         nodes[1].purged(horizon);
         for round in writes.chunks(8) {
