@@ -2,13 +2,11 @@
 
 use super::GainedRange;
 use super::copy_run::{TableCopy, VnodeCopy, share};
-use super::progress::TransferReporter;
+use super::progress::Transfer;
 use crate::exchange::initiator::RepairError;
-use crate::exchange::repairer::Repairer;
 use dunlin_replication::message::repair::ROOTS_MAX;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_replication::view::View;
-use dunlin_ring::LayoutStamp;
 use dunlin_types::runtime::boxed;
 use dunlin_types::{HostId, MonoTime, TableId, Token, TokenRange, TokenRanges};
 use futures::stream::StreamExt;
@@ -34,11 +32,7 @@ struct SourceFailures {
 
 /// The copy of the ranges that this node gains in one layout.
 pub(super) struct RangeCopier<'a> {
-    repairer: &'a Repairer,
-    layout: LayoutStamp,
-    /// Members being removed, whose data an operator has abandoned.
-    lost: &'a BTreeSet<HostId>,
-    reporter: &'a TransferReporter<'a>,
+    transfer: &'a Transfer<'a>,
     /// Estimated size of each range, by its table and first token.
     sizes: BTreeMap<(TableId, Token), u64>,
     /// Ranges that are left to an exchange, because this node has most of their data already.
@@ -54,14 +48,9 @@ pub(super) fn is_fatal(error: &StoreError) -> bool {
 }
 
 impl<'a> RangeCopier<'a> {
-    pub(super) fn new(
-        repairer: &'a Repairer,
-        layout: LayoutStamp,
-        lost: &'a BTreeSet<HostId>,
-        reporter: &'a TransferReporter<'a>,
-    ) -> RangeCopier<'a> {
-        let (sizes, stored, failures) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        RangeCopier { repairer, layout, lost, reporter, sizes, stored, failures, failed: Mutex::default() }
+    pub(super) fn new(transfer: &'a Transfer<'a>) -> RangeCopier<'a> {
+        let (sizes, stored, failures, failed) = Default::default();
+        RangeCopier { transfer, sizes, stored, failures, failed }
     }
 
     /// Makes one pass over the gained ranges, which are sorted by table and token. Returns those of which nothing is
@@ -81,11 +70,11 @@ impl<'a> RangeCopier<'a> {
             let left = self.report_left(&unfinished);
             if left > 0 {
                 // The sources may still store much that was overwritten.
-                let space = self.repairer.core.local.store.check_space(left / 2).await;
+                let space = self.transfer.core.local.store.check_space(left / 2).await;
                 space.or_else(|error| if is_fatal(&error) { Err(error) } else { Ok(()) })?;
             }
             // Invariant R3: unless the ranges are saved as held, a restart takes the copied files for old data.
-            self.repairer.core.ranges.saved().await;
+            self.transfer.core.ranges.saved().await;
             let tables = self.plan(view, unfinished);
             self.copy_tables(&tables).await?;
             self.count_failures(tables.values().flatten().map(|vnode| vnode.source));
@@ -101,15 +90,16 @@ impl<'a> RangeCopier<'a> {
         view: &View,
         gains: &[GainedRange],
     ) -> (Vec<(GainedRange, TokenRanges)>, Vec<GainedRange>) {
+        let Transfer { repairer, core, layout, lost, .. } = *self.transfer;
         let (mut unfinished, mut finished) = (Vec::new(), Vec::new());
         for gains in gains.chunk_by(|a, b| a.table == b.table) {
-            let pulled = self.repairer.streams.pulled(&self.repairer.core, self.layout, gains[0].table);
+            let pulled = repairer.streams.pulled(core, layout, gains[0].table);
             for gain in gains {
                 // An owner that only moves to another data centre has most of the data.
                 let is_copied = !view.is_paxos_table(gain.table)
                     && !view.is_read_from(gain.table, gain.range.first, view.me)
                     && !self.stored.contains(&(gain.table, gain.range.first))
-                    && gain.owners.iter().any(|owner| !self.lost.contains(owner));
+                    && gain.owners.iter().any(|owner| !lost.contains(owner));
                 let missing = pulled.missing(gain.range);
                 if is_copied && !missing.is_empty() {
                     unfinished.push((gain.clone(), missing));
@@ -128,13 +118,12 @@ impl<'a> RangeCopier<'a> {
             let size = self.sizes.get(&(gain.table, gain.range.first)).copied().unwrap_or(0);
             left = left.saturating_add(missing.iter().map(|part| share(size, *part, gain.range)).sum());
         }
-        self.reporter.update(|progress| progress.bytes_left = left);
+        self.transfer.report(|progress| progress.bytes_left = left);
         left
     }
 
     fn table_copy(&self, table: TableId) -> TableCopy<'_> {
-        let RangeCopier { repairer, layout, reporter, .. } = *self;
-        TableCopy { repairer, layout, table, reporter, failed: &self.failed }
+        TableCopy { transfer: self.transfer, table, failed: &self.failed }
     }
 
     /// Asks old owners for the sizes that are not known yet.
@@ -174,7 +163,7 @@ impl<'a> RangeCopier<'a> {
         unfinished: &[(GainedRange, TokenRanges)],
         sizes: &BTreeMap<(TableId, Token), u64>,
     ) -> Vec<(TableId, Token)> {
-        let core = &self.repairer.core;
+        let core = self.transfer.core;
         let mut found = Vec::new();
         for (gain, missing) in unfinished {
             let key = (gain.table, gain.range.first);
@@ -191,11 +180,8 @@ impl<'a> RangeCopier<'a> {
 
     /// Returns the old owners of a range that can be pulled from.
     fn live_owners(&self, view: &View, gain: &GainedRange) -> Vec<HostId> {
-        gain.owners
-            .iter()
-            .copied()
-            .filter(|owner| view.is_alive(*owner) && !self.lost.contains(owner))
-            .collect()
+        let is_live = |owner: &HostId| view.is_alive(*owner) && !self.transfer.lost.contains(owner);
+        gain.owners.iter().copied().filter(is_live).collect()
     }
 
     /// Returns the old owner to copy a range from: one that works, is near, and has been `assigned` few ranges.
@@ -216,7 +202,7 @@ impl<'a> RangeCopier<'a> {
     /// Returns whether a relay is worth waiting for. One that has restarted after its transfer may not know any more
     /// which ranges it has.
     fn is_usable(&self, view: &View, relay: HostId) -> bool {
-        let now = self.repairer.core.runtime.mono();
+        let now = self.transfer.core.runtime.mono();
         let is_recent = |failures: &SourceFailures| {
             failures.passes < NEAR_TRIES_MAX || now.since(failures.since) < RELAY_TRIED_FOR
         };
@@ -251,7 +237,7 @@ impl<'a> RangeCopier<'a> {
         &self,
         tables: &BTreeMap<(bool, TableId), Vec<VnodeCopy>>,
     ) -> Result<(), StoreError> {
-        let run_bytes = RUN_PAGES_MIN * self.repairer.core.config.repair.stream_page_bytes as u64;
+        let run_bytes = RUN_PAGES_MIN * self.transfer.core.config.repair.stream_page_bytes as u64;
         let mut runs = Vec::new();
         for ((_, table), vnodes) in tables {
             let bytes = vnodes.iter().map(|vnode| vnode.size).fold(0, u64::saturating_add);
@@ -264,7 +250,7 @@ impl<'a> RangeCopier<'a> {
         while let Some(result) = runs.next().await {
             match result {
                 Err(RepairError::Store(error)) if is_fatal(&error) => return Err(error),
-                Err(RepairError::Store(error)) => self.reporter.failed(None, &error),
+                Err(RepairError::Store(error)) => self.transfer.failed(None, &error),
                 _ => {}
             }
         }
@@ -277,7 +263,7 @@ impl<'a> RangeCopier<'a> {
         for source in sources.filter(|source| !failed.contains(source)) {
             self.failures.remove(&source);
         }
-        let since = self.repairer.core.runtime.mono();
+        let since = self.transfer.core.runtime.mono();
         for source in failed {
             self.failures.entry(source).or_insert(SourceFailures { passes: 0, since }).passes += 1;
         }

@@ -3,7 +3,7 @@
 //! A vnode is cut into pieces of about one page, so that many pages are in flight although each request needs the
 //! start of its page. A piece counts as pulled once the file that has it is ingested (invariant L12).
 
-use super::progress::TransferReporter;
+use super::progress::Transfer;
 use super::state::is_active;
 use crate::exchange::initiator::RepairError;
 use crate::exchange::repairer::Repairer;
@@ -11,7 +11,6 @@ use dunlin_replication::message::repair::ROOTS_MAX;
 use dunlin_replication::message::stream::{PulledTokens, StreamAction, StreamRequest, StreamResponse};
 use dunlin_replication::message::{ReplicaRequest, ReplicaResponse};
 use dunlin_replication::replica::store::StoreError;
-use dunlin_ring::LayoutStamp;
 use dunlin_storage::{BlockPage, Ingestion};
 use dunlin_types::{HostId, Micros, Position, TableId, Token, TokenRange, TokenRanges};
 use futures::future::{join_all, try_join};
@@ -74,10 +73,8 @@ struct PendingFile {
 /// The copy of one table.
 #[derive(Clone, Copy)]
 pub(super) struct TableCopy<'a> {
-    pub(super) repairer: &'a Repairer,
-    pub(super) layout: LayoutStamp,
+    pub(super) transfer: &'a Transfer<'a>,
     pub(super) table: TableId,
-    pub(super) reporter: &'a TransferReporter<'a>,
     /// Sources that have failed in this pass. No run calls them again, so that the next pass soon replaces them.
     pub(super) failed: &'a Mutex<BTreeSet<HostId>>,
 }
@@ -127,7 +124,7 @@ impl TableCopy<'_> {
     }
 
     async fn gather_group(self, group: &[VnodeCopy]) -> Result<GatheredRanges, RepairError> {
-        let is_skipped = self.repairer.core.runtime.buggify("stream_no_gather");
+        let is_skipped = self.transfer.core.runtime.buggify("stream_no_gather");
         let mut sources: BTreeMap<HostId, (Vec<TokenRange>, BTreeSet<HostId>)> = BTreeMap::new();
         for vnode in group {
             let (ranges, with) = sources.entry(vnode.source).or_default();
@@ -183,7 +180,7 @@ impl TableCopy<'_> {
         gathered: &GatheredRanges,
         sender: mpsc::Sender<Result<FetchedPiece<'v>, RepairError>>,
     ) -> Result<(), RepairError> {
-        let page_bytes = self.repairer.core.config.repair.stream_page_bytes as u64;
+        let page_bytes = self.transfer.core.config.repair.stream_page_bytes as u64;
         let mut calls = FuturesOrdered::new();
         for vnode in vnodes {
             let size = gathered.sizes[&vnode.range.first];
@@ -211,7 +208,7 @@ impl TableCopy<'_> {
         tokens: TokenRange,
         is_empty: bool,
     ) -> Result<FetchedPiece<'_>, RepairError> {
-        let requested = self.repairer.core.runtime.wall();
+        let requested = self.transfer.core.runtime.wall();
         let page =
             if is_empty { BlockPage::default() } else { self.fetch(vnode.source, tokens, None).await? };
         Ok(FetchedPiece { vnode, tokens, requested, page })
@@ -224,7 +221,7 @@ impl TableCopy<'_> {
         after: Option<Position>,
     ) -> Result<BlockPage, RepairError> {
         // Pieces vary in size. Further pages of one are fetched one at a time, and so are larger.
-        let bytes = self.repairer.core.config.repair.stream_page_bytes * if after.is_none() { 2 } else { 4 };
+        let bytes = self.transfer.core.config.repair.stream_page_bytes * if after.is_none() { 2 } else { 4 };
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let response = self.call(source, StreamAction::Blocks { range, after: after.clone(), bytes }).await?;
         let advances = |resume: &Position| range.contains(resume.0) && Some(resume) > after.as_ref();
@@ -240,7 +237,7 @@ impl TableCopy<'_> {
         gathered: &GatheredRanges,
         file: &mut PendingFile,
     ) -> Result<(), RepairError> {
-        let runtime = &self.repairer.core.runtime;
+        let runtime = &self.transfer.core.runtime;
         while let Some(piece) = receiver.recv().await {
             let FetchedPiece { vnode, tokens, requested, mut page } = piece?;
             file.requested.entry(vnode.range.first).or_insert(requested);
@@ -254,10 +251,10 @@ impl TableCopy<'_> {
             }
             file.pulled.add(&gathered.pulled, tokens);
             let estimated = share(vnode.size, tokens, vnode.range);
-            self.reporter
-                .update(|progress| progress.bytes_left = progress.bytes_left.saturating_sub(estimated));
+            self.transfer
+                .report(|progress| progress.bytes_left = progress.bytes_left.saturating_sub(estimated));
             if vnode.missing.last().is_some_and(|part| part.last == tokens.last) {
-                self.reporter.range_copied(self.table, vnode.range);
+                self.transfer.range_copied(self.table, vnode.range);
                 if vnode.is_relayed {
                     runtime.event("stream_relayed", self.table.0, 1);
                 }
@@ -277,11 +274,11 @@ impl TableCopy<'_> {
         page: BlockPage,
         file: &mut PendingFile,
     ) -> Result<(), RepairError> {
-        let (core, bytes) = (&self.repairer.core, page.blocks.len());
+        let (core, bytes) = (self.transfer.core, page.blocks.len());
         if bytes == 0 {
             return Ok(());
         }
-        self.repairer.streams.pace(core, bytes).await;
+        self.transfer.repairer.streams.pace(core, bytes).await;
         let mut pending = std::mem::take(file);
         let records_before = pending.ingestion.as_ref().map_or(0, Ingestion::records);
         let tries = if pending.ingestion.is_none() { TRIES_MAX } else { 1 };
@@ -293,7 +290,7 @@ impl TableCopy<'_> {
                     *file = PendingFile { ingestion: Some(ingestion), ..pending };
                     break;
                 }
-                Err(error @ StoreError::Overloaded) if attempt < tries => self.reporter.failed(None, &error),
+                Err(error @ StoreError::Overloaded) if attempt < tries => self.transfer.failed(None, &error),
                 Err(StoreError::Corrupt(_)) => {
                     return Err(self.blame(source, RepairError::Protocol("corrupt page of blocks")));
                 }
@@ -301,9 +298,9 @@ impl TableCopy<'_> {
             }
             core.runtime.sleep(core.config.repair.retry_pause).await;
         }
-        self.repairer.stats.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.transfer.repairer.stats.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let records = file.ingestion.as_ref().map_or(0, Ingestion::records) - records_before;
-        self.reporter.update(|progress| {
+        self.transfer.report(|progress| {
             progress.outcome.bytes += bytes as u64;
             progress.outcome.records_received += records;
         });
@@ -313,7 +310,8 @@ impl TableCopy<'_> {
     /// Ingests the file, and then records its pieces as pulled.
     async fn commit(self, file: &mut PendingFile) -> Result<(), RepairError> {
         let PendingFile { ingestion, pulled, requested } = std::mem::take(file);
-        let TableCopy { repairer: Repairer { core, streams, .. }, layout, table, .. } = self;
+        let Transfer { repairer: Repairer { core, streams, .. }, layout, .. } = *self.transfer;
+        let table = self.table;
         if let Some(ingestion) = ingestion {
             let shared = Arc::clone(core);
             // Invariant R14: no page may be so old that its values can have been deleted and purged.
@@ -334,19 +332,19 @@ impl TableCopy<'_> {
 
     /// Calls a source, again while it is overloaded.
     async fn call(self, source: HostId, action: StreamAction) -> Result<StreamResponse, RepairError> {
-        let core = &self.repairer.core;
-        let request = Box::new(StreamRequest { layout: self.layout, table: self.table, action });
+        let Transfer { repairer, core, layout, .. } = *self.transfer;
+        let request = Box::new(StreamRequest { layout, table: self.table, action });
         let mut attempt = 0;
         while !self.has_failed(source) {
             attempt += 1;
-            let response = self.repairer.peer(source).call(ReplicaRequest::Stream(request.clone())).await;
+            let response = repairer.peer(source).call(ReplicaRequest::Stream(request.clone())).await;
             match response {
                 Ok(ReplicaResponse::Stream(response)) => return Ok(*response),
                 Ok(_) => {
                     return Err(self.blame(source, RepairError::Protocol("wrong response type for Stream")));
                 }
                 Err(error) if error.is_transient() && attempt < TRIES_MAX => {
-                    self.reporter.failed(Some(source), &error)
+                    self.transfer.failed(Some(source), &error)
                 }
                 Err(error) => return Err(self.blame(source, error)),
             }
@@ -361,7 +359,7 @@ impl TableCopy<'_> {
 
     /// Records that a source has caused `error`, and returns the error.
     fn blame(self, source: HostId, error: RepairError) -> RepairError {
-        self.reporter.failed(Some(source), &error);
+        self.transfer.failed(Some(source), &error);
         self.failed.lock().insert(source);
         error
     }

@@ -17,10 +17,10 @@
 //! The losing replica cannot gain unique data afterwards: once it knows the new layout it rejects writes and
 //! hints sent without it, and all others go to the owners in both layouts.
 
-use super::progress::TransferReporter;
+use super::progress::Transfer;
 use super::{OwnershipChange, ownership_changes};
 use crate::exchange::initiator::RangeRepairResult;
-use crate::exchange::repairer::{ExchangeParams, Repairer};
+use crate::exchange::repairer::ExchangeParams;
 use dunlin_replication::message::repair::RepairPurpose;
 use dunlin_replication::view::View;
 use dunlin_ring::{Layout, LayoutStamp};
@@ -85,14 +85,8 @@ pub(crate) struct Handover {
 impl Handover {
     /// Pushes the data of ranges that this node is losing to those new owners that are up and still need it.
     /// After a failure, the next call prefers the owners that have failed least often.
-    pub(super) async fn advance(
-        &mut self,
-        repairer: &Repairer,
-        view: &View,
-        losses: &[LostOwnership],
-        version: u64,
-        reporter: &TransferReporter<'_>,
-    ) {
+    pub(super) async fn advance(&mut self, transfer: &Transfer<'_>, view: &View, losses: &[LostOwnership]) {
+        let version = transfer.layout.version;
         let mut work: BTreeMap<(HostId, TableId), Vec<TokenRange>> = BTreeMap::new();
         for loss in losses.iter().filter(|loss| !self.is_done(loss)) {
             debug_assert!(
@@ -117,7 +111,7 @@ impl Handover {
             };
             let params =
                 ExchangeParams { table, host: owner, layout: version, purpose: RepairPurpose::Handover };
-            let result = repairer.compare(params, &ranges, None, &mut finished).await;
+            let result = transfer.repairer.compare(params, &ranges, None, &mut finished).await;
             // After an error, the owner may not have fsynced these ranges.
             if result.is_ok() {
                 self.done.extend(sent);
@@ -127,8 +121,8 @@ impl Handover {
             }
             match result.map(|sent| sent.outcome.records_sent) {
                 Ok(0) => {}
-                Ok(records) => repairer.core.runtime.event("range_sent_to_new_owner", version, records),
-                Err(error) => reporter.exchange_failed(owner, &error),
+                Ok(records) => transfer.core.runtime.event("range_sent_to_new_owner", version, records),
+                Err(error) => transfer.exchange_failed(owner, &error),
             }
         }
     }

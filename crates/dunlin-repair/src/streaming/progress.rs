@@ -1,7 +1,9 @@
-//! Progress of a range transfer.
+//! What the parts of a range transfer share: its layout, and its progress.
 
 use crate::exchange::initiator::{RepairError, RepairOutcome};
+use crate::exchange::repairer::Repairer;
 use dunlin_replication::core::ReplicationCore;
+use dunlin_ring::LayoutStamp;
 use dunlin_types::{HostId, LogLimiter, MonoTime, TableId, Token, TokenRange};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -42,24 +44,30 @@ struct FailureStreak {
     warnings: LogLimiter,
 }
 
-/// Keeps the progress of a transfer, and reports each change.
-pub(super) struct TransferReporter<'a> {
+/// The transfer for one ring layout. It keeps the progress, and reports each change.
+pub(super) struct Transfer<'a> {
+    pub(super) repairer: &'a Repairer,
+    pub(super) core: &'a ReplicationCore,
+    pub(super) layout: LayoutStamp,
+    /// Members being removed, whose data an operator has abandoned.
+    pub(super) lost: &'a BTreeSet<HostId>,
     pub(super) progress: Mutex<TransferProgress>,
     /// Ranges received from at least one node.
     pub(super) copied: Mutex<BTreeSet<(TableId, Token)>>,
-    core: &'a ReplicationCore,
     streak: Mutex<Option<FailureStreak>>,
     on_progress: &'a (dyn Fn(&TransferProgress) + Send + Sync),
 }
 
-impl<'a> TransferReporter<'a> {
+impl<'a> Transfer<'a> {
     pub(super) fn new(
-        core: &'a ReplicationCore,
-        version: u64,
+        repairer: &'a Repairer,
+        layout: LayoutStamp,
+        lost: &'a BTreeSet<HostId>,
         on_progress: &'a (dyn Fn(&TransferProgress) + Send + Sync),
-    ) -> TransferReporter<'a> {
-        let progress = Mutex::new(TransferProgress { version, ..TransferProgress::default() });
-        TransferReporter { progress, copied: Mutex::default(), core, streak: Mutex::default(), on_progress }
+    ) -> Transfer<'a> {
+        let progress = Mutex::new(TransferProgress { version: layout.version, ..Default::default() });
+        let (copied, streak) = Default::default();
+        Transfer { repairer, core: &repairer.core, layout, lost, progress, copied, streak, on_progress }
     }
 
     /// Reports a failure of `peer`, or of this node if that is `None`.
@@ -78,7 +86,7 @@ impl<'a> TransferReporter<'a> {
         } else {
             tracing::debug!(%error, "streaming failed; retrying");
         }
-        self.update(|progress| progress.last_error = Some(error));
+        self.report(|progress| progress.last_error = Some(error));
     }
 
     /// Reports the failure of an exchange with `peer`, which is not at fault if the local store has failed.
@@ -90,11 +98,11 @@ impl<'a> TransferReporter<'a> {
     pub(super) fn end_pass(&self) {
         let ended = self.streak.lock().take_if(|streak| !std::mem::take(&mut streak.is_in_this_pass));
         if ended.is_some() {
-            self.update(|progress| progress.last_error = None);
+            self.report(|progress| progress.last_error = None);
         }
     }
 
-    pub(super) fn update(&self, change: impl FnOnce(&mut TransferProgress)) {
+    pub(super) fn report(&self, change: impl FnOnce(&mut TransferProgress)) {
         let mut progress = self.progress.lock();
         change(&mut progress);
         // Only this transfer takes the lock, and the callback has no access to it.
@@ -104,7 +112,7 @@ impl<'a> TransferReporter<'a> {
     pub(super) fn range_copied(&self, table: TableId, range: TokenRange) {
         let is_new = self.copied.lock().insert((table, range.first));
         if is_new {
-            self.update(|progress| progress.ranges_copied += 1);
+            self.report(|progress| progress.ranges_copied += 1);
         }
     }
 }

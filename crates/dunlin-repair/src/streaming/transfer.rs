@@ -30,7 +30,7 @@ pub use super::progress::TransferProgress;
 
 use super::copy::{RangeCopier, is_fatal};
 use super::handover::{Handover, losses};
-use super::progress::TransferReporter;
+use super::progress::Transfer;
 use super::state::is_active;
 use super::{GainedRange, OwnershipChange, ownership_changes};
 use crate::exchange::initiator::{ExchangePeer, RangeRepairResult, RepairError};
@@ -122,23 +122,15 @@ impl CompletedPulls {
     }
 }
 
-/// The pulls for one layout. Their progress is reported after each range.
-struct Transfer<'a> {
-    repairer: &'a Repairer,
-    layout: LayoutStamp,
-    /// Members being removed, whose data an operator has abandoned.
-    lost: &'a BTreeSet<HostId>,
-    reporter: &'a TransferReporter<'a>,
-}
-
+/// The pulls by exchanges, whose progress is reported after each range.
 impl Transfer<'_> {
     fn recompute(&self, gains: &[GainedRange], pulled: &CompletedPulls) {
         let missing: Vec<BTreeSet<HostId>> = gains.iter().map(|g| pulled.missing(g, self.lost)).collect();
         let copied = {
-            let copied = self.reporter.copied.lock();
+            let copied = self.copied.lock();
             gains.iter().filter(|gain| copied.contains(&(gain.table, gain.range.first))).count() as u64
         };
-        self.reporter.update(|progress| {
+        self.report(|progress| {
             progress.ranges = gains.len() as u64;
             progress.ranges_copied = copied;
             progress.ranges_done = missing.iter().filter(|m| m.is_empty()).count() as u64;
@@ -188,7 +180,7 @@ impl Transfer<'_> {
                         return Err(TransferError::Store(error));
                     }
                     Err(error) => {
-                        self.reporter.exchange_failed(source, &error);
+                        self.exchange_failed(source, &error);
                         *failures.entry(source).or_default() += 1;
                         sources.remove(&source);
                     }
@@ -240,7 +232,7 @@ impl Transfer<'_> {
         table: TableId,
         ranges: Vec<TokenRange>,
     ) -> (Vec<(TableId, Token)>, Result<(), RepairError>) {
-        let core = self.repairer.core();
+        let core = self.core;
         let pulled = self.repairer.streams.pulled(core, self.layout, table);
         let (copied, rest): (Vec<TokenRange>, Vec<TokenRange>) =
             ranges.into_iter().partition(|range| pulled.has(source, *range));
@@ -251,8 +243,8 @@ impl Transfer<'_> {
             // The streamed data lacks the tombstones that the source purged, so its horizon applies here too.
             see_epoch();
             core.ranges.inherit(table, range.range, range.purged);
-            self.reporter.update(|progress| progress.outcome.add(range.outcome));
-            self.reporter.range_copied(table, range.range);
+            self.report(|progress| progress.outcome.add(range.outcome));
+            self.range_copied(table, range.range);
         };
         let layout = self.layout.version;
         let params = ExchangeParams { table, host: source, layout, purpose: RepairPurpose::Transfer };
@@ -270,7 +262,7 @@ impl Transfer<'_> {
             self.repairer.streams.record(core, self.layout, table, &added);
         }
         // An earlier run of this node may have copied them.
-        copied.iter().for_each(|range| self.reporter.range_copied(table, *range));
+        copied.iter().for_each(|range| self.range_copied(table, *range));
         (done.iter().chain(&copied).map(|range| (table, range.first)).collect(), result.map(drop))
     }
 }
@@ -297,10 +289,9 @@ pub async fn sync_layout(
     let mut pulled = CompletedPulls::default();
     let mut handover = Handover::default();
     let mut failures: BTreeMap<HostId, u32> = BTreeMap::new();
-    let reporter = TransferReporter::new(core, version, on_progress);
-    let transfer = Transfer { repairer, layout, lost, reporter: &reporter };
-    let mut copier = RangeCopier::new(repairer, layout, lost, &reporter);
-    let report = |error: &TransferError| reporter.failed(None, error);
+    let transfer = Transfer::new(repairer, layout, lost, on_progress);
+    let mut copier = RangeCopier::new(&transfer);
+    let report = |error: &TransferError| transfer.failed(None, error);
     let _running = repairer.streams.begin(layout);
     loop {
         let view = core.views.load();
@@ -312,11 +303,11 @@ pub async fn sync_layout(
         let ready = copier.copy_all(&view, &gains).await.map_err(TransferError::Store).inspect_err(report)?;
         transfer.pull_all(&view, &gains, &ready, &mut pulled, &mut failures).await.inspect_err(report)?;
         let losses = losses(&view, layout);
-        handover.advance(repairer, &view, &losses, version, &reporter).await;
-        reporter.end_pass();
+        handover.advance(&transfer, &view, &losses).await;
+        transfer.end_pass();
         transfer.recompute(&gains, &pulled);
-        reporter.update(|progress| progress.waiting_for.extend(handover.waiting_for(&losses)));
-        let state = reporter.progress.lock().clone();
+        transfer.report(|progress| progress.waiting_for.extend(handover.waiting_for(&losses)));
+        let state = transfer.progress.lock().clone();
         // A majority suffices for QUORUM, but a write at a lower level may exist only on a source that
         // failed, so each live source gets a few tries.
         let retries_exhausted = failures.values().all(|count| *count >= SPARE_TRIES_MAX);
