@@ -9,8 +9,8 @@ use dunlin_ranges::horizon::{PurgeTime, Purged};
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{
-    ChunkSummary, DifferingRange, ENDED_MAX, EndedRanges, KeySlice, KeySummary, LEVELS_MAX, MemberTimes,
-    OldRow, PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RangeSums, RepairDigest,
+    ChunkSummary, DifferingRange, ENDED_MAX, EndedRanges, KeySlice, LEVELS_MAX, MemberTimes, OldRow,
+    PARENTS_MAX, RECORDS_MAX, ROOTS_MAX, ROOTS_RECORDS_MAX, RangeRoot, RangeSums, RepairDigest,
     RepairPurpose, RepairRequest, RepairResponse, SLICES_MAX, SUMS_MAX, TokenTail,
 };
 use dunlin_replication::replica::store::{StoreError, all_decodable};
@@ -104,10 +104,7 @@ impl Responder {
                 self.nodes(table, range, horizon, level, down, &parents).await
             }
             RepairRequest::Sums { table, purpose, ranges } => self.sums(table, purpose, &ranges).await,
-            RepairRequest::List { table, purpose, slices } => {
-                let (lists, cut) = self.lists(table, purpose, slices).await?;
-                Ok(RepairResponse::Lists { lists, cut })
-            }
+            RepairRequest::List { table, purpose, slices } => self.lists(table, purpose, slices).await,
             RepairRequest::Fetch { table, purpose, wanted } => {
                 let tokens = wanted.iter().map(|(token, _)| *token).collect();
                 let read =
@@ -376,7 +373,7 @@ impl Responder {
         table: TableId,
         purpose: RepairPurpose,
         slices: Vec<KeySlice>,
-    ) -> Result<(Vec<Vec<KeySummary>>, Option<Position>), ReplicaRejection> {
+    ) -> Result<RepairResponse, ReplicaRejection> {
         ensure(slices.len() <= SLICES_MAX && slices.iter().all(|s| s.tokens.first <= s.tokens.last))?;
         slices.iter().try_for_each(|slice| self.check_source(table, purpose, slice.tokens))?;
         let mut lists = Vec::new();
@@ -385,10 +382,10 @@ impl Responder {
             let (listed, cut) = self.reader.list(table, slice, &mut budget).await.map_err(store_rejection)?;
             lists.push(listed);
             if cut.is_some() {
-                return Ok((lists, cut));
+                return Ok(RepairResponse::Lists { lists, cut });
             }
         }
-        Ok((lists, None))
+        Ok(RepairResponse::Lists { lists, cut: None })
     }
 
     /// Returns the response with the results of some lookups, after the throttling pause.

@@ -197,7 +197,7 @@ impl Repairer {
             for (peer, mut ranges) in repair_peers(&view, table) {
                 ranges.retain(|range| !scope.primary || first(range));
                 if !ranges.is_empty() && takes_part(&peer) {
-                    let name = format!("{}.{}", table.def.keyspace, table.def.name);
+                    let name = view.name_of_table(table.def.id);
                     requested.push(RequestedRepair { table: table.def.id, name, peer, ranges });
                 }
             }

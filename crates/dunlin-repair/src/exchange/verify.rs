@@ -86,7 +86,8 @@ impl Repairer {
     ) -> Result<(), StoreError> {
         let TreeReadPlan { table, range, horizon, leaves_log2, .. } = *plan;
         let mut leaves: Vec<LeafRead> = plan.cached().map(Option::unwrap_or_default).collect();
-        run.clone().for_each(|leaf| self.trees().chunks().evict(table, slice(range, leaves_log2, leaf)));
+        let slices = || run.clone().map(|leaf| slice(range, leaves_log2, leaf));
+        slices().for_each(|tokens| self.trees().chunks().evict(table, tokens));
         let scanned = LeafScan::new(&self.reader, hasher, plan).run(run.clone(), &mut leaves).await;
         // Sums also change if compactions were allowed to purge more in the meantime.
         let is_comparable = self.core.ranges.horizon(table, range) == horizon;
@@ -106,15 +107,12 @@ impl Repairer {
         }
         let counter = match scanned {
             Ok(_) => {
-                run.clone()
-                    .for_each(|leaf| self.trees().reset_labels(table, slice(range, leaves_log2, leaf)));
+                slices().for_each(|tokens| self.trees().reset_labels(table, tokens));
                 &self.stats.leaves_verified
             }
             // The store reports the corrupt file. Repair must not vouch for records that cannot be read.
             Err(StoreError::Corrupt(_)) => {
-                run.clone().for_each(|leaf| {
-                    self.trees().invalidate_leaf(table, slice(range, leaves_log2, leaf).first)
-                });
+                slices().for_each(|tokens| self.trees().invalidate_leaf(table, tokens.first));
                 &self.stats.leaves_unreadable
             }
             Err(error) => return Err(error),
