@@ -59,22 +59,12 @@ impl SeededRng {
 }
 
 /// Advances `state` and returns the next splitmix64 value (Steele, Lea, Flood 2014).
-fn splitmix(state: &mut u64) -> u64 {
+pub fn splitmix(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut z = *state;
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
-}
-
-/// Hashes `text` with `seed`, for random choices that must not depend on the order in which they are made.
-pub fn hash(seed: u64, text: &str) -> u64 {
-    let mut state = seed;
-    for byte in text.bytes() {
-        state = state.wrapping_add(u64::from(byte));
-        state = splitmix(&mut state);
-    }
-    state
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub use step::{DRIVER, MachineId};
 pub use trace::SimTrace;
 
 use delays::SimDelays;
-use dunlin_types::random::{SeededRng, hash};
+use dunlin_types::random::{SeededRng, splitmix};
 use dunlin_types::runtime::BoxFuture;
 use dunlin_types::time::Nanos;
 use host::MachineState;
@@ -518,6 +518,16 @@ impl WorldState {
         let scheduled = Scheduled { at: at.max(self.now), number: self.scheduled, event };
         self.schedule.push(Reverse(scheduled));
     }
+}
+
+/// Hashes `text` with `seed`, for random choices that must not depend on the order in which they are made.
+fn hash(seed: u64, text: &str) -> u64 {
+    let mut state = seed;
+    for byte in text.bytes() {
+        state = state.wrapping_add(u64::from(byte));
+        state = splitmix(&mut state);
+    }
+    state
 }
 
 #[cfg(test)]
