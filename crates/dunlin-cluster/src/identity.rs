@@ -236,8 +236,8 @@ impl Identity {
         self.lock.lock().take();
     }
 
-    /// Records a clean shutdown. Call this
-    /// once all writes are durable and no more can arrive, then call [`Identity::release`].
+    /// Records a clean shutdown. Call this once all writes are durable and no more can arrive, then call
+    /// [`Identity::release`].
     ///
     /// # Errors
     ///

@@ -367,14 +367,14 @@ impl LayoutChain {
         if top.is_some_and(|top| !self.is_superseded(top, keyspaces)) {
             return false;
         }
-        let (folded, _) = self.staging.apply_safe_changes(&self.base, live, keyspaces);
+        let (spec, _) = self.staging.apply_safe_changes(&self.base, live, keyspaces);
         let unchanged = top.is_some_and(|top| {
-            top.members == folded.members && top.removed == folded.removed && top.altered == folded.altered
+            top.members == spec.members && top.removed == spec.removed && top.altered == spec.altered
         });
-        if unchanged || (top.is_none() && !folded.differs) {
+        if unchanged || (top.is_none() && !spec.differs) {
             return false;
         }
-        let candidate = Arc::new(self.base.next_from_spec(self.next_version(), folded));
+        let candidate = Arc::new(self.base.next_from_spec(self.next_version(), spec));
         if self.is_blocked(&candidate) {
             return false;
         }

@@ -323,16 +323,16 @@ impl Staging {
         keyspaces: &[KeyspaceDef],
     ) -> (LayoutSpec, Vec<BlockedChange>) {
         let try_without = |excluded: &BTreeSet<ChangeSubject>| {
-            let folded = self.apply_pending(before, live, excluded);
-            if !folded.differs || keyspaces.is_empty() {
-                return Ok(folded);
+            let spec = self.apply_pending(before, live, excluded);
+            if !spec.differs || keyspaces.is_empty() {
+                return Ok(spec);
             }
-            let after = before.next_from_spec(before.version + 1, folded.clone());
+            let after = before.next_from_spec(before.version + 1, spec.clone());
             let losses = self.unaccepted_loss(before, &after, keyspaces);
-            if losses.is_empty() { Ok(folded) } else { Err(losses) }
+            if losses.is_empty() { Ok(spec) } else { Err(losses) }
         };
-        if let Ok(folded) = try_without(&BTreeSet::new()) {
-            return (folded, Vec::new());
+        if let Ok(spec) = try_without(&BTreeSet::new()) {
+            return (spec, Vec::new());
         }
         let mut excluded = self.subjects(before);
         loop {

@@ -41,7 +41,7 @@ impl Consistency {
         matches!(self, Consistency::LocalOne | Consistency::LocalQuorum | Consistency::LocalSerial)
     }
 
-    /// Returns the serial level that this level is, if any.
+    /// Returns this level as a [`SerialConsistency`], if it is a serial one.
     pub fn serial(self) -> Option<SerialConsistency> {
         match self {
             Consistency::Serial => Some(SerialConsistency::Serial),

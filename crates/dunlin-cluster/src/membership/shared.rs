@@ -54,8 +54,8 @@ pub(crate) struct CommittedSchema {
 /// Starts and stops the task that streams data during a topology change. It is called directly rather than
 /// notified, because the task must change atomically with the membership state.
 pub(crate) trait SyncControl: Send + Sync {
-    /// Makes the streaming task that of the ring layout for which this node is to stream now, and stops it if there is
-    /// none. Called under the membership state lock.
+    /// Starts, replaces or stops the streaming task, according to the ring layout for which this node is to stream
+    /// now. Called under the membership state lock.
     fn follow_chain(&self, state: &mut MembershipState);
 }
 

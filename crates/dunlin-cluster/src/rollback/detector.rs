@@ -141,15 +141,15 @@ impl RollbackDetector {
         let sent = self.core.state.lock().rollback.sent.insert(peer, report.position);
         let response =
             self.core.send_request(address, &MembershipMessage::Progress(self.core.me(), report)).await;
-        let detector = &mut self.core.state.lock().rollback;
+        let rollback = &mut self.core.state.lock().rollback;
         match response {
             Some(MembershipMessage::Progress(from, theirs)) if from == peer => {
-                detector.record(peer, theirs);
+                rollback.record(peer, theirs);
                 self.runs_changed.notify_one();
                 true
             }
             _ => {
-                detector.sent.insert(peer, sent.unwrap_or(0));
+                rollback.sent.insert(peer, sent.unwrap_or(0));
                 false
             }
         }
@@ -186,8 +186,8 @@ impl RollbackDetector {
         };
         let fs = self.core.fs.clone();
         self.core.run_blocking(move || Ok(log.save(&*fs)?)).await?;
-        let detector = &mut self.core.state.lock().rollback;
-        detector.saved = detector.saved.max(changes);
+        let rollback = &mut self.core.state.lock().rollback;
+        rollback.saved = rollback.saved.max(changes);
         Ok(())
     }
 

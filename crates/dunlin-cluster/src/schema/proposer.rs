@@ -178,11 +178,11 @@ impl SchemaProposer {
             let current = self.core.committed();
             let version = current.schema.version();
             // A stored promise is usable only if neither the layout nor the schema has changed since.
-            let reusable = prepared.take().filter(|l| {
-                change.is_some() && l.newest == electorate.newest && l.schema.version() == version
+            let reusable = prepared.take().filter(|promise| {
+                change.is_some() && promise.newest == electorate.newest && promise.schema.version() == version
             });
             let promise = match reusable {
-                Some(lead) => Some((lead.ballot, lead.schema)),
+                Some(promise) => Some((promise.ballot, promise.schema)),
                 None => self.prepare(&electorate, &current).await,
             };
             if let Some((ballot, latest)) = promise {

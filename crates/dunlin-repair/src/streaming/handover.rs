@@ -53,7 +53,7 @@ pub fn losses(view: &View, layout: LayoutStamp) -> Vec<LostOwnership> {
         })
     };
     ownership_changes(view, layout)
-        .filter(|shift| shift.before.contains(&view.me) && !shift.stays(view.me))
+        .filter(|change| change.before.contains(&view.me) && !change.stays(view.me))
         .map(|OwnershipChange { table, range, before, after: mut new_owners, old, new }| {
             new_owners.retain(|owner| *owner != view.me);
             new_owners.sort_by_key(|owner| !before.contains(owner));

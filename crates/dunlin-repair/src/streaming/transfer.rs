@@ -70,7 +70,7 @@ pub enum TransferError {
 /// serves reads.
 pub fn gains(view: &View, layout: LayoutStamp) -> Vec<GainedRange> {
     ownership_changes(view, layout)
-        .filter(|shift| shift.after.contains(&view.me) && !shift.stays(view.me))
+        .filter(|change| change.after.contains(&view.me) && !change.stays(view.me))
         .map(|OwnershipChange { table, range, before: mut owners, mut after, old, new }| {
             let center = new.data_center_of(view.me);
             after.retain(|owner| !owners.contains(owner) && new.data_center_of(*owner) == center);

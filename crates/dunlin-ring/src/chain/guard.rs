@@ -129,10 +129,10 @@ impl LayoutChain {
         let newest = self.newest();
         let before =
             if self.in_transition() && self.is_superseded(newest, keyspaces) { &self.base } else { newest };
-        let (folded, blocked) = self.staging.apply_safe_changes(before, live, keyspaces);
+        let (spec, blocked) = self.staging.apply_safe_changes(before, live, keyspaces);
         let version = 1 + self.candidates.last().unwrap_or(before).version;
-        let after = match folded.differs {
-            true => Arc::new(before.next_from_spec(version, folded)),
+        let after = match spec.differs {
+            true => Arc::new(before.next_from_spec(version, spec)),
             false => Arc::clone(before),
         };
         LayoutPreview { before: Arc::clone(before), after, blocked }
