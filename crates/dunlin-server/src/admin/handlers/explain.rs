@@ -8,10 +8,11 @@ use dunlin_admin::{ExplainResponse, KeyParams, KeyReplica, PeerReachability};
 use dunlin_cql::ReplyCell;
 use dunlin_node::Node;
 use dunlin_node::observability::keys::KeyArgument;
-use dunlin_query::routing::{KeyRoute, RouteReplica};
+use dunlin_query::routing::replicas_with_reasons;
 use dunlin_replication::view::View;
+use dunlin_ring::Member;
 use dunlin_types::record::Bundle;
-use dunlin_types::{HostId, KeyAddress, Micros, Record, RecordValue, TableDef, TableId};
+use dunlin_types::{HostId, KeyAddress, Micros, Record, RecordValue, TableDef, TableId, TokenRange};
 use std::time::Duration;
 
 /// Timeout for reading the replicas; shorter than the timeout of `nodetool`.
@@ -22,19 +23,22 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainResponse, AdminError> {
     let (def, KeyArgument { key, slice, literals }, token) = named_key(node, params, TableDef::primary_key)?;
     let view = node.view();
-    let found = view.table(def.id).and_then(|table| KeyRoute::for_key(&view, table, &key));
-    let route = found.ok_or_else(|| AdminError::conflict("the table is not yet available on this node"))?;
+    let unavailable = || AdminError::conflict("the table is not yet available on this node");
+    let (table, layout) = view.table(def.id).zip(view.read_layout()).ok_or_else(unavailable)?;
+    let vnode = layout.vnode_of(token);
+    let range = layout.range_of(vnode);
     let mut replicas: Vec<KeyReplica> = Vec::new();
     let mut hosts: Vec<HostId> = Vec::new();
     // List the replicas of the read layout first.
-    for is_read in [true, false] {
-        for owner in route.layouts.iter().filter(|l| l.is_read == is_read).flat_map(|l| &l.replicas) {
+    for serves_reads in [true, false] {
+        let placements = table.keyspace.placements.iter();
+        let placements =
+            placements.filter(|placed| (placed.layout.version == layout.version) == serves_reads);
+        for (owner, why) in placements.flat_map(|placed| replicas_with_reasons(placed, token)) {
             if !hosts.contains(&owner.host) {
                 hosts.push(owner.host);
-                replicas.push(KeyReplica {
-                    serves_reads: is_read,
-                    ..replica(node, &view, &route, def.id, owner)
-                });
+                let known = replica(node, &view, range, def.id, owner);
+                replicas.push(KeyReplica { serves_reads, why: why.to_owned(), ..known });
             }
         }
     }
@@ -70,11 +74,11 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
         is_slice: slice.is_some(),
         is_truncated: cut.is_some(),
         token: token.0.to_string(),
-        vnode: route.vnode.0,
-        vnodes: route.vnodes,
-        first_token: route.range.first.0.to_string(),
-        last_token: route.range.last.0.to_string(),
-        layout_version: route.layouts.iter().find(|l| l.is_read).map_or(0, |l| l.version),
+        vnode: vnode.0,
+        vnodes: layout.vnodes.get(),
+        first_token: range.first.0.to_string(),
+        last_token: range.last.0.to_string(),
+        layout_version: layout.version,
         node: view.name_of(view.me),
         replicas,
     })
@@ -82,9 +86,9 @@ pub(super) async fn explain(node: &Node, params: &KeyParams) -> Result<ExplainRe
 
 /// Describes one replica of a key for `nodetool explain`, using only what this node knows without contacting
 /// it.
-fn replica(node: &Node, view: &View, route: &KeyRoute, table: TableId, owner: &RouteReplica) -> KeyReplica {
+fn replica(node: &Node, view: &View, range: TokenRange, table: TableId, owner: &Member) -> KeyReplica {
     let host = owner.host;
-    let equal = node.ranges.repaired_at(table, route.range, &[host].into()).ok();
+    let equal = node.ranges.repaired_at(table, range, &[host].into()).ok();
     let since = |at: Micros| age_s(node, at);
     KeyReplica {
         name: view.name_of(host),
@@ -92,7 +96,6 @@ fn replica(node: &Node, view: &View, route: &KeyRoute, table: TableId, owner: &R
         address: view.peers.get(&host).map(|peer| peer.address.to_string()),
         data_center: owner.data_center.clone(),
         rack: owner.rack.clone(),
-        why: owner.why.to_owned(),
         up: view.is_alive(host),
         hints: node
             .hints
