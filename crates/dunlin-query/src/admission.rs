@@ -10,6 +10,7 @@
 //! statements apply to the whole node ([`crate::quota`]).
 
 use crate::concurrency_limit::{ConcurrencyLimit, ConcurrencyLimitSettings};
+use crate::error::QueryError;
 use crate::quota::Quota;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::SharedRuntime;
@@ -30,13 +31,6 @@ pub struct AdmissionSettings {
     pub wait: Duration,
 }
 
-/// Rejection of a statement by admission control.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct AdmissionRejection {
-    /// Delay after which the client should retry.
-    pub retry_after: Duration,
-}
-
 /// Admission control statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AdmissionStats {
@@ -54,7 +48,7 @@ pub struct AdmissionStats {
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 
-type AdmissionResult = Result<AdmissionPermit, AdmissionRejection>;
+type AdmissionResult = Result<AdmissionPermit, QueryError>;
 
 /// Admission controller shared by the client connections of one worker. Must be used on that worker only,
 /// except to read its statistics.
@@ -128,13 +122,9 @@ impl Admission {
     ///
     /// # Errors
     ///
-    /// Fails if the queues are full, the expected or actual wait exceeds `wait`, or the statement is evicted
+    /// Fails with `OVERLOADED` if the queues are full, the expected or actual wait exceeds `wait`, or the statement is evicted
     /// in favour of another connection.
-    pub async fn acquire(
-        self: &Arc<Self>,
-        connection: u64,
-        wait: Duration,
-    ) -> Result<AdmissionPermit, AdmissionRejection> {
+    pub async fn acquire(self: &Arc<Self>, connection: u64, wait: Duration) -> AdmissionResult {
         let granted = {
             let mut state = self.state.lock();
             // Bypass the queues only when they are empty, so that new statements cannot starve queued ones.
@@ -145,9 +135,9 @@ impl Admission {
             let expected = state.expected_wait();
             let full = expected > wait || !state.can_queue();
             // Without eviction, one pipelining connection could fill the queue and lock out all others.
-            if full && !state.evict_from_longest_queue(connection, self.retry_after(expected)) {
+            if full && !state.evict_from_longest_queue(connection, self.rejection(expected)) {
                 state.rejected += 1;
-                return Err(self.retry_after(expected));
+                return Err(self.rejection(expected));
             }
             state.push(connection)
         };
@@ -156,7 +146,7 @@ impl Admission {
             biased;
             // Polled first, so that a permit granted just as the wait expires is still used.
             granted = granted => {
-                let mut permit = granted.unwrap_or_else(|_| Err(self.retry_after(wait)))?;
+                let mut permit = granted.unwrap_or_else(|_| Err(self.rejection(wait)))?;
                 permit.waited = self.runtime.mono().since(queued_at);
                 Ok(permit)
             }
@@ -166,14 +156,14 @@ impl Admission {
                 state.remove_closed(connection);
                 state.release_quotas();
                 state.rejected += 1;
-                Err(self.retry_after(state.expected_wait()))
+                Err(self.rejection(state.expected_wait()))
             }
         }
     }
 
     /// Returns (and counts) a rejection if a statement on this connection would be rejected now, so the
     /// caller can skip parsing it.
-    pub fn try_shed(&self, connection: u64) -> Option<AdmissionRejection> {
+    pub fn try_shed(&self, connection: u64) -> Option<QueryError> {
         let expected = {
             let mut state = self.state.lock();
             let expected = state.expected_wait();
@@ -185,15 +175,15 @@ impl Admission {
             state.rejected += 1;
             expected
         };
-        Some(self.retry_after(expected))
+        Some(self.rejection(expected))
     }
 
     /// Builds a rejection with a jittered delay, so that clients rejected together do not retry together.
-    fn retry_after(&self, expected: Duration) -> AdmissionRejection {
+    fn rejection(&self, expected: Duration) -> QueryError {
         // The jitter can double the delay, so the base is limited to half of the maximum.
         let base = expected.clamp(RETRY_MIN, RETRY_MAX / 2);
         let jitter = self.runtime.below(u64::try_from(base.as_micros()).unwrap_or(u64::MAX));
-        AdmissionRejection { retry_after: base + Duration::from_micros(jitter) }
+        QueryError::overloaded("this node is overloaded; retry later", base + Duration::from_micros(jitter))
     }
 
     /// Returns the current statistics.
@@ -288,7 +278,7 @@ impl AdmissionState {
 
     /// Rejects the newest statement of the longest queue if `connection` has a shorter one. Returns whether
     /// it did.
-    fn evict_from_longest_queue(&mut self, connection: u64, rejected: AdmissionRejection) -> bool {
+    fn evict_from_longest_queue(&mut self, connection: u64, rejected: QueryError) -> bool {
         let Some(id) = self.longest_above(connection) else { return false };
         if let Some(sender) = self.queues.get_mut(&id).and_then(VecDeque::pop_back) {
             self.waiting -= 1;

@@ -1,6 +1,6 @@
 //! Statement execution: turns planned operations into coordinator calls, and their outcomes into typed results.
 
-use crate::admission::{AdmissionPermit, AdmissionRejection};
+use crate::admission::AdmissionPermit;
 use crate::connected::ConnectedClient;
 use crate::diagnostics::{self, StatementDiagnostics};
 use crate::error::QueryError;
@@ -109,7 +109,7 @@ async fn dispatch(
     let permit = services.admission.acquire(prepared.session, wait).await;
     // Taken after admission: if queueing counted as latency, a lower limit would lower itself further.
     let started = services.runtime().mono();
-    let permit = prepared.tracked.running.admit(started).and(permit.map_err(QueryError::from))?;
+    let permit = prepared.tracked.running.admit(started).and(permit)?;
     // Time spent queueing counts against the statement's timeout.
     if !permit.waited.is_zero()
         && let Some(timeout) = timeout_of(services, operation)
@@ -191,12 +191,6 @@ fn static_result(operation: &Operation) -> Option<QueryResult> {
         }
         Operation::ShowVersion => Some(QueryResult::Version(env!("CARGO_PKG_VERSION"))),
         _ => None,
-    }
-}
-
-impl From<AdmissionRejection> for QueryError {
-    fn from(rejection: AdmissionRejection) -> QueryError {
-        QueryError::overloaded("this node is overloaded; retry later", rejection.retry_after)
     }
 }
 

@@ -86,7 +86,7 @@ impl TextSession {
         }
         let rejection = self.services.admission.try_shed(self.number)?;
         self.count();
-        Some(self.audited(text, rejection.into()))
+        Some(self.audited(text, rejection))
     }
 
     /// Records in the audit log that a statement failed before it had a plan, and returns the error.

@@ -93,8 +93,8 @@ fn timed_out_wait_is_rejected_with_retry_delay() {
             .err()
             .expect("no permit is released, so the wait times out");
         assert!(
-            rejected.retry_after >= Duration::from_millis(20)
-                && rejected.retry_after <= Duration::from_secs(2)
+            rejected.retry_after >= Some(Duration::from_millis(20))
+                && rejected.retry_after <= Some(Duration::from_secs(2))
         );
         drop(permit);
         assert!(admission.acquire(2, LONG).await.is_ok());
