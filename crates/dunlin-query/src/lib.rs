@@ -41,7 +41,6 @@ pub mod trace_export;
 pub mod tracking;
 mod watch;
 mod write;
-pub mod yield_budget;
 
 // `budget` and `quota` import this name from here, so that `tests/interleavings.rs` can substitute model-
 // checked versions.

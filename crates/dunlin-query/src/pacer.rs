@@ -1,4 +1,5 @@
 //! Cooperative yielding by work. All requests of a connection run in one task, so they share one count.
+//! A statement that starts many keys concurrently has a count of its own.
 
 use dunlin_types::runtime::Runtime;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,8 +7,10 @@ use tokio::sync::Mutex;
 
 /// Work after which a connection yields, in the units of a [`dunlin_cql::Meter`]: about a millisecond.
 pub(crate) const UNITS_PER_YIELD: u64 = 1_000_000;
+/// Number of keys that a statement starts before it yields: less than a millisecond of work.
+const KEYS_PER_YIELD: u64 = 8;
 
-/// The work that a connection has done since its task last let others run. Only that task uses it.
+/// The work that a connection or a statement has done since its task last let others run. Only that task uses it.
 #[derive(Debug, Default)]
 pub struct Pacer {
     spent: AtomicU64,
@@ -40,5 +43,11 @@ impl Pacer {
             runtime.yield_now().await;
             self.reset();
         }
+    }
+
+    /// Waits until a statement may start another key, and counts that key.
+    pub async fn start_key(&self, runtime: &dyn Runtime) {
+        self.pause(runtime).await;
+        self.spend(UNITS_PER_YIELD / KEYS_PER_YIELD);
     }
 }

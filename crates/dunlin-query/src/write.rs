@@ -5,10 +5,10 @@ use crate::costly::warn_of_batch;
 use crate::diagnostics::StatementDiagnostics;
 use crate::error::{BatchLogState, BatchProgress, QueryError};
 use crate::list_editor::{ListEditor, by_list};
+use crate::pacer::Pacer;
 use crate::replan::follow_truncation;
 use crate::result::QueryResult;
 use crate::services::ClientServices;
-use crate::yield_budget::KeyYieldBudget;
 use bytes::Bytes;
 use dunlin_cql::operation::{BatchOperation, ListChange, WriteOperation, WriteOrigin};
 use dunlin_replication::batch::BatchError;
@@ -153,18 +153,18 @@ async fn to_requests(
     services: &ClientServices,
     batch: &mut BatchOperation,
 ) -> Result<Vec<PutRequest>, QueryError> {
-    let yield_budget = KeyYieldBudget::default();
+    let pacer = Pacer::default();
     let mut requests = Vec::with_capacity(batch.writes.len());
     let failed = |index: usize, error| batch_error(error, batch.origins[index].position, 0, false);
     for (index, write) in batch.writes.iter_mut().enumerate() {
-        yield_budget.consume(&**services.runtime()).await;
+        pacer.start_key(&**services.runtime()).await;
         requests.push(to_request(services, write).map_err(|error| failed(index, error))?);
     }
     let searched = &AtomicUsize::new(0);
     let mut running = Vec::new();
     for (index, (request, write)) in requests.iter_mut().zip(&batch.writes).enumerate() {
         if !write.lists.is_empty() {
-            yield_budget.consume(&**services.runtime()).await;
+            pacer.start_key(&**services.runtime()).await;
             running.push(boxed(async move {
                 resolve_lists(services, request, write, searched).await.map_err(|error| failed(index, error))
             }));
@@ -229,11 +229,11 @@ async fn replan_batch(
     is_rest_applied: bool,
 ) -> Result<bool, QueryError> {
     let (mut is_truncated, searched) = (false, AtomicUsize::new(0));
-    let yield_budget = KeyYieldBudget::default();
+    let pacer = Pacer::default();
     for (request, write) in
         requests.iter_mut().zip(writes).filter(|(request, _)| !request.mutation.changes.is_empty())
     {
-        yield_budget.consume(&**services.runtime()).await;
+        pacer.start_key(&**services.runtime()).await;
         let is_gone = services.view().table(request.table.id).is_none();
         if is_gone && replan(services, request, write, started) {
             resolve_lists(services, request, write, &searched).await?;
@@ -282,9 +282,9 @@ async fn write_each<W, F: Future<Output = Result<(), QueryError>>>(
     origins: Vec<WriteOrigin>,
     execute: impl Fn(W) -> F + Copy,
 ) -> Result<QueryResult, QueryError> {
-    let yield_budget = &KeyYieldBudget::default();
+    let pacer = &Pacer::default();
     let run = |(write, origin): (W, WriteOrigin)| async move {
-        yield_budget.consume(&**services.runtime()).await;
+        pacer.start_key(&**services.runtime()).await;
         (origin, execute(write).await)
     };
     let mut waiting = writes.into_iter().zip(origins);

@@ -9,8 +9,8 @@ use super::partition::{PartitionReader, split};
 use super::row::corrupt_record;
 use super::step::ScanSteps;
 use crate::error::QueryError;
+use crate::pacer::Pacer;
 use crate::request_budget::FREE_BYTES;
-use crate::yield_budget::KeyYieldBudget;
 use bytes::Bytes;
 use dunlin_cql::operation::TokenBounds;
 use dunlin_replication::message::scan::{ScanBatch, ScanSource};
@@ -40,12 +40,12 @@ pub(super) async fn read_keys(
         last.insert(PartitionReader::resume(request, from)).fill(page).await?;
     }
     let rows = page.wanted();
-    let yield_budget = &KeyYieldBudget::default();
+    let pacer = &Pacer::default();
     let (buffered, buffered_max) = (&AtomicUsize::new(0), services.settings.unpaged_bytes / 2);
     let is_buffer_full = move || buffered.load(Ordering::Relaxed) > buffered_max;
     // A partition that comes without its first slice is read in its turn.
     let prefetch = |index: usize| async move {
-        yield_budget.consume(&**services.runtime()).await;
+        pacer.start_key(&**services.runtime()).await;
         let reader = PartitionReader::of_key(request, &keys[index])?;
         if request.serial().is_some() || is_buffer_full() {
             return Ok((reader, None));

@@ -1,6 +1,6 @@
 //! The two ways in which restored or loaded records reach their owners: as SSTable blocks, or one by one.
 
-use dunlin_query::yield_budget::KeyYieldBudget;
+use dunlin_query::pacer::Pacer;
 use dunlin_replication::coordinator::{Coordinator, GetRequest, ScanRequest};
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
@@ -121,11 +121,11 @@ pub(super) async fn check_siblings(
     if full.as_ref().is_some_and(BTreeSet::is_empty) {
         return Ok(());
     }
-    let yield_budget = KeyYieldBudget::default();
+    let pacer = Pacer::default();
     for group in records.chunks(READS_IN_PARALLEL) {
         let mut checks = Vec::new();
         for (key, record) in group {
-            yield_budget.consume(&*coordinator.core().runtime).await;
+            pacer.start_key(&*coordinator.core().runtime).await;
             if full.as_ref().is_none_or(|full| full.contains(key)) {
                 checks.push(check_row(coordinator, table, key, record));
             }
@@ -225,9 +225,9 @@ pub async fn write_records(
     mut records: &[(Key, Record)],
     level: Consistency,
 ) -> Result<(), RestoreWriteError> {
-    let yield_budget = &KeyYieldBudget::default();
+    let pacer = &Pacer::default();
     let write = |(key, record): (Key, Record)| async move {
-        yield_budget.consume(&*coordinator.core().runtime).await;
+        pacer.start_key(&*coordinator.core().runtime).await;
         // Within one table, an element that a folded range covers was removed.
         let written = match from == Some(table.id) {
             true => coordinator
