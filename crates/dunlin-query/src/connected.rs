@@ -6,7 +6,7 @@ use dunlin_types::MonoTime;
 use dunlin_types::runtime::{Runtime, timeout};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -24,9 +24,8 @@ pub struct ConnectedClient {
     /// The address of the client; not set for a session without a socket.
     pub peer: OnceLock<SocketAddr>,
     statements: AtomicU64,
-    /// The keyspace of the session, and its version of the native protocol.
-    session: Mutex<(String, Option<u8>)>,
-    identity: Mutex<ReportedIdentity>,
+    /// The user, the driver and the settings of the session.
+    pub details: Mutex<ClientDetails>,
     gone_at: Mutex<Option<MonoTime>>,
     /// Time in nanoseconds before which the connection takes no further request; 0 if there is none.
     paused_until: AtomicU64,
@@ -35,15 +34,19 @@ pub struct ConnectedClient {
     closing: Notify,
 }
 
-/// User and driver reported by a client. Fields that it did not report are empty.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct ReportedIdentity {
+/// The details of a client that operators see. Texts that are unknown are empty.
+#[derive(Clone, Debug, Default)]
+pub struct ClientDetails {
     /// Name of the logged-in user.
     pub user: String,
     /// Driver name.
     pub driver: String,
     /// Driver version.
     pub version: String,
+    /// Keyspace of the session's unqualified names.
+    pub keyspace: String,
+    /// Version of the native protocol in which the client has sent `STARTUP`.
+    pub protocol_version: Option<u8>,
 }
 
 impl ConnectedClient {
@@ -99,42 +102,20 @@ impl ConnectedClient {
         self.gone_at.lock().is_some_and(|at| at <= now)
     }
 
-    /// Records the user that the client logged in as.
-    pub fn set_user(&self, name: &str) {
-        name.clone_into(&mut self.identity.lock().user);
-    }
-
-    /// Records the keyspace of the session's unqualified names.
-    pub fn set_session_keyspace(&self, keyspace: &str) {
-        keyspace.clone_into(&mut self.session.lock().0);
-    }
-
-    /// Records the version of the native protocol in which the client has sent `STARTUP`.
-    pub fn set_protocol_version(&self, version: u8) {
-        self.session.lock().1 = Some(version);
-    }
-
-    pub(crate) fn session(&self) -> (String, Option<u8>) {
-        self.session.lock().clone()
-    }
-
     /// Returns the name under which the client is logged in.
     pub fn role(&self) -> Option<String> {
-        Some(self.identity.lock().user.clone()).filter(|user| !user.is_empty())
+        Some(self.details.lock().user.clone()).filter(|user| !user.is_empty())
     }
 
-    pub(crate) fn identity(&self) -> ReportedIdentity {
-        self.identity.lock().clone()
-    }
-
-    pub(crate) fn statements(&self) -> u64 {
+    /// Returns the number of statements that the client has sent.
+    pub fn statements(&self) -> u64 {
         self.statements.load(Ordering::Relaxed)
     }
 
     /// Records the client's driver name and version.
     pub fn set_driver(&self, name: &str, version: &str) {
-        let mut identity = self.identity.lock();
-        (identity.driver, identity.version) = (truncate(name), truncate(version));
+        let mut details = self.details.lock();
+        (details.driver, details.version) = (truncate(name), truncate(version));
     }
 }
 
@@ -142,25 +123,16 @@ fn truncate(label: &str) -> String {
     label.chars().take(LABEL_CHARS_MAX).collect()
 }
 
-/// Key for grouping connections that share an address, protocol and client identity.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct ConnectionGroup {
-    /// Client IP address.
-    pub address: IpAddr,
-    /// Protocol name.
-    pub protocol: &'static str,
-    /// Whether the connections use TLS.
-    pub is_tls: bool,
-    /// User and driver reported by the clients.
-    pub identity: ReportedIdentity,
-}
-
 /// An open client connection.
 #[derive(Clone)]
-pub(crate) struct OpenConnection {
+pub struct OpenConnection {
+    /// Address of the client.
     pub peer: SocketAddr,
+    /// Protocol name.
     pub protocol: &'static str,
+    /// Whether the connection uses TLS.
     pub is_tls: bool,
+    /// State of its session.
     pub client: Arc<ConnectedClient>,
 }
 
@@ -188,7 +160,8 @@ impl ConnectionRegistry {
         ConnectionRegistration { connected: self, number }
     }
 
-    pub(crate) fn connections(&self) -> Vec<OpenConnection> {
+    /// Returns the open connections, oldest first.
+    pub fn connections(&self) -> Vec<OpenConnection> {
         self.open.lock().values().cloned().collect()
     }
 
@@ -208,18 +181,6 @@ impl ConnectionRegistry {
         let (number, sequence) = id.split_once('-')?;
         let client = Arc::clone(&self.open.lock().get(&number.parse::<u64>().ok()?)?.client);
         client.running.cancel(sequence.parse().ok()?)
-    }
-
-    /// Returns the number of open connections and of statements they have sent, per group.
-    pub fn groups(&self) -> BTreeMap<ConnectionGroup, (u64, u64)> {
-        let mut groups = BTreeMap::new();
-        for OpenConnection { peer, protocol, is_tls, client } in self.connections() {
-            let group = ConnectionGroup { address: peer.ip(), protocol, is_tls, identity: client.identity() };
-            let (connections, statements) = groups.entry(group).or_insert((0, 0));
-            *connections += 1;
-            *statements += client.statements();
-        }
-        groups
     }
 }
 

@@ -91,7 +91,19 @@ impl ClientServices {
         if let Some(pending) = pending {
             pending.finish(outcome.as_ref().err());
         }
-        outcome
+        outcome.inspect(|login| client.details.lock().user.clone_from(&login.name))
+    }
+
+    /// Records that a client is logged in by its certificate. Returns false instead if that login is not valid.
+    pub fn login_by_certificate(&self, client: &ConnectedClient, login: &AuthenticatedUser) -> bool {
+        if self.is_revoked(login) {
+            return false;
+        }
+        client.details.lock().user.clone_from(&login.name);
+        if let Some(pending) = begin_login(self, client, &login.name, "LOGIN (certificate)") {
+            pending.finish(None);
+        }
+        true
     }
 
     async fn check_password(

@@ -146,13 +146,6 @@ pub fn audit_unplanned<'t>(
     }
 }
 
-/// Records that a client is logged in as `name` by its certificate.
-pub fn audit_certificate_login(services: &ClientServices, client: &ConnectedClient, name: &str) {
-    if let Some(pending) = begin_login(services, client, name, "LOGIN (certificate)") {
-        pending.finish(None);
-    }
-}
-
 /// Begins the record of a login as `name`, if the audit log selects logins.
 pub(crate) fn begin_login(
     services: &ClientServices,
@@ -171,7 +164,7 @@ fn records_rejection(services: &ClientServices, error: &QueryError) -> bool {
 }
 
 fn is_selected(services: &ClientServices, client: &ConnectedClient, record: &AuditRecord) -> bool {
-    services.audit.filter.load().selects(record, || client.session().0)
+    services.audit.filter.load().selects(record, || client.details.lock().keyspace.clone())
 }
 
 fn record_of(

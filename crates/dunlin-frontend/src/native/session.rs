@@ -26,7 +26,7 @@ use dunlin_native::{
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::system::{self, read_catalog, reads_traces, store_trace};
-use dunlin_query::tracking::{TrackedStatement, audit_certificate_login, audit_unplanned};
+use dunlin_query::tracking::{TrackedStatement, audit_unplanned};
 use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking, boxed_in_place};
@@ -246,16 +246,16 @@ impl NativeSession {
             self.format.compression = Some(algorithm);
         }
         let requires_login = self.services.requires_login();
-        if let Some(login) =
-            self.certificate.take().filter(|login| requires_login && !self.services.is_revoked(login))
+        if let Some(login) = self.certificate.take()
+            && requires_login
+            && self.services.login_by_certificate(&self.client, &login)
         {
-            audit_certificate_login(&self.services, &self.client, &login.name);
-            self.client.set_user(&self.user.get_or_init(|| login).name);
+            self.user.get_or_init(|| login);
         }
         self.awaits_credentials = !self.is_started && requires_login && self.user().is_none();
         self.is_anonymous |= !self.is_started && !requires_login;
         self.is_started = true;
-        self.client.set_protocol_version(self.format.version().number());
+        self.client.details.lock().protocol_version = Some(self.format.version().number());
         Ok(if self.awaits_credentials {
             NativeResponse::Authenticate(AUTHENTICATOR)
         } else {
@@ -283,7 +283,7 @@ impl NativeSession {
         Ok(RequestOutcome::Running(Box::pin(async move {
             match session.services.login(&session.client, name, password).await {
                 Ok(login) => {
-                    session.client.set_user(&session.user.get_or_init(|| login).name);
+                    session.user.get_or_init(|| login);
                     NativeResponse::Authenticated.into()
                 }
                 Err(rejected) => error_response(rejected),
@@ -419,7 +419,7 @@ impl NativeSession {
                 .plan(bytes, |meter| job.work(&services.coordinator.core().views.peek().schema, meter));
             if let Ok(NativePlan::Use(keyspace)) = planned {
                 self.keyspace.clone_from(&keyspace);
-                self.client.set_session_keyspace(&keyspace);
+                self.client.details.lock().keyspace.clone_from(&keyspace);
                 return Ok(NativeResponse::Keyspace(keyspace).into());
             }
             return self.execute_plan(planned, request, &job);

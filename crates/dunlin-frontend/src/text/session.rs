@@ -9,7 +9,7 @@ use dunlin_cql::{
 };
 use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::tracking::{TrackedStatement, audit_certificate_login, audit_unplanned};
+use dunlin_query::tracking::{TrackedStatement, audit_unplanned};
 use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{blocking, boxed};
@@ -44,7 +44,7 @@ impl TextSession {
             ..SessionState::default()
         };
         let client = Arc::<ConnectedClient>::default();
-        client.set_session_keyspace(&state.keyspace);
+        client.details.lock().keyspace.clone_from(&state.keyspace);
         TextSession { services, state, login: None, number, client, ended: false }
     }
 
@@ -55,10 +55,7 @@ impl TextSession {
 
     /// Logs the session in with its client's certificate. `LOGIN` can still change the user.
     pub fn accept_certificate(&mut self, user: Arc<AuthenticatedUser>) {
-        if !self.services.is_revoked(&user) {
-            self.client.set_user(&user.name);
-            audit_certificate_login(&self.services, &self.client, &user.name);
-        }
+        self.services.login_by_certificate(&self.client, &user);
         self.login = Some(user);
     }
 
@@ -194,7 +191,7 @@ impl TextSession {
     pub async fn run(&mut self, prepared: PlannedStatement) -> CqlReply {
         match prepared.operation {
             Operation::Use(keyspace) => {
-                self.client.set_session_keyspace(&keyspace);
+                self.client.details.lock().keyspace.clone_from(&keyspace);
                 self.state.keyspace = keyspace;
             }
             Operation::Session(statement) => match statement {
@@ -267,10 +264,7 @@ impl TextSession {
             return reply;
         }
         match self.services.login(&self.client, user, password).await {
-            Ok(login) => {
-                self.client.set_user(&login.name);
-                self.login = Some(login);
-            }
+            Ok(login) => self.login = Some(login),
             Err(rejected) => return error_reply(rejected),
         }
         reply

@@ -12,10 +12,10 @@ pub(super) fn clients(source: &SystemSource<'_>) -> SystemRows {
     let requires_login = source.services.requires_login();
     sorted(source.services.connected.connections().into_iter().map(
         |OpenConnection { peer, protocol, is_tls, client }| {
-            let (identity, (keyspace, version)) = (client.identity(), client.session());
-            let stage = match version {
+            let details = client.details.lock().clone();
+            let stage = match details.protocol_version {
                 None if protocol == "native" => "established",
-                _ if requires_login && identity.user.is_empty() => "authenticating",
+                _ if requires_login && details.user.is_empty() => "authenticating",
                 _ => "ready",
             };
             vec![
@@ -23,16 +23,16 @@ pub(super) fn clients(source: &SystemSource<'_>) -> SystemRows {
                 int(peer.port().into()),
                 None,
                 text(stage),
-                unless_empty(&identity.driver),
-                unless_empty(&identity.version),
+                unless_empty(&details.driver),
+                unless_empty(&details.version),
                 None,
-                unless_empty(&keyspace),
-                version.and_then(|version| int(version.into())),
+                unless_empty(&details.keyspace),
+                details.protocol_version.and_then(|version| int(version.into())),
                 bigint(client.statements()),
                 None,
                 boolean(is_tls),
                 None,
-                unless_empty(if requires_login { &identity.user } else { "anonymous" }),
+                unless_empty(if requires_login { &details.user } else { "anonymous" }),
             ]
         },
     ))

@@ -12,6 +12,7 @@ use dunlin_cas::PaxosStats;
 use dunlin_node::Node;
 use dunlin_node::observability::keys::partition_text;
 use dunlin_node::observability::metrics::SampleWriter;
+use dunlin_query::connected::{ClientDetails, OpenConnection};
 use dunlin_replication::load::hot_keys::{Frequency, KeyAccess, RequestSampler, SampledKey};
 use dunlin_replication::load::latencies::LatencyBuckets;
 use dunlin_replication::unfinished_registers::StalledRegister;
@@ -20,6 +21,7 @@ use dunlin_types::record::Origin;
 use dunlin_types::record::row::Row;
 use dunlin_types::{Record, RecordValue, TableId, Token, TokenRange};
 use dunlin_watch::{WatchResetReason, WatchStats};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -37,20 +39,24 @@ const SEGMENT_BYTES_MAX: u64 = 4 << 20;
 /// Handles `clientstats`: open connections, grouped by client.
 pub(super) fn clients(node: &Node) -> ClientStatsResponse {
     let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
-    let clients =
-        node.main().clients.connected.groups().into_iter().map(|(kind, (connections, requests))| {
-            ClientGroup {
-                address: kind.address.to_string(),
-                protocol: kind.protocol.to_owned(),
-                ssl: kind.is_tls,
-                user: non_empty(kind.identity.user),
-                driver_name: non_empty(kind.identity.driver),
-                driver_version: non_empty(kind.identity.version),
-                connections,
-                requests,
-            }
+    let mut groups = BTreeMap::new();
+    for OpenConnection { peer, protocol, is_tls, client } in node.main().clients.connected.connections() {
+        let ClientDetails { user, driver, version, .. } = client.details.lock().clone();
+        let key = (peer.ip(), protocol, is_tls, user.clone(), driver.clone(), version.clone());
+        let group = groups.entry(key).or_insert_with(|| ClientGroup {
+            address: peer.ip().to_string(),
+            protocol: protocol.to_owned(),
+            ssl: is_tls,
+            user: non_empty(user),
+            driver_name: non_empty(driver),
+            driver_version: non_empty(version),
+            connections: 0,
+            requests: 0,
         });
-    let clients: Vec<ClientGroup> = clients.collect();
+        group.connections += 1;
+        group.requests += client.statements();
+    }
+    let clients: Vec<ClientGroup> = groups.into_values().collect();
     ClientStatsResponse {
         connections: clients.iter().map(|kind| kind.connections).sum(),
         clients,
