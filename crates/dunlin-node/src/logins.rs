@@ -7,6 +7,7 @@
 use crate::node::Node;
 use dunlin_cql::operation::SchemaChange;
 use dunlin_gossip::key;
+use dunlin_query::services::SCHEMA_TIMEOUT;
 use dunlin_query::{ClientServices, FileSecret, QueryError};
 use dunlin_replication::view::View;
 use dunlin_types::ErrorCode;
@@ -41,7 +42,7 @@ async fn keep_required(clients: Arc<ClientServices>) {
         clients.coordinator.core().views.wait_until(|view| !are_required(view)).await;
         if clients.backend.readiness().not_ready_reason().is_none() {
             let change = SchemaChange::RequireLogins(true);
-            match clients.backend.change_schema(change, true, clients.settings.schema_timeout).await {
+            match clients.backend.change_schema(change, true, SCHEMA_TIMEOUT).await {
                 Ok(_) => tracing::info!("clients must now log in on every node"),
                 Err(error) => tracing::debug!(%error, "cannot turn logins on in the cluster; retrying"),
             }
@@ -86,7 +87,7 @@ pub async fn disable(node: &Node) -> Result<(), QueryError> {
     }
     let clients = &node.main().clients;
     let change = SchemaChange::RequireLogins(false);
-    clients.backend.change_schema(change, true, clients.settings.schema_timeout).await?;
+    clients.backend.change_schema(change, true, SCHEMA_TIMEOUT).await?;
     tracing::warn!("logins were turned off by an operator: every client now has all permissions");
     Ok(())
 }

@@ -126,7 +126,14 @@ pub fn clients(config: &Config, workers: usize) -> ClientSettings {
         trace_probability: config.tracing.probability.into(),
         audit: audit_filter(config),
         slow_query: Duration::from_millis(config.audit.slow_query_ms).into(),
-        ..ClientSettings::default()
+        scan_timeout: Duration::from_secs(10),
+        stall_timeout: Duration::from_secs(30),
+        page_bytes: 4 << 20,
+        unpaged_bytes: 64 << 20,
+        pipeline_in_parallel: 128,
+        input_bytes: 512 << 20,
+        work_bytes: 512 << 20,
+        unsent_bytes: 512 << 20,
     }
 }
 

@@ -47,19 +47,11 @@ impl RowEncoder {
     /// Fails with the reason if a value is invalid, the row exceeds a limit, or the statement is no plain insertion.
     pub fn encode(&self, values: &[BoundValue], line: u64) -> Result<(Key, Record), String> {
         let bound = self.insert.bind(values, &self.schema, &self.session, &Meter::unlimited());
-        let (table, mut mutation, lists, consistency, durability) =
-            match bound.map_err(|error| error.message)? {
-                Operation::Write(WriteOperation {
-                    table,
-                    mutation,
-                    lists,
-                    cas: None,
-                    consistency,
-                    durability,
-                    ..
-                }) if !mutation.changes.is_empty() => (table, mutation, lists, consistency, durability),
-                _ => return Err("a load only inserts values, without conditions".to_owned()),
-            };
+        let write = match bound.map_err(|error| error.message)? {
+            Operation::Write(write) if write.cas.is_none() && !write.mutation.changes.is_empty() => write,
+            _ => return Err("a load only inserts values, without conditions".to_owned()),
+        };
+        let WriteOperation { table, mut mutation, lists, consistency, durability, .. } = write;
         // All lines share one id, so that a static list, which each row of its partition repeats, is stored once.
         let searched = AtomicUsize::new(0);
         let mut editor = ListEditor::new(self.time.0, &searched);

@@ -6,7 +6,7 @@ use crate::logins::AuthenticatedUser;
 use crate::passwords::supported_hash;
 use crate::result::{QueryResult, QueryRows};
 use crate::routing::{REPLICA_COLUMNS, replica_rows};
-use crate::services::ClientServices;
+use crate::services::{ClientServices, SCHEMA_TIMEOUT};
 use dunlin_cluster::schema::{expand_replication, too_few_nodes};
 use dunlin_cql::operation::{Describe, RoleChange, SchemaChange, SetRole};
 use dunlin_cql::schema::{describe, system_tables};
@@ -81,8 +81,7 @@ pub(crate) async fn change_schema(
         }
         _ => Vec::new(),
     };
-    let warnings =
-        services.backend.change_schema(change, if_needed, services.settings.schema_timeout).await?;
+    let warnings = services.backend.change_schema(change, if_needed, SCHEMA_TIMEOUT).await?;
     diagnostics.warnings.extend(advice.into_iter().chain(warnings));
     Ok(QueryResult::Done)
 }

@@ -5,7 +5,6 @@ use crate::admission::{Admission, AdmissionSettings};
 use crate::audit::{AuditFilter, AuditLog};
 use crate::budget::{Budget, BudgetReservation};
 use crate::cas::evaluate::ConditionEvaluator;
-use crate::concurrency_limit::ConcurrencyLimitSettings;
 use crate::connected::ConnectionRegistry;
 use crate::context_token::ContextTokens;
 use crate::error::QueryError;
@@ -33,6 +32,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
+
+/// Timeout of a schema change.
+pub const SCHEMA_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of keys of one statement that are processed concurrently.
+pub(crate) const KEYS_IN_PARALLEL: usize = 64;
 
 /// The node's interface to client sessions.
 pub trait ClientBackend: Send + Sync {
@@ -93,15 +97,11 @@ pub struct ClientSettings {
     pub write_timeout: Reloadable<Duration>,
     /// Default timeout for each page of a scan.
     pub scan_timeout: Duration,
-    /// Timeout of a schema change.
-    pub schema_timeout: Duration,
     /// A page of results ends after about this many bytes.
     pub page_bytes: usize,
     /// Approximate maximum size in bytes of a result without paging. A scan ends there with a warning and a page
     /// token; other reads fail.
     pub unpaged_bytes: usize,
-    /// Maximum number of keys of one statement that are processed concurrently.
-    pub keys_in_parallel: usize,
     /// Admission control limits across all connections: concurrency, queue length and queueing time.
     pub admission: AdmissionSettings,
     /// Number of workers that share the limits of admission control.
@@ -142,16 +142,17 @@ pub struct ClientSettings {
     pub slow_query: Reloadable<Duration>,
 }
 
+/// The settings of tests. Those of a node come from its configuration.
+#[cfg(feature = "testing")]
 impl Default for ClientSettings {
     fn default() -> ClientSettings {
+        use crate::concurrency_limit::ConcurrencyLimitSettings;
         ClientSettings {
             read_timeout: Duration::from_secs(5).into(),
             write_timeout: Duration::from_secs(5).into(),
             scan_timeout: Duration::from_secs(10),
-            schema_timeout: Duration::from_secs(10),
             page_bytes: 4 << 20,
             unpaged_bytes: 64 << 20,
-            keys_in_parallel: 64,
             admission: AdmissionSettings {
                 limit: ConcurrencyLimitSettings {
                     floor: 64,

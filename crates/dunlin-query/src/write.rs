@@ -8,7 +8,7 @@ use crate::list_editor::{ListEditor, by_list};
 use crate::pacer::Pacer;
 use crate::replan::follow_truncation;
 use crate::result::QueryResult;
-use crate::services::ClientServices;
+use crate::services::{ClientServices, KEYS_IN_PARALLEL};
 use bytes::Bytes;
 use dunlin_cql::operation::{BatchOperation, ListChange, WriteOperation, WriteOrigin};
 use dunlin_replication::batch::BatchError;
@@ -169,7 +169,7 @@ async fn to_requests(
                 resolve_lists(services, request, write, searched).await.map_err(|error| failed(index, error))
             }));
         }
-        if running.len() >= services.settings.keys_in_parallel {
+        if running.len() >= KEYS_IN_PARALLEL {
             try_join_all(std::mem::take(&mut running)).await?;
         }
     }
@@ -288,8 +288,7 @@ async fn write_each<W, F: Future<Output = Result<(), QueryError>>>(
         (origin, execute(write).await)
     };
     let mut waiting = writes.into_iter().zip(origins);
-    let mut running: FuturesUnordered<_> =
-        waiting.by_ref().take(services.settings.keys_in_parallel).map(run).collect();
+    let mut running: FuturesUnordered<_> = waiting.by_ref().take(KEYS_IN_PARALLEL).map(run).collect();
     let mut applied = 0u64;
     let mut unknown = false;
     let mut first_error: Option<(usize, QueryError)> = None;

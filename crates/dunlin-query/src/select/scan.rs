@@ -11,6 +11,7 @@ use super::step::ScanSteps;
 use crate::error::QueryError;
 use crate::pacer::Pacer;
 use crate::request_budget::FREE_BYTES;
+use crate::services::KEYS_IN_PARALLEL;
 use bytes::Bytes;
 use dunlin_cql::operation::TokenBounds;
 use dunlin_replication::message::scan::{ScanBatch, ScanSource};
@@ -65,7 +66,7 @@ pub(super) async fn read_keys(
     let mut ready = VecDeque::new();
     let mut unread = keys.len();
     while unread > 0 && last.as_ref().is_none_or(PartitionReader::is_done) && page.next_timeout()?.is_some() {
-        let free = services.settings.keys_in_parallel - running.len() - ready.len();
+        let free = KEYS_IN_PARALLEL - running.len() - ready.len();
         running.extend(waiting.by_ref().take(free).map(prefetch));
         let fetched = if ready.is_empty() { running.next().await } else { ready.pop_front() };
         let Some((reader, record)) = page.unless_timed_out(fetched.transpose())?.flatten() else { break };
