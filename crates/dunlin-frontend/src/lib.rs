@@ -5,7 +5,6 @@
 //! it owns the stream, the timeouts and the backpressure. The port's codec ([`text`] or [`native`]) decodes
 //! requests, has [`dunlin_query`] execute them and encodes the responses.
 
-mod acceptor;
 mod codec;
 pub mod descriptors;
 mod driver;
@@ -19,6 +18,5 @@ mod stream;
 pub mod text;
 mod timeouts;
 
-pub use acceptor::SharedAcceptor;
-pub use listener::{ClientListener, Protocol};
+pub use listener::{ClientListener, Protocol, SharedAcceptor};
 pub use port::ClientPort;

@@ -2,7 +2,6 @@
 //!
 //! A connection never moves to another worker, so one task orders its statements.
 
-use crate::acceptor::SharedAcceptor;
 use crate::descriptors;
 use crate::native::connection::NativeConnection;
 use crate::native::{NativeServices, overloaded};
@@ -17,16 +16,17 @@ use dunlin_query::logins::AuthenticatedUser;
 use dunlin_transport::tls::ClientSubject;
 use dunlin_types::runtime::{boxed, timeout};
 use dunlin_types::{ErrorCode, LogLimiter, MonoTime};
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use parking_lot::{Mutex, RwLock};
+use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{oneshot, watch};
+use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::{debug, info, warn};
 
@@ -42,6 +42,9 @@ const TLS_HANDSHAKE: u8 = 22;
 const PEEKED_BYTES: usize = 16;
 /// Minimum interval between repeats of a log message that unauthenticated clients can trigger at will.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The TLS configuration of a port. Replacing it does not affect open connections.
+pub type SharedAcceptor = Arc<RwLock<TlsAcceptor>>;
 
 /// Protocol served on a client port.
 #[derive(Clone)]
@@ -72,14 +75,12 @@ pub struct ClientListener {
 /// TLS state of a client port.
 struct ListenerTls {
     acceptor: SharedAcceptor,
-    /// Handshakes in progress, oldest first, each with the notifier that aborts it.
-    handshakes: Mutex<BTreeMap<u64, Arc<Notify>>>,
+    /// Handshakes in progress, oldest first, each with the sender whose drop aborts it.
+    handshakes: Mutex<VecDeque<oneshot::Sender<()>>>,
     /// Maximum number of handshakes in progress; a new one aborts the oldest. Peers that never finish their
     /// handshake thus occupy at most a quarter of the connections on each of the two client ports, and cannot
     /// lock out other clients.
     handshakes_max: usize,
-    /// Number of handshakes ever started; supplies their sequence numbers.
-    started: AtomicU64,
     /// Log limiter for peers that connect without TLS, which indicates a misconfigured client.
     plaintext_log: Mutex<LogLimiter>,
     /// Log limiter for handshakes that fail because of a TLS version or a certificate.
@@ -108,7 +109,6 @@ impl ClientListener {
                 acceptor,
                 handshakes: Mutex::default(),
                 handshakes_max: (services.settings.connections / 4).max(HANDSHAKES_MIN),
-                started: AtomicU64::new(0),
                 plaintext_log: Mutex::new(LogLimiter::every(LOG_INTERVAL)),
                 failure_log: Mutex::new(LogLimiter::every(LOG_INTERVAL)),
             })
@@ -303,7 +303,7 @@ async fn accept_tls(
     services: &ClientServices,
     tls: Arc<ListenerTls>,
 ) -> io::Result<Option<Box<TlsStream<TcpStream>>>> {
-    let handshake = ClientHandshakeGuard::start(&tls);
+    let aborted = tls.start_handshake();
     let runtime = Arc::clone(services.runtime());
     let accept = async {
         let mut first = [0; PEEKED_BYTES];
@@ -313,7 +313,8 @@ async fn accept_tls(
             reject_plaintext(stream, &first[..n], peer, services, &tls).await?;
             return Ok(None);
         }
-        let accepted = tls.acceptor.current().accept(stream).await;
+        let acceptor = tls.acceptor.read().clone();
+        let accepted = acceptor.accept(stream).await;
         // Other kinds of errors are those of the socket.
         if let Err(error) = &accepted
             && error.kind() == io::ErrorKind::InvalidData
@@ -328,7 +329,7 @@ async fn accept_tls(
     let stream = tokio::select! {
         biased;
         result = result => result.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))?,
-        () = handshake.aborted.notified() => return Err(io::Error::other("too many TLS handshakes")),
+        _ = aborted => return Err(io::Error::other("too many TLS handshakes")),
     };
     Ok(stream.map(Box::new))
 }
@@ -352,33 +353,18 @@ async fn reject_plaintext(
     timeout(&**services.runtime(), LINGER, closing).await.unwrap_or(Ok(()))
 }
 
-/// Guard that registers a TLS handshake as in progress until dropped.
-struct ClientHandshakeGuard {
-    tls: Arc<ListenerTls>,
-    number: u64,
-    /// Notified when this handshake is aborted to admit a newer one.
-    aborted: Arc<Notify>,
-}
-
-impl ClientHandshakeGuard {
-    fn start(tls: &Arc<ListenerTls>) -> ClientHandshakeGuard {
-        let number = tls.started.fetch_add(1, Ordering::Relaxed);
-        let aborted = Arc::new(Notify::new());
-        let mut handshakes = tls.handshakes.lock();
-        if handshakes.len() >= tls.handshakes_max
-            && let Some((_, oldest)) = handshakes.pop_first()
-        {
-            // `notify_one` stores a permit, so the abort is not lost if that task is not waiting yet.
-            oldest.notify_one();
+impl ListenerTls {
+    /// Registers a handshake as in progress until the result is dropped. That completes if the handshake is aborted to
+    /// admit a newer one.
+    fn start_handshake(&self) -> oneshot::Receiver<()> {
+        let (abort, aborted) = oneshot::channel();
+        let mut handshakes = self.handshakes.lock();
+        handshakes.retain(|abort| !abort.is_closed());
+        if handshakes.len() >= self.handshakes_max {
+            handshakes.pop_front();
         }
-        handshakes.insert(number, Arc::clone(&aborted));
-        ClientHandshakeGuard { tls: Arc::clone(tls), number, aborted }
-    }
-}
-
-impl Drop for ClientHandshakeGuard {
-    fn drop(&mut self) {
-        self.tls.handshakes.lock().remove(&self.number);
+        handshakes.push_back(abort);
+        aborted
     }
 }
 

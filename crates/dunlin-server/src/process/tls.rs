@@ -133,7 +133,7 @@ fn acceptors(config: &Config, certified: &Arc<CertifiedKey>) -> anyhow::Result<P
         // Disable session resumption: a resumed session would skip checking the certificates and their dates.
         tls.session_storage = Arc::new(NoServerSessionStorage {});
         tls.send_tls13_tickets = 0;
-        anyhow::Ok(SharedAcceptor::new(TlsAcceptor::from(Arc::new(tls))))
+        anyhow::Ok(SharedAcceptor::new(TlsAcceptor::from(Arc::new(tls)).into()))
     };
     let versions = if config.client.allow_tls_1_2 { vec![&TLS13, &TLS12] } else { vec![&TLS13] };
     let verifier = client_verifier(&config.client)?;
@@ -187,7 +187,7 @@ pub(super) fn reloadable(
         transport.reload(identity).map_err(|error| error.to_string())?;
         for (port, new) in [(&open.clients, ports.clients), (&open.admin, ports.admin)] {
             if let (Some(port), Some(new)) = (port, new) {
-                port.replace(new.current());
+                *port.write() = new.read().clone();
             }
         }
         Ok(loaded)

@@ -46,7 +46,7 @@ async fn port_of(protocol: Protocol, settings: ClientSettings) -> TlsTestPort {
         .with_root_certificates(roots)
         .with_no_client_auth();
     let node = TestNode::with(settings).await;
-    let acceptor = crate::SharedAcceptor::new(TlsAcceptor::from(Arc::new(server)));
+    let acceptor = crate::SharedAcceptor::new(TlsAcceptor::from(Arc::new(server)).into());
     let listener = ClientListener::bind(
         "127.0.0.1:0".parse().unwrap(),
         vec![Arc::clone(&node.services)],

@@ -83,10 +83,10 @@ impl HttpListener {
 
 /// Serves one connection. Its errors concern only the peer, so they are ignored.
 async fn serve_connection(stream: TcpStream, tls: Option<SharedAcceptor>, routes: Router) {
-    let Some(tls) = tls else { return serve_requests(stream, routes).await };
+    let Some(tls) = tls.map(|tls| tls.read().clone()) else { return serve_requests(stream, routes).await };
     // A response is several TLS records, of which the last must not wait for an acknowledgement.
     let _ = stream.set_nodelay(true);
-    if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, tls.current().accept(stream)).await {
+    if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
         serve_requests(stream, routes).await;
     }
 }
