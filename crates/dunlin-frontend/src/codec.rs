@@ -1,13 +1,12 @@
 //! The interface between the connection driver and a client protocol.
 
 use crate::output::OutputBuffer;
-use crate::protocol_sniff::ForeignProtocol;
 use crate::timeouts::{ConnectionTimeouts, ExpiredTimeout};
 use bytes::BytesMut;
 use dunlin_query::ClientServices;
 use dunlin_query::connected::ConnectedClient;
-use dunlin_query::logins::AuthenticatedUser;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -26,6 +25,7 @@ pub(crate) const RECEIVE_BUDGET_EXHAUSTED: &str =
 /// The state of a connection that its driver and its codec share.
 pub(crate) struct ConnectionState {
     pub services: Arc<ClientServices>,
+    pub client: Arc<ConnectedClient>,
     pub output: OutputBuffer,
     pub timeouts: ConnectionTimeouts,
     /// Whether the input buffer held no complete request at the last check.
@@ -39,22 +39,20 @@ pub(crate) struct ConnectionState {
     pub linger: bool,
     /// The task must yield to other connections before it starts more work. They share its worker.
     pub must_yield: bool,
-    /// The protocol that the peer speaks by mistake, if the codec has recognised one.
-    pub foreign: Option<ForeignProtocol>,
 }
 
 impl ConnectionState {
-    pub fn new(services: Arc<ClientServices>) -> ConnectionState {
+    pub fn new(services: Arc<ClientServices>, client: Arc<ConnectedClient>) -> ConnectionState {
         ConnectionState {
             output: OutputBuffer::new(&services.unsent_budget),
             services,
+            client,
             timeouts: ConnectionTimeouts::default(),
             starved: true,
             reading: true,
             closing: false,
             linger: false,
             must_yield: false,
-            foreign: None,
         }
     }
 
@@ -73,15 +71,6 @@ impl ConnectionState {
     pub fn close(&mut self) {
         (self.closing, self.linger) = (true, true);
     }
-}
-
-/// Result of [`Codec::start_request`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RequestStart {
-    /// The connection may try to start another request at once.
-    Continue,
-    /// The next request must wait until earlier ones make progress.
-    Blocked,
 }
 
 /// The kind of request of which only a part has been received.
@@ -104,12 +93,6 @@ pub(crate) trait Codec: Send {
     /// ACK, and any progress on the connection restarts the stall and idle timeouts.
     const IS_INTERACTIVE: bool;
 
-    /// Returns the identity and statistics of the connected client.
-    fn client(&self) -> &Arc<ConnectedClient>;
-
-    /// Passes the login of the client's certificate to the session, before its first request.
-    fn set_certificate(&mut self, user: Arc<AuthenticatedUser>);
-
     /// Returns the input buffer, with spare capacity to read into.
     fn read_buffer(&mut self) -> &mut BytesMut;
 
@@ -128,8 +111,8 @@ pub(crate) trait Codec: Send {
     fn may_start(&self, state: &ConnectionState) -> bool;
 
     /// Takes the next request and starts, queues or rejects it. Sets `state.starved` if there is none. The
-    /// stream is not polled until this completes.
-    fn start_request(&mut self, state: &mut ConnectionState) -> impl Future<Output = RequestStart> + Send;
+    /// stream is not polled until this completes. Breaks if the next request must wait until earlier ones make progress.
+    fn start_request(&mut self, state: &mut ConnectionState) -> impl Future<Output = ControlFlow<()>> + Send;
 
     /// Polls the requests in flight and appends the responses that are due to the output. Ready if anything
     /// progressed.

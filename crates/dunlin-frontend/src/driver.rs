@@ -3,19 +3,14 @@
 //! It reads and writes the stream, applies backpressure and timeouts, yields to other connections, and
 //! drains. A [`Codec`] supplies the protocol. The driver allocates nothing per request.
 
-use crate::codec::{Codec, ConnectionState, PartialRequest, RequestStart};
-use crate::protocol_sniff::ForeignProtocol;
+use crate::codec::{Codec, ConnectionState, PartialRequest};
 use crate::stream::{self, ClientStream, LINGER};
 use crate::timeouts::PeerAction;
-use dunlin_query::ClientServices;
-use dunlin_query::connected::ConnectedClient;
-use dunlin_query::logins::AuthenticatedUser;
 use dunlin_types::MonoTime;
 use dunlin_types::runtime::{BoxFuture, boxed, timeout};
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -41,8 +36,7 @@ pub(crate) struct ConnectionDriver<S, C> {
 
 impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
     /// Creates the driver for a newly accepted connection.
-    pub fn with_codec(stream: S, services: Arc<ClientServices>, codec: C) -> ConnectionDriver<S, C> {
-        let state = ConnectionState::new(services);
+    pub fn with_codec(stream: S, state: ConnectionState, codec: C) -> ConnectionDriver<S, C> {
         ConnectionDriver {
             stream,
             codec,
@@ -54,29 +48,13 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         }
     }
 
-    /// Sets the login of the client's certificate, if it presented one.
-    pub fn with_certificate(mut self, user: Option<Arc<AuthenticatedUser>>) -> ConnectionDriver<S, C> {
-        if let Some(user) = user {
-            self.codec.set_certificate(user);
-        }
-        self
-    }
-
-    /// Returns the identity and statistics of the connected client.
-    pub fn client(&self) -> Arc<ConnectedClient> {
-        Arc::clone(self.codec.client())
-    }
-
     /// Serves the connection until either side closes it or `drain` completes. Requests already accepted
-    /// still get responses. Returns the protocol that the peer spoke by mistake, if one was recognised.
+    /// still get responses.
     ///
     /// # Errors
     ///
     /// Fails on an I/O error, or if the peer stalls or stays idle past its timeout.
-    pub async fn run(
-        mut self,
-        drain: impl Future<Output = ()> + Send,
-    ) -> io::Result<Option<ForeignProtocol>> {
+    pub async fn run(mut self, drain: impl Future<Output = ()> + Send) -> io::Result<()> {
         let mut drain = pin!(drain);
         loop {
             self.start_requests().await;
@@ -87,12 +65,12 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
             let woken = poll_fn(|context| {
                 let polled = self.poll(context)?;
                 if polled.is_pending() {
-                    self.codec.client().pacer.reset();
+                    self.state.client.pacer.reset();
                 }
                 // Check for draining before each suspension, which a busy connection reaches when it yields.
                 if polled.is_pending() || self.state.must_yield {
                     self.starts_left = C::STARTS_PER_YIELD;
-                    if !self.codec.client().is_draining() && drain.as_mut().poll(context).is_ready() {
+                    if !self.state.client.is_draining() && drain.as_mut().poll(context).is_ready() {
                         self.start_draining();
                         return Poll::Ready(Ok(()));
                     }
@@ -106,11 +84,11 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
                 return Err(error);
             }
             let must_yield = std::mem::take(&mut self.state.must_yield);
-            if self.codec.client().pacer.is_due() {
+            if self.state.client.pacer.is_due() {
                 // After so much work, the runtime must also poll its sockets and timers.
                 let yielded = self.state.services.runtime().yield_now();
                 yielded.await;
-                self.codec.client().pacer.reset();
+                self.state.client.pacer.reset();
             } else if must_yield {
                 self.codec.yield_now(&self.state).await;
             }
@@ -118,13 +96,12 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         debug_assert_eq!(self.codec.held_bytes(), 0, "every response is sent before the connection closes");
         let shutdown = boxed(stream::close_gracefully(&mut self.stream, self.state.linger));
         // All responses are already written, so a peer that is slow to close is not an error.
-        timeout(&**self.state.services.runtime(), LINGER, shutdown).await.unwrap_or(Ok(()))?;
-        Ok(self.state.foreign)
+        timeout(&**self.state.services.runtime(), LINGER, shutdown).await.unwrap_or(Ok(()))
     }
 
     /// Stops reading, and ends the polls of `WATCH`, which may also be waiting after the peer has closed its side.
     fn start_draining(&mut self) {
-        self.codec.client().set_draining();
+        self.state.client.set_draining();
         if std::mem::take(&mut self.state.reading) {
             self.state.starved = false;
             self.codec.on_drain(&mut self.state);
@@ -136,12 +113,12 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         while self.codec.may_start(&self.state) && !self.must_pause() {
             // Invariant E1: connections share one thread, so a client that pipelines without pause must not
             // monopolise it.
-            if self.starts_left == 0 || self.codec.client().pacer.is_due() {
+            if self.starts_left == 0 || self.state.client.pacer.is_due() {
                 self.state.must_yield = true;
                 return;
             }
             self.starts_left -= 1;
-            if self.codec.start_request(&mut self.state).await == RequestStart::Blocked {
+            if self.codec.start_request(&mut self.state).await.is_break() {
                 return;
             }
         }
@@ -150,7 +127,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
     /// Returns whether the connection is paused, and starts the timer of a pause that a statement has requested.
     fn must_pause(&mut self) -> bool {
         if self.pause.is_none()
-            && let Some(until) = self.codec.client().take_pause()
+            && let Some(until) = self.state.client.take_pause()
         {
             let runtime = self.state.services.runtime();
             let left = until.since(runtime.mono());
@@ -181,7 +158,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
         let mut progress = self.send(context)?;
         // Invariant E4: all responses that are ready share one write.
         progress |= self.codec.poll_requests(&mut self.state, context).is_ready();
-        self.state.must_yield |= self.codec.client().pacer.is_due();
+        self.state.must_yield |= self.state.client.pacer.is_due();
         progress |= self.send(context)?;
         progress |= self.pause.take_if(|pause| pause.as_mut().poll(context).is_ready()).is_some();
         self.check_for_reset()?;
@@ -218,7 +195,7 @@ impl<S: ClientStream, C: Codec> ConnectionDriver<S, C> {
     }
 
     fn set_client_gone(&self, delay: Duration) {
-        self.codec.client().set_gone(self.state.services.runtime().mono().after(delay));
+        self.state.client.set_gone(self.state.services.runtime().mono().after(delay));
     }
 
     fn awaits_input(&self) -> bool {

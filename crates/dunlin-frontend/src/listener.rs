@@ -4,11 +4,13 @@
 
 use crate::descriptors;
 use crate::native::connection::NativeConnection;
+use crate::native::session::NativeSession;
 use crate::native::{NativeServices, overloaded};
 use crate::port::ClientPort;
-use crate::protocol_sniff::{ForeignProtocol, tls_required_response, tls_too_many};
+use crate::protocol_sniff::{tls_required_response, tls_too_many};
 use crate::receive_budget::ReceiveBudget;
 use crate::stream::{self, ClientStream, LINGER};
+use crate::text::TextSession;
 use crate::text::connection::TextConnection;
 use dunlin_cql::CqlReply;
 use dunlin_query::ClientServices;
@@ -220,12 +222,8 @@ impl ClientListener {
         let tls = self.tls.clone();
         let task = async move {
             let _open = guard;
-            match setup.serve(stream, tls).await {
-                Ok(None) => {}
-                Ok(Some(foreign)) => {
-                    debug!(%peer, protocol = foreign.name(), "client uses an unsupported protocol");
-                }
-                Err(error) => debug!(%peer, %error, "client connection failed"),
+            if let Err(error) = setup.serve(stream, tls).await {
+                debug!(%peer, %error, "client connection failed");
             }
         };
         drop(runtime.spawn("client-connection", Box::pin(task)));
@@ -254,17 +252,13 @@ struct ConnectionSetup {
 }
 
 impl ConnectionSetup {
-    async fn serve(
-        self,
-        stream: std::net::TcpStream,
-        tls: Option<Arc<ListenerTls>>,
-    ) -> io::Result<Option<ForeignProtocol>> {
+    async fn serve(self, stream: std::net::TcpStream, tls: Option<Arc<ListenerTls>>) -> io::Result<()> {
         let stream = TcpStream::from_std(stream)?;
         stream.set_nodelay(true)?;
         let Some(tls) = tls else { return self.run(stream, false, None).await };
         // Boxed, so that the future of a plaintext connection does not reserve space for TLS state.
         let accepted = boxed(accept_tls(stream, self.peer, &self.services, tls)).await?;
-        let Some(stream) = accepted else { return Ok(None) };
+        let Some(stream) = accepted else { return Ok(()) };
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let user = certificate.and_then(ClientSubject::of_certificate).map(AuthenticatedUser::of_subject);
         boxed(self.run(stream, true, user)).await
@@ -275,22 +269,25 @@ impl ConnectionSetup {
         stream: impl ClientStream,
         is_tls: bool,
         certified: Option<Arc<AuthenticatedUser>>,
-    ) -> io::Result<Option<ForeignProtocol>> {
+    ) -> io::Result<()> {
         let ConnectionSetup { services, protocol, peer, receiving, drain } = self;
         let all = Arc::clone(&services);
         let enter = |protocol, client| all.connected.register(peer, protocol, is_tls, client);
         match protocol {
             Protocol::Text => {
-                let connection = TextConnection::new(stream, services, receiving);
+                let mut session = TextSession::new(services);
                 // Registered first, so that the audit record of the login has the address.
-                let _entered = enter("text", connection.client());
-                boxed(connection.with_certificate(certified).run(drained(drain))).await
+                let _entered = enter("text", Arc::clone(session.client()));
+                if let Some(user) = certified {
+                    session.accept_certificate(user);
+                }
+                boxed(TextConnection::new(stream, session, receiving).run(drained(drain))).await
             }
             Protocol::Native(native) => {
-                let connection =
-                    NativeConnection::new(stream, services, native, receiving).with_certificate(certified);
-                let _entered = enter("native", connection.client());
-                boxed(connection.run(drained(drain))).await
+                let mut session = NativeSession::new(services, native);
+                let _entered = enter("native", Arc::clone(&session.client));
+                session.certificate = certified;
+                boxed(NativeConnection::new(stream, session, receiving).run(drained(drain))).await
             }
         }
     }

@@ -1,12 +1,11 @@
 //! The native protocol's codec: runs many requests concurrently and writes responses as they become ready.
 
-use super::NativeServices;
 use super::in_flight::{InFlightRequest, InFlightRequests};
 use super::input::{NativeInput, NativeInputItem};
 use super::order::AccessedKeys;
 use super::reply::{ResponseEnvelope, failure};
 use super::session::{NativeSession, RequestOutcome};
-use crate::codec::{Codec, ConnectionState, PartialRequest, RECEIVE_BUDGET_EXHAUSTED, RequestStart};
+use crate::codec::{Codec, ConnectionState, PartialRequest, RECEIVE_BUDGET_EXHAUSTED};
 use crate::driver::ConnectionDriver;
 use crate::output::UNSENT_BUDGET_EXHAUSTED;
 use crate::receive_budget::ReceiveBudget;
@@ -14,12 +13,10 @@ use crate::stream::ClientStream;
 use bytes::BytesMut;
 use dunlin_native::response::{NativeErrorKind, NativeEvent};
 use dunlin_native::{NativeFrame, NativeFrameError, NativeResponse};
-use dunlin_query::ClientServices;
-use dunlin_query::connected::ConnectedClient;
-use dunlin_query::logins::AuthenticatedUser;
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{BoxFuture, Tagged};
 use futures::FutureExt;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -39,11 +36,13 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(10);
 #[cfg(any(test, feature = "testing"))]
 pub async fn serve_in_memory(
     stream: tokio::io::DuplexStream,
-    services: Arc<ClientServices>,
-    native: Arc<NativeServices>,
+    services: Arc<dunlin_query::ClientServices>,
+    native: Arc<super::NativeServices>,
     receiving: Arc<ReceiveBudget>,
 ) -> std::io::Result<()> {
-    NativeConnection::new(stream, services, native, receiving).run(std::future::pending()).await.map(drop)
+    NativeConnection::new(stream, NativeSession::new(services, native), receiving)
+        .run(std::future::pending())
+        .await
 }
 
 /// A client connection that speaks the native protocol.
@@ -51,29 +50,24 @@ pub(crate) type NativeConnection<S> = ConnectionDriver<S, NativeCodec>;
 
 impl<S: ClientStream> NativeConnection<S> {
     /// Creates the state for a newly accepted connection.
-    pub fn new(
-        stream: S,
-        services: Arc<ClientServices>,
-        native: Arc<NativeServices>,
-        receiving: Arc<ReceiveBudget>,
-    ) -> NativeConnection<S> {
+    pub fn new(stream: S, session: NativeSession, receiving: Arc<ReceiveBudget>) -> NativeConnection<S> {
+        let services = &session.services;
+        let state = ConnectionState::new(Arc::clone(services), Arc::clone(&session.client));
         let codec = NativeCodec {
-            session: NativeSession::new(Arc::clone(&services), Arc::clone(&native)),
-            native,
             input: NativeInput::new(receiving),
             planning: None,
             in_flight: InFlightRequests::new(services.settings.pipeline_in_parallel),
             events: None,
             shrink_timer: services.runtime().sleep(SHRINK_INTERVAL),
+            session,
         };
-        ConnectionDriver::with_codec(stream, services, codec)
+        ConnectionDriver::with_codec(stream, state, codec)
     }
 }
 
 /// The native protocol's part of a connection.
 pub(crate) struct NativeCodec {
     session: NativeSession,
-    native: Arc<NativeServices>,
     input: NativeInput,
     /// The pending parsing and planning of a large statement, or read of the schema, tagged with its stream id. No
     /// later request is accepted until it ends.
@@ -86,14 +80,6 @@ pub(crate) struct NativeCodec {
 impl Codec for NativeCodec {
     const STARTS_PER_YIELD: u32 = 64;
     const IS_INTERACTIVE: bool = false;
-
-    fn client(&self) -> &Arc<ConnectedClient> {
-        self.session.client()
-    }
-
-    fn set_certificate(&mut self, user: Arc<AuthenticatedUser>) {
-        self.session.accept_certificate(user);
-    }
 
     fn read_buffer(&mut self) -> &mut BytesMut {
         self.input.read_buffer()
@@ -116,7 +102,7 @@ impl Codec for NativeCodec {
         self.planning.is_none() && state.has_input() && state.has_output_capacity()
     }
 
-    async fn start_request(&mut self, state: &mut ConnectionState) -> RequestStart {
+    async fn start_request(&mut self, state: &mut ConnectionState) -> ControlFlow<()> {
         let bytes_max = self.session.max_request_bytes();
         match self.input.take(&mut self.session.format, bytes_max) {
             Ok(Some(NativeInputItem::Frame(frame))) => self.handle_frame(state, frame),
@@ -127,7 +113,7 @@ impl Codec for NativeCodec {
             Ok(None) => state.close(),
             Err(error) => self.close_with_error(state, error),
         }
-        RequestStart::Continue
+        ControlFlow::Continue(())
     }
 
     fn poll_requests(&mut self, state: &mut ConnectionState, context: &mut Context<'_>) -> Poll<()> {
@@ -149,7 +135,7 @@ impl Codec for NativeCodec {
             state.must_yield |= self.in_flight.can_advance();
             progress = Poll::Ready(());
             // The driver yields, and then polls again.
-            if self.session.client().pacer.is_due() {
+            if state.client.pacer.is_due() {
                 break;
             }
         }
@@ -207,7 +193,7 @@ impl NativeCodec {
             state.output.use_segments(format);
         }
         if self.events.is_none() && self.session.listens() {
-            self.events = Some(self.native.listeners.listen());
+            self.events = Some(self.session.native.listeners.listen());
         }
     }
 
@@ -238,7 +224,7 @@ impl NativeCodec {
             self.reject(state, stream, "too many requests are in flight on this connection");
         } else if !self.in_flight.has_to_wait(access) {
             self.in_flight.begin(request);
-        } else if let Some(held) = self.native.waiting.reserve(bytes) {
+        } else if let Some(held) = self.session.native.waiting.reserve(bytes) {
             let settings = &state.services.settings;
             let timeout = if access.is_read() { &settings.read_timeout } else { &settings.write_timeout };
             self.in_flight.queue(request, state.services.runtime().mono().after(timeout.get()), held);

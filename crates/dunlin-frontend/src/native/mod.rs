@@ -17,7 +17,7 @@ mod order;
 mod plan;
 mod prepared;
 mod reply;
-mod session;
+pub(crate) mod session;
 mod statement_id;
 #[cfg(test)]
 mod tests;

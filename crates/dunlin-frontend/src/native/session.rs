@@ -51,17 +51,19 @@ const EVENTS: [&str; 3] = ["TOPOLOGY_CHANGE", "STATUS_CHANGE", "SCHEMA_CHANGE"];
 /// the aliases.
 #[derive(Clone)]
 pub struct NativeSession {
-    services: Arc<ClientServices>,
-    native: Arc<NativeServices>,
+    pub(super) services: Arc<ClientServices>,
+    pub(super) native: Arc<NativeServices>,
     /// Default keyspace, set by `USE`.
     keyspace: String,
     /// Session id, used for fair queueing in admission control.
     number: u64,
-    client: Arc<ConnectedClient>,
+    /// Identity and statistics of the session's client.
+    pub client: Arc<ConnectedClient>,
     /// The user, set by successful authentication.
     user: Arc<OnceLock<Arc<AuthenticatedUser>>>,
-    /// The login of the client's certificate, until `STARTUP`.
-    certificate: Option<Arc<AuthenticatedUser>>,
+    /// The login of the client's certificate, which `STARTUP` takes. If that names no role that may log in, the client
+    /// is asked for a password instead.
+    pub certificate: Option<Arc<AuthenticatedUser>>,
     aliases: Arc<StatementAliases>,
     /// Held by a read of `system_traces`, so that a connection fetches the traces of one read at a time.
     trace_read: Arc<tokio::sync::Mutex<()>>,
@@ -142,17 +144,6 @@ impl NativeSession {
             format: FrameFormat::default(),
             registered: BTreeSet::new(),
         }
-    }
-
-    /// Returns the identity and statistics of the session's client.
-    pub fn client(&self) -> &Arc<ConnectedClient> {
-        &self.client
-    }
-
-    /// Makes `STARTUP` log the session in with its client's certificate. If that names no role that may log in, the
-    /// client is asked for a password instead.
-    pub fn accept_certificate(&mut self, user: Arc<AuthenticatedUser>) {
-        self.certificate = Some(user);
     }
 
     /// Returns the format of the connection's segments, once `STARTUP` has succeeded in a version that has them.

@@ -4,13 +4,11 @@
 //! Pipelined statements on different keys run concurrently, still in this task. A statement that changes the
 //! session, the schema or many keys waits until all earlier statements have been replied to.
 
-use super::input::{InputFrame, InputRejection, TextInput, TrailingInput};
+use super::input::{InputFrame, TextInput};
 use super::pipeline::Pipeline;
 use super::reply::{WRITE_TIME_FIELD, error_reply};
 use super::session::TextSession;
-use crate::codec::{
-    BACKLOG_BYTES, Codec, ConnectionState, PartialRequest, RECEIVE_BUDGET_EXHAUSTED, RequestStart,
-};
+use crate::codec::{BACKLOG_BYTES, Codec, ConnectionState, PartialRequest};
 use crate::driver::ConnectionDriver;
 use crate::output::UNSENT_BUDGET_EXHAUSTED;
 use crate::receive_budget::ReceiveBudget;
@@ -18,13 +16,12 @@ use crate::stream::ClientStream;
 use crate::timeouts::ExpiredTimeout;
 use bytes::BytesMut;
 use dunlin_cql::{Body, CqlReply};
-use dunlin_query::connected::ConnectedClient;
-use dunlin_query::logins::AuthenticatedUser;
-use dunlin_query::{ClientServices, PlannedStatement, QueryError};
+use dunlin_query::{PlannedStatement, QueryError};
 use dunlin_types::ErrorCode;
 use dunlin_types::runtime::{boxed, boxed_in_place, reschedule};
 use std::future::poll_fn;
 use std::io;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -38,10 +35,10 @@ use std::time::Duration;
 #[cfg(any(test, feature = "testing"))]
 pub async fn serve_in_memory(
     stream: tokio::io::DuplexStream,
-    services: Arc<ClientServices>,
+    services: Arc<dunlin_query::ClientServices>,
     receiving: Arc<ReceiveBudget>,
 ) -> io::Result<()> {
-    TextConnection::new(stream, services, receiving).run(std::future::pending()).await.map(drop)
+    TextConnection::new(stream, TextSession::new(services), receiving).run(std::future::pending()).await
 }
 
 /// A client connection that speaks the text protocol.
@@ -49,16 +46,17 @@ pub(crate) type TextConnection<S> = ConnectionDriver<S, TextCodec>;
 
 impl<S: ClientStream> TextConnection<S> {
     /// Creates the state for a newly accepted connection.
-    pub fn new(stream: S, services: Arc<ClientServices>, receiving: Arc<ReceiveBudget>) -> TextConnection<S> {
+    pub fn new(stream: S, session: TextSession, receiving: Arc<ReceiveBudget>) -> TextConnection<S> {
+        let state = ConnectionState::new(Arc::clone(&session.services), Arc::clone(session.client()));
         let codec = TextCodec {
-            session: TextSession::new(Arc::clone(&services)),
-            input: TextInput::new(services.settings.statement_bytes, receiving),
+            session,
+            input: TextInput::new(state.services.settings.statement_bytes, receiving),
             pipeline: Pipeline::default(),
             blocked: None,
             is_exclusive: false,
             draining: false,
         };
-        ConnectionDriver::with_codec(stream, services, codec)
+        ConnectionDriver::with_codec(stream, state, codec)
     }
 }
 
@@ -78,14 +76,6 @@ pub(crate) struct TextCodec {
 impl Codec for TextCodec {
     const STARTS_PER_YIELD: u32 = 16;
     const IS_INTERACTIVE: bool = true;
-
-    fn client(&self) -> &Arc<ConnectedClient> {
-        self.session.client()
-    }
-
-    fn set_certificate(&mut self, user: Arc<AuthenticatedUser>) {
-        self.session.accept_certificate(user);
-    }
 
     fn read_buffer(&mut self) -> &mut BytesMut {
         self.input.read_buffer()
@@ -109,12 +99,12 @@ impl Codec for TextCodec {
             && self.pipeline.running() < settings.pipeline_in_parallel
     }
 
-    async fn start_request(&mut self, state: &mut ConnectionState) -> RequestStart {
+    async fn start_request(&mut self, state: &mut ConnectionState) -> ControlFlow<()> {
         let prepared = match self.blocked.take() {
             Some(prepared) => Some(prepared),
             None => self.take_statement(state).await,
         };
-        let Some(prepared) = prepared else { return RequestStart::Continue };
+        let Some(prepared) = prepared else { return ControlFlow::Continue(()) };
         // Earlier replies are flushed before a statement runs inline, because it may take a long time.
         let alone = self.pipeline.is_empty() && state.output.is_flushed();
         // A long read never runs inline, where the driver could not notice a disconnect.
@@ -148,10 +138,10 @@ impl Codec for TextCodec {
             // Invariant V14: no later statement is taken from the input until this one has started.
             _ => {
                 self.blocked = Some(prepared);
-                return RequestStart::Blocked;
+                return ControlFlow::Break(());
             }
         }
-        RequestStart::Continue
+        ControlFlow::Continue(())
     }
 
     fn poll_requests(&mut self, state: &mut ConnectionState, context: &mut Context<'_>) -> Poll<()> {
@@ -238,14 +228,15 @@ impl TextCodec {
                 self.input.consume(length);
                 return prepared.map_err(|error| self.reject(state, error)).ok();
             }
-            InputFrame::Rejected(why) => self.reject_input(state, why),
+            InputFrame::Rejected(why) => self.reject(state, self.input.error(why)),
             InputFrame::Lost(why) => {
-                self.reject_input(state, why);
+                self.reject(state, self.input.error(why));
                 state.close();
             }
             InputFrame::Foreign(foreign) => {
                 state.output.put(|out| out.extend_from_slice(&foreign.error_response()));
-                state.foreign = Some(foreign);
+                let peer = state.client.peer.get().map(tracing::field::display);
+                tracing::debug!(peer, protocol = foreign.name(), "client uses an unsupported protocol");
                 state.close();
             }
         }
@@ -259,25 +250,9 @@ impl TextCodec {
             "invariant V14: the input is not read past a blocked statement"
         );
         state.closing = true;
-        match self.input.finish().filter(|_| !self.draining) {
-            Some(TrailingInput::Unfinished(error)) => self.reject(state, error.into()),
-            Some(TrailingInput::Rejected(why)) => self.reject_input(state, why),
-            None => {}
+        if let Some(error) = self.input.finish().filter(|_| !self.draining) {
+            self.reject(state, error);
         }
-    }
-
-    fn reject_input(&mut self, state: &mut ConnectionState, why: InputRejection) {
-        let error = match why {
-            InputRejection::TooLong => {
-                let max = state.services.settings.statement_bytes;
-                let message = format!("statement too large: the maximum is {max} bytes");
-                QueryError::not_applied(ErrorCode::TooLarge, message)
-            }
-            InputRejection::NoMemory => {
-                QueryError::overloaded(RECEIVE_BUDGET_EXHAUSTED, Duration::from_secs(1))
-            }
-        };
-        self.reject(state, error);
     }
 
     /// Queues the reply to a statement that was not executed, preserving reply order.

@@ -1,13 +1,16 @@
 //! Splits a connection's bytes into statements and enforces size and memory limits.
 
-use crate::codec::PartialRequest;
+use crate::codec::{PartialRequest, RECEIVE_BUDGET_EXHAUSTED};
 use crate::protocol_sniff::{ForeignProtocol, SniffResult, sniff};
 use crate::receive_budget::{ReceiveBudget, ReceiveShare};
 use bytes::{Buf, BytesMut};
 use dunlin_cql::syntax::splitter::leading_whitespace;
 use dunlin_cql::{Splitter, SyntaxError};
+use dunlin_query::QueryError;
+use dunlin_types::ErrorCode;
 use std::sync::Arc;
 use std::task::Context;
+use std::time::Duration;
 
 /// Buffer size that a connection may use without drawing on its port's memory budget for partly received
 /// statements.
@@ -39,15 +42,6 @@ pub(super) enum InputFrame {
     Lost(InputRejection),
     /// The peer speaks another protocol.
     Foreign(ForeignProtocol),
-}
-
-/// Incomplete input remaining at the end of the stream.
-#[derive(PartialEq, Eq, Debug)]
-pub(super) enum TrailingInput {
-    /// An unfinished statement.
-    Unfinished(SyntaxError),
-    /// A rejected statement that was still being skipped.
-    Rejected(InputRejection),
 }
 
 /// Input buffer of a text protocol connection: received bytes that are not yet executed.
@@ -232,16 +226,30 @@ impl TextInput {
         self.buffer.advance(blanks);
     }
 
+    /// Returns the error to report for a rejected statement.
+    pub fn error(&self, why: InputRejection) -> QueryError {
+        match why {
+            InputRejection::TooLong => {
+                let message =
+                    format!("statement too large: the maximum is {} bytes", self.statement_bytes_max);
+                QueryError::not_applied(ErrorCode::TooLarge, message)
+            }
+            InputRejection::NoMemory => {
+                QueryError::overloaded(RECEIVE_BUDGET_EXHAUSTED, Duration::from_secs(1))
+            }
+        }
+    }
+
     /// At the end of the stream, discards any unfinished statement and returns the error to report for it.
-    pub fn finish(&mut self) -> Option<TrailingInput> {
+    pub fn finish(&mut self) -> Option<QueryError> {
         let left = match self.skipping.take() {
-            Some((why, _)) => Some(TrailingInput::Rejected(why)),
+            Some((why, _)) => Some(self.error(why)),
             None => self.splitter.open_construct().map(|open| {
                 let blanks = leading_whitespace(&self.buffer);
                 let text = String::from_utf8_lossy(&self.buffer[blanks..]);
                 // Invalid UTF-8 is counted as its replacement characters.
                 let before = String::from_utf8_lossy(&self.buffer[blanks..open.offset.max(blanks)]);
-                TrailingInput::Unfinished(SyntaxError::unfinished(&text, before.len(), open.part))
+                SyntaxError::unfinished(&text, before.len(), open.part).into()
             }),
         };
         self.buffer.clear();
@@ -256,6 +264,7 @@ impl TextInput {
 mod tests {
     use super::*;
     use crate::text::tests::TestRuntime;
+    use dunlin_query::error::ErrorDetail;
 
     fn input(max: usize, memory: usize) -> (TextInput, Arc<ReceiveBudget>) {
         let receiving = ReceiveBudget::new(memory, Arc::new(TestRuntime::new()));
@@ -321,8 +330,8 @@ mod tests {
         let check = |bytes: &[u8], line, column, expected: &str| {
             let (mut input, _) = input(100, 0);
             frames(&mut input, &[b"x;\n", bytes]);
-            let Some(TrailingInput::Unfinished(error)) = input.finish() else { panic!("{expected}") };
-            assert_eq!((error.line, error.column), (line, column), "{expected}");
+            let error = input.finish().expect(expected);
+            assert_eq!(error.detail.as_deref(), Some(&ErrorDetail::Position { line, column }), "{expected}");
             assert!(error.message.starts_with(expected), "{}", error.message);
             assert!(input.is_empty() && input.finish().is_none());
         };
@@ -335,7 +344,7 @@ mod tests {
         check(b"BEGIN BATCH a;", 1, 1, "expected APPLY BATCH; to end the batch");
         let (mut long, _) = input(10, 1 << 20);
         frames(&mut long, &[b"'0123456789"]);
-        assert_eq!(long.finish(), Some(TrailingInput::Rejected(InputRejection::TooLong)));
+        assert_eq!(long.finish().map(|error| error.code), Some(ErrorCode::TooLarge));
     }
 
     #[test]

@@ -24,7 +24,7 @@ const DATA_KEYWORDS: [&str; 6] = ["SELECT", "WATCH", "INSERT", "UPDATE", "DELETE
 
 /// Executes one client's statements, in order unless the caller runs them concurrently.
 pub struct TextSession {
-    services: Arc<ClientServices>,
+    pub(super) services: Arc<ClientServices>,
     state: SessionState,
     /// The user, set by a client certificate or a successful `LOGIN`.
     login: Option<Arc<AuthenticatedUser>>,

@@ -4,6 +4,7 @@ use super::wire::NativeTestConnection;
 use super::{BATCH, NativeTestClient, OPTIONS, QUERY, STARTUP, TestParameters, cells, failure, text};
 use crate::native::NativeServices;
 use crate::native::connection::NativeConnection;
+use crate::native::session::NativeSession;
 use crate::receive_budget::ReceiveBudget;
 use crate::text::tests::pipe::TestPipe;
 use crate::text::tests::{TestNode, run};
@@ -51,12 +52,8 @@ impl ConstrainedNode {
 
     async fn connect(&self) -> NativeTestConnection<DuplexStream> {
         let (stream, theirs) = TestPipe::open();
-        let connection = NativeConnection::new(
-            theirs,
-            self.node.services.clone(),
-            self.native.clone(),
-            self.receiving.clone(),
-        );
+        let session = NativeSession::new(self.node.services.clone(), self.native.clone());
+        let connection = NativeConnection::new(theirs, session, self.receiving.clone());
         tokio::spawn(connection.run(std::future::pending()));
         let mut wire = NativeTestConnection { stream, input: BytesMut::new() };
         wire.send(0, STARTUP, &[0, 0]).await;

@@ -4,6 +4,7 @@ use super::{AUTH_RESPONSE, OPTIONS, QUERY, REGISTER, STARTUP, TestParameters};
 use crate::listener::{ClientListener, Protocol};
 use crate::native::NativeServices;
 use crate::native::connection::NativeConnection;
+use crate::native::session::NativeSession;
 use crate::receive_budget::ReceiveBudget;
 use crate::text::TextSession;
 use crate::text::tests::pipe::TestPipe;
@@ -120,7 +121,11 @@ fn requests_proceed_while_flush_is_pending() {
         let (stream, mut theirs) = TestPipe::open();
         theirs.stalls_flush = true;
         let receiving = ReceiveBudget::new(1 << 20, node.services.runtime().clone());
-        let connection = NativeConnection::new(theirs, node.services.clone(), Arc::default(), receiving);
+        let connection = NativeConnection::new(
+            theirs,
+            NativeSession::new(node.services.clone(), Arc::default()),
+            receiving,
+        );
         tokio::spawn(connection.run(std::future::pending()));
         let mut wire = NativeTestConnection { stream, input: BytesMut::new() };
         for stream in 0..3 {

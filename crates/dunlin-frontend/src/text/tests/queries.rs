@@ -219,7 +219,7 @@ fn reset_ends_a_long_aggregate_although_statements_wait_behind_it() {
         let (services, (mut client, server)) = (&node.services, TestPipe::open());
         let (free, is_reset) = (services.long_reads.available_permits(), Arc::clone(&server.is_reset));
         let receiving = ReceiveBudget::new(1 << 20, Arc::clone(services.runtime()));
-        let connection = TextConnection::new(server, Arc::clone(services), receiving);
+        let connection = TextConnection::new(server, TextSession::new(Arc::clone(services)), receiving);
         let served = tokio::spawn(connection.run(std::future::pending()));
         client.write_all("SELECT count(*) FROM kv USING TIMEOUT 60s;".repeat(2).as_bytes()).await.unwrap();
         for _ in (0..3000).take_while(|_| services.long_reads.available_permits() == free) {

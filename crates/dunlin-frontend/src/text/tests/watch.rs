@@ -5,6 +5,7 @@ use super::roles::node_with_roles;
 use super::session::{TestShell, succeed};
 use super::{TestNode, run};
 use crate::receive_budget::ReceiveBudget;
+use crate::text::TextSession;
 use crate::text::connection::TextConnection;
 use dunlin_cql::Body;
 use dunlin_query::{ClientSettings, execute};
@@ -352,7 +353,8 @@ fn half_closed_connection_gets_a_reply_after_a_write_a_drain_or_the_grace_period
             client.write_all(watcher.text("60s").as_bytes()).await.unwrap();
             client.shutdown().await.unwrap();
             let budget = ReceiveBudget::new(1 << 20, Arc::clone(node.services.runtime()));
-            let connection = TextConnection::new(server, Arc::clone(&node.services), budget);
+            let connection =
+                TextConnection::new(server, TextSession::new(Arc::clone(&node.services)), budget);
             tokio::spawn(connection.run(async { draining.await.unwrap() }));
             node.until_polls_waiting(grace_s.min(1)).await;
             match expected {

@@ -3,8 +3,8 @@
 use super::pipe::TestPipe;
 use super::{TestNode, run};
 use crate::listener::{ClientListener, Protocol};
-use crate::protocol_sniff::ForeignProtocol;
 use crate::receive_budget::ReceiveBudget;
+use crate::text::TextSession;
 use crate::text::connection::TextConnection;
 use dunlin_cql::CqlReply;
 use dunlin_cql::text::reply::ReplyReader;
@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 pub struct TextTestClient {
     stream: DuplexStream,
     reader: ReplyReader,
-    server: JoinHandle<std::io::Result<Option<ForeignProtocol>>>,
+    server: JoinHandle<std::io::Result<()>>,
     acknowledged: Arc<AtomicUsize>,
 }
 
@@ -46,7 +46,7 @@ impl TextTestClient {
     ) -> TextTestClient {
         let (stream, theirs) = TestPipe::open();
         let acknowledged = Arc::clone(&theirs.acknowledged);
-        let connection = TextConnection::new(theirs, Arc::clone(&node.services), receiving);
+        let connection = TextConnection::new(theirs, TextSession::new(Arc::clone(&node.services)), receiving);
         let server = tokio::spawn(connection.run(drain));
         TextTestClient { stream, reader: ReplyReader::new(64 << 20), server, acknowledged }
     }
@@ -78,7 +78,7 @@ impl TextTestClient {
     }
 
     /// Reads to the end of the stream. Returns the bytes and the server task's result.
-    async fn read_to_end(mut self) -> (Vec<u8>, std::io::Result<Option<ForeignProtocol>>) {
+    async fn read_to_end(mut self) -> (Vec<u8>, std::io::Result<()>) {
         let mut bytes = Vec::new();
         self.stream.read_to_end(&mut bytes).await.unwrap();
         drop(self.stream);
@@ -230,7 +230,7 @@ fn native_protocol_client_gets_one_error_frame() {
         wire.send([4, 0, 0, 1, 1, 0, 0, 0, 22, 0, 1]).await;
         let (rest, result) = wire.read_to_end().await;
         assert_eq!(rest[..5], [0x84, 0, 0, 1, 0]);
-        assert_eq!(result.unwrap(), Some(ForeignProtocol::Binary([4, 0, 0, 1])));
+        result.unwrap();
     });
 }
 
@@ -247,7 +247,7 @@ fn http_request_is_rejected_and_its_body_is_not_executed() {
                 }
                 let (rest, result) = wire.read_to_end().await;
                 assert!(rest.starts_with(b"HTTP/1.1 400 "), "{}", String::from_utf8_lossy(&rest));
-                assert_eq!(result.unwrap(), Some(ForeignProtocol::Http));
+                result.unwrap();
             }
         }
         let mut wire = TextTestClient::connect(&node);
@@ -264,7 +264,7 @@ fn tls_client_gets_alert() {
         wire.send([0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3]).await;
         let (rest, result) = wire.read_to_end().await;
         assert_eq!(rest[..2], [0x15, 3]);
-        assert_eq!(result.unwrap(), Some(ForeignProtocol::Tls));
+        result.unwrap();
     });
 }
 
