@@ -83,9 +83,3 @@ impl QueryRows {
         QueryRows::new(columns.map(str::to_owned).to_vec(), rows.collect())
     }
 }
-
-impl From<Result<QueryResult, QueryError>> for QueryResponse {
-    fn from(outcome: Result<QueryResult, QueryError>) -> QueryResponse {
-        QueryResponse { outcome, warnings: Vec::new(), trace: Vec::new() }
-    }
-}

@@ -14,7 +14,7 @@ use dunlin_native::response::WriteType;
 use dunlin_query::{ClientServices, QueryError, RequestBudget};
 use dunlin_types::mutation::{BatchKind, ChangeKind};
 use dunlin_types::schema::Schema;
-use dunlin_types::{BoundValue, ColumnSpec, ConflictMode, ErrorCode};
+use dunlin_types::{BoundValue, ColumnSpec, ConflictMode, ErrorCode, MonoTime};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -88,11 +88,16 @@ pub(super) fn texts_of(request: &NativeRequest) -> Vec<&str> {
     texts.collect()
 }
 
-/// Everything needed to parse and plan a request, so that this can run on any thread.
+/// A request with everything needed to parse and plan it, so that this can run on any thread.
 pub(super) struct PlanningJob {
     pub statements: JobStatements,
     pub parameters: Parameters,
     pub state: SessionState,
+    /// Time at which the request was received.
+    pub started: MonoTime,
+    pub tracing: bool,
+    /// Size of the request, with the text of its prepared statements.
+    pub bytes: usize,
 }
 
 impl PlanningJob {

@@ -13,7 +13,7 @@ use dunlin_native::response::{
     RowsResult, WriteType,
 };
 use dunlin_query::error::{BatchLogState, ErrorDetail};
-use dunlin_query::{ClientServices, ConditionResult, QueryError, QueryResponse, QueryResult, QueryRows};
+use dunlin_query::{ClientServices, ConditionResult, QueryError, QueryResult, QueryRows};
 use dunlin_types::error::ReplicaOutcome;
 use dunlin_types::{Consistency, ErrorCode};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) const CONTEXT_KEY: &str = "dunlin.context";
 /// Custom payload key that carries the write time of a conditional statement, as a `bigint`.
 const WRITE_TIME_KEY: &str = "dunlin.writetime";
 
-/// Options for converting a statement's response to a native protocol response.
+/// Options for converting a statement's outcome to a native protocol response.
 #[derive(Default)]
 pub(super) struct ResponseFormat {
     /// Result columns. If `None`, the result's headings are used and every column is text.
@@ -70,18 +70,6 @@ impl From<NativeResponse> for ResponseEnvelope {
     }
 }
 
-impl ResponseEnvelope {
-    /// Names the failed replicas, if the response is a read or write failure.
-    pub(super) fn set_failure_reasons(&mut self, found: FailureReasons) {
-        if let NativeResponse::Error(error) = &mut self.message
-            && let NativeErrorKind::ReadFailure(_, reasons) | NativeErrorKind::WriteFailure(_, reasons) =
-                &mut error.kind
-        {
-            *reasons = found;
-        }
-    }
-}
-
 /// Returns the replicas that failed a request, by the addresses under which drivers know them.
 pub(super) fn failure_reasons(services: &ClientServices, error: &QueryError) -> FailureReasons {
     let outcomes = error.replicas().into_iter().flat_map(|replicas| &replicas.outcomes);
@@ -110,7 +98,7 @@ pub(super) fn invalid(message: impl Into<String>) -> QueryError {
 
 /// Converts the error of a statement that was rejected before it had a plan.
 pub(super) fn native_error(error: QueryError) -> NativeError {
-    ResponseFormat::default().failure(error)
+    ResponseFormat::default().failure(error, FailureReasons::new())
 }
 
 /// Creates the response to a statement that was rejected before it had a plan.
@@ -118,15 +106,18 @@ pub(super) fn error_response(error: QueryError) -> ResponseEnvelope {
     NativeResponse::Error(native_error(error)).into()
 }
 
-/// Returns the response with the rows of a system table.
-pub(super) fn rows_response(columns: Arc<ColumnSpecs>, rows: QueryRows) -> ResponseEnvelope {
-    let format = ResponseFormat { columns: Some(columns), ..ResponseFormat::default() };
-    format.to_response(Ok(QueryResult::Rows(rows)).into())
+/// Returns the response with rows that have these columns, and no further page.
+pub(super) fn rows_response(columns: Arc<ColumnSpecs>, rows: QueryRows) -> NativeResponse {
+    ResponseFormat { columns: Some(columns), ..ResponseFormat::default() }.rows(rows)
 }
 
 impl ResponseFormat {
-    /// Converts a statement's response to a native protocol response.
-    pub fn to_response(&self, QueryResponse { outcome, warnings, .. }: QueryResponse) -> ResponseEnvelope {
+    /// Converts a statement's outcome to a native protocol response. `reasons` are its [`failure_reasons`].
+    pub fn to_response(
+        &self,
+        outcome: Result<QueryResult, QueryError>,
+        reasons: FailureReasons,
+    ) -> ResponseEnvelope {
         let context = context_of(&outcome);
         let mut payload = context
             .filter(|_| self.context_in_payload)
@@ -139,12 +130,15 @@ impl ResponseFormat {
                 is_write &= result.written.is_some();
                 let written = result.written.filter(|_| self.context_in_payload);
                 payload = written.map(|time| (WRITE_TIME_KEY, time.0.to_be_bytes().to_vec().into()));
-                conditional_rows(*result)
+                // The columns were not known when the statement was prepared.
+                let ConditionResult { table, columns, rows, .. } = *result;
+                let specs = ColumnSpecs::new(&table.keyspace, &table.name, columns);
+                rows_response(Arc::new(specs), QueryRows::new(Vec::new(), rows))
             }
             Ok(_) => self.done(context),
-            Err(error) => NativeResponse::Error(self.failure(error)),
+            Err(error) => NativeResponse::Error(self.failure(error, reasons)),
         };
-        let extras = ResponseExtras { warnings, trace: None, payload: payload.into_iter().collect() };
+        let extras = ResponseExtras { payload: payload.into_iter().collect(), ..ResponseExtras::default() };
         ResponseEnvelope { message, extras, is_write }
     }
 
@@ -183,7 +177,7 @@ impl ResponseFormat {
     }
 
     /// Maps an error code to the native protocol error that makes drivers retry only when that is safe.
-    fn failure(&self, error: QueryError) -> NativeError {
+    fn failure(&self, error: QueryError, reasons: FailureReasons) -> NativeError {
         let not_applied = !error.may_have_applied();
         let counts = error.replicas().and_then(|replicas| replicas.counts).unwrap_or_default();
         // A failed Paxos round reports its serial level, except for counters, whose clients have not chosen one.
@@ -228,18 +222,11 @@ impl ResponseFormat {
             ErrorCode::NotReady if not_applied => NativeErrorKind::Bootstrapping,
             ErrorCode::WriteTimeout => NativeErrorKind::WriteTimeout(replies),
             ErrorCode::ReadTimeout => NativeErrorKind::ReadTimeout(replies),
-            _ if self.writes => NativeErrorKind::WriteFailure(replies, FailureReasons::new()),
-            _ => NativeErrorKind::ReadFailure(replies, FailureReasons::new()),
+            _ if self.writes => NativeErrorKind::WriteFailure(replies, reasons),
+            _ => NativeErrorKind::ReadFailure(replies, reasons),
         };
         NativeError { kind, message: full_message(error) }
     }
-}
-
-/// Converts the result of a conditional statement, whose columns were not known when it was prepared.
-fn conditional_rows(ConditionResult { table, columns, rows, .. }: ConditionResult) -> NativeResponse {
-    let specs = ColumnSpecs::new(&table.keyspace, &table.name, columns);
-    ResponseFormat { columns: Some(Arc::new(specs)), ..ResponseFormat::default() }
-        .rows(QueryRows::new(Vec::new(), rows))
 }
 
 /// Returns the causal context token that a result or error carries.
@@ -312,9 +299,11 @@ mod tests {
         let repeated = [0x0000, 0x1000, 0x1001, 0x1002, 0x1003];
         let shape = ResponseFormat { writes: true, ..ResponseFormat::default() };
         for code in ErrorCode::ALL {
-            let reply =
-                Err(QueryError { applied: Some(WriteApplied::Maybe), ..QueryError::new(code, "x") }).into();
-            let NativeResponse::Error(failure) = shape.to_response(reply).message else { panic!("{code}") };
+            let reply = Err(QueryError { applied: Some(WriteApplied::Maybe), ..QueryError::new(code, "x") });
+            let NativeResponse::Error(failure) = shape.to_response(reply, FailureReasons::new()).message
+            else {
+                panic!("{code}")
+            };
             assert!(!repeated.contains(&failure.kind.code()), "{code} becomes {:?}", failure.kind);
         }
     }
@@ -322,9 +311,8 @@ mod tests {
     #[test]
     fn response_larger_than_a_frame_is_an_error() {
         let value = ReplyCell::Value(ColumnType::Blob, vec![0; 16 << 20].into());
-        let reply =
-            Ok(QueryResult::Rows(QueryRows::new(vec!["v".to_owned(); 16], vec![vec![value; 16]]))).into();
-        let response = ResponseFormat::default().to_response(reply).message;
+        let reply = Ok(QueryResult::Rows(QueryRows::new(vec!["v".to_owned(); 16], vec![vec![value; 16]])));
+        let response = ResponseFormat::default().to_response(reply, FailureReasons::new()).message;
         assert!(matches!(
             response,
             NativeResponse::Error(NativeError { kind: NativeErrorKind::Invalid, .. })
@@ -334,15 +322,15 @@ mod tests {
     #[test]
     fn partial_result_without_paging_is_an_error() {
         let rows = QueryRows::new(vec!["k".to_owned()], vec![vec![ReplyCell::text("a")]]);
-        let reply =
-            || Ok(QueryResult::Rows(QueryRows { page: Some("next".to_owned()), ..rows.clone() })).into();
-        let response = ResponseFormat::default().to_response(reply()).message;
+        let reply = || Ok(QueryResult::Rows(QueryRows { page: Some("next".to_owned()), ..rows.clone() }));
+        let response = ResponseFormat::default().to_response(reply(), FailureReasons::new()).message;
         assert!(matches!(
             response,
             NativeResponse::Error(NativeError { kind: NativeErrorKind::Invalid, .. })
         ));
-        let response =
-            ResponseFormat { is_paged: true, ..ResponseFormat::default() }.to_response(reply()).message;
+        let response = ResponseFormat { is_paged: true, ..ResponseFormat::default() }
+            .to_response(reply(), FailureReasons::new())
+            .message;
         assert!(matches!(response, NativeResponse::Rows(rows) if rows.page.as_deref() == Some(b"next")));
     }
 }

@@ -27,10 +27,12 @@ use dunlin_query::connected::ConnectedClient;
 use dunlin_query::logins::AuthenticatedUser;
 use dunlin_query::system::{self, read_catalog, reads_traces, store_trace};
 use dunlin_query::tracking::{TrackedStatement, audit_unplanned};
-use dunlin_query::{ClientServices, Metering, PlannedStatement, QueryError, RequestBudget, execute};
+use dunlin_query::{
+    ClientServices, Metering, PlannedStatement, QueryError, QueryResponse, RequestBudget, execute,
+};
+use dunlin_types::Consistency;
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
 use dunlin_types::runtime::{BoxFuture, blocking, boxed_in_place};
-use dunlin_types::{Consistency, MonoTime};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -403,26 +405,26 @@ impl NativeSession {
             )));
         }
         let state = self.state(&parameters);
-        let job = PlanningJob { statements, parameters, state };
-        let mut request = AcceptedRequest { started, tracing, bytes, budget: RequestBudget::default() };
+        let job = PlanningJob { statements, parameters, state, started, tracing, bytes };
         if bytes < LONG_BYTES {
-            let planned = Metering::new(services, &self.client, &request.budget)
+            let budget = RequestBudget::default();
+            let planned = Metering::new(services, &self.client, &budget)
                 .plan(bytes, |meter| job.work(&services.coordinator.core().views.peek().schema, meter));
             if let Ok(NativePlan::Use(keyspace)) = planned {
                 self.keyspace.clone_from(&keyspace);
                 self.client.details.lock().keyspace.clone_from(&keyspace);
                 return Ok(NativeResponse::Keyspace(keyspace).into());
             }
-            return self.execute_plan(planned, request, &job);
+            return self.execute_plan(planned, budget, &job);
         }
-        request.budget = RequestBudget::of_large(services, bytes).map_err(native_error)?;
+        let mut budget = RequestBudget::of_large(services, bytes).map_err(native_error)?;
         let session = self.clone();
         Ok(RequestOutcome::Planning(Box::pin(async move {
             let schema = Arc::clone(&session.services.coordinator.core().views.peek().schema);
             let services = Arc::clone(&session.services);
-            let work = move || (job.work_large(&services, &schema, &mut request.budget), request, job);
+            let work = move || (job.work_large(&services, &schema, &mut budget), budget, job);
             let outcome = match blocking(&**session.services.runtime(), work).await {
-                Some((planned, request, job)) => session.execute_plan(planned, request, &job),
+                Some((planned, budget, job)) => session.execute_plan(planned, budget, &job),
                 None => Err(native_error(QueryError::stopping())),
             };
             outcome.unwrap_or_else(|error| NativeResponse::Error(error).into())
@@ -432,10 +434,9 @@ impl NativeSession {
     fn execute_plan(
         &self,
         planned: Result<NativePlan, QueryError>,
-        request: AcceptedRequest,
+        budget: RequestBudget,
         job: &PlanningJob,
     ) -> Result<RequestOutcome, NativeError> {
-        let text = job.statements.texts().next().unwrap_or_default();
         Ok(match planned.map_err(|error| self.rejection(job.statements.texts(), error))? {
             // A large request is planned outside its session, so it cannot change the session's keyspace.
             NativePlan::Use(_) => {
@@ -444,14 +445,14 @@ impl NativeSession {
             }
             // Traces may come from other nodes, for which later requests must not wait.
             NativePlan::System(query, columns) if reads_traces(&query) => RequestOutcome::Running(
-                self.execute_locally(request, text, self.clone().read_system(query, columns)),
+                self.execute_locally(job, budget, self.clone().read_system(query, columns)),
             ),
             NativePlan::System(query, columns) => {
-                in_order(self.execute_locally(request, text, self.clone().read_system(query, columns)))
+                in_order(self.execute_locally(job, budget, self.clone().read_system(query, columns)))
             }
             NativePlan::Describe(what) => {
                 let services = Arc::clone(&self.services);
-                in_order(self.execute_locally(request, text, async move {
+                in_order(self.execute_locally(job, budget, async move {
                     let rows =
                         read_catalog(&services, move |services| Ok(describe::rows(&services.view(), &what)));
                     rows.await.map(|rows| NativeResponse::Rows(rows).into())
@@ -459,8 +460,8 @@ impl NativeSession {
             }
             NativePlan::Run(operation, shape) => {
                 let access = AccessedKeys::of(&operation);
-                let bytes = planned_bytes(&operation).max(request.bytes);
-                let response = boxed_in_place(|| self.execute(request, operation, shape, &job.statements));
+                let bytes = planned_bytes(&operation).max(job.bytes);
+                let response = boxed_in_place(|| self.execute(job, budget, operation, shape));
                 match access {
                     Some(access) => {
                         RequestOutcome::Data { bytes: bytes + size_of_val(&*response), access, response }
@@ -475,12 +476,13 @@ impl NativeSession {
     /// nor a serving node. The request's memory stays reserved until `work` ends.
     fn execute_locally(
         &self,
-        AcceptedRequest { started, tracing, budget, .. }: AcceptedRequest,
-        text: &str,
+        &PlanningJob { ref statements, started, tracing, .. }: &PlanningJob,
+        budget: RequestBudget,
         work: impl Future<Output = Result<ResponseEnvelope, QueryError>> + Send + 'static,
     ) -> BoxFuture<'static, ResponseEnvelope> {
         let (services, client) = (Arc::clone(&self.services), Arc::clone(&self.client));
-        let mut tracked = TrackedStatement::begin(&services, &client, std::iter::once(text), None, started);
+        let mut tracked = TrackedStatement::begin(&services, &client, statements.texts(), None, started);
+        let text = statements.texts().next().unwrap_or_default();
         let traced = tracing.then(|| (self.user().map(|user| user.name.clone()), text.to_owned()));
         Box::pin(async move {
             let line = |text: &str| {
@@ -515,17 +517,17 @@ impl NativeSession {
         columns: Arc<ColumnSpecs>,
     ) -> Result<ResponseEnvelope, QueryError> {
         let _turn = if reads_traces(&query) { Some(self.trace_read.lock().await) } else { None };
-        system::read(&self.services, query, self.user(), |rows| rows_response(columns, rows)).await
+        system::read(&self.services, query, self.user(), |rows| rows_response(columns, rows).into()).await
     }
 
     /// Not an `async fn`, whose future would hold the operation twice.
     #[inline(always)]
     fn execute(
         &self,
-        AcceptedRequest { started, tracing, budget, .. }: AcceptedRequest,
+        &PlanningJob { ref statements, started, tracing, .. }: &PlanningJob,
+        budget: RequestBudget,
         operation: Operation,
         shape: ResponseFormat,
-        statements: &JobStatements,
     ) -> impl Future<Output = ResponseEnvelope> + use<> {
         let services = Arc::clone(&self.services);
         let name = self.user().filter(|_| tracing).map(|user| user.name.clone());
@@ -550,12 +552,12 @@ impl NativeSession {
         };
         let text = statements.texts().next().filter(|_| tracing).unwrap_or_default().to_owned();
         async move {
-            let mut executed = execute::run(&services, &mut prepared, tracing).await;
-            let lines = std::mem::take(&mut executed.trace);
-            let reasons = executed.outcome.as_ref().err().map(|error| failure_reasons(&services, error));
-            let mut response = shape.to_response(executed);
-            response.set_failure_reasons(reasons.unwrap_or_default());
-            response.extras.trace = tracing.then(|| store_trace(&services, started, name, &text, lines));
+            let QueryResponse { outcome, warnings, trace } =
+                execute::run(&services, &mut prepared, tracing).await;
+            let reasons = outcome.as_ref().err().map(|error| failure_reasons(&services, error));
+            let mut response = shape.to_response(outcome, reasons.unwrap_or_default());
+            response.extras.warnings = warnings;
+            response.extras.trace = tracing.then(|| store_trace(&services, started, name, &text, trace));
             response
         }
     }
@@ -564,15 +566,6 @@ impl NativeSession {
 /// Makes later requests on the connection wait for a response.
 fn in_order(response: BoxFuture<'static, ResponseEnvelope>) -> RequestOutcome {
     RequestOutcome::Planning(Box::pin(async move { RequestOutcome::Done(response.await) }))
-}
-
-/// The start time, tracing flag, size and budget of a request with statements.
-struct AcceptedRequest {
-    started: MonoTime,
-    tracing: bool,
-    /// Request size in bytes.
-    bytes: usize,
-    budget: RequestBudget,
 }
 
 /// Returns the approximate size in bytes of the parts of an operation that can be larger than its request.

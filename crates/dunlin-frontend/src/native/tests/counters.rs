@@ -8,7 +8,7 @@ use crate::text::tests::{TestNode, run};
 use dunlin_cql::{Meter, SessionState};
 use dunlin_native::NativeResponse;
 use dunlin_native::request::Parameters;
-use dunlin_native::response::{NativeErrorKind, WriteType};
+use dunlin_native::response::{FailureReasons, NativeErrorKind, WriteType};
 use dunlin_native::wire::put_bytes;
 use dunlin_query::QueryError;
 use dunlin_query::error::{ErrorDetail, ReplicaFailure};
@@ -88,7 +88,7 @@ fn timeout_of_a_paxos_round_has_a_write_type_that_drivers_do_not_retry() {
             else {
                 panic!("{text}")
             };
-            let (kind, _) = failure(format.to_response(Err(error.clone()).into()));
+            let (kind, _) = failure(format.to_response(Err(error.clone()), FailureReasons::new()));
             let NativeErrorKind::WriteTimeout(counts) = kind else { panic!("{kind:?}") };
             assert_eq!((counts.write_type, counts.consistency), expected);
         }
