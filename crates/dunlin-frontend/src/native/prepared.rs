@@ -12,8 +12,8 @@ use dunlin_query::QueryError;
 use dunlin_types::schema::Schema;
 use dunlin_types::striped::Striped;
 use dunlin_types::{ColumnSpec, ErrorCode, TableDef};
+use lru::LruCache;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum size of the prepared statement cache in bytes. The least recently used statements are evicted
@@ -149,24 +149,20 @@ pub(super) struct CachedStatement {
 /// different workers share no lock and no reference count.
 #[derive(Default)]
 pub(super) struct PreparedCache {
-    node: Lru<BYTES_MAX>,
-    workers: Striped<Lru<WORKER_BYTES_MAX>>,
+    node: Mutex<Lru<BYTES_MAX>>,
+    workers: Striped<Mutex<Lru<WORKER_BYTES_MAX>>>,
 }
 
 /// Statements of at most `BYTES` bytes in all; the least recently used are evicted first.
-#[derive(Default)]
-struct Lru<const BYTES: usize>(Mutex<PreparedCacheState>);
-
-#[derive(Default)]
-struct PreparedCacheState {
-    by_id: BTreeMap<Bytes, (u64, Arc<CachedStatement>)>,
-    /// Statement ids, ordered by last use.
-    by_use: BTreeMap<u64, Bytes>,
-    /// Logical clock that counts uses.
-    uses: u64,
-    /// Value of the logical clock `uses` when the newest statement was added to the cache.
-    added: u64,
+struct Lru<const BYTES: usize> {
+    by_id: LruCache<Bytes, Arc<CachedStatement>>,
     bytes: usize,
+}
+
+impl<const BYTES: usize> Default for Lru<BYTES> {
+    fn default() -> Lru<BYTES> {
+        Lru { by_id: LruCache::unbounded(), bytes: 0 }
+    }
 }
 
 impl CachedStatement {
@@ -203,70 +199,48 @@ impl CachedStatement {
 
 impl PreparedCache {
     pub fn add(&self, worker: usize, id: Bytes, statement: CachedStatement) {
-        self.workers.get(worker).0.lock().remove(&id);
-        self.node.add(id, Arc::new(statement));
+        self.workers.get(worker).lock().remove(&id);
+        self.node.lock().add(id, Arc::new(statement));
     }
 
     /// Returns a worker's copy of the statement with this id, unless its bind markers or result columns have
     /// changed.
     pub fn get(&self, worker: usize, id: &Bytes, schema: &Schema) -> Option<Arc<CachedStatement>> {
         let copies = self.workers.get(worker);
-        if let Some(copy) = copies.get(id).filter(|copy| copy.is_current(schema, Arc::ptr_eq)) {
+        let copy = copies.lock().get(id);
+        if let Some(copy) = copy.filter(|copy| copy.is_current(schema, Arc::ptr_eq)) {
             return Some(copy);
         }
-        let shared = self.node.get(id)?;
+        let shared = self.node.lock().get(id)?;
         if shared.text.len() > COPIED_TEXT_BYTES_MAX || shared.compiled.data().is_none() {
             return shared.is_current(schema, Arc::eq).then_some(shared);
         }
         let copy = Arc::new(shared.copy(schema)?);
         // Copy the id: it may be a slice that keeps a large request's buffer alive.
-        copies.add(Bytes::copy_from_slice(id), Arc::clone(&copy));
+        copies.lock().add(Bytes::copy_from_slice(id), Arc::clone(&copy));
         Some(copy)
     }
 }
 
 impl<const BYTES: usize> Lru<BYTES> {
-    fn add(&self, id: Bytes, statement: Arc<CachedStatement>) {
-        let mut inner = self.0.lock();
-        inner.remove(&id);
-        inner.bytes += statement.bytes();
-        inner.uses += 1;
-        let now = inner.uses;
-        inner.added = now;
-        inner.by_use.insert(now, id.clone());
-        inner.by_id.insert(id, (now, statement));
-        while inner.bytes > BYTES
-            && inner.by_id.len() > 1
-            && let Some((_, oldest)) = inner.by_use.first_key_value()
+    /// Adds a statement, even if it exceeds the limit on its own.
+    fn add(&mut self, id: Bytes, statement: Arc<CachedStatement>) {
+        self.remove(&id);
+        self.bytes += statement.bytes();
+        while self.bytes > BYTES
+            && let Some((_, oldest)) = self.by_id.pop_lru()
         {
-            let oldest = oldest.clone();
-            inner.remove(&oldest);
+            self.bytes -= oldest.bytes();
         }
-        debug_assert_eq!(inner.by_use.len(), inner.by_id.len(), "each statement has one last use");
+        self.by_id.put(id, statement);
     }
 
-    fn get(&self, id: &Bytes) -> Option<Arc<CachedStatement>> {
-        let mut inner = self.0.lock();
-        let inner = &mut *inner;
-        let (used, statement) = inner.by_id.get_mut(id)?;
-        // Only additions evict, so it is enough to record one use between two additions.
-        if *used > inner.added {
-            return Some(Arc::clone(statement));
-        }
-        inner.uses += 1;
-        let before = std::mem::replace(used, inner.uses);
-        let id = inner.by_use.remove(&before)?;
-        inner.by_use.insert(inner.uses, id);
-        Some(Arc::clone(statement))
+    fn get(&mut self, id: &Bytes) -> Option<Arc<CachedStatement>> {
+        self.by_id.get(id).cloned()
     }
-}
 
-impl PreparedCacheState {
     fn remove(&mut self, id: &Bytes) {
-        if let Some((used, statement)) = self.by_id.remove(id) {
-            self.by_use.remove(&used);
-            self.bytes -= statement.bytes();
-        }
+        self.bytes -= self.by_id.pop(id).map_or(0, |statement| statement.bytes());
     }
 }
 
@@ -293,18 +267,16 @@ mod tests {
 
     #[test]
     fn least_recently_used_statements_are_evicted() {
-        let statements = Lru::<{ BYTES_MAX >> 10 }>::default();
+        let mut statements = Lru::<{ BYTES_MAX >> 10 }>::default();
         let long = "x".repeat(1 << 10);
         let id = |n: u32| Bytes::from(n.to_string());
         for n in 0..100 {
             statements.add(id(n), Arc::new(statement(long.clone())));
             assert!(statements.get(&id(0)).is_some(), "evicted after {n} other statements were added");
         }
-        assert!(statements.0.lock().bytes <= BYTES_MAX >> 10);
+        assert!(statements.bytes <= BYTES_MAX >> 10);
         assert!(statements.get(&id(1)).is_none());
         assert!(statements.get(&id(99)).is_some());
-        let inner = statements.0.lock();
-        assert_eq!(inner.by_id.len(), inner.by_use.len());
     }
 
     #[test]
