@@ -169,14 +169,7 @@ impl ClientListener {
         let open = || workers.iter().map(|worker| open_connections(worker)).sum::<usize>();
         let all_ended = async {
             for worker in &workers {
-                loop {
-                    // Create the future before checking the count, so that no notification is missed.
-                    let notified = worker.connection_closed.notified();
-                    if open_connections(worker) == 0 {
-                        break;
-                    }
-                    notified.await;
-                }
+                let _ = worker.stats.connections.subscribe().wait_for(|open| *open == 0).await;
             }
         };
         let _ = timeout(&**services.runtime(), drain_timeout, all_ended).await;
@@ -213,7 +206,7 @@ impl ClientListener {
             Ok(stream) => stream,
             Err(error) => return debug!(%peer, %error, "client connection failed"),
         };
-        services.stats.connections.fetch_add(1, Ordering::AcqRel);
+        services.stats.connections.send_modify(|open| *open += 1);
         // Created outside the task, so that the count is restored even if the task is dropped before it runs.
         let guard = OpenConnectionGuard { services: Arc::clone(&services) };
         let runtime = Arc::clone(services.runtime());
@@ -232,7 +225,7 @@ impl ClientListener {
 
 /// Returns the number of connections that a worker serves, on all ports.
 fn open_connections(worker: &ClientServices) -> usize {
-    worker.stats.connections.load(Ordering::Acquire)
+    *worker.stats.connections.borrow()
 }
 
 /// Writes a final message directly to the non-blocking socket and closes it, so that a connection flood
@@ -377,8 +370,7 @@ struct OpenConnectionGuard {
 
 impl Drop for OpenConnectionGuard {
     fn drop(&mut self) {
-        self.services.stats.connections.fetch_sub(1, Ordering::AcqRel);
-        self.services.connection_closed.notify_waiters();
+        self.services.stats.connections.send_modify(|open| *open -= 1);
     }
 }
 

@@ -239,7 +239,7 @@ impl Node {
 
     /// Returns the number of open client connections of all workers.
     pub fn client_connections(&self) -> usize {
-        self.workers.iter().map(|worker| worker.clients.stats.connections.load(Ordering::Relaxed)).sum()
+        self.workers.iter().map(|worker| *worker.clients.stats.connections.borrow()).sum()
     }
 
     /// Returns the statistics of admission control over all workers.

@@ -122,8 +122,8 @@ impl Admission {
     ///
     /// # Errors
     ///
-    /// Fails with `OVERLOADED` if the queues are full, the expected or actual wait exceeds `wait`, or the statement is evicted
-    /// in favour of another connection.
+    /// Fails with `OVERLOADED` if the queues are full, the expected or actual wait exceeds `wait`, or the statement
+    /// is evicted in favour of another connection.
     pub async fn acquire(self: &Arc<Self>, connection: u64, wait: Duration) -> AdmissionResult {
         let granted = {
             let mut state = self.state.lock();

@@ -28,10 +28,10 @@ use dunlin_types::{
 use dunlin_watch::WatchCoordinator;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Semaphore, watch};
 
 /// Timeout of a schema change.
 pub const SCHEMA_TIMEOUT: Duration = Duration::from_secs(10);
@@ -187,7 +187,7 @@ impl Default for ClientSettings {
 #[derive(Debug, Default)]
 pub struct FrontEndStats {
     /// Number of open connections.
-    pub connections: AtomicUsize,
+    pub connections: watch::Sender<usize>,
     /// Number of connections rejected because of the connection limit.
     pub rejected: AtomicU64,
     /// Number of statements received.
@@ -238,8 +238,6 @@ pub struct ClientServices {
     pub admission: Arc<Admission>,
     /// The state of the limits of roles.
     pub role_limiters: Arc<RoleLimiters>,
-    /// Notified when a connection of this worker closes.
-    pub connection_closed: Notify,
     /// Memory budget for large statements that are executing or queued, and for results in progress.
     pub work_budget: Arc<Budget>,
     /// Memory budget for responses that clients have not read yet.
@@ -283,7 +281,6 @@ impl ClientServices {
             plans: Mutex::default(),
             connected: Arc::default(),
             traces: Arc::default(),
-            connection_closed: Notify::new(),
             role_limiters: Arc::default(),
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             catalog_reads: Arc::new(Semaphore::new(CATALOG_READS_MAX)),
@@ -315,7 +312,6 @@ impl ClientServices {
             connected: self.connected.clone(),
             traces: self.traces.clone(),
             audit: self.audit.clone(),
-            connection_closed: Notify::new(),
             work_budget: self.work_budget.clone(),
             watch_polls: self.watch_polls.clone(),
             role_limiters: self.role_limiters.clone(),

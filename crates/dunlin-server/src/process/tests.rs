@@ -17,7 +17,6 @@ use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -220,10 +219,7 @@ fn workers_share_the_connections_of_both_ports_and_their_limit() {
         let (node, ports) = (server.node.clone(), [server.client_addr, server.cql_addr.unwrap()]);
         assert_ne!(node.routes.ports()[1], taken_port, "a worker whose port is in use takes another");
         let counts = || -> Vec<usize> {
-            node.workers
-                .iter()
-                .map(|worker| worker.clients.stats.connections.load(Ordering::Acquire))
-                .collect()
+            node.workers.iter().map(|worker| *worker.clients.stats.connections.borrow()).collect()
         };
         let wait_for = async |total: usize| {
             while counts().iter().sum::<usize>() != total {

@@ -122,7 +122,7 @@ fn stalled_handshakes_do_not_block_other_clients() {
             matches!(stuck[0].read(&mut byte).await, Ok(0) | Err(_)),
             "the oldest stalled handshake is closed"
         );
-        let open = port.node.services.stats.connections.load(std::sync::atomic::Ordering::Relaxed);
+        let open = *port.node.services.stats.connections.borrow();
         assert!(open <= 65, "{open} connections are open");
     });
 }

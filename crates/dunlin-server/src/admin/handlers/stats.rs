@@ -291,7 +291,7 @@ pub(super) fn workers(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> Vec<Worker
         let handled = &worker.handler.stats;
         WorkerStats {
             worker: number,
-            connections: worker.clients.stats.connections.load(Ordering::Relaxed) as u64,
+            connections: *worker.clients.stats.connections.borrow() as u64,
             statements: worker.clients.stats.statements.load(Ordering::Relaxed),
             replica_requests: handled.requests.load(Ordering::Relaxed) + handled.bulk.load(Ordering::Relaxed),
             in_flight: admission.in_flight as u64,
