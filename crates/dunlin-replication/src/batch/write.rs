@@ -1,4 +1,4 @@
-//! Logged batches: writes to several partitions that are eventually applied in full or not at all.
+//! The coordinator's side of a logged batch.
 //!
 //! The coordinator builds the final record of every partition, stores them in the [batch log](crate::batch::log),
 //! and only then sends them to their replicas.

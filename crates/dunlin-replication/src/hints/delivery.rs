@@ -444,9 +444,7 @@ impl HintSender<'_> {
         let members = view.newest_layout()?.members.iter().map(|member| member.host);
         for holder in members.filter(|host| *host != target && *host != core.me() && view.is_alive(*host)) {
             let response = self.call(holder, HintsPurpose::Move(target), hints.clone()).await;
-            if let Some(response) =
-                response.filter(|a| a.outcomes.iter().all(|fate| *fate == HintOutcome::Accepted))
-            {
+            if let Some(response) = response.filter(HintsResponse::has_accepted_all) {
                 core.runtime.event("hints_moved", target.short(), hints.len() as u64);
                 return Some(response.rate_bytes);
             }

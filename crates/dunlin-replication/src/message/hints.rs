@@ -103,6 +103,13 @@ pub struct HintsResponse {
     pub rate_bytes: u64,
 }
 
+impl HintsResponse {
+    /// Returns whether every hint was merged or stored.
+    pub(crate) fn has_accepted_all(&self) -> bool {
+        self.outcomes.iter().all(|outcome| *outcome == HintOutcome::Accepted)
+    }
+}
+
 /// Id of a logged batch: its coordinator's [batch actor](dunlin_types::Actor::batch_actor) and a counter. It is
 /// also the version of the rows that the batch writes in `siblings` tables.
 pub type BatchId = Dot;

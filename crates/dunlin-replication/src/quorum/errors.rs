@@ -134,7 +134,7 @@ pub fn outcome_of(rejection: &ReplicaRejection) -> ReplicaOutcome {
         }
         ReplicaRejection::Overloaded { .. } => ReplicaOutcome::Overloaded,
         ReplicaRejection::UnknownTable => ReplicaOutcome::UnknownTable,
-        ReplicaRejection::NotServing(obstacle) => ReplicaOutcome::NotServing(*obstacle),
+        ReplicaRejection::NotServing(reason) => ReplicaOutcome::NotServing(*reason),
         ReplicaRejection::DiskFull => ReplicaOutcome::NotServing(NotReadyReason::DiskFull),
         ReplicaRejection::ReadOnly(_) => ReplicaOutcome::NotServing(NotReadyReason::LogClosed),
         ReplicaRejection::Corrupt(_) => ReplicaOutcome::Corrupt,

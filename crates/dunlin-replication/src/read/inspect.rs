@@ -57,10 +57,8 @@ impl Coordinator {
     ) -> Result<Option<Record>, String> {
         let core = &self.core;
         let record = if host == core.me() {
-            core.local
-                .read(request.at.borrowed(), request.slice.as_ref())
-                .await
-                .map_err(|error| error.to_string())?
+            let read = core.local.read(request.at.borrowed(), request.slice.as_ref());
+            read.await.map_err(|error| error.to_string())?
         } else {
             let peer = view.peers.get(&host).filter(|_| view.is_alive(host));
             let peer = peer.ok_or(ReplicaOutcome::Down.name())?;

@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::core::ReplicationCore;
-use crate::message::hints::{HintOutcome, HintsPurpose};
+use crate::message::hints::HintsPurpose;
 use crate::message::relay::RelayRequest;
 use crate::message::{Envelope, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::quorum::levels::REPLICAS_MAX;
@@ -53,7 +53,8 @@ impl Replica {
                     Either::Right((own, _)) => own,
                 },
             };
-            if lane != Lane::Bulk || has_accepted_all(&own) {
+            if lane != Lane::Bulk || matches!(&own, ReplicaResponse::Hints(hints) if hints.has_accepted_all())
+            {
                 runtime::timeout(&*core.runtime, Duration::from_millis(wait_ms.into()), calls).await;
             }
             own
@@ -92,9 +93,4 @@ async fn pass_on(
         }
     }
     join_all(calls).await;
-}
-
-fn has_accepted_all(response: &ReplicaResponse) -> bool {
-    let ReplicaResponse::Hints(response) = response else { return false };
-    response.outcomes.iter().all(|outcome| *outcome == HintOutcome::Accepted)
 }

@@ -45,10 +45,10 @@ struct LookupResponses {
 impl LookupResponses {
     fn record(&mut self, index: usize, response: Lookup) {
         match response {
-            Lookup::Applied(recalled) => {
+            Lookup::Applied(applied) => {
                 // The write may have been repeated with a later timestamp that reached only some replicas, so
                 // keep the latest.
-                let both = self.found.take().into_iter().chain([recalled]);
+                let both = self.found.take().into_iter().chain([applied]);
                 self.found = both.max_by_key(|known| (known.record.written_max(), known.mark.time()));
             }
             Lookup::Unknown => self.not_applied |= 1 << index,

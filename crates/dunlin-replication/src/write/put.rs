@@ -62,12 +62,8 @@ impl Coordinator {
         time: Option<WriteTime>,
     ) -> Result<PutOutcome, Box<ClusterError>> {
         let core = &*self.core;
-        let in_flight = core.foreground.enter(
-            &*core.runtime,
-            KeyAccess::Write,
-            request.table.id,
-            &request.mutation.partition,
-        );
+        let partition = &request.mutation.partition;
+        let in_flight = core.foreground.enter(&*core.runtime, KeyAccess::Write, request.table.id, partition);
         let deadline = in_flight.started.after(request.timeout);
         let wall = match time.map(|time| time.wall).or_else(|| core.runtime.confirmed(CLOCK_ERROR_MAX)) {
             Some(wall) => wall,
