@@ -22,5 +22,6 @@ mod types;
 pub use inputs::{Environment, FunctionSources};
 pub(crate) use json::{json_row, parsing_bytes};
 pub use tree::Expression;
+pub(crate) use typer::TypedMarker;
 pub use typer::Typer;
 pub use types::MappedAddress;

@@ -28,7 +28,7 @@ pub struct Typer<'a> {
     /// Source of the user-defined types in type hints; `None` for a system table.
     pub(super) schema: Option<&'a Schema>,
     pub(crate) columns: &'a [ColumnDef],
-    markers: Vec<(usize, ColumnSpec)>,
+    markers: Vec<TypedMarker>,
     pub(super) mapped: MappedAddress,
     /// Addresses of the operands of casts that change nothing. Headings leave those casts out.
     pub(super) uncast: BTreeSet<usize>,
@@ -36,7 +36,17 @@ pub struct Typer<'a> {
     pub(crate) selection: Option<SelectionInputs>,
 }
 
-/// What a `SELECT` clause reads.
+/// A bind marker with the name and type that its position gives it.
+#[derive(Debug)]
+pub(crate) struct TypedMarker {
+    /// Position among the statement's markers.
+    pub index: usize,
+    pub spec: ColumnSpec,
+    /// Whether it is a whole value, and not a part of an expression.
+    pub is_whole: bool,
+}
+
+/// The columns and aggregates that a `SELECT` clause reads.
 #[derive(Debug, Default)]
 pub(crate) struct SelectionInputs {
     pub columns: Vec<ColumnDef>,
@@ -71,11 +81,15 @@ impl<'a> Typer<'a> {
     ///
     /// Fails if the term is not a valid expression of type `ty`, or if it refers to a column.
     pub fn value(&mut self, term: &Term, receiver: &str, ty: &ColumnType) -> Result<Expression, PlanError> {
-        self.check(term, receiver, ty).map(Expression)
+        let node = self.check(term, receiver, ty)?;
+        if let (Term::Marker(_), Some(marker)) = (term, self.markers.last_mut()) {
+            marker.is_whole = true;
+        }
+        Ok(Expression(node))
     }
 
-    /// Returns the index, name and type of each bind marker in the terms checked so far.
-    pub fn into_markers(self) -> Vec<(usize, ColumnSpec)> {
+    /// Returns the bind markers in the terms checked so far.
+    pub(crate) fn into_markers(self) -> Vec<TypedMarker> {
         self.markers
     }
 
@@ -175,7 +189,7 @@ impl<'a> Typer<'a> {
     fn marker(&mut self, marker: &BindMarker, receiver: &str, ty: &ColumnType) -> Typed {
         let default = if self.selection.is_some() { SELECTION } else { receiver };
         let spec = ColumnSpec { name: marker.name.as_deref().unwrap_or(default).to_owned(), ty: ty.clone() };
-        self.markers.push((marker.index, spec.clone()));
+        self.markers.push(TypedMarker { index: marker.index, spec: spec.clone(), is_whole: false });
         (ExpressionNode::Marker(marker.index, Box::new(spec)), ty.clone())
     }
 

@@ -12,10 +12,6 @@ use crate::operation::Operation;
 use crate::syntax::lexer::{Lexer, TokenKind};
 use crate::syntax::literal::Literal;
 use crate::syntax::parser::{parse, parse_with_markers};
-use crate::syntax::statement::{
-    Bindable, ColumnUpdate, IfClause, IfPredicate, Predicate, Relation, Statement, UsingOptions, WriteAction,
-};
-use crate::syntax::term::Term;
 use crate::value::value_bytes;
 use dunlin_types::BoundValue;
 use dunlin_types::schema::Schema;
@@ -100,11 +96,8 @@ impl<'a> StatementShape<'a> {
         // A marker is valid where some kinds of literal are not, as in `USING TTL 0x`.
         parse(self.text).ok()?;
         let statement = parse_with_markers(&self.key[self.session.keyspace.len()..]).ok()?;
-        if whole_values(&statement) != self.literals.len() {
-            return None;
-        }
         let plan = PreparedStatement::new(statement, schema, self.session).ok()?;
-        (plan.markers().len() == self.literals.len()).then_some(plan)
+        (plan.has_whole_markers && plan.markers().len() == self.literals.len()).then_some(plan)
     }
 }
 
@@ -137,70 +130,4 @@ impl PlanCache {
         self.plans.insert(shape.key.clone(), plan.clone());
         plan
     }
-}
-
-/// Counts the bind markers that are the whole value of a column, a comparison, a limit or an option.
-fn whole_values(statement: &Statement) -> usize {
-    match statement {
-        Statement::Select(select) => {
-            let limits = in_option(select.limit.as_ref()) + in_option(select.per_partition_limit.as_ref());
-            in_relations(&select.relations) + limits + in_using(&select.using)
-        }
-        Statement::Write(write) => {
-            let in_update = |(_, update): &(String, ColumnUpdate)| match update {
-                ColumnUpdate::Set(term) | ColumnUpdate::Add(term) | ColumnUpdate::Subtract(term) => {
-                    in_term(term)
-                }
-                ColumnUpdate::Prepend(_) | ColumnUpdate::SetPart(..) => 0,
-            };
-            let mut count: usize = match &write.action {
-                WriteAction::Insert { values, .. } => values.iter().map(in_term).sum(),
-                WriteAction::InsertJson { document, .. } => in_option(Some(document)),
-                WriteAction::Update { assignments, relations } => {
-                    assignments.iter().map(in_update).sum::<usize>() + in_relations(relations)
-                }
-                WriteAction::Delete { relations, .. } => in_relations(relations),
-            };
-            if let Some(IfClause::Columns(conditions)) = &write.condition {
-                for condition in conditions {
-                    if let IfPredicate::Value(predicate) = &condition.predicate {
-                        count += in_predicate(predicate);
-                    }
-                }
-            }
-            count + in_using(&write.using)
-        }
-        _ => 0,
-    }
-}
-
-fn in_relations(relations: &[Relation]) -> usize {
-    let in_relation = |relation: &Relation| match relation {
-        Relation::Column(_, predicate) => in_predicate(predicate),
-        _ => 0,
-    };
-    relations.iter().map(in_relation).sum()
-}
-
-fn in_predicate(predicate: &Predicate) -> usize {
-    match predicate {
-        Predicate::Compare(_, term) => in_term(term),
-        Predicate::In(Bindable::Given(terms)) => terms.iter().map(in_term).sum(),
-        Predicate::In(Bindable::Marker(_)) | Predicate::NotIn(_) => 0,
-    }
-}
-
-fn in_using(using: &UsingOptions) -> usize {
-    let tokens: usize =
-        [&using.context, &using.after, &using.page].map(|one| in_option(one.as_ref())).iter().sum();
-    let times = in_option(using.ttl_s.as_ref()) + in_option(using.timestamp_us.as_ref());
-    tokens + times + in_option(using.request.as_ref())
-}
-
-fn in_option<T>(option: Option<&Bindable<T>>) -> usize {
-    usize::from(matches!(option, Some(Bindable::Marker(_))))
-}
-
-fn in_term(term: &Term) -> usize {
-    usize::from(matches!(term, Term::Marker(_)))
 }

@@ -1,7 +1,7 @@
 //! The context of planning: the state of the session, and name resolution with errors that suggest the intended name.
 
 use crate::error::{PlanError, PlanResult, hint, invalid, unknown_column};
-use crate::expression::{FunctionSources, MappedAddress};
+use crate::expression::{FunctionSources, MappedAddress, TypedMarker};
 use crate::limits::PAGE_ROWS_DEFAULT;
 use crate::schema::system_tables;
 use crate::syntax::lexer::shorten;
@@ -9,7 +9,7 @@ use crate::syntax::name::{Quoted, TableName};
 use crate::system;
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use dunlin_types::schema::{ColumnDef, IndexDef, KeyspaceDef, Schema, UserType};
-use dunlin_types::{ColumnSpec, Consistency, SerialConsistency, TableDef};
+use dunlin_types::{Consistency, SerialConsistency, TableDef};
 use std::sync::Arc;
 
 /// Wire protocol of a client. Native protocol clients were written for Cassandra, so they get Cassandra's
@@ -73,8 +73,8 @@ impl Default for SessionState {
     }
 }
 
-/// The index, name and type of each bind marker found so far.
-pub(super) type Markers = Vec<(usize, ColumnSpec)>;
+/// The bind markers found so far.
+pub(super) type Markers = Vec<TypedMarker>;
 
 /// Planning context for one statement: the schema and the session.
 pub(super) struct Planner<'a> {

@@ -22,6 +22,8 @@ use std::sync::Arc;
 pub struct PreparedStatement {
     kind: PreparedKind,
     markers: Vec<ColumnSpec>,
+    /// Whether every marker is a whole value, and none a part of an expression.
+    pub(super) has_whole_markers: bool,
 }
 
 #[derive(Debug)]
@@ -34,8 +36,8 @@ enum PreparedKind {
 
 /// Sorts bind markers into the order in which they appear in the statement.
 pub(super) fn in_order(mut markers: Markers) -> Vec<ColumnSpec> {
-    markers.sort_unstable_by_key(|(index, _)| *index);
-    markers.into_iter().map(|(_, marker)| marker).collect()
+    markers.sort_unstable_by_key(|marker| marker.index);
+    markers.into_iter().map(|marker| marker.spec).collect()
 }
 
 impl PreparedStatement {
@@ -51,7 +53,7 @@ impl PreparedStatement {
         session: &SessionState,
     ) -> Result<PreparedStatement, PlanError> {
         let planner = Planner { schema, session };
-        let mut markers = Vec::new();
+        let mut markers = Markers::new();
         let kind = match statement {
             Statement::Select(select) => PreparedKind::Select(planner.select(select, &mut markers)?),
             Statement::Watch(watch) => PreparedKind::Watch(Box::new(planner.watch(watch, &mut markers)?)),
@@ -63,7 +65,8 @@ impl PreparedStatement {
             },
             _ => return Err(invalid("expected SELECT, WATCH, INSERT, UPDATE, DELETE or a batch")),
         };
-        Ok(PreparedStatement { kind, markers: in_order(markers) })
+        let has_whole_markers = markers.iter().all(|marker| marker.is_whole);
+        Ok(PreparedStatement { kind, markers: in_order(markers), has_whole_markers })
     }
 
     /// Returns the name and type of each bind marker, in statement order.

@@ -115,7 +115,7 @@ fn vector_elements_have_a_length_unless_their_width_is_fixed() {
 fn markers_in_literals_are_named_after_their_position() {
     let (mut typer, ty) = (Typer::for_columns(&[]), Type::map(ints(2), point()));
     let expression = typer.value(&term("{(0, ?): {x: ?}}").unwrap(), "m", &ty).unwrap();
-    let names: Vec<_> = typer.into_markers().into_iter().map(|(_, spec)| spec.name).collect();
+    let names: Vec<_> = typer.into_markers().into_iter().map(|marker| marker.spec.name).collect();
     assert_eq!(names, ["key(m)[1]", "value(m).x"]);
     let bound = |x| expression.evaluate(&Environment::new(&[BoundValue::Null, x], None, &Meter::unlimited()));
     assert_eq!(bound(BoundValue::Value(value(&Type::Int, "5"))), evaluate(&ty, "{(0): {x: 5}}"));
