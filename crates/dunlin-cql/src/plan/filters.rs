@@ -5,8 +5,7 @@ use crate::error::{PlanResult, invalid};
 use crate::expression::condition::tested_value;
 use crate::expression::{Environment, Expression, Typer};
 use crate::syntax::name::Quoted;
-use crate::syntax::statement::{Comparison, ElementPredicate};
-use crate::syntax::term::Term;
+use crate::syntax::statement::{Comparison, PartPredicate};
 use crate::value::key::compare;
 use bytes::Bytes;
 use dunlin_types::BoundValue;
@@ -24,10 +23,7 @@ pub(super) struct PreparedFilter {
 #[derive(Debug)]
 enum FilterCondition {
     Value(Constraint),
-    Contains(Expression),
-    ContainsKey(Expression),
-    Entry(Expression, Expression),
-    Like(Expression),
+    Part(PartPredicate<Expression>),
 }
 
 impl PreparedFilter {
@@ -47,43 +43,33 @@ impl PreparedFilter {
         Ok(PreparedFilter { columns: columns.to_vec(), condition: FilterCondition::Value(constraint) })
     }
 
-    /// Creates a filter on the elements of a collection.
-    pub fn on_elements(
+    /// Creates a filter on the elements of a collection, or on a part of a text.
+    pub fn on_part(
         typer: &mut Typer<'_>,
         column: &ColumnDef,
-        predicate: &ElementPredicate,
+        predicate: &PartPredicate,
     ) -> PlanResult<PreparedFilter> {
+        use PartPredicate::{Contains, ContainsKey, Entry, Like};
         let mut typed = |term, part, ty| typer.value(term, &format!("{part}({})", column.name), ty);
         let needs = |what| Err(invalid(format!("{what}, which column {} is not", Quoted(&column.name))));
-        let condition = match (predicate, &column.ty) {
-            (ElementPredicate::Contains(value), ColumnType::List(ty) | ColumnType::Set(ty)) => {
-                FilterCondition::Contains(typed(value, "value", &**ty)?)
+        let part = match (predicate, &column.ty) {
+            (Contains(value), ColumnType::List(ty) | ColumnType::Set(ty)) => {
+                Contains(typed(value, "value", &**ty)?)
             }
-            (ElementPredicate::Contains(value), ColumnType::Map(types)) => {
-                FilterCondition::Contains(typed(value, "value", &types.1)?)
+            (Contains(value), ColumnType::Map(types)) => Contains(typed(value, "value", &types.1)?),
+            (Contains(_), _) => return needs("CONTAINS requires a list, set or map"),
+            (ContainsKey(key), ColumnType::Map(types)) => ContainsKey(typed(key, "key", &types.0)?),
+            (ContainsKey(_), _) => return needs("CONTAINS KEY requires a map"),
+            (Entry(key, value), ColumnType::Map(types)) if column.is_multi_cell => {
+                Entry(typed(key, "key", &types.0)?, typed(value, "value", &types.1)?)
             }
-            (ElementPredicate::ContainsKey(key), ColumnType::Map(types)) => {
-                FilterCondition::ContainsKey(typed(key, "key", &types.0)?)
+            (Entry(..), _) => return needs("a condition on an entry requires a non-frozen map"),
+            (Like(pattern), ColumnType::Text | ColumnType::Ascii) => {
+                Like(typer.value(pattern, &column.name, &column.ty)?)
             }
-            (ElementPredicate::Entry(key, value), ColumnType::Map(types)) if column.is_multi_cell => {
-                FilterCondition::Entry(typed(key, "key", &types.0)?, typed(value, "value", &types.1)?)
-            }
-            (ElementPredicate::Contains(_), _) => return needs("CONTAINS requires a list, set or map"),
-            (ElementPredicate::ContainsKey(_), _) => return needs("CONTAINS KEY requires a map"),
-            (ElementPredicate::Entry(..), _) => {
-                return needs("a condition on an entry requires a non-frozen map");
-            }
+            (Like(_), _) => return needs("LIKE requires text"),
         };
-        Ok(PreparedFilter { columns: vec![column.clone()], condition })
-    }
-
-    /// Creates the filter `column LIKE pattern`.
-    pub fn like(typer: &mut Typer<'_>, column: &ColumnDef, pattern: &Term) -> PlanResult<PreparedFilter> {
-        if !matches!(column.ty, ColumnType::Text | ColumnType::Ascii) {
-            return Err(invalid(format!("LIKE requires text, which column {} is not", Quoted(&column.name))));
-        }
-        let condition = FilterCondition::Like(typer.value(pattern, &column.name, &column.ty)?);
-        Ok(PreparedFilter { columns: vec![column.clone()], condition })
+        Ok(PreparedFilter { columns: vec![column.clone()], condition: FilterCondition::Part(part) })
     }
 
     /// Returns the constraint, unless the filter is on elements or is a `LIKE`.
@@ -94,10 +80,10 @@ impl PreparedFilter {
     /// Returns the part of the column that is tested.
     pub fn target(&self) -> IndexTarget {
         match self.condition {
-            FilterCondition::Value(_) | FilterCondition::Like(_) => IndexTarget::Full,
-            FilterCondition::Contains(_) => IndexTarget::Values,
-            FilterCondition::ContainsKey(_) => IndexTarget::Keys,
-            FilterCondition::Entry(..) => IndexTarget::Entries,
+            FilterCondition::Value(_) | FilterCondition::Part(PartPredicate::Like(_)) => IndexTarget::Full,
+            FilterCondition::Part(PartPredicate::Contains(_)) => IndexTarget::Values,
+            FilterCondition::Part(PartPredicate::ContainsKey(_)) => IndexTarget::Keys,
+            FilterCondition::Part(PartPredicate::Entry(..)) => IndexTarget::Entries,
         }
     }
 
@@ -146,10 +132,12 @@ impl PreparedFilter {
         let ty = self.tested_type();
         let value = |expression| required(expression, &self.columns[0], environment);
         Ok(match &self.condition {
-            FilterCondition::Like(pattern) => like_test(&value(pattern)?)?,
-            FilterCondition::Contains(element) => ValueTest::Contains(value(element)?),
-            FilterCondition::ContainsKey(key) => ValueTest::ContainsKey(value(key)?),
-            FilterCondition::Entry(key, element) => ValueTest::Entry(value(key)?, value(element)?),
+            FilterCondition::Part(predicate) => match predicate {
+                PartPredicate::Like(pattern) => like_test(&value(pattern)?)?,
+                PartPredicate::Contains(element) => ValueTest::Contains(value(element)?),
+                PartPredicate::ContainsKey(key) => ValueTest::ContainsKey(value(key)?),
+                PartPredicate::Entry(key, element) => ValueTest::Entry(value(key)?, value(element)?),
+            },
             FilterCondition::Value(Constraint::Compare(comparison, operand)) => ValueTest::Compare(
                 *comparison,
                 tested_value(&ty, &operand.values(&self.columns, environment)?),

@@ -62,11 +62,8 @@ impl InMemorySelect {
             let (names, is_tuple, predicate) = match relation {
                 Relation::Column(name, predicate) => (std::slice::from_ref(name), false, predicate),
                 Relation::Columns(names, predicate) => (&names[..], true, predicate),
-                Relation::Elements(name, predicate) => {
-                    return PreparedFilter::on_elements(&mut typer, &named(name)?, predicate);
-                }
-                Relation::Like(name, pattern) => {
-                    return PreparedFilter::like(&mut typer, &named(name)?, pattern);
+                Relation::Part(name, predicate) => {
+                    return PreparedFilter::on_part(&mut typer, &named(name)?, predicate);
                 }
                 Relation::Token(..) => {
                     return Err(invalid("TOKEN conditions are not supported on system tables"));

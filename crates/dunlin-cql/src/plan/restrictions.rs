@@ -62,12 +62,12 @@ impl Restrictions {
                         Constraint::new(typer, &table.clustering()[columns.clone()], true, predicate)?;
                     restrictions.add_clustering(Restriction { columns, constraint });
                 }
-                Relation::Elements(name, predicate) => {
-                    let filter = PreparedFilter::on_elements(typer, column(table, name)?, predicate)?;
-                    restrictions.filters.push(filter);
-                }
-                Relation::Like(name, pattern) => {
-                    restrictions.filters.push(PreparedFilter::like(typer, column(table, name)?, pattern)?);
+                Relation::Part(name, predicate) => {
+                    restrictions.filters.push(PreparedFilter::on_part(
+                        typer,
+                        column(table, name)?,
+                        predicate,
+                    )?);
                 }
                 Relation::Token(names, comparison, term) => {
                     let bound = TokenRestriction::new(table, typer, names, *comparison, term, protocol)?;

@@ -11,8 +11,8 @@ use dunlin_types::schema::role::{Permission, Resource, Secret};
 use dunlin_types::{Consistency, SerialConsistency};
 
 pub use data::{
-    Bindable, ColumnPart, ColumnUpdate, Comparison, ElementPredicate, IfClause, IfCondition, IfPredicate,
-    OrderItem, Predicate, Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
+    Bindable, ColumnPart, ColumnUpdate, Comparison, IfClause, IfCondition, IfPredicate, OrderItem,
+    PartPredicate, Predicate, Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
 };
 pub use schema::{
     ColumnDeclaration, CreateIndex, CreateTable, FieldDeclaration, IndexColumnDeclaration, OptionValue,

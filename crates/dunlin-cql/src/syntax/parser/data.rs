@@ -7,8 +7,8 @@ use crate::syntax::error::{ExpectedSyntax, SyntaxError};
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
-    Bindable, ColumnPart, ColumnUpdate, Comparison, ElementPredicate, IfClause, IfCondition, IfPredicate,
-    OrderItem, Predicate, Relation, SelectStatement, Statement, WriteAction, WriteStatement,
+    Bindable, ColumnPart, ColumnUpdate, Comparison, IfClause, IfCondition, IfPredicate, OrderItem,
+    PartPredicate, Predicate, Relation, SelectStatement, Statement, WriteAction, WriteStatement,
 };
 use crate::syntax::term::{Operator, Term};
 use dunlin_types::limits::KEYS_PER_STATEMENT_MAX;
@@ -344,22 +344,22 @@ impl StatementParser<'_> {
             let key = self.term()?;
             self.expect_symbol("]")?;
             match self.comparison()? {
-                Some(Comparison::Equal) => ElementPredicate::Entry(key, self.term()?),
+                Some(Comparison::Equal) => PartPredicate::Entry(key, self.term()?),
                 Some(_) => return Err(self.unsupported("comparisons of a map entry other than =")),
                 None => return self.fail(ExpectedSyntax::Symbol("=")),
             }
         } else if self.accept_unlisted_keyword("LIKE")? {
-            return Ok((Relation::Like(name, self.term()?), None));
+            PartPredicate::Like(self.term()?)
         } else if !self.accept_keyword("CONTAINS")? {
             let (first, second) = self.predicates(Self::term)?;
             let second = second.map(|predicate| Relation::Column(name.clone(), predicate));
             return Ok((Relation::Column(name, first), second));
         } else if self.accept_keyword("KEY")? {
-            ElementPredicate::ContainsKey(self.term()?)
+            PartPredicate::ContainsKey(self.term()?)
         } else {
-            ElementPredicate::Contains(self.term()?)
+            PartPredicate::Contains(self.term()?)
         };
-        Ok((Relation::Elements(name, predicate), None))
+        Ok((Relation::Part(name, predicate), None))
     }
 
     /// Parses a comparison with a value, or `BETWEEN a AND b`, which is `>= a` and `<= b`.

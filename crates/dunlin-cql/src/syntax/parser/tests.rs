@@ -102,16 +102,16 @@ fn relations(min: usize) -> BoxedStrategy<Vec<Relation>> {
     let names = || prop::collection::vec(name(), 1..3);
     let tuple = prop::collection::vec(value(), 1..3).prop_map(Term::Tuple).boxed();
     let element = prop_oneof![
-        value().prop_map(ElementPredicate::Contains),
-        value().prop_map(ElementPredicate::ContainsKey),
-        (value(), value()).prop_map(|(key, value)| ElementPredicate::Entry(key, value)),
+        value().prop_map(PartPredicate::Contains),
+        value().prop_map(PartPredicate::ContainsKey),
+        value().prop_map(PartPredicate::Like),
+        (value(), value()).prop_map(|(key, value)| PartPredicate::Entry(key, value)),
     ];
     let relation = prop_oneof![
         (name(), predicate(value())).prop_map(|(name, predicate)| Relation::Column(name, predicate)),
-        (name(), value()).prop_map(|(name, pattern)| Relation::Like(name, pattern)),
         (name(), prop::collection::vec(value(), 0..3))
             .prop_map(|(name, values)| Relation::Column(name, Predicate::NotIn(Bindable::Given(values)))),
-        (name(), element).prop_map(|(name, predicate)| Relation::Elements(name, predicate)),
+        (name(), element).prop_map(|(name, predicate)| Relation::Part(name, predicate)),
         (names(), predicate(tuple)).prop_map(|(names, predicate)| Relation::Columns(names, predicate)),
         (names(), comparison(), value()).prop_map(|(key, operator, to)| Relation::Token(key, operator, to)),
     ];

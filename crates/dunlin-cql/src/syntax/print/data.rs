@@ -4,7 +4,7 @@ use super::{bindable, clause, integer, list, names, optional, where_clause, writ
 use crate::syntax::literal::StringLiteral;
 use crate::syntax::name::Quoted;
 use crate::syntax::statement::{
-    Bindable, ColumnPart, ColumnUpdate, ElementPredicate, IfClause, IfCondition, IfPredicate, OrderItem,
+    Bindable, ColumnPart, ColumnUpdate, IfClause, IfCondition, IfPredicate, OrderItem, PartPredicate,
     Predicate, Relation, SelectStatement, Since, UsingOptions, WriteAction, WriteStatement,
 };
 use crate::syntax::term::{BindMarker, Selector, Term};
@@ -106,15 +106,15 @@ impl Display for Relation {
         match self {
             Relation::Column(column, predicate) => write!(f, "{} {predicate}", Quoted(column)),
             Relation::Columns(columns, predicate) => write!(f, "({}) {predicate}", names(columns)),
-            Relation::Elements(column, predicate) => {
+            Relation::Part(column, predicate) => {
                 let column = Quoted(column);
                 match predicate {
-                    ElementPredicate::Contains(value) => write!(f, "{column} CONTAINS {value}"),
-                    ElementPredicate::ContainsKey(key) => write!(f, "{column} CONTAINS KEY {key}"),
-                    ElementPredicate::Entry(key, value) => write!(f, "{column}[{key}] = {value}"),
+                    PartPredicate::Contains(value) => write!(f, "{column} CONTAINS {value}"),
+                    PartPredicate::ContainsKey(key) => write!(f, "{column} CONTAINS KEY {key}"),
+                    PartPredicate::Entry(key, value) => write!(f, "{column}[{key}] = {value}"),
+                    PartPredicate::Like(pattern) => write!(f, "{column} LIKE {pattern}"),
                 }
             }
-            Relation::Like(column, pattern) => write!(f, "{} LIKE {pattern}", Quoted(column)),
             Relation::Token(columns, comparison, value) => {
                 write!(f, "TOKEN({}) {} {value}", names(columns), comparison.name())
             }

@@ -159,10 +159,8 @@ pub enum Relation {
     Column(String, Predicate),
     /// A condition on a tuple of columns: `(a, b) > (1, 2)`. Each value is a tuple or a bind marker.
     Columns(Vec<String>, Predicate),
-    /// A condition on the elements of a collection column.
-    Elements(String, ElementPredicate),
-    /// `column LIKE pattern`.
-    Like(String, Term),
+    /// A condition on the elements of a collection column, or on a part of a text column.
+    Part(String, PartPredicate),
     /// `TOKEN(a, b) > value`.
     Token(Vec<String>, Comparison, Term),
 }
@@ -178,15 +176,18 @@ pub enum Predicate {
     NotIn(Bindable<Vec<Term>>),
 }
 
-/// Condition that one element of a collection must satisfy.
+/// Condition that one element of a collection, or a part of a text, must satisfy. The planner replaces the terms
+/// with typed expressions.
 #[derive(Debug, Clone, PartialEq)]
-pub enum ElementPredicate {
+pub enum PartPredicate<Value = Term> {
     /// `CONTAINS value`.
-    Contains(Term),
+    Contains(Value),
     /// `CONTAINS KEY key`.
-    ContainsKey(Term),
+    ContainsKey(Value),
     /// `[key] = value`.
-    Entry(Term, Term),
+    Entry(Value, Value),
+    /// `LIKE pattern`.
+    Like(Value),
 }
 
 /// A value that is either written in the statement or supplied for a bind marker.
