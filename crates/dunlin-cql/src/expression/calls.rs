@@ -49,6 +49,10 @@ const fn math(function: MathFunction) -> Signature<'static> {
 static TIMES: [Type; 4] = [Type::Timeuuid, Type::Timestamp, Type::Date, Type::Time];
 static TIMESTAMP: [Parameter; 1] = [Exactly(Type::Timestamp)];
 static TIMEUUID: [Parameter; 1] = [Exactly(Type::Timeuuid)];
+static TO_DATE: [Parameter; 1] = [OneOf(&[Type::Timeuuid, Type::Timestamp])];
+static TO_TIMESTAMP: [Parameter; 1] = [OneOf(&[Type::Timeuuid, Type::Date])];
+static TO_UNIX_TIMESTAMP: [Parameter; 1] = [OneOf(&[Type::Timeuuid, Type::Timestamp, Type::Date])];
+static FLOOR: [Parameter; 3] = [OneOf(&TIMES), Exactly(Type::Duration), LikeResult];
 static PARTIAL_MASK: [Parameter; 4] =
     [OneOf(&[Type::Text, Type::Ascii]), Exactly(Type::Int), Exactly(Type::Int), Exactly(Type::Text)];
 
@@ -63,35 +67,13 @@ static FUNCTIONS: [(&str, Signature<'_>); 26] = [
     ("current_time", generator(Function::Now, Type::Time)),
     ("min_timeuuid", unary(Function::MinTimeuuid, &TIMESTAMP, Type::Timeuuid)),
     ("max_timeuuid", unary(Function::MaxTimeuuid, &TIMESTAMP, Type::Timeuuid)),
-    (
-        "to_date",
-        Signature(Function::Cast, &[OneOf(&[Type::Timeuuid, Type::Timestamp])], 0, Fixed(Type::Date)),
-    ),
-    (
-        "to_timestamp",
-        Signature(Function::Cast, &[OneOf(&[Type::Timeuuid, Type::Date])], 0, Fixed(Type::Timestamp)),
-    ),
-    (
-        "to_unix_timestamp",
-        Signature(
-            Function::Cast,
-            &[OneOf(&[Type::Timeuuid, Type::Timestamp, Type::Date])],
-            0,
-            Fixed(Type::Bigint),
-        ),
-    ),
+    ("to_date", unary(Function::Cast, &TO_DATE, Type::Date)),
+    ("to_timestamp", unary(Function::Cast, &TO_TIMESTAMP, Type::Timestamp)),
+    ("to_unix_timestamp", unary(Function::Cast, &TO_UNIX_TIMESTAMP, Type::Bigint)),
     // Cassandra 5.0 removed these two, but applications written for earlier versions use them.
     ("dateof", unary(Function::Cast, &TIMEUUID, Type::Timestamp)),
     ("unixtimestampof", unary(Function::Cast, &TIMEUUID, Type::Bigint)),
-    (
-        "floor",
-        Signature(
-            Function::Floor,
-            &[OneOf(&TIMES), Exactly(Type::Duration), LikeResult],
-            1,
-            LikeFirstArgument,
-        ),
-    ),
+    ("floor", Signature(Function::Floor, &FLOOR, 1, LikeFirstArgument)),
     ("abs", math(MathFunction::Abs)),
     ("exp", math(MathFunction::Exp)),
     ("log", math(MathFunction::Log)),

@@ -171,37 +171,25 @@ impl UsingOptions {
     /// Rejects options that do not apply to `SELECT`.
     pub(super) fn check_for_read(&self) -> PlanResult<()> {
         self.reject_watch_options()?;
-        if self.serial.is_some() {
-            return Err(invalid(
-                "SERIAL CONSISTENCY applies only to writes; use CONSISTENCY SERIAL with SELECT",
-            ));
-        }
-        let wrong = if self.ttl_s.is_some() {
-            "TTL"
-        } else if self.context.is_some() {
-            return Err(invalid("CONTEXT applies only to writes; use AFTER with SELECT"));
-        } else if self.timestamp_us.is_some() {
-            "TIMESTAMP"
-        } else if self.durability.is_some() {
-            "DURABILITY"
-        } else if self.request.is_some() {
-            "REQUEST"
-        } else {
-            return Ok(());
-        };
-        Err(invalid(format!("{wrong} applies only to writes, not to SELECT")))
+        let options = [
+            ("SERIAL CONSISTENCY", self.serial.is_some(), "; use CONSISTENCY SERIAL with SELECT"),
+            ("TTL", self.ttl_s.is_some(), ", not to SELECT"),
+            ("CONTEXT", self.context.is_some(), "; use AFTER with SELECT"),
+            ("TIMESTAMP", self.timestamp_us.is_some(), ", not to SELECT"),
+            ("DURABILITY", self.durability.is_some(), ", not to SELECT"),
+            ("REQUEST", self.request.is_some(), ", not to SELECT"),
+        ];
+        reject_clauses("applies only to writes", options)
     }
 
     /// Rejects options that apply only to reads.
     pub(super) fn check_for_write(&self) -> PlanResult<()> {
         self.reject_watch_options()?;
-        if self.after.is_some() {
-            return Err(invalid("AFTER applies only to SELECT; use CONTEXT with writes"));
-        }
-        if self.page.is_some() {
-            return Err(invalid("PAGE applies only to SELECT, not to writes"));
-        }
-        Ok(())
+        let options = [
+            ("AFTER", self.after.is_some(), "; use CONTEXT with writes"),
+            ("PAGE", self.page.is_some(), ", not to writes"),
+        ];
+        reject_clauses("applies only to SELECT", options)
     }
 
     /// Rejects options that a conditional statement or batch cannot have.
@@ -212,7 +200,7 @@ impl UsingOptions {
             ("CONTEXT", self.context.is_some(), "supersedes the versions that it has read"),
             ("DURABILITY buffered", is_buffered, "is always synced"),
         ];
-        reject_conflicts("IF: a conditional write", conflicts)
+        reject_clauses("cannot be used with IF: a conditional write ", conflicts)
     }
 
     /// Returns the time to live in seconds, or 0 for no expiry.
@@ -251,7 +239,7 @@ pub(super) fn check_counter_write(statement: &WriteStatement) -> PlanResult<()> 
         ("INSERT", is_insert, "use UPDATE with c = c + n"),
         ("IF", statement.condition.is_some(), "use a bigint column, to which IF can add"),
     ];
-    reject_conflicts("counters:", conflicts)?;
+    reject_clauses("cannot be used with counters: ", conflicts)?;
     check_counter_options(&statement.using)
 }
 
@@ -262,14 +250,14 @@ pub(super) fn check_counter_options(using: &UsingOptions) -> PlanResult<()> {
         ("TIMESTAMP", using.timestamp_us.is_some(), "a write gets its timestamp when it is decided"),
         ("DURABILITY buffered", using.durability == Some(Durability::Buffered), "they are always synced"),
     ];
-    reject_conflicts("counters:", conflicts)
+    reject_clauses("cannot be used with counters: ", conflicts)
 }
 
-/// Rejects the first clause that conflicts with a feature. Each entry has the name of a clause, whether the
-/// statement has it, and the reason, which follows `feature` in the message.
-fn reject_conflicts<const N: usize>(feature: &str, clauses: [(&str, bool, &str); N]) -> PlanResult<()> {
+/// Rejects the first clause that breaks a `rule`. Each entry has the name of a clause, whether the statement has it,
+/// and a detail, which follows the name and the rule in the message.
+fn reject_clauses<const N: usize>(rule: &str, clauses: [(&str, bool, &str); N]) -> PlanResult<()> {
     match clauses.into_iter().find(|(_, is_given, _)| *is_given) {
-        Some((clause, _, reason)) => Err(invalid(format!("{clause} cannot be used with {feature} {reason}"))),
+        Some((clause, _, detail)) => Err(invalid(format!("{clause} {rule}{detail}"))),
         None => Ok(()),
     }
 }

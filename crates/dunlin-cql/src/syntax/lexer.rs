@@ -28,7 +28,7 @@ pub enum TokenKind<'a> {
     /// A uuid.
     Uuid(Uuid),
     /// Punctuation.
-    Symbol(&'static str),
+    Symbol(&'a str),
     /// End of input.
     End,
 }
@@ -45,37 +45,13 @@ pub struct LexToken<'a> {
 }
 
 /// Returns the punctuation symbol at the start of `text`, if any.
-fn symbol_at(text: &[u8]) -> Option<&'static str> {
-    Some(match text {
+fn symbol_at(text: &str) -> Option<&str> {
+    match text.as_bytes() {
         // Two-character symbols come first, because their first character is a symbol too.
-        [b'<', b'=', ..] => "<=",
-        [b'>', b'=', ..] => ">=",
-        [b'!', b'=', ..] => "!=",
-        [b'+', b'=', ..] => "+=",
-        [b'-', b'=', ..] => "-=",
-        [b'.', b'.', ..] => "..",
-        [b'/', ..] => "/",
-        [b'<', ..] => "<",
-        [b'>', ..] => ">",
-        [b'=', ..] => "=",
-        [b'(', ..] => "(",
-        [b')', ..] => ")",
-        [b'{', ..] => "{",
-        [b'}', ..] => "}",
-        [b'[', ..] => "[",
-        [b']', ..] => "]",
-        [b',', ..] => ",",
-        [b'.', ..] => ".",
-        [b':', ..] => ":",
-        [b';', ..] => ";",
-        [b'*', ..] => "*",
-        [b'?', ..] => "?",
-        [b'!', ..] => "!",
-        [b'+', ..] => "+",
-        [b'%', ..] => "%",
-        [b'-', ..] => "-",
-        _ => return None,
-    })
+        [b'<' | b'>' | b'!' | b'+' | b'-', b'=', ..] | [b'.', b'.', ..] => Some(&text[..2]),
+        [first, ..] if b",()=;.*?:<>[]{}+-/%!".contains(first) => Some(&text[..1]),
+        _ => None,
+    }
 }
 
 /// Returns an upper bound for the number of terms in a statement, without building them. It stops at `max`.
@@ -134,7 +110,7 @@ impl<'a> Lexer<'a> {
                     let length = identifier_length(rest);
                     (TokenKind::Word(&rest[..length]), length)
                 }
-                None => match symbol_at(rest.as_bytes()) {
+                None => match symbol_at(rest) {
                     Some(symbol) => (TokenKind::Symbol(symbol), symbol.len()),
                     None => {
                         let character = rest.chars().next().unwrap_or_default();
