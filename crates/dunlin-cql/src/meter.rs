@@ -30,15 +30,11 @@ impl<'a> Meter<'a> {
     /// Creates a meter that allows [`STEP_UNITS_BASE`] units.
     #[inline]
     pub fn new(memory: &'a dyn MemoryAccount) -> Meter<'a> {
-        Meter {
-            used: Cell::new(0),
-            allowed: Cell::new(STEP_UNITS_BASE),
-            row_bytes: Cell::new(0),
-            memory: Some(memory),
-        }
+        Meter { allowed: Cell::new(STEP_UNITS_BASE), memory: Some(memory), ..Meter::unlimited() }
     }
 
     /// Creates a meter that never fails, for tools and for work that is bounded in another way.
+    #[inline]
     pub fn unlimited() -> Meter<'a> {
         Meter { used: Cell::new(0), allowed: Cell::new(u64::MAX), row_bytes: Cell::new(0), memory: None }
     }

@@ -17,14 +17,10 @@ pub use roles::existing_role;
 use crate::error::{PlanError, PlanResult, invalid};
 use crate::operation::{ColumnChange, RoleChange, SchemaChange};
 use crate::syntax::statement::RoleGrant;
+use crate::system::{DEFAULT_KEYSPACE, DEFAULT_TABLE};
 use context::ChangeContext;
 use dunlin_types::schema::{ColumnError, Replication, Schema, SchemaStamp};
 use dunlin_types::{ConflictMode, ErrorCode, KeyspaceDef, TableDef, TableId};
-
-/// Name of the keyspace that every new cluster starts with.
-pub const DEFAULT_KEYSPACE: &str = "dunlin";
-/// Name of the table in the default keyspace.
-pub const DEFAULT_TABLE: &str = "kv";
 
 /// Returns the schema of a newly bootstrapped cluster: keyspace `dunlin` with the table `kv (key text PRIMARY
 /// KEY, value text)`.

@@ -1,9 +1,13 @@
-//! The names of the system keyspaces and tables. The server supplies their rows.
+//! The names of the built-in keyspaces and tables. The server supplies the rows of the system tables.
 
 pub use dunlin_types::schema::role::SYSTEM_KEYSPACES as KEYSPACES;
 
 /// The keyspace of the built-in functions, and of the tables that describe the cluster.
 pub const KEYSPACE: &str = "system";
+/// The keyspace that every new cluster starts with, and that a new session uses.
+pub const DEFAULT_KEYSPACE: &str = "dunlin";
+/// The table that every new cluster has in the default keyspace.
+pub const DEFAULT_TABLE: &str = "kv";
 
 /// The definitions of the system tables, separated by empty lines: a one-line comment and a `CREATE TABLE` statement
 /// that declares the columns in the order of `SELECT *`. The first column is the partition key.

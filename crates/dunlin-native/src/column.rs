@@ -90,12 +90,6 @@ impl ColumnSpecs {
         self.put_specs(out, version);
     }
 
-    /// Appends the `<metadata>` of a statement that returns no rows.
-    pub(crate) fn put_none(out: &mut Vec<u8>) {
-        put_int(out, NO_METADATA);
-        put_int(out, 0);
-    }
-
     fn put_count(&self, out: &mut Vec<u8>) {
         put_int(out, i32::try_from(self.columns.len()).expect("the column count fits in an i32"));
     }

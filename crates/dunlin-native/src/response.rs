@@ -272,7 +272,7 @@ impl NativeResponse {
                 prepared.markers.put_bound(out, &prepared.keys, version);
                 match &prepared.result {
                     Some(columns) => columns.put(out, RowsMetadata::Listed, None, version),
-                    None => ColumnSpecs::put_none(out),
+                    None => ColumnSpecs::default().put(out, RowsMetadata::Omitted, None, version),
                 }
             }
             NativeResponse::SchemaChange(change) => {

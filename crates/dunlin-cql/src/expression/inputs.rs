@@ -21,23 +21,14 @@ use std::sync::Arc;
 /// this crate stays pure.
 #[derive(Clone)]
 pub struct FunctionSources {
-    clock: Arc<dyn Clock>,
-    rng: Arc<dyn Rng>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) rng: Arc<dyn Rng>,
 }
 
 impl FunctionSources {
     /// Creates sources backed by a node's runtime.
     pub fn new(runtime: SharedRuntime) -> FunctionSources {
-        FunctionSources::from_parts(Arc::clone(&runtime) as Arc<dyn Clock>, runtime)
-    }
-
-    pub(crate) fn from_parts(clock: Arc<dyn Clock>, rng: Arc<dyn Rng>) -> FunctionSources {
-        FunctionSources { clock, rng }
-    }
-
-    fn random(&self) -> [u8; 16] {
-        let halves = [self.rng.random(), self.rng.random()];
-        (u128::from(halves[0]) << 64 | u128::from(halves[1])).to_be_bytes()
+        FunctionSources { clock: Arc::clone(&runtime) as Arc<dyn Clock>, rng: runtime }
     }
 }
 
@@ -117,7 +108,8 @@ impl<'a> Environment<'a> {
     }
 
     pub(super) fn random(&self) -> PlanResult<[u8; 16]> {
-        Ok(self.required_sources()?.random())
+        let rng = &self.required_sources()?.rng;
+        Ok((u128::from(rng.random()) << 64 | u128::from(rng.random())).to_be_bytes())
     }
 
     /// Returns the statement's time. The clock is read once, so all calls in a statement see the same value.
@@ -134,12 +126,17 @@ impl<'a> Environment<'a> {
     }
 }
 
-/// One row of a table, including the static columns of its partition. `None` means null.
+/// One row of a table, including the static columns of its partition. `None` means null. The defaults suit a row that
+/// has only values, and no key, write times or causal context.
 pub trait RowSource {
     /// Returns the value of the partition key column at `position`.
-    fn partition_value(&self, position: usize) -> Option<Bytes>;
+    fn partition_value(&self, _position: usize) -> Option<Bytes> {
+        None
+    }
     /// Returns the value of the clustering column at `position`; null in a partition that has only statics.
-    fn clustering_value(&self, position: usize) -> Option<Bytes>;
+    fn clustering_value(&self, _position: usize) -> Option<Bytes> {
+        None
+    }
     /// Returns the value of a live cell, or the value that the live cells of a multi-cell column form.
     fn value(&self, column: &ColumnDef) -> Option<Bytes>;
     /// Returns the size of a column's cells, including tombstones, if its value has to be assembled from them.
@@ -147,16 +144,26 @@ pub trait RowSource {
         0
     }
     /// Returns the write timestamp of a live cell.
-    fn write_time(&self, column: &ColumnDef) -> Option<Micros>;
+    fn write_time(&self, _column: &ColumnDef) -> Option<Micros> {
+        None
+    }
     /// Returns the remaining time to live of a live cell, in seconds.
-    fn ttl_s(&self, column: &ColumnDef) -> Option<u64>;
+    fn ttl_s(&self, _column: &ColumnDef) -> Option<u64> {
+        None
+    }
     /// Returns the write timestamp and the remaining time to live in seconds of each entry of a multi-cell
     /// collection, in the order of [`RowSource::value`], or of each field of a multi-cell user-defined type.
-    fn element_times(&self, column: &ColumnDef) -> Vec<Option<(Micros, Option<u64>)>>;
+    fn element_times(&self, _column: &ColumnDef) -> Vec<Option<(Micros, Option<u64>)>> {
+        Vec::new()
+    }
     /// Returns the token of a serialised partition key of the table, which need not be this row's.
-    fn token(&self, partition: &Key) -> Option<Token>;
+    fn token(&self, _partition: &Key) -> Option<Token> {
+        None
+    }
     /// Returns the causal context of the row, or of the statics if `column` is static.
-    fn context(&self, column: &ColumnDef) -> Option<String>;
+    fn context(&self, _column: &ColumnDef) -> Option<String> {
+        None
+    }
 }
 
 /// Part of a row that an expression reads.

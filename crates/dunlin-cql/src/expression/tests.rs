@@ -40,7 +40,7 @@ impl Rng for FakeSources {
 
 fn sources() -> FunctionSources {
     let fake = Arc::new(FakeSources(AtomicU64::new(0)));
-    FunctionSources::from_parts(fake.clone(), fake)
+    FunctionSources { clock: fake.clone(), rng: fake }
 }
 
 fn term(text: &str) -> Result<Term, SyntaxError> {

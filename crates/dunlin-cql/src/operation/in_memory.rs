@@ -9,9 +9,9 @@ use crate::syntax::statement::Comparison;
 use crate::text::reply::ReplyCell;
 use crate::value::key::{KeyValues, compare};
 use bytes::Bytes;
+use dunlin_types::TableDef;
 use dunlin_types::filter::ValueTest;
 use dunlin_types::schema::{ColumnDef, ColumnType, SortOrder};
-use dunlin_types::{Key, Micros, TableDef, Token};
 use std::collections::BTreeMap;
 
 /// One execution of a `SELECT` from an in-memory table. The id of a column is its position in the table.
@@ -141,33 +141,5 @@ struct InMemoryRow(Vec<Option<Bytes>>);
 impl RowSource for InMemoryRow {
     fn value(&self, column: &ColumnDef) -> Option<Bytes> {
         self.0.get(usize::from(column.id))?.clone()
-    }
-
-    fn partition_value(&self, _: usize) -> Option<Bytes> {
-        None
-    }
-
-    fn clustering_value(&self, _: usize) -> Option<Bytes> {
-        None
-    }
-
-    fn write_time(&self, _: &ColumnDef) -> Option<Micros> {
-        None
-    }
-
-    fn ttl_s(&self, _: &ColumnDef) -> Option<u64> {
-        None
-    }
-
-    fn element_times(&self, _: &ColumnDef) -> Vec<Option<(Micros, Option<u64>)>> {
-        Vec::new()
-    }
-
-    fn token(&self, _: &Key) -> Option<Token> {
-        None
-    }
-
-    fn context(&self, _: &ColumnDef) -> Option<String> {
-        None
     }
 }

@@ -60,7 +60,7 @@ pub struct SessionState {
 impl Default for SessionState {
     fn default() -> SessionState {
         SessionState {
-            keyspace: "dunlin".to_owned(),
+            keyspace: system::DEFAULT_KEYSPACE.to_owned(),
             consistency: Consistency::Quorum,
             serial: SerialConsistency::Serial,
             page_rows: Some(PAGE_ROWS_DEFAULT),

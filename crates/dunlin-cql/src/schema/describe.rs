@@ -4,16 +4,13 @@ use crate::syntax::literal::StringLiteral;
 use crate::syntax::name::{Quoted, TableName};
 use crate::syntax::statement::{ColumnDeclaration, IndexColumnDeclaration, PrimaryKey};
 use crate::syntax::type_name::TypeName;
-use crate::system;
+use crate::system::{self, DEFAULT_KEYSPACE, DEFAULT_TABLE};
 use dunlin_types::schema::{
     ColumnDef, ColumnKind, ColumnType, Columns, Compaction, Compression, ConflictMode, FieldDef, IndexDef,
     KeptOption, KeyspaceDef, Replication, Schema, TableDef, UserType,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// Keyspace and table created at cluster bootstrap. They already exist when `DESCRIBE` output is replayed.
-const DEFAULT_TABLE: (&str, &str) = ("dunlin", "kv");
 
 /// Returns the `CREATE KEYSPACE` statement for a keyspace.
 pub fn keyspace(def: &KeyspaceDef) -> String {
@@ -345,7 +342,7 @@ fn differences<const N: usize>(existing: [(&str, String); N], requested: [(&str,
 pub fn keyspace_and_tables(schema: &Schema, name: &str) -> Vec<String> {
     let mut statements = Vec::new();
     if let Some(def) = schema.keyspace(name) {
-        if def.name == DEFAULT_TABLE.0 {
+        if def.name == DEFAULT_KEYSPACE {
             let name = Quoted(name);
             let options = keyspace_options(def);
             statements.push(format!("CREATE KEYSPACE IF NOT EXISTS {name} WITH {options};"));
@@ -373,7 +370,7 @@ pub fn keyspace_and_tables(schema: &Schema, name: &str) -> Vec<String> {
 /// A different table with the same name is described like any other table: replaying it on a cluster that
 /// still has the default table must fail instead of being skipped silently.
 fn is_default_table(def: &TableDef) -> bool {
-    (def.keyspace.as_str(), def.name.as_str()) == DEFAULT_TABLE
+    (def.keyspace.as_str(), def.name.as_str()) == (DEFAULT_KEYSPACE, DEFAULT_TABLE)
         && def.columns == TableDef::key_value(def.id, "", "", def.conflicts).columns
         && def.conflicts == ConflictMode::default()
         && !def.is_compact

@@ -144,15 +144,6 @@ impl Body {
             | Body::UnknownError { fields, .. } => fields,
         }
     }
-
-    fn fields_mut(&mut self) -> &mut Vec<ReplyField> {
-        match self {
-            Body::Ok(fields)
-            | Body::Rows { end: fields, .. }
-            | Body::Error { fields, .. }
-            | Body::UnknownError { fields, .. } => fields,
-        }
-    }
 }
 
 impl From<Body> for CqlReply {
@@ -196,7 +187,11 @@ impl CqlReply {
 
     /// Adds a `name=value` field to the reply's last line.
     pub fn with(mut self, name: impl Into<String>, value: impl Into<String>) -> CqlReply {
-        self.body.fields_mut().push((name.into(), value.into()));
+        let (Body::Ok(fields)
+        | Body::Rows { end: fields, .. }
+        | Body::Error { fields, .. }
+        | Body::UnknownError { fields, .. }) = &mut self.body;
+        fields.push((name.into(), value.into()));
         self
     }
 

@@ -16,7 +16,7 @@ use crate::value::multi_cell::{keeps_key_in_data, split_entry};
 use crate::value::text_options::{delimited_parts, transform};
 use dunlin_types::filter::{Comparison, TextPosition, ValueTest};
 use dunlin_types::record::row::list;
-use dunlin_types::schema::{ColumnType, FieldDef, IndexTarget, TextOptions, UserType};
+use dunlin_types::schema::{ColumnType, IndexTarget, TextOptions, UserType};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -198,24 +198,8 @@ fn one_sided_range(comparison: Comparison, mut bound: Vec<u8>) -> (Vec<u8>, Vec<
 
 /// Removes all fields but the first from the user-defined types in `ty`.
 fn with_first_fields(ty: &ColumnType) -> ColumnType {
-    match ty {
-        ColumnType::List(element) => ColumnType::list(with_first_fields(element)),
-        ColumnType::Set(element) => ColumnType::set(with_first_fields(element)),
-        ColumnType::Map(types) => ColumnType::map(with_first_fields(&types.0), with_first_fields(&types.1)),
-        ColumnType::Tuple(fields) => {
-            ColumnType::Tuple(Arc::new(fields.iter().map(with_first_fields).collect()))
-        }
-        ColumnType::Vector(vector) => {
-            ColumnType::vector(with_first_fields(&vector.element), vector.dimension)
-        }
-        ColumnType::User(user) => {
-            let first = user
-                .fields
-                .first()
-                .map(|field| FieldDef { ty: with_first_fields(&field.ty), ..field.clone() });
-            let (keyspace, name) = (user.keyspace.clone(), user.name.clone());
-            ColumnType::User(Arc::new(UserType { keyspace, name, fields: first.into_iter().collect() }))
-        }
-        scalar => scalar.clone(),
-    }
+    ty.map_user_types(&|mut user: UserType| {
+        user.fields.truncate(1);
+        ColumnType::User(Arc::new(user))
+    })
 }
