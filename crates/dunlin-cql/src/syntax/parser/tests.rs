@@ -449,6 +449,14 @@ fn selection_from_a_column_named_like_a_modifier_survives_printing() {
 }
 
 #[test]
+fn durations_keep_their_precision_when_printed() {
+    for duration in ["2ms", "1500us", "500ns"] {
+        let text = format!("WATCH * FROM t USING TIMEOUT {duration} AND WAIT {duration}");
+        assert_eq!(parse(&text).unwrap().to_string(), text);
+    }
+}
+
+#[test]
 fn trailing_semicolons_are_ignored() {
     assert_eq!(parse("USE a;;").unwrap(), parse("USE a").unwrap());
 }

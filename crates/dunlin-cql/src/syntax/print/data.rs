@@ -166,8 +166,11 @@ fn since(start: &Since) -> String {
 }
 
 fn duration(length: &Duration) -> String {
-    let micros = length.as_micros();
-    if micros.is_multiple_of(1000) { format!("{}ms", micros / 1000) } else { format!("{micros}us") }
+    match length.as_nanos() {
+        nanos if nanos.is_multiple_of(1_000_000) => format!("{}ms", nanos / 1_000_000),
+        nanos if nanos.is_multiple_of(1000) => format!("{}us", nanos / 1000),
+        nanos => format!("{nanos}ns"),
+    }
 }
 
 impl Display for BindMarker {
