@@ -240,7 +240,7 @@ def mistakes_are_explained(m):
     m.target.execute('ALTER TABLE "Types" DROP v0')
     m.run("copy", status=1, says=["lacks the column v0"])
     m.checkpoint.write_text("{}")
-    m.run("copy", "cells", status=1, says=["it has other contents"])
+    m.run("copy", "cells", status=1, says=["was not written by dunlin migrate copy"])
     m.checkpoint.unlink()
 
 

@@ -18,7 +18,6 @@
 mod archive;
 mod bulk;
 mod catalog;
-mod checkpoint_lock;
 mod completeness;
 mod create;
 #[cfg(feature = "encryption")]
@@ -44,7 +43,6 @@ mod testkit;
 
 pub use archive::archive;
 pub use bulk::BulkLoader;
-pub use checkpoint_lock::CheckpointLock;
 pub use create::create;
 pub use key::BackupKey;
 pub use maintenance::{list, prune, verify};

@@ -13,13 +13,13 @@
 //! A `TAG` is random, so no two writes of a part or an SSTable use the same name, and nothing needs a lock
 //! (invariant D5).
 
-use crate::checkpoint_lock::CheckpointLock;
 use crate::key::BackupKey;
 use crate::object_storage::ObjectStorage;
 use anyhow::{Context, bail};
 use dunlin_storage::fs::{
     DirEntry, Fs, OpenMode, OsFs, create_dirs, install_temporary, parent, read_file, replace_file,
 };
+use dunlin_terminal::CheckpointLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io::{self, ErrorKind};

@@ -1,19 +1,17 @@
 //! `dunlin load`: turns a file of COPY into records, sorts them, and has their owners ingest them as SSTables.
 
-use crate::atomic_file::AtomicFile;
 use crate::copy::records::{FileRecord, RecordReader};
 use crate::copy::{self, CopyProgress, CopyStatement, EncodedLine, LineEncoder};
 use crate::sort_directory::{SortArgs, SortDirectory};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use dunlin_admin::LoadParams;
-use dunlin_backup::{AdminOptions, BulkLoader, CheckpointLock, LoadPosition};
+use dunlin_backup::{AdminOptions, BulkLoader, LoadPosition};
 use dunlin_client::{ColumnSchema, TableName, TableSchema};
-use dunlin_terminal::{errln, outln, printable};
+use dunlin_terminal::{CheckpointFile, errln, outln, printable};
 use dunlin_types::schema::ColumnDef;
 use dunlin_types::{Micros, TableDef};
 use serde::{Deserialize, Serialize};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -86,25 +84,15 @@ struct LoadCheckpoint {
 }
 
 impl LoadCheckpoint {
-    /// Returns the checkpoint at `path` if it belongs to the table, and otherwise that of a new load.
-    fn open(
+    /// Returns the checkpoint that was `saved` at `path` if it belongs to the table, and otherwise that of a new load.
+    fn resume_or_begin(
         path: &Path,
+        saved: Option<LoadCheckpoint>,
         loader: &BulkLoader<'_>,
         input: String,
         merge: bool,
     ) -> anyhow::Result<LoadCheckpoint> {
         let (name, table) = (path.display(), loader.table.id.to_string());
-        let saved: Option<LoadCheckpoint> =
-            match std::fs::read(path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-                read => {
-                    let bytes = read.with_context(|| format!("cannot read {name}"))?;
-                    let parsed = serde_json::from_slice(&bytes);
-                    Some(parsed.with_context(|| {
-                        format!("{name} is not the checkpoint of a load: use --checkpoint")
-                    })?)
-                }
-            };
         let target = format!("{}.{}", loader.table.keyspace, loader.table.name);
         // Without its checkpoint, that load could only be repeated at a later time, over what clients wrote since.
         if let Some(other) = saved.as_ref().map(|saved| &saved.target).filter(|other| **other != target) {
@@ -137,17 +125,6 @@ impl LoadCheckpoint {
             position: LoadPosition::default(),
         })
     }
-
-    fn save(&mut self, path: &Path, position: LoadPosition) -> anyhow::Result<()> {
-        self.position = position;
-        let write = || -> io::Result<()> {
-            let mut file = AtomicFile::create(path.to_owned())?;
-            file.write_all(&serde_json::to_vec(&*self)?)?;
-            file.commit()
-        };
-        write()
-            .with_context(|| format!("cannot save {}: choose another file with --checkpoint", path.display()))
-    }
 }
 
 /// Runs `dunlin load`. The exit status is 1 if a line was rejected.
@@ -168,7 +145,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let metadata = file.metadata().await.with_context(cannot_read)?;
     let watched = file.try_clone().await.with_context(cannot_read)?;
     let path = args.checkpoint.clone().unwrap_or_else(|| args.file.with_added_extension("load"));
-    let _lock = CheckpointLock::take(&path)?;
+    let (checkpoint_file, saved) = CheckpointFile::open(&path, "dunlin load")?;
     // All files of a pass are open at the same time.
     dunlin_server::process::raise_descriptors();
     let directory = SortDirectory::create(&args.sort)?;
@@ -183,13 +160,16 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     let version = (metadata.len(), metadata.modified()?);
     let of_file = (args.file.file_name(), version, &statement.format, statement.header, &mapping.fields);
     let input = format!("{of_file:?} {:?} {}", loader.table.columns(), loader.table.default_time_to_live_s);
-    let mut checkpoint = LoadCheckpoint::open(&path, &loader, input, args.merge)?;
+    let mut checkpoint = LoadCheckpoint::resume_or_begin(&path, saved, &loader, input, args.merge)?;
     let encoder = LineEncoder::new(mapping, &loader.keyspace, &loader.table, Micros(checkpoint.time_us))?;
     let started_us = (!args.merge).then_some(checkpoint.time_us);
     let request = LoadParams { table: table.clone(), of: None, into: checkpoint.table.clone(), started_us };
 
     let start = checkpoint.position;
-    let mut save = |position: LoadPosition| checkpoint.save(&path, position);
+    let mut save = |position: LoadPosition| {
+        checkpoint.position = position;
+        checkpoint_file.save(&checkpoint)
+    };
     save(start)?;
     let sent =
         send_lines(&loader, &request, (&mut lines, &Arc::new(encoder), &rejects), start, &mut save).await;

@@ -7,7 +7,6 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 #![allow(clippy::disallowed_methods, reason = "outside the deterministic core: it uses real time and files")]
 
-mod atomic_file;
 mod backup;
 mod bench;
 mod certs;

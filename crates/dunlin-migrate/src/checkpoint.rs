@@ -1,12 +1,11 @@
 //! The file from which an interrupted copy resumes.
 
 use crate::scan::RingPosition;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::Result;
+use dunlin_terminal::CheckpointFile;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::{self, File, TryLockError};
-use std::io::{BufReader, ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,30 +30,16 @@ struct SavedCopy {
 
 /// A checkpoint that this process has locked.
 pub(crate) struct CopyCheckpoint {
-    path: PathBuf,
+    file: CheckpointFile,
     state: SavedCopy,
     saved: Instant,
-    _lock: File,
 }
 
 impl CopyCheckpoint {
     /// Locks and reads a checkpoint, which need not exist. A file with other contents is an error.
     pub fn open(path: &Path) -> Result<CopyCheckpoint> {
-        let open = || {
-            let is_special = path.symlink_metadata().is_ok_and(|metadata| !metadata.is_file());
-            ensure!(!is_special, "it is not a regular file");
-            let lock = File::options().create(true).append(true).open(path.with_added_extension("lock"))?;
-            match lock.try_lock() {
-                Err(TryLockError::WouldBlock) => bail!("another copy is using it"),
-                result => result?,
-            }
-            let state = match File::open(path) {
-                Err(error) if error.kind() == ErrorKind::NotFound => SavedCopy::default(),
-                file => serde_json::from_reader(BufReader::new(file?)).context("it has other contents")?,
-            };
-            Ok(CopyCheckpoint { path: path.to_owned(), state, saved: Instant::now(), _lock: lock })
-        };
-        open().with_context(|| format!("cannot use {} as the --checkpoint", path.display()))
+        let (file, state) = CheckpointFile::open::<SavedCopy>(path, "dunlin migrate copy")?;
+        Ok(CopyCheckpoint { file, state: state.unwrap_or_default(), saved: Instant::now() })
     }
 
     /// Returns the state of a part, for reading or updating.
@@ -66,16 +51,8 @@ impl CopyCheckpoint {
         if self.saved.elapsed() >= SAVE_INTERVAL { self.save() } else { Ok(()) }
     }
 
-    /// Replaces the file atomically. A power failure may bring back the previous one, which only repeats work.
     pub fn save(&mut self) -> Result<()> {
-        let temporary = self.path.with_added_extension("partial");
-        let write = || {
-            let mut file = File::create(&temporary)?;
-            file.write_all(&serde_json::to_vec(&self.state)?)?;
-            file.sync_all()?;
-            fs::rename(&temporary, &self.path)
-        };
-        write().with_context(|| format!("cannot write the checkpoint {}", self.path.display()))?;
+        self.file.save(&self.state)?;
         self.saved = Instant::now();
         Ok(())
     }
@@ -87,8 +64,7 @@ impl CopyCheckpoint {
         }
         self.save()?;
         if self.state.tables.is_empty() {
-            fs::remove_file(&self.path)?;
-            fs::remove_file(self.path.with_added_extension("lock"))?;
+            std::fs::remove_file(&self.file.path)?;
         }
         Ok(())
     }

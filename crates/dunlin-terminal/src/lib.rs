@@ -1,4 +1,4 @@
-//! Terminal output, command-line parsing and environment handling shared by `dunlin` and `nodetool`.
+//! Terminal output, command-line parsing, environment variables and checkpoint files, shared by `dunlin` and `nodetool`.
 //!
 //! Standard output may be a closed pipe or a full disk, so every line is written with [`outln!`]. It ignores a
 //! closed pipe, so that the command finishes its work and returns its real exit status. Any other error propagates
@@ -12,11 +12,15 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod atomic_file;
+mod checkpoint;
 mod command_line;
 mod environment;
 mod output;
 mod progress;
 
+pub use atomic_file::AtomicFile;
+pub use checkpoint::{CheckpointFile, CheckpointLock};
 pub use command_line::{Format, explain, finish_as, parse, parse_with_advice, write_manpages};
 pub use environment::{InvalidVariable, or_variable, variable};
 pub use output::{

@@ -4,12 +4,11 @@ use super::format::is_gzip;
 use super::mapping::{Mapping, listed};
 use super::progress::{CopyProgress, STALL_TIMEOUT};
 use super::statement::{CopyColumn, CopyStatement};
-use crate::atomic_file::AtomicFile;
 use anyhow::{Context, bail};
 use dunlin_client::{
     ClientError, ColumnSchema, ColumnType, FailoverConnection, SharedText, StatementReply, TableSchema,
 };
-use dunlin_terminal::{BufferedStdout, ProgressReporter};
+use dunlin_terminal::{AtomicFile, BufferedStdout, ProgressReporter};
 use dunlin_types::Backoff;
 use flate2::write::GzEncoder;
 use std::fs::{File, OpenOptions};

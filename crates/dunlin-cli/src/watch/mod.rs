@@ -1,23 +1,54 @@
 //! `dunlin watch`: prints a table's changes as JSON lines.
 //!
-//! Each page is formatted and written ([`sink`]) before its token is saved ([`checkpoint`]). The process
+//! Each page is formatted and written ([`sink`]) before its token is saved in the checkpoint. The process
 //! can therefore be killed at any moment, and needs no signal handler: the next run repeats the unsaved page.
 
-mod checkpoint;
 mod sink;
 
 use crate::settings::ConnectArgs;
 use crate::table_client::{TableClient, TargetArgs};
-use checkpoint::WatchCheckpoint;
+use anyhow::ensure;
 use clap::Args;
 use dunlin_client::{ClientError, Consistency, ResumeToken, TableName, Token, WatchStream, WatchUpdate};
-use dunlin_terminal::errln;
+use dunlin_terminal::{CheckpointFile, errln};
+use serde::{Deserialize, Serialize};
 use sink::ChangeSink;
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
+
+/// The contents of a checkpoint.
+#[derive(Serialize, Deserialize)]
+struct SavedWatch {
+    /// The table, and the options that select its rows.
+    watch: String,
+    token: String,
+}
+
+/// A checkpoint file that this process has locked.
+struct WatchCheckpoint {
+    file: CheckpointFile,
+    scope: String,
+    /// The token that the file holds, if any.
+    token: Option<ResumeToken>,
+}
+
+impl WatchCheckpoint {
+    /// Locks and reads the checkpoint of the rows that `scope` describes. Fails if it is that of other rows.
+    fn open(path: &Path, scope: String) -> anyhow::Result<WatchCheckpoint> {
+        let (file, saved) = CheckpointFile::open::<SavedWatch>(path, "dunlin watch")?;
+        if let Some(SavedWatch { watch, .. }) = &saved {
+            let name = path.display();
+            ensure!(
+                *watch == scope,
+                "{name} belongs to a watch of {watch}, not of {scope}; use another file"
+            );
+        }
+        Ok(WatchCheckpoint { file, scope, token: saved.map(|saved| ResumeToken::new(saved.token)) })
+    }
+}
 
 /// Prints changes until the output is closed or, if requested, the watch has caught up.
 ///
@@ -74,9 +105,10 @@ async fn follow(
             errln!("the watch has resumed");
         }
         sink.write(&sink::format_batch(&batch, args.print_tokens))?;
-        if let Some(checkpoint) = &mut checkpoint {
+        if let Some(WatchCheckpoint { file, scope, token }) = &mut checkpoint {
             sink.sync()?;
-            checkpoint.save(batch.token)?;
+            file.save(&SavedWatch { watch: scope.clone(), token: batch.token.to_string() })?;
+            *token = Some(batch.token);
         }
         if batch.is_caught_up && args.until_caught_up {
             break;
@@ -88,8 +120,8 @@ async fn follow(
 /// Adds advice to an error that the saved token may have caused.
 fn explain(error: ClientError, checkpoint: Option<&WatchCheckpoint>) -> anyhow::Error {
     match (&error, checkpoint.filter(|checkpoint| checkpoint.token.is_some())) {
-        (ClientError::Failed(failure), Some(checkpoint)) if failure.is_invalid() => {
-            anyhow::anyhow!("{error}\nto discard the saved position, delete {}", checkpoint.path.display())
+        (ClientError::Failed(failure), Some(WatchCheckpoint { file, .. })) if failure.is_invalid() => {
+            anyhow::anyhow!("{error}\nto discard the saved position, delete {}", file.path.display())
         }
         _ => error.into(),
     }

@@ -31,7 +31,7 @@ fn second_load_is_refused_before_it_touches_the_rejects() {
     let with = format!("rejects = '{}'", rejects.display());
     let (status, output) =
         dunlin(&["load", file.to_str().expect("UTF-8"), "--table", "dunlin.t", "--with", &with]);
-    assert!(status == Some(1) && output.contains("another load or restore is running"), "{output}");
+    assert!(status == Some(1) && output.contains("another process is using the checkpoint"), "{output}");
     assert_eq!(std::fs::read_to_string(&rejects).expect("the file"), "1,a\n");
 }
 

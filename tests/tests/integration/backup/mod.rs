@@ -52,7 +52,7 @@ fn assert_locked_restore_is_refused(checkpoint: &Path, args: &[&str]) {
     let lock = std::fs::File::create(checkpoint.with_added_extension("lock")).expect("a file");
     lock.try_lock().expect("the lock");
     let output = backup_err(args);
-    assert!(output.contains("another load or restore is running"), "{output}");
+    assert!(output.contains("another process is using the checkpoint"), "{output}");
     lock.unlock().expect("the lock is held");
 }
 

@@ -51,7 +51,7 @@ fn checkpoint_excludes_other_processes_and_survives_a_kill() {
     for (lines, retries) in [(2, 1), (0, 0)] {
         let mut child = spawn(&arguments);
         assert!(waiting.recv().unwrap().ends_with("SINCE 't2';"));
-        check(&arguments, 1, "", "another process is using it");
+        check(&arguments, 1, "", "another process is using the checkpoint");
         child.kill().unwrap();
         let (_, out, err) = outcome(&child.wait_with_output().unwrap());
         assert_eq!((out, err.matches("retrying").count()), (LINE.repeat(lines), retries), "{err}");

@@ -4,6 +4,8 @@
 //! behind however the process exits. Otherwise it is written as `NAME.PID.partial`, which is removed unless a
 //! signal kills the process.
 
+#![allow(clippy::disallowed_methods, reason = "I/O boundary: the commands write real files")]
+
 use rustix::fs::{AtFlags, CWD, linkat};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
