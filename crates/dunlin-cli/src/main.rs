@@ -25,21 +25,22 @@ mod verify;
 mod watch;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use dunlin_terminal::Format;
+use dunlin_terminal::{DocumentationCommand, Format};
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    let arguments: Vec<OsString> = std::env::args_os().collect();
     // The container image has one executable and a `nodetool` link to it, since the two commands share most
     // of their libraries.
-    if std::env::args_os().next().is_some_and(|name| Path::new(&name).ends_with("nodetool")) {
-        return dunlin_nodetool::main(std::env::args_os().collect());
+    if arguments.first().is_some_and(|name| Path::new(name).ends_with("nodetool")) {
+        return dunlin_nodetool::main(arguments);
     }
-    let cli: DunlinCli = match dunlin_terminal::parse(std::env::args_os()) {
+    let cli: DunlinCli = match dunlin_terminal::parse(&arguments, |_| None) {
         Ok(cli) => cli,
         Err(status) => return status,
     };
@@ -68,19 +69,11 @@ fn main() -> ExitCode {
         )),
         DunlinCommand::Bench(args) => block_on(bench::run(args)),
         DunlinCommand::Certs(args) => certs::run(args),
-        DunlinCommand::Manpages { dir } => {
-            dunlin_terminal::write_manpages(DunlinCli::command(), &dir).map(|()| ExitCode::SUCCESS)
+        DunlinCommand::Documentation(command) => {
+            command.run(DunlinCli::command()).map(|()| ExitCode::SUCCESS)
         }
-        DunlinCommand::Completions { shell } => completions(shell),
     };
     dunlin_terminal::finish_as("dunlin", format, done)
-}
-
-fn completions(shell: clap_complete::Shell) -> anyhow::Result<ExitCode> {
-    let mut text = Vec::new();
-    clap_complete::generate(shell, &mut DunlinCli::command(), "dunlin", &mut text);
-    dunlin_terminal::write_output(&text)?;
-    Ok(ExitCode::SUCCESS)
 }
 
 fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
@@ -151,16 +144,8 @@ enum DunlinCommand {
     Bench(bench::BenchArgs),
     /// Validate a configuration file, including the files, host names and ports it refers to
     CheckConfig(server::CheckConfigArgs),
-    /// Print completions for a shell
-    Completions {
-        /// The shell to generate completions for
-        shell: clap_complete::Shell,
-    },
-    /// Write man pages
-    Manpages {
-        /// Output directory, such as /usr/local/share/man/man1
-        dir: PathBuf,
-    },
+    #[command(flatten)]
+    Documentation(DocumentationCommand),
 }
 
 impl DunlinCommand {

@@ -6,12 +6,15 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use dunlin_client::call::WriteKeyCall;
 use dunlin_client::{ColumnSchema, ColumnType, Context, CqlKey, CqlRow, CqlValue, ScanRow, TableSchema};
-use dunlin_terminal::{BufferedStdout, Format, errln, outln, printable};
+use dunlin_terminal::{Format, errln, outln, printable, write_or_stop};
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use serde_json::Value;
 use std::io::Read;
 use std::process::ExitCode;
 use std::time::Duration;
+
+/// Size in bytes at which `dunlin scan` prints the lines that it has collected.
+const SCAN_BUFFER_BYTES: usize = 8 << 10;
 
 impl TableClient {
     fn key_as_json(&self, key: &CqlKey) -> Value {
@@ -178,21 +181,24 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     }
     let mut rows = scan.all_columns();
     let mut left = args.limit.unwrap_or(u64::MAX);
-    let mut out = BufferedStdout::new();
+    let mut text = String::new();
     while left > 0
         && let Some(row) = rows.next().await
     {
         match row {
-            Ok(row) => out.write(line(&row, &table.schema, args.format).as_bytes())?,
+            Ok(row) => text += &line(&row, &table.schema, args.format),
             Err(error) => {
-                // Flush the rows that were read before the error.
-                out.flush()?;
+                // Print the rows that were read before the error.
+                write_or_stop(text.as_bytes())?;
                 return Err(table.explain_error(error, false));
             }
         }
+        if text.len() >= SCAN_BUFFER_BYTES {
+            write_or_stop(std::mem::take(&mut text).as_bytes())?;
+        }
         left -= 1;
     }
-    out.flush()?;
+    write_or_stop(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -43,7 +43,7 @@ pub fn check(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
     }
     for problem in &problems {
         // Parser errors span several lines, since they quote the surrounding text.
-        errln!("{}", problem.lines().map(printable).collect::<Vec<_>>().join("\n"));
+        problem.lines().for_each(|line| errln!("{line}"));
     }
     Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

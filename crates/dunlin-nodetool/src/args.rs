@@ -9,7 +9,7 @@ pub use data::{RepairArgs, ScopeArgs, SnapshotArgs, SstableTaskArgs, joined};
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use dunlin_admin::client::{AdminAddress, AdminCredentials};
 use dunlin_admin::{KeyParams, KeyspaceParams, SettingChange, SettingKey};
-use dunlin_terminal::Format;
+use dunlin_terminal::{DocumentationCommand, Format, parse_seconds};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub struct NodetoolCli {
     pub port: Option<u16>,
     /// Timeout for the whole subcommand, in seconds [default: 5 for simple queries; operations such as flush,
     /// repair or compact are awaited as long as the node is up]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds, global = true)]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, global = true)]
     pub timeout: Option<Duration>,
     #[command(flatten)]
     pub credentials: AdminCredentials,
@@ -55,17 +55,6 @@ pub struct NodetoolCli {
     pub subcommand: NodetoolCommand,
 }
 
-/// Parses a duration in seconds, greater than 0 and at most one year.
-fn seconds(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is not a number of seconds greater than 0 and at most one year");
-    let seconds: f64 = text.parse().map_err(|_| wrong())?;
-    let longest = Duration::from_secs(365 * 24 * 3600);
-    Duration::try_from_secs_f64(seconds)
-        .ok()
-        .filter(|time| !time.is_zero() && *time <= longest)
-        .ok_or_else(wrong)
-}
-
 #[derive(Subcommand, Debug)]
 pub enum NodetoolCommand {
     /// Show the cluster's nodes with their state, load and ownership, followed by any warnings
@@ -74,7 +63,7 @@ pub enum NodetoolCommand {
     /// Without a terminal, print one sample
     Top {
         /// Refresh interval
-        #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "1")]
+        #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, default_value = "1")]
         every: Duration,
     },
     /// Show this node's identity, uptime, load and counters
@@ -335,16 +324,8 @@ pub enum NodetoolCommand {
         #[arg(long)]
         all: bool,
     },
-    /// Print completions for a shell
-    Completions {
-        /// Shell to generate completions for
-        shell: clap_complete::Shell,
-    },
-    /// Write man pages
-    Manpages {
-        /// Output directory, such as /usr/local/share/man/man1
-        dir: PathBuf,
-    },
+    #[command(flatten)]
+    Documentation(DocumentationCommand),
 }
 
 #[derive(Subcommand, Debug)]
@@ -485,6 +466,7 @@ impl NodetoolCommand {
         let variant = match self {
             NodetoolCommand::Listpendinghints => "hints".to_owned(),
             NodetoolCommand::Control(command) => format!("{command:?}"),
+            NodetoolCommand::Documentation(command) => format!("{command:?}"),
             _ => format!("{self:?}"),
         };
         variant.chars().take_while(char::is_ascii_alphabetic).collect::<String>().to_lowercase()

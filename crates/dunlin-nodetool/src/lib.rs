@@ -54,9 +54,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
 
 /// Executes the subcommand and prints its result.
 async fn run(cli: &NodetoolCli) -> anyhow::Result<()> {
-    use NodetoolCommand::{
-        Clearsnapshot, Completions, Indexes, Manpages, Restore, Scrub, Top, Version, Wait,
-    };
+    use NodetoolCommand::{Clearsnapshot, Documentation, Indexes, Restore, Scrub, Top, Version, Wait};
     // These subcommands define their own --all.
     let clears_all = matches!(&cli.subcommand, Clearsnapshot { tag: None, names, .. } if names.is_empty());
     if cli.all && !clears_all && !matches!(cli.subcommand, Version { .. } | Indexes { .. }) {
@@ -71,12 +69,7 @@ async fn run(cli: &NodetoolCli) -> anyhow::Result<()> {
         Top { .. } => {
             bail!("this binary was built without the top subcommand: build it with `--features top`")
         }
-        Manpages { dir } => return dunlin_terminal::write_manpages(NodetoolCli::command(), dir),
-        Completions { shell } => {
-            let mut text = Vec::new();
-            clap_complete::generate(*shell, &mut NodetoolCli::command(), "nodetool", &mut text);
-            return Ok(write_output(&text)?);
-        }
+        Documentation(command) => return command.run(NodetoolCli::command()),
         command => {
             let progress = ProgressReporter::for_format(cli.format);
             let waits_for_node = matches!(command, Wait { goal: Some(_) });

@@ -16,7 +16,7 @@ const UNAVAILABLE: &str = include_str!("unavailable.md");
 ///
 /// As for [`dunlin_terminal::parse`].
 pub fn parse(arguments: &[OsString]) -> Result<NodetoolCli, ExitCode> {
-    dunlin_terminal::parse_with_advice(with_long_options(arguments), |error| advice(error, arguments))
+    dunlin_terminal::parse(&with_long_options(arguments), |error| advice(error, arguments))
 }
 
 /// Adds a second dash to options of several letters, such as `-pr`, which would be read as `-p r`.

@@ -2,39 +2,32 @@
 //! and the exit status and error report of a command.
 
 use crate::output::{self, StdoutError};
-use crate::{errln, outln, printable};
+use crate::{errln, outln};
 use anyhow::Context;
 use clap::Parser;
 use clap::error::ErrorKind;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io::IsTerminal as _;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
-/// Parses a command line, whose first element is the program's name.
+/// Parses a command line, whose first element is the program's name. `advice` may replace the message of a
+/// usage error.
 ///
 /// # Errors
 ///
 /// Returns the exit status after printing the parser's message: 0 for `--help` and `--version` (1 if the
 /// output could not be written), and 2 for a usage error.
-pub fn parse<C: Parser>(arguments: impl IntoIterator<Item = OsString>) -> Result<C, ExitCode> {
-    parse_with_advice(arguments.into_iter().collect(), |_| None)
-}
-
-/// Like [`parse`], but `advice` may replace the message of a usage error.
-///
-/// # Errors
-///
-/// As for [`parse`].
-pub fn parse_with_advice<C: Parser>(
-    arguments: Vec<OsString>,
+pub fn parse<C: Parser>(
+    arguments: &[OsString],
     advice: impl FnOnce(&clap::Error) -> Option<String>,
 ) -> Result<C, ExitCode> {
-    C::try_parse_from(&arguments).map_err(|error| {
+    C::try_parse_from(arguments).map_err(|error| {
         let message =
-            misplaced_request(error.kind(), &arguments).map(str::to_owned).or_else(|| advice(&error));
+            misplaced_request(error.kind(), arguments).map(str::to_owned).or_else(|| advice(&error));
         let error = message.map_or(error, |message| clap::Error::raw(ErrorKind::UnknownArgument, message));
-        report_parse_error(C::command().get_name(), &error, requests_json(arguments.into_iter()))
+        report_parse_error(C::command().get_name(), &error, requests_json(arguments))
     })
 }
 
@@ -73,29 +66,61 @@ fn report_parse_error(command: &str, error: &clap::Error, json: bool) -> ExitCod
 
 /// Returns whether the raw arguments contain `--format json`, so that even usage errors use the requested
 /// format.
-fn requests_json(arguments: impl Iterator<Item = OsString>) -> bool {
-    let mut before = OsString::new();
-    for argument in arguments {
-        if argument == "--format=json" || (before == OsStr::new("--format") && argument == "json") {
-            return true;
-        }
-        before = argument;
-    }
-    false
+fn requests_json(arguments: &[OsString]) -> bool {
+    arguments.iter().any(|argument| argument == "--format=json")
+        || arguments.windows(2).any(|pair| pair[0] == "--format" && pair[1] == "json")
 }
 
-/// Writes `COMMAND.1`, and `COMMAND-SUBCOMMAND.1` for every subcommand, into `dir`, creating the directory if
-/// needed.
+/// Parses an argument that is a duration in seconds.
 ///
 /// # Errors
 ///
-/// Fails if the directory, a page or standard output cannot be written.
-pub fn write_manpages(command: clap::Command, dir: &Path) -> anyhow::Result<()> {
-    let name = command.get_name().to_owned();
-    std::fs::create_dir_all(dir)
-        .and_then(|()| clap_mangen::generate_to(command, dir))
-        .with_context(|| format!("cannot write to {}", dir.display()))?;
-    Ok(crate::outln!("wrote {} and a page for each subcommand", dir.join(name + ".1").display())?)
+/// Fails unless it is a number greater than 0 and at most one year.
+pub fn parse_seconds(text: &str) -> Result<Duration, String> {
+    let longest = Duration::from_secs(365 * 24 * 3600);
+    let time = text.parse().ok().and_then(|seconds: f64| Duration::try_from_secs_f64(seconds).ok());
+    time.filter(|time| !time.is_zero() && *time <= longest)
+        .ok_or_else(|| format!("{text:?} is not a number of seconds greater than 0 and at most one year"))
+}
+
+/// The subcommands that describe a program to other tools.
+#[derive(clap::Subcommand, Debug)]
+pub enum DocumentationCommand {
+    /// Print completions for a shell
+    Completions {
+        /// Shell to generate completions for
+        shell: clap_complete::Shell,
+    },
+    /// Write man pages
+    Manpages {
+        /// Output directory, such as /usr/local/share/man/man1
+        dir: PathBuf,
+    },
+}
+
+impl DocumentationCommand {
+    /// Describes `program`. Its man pages are `PROGRAM.1`, and `PROGRAM-SUBCOMMAND.1` for every subcommand; their
+    /// directory is created if needed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory, a page or standard output cannot be written.
+    pub fn run(&self, mut program: clap::Command) -> anyhow::Result<()> {
+        let name = program.get_name().to_owned();
+        match self {
+            DocumentationCommand::Completions { shell } => {
+                let mut text = Vec::new();
+                clap_complete::generate(*shell, &mut program, name, &mut text);
+                Ok(output::write_output(&text)?)
+            }
+            DocumentationCommand::Manpages { dir } => {
+                std::fs::create_dir_all(dir)
+                    .and_then(|()| clap_mangen::generate_to(program, dir))
+                    .with_context(|| format!("cannot write to {}", dir.display()))?;
+                Ok(outln!("wrote {} and a page for each subcommand", dir.join(name + ".1").display())?)
+            }
+        }
+    }
 }
 
 /// Output format of a command.
@@ -116,7 +141,7 @@ pub fn finish_as(command: &str, format: Format, done: anyhow::Result<ExitCode>) 
         Err(error) if error.downcast_ref().is_some_and(StdoutError::is_broken_pipe) => ExitCode::SUCCESS,
         Err(error) => {
             match format {
-                Format::Text => errln!("{command}: {}", lines(&explain(&error))),
+                Format::Text => errln!("{command}: {}", explain(&error).replace("\r\n", "\n").trim_end()),
                 Format::Json => errln!("{}", error_json(&explain(&error))),
             }
             ExitCode::FAILURE
@@ -127,11 +152,6 @@ pub fn finish_as(command: &str, format: Format, done: anyhow::Result<ExitCode>) 
 /// Formats an error as the JSON object `{"error": "..."}`.
 fn error_json(error: &str) -> String {
     serde_json::json!({ "error": error }).to_string()
-}
-
-/// Escapes control characters in multi-line text, keeping the line breaks.
-fn lines(text: &str) -> String {
-    text.lines().map(printable).collect::<Vec<_>>().join("\n")
 }
 
 /// Formats an error and its causes on one line, skipping a cause that the text already ends with.
@@ -148,7 +168,7 @@ mod tests {
 
     #[test]
     fn json_format_is_detected_in_any_position() {
-        let asked = |line: &str| requests_json(line.split(' ').map(OsString::from));
+        let asked = |line: &str| requests_json(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
         assert!(asked("nodetool --format json frobnicate") && asked("nodetool x --format=json"));
         assert!(!asked("nodetool json --format") && !asked("nodetool --format text json"));
     }
@@ -178,10 +198,5 @@ mod tests {
     #[test]
     fn an_error_is_one_object() {
         assert_eq!(error_json("no \"x\"\n\u{1b}"), r#"{"error":"no \"x\"\n\u001b"}"#);
-    }
-
-    #[test]
-    fn control_characters_in_errors_are_escaped() {
-        assert_eq!(lines("at 1:\n\u{1b}[2Jx"), "at 1:\n\\x1b[2Jx");
     }
 }

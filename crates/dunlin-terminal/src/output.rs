@@ -4,7 +4,8 @@ use std::fmt::{self, Write as _};
 use std::io::{ErrorKind, Write};
 
 /// Error writing to standard output.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write to standard output: {0}")]
 pub struct StdoutError(std::io::Error);
 
 impl StdoutError {
@@ -14,21 +15,14 @@ impl StdoutError {
     }
 }
 
-impl fmt::Display for StdoutError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cannot write to standard output: {}", self.0)
-    }
-}
-
-impl std::error::Error for StdoutError {}
-
-/// Writes a line to standard output; see [`crate::outln_or_stop!`].
+/// Writes to standard output and flushes it; see [`crate::outln_or_stop!`].
 ///
 /// # Errors
 ///
 /// Fails if standard output cannot be written.
-pub fn write_line(line: fmt::Arguments<'_>) -> Result<(), StdoutError> {
-    writeln!(std::io::stdout(), "{line}").map_err(StdoutError)
+pub fn write_or_stop(text: &[u8]) -> Result<(), StdoutError> {
+    let mut out = std::io::stdout();
+    out.write_all(text).and_then(|()| out.flush()).map_err(StdoutError)
 }
 
 /// Writes to standard output and flushes it; see [`crate::outln!`].
@@ -37,45 +31,18 @@ pub fn write_line(line: fmt::Arguments<'_>) -> Result<(), StdoutError> {
 ///
 /// Fails if standard output cannot be written, unless it is a closed pipe.
 pub fn write_output(text: &[u8]) -> Result<(), StdoutError> {
-    let mut out = std::io::stdout();
-    let written = out.write_all(text).and_then(|()| out.flush()).map_err(StdoutError);
-    written.or_else(|error| if error.is_broken_pipe() { Ok(()) } else { Err(error) })
+    write_or_stop(text).or_else(|error| if error.is_broken_pipe() { Ok(()) } else { Err(error) })
 }
 
 /// Writes text to standard error, escaping control characters; see [`crate::errln!`].
 pub fn write_error_line(text: fmt::Arguments<'_>) {
-    let lines: Vec<String> = text.to_string().split('\n').map(printable).collect();
     // A failure to write to standard error cannot be reported anywhere.
-    let _ = writeln!(std::io::stderr(), "{}", lines.join("\n"));
+    let _ = writeln!(std::io::stderr(), "{}", printable_lines(&text.to_string()));
 }
 
-/// Buffered standard output for text written in many pieces. Call [`BufferedStdout::flush`] to finish it.
-pub struct BufferedStdout(std::io::BufWriter<std::io::Stdout>);
-
-impl BufferedStdout {
-    /// Creates a writer with an empty buffer.
-    #[expect(clippy::new_without_default, reason = "two instances at once would interleave their output")]
-    pub fn new() -> BufferedStdout {
-        BufferedStdout(std::io::BufWriter::new(std::io::stdout()))
-    }
-
-    /// Appends bytes to the buffer.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the buffer fills and standard output cannot be written.
-    pub fn write(&mut self, bytes: &[u8]) -> Result<(), StdoutError> {
-        self.0.write_all(bytes).map_err(StdoutError)
-    }
-
-    /// Writes all buffered bytes to standard output.
-    ///
-    /// # Errors
-    ///
-    /// Fails if standard output cannot be written.
-    pub fn flush(&mut self) -> Result<(), StdoutError> {
-        self.0.flush().map_err(StdoutError)
-    }
+/// Like [`printable`], but keeps the line breaks.
+pub fn printable_lines(text: &str) -> String {
+    text.split('\n').map(printable).collect::<Vec<_>>().join("\n")
 }
 
 /// Escapes control and bidirectional formatting characters, so that the text stays on one line and cannot
@@ -119,6 +86,7 @@ mod tests {
     #[test]
     fn control_characters_are_escaped() {
         assert_eq!(printable("\x1b[31mred\u{9b}1m"), "\\x1b[31mred\\x9b1m");
+        assert_eq!(printable_lines("at 1:\n\u{1b}[2Jx"), "at 1:\n\\x1b[2Jx");
         assert_eq!(printable("a\tb\nc\r"), "a⇥b⏎c\\x0d");
         assert_eq!(printable("\u{202e}abc\u{2069}\u{7f}"), "\\u202eabc\\u2069\\x7f");
     }

@@ -16,26 +16,21 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 const STEPS: u64 = 1000;
 
 /// Progress indicator for one operation. Dropping it clears the bar.
-pub struct ProgressReporter {
-    kind: ProgressDisplay,
-    since: Instant,
-    lines: u32,
-}
+pub struct ProgressReporter(ProgressDisplay);
 
 enum ProgressDisplay {
     Bar { bar: ProgressBar, known: bool },
-    Lines,
+    Lines { since: Instant, next_line_after: Duration },
     Silent,
 }
 
 impl ProgressReporter {
     /// Creates a reporter that draws a bar if standard error is a terminal, and prints lines otherwise.
     pub fn start() -> ProgressReporter {
-        let kind = match std::io::stderr().is_terminal() {
+        ProgressReporter(match std::io::stderr().is_terminal() {
             true => ProgressDisplay::Bar { bar: bar(), known: false },
-            false => ProgressDisplay::Lines,
-        };
-        ProgressReporter { kind, since: Instant::now(), lines: 0 }
+            false => ProgressDisplay::Lines { since: Instant::now(), next_line_after: FIRST_LINE_DELAY },
+        })
     }
 
     /// Starts a reporter that is silent if the output is for a program.
@@ -45,12 +40,12 @@ impl ProgressReporter {
 
     /// Creates a reporter that prints nothing, for when standard error is parsed by programs.
     pub fn silent() -> ProgressReporter {
-        ProgressReporter { kind: ProgressDisplay::Silent, since: Instant::now(), lines: 0 }
+        ProgressReporter(ProgressDisplay::Silent)
     }
 
     /// Updates the status text and, if known, the fraction completed. Cheap enough to call on every step.
     pub fn show(&mut self, text: &str, share: Option<f64>) {
-        match &mut self.kind {
+        match &mut self.0 {
             ProgressDisplay::Silent => {}
             ProgressDisplay::Bar { bar, known } => {
                 if *known != share.is_some() {
@@ -61,12 +56,10 @@ impl ProgressReporter {
                 bar.set_message(crate::printable(text));
                 bar.tick();
             }
-            ProgressDisplay::Lines => {
-                let elapsed = self.since.elapsed();
-                if elapsed >= FIRST_LINE_DELAY + LINE_INTERVAL * self.lines {
-                    self.lines =
-                        1 + u32::try_from((elapsed - FIRST_LINE_DELAY).as_secs() / LINE_INTERVAL.as_secs())
-                            .unwrap_or(u32::MAX - 1);
+            ProgressDisplay::Lines { since, next_line_after } => {
+                let elapsed = since.elapsed();
+                if elapsed >= *next_line_after {
+                    *next_line_after = elapsed + LINE_INTERVAL;
                     errln!("{} ({} s)", crate::printable(text), elapsed.as_secs());
                 }
             }
@@ -76,7 +69,7 @@ impl ProgressReporter {
 
 impl Drop for ProgressReporter {
     fn drop(&mut self) {
-        if let ProgressDisplay::Bar { bar, .. } = &self.kind {
+        if let ProgressDisplay::Bar { bar, .. } = &self.0 {
             bar.finish_and_clear();
         }
     }

@@ -1,12 +1,11 @@
 //! Arguments of `dunlin bench`.
 
 use crate::settings::{ConnectArgs, Settings};
-use anyhow::Context;
 use clap::{Args, ValueEnum};
 use dunlin_check::oracle::TableMode;
 use dunlin_client::NodeAddress;
 use dunlin_cql::syntax::name::TableName;
-use dunlin_terminal::Format;
+use dunlin_terminal::{Format, parse_seconds};
 use dunlin_types::Consistency;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -101,15 +100,6 @@ impl BenchArgs {
         connect.host.extend(self.nodes.iter().cloned());
         Settings::resolve(&connect, self.consistency, TIMEOUT)
     }
-}
-
-fn parse_seconds(text: &str) -> anyhow::Result<Duration> {
-    let seconds: Option<f64> = text.parse().ok();
-    let time = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    let good = time.filter(|time| !time.is_zero() && *time <= Duration::from_secs(30 * 24 * 3600));
-    good.with_context(|| {
-        format!("invalid duration {text:?}: expected a number of seconds above 0 and at most 30 days")
-    })
 }
 
 #[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]

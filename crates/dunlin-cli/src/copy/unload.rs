@@ -8,11 +8,11 @@ use anyhow::{Context, bail};
 use dunlin_client::{
     ClientError, ColumnSchema, ColumnType, FailoverConnection, SharedText, StatementReply, TableSchema,
 };
-use dunlin_terminal::{AtomicFile, BufferedStdout, ProgressReporter};
+use dunlin_terminal::{AtomicFile, ProgressReporter, write_or_stop};
 use dunlin_types::Backoff;
 use flate2::write::GzEncoder;
 use std::fs::{File, OpenOptions};
-use std::io::{BufWriter, Write as _};
+use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -178,25 +178,27 @@ impl CopyOutput {
         self.destination.write(&std::mem::take(gzip.get_mut()))
     }
 
+    /// Ends the output and, for a regular file, moves it into place.
     fn finish(mut self) -> anyhow::Result<()> {
         if let Some(gzip) = self.gzip {
             self.destination.write(&gzip.finish()?)?;
         }
-        self.destination.finish()
+        let CopyDestination::File(mut file) = self.destination else { return Ok(()) };
+        file.commit().with_context(|| cannot_write(&file.path))
     }
 }
 
 /// Destination of the rows of a COPY TO.
 enum CopyDestination {
-    Standard(BufferedStdout),
+    Standard,
     /// A pipe, device or other non-regular file, written to directly.
-    Stream(BufWriter<File>),
+    Stream(File),
     File(AtomicFile),
 }
 
 impl CopyDestination {
     fn open(path: Option<&Path>) -> anyhow::Result<CopyDestination> {
-        let Some(path) = path else { return Ok(CopyDestination::Standard(BufferedStdout::new())) };
+        let Some(path) = path else { return Ok(CopyDestination::Standard) };
         let cannot = || cannot_write(path);
         // Resolve symbolic links, so that the link is kept and its target is replaced.
         let wanted = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
@@ -204,7 +206,7 @@ impl CopyDestination {
             Ok(found) if found.is_dir() => bail!("{}: it is a directory", cannot()),
             Ok(found) if !found.is_file() => {
                 let file = OpenOptions::new().write(true).open(&wanted).with_context(cannot)?;
-                return Ok(CopyDestination::Stream(BufWriter::new(file)));
+                return Ok(CopyDestination::Stream(file));
             }
             // Replacing the file requires permission to write it.
             Ok(_) => drop(OpenOptions::new().write(true).open(&wanted).with_context(cannot)?),
@@ -215,18 +217,9 @@ impl CopyDestination {
 
     fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         match self {
-            CopyDestination::Standard(out) => Ok(out.write(bytes)?),
+            CopyDestination::Standard => Ok(write_or_stop(bytes)?),
             CopyDestination::Stream(file) => file.write_all(bytes).context("cannot write"),
             CopyDestination::File(file) => file.write_all(bytes).with_context(|| cannot_write(&file.path)),
-        }
-    }
-
-    /// Flushes the output and, for a regular file, moves it into place.
-    fn finish(self) -> anyhow::Result<()> {
-        match self {
-            CopyDestination::Standard(mut out) => Ok(out.flush()?),
-            CopyDestination::Stream(mut file) => file.flush().context("cannot write"),
-            CopyDestination::File(mut file) => file.commit().with_context(|| cannot_write(&file.path)),
         }
     }
 }

@@ -9,7 +9,7 @@ pub use table::{expanded, framed};
 
 use clap::ValueEnum;
 use dunlin_client::{ColumnType, SharedText, StatementReply};
-use dunlin_terminal::printable;
+use dunlin_terminal::{printable, printable_lines};
 use std::fmt::Write as _;
 use std::io::IsTerminal;
 
@@ -41,10 +41,7 @@ pub fn escape(cell: &str) -> String {
 
 /// Returns the text as it is, except that control characters other than line breaks are escaped on a terminal.
 pub fn verbatim(text: &str) -> String {
-    if !std::io::stdout().is_terminal() {
-        return text.to_owned();
-    }
-    text.split('\n').map(printable).collect::<Vec<_>>().join("\n")
+    if std::io::stdout().is_terminal() { printable_lines(text) } else { text.to_owned() }
 }
 
 /// Formats the first column of each row with [`verbatim`], for help text and CQL definitions. Definitions get

@@ -5,7 +5,7 @@ use super::classify::StatementClass;
 use crate::output::{self, RowFormat, json_cell};
 use dunlin_client::{ColumnType, StatementReply, TableSchema};
 use dunlin_cql::syntax::term::{Selector, Term};
-use dunlin_terminal::{BufferedStdout, StdoutError, errln, outln_or_stop, printable};
+use dunlin_terminal::{StdoutError, errln, outln_or_stop, printable, write_or_stop};
 
 /// Output options of the shell.
 #[derive(Debug, Clone, Copy)]
@@ -48,28 +48,23 @@ impl<'a> ResponsePrinter<'a> {
     ///
     /// Fails if standard output cannot be written.
     pub fn show(&mut self, reply: &StatementReply) -> Result<(), StdoutError> {
-        let mut out = BufferedStdout::new();
-        if let Some(columns) = &reply.columns {
-            let text = match self.style.format {
-                RowFormat::Json => output::typed_rows(reply, &self.types),
-                _ if self.class.is_text => output::text(reply),
-                RowFormat::Tsv => output::tsv(&reply.rows),
-                // Do not print an empty frame for a later page without rows.
-                RowFormat::Table if reply.rows.is_empty() && self.rows > 0 => String::new(),
-                RowFormat::Table => {
-                    let width = output::terminal_width(std::io::stdout());
-                    let framed =
-                        if self.style.expanded { None } else { output::framed(columns, &reply.rows, width) };
-                    framed.unwrap_or_else(|| output::expanded(columns, &reply.rows, self.rows + 1))
-                }
-            };
-            out.write(text.as_bytes())?;
-            self.rows += reply.rows.len() as u64;
-        }
-        out.flush()?;
-        if reply.columns.is_some() {
-            self.print_diagnostics(reply);
-        }
+        let Some(columns) = &reply.columns else { return Ok(()) };
+        let text = match self.style.format {
+            RowFormat::Json => output::typed_rows(reply, &self.types),
+            _ if self.class.is_text => output::text(reply),
+            RowFormat::Tsv => output::tsv(&reply.rows),
+            // Do not print an empty frame for a later page without rows.
+            RowFormat::Table if reply.rows.is_empty() && self.rows > 0 => String::new(),
+            RowFormat::Table => {
+                let width = output::terminal_width(std::io::stdout());
+                let framed =
+                    if self.style.expanded { None } else { output::framed(columns, &reply.rows, width) };
+                framed.unwrap_or_else(|| output::expanded(columns, &reply.rows, self.rows + 1))
+            }
+        };
+        write_or_stop(text.as_bytes())?;
+        self.rows += reply.rows.len() as u64;
+        self.print_diagnostics(reply);
         Ok(())
     }
 
@@ -147,9 +142,7 @@ pub fn show_fields(format: RowFormat, changes: bool, fields: &[(&str, &str)]) ->
         RowFormat::Tsv => {
             let cell = |text: &str| Some(text.into());
             let rows: Vec<_> = fields.iter().map(|(name, value)| vec![cell(name), cell(value)]).collect();
-            let mut out = BufferedStdout::new();
-            out.write(output::tsv(&rows).as_bytes())?;
-            out.flush()
+            write_or_stop(output::tsv(&rows).as_bytes())
         }
         RowFormat::Json if fields.is_empty() => Ok(()),
         RowFormat::Json => show_object(fields.iter().copied()),

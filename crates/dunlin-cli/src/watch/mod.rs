@@ -7,13 +7,13 @@ mod sink;
 
 use crate::settings::ConnectArgs;
 use crate::table_client::{TableClient, TargetArgs};
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use clap::Args;
 use dunlin_client::{ClientError, Consistency, ResumeToken, TableName, Token, WatchStream, WatchUpdate};
-use dunlin_terminal::{CheckpointFile, errln};
+use dunlin_terminal::{CheckpointFile, errln, write_or_stop};
 use serde::{Deserialize, Serialize};
-use sink::ChangeSink;
 use std::fmt;
+use std::fs::File;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -90,7 +90,7 @@ async fn follow(
     mut checkpoint: Option<WatchCheckpoint>,
     args: &WatchArgs,
 ) -> anyhow::Result<()> {
-    let mut sink = ChangeSink::open()?;
+    let output_file = sink::open()?;
     let mut is_retrying = false;
     while let Some(update) = updates.next().await {
         let batch = match update.map_err(|error| explain(error, checkpoint.as_ref()))? {
@@ -104,9 +104,9 @@ async fn follow(
         if std::mem::take(&mut is_retrying) {
             errln!("the watch has resumed");
         }
-        sink.write(&sink::format_batch(&batch, args.print_tokens))?;
+        write_or_stop(sink::format_batch(&batch, args.print_tokens).as_bytes())?;
         if let Some(WatchCheckpoint { file, scope, token }) = &mut checkpoint {
-            sink.sync()?;
+            output_file.iter().try_for_each(File::sync_data).context("cannot sync standard output")?;
             file.save(&SavedWatch { watch: scope.clone(), token: batch.token.to_string() })?;
             *token = Some(batch.token);
         }

@@ -1,10 +1,9 @@
 //! Standard output of `dunlin watch`: JSON lines, in a file that successive runs append to, or in a pipe.
 
 use crate::output::{members, object};
-use anyhow::Context as _;
 use dunlin_client::{ChangeBatch, CqlKey, CqlRow, TableChange, TableSchema};
 use dunlin_cql::text::watch::WatchChange;
-use dunlin_terminal::{BufferedStdout, StdoutError};
+use dunlin_terminal::write_or_stop;
 use dunlin_types::schema::ColumnKind;
 use rustix::event::{PollFd, PollFlags, poll};
 use serde_json::Value;
@@ -14,48 +13,19 @@ use std::ops::Bound;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 
-/// Writes pages of lines to standard output.
-pub struct ChangeSink {
-    out: BufferedStdout,
-    /// Standard output, if it is a regular file.
-    file: Option<File>,
-}
-
-impl ChangeSink {
-    /// Opens standard output. If an earlier run left an incomplete line in it, ends that line, which would
-    /// otherwise make the next one unreadable too.
-    ///
-    /// # Errors
-    ///
-    /// Fails if standard output cannot be inspected or written.
-    pub fn open() -> anyhow::Result<ChangeSink> {
-        let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-        let metadata = file.metadata()?;
-        let mut sink = ChangeSink { out: BufferedStdout::new(), file: metadata.is_file().then_some(file) };
-        if metadata.is_file() && last_byte(metadata.len()).is_some_and(|byte| byte != b'\n') {
-            sink.write("\n")?;
-        }
-        Ok(sink)
+/// Prepares standard output, and returns it if it is a regular file, which can be synced. If an earlier run left an
+/// incomplete line in it, ends that line, which would otherwise make the next one unreadable too.
+///
+/// # Errors
+///
+/// Fails if standard output cannot be inspected or written.
+pub fn open() -> anyhow::Result<Option<File>> {
+    let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let metadata = file.metadata()?;
+    if metadata.is_file() && last_byte(metadata.len()).is_some_and(|byte| byte != b'\n') {
+        write_or_stop(b"\n")?;
     }
-
-    /// Writes and flushes `lines`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if standard output cannot be written.
-    pub fn write(&mut self, lines: &str) -> Result<(), StdoutError> {
-        self.out.write(lines.as_bytes())?;
-        self.out.flush()
-    }
-
-    /// Makes the written lines durable if standard output is a file.
-    ///
-    /// # Errors
-    ///
-    /// Fails if fsync fails.
-    pub fn sync(&self) -> anyhow::Result<()> {
-        self.file.iter().try_for_each(File::sync_data).context("cannot sync standard output")
-    }
+    Ok(metadata.is_file().then_some(file))
 }
 
 /// Returns the last byte of standard output, a file of `length` bytes, if it can be reopened for reading.
