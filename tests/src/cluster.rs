@@ -251,8 +251,11 @@ pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 pub fn scrape(cluster: &LocalCluster, node: u16) -> String {
     let address = format!("127.0.0.1:{}", cluster.admin_port(node));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let (_, body) =
-        runtime.block_on(dunlin_admin::http::get(&address, "/metrics")).expect("the node responds");
+    let request = async {
+        let mut connection = dunlin_admin::http::HttpConnection::open(&address).await?;
+        connection.get(&address, "/metrics").await
+    };
+    let (_, body) = runtime.block_on(request).expect("the node responds");
     String::from_utf8_lossy(&body).into_owned()
 }
 

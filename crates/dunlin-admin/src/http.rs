@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "I/O boundary: runs on tokio, never in the simulator")]
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -60,7 +60,11 @@ impl HttpConnection {
     }
 
     /// Sends `GET path` to the server at `address`, and returns the status code and the body.
-    pub(crate) async fn get(&mut self, address: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection breaks or the response cannot be read.
+    pub async fn get(&mut self, address: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
         let response = self.send(Request::get(path).body(Bytes::new())?).await?;
         Ok((response.status().as_u16(), read_body(address, response).await?))
     }
@@ -81,15 +85,4 @@ pub(crate) async fn connect(address: &str) -> std::io::Result<TcpStream> {
 pub async fn read_body(address: &str, response: Response<Incoming>) -> anyhow::Result<Bytes> {
     let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
     Ok(body.map_err(|error| anyhow!("failed to read the response from {address}: {error}"))?.to_bytes())
-}
-
-/// Sends `GET path` on a new connection, and returns the status code and the body.
-///
-/// # Errors
-///
-/// Fails if the connection fails or the response cannot be read.
-pub async fn get(address: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
-    let mut connection =
-        HttpConnection::open(address).await.with_context(|| format!("cannot connect to {address}"))?;
-    connection.get(address, path).await
 }

@@ -94,11 +94,11 @@ pub struct RepairCounts {
     pub bytes: u64,
 }
 
-/// Response to `repair?cancel=true`.
+/// Response to `cancel`, `cancelquery` and `repair?cancel=true`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CancelResponse {
-    /// Number of repairs cancelled.
+    /// Number of tasks, statements or repairs cancelled.
     pub cancelled: u64,
 }
 

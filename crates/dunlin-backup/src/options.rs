@@ -1,7 +1,7 @@
 //! Options of the backup operations, which are also the arguments of `dunlin backup`.
 
 use clap::Args;
-use dunlin_admin::client::{AdminAddress, AdminClient, AdminCredentials};
+use dunlin_admin::client::{AdminClient, AdminCredentials, admin_address};
 
 /// Parses the value of `--until` into microseconds since the Unix epoch; `latest` gives `u64::MAX`.
 fn parse_restore_time(text: &str) -> Result<u64, String> {
@@ -71,7 +71,7 @@ pub struct AdminOptions {
 impl AdminOptions {
     /// Connects to the node's admin API.
     pub(crate) async fn connect(&self) -> anyhow::Result<AdminClient> {
-        let address = AdminAddress::from_options(self.host.as_deref(), None)?;
+        let address = admin_address(self.host.as_deref(), None)?;
         AdminClient::connect(&address, None, &self.credentials).await
     }
 }

@@ -21,6 +21,37 @@ impl NodeAddress {
         NodeAddress { host: host.into(), port }
     }
 
+    /// Splits the text of an address into its host and, if it has one, its port.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the host or the port is malformed.
+    pub fn split(text: &str) -> Result<(&str, Option<u16>), ParseAddressError> {
+        let bad = |reason| ParseAddressError { text: text.to_owned(), reason };
+        let whole = text.trim();
+        let (host, port) = if let Some(rest) = whole.strip_prefix('[') {
+            let (host, after) = rest.split_once(']').ok_or_else(|| bad("missing closing ]"))?;
+            match after.strip_prefix(':') {
+                Some(port) => (host, Some(port)),
+                None if after.is_empty() => (host, None),
+                None => return Err(bad("expected :PORT after ]")),
+            }
+        } else if whole.matches(':').count() > 1 && !whole.contains("//") {
+            // An IPv6 address with a port is written with brackets.
+            (whole, None)
+        } else {
+            whole.split_once(':').map_or((whole, None), |(host, port)| (host, Some(port)))
+        };
+        if host.is_empty() || host.contains(|c: char| c.is_whitespace() || "/@,'\"[]".contains(c)) {
+            return Err(bad("expected HOST or HOST:PORT"));
+        }
+        let Some(port) = port else { return Ok((host, None)) };
+        match port.parse::<u16>() {
+            Ok(port @ 1..) => Ok((host, Some(port))),
+            _ => Err(bad("the port must be a number from 1 to 65535")),
+        }
+    }
+
     /// Returns the host: a name, or an IP address without brackets.
     pub fn host(&self) -> &str {
         &self.host
@@ -54,33 +85,8 @@ impl FromStr for NodeAddress {
     type Err = ParseAddressError;
 
     fn from_str(text: &str) -> Result<NodeAddress, ParseAddressError> {
-        let bad = |reason| ParseAddressError { text: text.to_owned(), reason };
-        let whole = text.trim();
-        let (host, port) = if let Some(rest) = whole.strip_prefix('[') {
-            let (host, after) = rest.split_once(']').ok_or_else(|| bad("missing closing ]"))?;
-            match after.strip_prefix(':') {
-                Some(port) => (host, Some(port)),
-                None if after.is_empty() => (host, None),
-                None => return Err(bad("expected :PORT after ]")),
-            }
-        } else if whole.matches(':').count() > 1 && !whole.contains("//") {
-            // An IPv6 address with a port is written with brackets.
-            (whole, None)
-        } else {
-            whole.split_once(':').map_or((whole, None), |(host, port)| (host, Some(port)))
-        };
-        if host.is_empty() || host.contains(|c: char| c.is_whitespace() || "/@,'\"[]".contains(c)) {
-            return Err(bad("expected HOST or HOST:PORT"));
-        }
-        let port = match port {
-            None => CLIENT_PORT,
-            Some(port) => port
-                .parse()
-                .ok()
-                .filter(|port| *port > 0)
-                .ok_or_else(|| bad("the port must be a number from 1 to 65535"))?,
-        };
-        Ok(NodeAddress::new(host, port))
+        let (host, port) = NodeAddress::split(text)?;
+        Ok(NodeAddress::new(host, port.unwrap_or(CLIENT_PORT)))
     }
 }
 

@@ -7,7 +7,7 @@ pub use controls::{ControlCommand, StreamUnitArgs};
 pub use data::{RepairArgs, ScopeArgs, SnapshotArgs, SstableTaskArgs, joined};
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
-use dunlin_admin::client::{AdminAddress, AdminCredentials};
+use dunlin_admin::client::{AdminCredentials, NodeAddress, admin_address};
 use dunlin_admin::{KeyParams, KeyspaceParams, SettingChange, SettingKey};
 use dunlin_terminal::{DocumentationCommand, Format, parse_seconds};
 use std::path::PathBuf;
@@ -455,8 +455,8 @@ impl NodetoolCli {
     /// # Errors
     ///
     /// Fails if the host or port is malformed.
-    pub fn address(&self) -> anyhow::Result<AdminAddress> {
-        AdminAddress::from_options(self.host.as_deref(), self.port)
+    pub fn address(&self) -> anyhow::Result<NodeAddress> {
+        admin_address(self.host.as_deref(), self.port)
     }
 }
 

@@ -4,8 +4,8 @@
 #![allow(clippy::disallowed_methods, reason = "command-line tools run on tokio, never in the simulator")]
 
 use crate::args::NodetoolCli;
-use anyhow::{Context, bail, ensure};
-use dunlin_admin::client::{AdminAddress, AdminClient, AdminResult, POLL_EVERY};
+use anyhow::{bail, ensure};
+use dunlin_admin::client::{AdminClient, AdminResult, POLL_EVERY, admin_address};
 use dunlin_admin::endpoint::{self as api, Endpoint};
 use dunlin_admin::{InfoResponse, NodeStatusEntry, StatusResponse};
 use dunlin_terminal::ProgressReporter;
@@ -113,12 +113,10 @@ impl Members {
         request: impl AsyncFn(AdminClient, InfoResponse) -> anyhow::Result<T>,
     ) -> Vec<(&NodeStatusEntry, anyhow::Result<T>)> {
         let one = async |node: &NodeStatusEntry| {
-            let address = match node.host_id == self.first {
-                true => cli.address()?,
-                false => AdminAddress::from_options(
-                    Some(node.admin.as_deref().context("the node's admin address is unknown")?),
-                    None,
-                )?,
+            let address = match &node.admin {
+                _ if node.host_id == self.first => cli.address()?,
+                Some(address) => admin_address(Some(address.as_str()), None)?,
+                None => bail!("the node's admin address is unknown"),
             };
             let mut admin = AdminClient::connect(&address, limit, &cli.credentials).await?;
             let info = admin.call(api::Info, &()).await?.read()?;

@@ -8,7 +8,7 @@ use crate::render::CommandReport;
 use crate::render::format::{age, size};
 use crate::session::NodeSession;
 use anyhow::ensure;
-use dunlin_admin::client::AdminAddress;
+use dunlin_admin::client::NodeAddress;
 use dunlin_admin::{InfoResponse, StatusResponse, StreamingStatus, Transition, endpoint as api};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 /// Timeout for a TCP connection attempt to be accepted or rejected.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
-async fn listens(address: &AdminAddress) -> bool {
+async fn listens(address: &NodeAddress) -> bool {
     matches!(timeout(CONNECT_WITHIN, TcpStream::connect(address.to_string())).await, Ok(Ok(_)))
 }
 
@@ -105,7 +105,7 @@ pub fn describe_progress(transition: &Transition) -> (String, Option<f64>) {
 /// # Errors
 ///
 /// Fails if the request fails or the node does not stop within the timeout.
-pub async fn stop(node: &mut NodeSession, address: &AdminAddress) -> anyhow::Result<CommandReport> {
+pub async fn stop(node: &mut NodeSession, address: &NodeAddress) -> anyhow::Result<CommandReport> {
     node.admin.call(api::Stop, &()).await?;
     while listens(address).await {
         let is_in_time = !node.admin.is_past_deadline();

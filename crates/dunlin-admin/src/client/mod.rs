@@ -12,13 +12,14 @@
 
 mod options;
 
-pub use options::{AdminAddress, AdminCredentials};
+pub use dunlin_client::NodeAddress;
+pub use options::{AdminCredentials, admin_address};
 
 use crate::endpoint::{self, Access, Endpoint};
 use crate::http::{self, HttpConnection};
 use crate::params::url;
 use anyhow::{Context, anyhow, bail};
-use dunlin_client::{ClientTls, NodeAddress, tls_handshake};
+use dunlin_client::{ClientTls, tls_handshake};
 use dunlin_terminal::ProgressReporter;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
@@ -80,7 +81,7 @@ impl<T: DeserializeOwned> AdminReply<T> {
 
 /// Client for the admin API of one node.
 pub struct AdminClient {
-    address: AdminAddress,
+    address: NodeAddress,
     tls: Option<ClientTls>,
     connection: HttpConnection,
     /// File with the admin token; not read for public endpoints.
@@ -98,7 +99,7 @@ impl AdminClient {
     /// Fails if the connection fails or times out, or the peer is not a Dunlin admin port. The message names
     /// the address and what to check.
     pub async fn connect(
-        address: &AdminAddress,
+        address: &NodeAddress,
         limit: Option<Duration>,
         credentials: &AdminCredentials,
     ) -> anyhow::Result<AdminClient> {
@@ -111,7 +112,7 @@ impl AdminClient {
     ///
     /// As [`AdminClient::connect`].
     pub async fn connect_with(
-        address: &AdminAddress,
+        address: &NodeAddress,
         limit: Option<Duration>,
         tls: Option<ClientTls>,
         token_file: Option<PathBuf>,
@@ -273,7 +274,7 @@ fn soonest(within: Duration, until: Option<Instant>) -> Instant {
     until.map_or(soon, |until| until.min(soon))
 }
 
-async fn open(at: &AdminAddress, tls: Option<&ClientTls>, until: Instant) -> anyhow::Result<HttpConnection> {
+async fn open(at: &NodeAddress, tls: Option<&ClientTls>, until: Instant) -> anyhow::Result<HttpConnection> {
     let hint = || {
         format!(
             "no node responds at {at}: check that it is running and that this is its [admin] address \
@@ -285,14 +286,13 @@ async fn open(at: &AdminAddress, tls: Option<&ClientTls>, until: Instant) -> any
     let stream = stream.with_context(hint)?;
     let peer = stream.peer_addr().with_context(hint)?;
     let Some(tls) = tls else { return HttpConnection::over(peer, stream).await };
-    let node = NodeAddress::new(&at.host, at.port);
-    let secured = timeout_at(until, tls_handshake(tls, &node, stream)).await;
+    let secured = timeout_at(until, tls_handshake(tls, at, stream)).await;
     let stream = secured.map_err(|_| anyhow!("the TLS handshake with {at} timed out: check admin.tls"))??;
     HttpConnection::over(peer, stream).await
 }
 
 /// Probes the node's liveness and returns an error once it has failed several probes in a row.
-async fn wait_until_unresponsive(at: &AdminAddress, tls: Option<&ClientTls>) -> anyhow::Error {
+async fn wait_until_unresponsive(at: &NodeAddress, tls: Option<&ClientTls>) -> anyhow::Error {
     let mut missed = 0;
     loop {
         sleep(PROBE_EVERY).await;

@@ -1,9 +1,8 @@
 //! The address of the admin port, the admin token (`admin.token_file`) and the TLS settings, from options or the environment.
 
 use anyhow::{Context, bail, ensure};
-use dunlin_client::ClientTls;
+use dunlin_client::{ClientTls, NodeAddress, ParseAddressError};
 use dunlin_terminal::or_variable;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 /// Default host of the admin port; `DEFAULT_PORT` is its default port.
@@ -13,74 +12,31 @@ const DEFAULT_PORT: u16 = 7199;
 const HOST_VARIABLE: &str = "DUNLIN_ADMIN_HOST";
 const PORT_VARIABLE: &str = "DUNLIN_ADMIN_PORT";
 
-/// Host and port of a node's admin API.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AdminAddress {
-    pub(super) host: String,
-    pub(super) port: u16,
-}
-
-impl fmt::Display for AdminAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+/// Determines the address of a node's admin API from the options, then the environment, then the defaults. The
+/// environment is read only for what the options omit.
+///
+/// # Errors
+///
+/// Fails if the host or port is malformed, or `--host` and `--port` give different ports.
+pub fn admin_address(host: Option<&str>, port: Option<u16>) -> anyhow::Result<NodeAddress> {
+    let source = if host.is_some() { "--host" } else { HOST_VARIABLE };
+    let place =
+        or_variable(host.map(str::to_owned), HOST_VARIABLE)?.unwrap_or_else(|| DEFAULT_HOST.to_owned());
+    let (name, host_port) = split(&place).context(source)?;
+    let port = match (port, host_port) {
+        (Some(port), Some(host_port)) if host.is_some() && port != host_port => {
+            bail!("--host {place} and --port {port} specify two ports: give only one")
         }
-    }
-}
-
-impl AdminAddress {
-    /// Determines the address from the options, then the environment, then the defaults. The environment is
-    /// read only for what the options omit.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the host or port is malformed, or `--host` and `--port` give different ports.
-    pub fn from_options(host: Option<&str>, port: Option<u16>) -> anyhow::Result<AdminAddress> {
-        let env_host = match host {
-            Some(_) => None,
-            None => dunlin_terminal::variable::<String>(HOST_VARIABLE)?,
-        };
-        let (place, source) = match (host, &env_host) {
-            (Some(host), _) => (host, "--host"),
-            (None, Some(host)) => (host.as_str(), HOST_VARIABLE),
-            (None, None) => (DEFAULT_HOST, ""),
-        };
-        let (host, host_port) = split(place).with_context(|| format!("{source} {place}"))?;
-        let port = match (port, host_port) {
-            (Some(port), Some(host_port)) if source == "--host" && port != host_port => {
-                bail!("--host {place} and --port {port} specify two ports: give only one")
-            }
-            (Some(port), _) | (None, Some(port)) => port,
-            (None, None) => dunlin_terminal::variable(PORT_VARIABLE)?.unwrap_or(DEFAULT_PORT),
-        };
-        Ok(AdminAddress { host: host.to_owned(), port })
-    }
-}
-
-/// Parses `HOST`, `HOST:PORT`, an IPv6 address with or without brackets, or the URL that `dunlin local`
-/// prints.
-fn split(text: &str) -> anyhow::Result<(&str, Option<u16>)> {
-    let text = text.strip_prefix("http://").unwrap_or(text);
-    let text = text.strip_suffix('/').unwrap_or(text);
-    let (host, port) = match text.strip_prefix('[') {
-        Some(bracketed) => {
-            let (host, rest) = bracketed.split_once(']').context("missing closing bracket")?;
-            match rest {
-                "" => (host, None),
-                rest => {
-                    (host, Some(rest.strip_prefix(':').context("expected :PORT after the closing bracket")?))
-                }
-            }
-        }
-        None if text.matches(':').count() > 1 => (text, None),
-        None => text.split_once(':').map_or((text, None), |(host, port)| (host, Some(port))),
+        (Some(port), _) | (None, Some(port)) => port,
+        (None, None) => dunlin_terminal::variable(PORT_VARIABLE)?.unwrap_or(DEFAULT_PORT),
     };
-    if host.is_empty() || host.contains(['/', ' ']) {
-        bail!("invalid host: expected HOST or HOST:PORT");
-    }
-    let port = port.map(|port| port.parse().with_context(|| format!("{port:?} is not a valid port")));
-    Ok((host, port.transpose()?))
+    Ok(NodeAddress::new(name, port))
+}
+
+/// Splits an address, or the URL that `dunlin local` prints, into its host and its port.
+fn split(text: &str) -> Result<(&str, Option<u16>), ParseAddressError> {
+    let text = text.strip_prefix("http://").unwrap_or(text);
+    NodeAddress::split(text.strip_suffix('/').unwrap_or(text))
 }
 
 /// Options with which a tool and a node's admin port authenticate each other.
@@ -183,7 +139,7 @@ mod tests {
 
     #[test]
     fn options_determine_the_address() {
-        let named = |host, port| AdminAddress::from_options(host, port).map(|place| place.to_string());
+        let named = |host, port| admin_address(host, port).map(|place| place.to_string());
         assert_eq!(named(Some("n1:1"), None).unwrap(), "n1:1");
         assert_eq!(named(Some("n1"), Some(2)).unwrap(), "n1:2");
         assert_eq!(named(Some("::1"), Some(2)).unwrap(), "[::1]:2");

@@ -12,9 +12,9 @@ pub use plan::LocalArgs;
 use crate::signals::Signals;
 use anyhow::{Context, bail, ensure};
 use comfy_table::{Table, presets};
-use dunlin_admin::client::{AdminAddress, AdminClient};
+use dunlin_admin::client::AdminClient;
 use dunlin_admin::endpoint;
-use dunlin_client::ClientTls;
+use dunlin_client::{ClientTls, NodeAddress};
 use dunlin_terminal::{ProgressReporter, errln, outln};
 use plan::{LocalClusterPlan, NodePlan};
 use process::NodeProcess;
@@ -179,7 +179,7 @@ async fn connect(node: &NodePlan) -> anyhow::Result<AdminClient> {
     let config = dunlin_server::config::load(&node.config_file())?;
     let tls = config.admin.tls.then(|| ClientTls::from_ca_file(&config.internode.ca)).transpose()?;
     let token_file = Some(config.admin.token_file).filter(|file| !file.as_os_str().is_empty());
-    let address = AdminAddress::from_options(Some(&node.admin.to_string()), None)?;
+    let address = NodeAddress::new(node.admin.ip().to_string(), node.admin.port());
     AdminClient::connect_with(&address, Some(ADMIN_TIMEOUT), tls, token_file).await
 }
 
