@@ -111,8 +111,9 @@ pub struct TaskParams {
 
 /// Names a running statement.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "client", derive(clap::Args))]
 pub struct QueryParams {
-    /// Its id, as `queries` lists it.
+    /// Id of the statement, as `queries` lists it
     pub id: String,
 }
 

@@ -8,7 +8,7 @@ pub use data::{RepairArgs, ScopeArgs, SnapshotArgs, SstableTaskArgs, joined};
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use dunlin_admin::client::{AdminCredentials, NodeAddress, admin_address};
-use dunlin_admin::{KeyParams, KeyspaceParams, SettingChange, SettingKey};
+use dunlin_admin::{KeyParams, KeyspaceParams, QueryParams, SettingChange, SettingKey};
 use dunlin_terminal::{DocumentationCommand, Format, parse_seconds};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -126,10 +126,7 @@ pub enum NodetoolCommand {
     /// List the statements that this node is coordinating, with their senders and the time spent in each stage
     Queries,
     /// Cancel a statement that is still queued, or a read of many rows; its client gets the error CANCELLED
-    Cancelquery {
-        /// Id of the statement, as `queries` lists it
-        id: String,
-    },
+    Cancelquery(QueryParams),
     /// Show the keys most often read and written on this node in the last minute or two
     Toppartitions {
         /// Limit to this keyspace

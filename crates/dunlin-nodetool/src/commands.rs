@@ -9,7 +9,7 @@ use dunlin_admin::client::AdminClient;
 use dunlin_admin::endpoint as api;
 use dunlin_admin::{
     CleanupResult, ClearSnapshotParams, ClusterSnapshot, InfoResponse, KeyspaceParams, LevelParams,
-    LoggingLevel, QueryParams, RestoreParams, TableParams, TableScope, TaskParams, TopParams, VerifyResult,
+    LoggingLevel, RestoreParams, TableParams, TableScope, TaskParams, TopParams, VerifyResult,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -160,9 +160,9 @@ async fn operate(cli: &NodetoolCli, node: &mut NodeSession) -> anyhow::Result<Re
             let cancelled = node.admin.call(api::Cancel, &TaskParams { id: *id }).await?;
             Report::new(cancelled, |_| format!("task {id} will stop after its current step\n"))
         }
-        Command::Cancelquery { id } => {
-            let cancelled = node.admin.call(api::CancelQuery, &QueryParams { id: id.clone() }).await?;
-            Report::new(cancelled, |_| format!("statement {id} is cancelled\n"))
+        Command::Cancelquery(query) => {
+            let cancelled = node.admin.call(api::CancelQuery, query).await?;
+            Report::new(cancelled, |_| format!("statement {} is cancelled\n", query.id))
         }
         Command::Snapshot(args) if args.cluster => {
             let taken = node.run(api::SnapshotCluster, &args.snapshot_params()).await?;

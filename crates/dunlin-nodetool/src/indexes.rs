@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Fails if the first node cannot list the members, or the timeout expires. Other nodes' errors are in the result.
 #[allow(clippy::disallowed_methods, reason = "command-line tools wait in real time")]
 pub async fn run(cli: &NodetoolCli, first: &mut NodeSession, wait: bool) -> anyhow::Result<CommandReport> {
-    let members = Members::fetch(&mut first.admin).await?;
+    let members = Members::fetch(cli, cli.timeout).await?;
     loop {
         let mut cluster = ClusterIndexes::default();
         let responses =

@@ -27,7 +27,6 @@ mod wait;
 use anyhow::{Context, bail};
 use args::{NodetoolCli, NodetoolCommand};
 use clap::CommandFactory;
-use dunlin_admin::client::AdminClient;
 use dunlin_terminal::{Format, ProgressReporter, printable, write_output};
 use render::CommandReport;
 use serde::Serialize;
@@ -98,9 +97,7 @@ async fn run_on_all_nodes(cli: &NodetoolCli) -> anyhow::Result<()> {
     if !commands::supports_all(&cli.subcommand) {
         bail!("{} does not support --all: run it on one node at a time with --host", cli.subcommand.name());
     }
-    let members =
-        Members::fetch(&mut AdminClient::connect(&cli.address()?, cli.timeout, &cli.credentials).await?)
-            .await?;
+    let members = Members::fetch(cli, cli.timeout).await?;
     let execute = async |admin, _| {
         commands::execute(cli, NodeSession { admin, progress: ProgressReporter::silent() }).await
     };

@@ -79,7 +79,6 @@ impl NodeSession {
 const CONCURRENCY: usize = 32;
 
 /// The cluster's nodes, as reported by the node that was contacted first.
-#[derive(Default)]
 pub struct Members {
     /// Cluster status, excluding nodes that have left.
     pub status: StatusResponse,
@@ -88,12 +87,13 @@ pub struct Members {
 }
 
 impl Members {
-    /// Fetches the list of nodes from the connected node.
+    /// Fetches the list of nodes from the node on the command line, within `limit`.
     ///
     /// # Errors
     ///
-    /// Fails if the status or info request fails or cannot be parsed.
-    pub async fn fetch(admin: &mut AdminClient) -> anyhow::Result<Members> {
+    /// Fails if that node cannot be reached, or the status or info request fails or cannot be parsed.
+    pub async fn fetch(cli: &NodetoolCli, limit: Option<Duration>) -> anyhow::Result<Members> {
+        let mut admin = AdminClient::connect(&cli.address()?, limit, &cli.credentials).await?;
         let mut status = admin.call(api::Status, &()).await?.read()?;
         status.nodes.retain(|node| node.state != "left");
         Ok(Members { status, first: admin.call(api::Info, &()).await?.read()?.host_id })

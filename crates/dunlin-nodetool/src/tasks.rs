@@ -11,7 +11,6 @@ use dunlin_admin::{
     CancelRepairParams, CancelResponse, RepairCounts, RepairParams, RepairStatus, TableScope, TaskList,
     TaskParams, TaskStatus,
 };
-use serde_json::json;
 use std::fmt::Write as _;
 
 /// Starts a task, shows its progress until it finishes, and returns its result.
@@ -113,8 +112,7 @@ fn cancelled(CancelResponse { cancelled }: &CancelResponse) -> String {
 fn repaired(repair: &RepairStatus) -> String {
     let mut out = String::new();
     if !repair.peers.is_empty() {
-        let peers: Vec<_> = repair.peers.iter().map(|peer| json!(peer)).collect();
-        let _ = writeln!(out, "{}\n", table(&peers, ""));
+        let _ = writeln!(out, "{}\n", table(&repair.peers, ""));
     }
     let RepairCounts { ranges, ranges_differing, ranges_stale: stale, records_differing: differing, .. } =
         repair.all;

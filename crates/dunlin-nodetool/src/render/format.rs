@@ -3,51 +3,34 @@
 use bytesize::ByteSize;
 use comfy_table::{Row, Table, presets};
 use dunlin_terminal::printable;
-use serde_json::Value;
-use std::fmt::Write;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 /// Field name suffixes that indicate the unit of the value.
 pub(super) const UNITS: [&str; 3] = ["_bytes", "_s", "_us"];
 
 /// Renders objects as aligned `name : value` lines and lists of objects as tables, indenting nested values.
 pub(super) fn tree(value: &Value, depth: usize) -> String {
+    let Value::Object(map) = value else { return cell(value) + "\n" };
     let pad = "  ".repeat(depth);
-    let mut out = String::new();
-    match value {
-        Value::Object(map) => {
-            let width = map.iter().map(|(name, value)| label(name, value).len()).max().unwrap_or(0);
-            for (name, value) in map {
-                match value {
-                    Value::Object(inner) if !inner.is_empty() => {
-                        let _ = write!(out, "{pad}{name}:\n{}", tree(value, depth + 1));
-                    }
-                    Value::Array(list) if !list.is_empty() && list.iter().all(Value::is_object) => {
-                        let _ = writeln!(out, "{pad}{name}:\n{}", table(list, &pad));
-                    }
-                    _ => {
-                        let _ =
-                            writeln!(out, "{pad}{:width$} : {}", label(name, value), with_unit(name, value));
-                    }
-                }
-            }
-        }
+    let width = map.iter().map(|(name, value)| label(name, value).len()).max().unwrap_or(0);
+    let field = |(name, value): (&String, &Value)| match value {
+        Value::Object(inner) if !inner.is_empty() => format!("{pad}{name}:\n{}", tree(value, depth + 1)),
         Value::Array(list) if !list.is_empty() && list.iter().all(Value::is_object) => {
-            out = table(list, &pad) + "\n"
+            format!("{pad}{name}:\n{}\n", table(list, &pad))
         }
-        other => {
-            let _ = writeln!(out, "{pad}{}", cell(other));
-        }
-    }
-    out
+        _ => format!("{pad}{:width$} : {}\n", label(name, value), with_unit(name, value)),
+    };
+    map.iter().map(field).collect()
 }
 
-pub(crate) fn table(list: &[Value], pad: &str) -> String {
+/// Renders objects as a table with a column for each field, and starts each line with `pad`.
+pub(crate) fn table(objects: &[impl Serialize], pad: &str) -> String {
+    let list: Vec<Value> = objects.iter().map(|object| json!(object)).collect();
     let mut columns: Vec<&String> = Vec::new();
-    for row in list {
-        for name in row.as_object().into_iter().flat_map(|map| map.keys()) {
-            if !columns.contains(&name) {
-                columns.push(name);
-            }
+    for name in list.iter().filter_map(Value::as_object).flat_map(|map| map.keys()) {
+        if !columns.contains(&name) {
+            columns.push(name);
         }
     }
     // Put the identifying columns first; the others stay in alphabetical order.
@@ -58,7 +41,7 @@ pub(crate) fn table(list: &[Value], pad: &str) -> String {
         let units = list.iter().map(|row| label(name, &row[name.as_str()]));
         units.min_by_key(|label| label.len()).unwrap_or(name).to_owned()
     }));
-    for row in list {
+    for row in &list {
         table.add_row(columns.iter().map(|c| with_unit(c, &row[c.as_str()])));
     }
     lines(&mut table).lines().map(|line| format!("{pad}{line}")).collect::<Vec<_>>().join("\n")
@@ -142,10 +125,8 @@ pub(crate) fn cell(value: &Value) -> String {
             .map(|(name, value)| format!("{name}={}", with_unit(name, value)))
             .collect::<Vec<_>>()
             .join(" "),
-        Value::Number(number) => match number.as_f64().filter(|_| number.is_f64()) {
-            Some(real) => rounded(real),
-            None => number.to_string(),
-        },
+        Value::Number(number) if number.is_f64() => rounded(number.as_f64().unwrap_or_default()),
+        Value::Number(number) => number.to_string(),
     }
 }
 

@@ -5,7 +5,6 @@ use dunlin_admin::{
     ClusterSnapshot, NodeSnapshot, PastCompaction, ScrubResult, SnapshotList, SnapshotSummary, VerifyResult,
 };
 use dunlin_terminal::printable;
-use serde_json::{Value, json};
 use std::fmt::Write as _;
 
 /// Renders the snapshot list, one line per snapshot.
@@ -68,13 +67,9 @@ pub fn scrubbed(ScrubResult { tables_checked: tables, scrubbed }: &ScrubResult) 
     if scrubbed.is_empty() {
         return format!("{tables} tables checked, all SSTables are intact: nothing to do\n");
     }
-    let rows: Vec<Value> = scrubbed.iter().map(|table| json!(table)).collect();
-    let mut out = table(&rows, "") + "\n";
-    out.push_str(
-        "The lost data is being fetched from the other replicas; `nodetool status` shows a warning until \
-         that completes.\n",
-    );
-    out
+    table(scrubbed, "")
+        + "\nThe lost data is being fetched from the other replicas; `nodetool status` shows a warning until \
+           that completes.\n"
 }
 
 /// Renders the summary of a newly taken snapshot.

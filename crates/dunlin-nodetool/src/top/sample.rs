@@ -56,10 +56,6 @@ pub struct ClusterSampler<'a> {
     before: BTreeMap<String, Counts>,
 }
 
-async fn members(cli: &NodetoolCli, limit: Option<Duration>) -> anyhow::Result<Members> {
-    Members::fetch(&mut AdminClient::connect(&cli.address()?, limit, &cli.credentials).await?).await
-}
-
 async fn fetch_stats(
     mut admin: AdminClient,
     info: InfoResponse,
@@ -76,13 +72,13 @@ impl ClusterSampler<'_> {
     ///
     /// Fails if that node does not respond. In later samples, such a failure is only displayed.
     pub async fn new(cli: &NodetoolCli) -> anyhow::Result<ClusterSampler<'_>> {
-        Ok(ClusterSampler { cli, members: members(cli, cli.timeout).await?, before: BTreeMap::new() })
+        Ok(ClusterSampler { cli, members: Members::fetch(cli, cli.timeout).await?, before: BTreeMap::new() })
     }
 
     /// Queries all nodes and returns a new sample.
     pub async fn sample(&mut self) -> ClusterSample {
         let limit = self.cli.timeout.or(Some(NODE_TIMEOUT));
-        match members(self.cli, limit).await {
+        match Members::fetch(self.cli, limit).await {
             Ok(members) => self.members = members,
             Err(_) => {
                 self.members.status.attention = vec![
