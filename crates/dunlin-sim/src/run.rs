@@ -12,9 +12,7 @@ use crate::random::RandomPurpose;
 use crate::repair_cost;
 use crate::table_options::{SimCollections, TablePreset};
 use crate::workload::{ALTERED_TABLE, COLLECTIONS_TABLE, KEYSPACE, SimClient, TABLE, Workload, unpadded};
-use dunlin_check::oracle::{
-    CheckAssumptions, CheckCounts, FinalValues, KeyId, Rule, Violation, check, check_around,
-};
+use dunlin_check::oracle::{CheckAssumptions, FinalValues, KeyId, Rule, Violation, check, check_around};
 use dunlin_linearizability::check_serial;
 use dunlin_testkit::executor::UPDATE_REORDERED;
 use dunlin_testkit::executor::{PreemptionCounts, SimStopReason, SimWorld};
@@ -138,8 +136,8 @@ pub struct SimReport {
     pub writes: [u64; 3],
     /// Number of reads that succeeded and that failed.
     pub reads: [u64; 2],
-    /// Counts of the reads that the history checker verified.
-    pub checked: CheckCounts,
+    /// Number of reads that the history checker verified.
+    pub reads_checked: u64,
     /// Time from the end of all faults until the replicas converged.
     pub healed_in: Nanos,
 }
@@ -230,7 +228,7 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     violations.extend(cluster.disk_waits_on_workers());
     cluster.close();
     report.healed_in = healed_in;
-    report.checked = checked;
+    report.reads_checked = checked;
     report.violations = violations;
     report.writes = history.outcomes();
     report.reads = [history.reads.len() as u64, history.reads_failed];

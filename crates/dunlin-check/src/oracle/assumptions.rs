@@ -35,6 +35,7 @@ pub struct CheckAssumptions {
     pub fixed_replicas: bool,
 }
 
+#[cfg(any(test, feature = "testing"))]
 impl CheckAssumptions {
     /// Returns whether a read must reach a replica that still has an acknowledged write. Each is given by its
     /// consistency level and the index of its coordinator's data centre.

@@ -10,36 +10,30 @@ use dunlin_types::Consistency;
 use dunlin_types::consistency::majority;
 use dunlin_types::time::Nanos;
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 /// The values of each key after all injected faults have ended and the replicas have converged.
 pub type FinalValues = BTreeMap<KeyId, Vec<String>>;
 
-/// Counts of what the history checker verified.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct CheckCounts {
-    /// Number of reads checked, including the final state of each key.
-    pub reads: u64,
-}
-
-/// Checks a history and returns the violations. `end` holds the values once faults have ended and replicas
-/// have converged, if the run got that far; keys without a value may be omitted.
+/// Checks a history and returns the violations, and the number of reads checked, including the final state of each
+/// key. `end` holds the values once faults have ended and replicas have converged, if the run got that far; keys
+/// without a value may be omitted.
 pub fn check(
     history: &RunHistory,
     terms: CheckAssumptions,
     end: Option<&FinalValues>,
-) -> (Vec<Violation>, CheckCounts) {
+) -> (Vec<Violation>, u64) {
     check_keys(history, |_| terms, end)
 }
 
 /// Like [`check`], for a run in which clocks were wrong only during the period `wrong`. `exact` applies to the reads
 /// that ended before it and to the keys that were first written after it, and `relaxed` to all others.
+#[cfg(any(test, feature = "testing"))]
 pub fn check_around(
     history: &RunHistory,
-    wrong: Range<Nanos>,
+    wrong: std::ops::Range<Nanos>,
     [exact, relaxed]: [CheckAssumptions; 2],
     end: Option<&FinalValues>,
-) -> (Vec<Violation>, CheckCounts) {
+) -> (Vec<Violation>, u64) {
     let terms_from = |first_write: Nanos| if first_write > wrong.end { exact } else { relaxed };
     let (mut violations, checked) = check_keys(history, terms_from, end);
     if violations.is_empty() {
@@ -55,7 +49,7 @@ fn check_keys(
     history: &RunHistory,
     terms_from: impl Fn(Nanos) -> CheckAssumptions,
     end: Option<&FinalValues>,
-) -> (Vec<Violation>, CheckCounts) {
+) -> (Vec<Violation>, u64) {
     let mut keys: BTreeMap<KeyId, (Vec<usize>, Vec<HistoryRead>)> = BTreeMap::new();
     for (id, write) in history.writes.iter().enumerate() {
         keys.entry(write.key).or_default().0.push(id);
@@ -64,17 +58,15 @@ fn check_keys(
         keys.entry(read.key).or_default().1.push(read.clone());
     }
     if let Some(end) = end {
-        for (key, values) in end {
-            keys.entry(*key).or_default().1.push(last_read(*key, values.clone()));
+        for key in end.keys() {
+            keys.entry(*key).or_default();
         }
         for (key, (_, reads)) in &mut keys {
-            if !end.contains_key(key) {
-                reads.push(last_read(*key, Vec::new()));
-            }
+            reads.push(last_read(*key, end.get(key).cloned().unwrap_or_default()));
         }
     }
     let mut violations = Vec::new();
-    let mut checked = CheckCounts::default();
+    let mut checked = 0;
     for (key, (ids, reads)) in keys {
         let terms = terms_from(ids.first().map_or(0, |id| history.writes[*id].invoked));
         let sweep = Sweep::new(history, key, ids, terms);
@@ -85,19 +77,8 @@ fn check_keys(
 
 /// Models a key's final values, after all faults have ended, as a read of all replicas at the end of time.
 fn last_read(key: KeyId, values: Vec<String>) -> HistoryRead {
-    let level = Consistency::All;
-    let time = Nanos::MAX;
-    HistoryRead {
-        key,
-        level,
-        center: 0,
-        invoked: time,
-        completed: time,
-        values,
-        after: None,
-        is_scan: false,
-        filter: None,
-    }
+    let (level, time) = (Consistency::All, Nanos::MAX);
+    HistoryRead { key, level, invoked: time, completed: time, values, ..HistoryRead::default() }
 }
 
 fn is_last(read: &HistoryRead) -> bool {
@@ -133,7 +114,7 @@ impl<'a> Sweep<'a> {
         Sweep { key, terms, ids, pasts }
     }
 
-    fn run(&self, mut reads: Vec<HistoryRead>, violations: &mut Vec<Violation>, checked: &mut CheckCounts) {
+    fn run(&self, mut reads: Vec<HistoryRead>, violations: &mut Vec<Violation>, checked: &mut u64) {
         reads.sort_by_key(|read| read.invoked);
         let mut completions: Vec<(Nanos, CompletedOperation)> = Vec::new();
         for (number, write) in self.pasts.writes.iter().enumerate() {
@@ -171,7 +152,7 @@ impl<'a> Sweep<'a> {
                 }
             }
             if let Some(shown) = &shown[index] {
-                checked.reads += 1;
+                *checked += 1;
                 self.check_read(read, shown, &obligations, violations);
             }
         }

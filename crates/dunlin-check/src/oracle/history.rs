@@ -21,8 +21,9 @@ pub fn write_of(value: &str) -> Option<WriteId> {
 }
 
 /// The table's conflict resolution mode for concurrent writes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
+#[value(rename_all = "snake_case")]
 pub enum TableMode {
     /// All concurrent values are kept as siblings.
     Siblings,
@@ -110,7 +111,7 @@ pub struct HistoryWrite {
 }
 
 /// One successful read in a history.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct HistoryRead {
     /// The key read.
     pub key: KeyId,

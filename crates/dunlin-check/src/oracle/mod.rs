@@ -16,7 +16,9 @@ mod past;
 mod rule;
 
 pub use assumptions::{CheckAssumptions, ReplicationFactors};
-pub use check::{CheckCounts, FinalValues, check, check_around};
+#[cfg(any(test, feature = "testing"))]
+pub use check::check_around;
+pub use check::{FinalValues, check};
 pub use history::{
     Basis, HistoryRead, HistoryWrite, KeyId, ObservedContext, RunHistory, TableMode, WriteId, WriteOutcome,
     value_of, write_of,

@@ -193,19 +193,18 @@ impl WriteBitSet {
 
     /// Returns the smallest integer that is in this set but not in `other`.
     pub fn first_missing_in(&self, other: &WriteBitSet) -> Option<usize> {
-        let blocks = self.0.iter().zip(&other.0).enumerate();
-        blocks.map(|(i, (mine, theirs))| (i, mine & !theirs)).find(|(_, block)| *block != 0).map(first)
+        first_bit(self.0.iter().zip(&other.0).map(|(mine, theirs)| mine & !theirs))
     }
 
     /// Returns the smallest integer that is in both sets.
     pub fn first_common(&self, other: &WriteBitSet) -> Option<usize> {
-        let blocks = self.0.iter().zip(&other.0).enumerate();
-        blocks.map(|(i, (mine, theirs))| (i, mine & theirs)).find(|(_, block)| *block != 0).map(first)
+        first_bit(self.0.iter().zip(&other.0).map(|(mine, theirs)| mine & theirs))
     }
 }
 
-fn first((index, block): (usize, u64)) -> usize {
-    index * 64 + block.trailing_zeros() as usize
+fn first_bit(blocks: impl Iterator<Item = u64>) -> Option<usize> {
+    let (index, block) = blocks.enumerate().find(|(_, block)| *block != 0)?;
+    Some(index * 64 + block.trailing_zeros() as usize)
 }
 
 #[cfg(test)]

@@ -83,17 +83,7 @@ impl WorkloadClient<'_> {
             self.tokens.remember(key, context.as_str().to_owned(), ObservedContext { shown, at: completed });
         }
         let after = after.map(|token| token.seen);
-        let read = HistoryRead {
-            key,
-            level,
-            center: 0,
-            invoked,
-            completed,
-            values,
-            after,
-            is_scan: false,
-            filter: None,
-        };
+        let read = HistoryRead { key, level, invoked, completed, values, after, ..HistoryRead::default() };
         self.check_run.history.lock().reads.push(read);
         Ok(())
     }

@@ -2,8 +2,7 @@
 //! format.
 
 use crate::oracle::{
-    CheckAssumptions, CheckCounts, FinalValues, HistoryRead, HistoryWrite, KeyId, RunHistory, Violation,
-    WriteId, check,
+    CheckAssumptions, FinalValues, HistoryRead, HistoryWrite, KeyId, RunHistory, Violation, WriteId, check,
 };
 use dunlin_types::time::Nanos;
 use serde::{Deserialize, Serialize};
@@ -51,8 +50,8 @@ pub enum HistoryLine {
 }
 
 impl RunRecord {
-    /// Checks the recorded history against all consistency rules.
-    pub fn check(&self) -> (Vec<Violation>, CheckCounts) {
+    /// Checks the recorded history against all consistency rules; see [`check()`].
+    pub fn check(&self) -> (Vec<Violation>, u64) {
         check(&self.history, self.terms, self.end.as_ref())
     }
 

@@ -44,7 +44,7 @@ pub struct CheckReport {
 impl CheckReport {
     /// Checks a recorded run and builds its report.
     pub fn of(record: &RunRecord) -> CheckReport {
-        let (violations, checked) = record.check();
+        let (violations, reads_checked) = record.check();
         let [writes_acknowledged, writes_rejected, writes_unknown] = record.history.outcomes();
         CheckReport {
             writes_acknowledged,
@@ -52,7 +52,7 @@ impl CheckReport {
             writes_unknown,
             reads_succeeded: record.history.reads.len(),
             reads_failed: record.history.reads_failed,
-            reads_checked: checked.reads,
+            reads_checked,
             other_totals: None,
             failures: BTreeMap::new(),
             silences: unavailability_periods(record),

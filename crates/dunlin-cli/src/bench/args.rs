@@ -62,8 +62,8 @@ pub struct BenchArgs {
     #[arg(long)]
     pub table: Option<TableName>,
     /// Conflict resolution mode of the table that the benchmark creates
-    #[arg(long, value_enum, default_value_t = BenchConflictMode::Siblings, conflicts_with = "table")]
-    pub conflicts: BenchConflictMode,
+    #[arg(long, value_enum, default_value_t = TableMode::Siblings, conflicts_with = "table")]
+    pub conflicts: TableMode,
     /// Do not drop the benchmark table (or, with --table, delete the written keys) on exit
     #[arg(long)]
     pub keep: bool,
@@ -139,25 +139,6 @@ impl Mix {
             Mix::A => 0.5,
             Mix::B | Mix::E => 0.95,
             Mix::Context => 1.0 / f64::from(WRITES_PER_READ + 1),
-        }
-    }
-}
-
-#[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
-#[value(rename_all = "snake_case")]
-pub enum BenchConflictMode {
-    /// All concurrent values are kept
-    Siblings,
-    /// The last write wins
-    LastWriteWins,
-}
-
-impl BenchConflictMode {
-    /// Returns the checker's name for this mode.
-    pub fn table_mode(self) -> TableMode {
-        match self {
-            BenchConflictMode::Siblings => TableMode::Siblings,
-            BenchConflictMode::LastWriteWins => TableMode::LastWriteWins,
         }
     }
 }

@@ -92,7 +92,7 @@ async fn check(args: &BenchArgs) -> anyhow::Result<ExitCode> {
         nodes_per_data_centre(&mut connector.connect(&hosts[0]).await?).await?.values().sum();
     let options = CheckOptions {
         seed: args.seed,
-        mode: args.conflicts.table_mode(),
+        mode: args.conflicts,
         replicas: members.clamp(1, REPLICAS),
         disks_lost: 0,
         clients: args.clients,

@@ -192,7 +192,7 @@ pub fn summary_json(plan: &BenchPlan, mixes: &[Value]) -> Value {
     json!({
         "clients": args.clients, "rate": args.rate, "pipeline": args.pipeline, "value_bytes": args.value_size,
         "keys": args.keys, "consistency": plan.settings.consistency.name(), "durability": args.durability,
-        "table": plan.table.to_string(), "conflicts": args.table.is_none().then(|| args.conflicts.table_mode().name()),
+        "table": plan.table.to_string(), "conflicts": args.table.is_none().then(|| args.conflicts.name()),
         "hosts": plan.settings.hosts, "mixes": mixes,
     })
 }

@@ -36,7 +36,7 @@ pub async fn prepare(plan: &BenchPlan) -> anyhow::Result<()> {
         plan.needs_cleanup.store(true, Ordering::Relaxed);
         let replication = replication(&mut connection).await?;
         connection.execute(&format!("CREATE KEYSPACE {keyspace} WITH replication = {replication}")).await?;
-        let conflicts = plan.args.conflicts.table_mode().name();
+        let conflicts = plan.args.conflicts.name();
         let columns = "(key text PRIMARY KEY, value text)";
         connection.execute(&format!("CREATE TABLE {table} {columns} WITH conflicts = '{conflicts}'")).await?;
     }

@@ -4,7 +4,7 @@
 
 use crate::real::{JepsenFormat, SavedRun, create_serial_tables, run_and_check};
 use anyhow::Context;
-use clap::{Args, ValueEnum};
+use clap::Args;
 use dunlin_check::oracle::TableMode;
 use dunlin_check::real::{CheckOptions, CheckReport, CheckRun, ClusterUnderTest, Note, connector};
 use dunlin_client::NodeAddress;
@@ -16,13 +16,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-#[value(rename_all = "snake_case")]
-enum SimConflictMode {
-    Siblings,
-    LastWriteWins,
-}
 
 /// Target cluster and workload settings of the `check` subcommand.
 #[derive(Args, Debug)]
@@ -49,7 +42,7 @@ pub struct SimCheckArgs {
     replicas: usize,
     /// Conflict resolution mode of the test table.
     #[arg(long, value_enum, default_value = "siblings")]
-    conflicts: SimConflictMode,
+    conflicts: TableMode,
     /// Number of nodes whose disks will be lost or rolled back during the check; data stored only on them may
     /// be lost.
     #[arg(long, default_value_t = 0)]
@@ -136,10 +129,7 @@ fn note_input(started: Instant) -> std::io::Result<Arc<Mutex<Vec<Note>>>> {
 fn options(args: &SimCheckArgs) -> CheckOptions {
     CheckOptions {
         seed: args.seed,
-        mode: match args.conflicts {
-            SimConflictMode::Siblings => TableMode::Siblings,
-            SimConflictMode::LastWriteWins => TableMode::LastWriteWins,
-        },
+        mode: args.conflicts,
         replicas: args.replicas,
         disks_lost: args.disks_lost,
         clients: args.clients,

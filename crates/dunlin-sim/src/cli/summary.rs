@@ -44,7 +44,7 @@ impl Summary {
         self.simulated += report.simulated;
         self.polls += report.polls;
         self.messages += report.network.sent;
-        self.reads_checked += report.checked.reads;
+        self.reads_checked += report.reads_checked;
         self.writes.iter_mut().zip(report.writes).for_each(|(sum, n)| *sum += n);
         self.reads.iter_mut().zip(report.reads).for_each(|(sum, n)| *sum += n);
         for (sums, counts) in [(&mut self.coverage, &report.coverage), (&mut self.branches, &report.branches)]
