@@ -26,6 +26,8 @@ use std::time::Duration;
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(200);
 /// Delay after a failed flush or compaction.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Time after which an idle read thread exits.
+const READ_THREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Thread counts and rate limits of the threaded store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,7 +72,7 @@ impl StoreHandle {
         runtime: &SharedRuntime,
         options: ThreadOptions,
     ) -> io::Result<Arc<StoreHandle>> {
-        let reads = ReadThreads::start(options.read_threads)?;
+        let reads = ReadThreads::start(options.read_threads, READ_THREAD_IDLE_TIMEOUT)?;
         let core =
             StoreCore::new(Arc::new(engine), ranges, disk, runtime.clone(), reads, options.read_threads);
         let driver = Arc::new(ThreadedDriver {

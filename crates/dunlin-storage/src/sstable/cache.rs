@@ -7,7 +7,6 @@
 use parking_lot::RwLock;
 use quick_cache::sync::Cache;
 use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
-use std::cell::Cell;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -190,7 +189,8 @@ const STRIPES: usize = 128;
 struct Stripe(AtomicU64);
 
 /// Counter with one stripe per thread, so that counting a read on the fast path needs no locked instruction.
-/// Threads that find no free stripe share the last one, and do use such an instruction.
+/// A stripe is never reused. Later threads, such as those that replace idle read threads, share the last one, and do
+/// use such an instruction.
 pub(crate) struct ThreadCounter([Stripe; STRIPES]);
 
 impl Default for ThreadCounter {
@@ -204,13 +204,8 @@ impl ThreadCounter {
     #[inline]
     pub(crate) fn add(&self) -> u64 {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
-        thread_local!(static STRIPE: Cell<usize> = const { Cell::new(usize::MAX) });
-        let stripe = STRIPE.with(|stripe| {
-            if stripe.get() == usize::MAX {
-                stripe.set(THREADS.fetch_add(1, Ordering::Relaxed));
-            }
-            stripe.get()
-        });
+        thread_local!(static STRIPE: usize = THREADS.fetch_add(1, Ordering::Relaxed));
+        let stripe = STRIPE.with(|stripe| *stripe);
         if stripe >= STRIPES - 1 {
             return self.0[STRIPES - 1].0.fetch_add(1, Ordering::Relaxed) + 1;
         }

@@ -1,14 +1,16 @@
-//! No read stays queued while a read thread sleeps or could be started, and all threads end when they are
-//! dropped. Loom reports either failure as a deadlock.
+//! No read stays queued while a read thread sleeps or could be started, whenever idle threads exit, and all
+//! threads end when they are dropped. Loom reports either failure as a deadlock.
 
 #[path = "../../src/read_threads.rs"]
 mod read_threads;
 
-use dunlin_testkit::loom_sync::{Condvar, Mutex, MutexGuard, model, spawn};
+use dunlin_testkit::loom_sync::{self, Mutex, MutexGuard, model, spawn};
 use read_pool::ThreadSource;
 use read_threads::ReadThreads;
+use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The part of the read pool that its threads use.
 mod read_pool {
@@ -60,11 +62,46 @@ mod thread {
     }
 }
 
+thread_local! {
+    /// The condition variables of the running model's read threads.
+    static CONDVARS: RefCell<Vec<Arc<loom_sync::Condvar>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Condition variable whose waits time out only at [`expire_timeouts`].
+struct Condvar(Arc<loom_sync::Condvar>);
+
+impl Condvar {
+    fn new() -> Condvar {
+        let condvar = Arc::new(loom_sync::Condvar::new());
+        CONDVARS.with_borrow_mut(|all| all.push(Arc::clone(&condvar)));
+        Condvar(condvar)
+    }
+
+    fn wait_for<T>(&self, guard: &mut MutexGuard<'_, T>, _: Duration) {
+        self.0.wait(guard);
+    }
+
+    fn notify_one(&self) {
+        self.0.notify_one();
+    }
+}
+
+fn expire_timeouts() {
+    CONDVARS.with_borrow(Vec::clone).iter().for_each(|condvar| condvar.notify_one());
+}
+
+/// Starts a pool of up to two threads, in a model that can start `available` threads in all.
+fn start(available: usize) -> Arc<ReadThreads> {
+    thread::AVAILABLE.set(available);
+    CONDVARS.with_borrow_mut(Vec::clear);
+    Arc::new(ReadThreads::start(2, Duration::MAX).unwrap())
+}
+
 /// A number of completed steps, for which threads can wait.
 #[derive(Default)]
 struct Steps {
     count: Mutex<usize>,
-    changed: Condvar,
+    changed: loom_sync::Condvar,
 }
 
 impl Steps {
@@ -88,8 +125,7 @@ fn read(threads: &ReadThreads, steps: &Arc<Steps>, wanted: usize) {
 #[test]
 fn second_read_gets_a_thread_while_the_first_one_runs() {
     model(2, || {
-        thread::AVAILABLE.set(2);
-        let (threads, steps) = (ReadThreads::start(2).unwrap(), Arc::new(Steps::default()));
+        let (threads, steps) = (start(2), Arc::new(Steps::default()));
         read(&threads, &steps, 3);
         read(&threads, &steps, 0);
         steps.add_and_wait(3);
@@ -100,8 +136,7 @@ fn second_read_gets_a_thread_while_the_first_one_runs() {
 #[test]
 fn reads_go_on_if_no_second_thread_can_be_started() {
     model(2, || {
-        thread::AVAILABLE.set(1);
-        let (threads, steps) = (Arc::new(ReadThreads::start(2).unwrap()), Arc::new(Steps::default()));
+        let (threads, steps) = (start(1), Arc::new(Steps::default()));
         read(&threads, &steps, 3);
         steps.add_and_wait(2);
         let (same_threads, same_steps) = (threads.clone(), steps.clone());
@@ -110,5 +145,19 @@ fn reads_go_on_if_no_second_thread_can_be_started() {
         read(&threads, &steps, 0);
         steps.add_and_wait(6);
         other_worker.join().unwrap();
+    });
+}
+
+/// The last read may be queued while a thread exits, and no other can be started in its place.
+#[test]
+fn read_is_not_lost_when_idle_threads_time_out() {
+    model(2, || {
+        let (threads, steps) = (start(2), Arc::new(Steps::default()));
+        read(&threads, &steps, 3);
+        read(&threads, &steps, 0);
+        steps.add_and_wait(3);
+        expire_timeouts();
+        read(&threads, &steps, 0);
+        steps.add_and_wait(5);
     });
 }
