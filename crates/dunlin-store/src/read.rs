@@ -17,12 +17,16 @@ use dunlin_storage::{Engine, EngineError, EngineRead, LogPosition, ReadMode};
 use dunlin_types::partition::Slice;
 use dunlin_types::runtime::MaybeReady;
 use dunlin_types::{Durability, KeyAddress, KeyRef, Position, RecordBytes, ScannedRecord, TableDef, TableId};
+use std::future::ready;
 use std::sync::Arc;
 
 /// Maximum number of entries per page, which the caller processes in about half a millisecond.
 pub(crate) const PAGE_ENTRIES_MAX: usize = 512;
 /// Maximum page size in bytes. A single entry may exceed it.
 pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Response to a step, with the log position that must be durable before it is sent.
+type StepResult<T> = Result<(T, LogPosition), StoreError>;
 
 impl StoreHandle {
     /// Returns the result of a read once its log position is durable. Before that, `note` reports its large records.
@@ -40,6 +44,27 @@ impl StoreHandle {
             debug_assert!(visible_at <= core.engine.durable(), "invariant D1: a read waits for the fsync");
             Ok(found)
         })
+    }
+
+    /// Runs a step of a scan or an index query on the read pool. A short one is first tried on the worker. `read` is
+    /// given a function to call with the size of each record, and `size` returns the bytes of records in its result.
+    pub(crate) fn run_step<T: Send + 'static>(
+        &self,
+        is_short: bool,
+        priority: ReadPriority,
+        read: impl Fn(&Engine, ReadMode, &mut dyn FnMut(usize)) -> StepResult<T> + Send + 'static,
+        size: fn(&(T, LogPosition)) -> usize,
+        note: impl FnOnce(&LargeRecords, &T) + Send + 'static,
+    ) -> StoreFuture<T> {
+        let StoreCore { engine, reads, .. } = &*self.core;
+        match is_short.then(|| read(engine, reads.worker_mode(), &mut drop)) {
+            None | Some(Err(StoreError::NotInMemory)) => {
+                let mut pace = reads.pacer();
+                let paced = move |engine: &Engine, mode| read(engine, mode, &mut pace);
+                self.when_durable(reads.run_sized(priority, paced, size), note)
+            }
+            Some(found) => self.when_durable(ready(found), note),
+        }
     }
 
     /// Reads a record or slice for a client on the read pool.
@@ -133,7 +158,7 @@ pub(crate) fn scan_step(
     request: &ScanStepRequest,
     mode: ReadMode,
     pace: &mut dyn FnMut(usize),
-) -> Result<(ScanStepReply, LogPosition), StoreError> {
+) -> StepResult<ScanStepReply> {
     let mut filter = request.filter.as_ref().and_then(|filter| ReplicaRowFilter::new(table, filter));
     let mut step = StepProgress::default();
     let mut visible_at = LogPosition::default();

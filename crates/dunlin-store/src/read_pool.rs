@@ -172,7 +172,7 @@ impl ReadPool {
         T: Send + 'static,
         F: FnOnce(&Engine, ReadMode) -> Result<T, EngineError> + Send + 'static,
     {
-        self.run_sized(priority, read, |_| 0)
+        self.run_sized(priority, move |engine, mode| read(engine, mode).map_err(StoreError::from), |_| 0)
     }
 
     /// Like [`ReadPool::run`], for a result that may have large records, of `size` bytes. The caller must poll or drop
@@ -185,7 +185,7 @@ impl ReadPool {
     ) -> impl Future<Output = Result<T, StoreError>> + use<T, F>
     where
         T: Send + 'static,
-        F: FnOnce(&Engine, ReadMode) -> Result<T, EngineError> + Send + 'static,
+        F: FnOnce(&Engine, ReadMode) -> Result<T, StoreError> + Send + 'static,
     {
         let mode = match priority {
             ReadPriority::Client => ReadMode::Blocking,
@@ -196,7 +196,7 @@ impl ReadPool {
             let pool = pool.filter(|_| !sender.is_closed());
             let result = match pool {
                 Some(pool) => {
-                    let result = read(&pool.engine, mode).map_err(StoreError::from);
+                    let result = read(&pool.engine, mode);
                     debug_assert!(
                         !matches!(result, Err(StoreError::NotInMemory)),
                         "invariant E3: a read on the pool waits"

@@ -105,7 +105,6 @@ impl ReplicaStore for StoreHandle {
     // The step is also hashed and filtered on the read pool, so a worker handles only the rows that are returned. Reading
     // a very small table that is in memory costs the worker less than handing it over.
     fn scan_step(&self, table: Arc<TableDef>, request: ScanStepRequest) -> StoreFuture<ScanStepReply> {
-        let StoreCore { engine, reads, .. } = &*self.core;
         let id = table.id;
         let RecordStats { records, bytes } = self.record_stats(id);
         let is_short = records.saturating_add(request.parts.len() as u64) <= SHORT_SCAN_ITEMS
@@ -117,25 +116,16 @@ impl ReplicaStore for StoreHandle {
         let note = move |large: &LargeRecords, reply: &ScanStepReply| {
             reply.batches().for_each(|batch| large.note_reads(id, &batch.entries));
         };
-        match is_short.then(|| read(engine, reads.worker_mode(), &mut drop)) {
-            None | Some(Err(StoreError::NotInMemory)) => {
-                let mut pace = reads.pacer();
-                let found = reads.run_sized(
-                    ReadPriority::Background,
-                    move |engine, mode| Ok(read(engine, mode, &mut pace)),
-                    scan_step_bytes,
-                );
-                self.when_durable(found.map(Result::flatten), note)
-            }
-            Some(found) => self.when_durable(ready(found), note),
-        }
+        let size =
+            |(reply, _): &(ScanStepReply, LogPosition)| reply.batches().map(ScanBatch::bytes).sum::<usize>();
+        self.run_step(is_short, ReadPriority::Background, read, size, note)
     }
 
     // A short step in a built index is served like a read of one key: on the worker, unless it needs the disk.
     fn index_step(&self, table: Arc<TableDef>, request: IndexStepRequest) -> StoreFuture<IndexStepReply> {
-        let StoreCore { engine, reads, .. } = &*self.core;
         let id = table.id;
-        let is_built = engine.index_stats(id, request.predicate.index).is_some_and(|stats| stats.is_built());
+        let is_built =
+            self.engine().index_stats(id, request.predicate.index).is_some_and(|stats| stats.is_built());
         // A vector search is too long for a worker, but needs the block cache.
         let is_ranked = request.predicate.is_ranked();
         let is_short = is_built && !is_ranked && request.candidates <= IndexStepRequest::SHORT_CANDIDATES;
@@ -151,20 +141,9 @@ impl ReplicaStore for StoreHandle {
                 }
             }
         };
-        match is_short.then(|| read(engine, reads.worker_mode(), &mut drop)) {
-            None | Some(Err(StoreError::NotInMemory)) => {
-                let priority =
-                    if is_short || is_ranked { ReadPriority::Client } else { ReadPriority::Background };
-                let mut pace = reads.pacer();
-                let found = reads.run_sized(
-                    priority,
-                    move |engine, mode| Ok(read(engine, mode, &mut pace)),
-                    index_step_bytes,
-                );
-                self.when_durable(found.map(Result::flatten), note)
-            }
-            Some(found) => self.when_durable(ready(found), note),
-        }
+        let priority = if is_short || is_ranked { ReadPriority::Client } else { ReadPriority::Background };
+        let size = |(reply, _): &(IndexStepReply, LogPosition)| reply.record_bytes();
+        self.run_step(is_short, priority, read, size, note)
     }
 
     // Unlike other reads, this and `positions_of` also wait for buffered writes to be fsynced: a watcher would never
@@ -204,11 +183,8 @@ impl ReplicaStore for StoreHandle {
     }
 
     fn stored_bytes(&self, table: TableId, ranges: Vec<TokenRange>) -> StoreFuture<Vec<u64>> {
-        Box::pin(
-            self.core
-                .reads
-                .run(ReadPriority::Background, move |engine, _| engine.stored_bytes(table, &ranges)),
-        )
+        let read = move |engine: &Engine, _: ReadMode| engine.stored_bytes(table, &ranges);
+        Box::pin(self.core.reads.run(ReadPriority::Background, read))
     }
 
     fn check_space(&self, bytes: u64) -> StoreFuture<()> {
@@ -223,8 +199,9 @@ impl ReplicaStore for StoreHandle {
         bytes: usize,
     ) -> StoreFuture<BlockPage> {
         let (core, mut pace) = (Arc::clone(&self.core), self.core.reads.pacer());
-        let read = move |engine: &Engine, _: ReadMode| engine.export(table, range, after, bytes, &mut pace);
-        let found = self.core.reads.run_sized(ReadPriority::Background, read, page_bytes);
+        let read =
+            move |engine: &Engine, _: ReadMode| Ok(engine.export(table, range, after, bytes, &mut pace)?);
+        let found = self.core.reads.run_sized(ReadPriority::Background, read, |(page, _)| page.blocks.len());
         // Invariant S3: checked after the read, because a range is marked as lost before its data is removed.
         let trusted = found.map(move |found| core.check_trusted(table, range).and(found));
         self.when_durable(trusted, |_, _| ())
@@ -421,18 +398,6 @@ impl ReplicaStore for StoreHandle {
             engine.snapshot_tables(&name, created, only.as_deref(), &build_metadata).map(drop)
         }))
     }
-}
-
-fn scan_step_bytes(found: &Result<(ScanStepReply, LogPosition), StoreError>) -> usize {
-    found.as_ref().map_or(0, |(reply, _)| reply.batches().map(ScanBatch::bytes).sum())
-}
-
-fn page_bytes((page, _): &(BlockPage, LogPosition)) -> usize {
-    page.blocks.len()
-}
-
-fn index_step_bytes(found: &Result<(IndexStepReply, LogPosition), StoreError>) -> usize {
-    found.as_ref().map_or(0, |(reply, _)| reply.record_bytes())
 }
 
 /// Lets the simulator pretend that the record of an update is not in memory.

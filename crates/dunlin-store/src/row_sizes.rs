@@ -107,10 +107,8 @@ impl RowSizes {
         }
         let owned = key.to_vec();
         let read = reads.run(ReadPriority::Client, move |engine, mode| {
-            Ok(engine
-                .read(KeyRef { table, token, key: &owned }, mode)?
-                .record
-                .map_or(0, |record| record.len()))
+            let found = engine.read(KeyRef { table, token, key: &owned }, mode)?;
+            Ok(found.record.map_or(0, |record| record.len()))
         });
         let read = read.boxed().shared();
         let is_new = rows.insert(key.to_vec(), (read.clone(), *written)).is_none();

@@ -5,8 +5,7 @@ use super::atomic::{AtomicU64, AtomicUsize, Ordering};
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::LogPosition;
 use dunlin_types::Durability;
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
 /// Maximum number of writes and reads waiting at once; further ones are rejected.
@@ -14,35 +13,13 @@ const WAITING_MAX: usize = 65_536;
 
 type WaitResult = Result<(), StoreError>;
 
-struct Waiter {
-    position: LogPosition,
-    /// Sequence number that breaks ties between equal positions.
-    number: u64,
-    sender: oneshot::Sender<WaitResult>,
-}
-
-impl PartialEq for Waiter {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-impl Eq for Waiter {}
-impl PartialOrd for Waiter {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Waiter {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.position, self.number).cmp(&(other.position, other.number))
-    }
-}
+/// Requests in the order of their positions, and then of their arrival. Most are added at the end.
+type WaiterQueue = VecDeque<(LogPosition, oneshot::Sender<WaitResult>)>;
 
 #[derive(Default)]
 struct WaiterQueues {
-    durable: BinaryHeap<Reverse<Waiter>>,
-    written: BinaryHeap<Reverse<Waiter>>,
-    number: u64,
+    durable: WaiterQueue,
+    written: WaiterQueue,
 }
 
 /// Bounds of the positions in one queue. They are changed under the lock of the queues and read without it, so
@@ -98,18 +75,13 @@ impl Waiters {
         }
         let (sender, receiver) = oneshot::channel();
         let mut queues = self.queues.lock();
-        queues.number += 1;
-        let waiter = Reverse(Waiter { position, number: queues.number, sender });
-        match goal {
-            Durability::Synced => {
-                queues.durable.push(waiter);
-                self.durable.include(position);
-            }
-            Durability::Buffered => {
-                queues.written.push(waiter);
-                self.written.include(position);
-            }
-        }
+        let (queue, bounds) = match goal {
+            Durability::Synced => (&mut queues.durable, &self.durable),
+            Durability::Buffered => (&mut queues.written, &self.written),
+        };
+        let at = queue.partition_point(|(other, _)| *other <= position);
+        queue.insert(at, (position, sender));
+        bounds.include(position);
         self.count.fetch_add(1, Ordering::Relaxed);
         Some(receiver)
     }
@@ -162,12 +134,10 @@ impl Waiters {
             for (queue, bounds, reached) in
                 [(&mut queues.durable, &self.durable, durable), (&mut queues.written, &self.written, written)]
             {
-                let before = done.len();
-                while queue.peek().is_some_and(|Reverse(waiter)| waiter.position <= reached) {
-                    done.extend(queue.pop().map(|Reverse(waiter)| waiter.sender));
-                }
-                if done.len() > before {
-                    let lowest = queue.peek().map_or(u64::MAX, |Reverse(waiter)| waiter.position.0);
+                let count = queue.partition_point(|(position, _)| *position <= reached);
+                if count > 0 {
+                    done.extend(queue.drain(..count).map(|(_, sender)| sender));
+                    let lowest = queue.front().map_or(u64::MAX, |(position, _)| position.0);
                     bounds.lowest.store(lowest, Ordering::Release);
                 }
             }
