@@ -69,7 +69,7 @@ impl Dunlin {
             block_cache_bytes: settings.cache_bytes,
             // Only matters when the data is larger than the cache.
             direct_reads: true,
-            parallel: Arc::new(Threads::available()),
+            parallel: Threads::available(),
             ..EngineOptions::default()
         };
         let engine = Arc::new(Engine::open(Arc::new(OsFs::new(dir)?), options)?);

@@ -15,7 +15,6 @@ use dunlin_store::{StoreMode, ThreadOptions};
 use dunlin_types::HostId;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Version of the software.
@@ -45,7 +44,7 @@ pub fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
             memtables_bytes_max: config.storage.memtables_size_max.0,
             block_cache_bytes: config.storage.block_cache_size.0,
             direct_reads: config.storage.direct_reads,
-            parallel: Arc::new(Threads::available()),
+            parallel: Threads::available(),
             stopwatch: Some(crate::runtime::stopwatch),
             ..EngineOptions::default()
         },

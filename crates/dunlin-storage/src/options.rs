@@ -1,7 +1,7 @@
 //! Options of the engine, of a table and of a read.
 
 use crate::observer::TableObserver;
-use crate::parallel::{Parallel, Sequential};
+use crate::parallel::Threads;
 use dunlin_types::schema::{ColumnId, Compaction, Compression};
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ pub struct EngineOptions {
     /// Approximate maximum number of bytes written by one [`crate::Engine::maintenance`] step.
     pub step_bytes: u64,
     /// Worker threads for commit log replay.
-    pub parallel: Arc<dyn Parallel>,
+    pub parallel: Threads,
     /// Clock for [`LogStatistics::append_lock_ns`](crate::LogStatistics::append_lock_ns) and the history of compactions. No
     /// decision depends on it.
     pub stopwatch: Option<Stopwatch>,
@@ -70,7 +70,7 @@ impl Default for EngineOptions {
             slice_tombstone_bytes: 16 << 10,
             compaction: CompactionOptions::default(),
             step_bytes: 4 << 20,
-            parallel: Arc::new(Sequential),
+            parallel: Threads::default(),
             stopwatch: None,
             observer: None,
         }

@@ -29,7 +29,7 @@ pub use state::LogStatistics;
 use crate::LogPosition;
 use crate::error::{EngineError, OpenError};
 use crate::fs::{AlignedBuffer, Fs};
-use crate::parallel::Parallel;
+use crate::parallel::Threads;
 use dunlin_types::striped::Padded;
 use dunlin_types::{Durability, TableId, Token};
 use frame::{FRAME_HEADER_BYTES, LogRecordRef, RECORD_OVERHEAD_BYTES_MAX};
@@ -90,7 +90,7 @@ impl CommitLog {
         fs: Arc<dyn Fs>,
         options: LogOptions,
         must_exist: bool,
-        parallel: &dyn Parallel,
+        parallel: Threads,
         needed: &(dyn Fn(TableId, u64) -> bool + Sync),
         apply: &(dyn Fn(&LogRecordRef<'_>) -> Result<(), EngineError> + Sync),
     ) -> Result<CommitLog, OpenError> {

@@ -12,10 +12,11 @@ use super::frame::{FRAME_HEADER_BYTES, LogFrame, LogRecordReader, LogRecordRef};
 use super::segment::{self, HEADER_BYTES, LogOptions, SegmentHeader};
 use crate::error::{EngineError, OpenError};
 use crate::fs::{Fs, OpenMode};
-use crate::parallel::Parallel;
+use crate::parallel::Threads;
 use dunlin_types::{TableId, Token};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Recovery instructions appended to errors about a corrupt commit log.
 const REMEDY: &str = "stop the node and run `nodetool scrub --data-dir DIR`, which quarantines the corrupt segment and keeps \
@@ -57,7 +58,7 @@ pub(crate) struct RecoveredLog {
 pub(crate) struct LogReplay<'a> {
     pub(crate) fs: &'a dyn Fs,
     pub(crate) options: &'a LogOptions,
-    pub(crate) parallel: &'a dyn Parallel,
+    pub(crate) parallel: Threads,
     /// Returns whether a table needs the record that ends at a position. If not, the record is in an SSTable,
     /// or was purged and must not reappear.
     pub(crate) needed: &'a (dyn Fn(TableId, u64) -> bool + Sync),
@@ -202,36 +203,29 @@ pub(super) fn read_segment(
     fs: &dyn Fs,
     id: u64,
     length: u64,
-    parallel: &dyn Parallel,
+    parallel: Threads,
     file: &mut Vec<u8>,
 ) -> Result<(), EngineError> {
     let path = segment::path(id);
-    let failed = |e: std::io::Error| EngineError::io(format!("read {path}"), &e);
+    let failed = |e: io::Error| EngineError::io(format!("read {path}"), &e);
     let opened = fs.open(&path, OpenMode::Read).map_err(failed)?;
-    let length = usize::try_from(length).map_err(std::io::Error::other).map_err(failed)?;
+    let length = usize::try_from(length).map_err(io::Error::other).map_err(failed)?;
     if file.capacity() < length {
         // A fresh zeroed allocation from the OS is cheaper than zero-filling.
         *file = vec![0; length];
     } else {
         file.resize(length, 0);
     }
-    let workers = parallel.workers();
-    let failure = Mutex::new(None);
-    let chunks: Vec<Mutex<&mut [u8]>> = file.chunks_mut(READ_BYTES).map(Mutex::new).collect();
-    parallel.run(&|worker| {
-        for (i, chunk) in chunks.iter().enumerate().skip(worker).step_by(workers) {
-            let mut chunk = chunk.lock();
-            let result = opened.read_at((i * READ_BYTES) as u64, &mut chunk).and_then(|got| {
-                let short = || std::io::Error::from(std::io::ErrorKind::UnexpectedEof);
-                if got < chunk.len() { Err(short()) } else { Ok(()) }
-            });
-            if let Err(e) = result {
-                *failure.lock() = Some(e);
-                break;
+    let chunks = Mutex::new((0_u64..).step_by(READ_BYTES).zip(file.chunks_mut(READ_BYTES)));
+    let results = parallel.run(|_| -> io::Result<()> {
+        loop {
+            let Some((offset, chunk)) = chunks.lock().next() else { return Ok(()) };
+            if opened.read_at(offset, chunk)? < chunk.len() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
     });
-    failure.into_inner().map_or(Ok(()), |e| Err(failed(e)))
+    results.into_iter().try_for_each(|result| result.map_err(failed))
 }
 
 /// Distinguishes a torn tail from corruption: fails if the intact frames end before a position that was
@@ -276,20 +270,11 @@ impl LogReplay<'_> {
             chain = frame.checksum;
             frames.push(frame);
         }
-        let broken = AtomicUsize::new(frames.len());
-        let workers = self.parallel.workers();
-        self.parallel.run(&|worker| {
-            for (i, frame) in frames.iter().enumerate().skip(worker).step_by(workers) {
-                if i >= broken.load(Ordering::Relaxed) {
-                    break;
-                }
-                if !frame.is_intact(file) {
-                    // The lowest index wins, because no frame after a broken one may be replayed.
-                    broken.fetch_min(i, Ordering::Relaxed);
-                }
-            }
+        let broken = self.parallel.run(|worker| {
+            (worker..frames.len()).step_by(self.parallel.workers()).find(|i| !frames[*i].is_intact(file))
         });
-        frames.truncate(broken.into_inner());
+        // The lowest index wins, because no frame after a broken one may be replayed.
+        frames.truncate(broken.into_iter().flatten().min().unwrap_or(usize::MAX));
         at = frames.last().map_or(header.block_bytes, |f| f.at as u64 + f.bytes(header.block_bytes));
         SegmentScan { header, frames, end: header.base + at, file, length }
     }
@@ -326,25 +311,15 @@ impl LogReplay<'_> {
     /// Applies the records of `frames` in parallel, each on the worker responsible for its token.
     fn apply_records(&self, scan: &SegmentScan<'_>, frames: &[LogFrame]) -> Result<(), EngineError> {
         let failed = AtomicBool::new(false);
-        let failure: Mutex<Option<(u64, EngineError)>> = Mutex::new(None);
-        let workers = self.parallel.workers();
-        self.parallel.run(&|worker| {
-            for frame in frames {
-                if failed.load(Ordering::Relaxed) {
-                    break;
-                }
-                if let Err(error) = self.apply_frame(scan, frame, worker, workers) {
-                    failed.store(true, Ordering::Relaxed);
-                    let mut failure = failure.lock();
-                    let position = frame.header.position;
-                    // Workers advance at different speeds, so prefer the error that is earliest in the log.
-                    if failure.as_ref().is_none_or(|(first, _)| position < *first) {
-                        *failure = Some((position, error));
-                    }
-                }
-            }
+        let failures = self.parallel.run(|worker| {
+            frames
+                .iter()
+                .take_while(|_| !failed.load(Ordering::Relaxed))
+                .find_map(|frame| Some((frame.at, self.apply_frame(scan, frame, worker).err()?)))
+                .inspect(|_| failed.store(true, Ordering::Relaxed))
         });
-        failure.into_inner().map_or(Ok(()), |(_, error)| Err(error))
+        // Workers advance at different speeds, so prefer the error that is earliest in the log.
+        failures.into_iter().flatten().min_by_key(|(at, _)| *at).map_or(Ok(()), |(_, error)| Err(error))
     }
 
     fn apply_frame(
@@ -352,12 +327,11 @@ impl LogReplay<'_> {
         scan: &SegmentScan<'_>,
         frame: &LogFrame,
         worker: usize,
-        workers: usize,
     ) -> Result<(), EngineError> {
         let mut records = LogRecordReader::new(scan.file, frame);
         while let Some(record) = records.next_record() {
             match record {
-                Ok(record) if worker_of(record.token, workers) != worker => {}
+                Ok(record) if worker_of(record.token, self.parallel.workers()) != worker => {}
                 Ok(record) if (self.needed)(record.table, record.position) => (self.apply)(&record)?,
                 Ok(_) => {}
                 Err(e) => {

@@ -11,7 +11,7 @@ use crate::error::{EngineError, OpenError};
 use crate::fs::{AlignedBuffer, Fs, create_dirs, if_found};
 use crate::manifest;
 use crate::options::EngineOptions;
-use crate::parallel::Sequential;
+use crate::parallel::Threads;
 use dunlin_types::TableId;
 use std::collections::BTreeMap;
 use std::io;
@@ -134,7 +134,7 @@ impl LogScrubber<'_> {
         };
         self.report.segments += 1;
         let corruption_before = self.report.corruption.len();
-        read_segment(self.fs, id, length, &Sequential, &mut self.file)?;
+        read_segment(self.fs, id, length, Threads::default(), &mut self.file)?;
         let header = match SegmentHeader::decode(&self.file, id) {
             Ok((header, _)) => Some(header),
             Err(OpenError::Engine(e)) => {
@@ -220,7 +220,7 @@ impl LogScrubber<'_> {
         let mut new = ReplacementLogWriter { fs, segment_bytes, header, payload: Vec::new(), records: 0 };
         let mut file = std::mem::take(&mut self.file);
         for found in &self.examined {
-            read_segment(fs, found.id, found.length, &Sequential, &mut file)?;
+            read_segment(fs, found.id, found.length, Threads::default(), &mut file)?;
             for frame in &found.frames {
                 let needed =
                     |table, position| self.flushed.get(&table).is_none_or(|flushed| position > *flushed);

@@ -428,7 +428,7 @@ fn open_log(
     // Flushed records must not be replayed: a purge or range delete may have removed them since.
     let flushed: BTreeMap<TableId, u64> = tables.iter().map(|(id, t)| (*id, t.flushed().0)).collect();
     let needed = |table, position| flushed.get(&table).is_none_or(|flushed| position > *flushed);
-    let log = CommitLog::open(fs.clone(), log_options, must_exist, &*options.parallel, &needed, &apply)?;
+    let log = CommitLog::open(fs.clone(), log_options, must_exist, options.parallel, &needed, &apply)?;
     // New writes would get positions that count as flushed, and the next replay would skip them.
     if let Some(table) = tables.values().find(|t| t.flushed() > log.end()) {
         let path = manifest::manifest_path(&table.dir, table.id);

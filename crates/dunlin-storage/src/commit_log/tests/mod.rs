@@ -9,7 +9,7 @@ use crate::LogPosition;
 use crate::error::{EngineError, OpenError};
 use crate::fs::memory::{CrashRng, FsFault, FsOperationKind};
 use crate::fs::{Fs, MemFs, OsFs, create_dirs};
-use crate::parallel::{Parallel, Sequential, Threads};
+use crate::parallel::Threads;
 use dunlin_types::{TableId, Token};
 use parking_lot::Mutex;
 use std::io::ErrorKind;
@@ -24,7 +24,7 @@ fn tiny() -> LogOptions {
 fn open_with(
     fs: &Arc<dyn Fs>,
     options: LogOptions,
-    parallel: &dyn Parallel,
+    parallel: Threads,
 ) -> Result<(CommitLog, Vec<u64>), OpenError> {
     let replayed = Mutex::new(Vec::new());
     let apply = |record: &LogRecordRef<'_>| {
@@ -40,7 +40,7 @@ fn open_with(
 }
 
 fn open(fs: &MemFs) -> Result<(CommitLog, Vec<u64>), OpenError> {
-    open_with(&shared(fs), tiny(), &Sequential)
+    open_with(&shared(fs), tiny(), Threads::default())
 }
 
 fn shared(fs: &MemFs) -> Arc<dyn Fs> {
@@ -230,7 +230,7 @@ fn single_commit_writes_one_block() {
         let fs = disk();
         fs.set_direct(direct);
         let options = LogOptions { segment_bytes: 1 << 20, ..tiny() };
-        let (log, _) = open_with(&shared(&fs), options, &Sequential).expect("open");
+        let (log, _) = open_with(&shared(&fs), options, Threads::default()).expect("open");
         assert_eq!(log.statistics().direct, direct);
         for number in 5..10 {
             append(&log, number).expect("append");
@@ -292,7 +292,7 @@ fn concurrent_commits_share_syncs_and_all_complete() {
     fs.create_dir(segment::DIR).expect("create");
     let options = LogOptions { segment_bytes: 256 << 10, ..tiny() };
     let fs: Arc<dyn Fs> = Arc::new(fs);
-    let (log, _) = open_with(&fs, options, &Sequential).expect("open");
+    let (log, _) = open_with(&fs, options, Threads::default()).expect("open");
     std::thread::scope(|scope| {
         for thread in 0..16 {
             let log = &log;
@@ -313,7 +313,7 @@ fn concurrent_commits_share_syncs_and_all_complete() {
     assert!(statistics.syncs < 1_600 && statistics.records == 1_600, "{statistics:?}");
     assert!(statistics.frame_records_max > 1 && statistics.bytes_waiting == 0, "{statistics:?}");
     drop(log);
-    let (_, mut replayed) = open_with(&fs, options, &Threads::new(3)).expect("open");
+    let (_, mut replayed) = open_with(&fs, options, Threads::new(3)).expect("open");
     replayed.sort_unstable();
     let expected: Vec<u64> =
         (0..16).flat_map(|thread| (0..100).map(move |n| 1 + thread * 1_000 + n)).collect();
@@ -371,7 +371,7 @@ fn parallel_replay_preserves_per_key_order() {
             seen.lock().push((record.key[0], round));
             Ok(())
         };
-        let log = CommitLog::open(shared(&fs), tiny(), true, &Threads::new(workers), &|_, _| true, &apply)
+        let log = CommitLog::open(shared(&fs), tiny(), true, Threads::new(workers), &|_, _| true, &apply)
             .expect("open");
         assert_eq!(log.statistics().records_recovered, 600);
         let seen = seen.into_inner();
@@ -383,7 +383,7 @@ fn parallel_replay_preserves_per_key_order() {
     // The first failure in log order is the one reported.
     fs.kill();
     let fail = |record: &LogRecordRef<'_>| Err(EngineError::corrupt("x", record.position, ""));
-    let Err(error) = CommitLog::open(shared(&fs), tiny(), true, &Threads::new(1), &|_, _| true, &fail) else {
+    let Err(error) = CommitLog::open(shared(&fs), tiny(), true, Threads::new(1), &|_, _| true, &fail) else {
         panic!("opening must fail");
     };
     assert_eq!(error, EngineError::corrupt("x", 604, "").into());
@@ -406,7 +406,7 @@ fn records_survive_reopen_on_real_files() {
         };
         let mut expected: Vec<u64> = Vec::new();
         for round in 0..3 {
-            let (log, replayed) = open_with(&fs, options, &Sequential).expect("open");
+            let (log, replayed) = open_with(&fs, options, Threads::default()).expect("open");
             assert_eq!(replayed, expected);
             for n in 0..200 {
                 let number = 1 + round * 1_000 + n;
@@ -426,7 +426,7 @@ fn records_survive_reopen_on_real_files() {
                 expected.clear();
                 let (fs, options) = (fs.clone(), options);
                 drop(log);
-                expected.extend(open_with(&fs, options, &Sequential).expect("open").1);
+                expected.extend(open_with(&fs, options, Threads::default()).expect("open").1);
             }
         }
     }
