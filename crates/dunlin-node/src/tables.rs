@@ -7,7 +7,7 @@ use dunlin_cluster::{MetadataError, SchemaSink};
 use dunlin_ranges::{RangeEvent, RangeStates, Ranges};
 use dunlin_replication::view::View;
 use dunlin_storage::fs::Fs;
-use dunlin_storage::{Engine, EngineOptions, OpenError, TableOptions, rebuild_catalog};
+use dunlin_storage::{Engine, EngineError, EngineOptions, TableOptions, rebuild_catalog};
 use dunlin_store::{StoreHandle, snapshot_ranges, table_directory, table_options, term_extractors};
 use dunlin_types::runtime::{BoxFuture, SharedRuntime, wait_confirmed};
 use dunlin_types::schema::{PAXOS_TABLE_SUFFIX, Schema};
@@ -109,7 +109,7 @@ pub(crate) fn open_engine(
     options: EngineOptions,
     schema: &Schema,
     rolled_back: bool,
-) -> Result<Engine, OpenError> {
+) -> Result<Engine, EngineError> {
     if rolled_back {
         rebuild_catalog(&**fs, schema.tables().flat_map(stored_tables))?;
     }

@@ -2,7 +2,7 @@
 //! atomically, the header of a commit log segment and the footer of an SSTable.
 
 use crate::checksum::{checksum, u32_at, u64_at};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{Fs, if_found, read_file, replace_file};
 use dunlin_types::codec::{ByteReader, DecodeError};
 
@@ -30,8 +30,8 @@ impl DocumentFormat {
         path: &str,
         offset: u64,
         what: &str,
-    ) -> Result<&'a [u8], OpenError> {
-        let corrupt = || OpenError::Engine(EngineError::corrupt(path, offset, what));
+    ) -> Result<&'a [u8], EngineError> {
+        let corrupt = || EngineError::corrupt(path, offset, what);
         let sum = checksum(0, bytes.get(8..).ok_or_else(corrupt)?);
         if u64_at(bytes, 0) != Some(sum) || bytes.get(8..12) != Some(&self.magic[..]) {
             return Err(corrupt());
@@ -39,7 +39,7 @@ impl DocumentFormat {
         // The version is checked after the checksum, so that a flipped bit is reported as corruption.
         let version = u32_at(bytes, 12).ok_or_else(corrupt)?;
         if version != self.version {
-            return Err(OpenError::Version { file: path.to_owned(), version, known: self.version });
+            return Err(EngineError::Version { file: path.to_owned(), version, known: self.version });
         }
         Ok(&bytes[HEADER_BYTES..])
     }
@@ -50,7 +50,7 @@ impl DocumentFormat {
         path: &str,
         bytes: &[u8],
         parse: impl FnOnce(ByteReader<'_>) -> Result<T, DecodeError>,
-    ) -> Result<T, OpenError> {
+    ) -> Result<T, EngineError> {
         let body = self.verify(bytes, path, 0, "bad file checksum or magic number")?;
         parse(ByteReader::from_slice(body)).map_err(|error| malformed(path, error))
     }
@@ -61,7 +61,7 @@ impl DocumentFormat {
         fs: &dyn Fs,
         path: &str,
         parse: impl FnOnce(ByteReader<'_>) -> Result<T, DecodeError>,
-    ) -> Result<Option<T>, OpenError> {
+    ) -> Result<Option<T>, EngineError> {
         read(fs, path)?.map(|bytes| self.decode(path, &bytes, parse)).transpose()
     }
 }
@@ -82,6 +82,6 @@ pub(crate) fn read_text(reader: &mut ByteReader<'_>, what: &'static str) -> Resu
     String::from_utf8(reader.slice(what)?.to_vec()).map_err(|_| bad)
 }
 
-pub(crate) fn malformed(path: &str, e: DecodeError) -> OpenError {
-    EngineError::corrupt(path, (HEADER_BYTES + e.offset) as u64, e.what).into()
+pub(crate) fn malformed(path: &str, e: DecodeError) -> EngineError {
+    EngineError::corrupt(path, (HEADER_BYTES + e.offset) as u64, e.what)
 }

@@ -1,4 +1,4 @@
-//! Error types of the storage engine.
+//! The error type of the storage engine.
 
 use dunlin_types::TableId;
 use rustix::io::Errno;
@@ -67,6 +67,19 @@ pub enum EngineError {
     /// is available, unless the process exits first.
     #[error("the disk is full: {0}")]
     DiskFull(String),
+    /// Another process, or another engine in this process, has locked the data directory.
+    #[error("the data directory is in use: {0}")]
+    Locked(String),
+    /// A file has a format version that this build does not support.
+    #[error("{file} has unsupported format version {version}; this build writes version {known}")]
+    Version {
+        /// Path of the file, relative to the data directory.
+        file: String,
+        /// Format version found in the file.
+        version: u32,
+        /// Format version that this build reads and writes.
+        known: u32,
+    },
     /// The operating system failed to read or write a file.
     #[error("cannot {what}: {reason}")]
     Io {
@@ -101,34 +114,10 @@ impl EngineError {
     pub(crate) fn corrupt(file: impl Into<String>, offset: u64, what: impl Into<String>) -> EngineError {
         EngineError::Corrupt { file: file.into(), offset, what: what.into() }
     }
-}
 
-/// Failure to open a data directory or one of its files.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum OpenError {
-    /// Another process, or another engine in this process, has locked the data directory.
-    #[error("the data directory is in use: {0}")]
-    Locked(String),
-    /// A file has a format version that this build does not support.
-    #[error("{file} has unsupported format version {version}; this build writes version {known}")]
-    Version {
-        /// Path of the file, relative to the data directory.
-        file: String,
-        /// Format version found in the file.
-        version: u32,
-        /// Format version that this build reads and writes.
-        known: u32,
-    },
-    /// Synced data is corrupt or missing, or a file cannot be read or written.
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-}
-
-impl OpenError {
     /// Appends recovery instructions to an error about a missing or corrupt file.
-    pub(crate) fn with_remedy(mut self) -> OpenError {
-        if let OpenError::Engine(EngineError::Corrupt { what, .. }) = &mut self
+    pub(crate) fn with_remedy(mut self) -> EngineError {
+        if let EngineError::Corrupt { what, .. } = &mut self
             && !what.contains("nodetool scrub")
         {
             what.push_str(

@@ -94,7 +94,7 @@ pub use engine::{
     MaintenanceStep, RecordPin, RecordStats, RunningJob, SstScrubReport, TableContents, TableStats,
     VectorLookup, VectorRanking, WriteTimeLookup,
 };
-pub use error::{EngineError, OpenError};
+pub use error::EngineError;
 pub use observer::{ObserverState, TableObserver};
 pub use options::{CompactionOptions, EngineOptions, ReadMode, Stopwatch, TableOptions};
 pub use range_filter::RangeFilter;

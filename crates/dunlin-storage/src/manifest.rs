@@ -6,7 +6,7 @@
 use crate::LogPosition;
 use crate::compaction::LEVEL_MAX;
 use crate::document::{self, DocumentFormat, read_text};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::file_digests;
 use crate::fs::{DirEntry, Fs, LockGuard, if_found, install_temporary, write_temporary};
 use crate::options::TableOptions;
@@ -73,12 +73,12 @@ impl Removals {
 }
 
 /// Locks the data directory against engines and offline tools.
-pub(crate) fn lock(fs: &dyn Fs) -> Result<Box<dyn LockGuard>, OpenError> {
+pub(crate) fn lock(fs: &dyn Fs) -> Result<Box<dyn LockGuard>, EngineError> {
     fs.lock(LOCK).map_err(|e| match e.kind() {
         io::ErrorKind::WouldBlock => {
-            OpenError::Locked(format!("{LOCK} is locked by another process or engine"))
+            EngineError::Locked(format!("{LOCK} is locked by another process or engine"))
         }
-        _ => EngineError::io(format!("lock {LOCK}"), &e).into(),
+        _ => EngineError::io(format!("lock {LOCK}"), &e),
     })
 }
 
@@ -155,7 +155,7 @@ pub(crate) fn join_path(root: &str, path: &str) -> String {
 }
 
 /// Reads the catalog in the directory `root`. Returns `None` if there is none.
-pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, OpenError> {
+pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, EngineError> {
     CATALOG_FORMAT.load(fs, &join_path(root, CATALOG), |mut reader| {
         let mut catalog = Catalog::new();
         // Minimum entry size: an 8-byte id and six one-byte fields.
@@ -277,7 +277,7 @@ fn encode_manifest(table: TableId, manifest: &Manifest) -> Vec<u8> {
 }
 
 /// Reads the manifest of a table that the catalog lists as having files. A missing manifest is corruption.
-pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Manifest, OpenError> {
+pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Manifest, EngineError> {
     let path = manifest_path(dir, table);
     let manifest = MANIFEST_FORMAT.load(fs, &path, |mut reader| {
         let bad = reader.error("table id");
@@ -314,5 +314,5 @@ pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Ma
         reader.finish("end of manifest")?;
         Ok(Manifest { next_sequence, flushed, sstables, fingerprints, removals, note })
     })?;
-    manifest.ok_or_else(|| EngineError::corrupt(&path, 0, "manifest is missing").into())
+    manifest.ok_or_else(|| EngineError::corrupt(&path, 0, "manifest is missing"))
 }

@@ -10,7 +10,7 @@ use crate::commit_log::scrub::{LogScrub, scrub_log};
 use crate::commit_log::segment;
 use crate::compaction::LEVEL_MAX;
 use crate::document;
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::file_digests;
 use crate::fs::{Fs, create_dirs, if_found, replace_file};
 use crate::manifest::{self, CATALOG, Catalog, Manifest, TABLES, TableCatalogEntry, list};
@@ -61,7 +61,7 @@ impl DirectoryScrub {
 ///
 /// Fails if the directory is in use, a file has another format version, or I/O fails. After an error or a crash, call
 /// it again.
-pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<DirectoryScrub, OpenError> {
+pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<DirectoryScrub, EngineError> {
     let _lock = manifest::lock(fs)?;
     let was_marked = list(fs, "")?.iter().any(|entry| entry.name == RESTORED);
     // The marker comes first: after a crash halfway, the directory must not look complete.
@@ -75,7 +75,7 @@ pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<Directory
     let mut files = Vec::new();
     let catalog = match manifest::read_catalog(fs, "") {
         Ok(Some(catalog)) if is_usable(fs, CATALOG)? => catalog,
-        Ok(_) | Err(OpenError::Engine(EngineError::Corrupt { .. })) => {
+        Ok(_) | Err(EngineError::Corrupt { .. }) => {
             let what = "the catalog is missing or corrupt, or is an older copy; the node rebuilds it from its schema";
             files.push(discard(fs, CATALOG, what)?);
             discover(fs)?
@@ -105,7 +105,7 @@ pub fn scrub_directory(fs: &dyn Fs, options: &EngineOptions) -> Result<Directory
 pub fn rebuild_catalog(
     fs: &dyn Fs,
     tables: impl IntoIterator<Item = (TableId, TableOptions)>,
-) -> Result<(), OpenError> {
+) -> Result<(), EngineError> {
     let _lock = manifest::lock(fs)?;
     // An interrupted restore installs its own catalog, but only once: it can be lost before the first startup.
     snapshot::resume(fs)?;
@@ -157,7 +157,7 @@ fn repair_table(
     table: TableId,
     dir: &str,
     losses: &mut Vec<FileLoss>,
-) -> Result<Manifest, OpenError> {
+) -> Result<Manifest, EngineError> {
     let files = list(fs, dir)?;
     let mut present: Vec<u64> = files.iter().filter_map(|file| sequence_of(table, &file.name)).collect();
     present.sort_unstable();
@@ -184,7 +184,7 @@ fn repair_table(
             // An older commit log may have records that were flushed and have since been deleted and purged.
             Manifest { flushed, ..rebuild_manifest(fs, table, dir, &present, losses)? }
         }
-        Err(OpenError::Engine(EngineError::Corrupt { .. })) => {
+        Err(EngineError::Corrupt { .. }) => {
             let what = "the manifest is missing or corrupt; it was rebuilt from the SSTables";
             losses.push(discard(fs, &manifest::manifest_path(dir, table), what)?);
             create_dirs(fs, dir).map_err(failed("create", dir))?;
@@ -208,7 +208,7 @@ fn rebuild_manifest(
     dir: &str,
     present: &[u64],
     losses: &mut Vec<FileLoss>,
-) -> Result<Manifest, OpenError> {
+) -> Result<Manifest, EngineError> {
     let shared = Arc::new(SstShared::new(1 << 20, 4096));
     let mut ranges = Vec::new();
     for &sequence in present {

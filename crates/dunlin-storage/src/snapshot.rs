@@ -13,7 +13,7 @@ pub use restore::{HINTS, mark_restored, restore, restore_times};
 pub(crate) use restore::{REPLACED, finish, resume};
 
 use crate::document::{self, DocumentFormat, read_text};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{Fs, if_found, remove_tree, replace_file};
 use crate::manifest::join_path;
 use dunlin_types::codec::{put_bytes, put_varint};
@@ -128,7 +128,7 @@ pub(crate) fn write_index(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), 
 }
 
 /// Reads a snapshot's index. Returns `None` if the snapshot does not exist.
-pub(crate) fn read_index(fs: &dyn Fs, name: &str) -> Result<Option<EngineSnapshot>, OpenError> {
+pub(crate) fn read_index(fs: &dyn Fs, name: &str) -> Result<Option<EngineSnapshot>, EngineError> {
     read(fs, &snapshot_dir(name))
 }
 
@@ -138,7 +138,7 @@ pub(crate) fn read_index(fs: &dyn Fs, name: &str) -> Result<Option<EngineSnapsho
 /// # Errors
 ///
 /// Fails if the index is unreadable, corrupt or of an unsupported version.
-pub fn read(fs: &dyn Fs, directory: &str) -> Result<Option<EngineSnapshot>, OpenError> {
+pub fn read(fs: &dyn Fs, directory: &str) -> Result<Option<EngineSnapshot>, EngineError> {
     let name = directory.rsplit('/').next().unwrap_or_default();
     FORMAT.load(fs, &join_path(directory, INDEX), |mut reader| {
         let created = Micros(reader.varint("time")?);

@@ -155,7 +155,7 @@ impl Archiver {
 
     /// Archives the newest part of the commit log as one chunk. If `new_view` is given, the chunk also
     /// records its schema and members. Returns `false` if there is no confirmed time to date it with. Blocks on disk I/O.
-    pub(crate) fn write_chunk(&self, new_view: Option<&View>) -> Result<bool, dunlin_storage::OpenError> {
+    pub(crate) fn write_chunk(&self, new_view: Option<&View>) -> Result<bool, EngineError> {
         let Some(before) = self.runtime.confirmed(CLOCK_ERROR_MAX) else { return Ok(false) };
         let own = new_view.and_then(|view| {
             metadata_by_member(view, &self.config).into_iter().find(|(host, _)| *host == view.me)

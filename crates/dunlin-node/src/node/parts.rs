@@ -4,7 +4,7 @@ use crate::certificates::Certificates;
 use crate::config::{Config, ConfigError};
 use dunlin_cluster::identity::IdentityError;
 use dunlin_cluster::{JoinMode, MembershipError, NameResolver};
-use dunlin_storage::OpenError;
+use dunlin_storage::EngineError;
 use dunlin_storage::fs::Fs;
 use dunlin_store::StoreMode;
 use dunlin_transport::Transport;
@@ -75,7 +75,7 @@ pub enum StartError {
         /// The data directory.
         dir: String,
         /// Underlying engine error.
-        source: OpenError,
+        source: EngineError,
     },
     /// A file with the node's own state cannot be read, written or checked against its digest.
     #[error("cannot start the node: failed to {action} in data directory {dir}: {source}")]

@@ -2,7 +2,7 @@
 
 use crate::bug::Bug;
 use dunlin_repair::merkle::tree_cache::TreeCache;
-use dunlin_storage::{Engine, EngineOptions, ObserverState, OpenError, TableObserver};
+use dunlin_storage::{Engine, EngineError, EngineOptions, ObserverState, TableObserver};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::codec::DecodeError;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// # Errors
 ///
 /// Fails if the engine cannot open or write the disk.
-pub fn save_stale(bug: Option<Bug>, fs: &MemFs, trees: Option<Arc<TreeCache>>) -> Result<(), OpenError> {
+pub fn save_stale(bug: Option<Bug>, fs: &MemFs, trees: Option<Arc<TreeCache>>) -> Result<(), EngineError> {
     let (Some(Bug::CheckpointBeforeSync | Bug::EpochNotRaised), Some(trees)) = (bug, trees) else {
         return Ok(());
     };

@@ -4,7 +4,7 @@
 use crate::LogPosition;
 use crate::commit_log::frame::LogRecordRef;
 use crate::document::{DocumentFormat, malformed};
-use crate::error::OpenError;
+use crate::error::EngineError;
 use crate::fs::Fs;
 use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use dunlin_types::{Micros, TableId, Token};
@@ -59,7 +59,7 @@ impl ArchiveChunk {
     pub fn decode_all<'a>(
         path: &'a str,
         file: &'a [u8],
-    ) -> impl Iterator<Item = Result<ArchiveChunk, OpenError>> + 'a {
+    ) -> impl Iterator<Item = Result<ArchiveChunk, EngineError>> + 'a {
         let mut reader = Some(ByteReader::from_slice(file));
         std::iter::from_fn(move || {
             match reader.as_mut().filter(|rest| rest.remaining() > 0)?.slice("chunk") {

@@ -3,7 +3,7 @@
 use super::chunk::{ArchiveChunk, read_record};
 use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{Fs, create_dirs};
 use crate::manifest::sstable_path;
 use crate::memtable::{ChunkPool, Memtable, MemtableCursor};
@@ -120,7 +120,7 @@ impl SortedRecords {
         fs: &dyn Fs,
         from: Token,
         visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
-    ) -> Result<(), OpenError> {
+    ) -> Result<(), EngineError> {
         let from = SeekPosition::start_of(from);
         let cursor = |memtable: Memtable| {
             MemtableCursor::new(Arc::new(memtable), from.clone(), Token(u64::MAX), usize::MAX)

@@ -3,7 +3,7 @@
 use super::chunk::{self, ArchiveChunk, DIR};
 use crate::LogPosition;
 use crate::commit_log::CommitLog;
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode, create_dirs, is_missing, read_file};
 use crate::snapshot::RESTORED;
 use dunlin_types::{Micros, TableId};
@@ -120,7 +120,7 @@ impl ArchiveSpool {
         includes: &dyn Fn(TableId) -> bool,
         now: &dyn Fn() -> Micros,
         metadata: &[u8],
-    ) -> Result<(), OpenError> {
+    ) -> Result<(), EngineError> {
         let mut state = self.state.lock();
         // A closed log is reported elsewhere. The clock is read after the position, so no record before `end`
         // is newer than `now`.
@@ -147,7 +147,7 @@ impl ArchiveSpool {
         end: LogPosition,
         now: Micros,
         metadata: &[u8],
-    ) -> Result<(), OpenError> {
+    ) -> Result<(), EngineError> {
         let last = state.stats().newest.unwrap_or(Micros(0));
         let metadata_changed = !metadata.is_empty() && metadata != state.metadata;
         if state.position == Some(end) && !metadata_changed && now.0.abs_diff(state.wall.0) < IDLE_US {
@@ -172,7 +172,7 @@ impl ArchiveSpool {
             }) {
                 Ok(reached) => (chunk.since, chunk.position) = (last, reached),
                 // The log no longer has these records. `since` stays equal to `until`, which marks the gap.
-                Err(OpenError::Engine(EngineError::Corrupt { .. })) => state.gaps += 1,
+                Err(EngineError::Corrupt { .. }) => state.gaps += 1,
                 Err(error) => return Err(error),
             }
         }

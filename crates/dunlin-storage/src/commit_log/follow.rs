@@ -5,7 +5,7 @@ use super::frame::{FRAME_HEADER_BYTES, LogFrame, LogRecordReader, LogRecordRef, 
 use super::recovery::{LogSegment, read_header};
 use super::segment;
 use crate::LogPosition;
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{FsFile, OpenMode, read_exact_at};
 use std::io;
 use std::ops::Range;
@@ -22,13 +22,13 @@ impl CommitLog {
         range: Range<LogPosition>,
         bytes_max: usize,
         visitor: &mut dyn FnMut(&LogRecordRef<'_>),
-    ) -> Result<LogPosition, OpenError> {
+    ) -> Result<LogPosition, EngineError> {
         let segments: Vec<LogSegment> = self.writer.lock().segments.iter().copied().collect();
         let mut at = range.start.0;
         let mut read = 0;
         if range.start > range.end || segments.first().is_none_or(|first| first.base >= at) {
             let what = "the commit log does not contain this position";
-            return Err(EngineError::corrupt(segment::DIR, at, what).into());
+            return Err(EngineError::corrupt(segment::DIR, at, what));
         }
         for (index, segment) in segments.iter().enumerate() {
             if at >= range.end.0 || segments.get(index + 1).is_some_and(|next| next.base < at) {
@@ -55,7 +55,7 @@ impl CommitLog {
                 }
             }
             if at < segment.end.min(range.end.0) {
-                return Err(EngineError::corrupt(&path, at - segment.base, "log frame").into());
+                return Err(EngineError::corrupt(&path, at - segment.base, "log frame"));
             }
         }
         Ok(range.end)

@@ -27,7 +27,7 @@ pub(crate) use segment::LogOptions;
 pub use state::LogStatistics;
 
 use crate::LogPosition;
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{AlignedBuffer, Fs};
 use crate::parallel::Threads;
 use dunlin_types::striped::Padded;
@@ -93,13 +93,13 @@ impl CommitLog {
         parallel: Threads,
         needed: &(dyn Fn(TableId, u64) -> bool + Sync),
         apply: &(dyn Fn(&LogRecordRef<'_>) -> Result<(), EngineError> + Sync),
-    ) -> Result<CommitLog, OpenError> {
+    ) -> Result<CommitLog, EngineError> {
         let options = options.rounded();
         let block_bytes = options.block_bytes;
         let mut recovered =
             recovery::recover(&LogReplay { fs: &*fs, options: &options, parallel, needed, apply })?;
         if must_exist && recovered.segments.is_empty() {
-            return Err(EngineError::corrupt(segment::DIR, 0, "the commit log is missing").into());
+            return Err(EngineError::corrupt(segment::DIR, 0, "the commit log is missing"));
         }
         let recovered_end = LogPosition(recovered.segments.last().map_or(0, |s| s.end));
         let id = recovered.segments.last().map_or(1, |s| s.id + 1);

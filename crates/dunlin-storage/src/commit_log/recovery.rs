@@ -10,7 +10,7 @@
 
 use super::frame::{FRAME_HEADER_BYTES, LogFrame, LogRecordReader, LogRecordRef};
 use super::segment::{self, HEADER_BYTES, LogOptions, SegmentHeader};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode};
 use crate::parallel::Threads;
 use dunlin_types::{TableId, Token};
@@ -117,7 +117,7 @@ impl LogFiles {
 }
 
 /// Reads all segments in order and passes every needed record to `replay.apply`.
-pub(crate) fn recover(replay: &LogReplay<'_>) -> Result<RecoveredLog, OpenError> {
+pub(crate) fn recover(replay: &LogReplay<'_>) -> Result<RecoveredLog, EngineError> {
     let fs = replay.fs;
     let mut recovered = RecoveredLog::default();
     let files = LogFiles::list(fs)?;
@@ -179,20 +179,18 @@ pub(crate) fn recover(replay: &LogReplay<'_>) -> Result<RecoveredLog, OpenError>
     Ok(recovered)
 }
 
-fn corruption_error(path: String, offset: u64, what: &str) -> OpenError {
-    EngineError::corrupt(path, offset, format!("{what}; {REMEDY}")).into()
+fn corruption_error(path: String, offset: u64, what: &str) -> EngineError {
+    EngineError::corrupt(path, offset, format!("{what}; {REMEDY}"))
 }
 
 /// Reads a segment's header; also returns its checksum.
-pub(crate) fn read_header(fs: &dyn Fs, id: u64) -> Result<(SegmentHeader, u64), OpenError> {
+pub(crate) fn read_header(fs: &dyn Fs, id: u64) -> Result<(SegmentHeader, u64), EngineError> {
     let path = segment::path(id);
     let mut bytes = [0; HEADER_BYTES];
     let got = fs.open(&path, OpenMode::Read).and_then(|file| file.read_at(0, &mut bytes));
     let got = got.map_err(|e| EngineError::io(format!("read {path}"), &e))?;
     SegmentHeader::decode(&bytes[..got], id).map_err(|e| match e {
-        OpenError::Engine(EngineError::Corrupt { file, offset, what }) => {
-            corruption_error(file, offset, &what)
-        }
+        EngineError::Corrupt { file, offset, what } => corruption_error(file, offset, &what),
         other => other,
     })
 }
@@ -230,7 +228,7 @@ pub(super) fn read_segment(
 
 /// Distinguishes a torn tail from corruption: fails if the intact frames end before a position that was
 /// marked as synced.
-fn check_end(scan: &SegmentScan<'_>, must_reach: Option<u64>) -> Result<(), OpenError> {
+fn check_end(scan: &SegmentScan<'_>, must_reach: Option<u64>) -> Result<(), EngineError> {
     let SegmentScan { header, end, file, .. } = scan;
     let id = header.id;
     let synced = must_reach.unwrap_or_else(|| {
@@ -284,7 +282,7 @@ impl LogReplay<'_> {
         scan: &SegmentScan<'_>,
         valid_end: Option<u64>,
         recovered: &mut RecoveredLog,
-    ) -> Result<(), OpenError> {
+    ) -> Result<(), EngineError> {
         let SegmentScan { header, end, file, length, .. } = scan;
         let end = valid_end.map_or(*end, |valid| valid.min(*end));
         let count = scan.frames.partition_point(|frame| frame.header.position < end);

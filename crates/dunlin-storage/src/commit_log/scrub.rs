@@ -7,7 +7,7 @@
 use super::frame::LogFrame;
 use super::recovery::{LogFiles, read_header, read_segment};
 use super::segment::{self, BLOCK_BYTES_MIN, LogOptions, SegmentHeader};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{AlignedBuffer, Fs, create_dirs, if_found};
 use crate::manifest;
 use crate::options::EngineOptions;
@@ -69,7 +69,7 @@ pub(crate) fn scrub_log(
     fs: &dyn Fs,
     options: &EngineOptions,
     flushed: BTreeMap<TableId, u64>,
-) -> Result<LogScrub, OpenError> {
+) -> Result<LogScrub, EngineError> {
     let files = LogFiles::list(fs)?;
     let mut scrub = LogScrubber {
         fs,
@@ -126,7 +126,7 @@ impl LogScrubber<'_> {
     }
 
     /// Reads a segment and reports any corruption in it.
-    fn examine_segment(&mut self, id: u64, length: Option<u64>, last: bool) -> Result<(), OpenError> {
+    fn examine_segment(&mut self, id: u64, length: Option<u64>, last: bool) -> Result<(), EngineError> {
         let path = segment::path(id);
         let Some(length) = length else {
             self.report_missing(path, "the segment is missing");
@@ -137,7 +137,7 @@ impl LogScrubber<'_> {
         read_segment(self.fs, id, length, Threads::default(), &mut self.file)?;
         let header = match SegmentHeader::decode(&self.file, id) {
             Ok((header, _)) => Some(header),
-            Err(OpenError::Engine(e)) => {
+            Err(e @ EngineError::Corrupt { .. }) => {
                 // Without the header, the extent of the loss is unknown.
                 self.report_corruption(path.clone(), 0, Some(BLOCK_BYTES_MIN), &e.to_string(), u64::MAX);
                 None
@@ -201,7 +201,7 @@ impl LogScrubber<'_> {
         }
     }
 
-    fn rewrite(&mut self, files: &LogFiles) -> Result<(), OpenError> {
+    fn rewrite(&mut self, files: &LogFiles) -> Result<(), EngineError> {
         self.report.synced_lost = self.lost_to > self.low;
         let fs = self.fs;
         let failed = |what: String| move |e: io::Error| EngineError::io(what, &e);

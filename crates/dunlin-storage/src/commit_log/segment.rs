@@ -6,7 +6,7 @@
 use super::frame::{FRAME_HEADER_BYTES, FrameHeader, seal};
 use crate::checksum::u64_at;
 use crate::document::DocumentFormat;
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{AlignedBuffer, Fs, FsFile, OpenMode};
 use crate::options::{EngineOptions, Stopwatch};
 use std::io;
@@ -66,9 +66,9 @@ impl SegmentHeader {
     }
 
     /// Verifies and decodes the header of segment `id`. Also returns its checksum.
-    pub(crate) fn decode(file: &[u8], id: u64) -> Result<(SegmentHeader, u64), OpenError> {
+    pub(crate) fn decode(file: &[u8], id: u64) -> Result<(SegmentHeader, u64), EngineError> {
         let path = path(id);
-        let corrupt = |what: &str| OpenError::from(EngineError::corrupt(&path, 0, what));
+        let corrupt = |what: &str| EngineError::corrupt(&path, 0, what);
         let bytes = file.get(..HEADER_BYTES).unwrap_or_default();
         FORMAT.verify(bytes, &path, 0, "log segment header")?;
         let read_u64 = |at| u64_at(bytes, at).ok_or_else(|| corrupt("log segment header"));

@@ -59,7 +59,7 @@ use crate::archive::{ArchiveSpool, ArchiveStats};
 use crate::commit_log::frame::LogRecordRef;
 use crate::commit_log::recovery::LogFiles;
 use crate::commit_log::{CommitLog, LogHistory, LogOptions, segment};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::file_digests;
 use crate::fs::{Fs, LockGuard, Space, create_dirs, if_found, is_missing, remove_tree};
 use crate::manifest::{self, Catalog, TABLES};
@@ -132,7 +132,7 @@ impl Engine {
     ///
     /// ```
     /// use dunlin_testkit::fs::MemFs;
-    /// use dunlin_storage::{Engine, EngineOptions, OpenError};
+    /// use dunlin_storage::{Engine, EngineError, EngineOptions};
     /// use std::sync::Arc;
     ///
     /// let fs = Arc::new(MemFs::new());
@@ -140,16 +140,16 @@ impl Engine {
     /// assert!(engine.tables().is_empty());
     ///
     /// // The data directory stays locked until the engine is dropped.
-    /// assert!(matches!(Engine::open(fs.clone(), EngineOptions::small()), Err(OpenError::Locked(_))));
+    /// assert!(matches!(Engine::open(fs.clone(), EngineOptions::small()), Err(EngineError::Locked(_))));
     /// drop(engine);
     /// assert!(Engine::open(fs, EngineOptions::small()).is_ok());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn open(fs: Arc<dyn Fs>, options: EngineOptions) -> Result<Engine, OpenError> {
-        Engine::recover(fs, options).map_err(OpenError::with_remedy)
+    pub fn open(fs: Arc<dyn Fs>, options: EngineOptions) -> Result<Engine, EngineError> {
+        Engine::recover(fs, options).map_err(EngineError::with_remedy)
     }
 
-    fn recover(fs: Arc<dyn Fs>, options: EngineOptions) -> Result<Engine, OpenError> {
+    fn recover(fs: Arc<dyn Fs>, options: EngineOptions) -> Result<Engine, EngineError> {
         for dir in [segment::DIR, TABLES] {
             create_dirs(&*fs, dir).map_err(|e| EngineError::io(format!("create {dir}"), &e))?;
         }
@@ -175,7 +175,7 @@ impl Engine {
             let files = manifest::table_files(&*fs)?;
             if let Some((dir, file)) = files.iter().find(|(_, file)| file.name.ends_with(".manifest")) {
                 let what = format!("the catalog is missing, but {dir}/{} exists", file.name);
-                return Err(EngineError::corrupt(manifest::CATALOG, 0, what).into());
+                return Err(EngineError::corrupt(manifest::CATALOG, 0, what));
             }
             manifest::write_live_catalog(&*fs, &Catalog::new())?;
         }
@@ -233,7 +233,7 @@ impl Engine {
     ///
     /// Fails if the log cannot be read or the chunk cannot be written. The next call resumes from the same
     /// position if the log still contains it.
-    pub fn archive(&self, now: &dyn Fn() -> Micros, metadata: &[u8]) -> Result<(), OpenError> {
+    pub fn archive(&self, now: &dyn Fn() -> Micros, metadata: &[u8]) -> Result<(), EngineError> {
         let includes = |id: TableId| {
             id != INGESTION_MARKER && self.tables.load().get(&id).is_none_or(|table| table.is_backed_up())
         };
@@ -393,7 +393,7 @@ fn open_log(
     options: &EngineOptions,
     tables: &LsmTableMap,
     must_exist: bool,
-) -> Result<(CommitLog, u64), OpenError> {
+) -> Result<(CommitLog, u64), EngineError> {
     if must_exist {
         check_catalog(&**fs)?;
     }
@@ -433,7 +433,7 @@ fn open_log(
     if let Some(table) = tables.values().find(|t| t.flushed() > log.end()) {
         let path = manifest::manifest_path(&table.dir, table.id);
         let what = "the commit log ends before the position that this manifest records as flushed";
-        return Err(EngineError::corrupt(path, 0, what).into());
+        return Err(EngineError::corrupt(path, 0, what));
     }
     check_manifests(&**fs, tables)?;
     if let Some(checkpoints) = checkpoints {

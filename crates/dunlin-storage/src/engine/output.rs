@@ -1,7 +1,7 @@
 //! The new SSTables of a table, before a manifest lists them.
 
 use super::table::{JobContext, LsmTable};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::Fs;
 use crate::manifest;
 use crate::sstable::SsTable;
@@ -31,11 +31,7 @@ impl LsmTable {
         entries: u64,
     ) -> Result<SsTable, EngineError> {
         let path = manifest::sstable_path(&self.dir, self.id, sequence);
-        let sstable =
-            SsTable::open(context.fs, &path, self.id, sequence, context.shared).map_err(|e| match e {
-                OpenError::Engine(e) => e,
-                other => EngineError::corrupt(&path, 0, other.to_string()),
-            })?;
+        let sstable = SsTable::open(context.fs, &path, self.id, sequence, context.shared)?;
         sstable.verify_metadata()?;
         if sstable.statistics().entries != entries {
             let what = "entry count in the SSTable statistics does not match the entries written";

@@ -5,7 +5,7 @@ use super::table::LsmTable;
 use crate::LogPosition;
 use crate::cursor::SeekPosition;
 use crate::document;
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{OpenMode, create_dirs};
 use crate::manifest::{self, Catalog, Manifest, TableCatalogEntry, join_path};
 use crate::snapshot::{self, EngineSnapshot, SnapshotTable, SstFile};
@@ -114,8 +114,7 @@ impl Engine {
     /// Fails if the name is invalid, the snapshot does not contain the table, or its catalog cannot be read.
     pub fn snapshot_table_definition(&self, name: &str, table: TableId) -> Result<String, EngineError> {
         snapshot::check_name(name)?;
-        let catalog =
-            manifest::read_catalog(&*self.fs, &snapshot::snapshot_dir(name)).map_err(to_engine_error)?;
+        let catalog = manifest::read_catalog(&*self.fs, &snapshot::snapshot_dir(name))?;
         let listed = catalog.and_then(|mut catalog| catalog.remove(&table));
         listed.map(|listed| listed.options.definition).ok_or(EngineError::UnknownTable(table))
     }
@@ -155,7 +154,7 @@ impl Engine {
         visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
         snapshot::check_name(name)?;
-        let index = snapshot::read_index(&*self.fs, name).map_err(to_engine_error)?;
+        let index = snapshot::read_index(&*self.fs, name)?;
         let index = index.ok_or_else(|| EngineError::Rejected(format!("there is no snapshot {name}")))?;
         let entry = index.tables.iter().find(|entry| entry.table == table);
         let entry = entry.ok_or(EngineError::UnknownTable(table))?;
@@ -165,7 +164,7 @@ impl Engine {
             Some((token, key)) => SeekPosition::after(*token, key.as_bytes()),
             None => SeekPosition::start_of(Token(0)),
         };
-        snapshot::visit_from(&*self.fs, &files, &from, None, visitor).map_err(to_engine_error)
+        snapshot::visit_from(&*self.fs, &files, &from, None, visitor)
     }
 
     /// Returns all snapshots, sorted by name.
@@ -186,7 +185,7 @@ impl Engine {
         let directories = snapshot::list_dirs(&*self.fs)?;
         let mut found = Vec::with_capacity(directories.len());
         for (name, _) in directories.into_iter().filter(|(_, is_complete)| *is_complete) {
-            found.extend(snapshot::read_index(&*self.fs, &name).map_err(to_engine_error)?);
+            found.extend(snapshot::read_index(&*self.fs, &name)?);
         }
         found.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         *cached = Some(found.clone());
@@ -281,12 +280,5 @@ impl Engine {
         // Writing the manifest fsyncs the directory, which also makes the links durable.
         manifest::write_manifest(&*self.fs, &dir, table.id, &manifest)?;
         Ok(SnapshotTable { table: table.id, dir: table.dir.clone(), sstables })
-    }
-}
-
-fn to_engine_error(error: OpenError) -> EngineError {
-    match error {
-        OpenError::Engine(error) => error,
-        other => EngineError::Rejected(other.to_string()),
     }
 }

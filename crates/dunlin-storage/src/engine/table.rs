@@ -9,7 +9,7 @@ use crate::checkpoint::{self, CheckpointFileEnd, CheckpointStamp};
 use crate::checksum::checksum;
 use crate::commit_log::CommitLog;
 use crate::compaction::purge::PurgeRule;
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode};
 use crate::manifest::{self, Manifest, Removals, TableCatalogEntry};
 use crate::memtable::{ChunkPool, Memtable};
@@ -137,7 +137,7 @@ impl LsmTable {
         TableCatalogEntry { options, has_files }: &TableCatalogEntry,
         shared: &Arc<SstShared>,
         chunks: &Arc<ChunkPool>,
-    ) -> Result<LsmTable, OpenError> {
+    ) -> Result<LsmTable, EngineError> {
         let dir = &options.dir;
         // After a crash during the first flush, the manifest can exist before the catalog says so.
         if !has_files && fs.open(&manifest::manifest_path(dir, id), OpenMode::Read).is_err() {

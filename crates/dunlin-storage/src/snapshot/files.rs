@@ -4,7 +4,7 @@ use super::SnapshotTable;
 use crate::checksum::u64_at;
 use crate::cursor::{ConcatCursor, Cursor, SeekPosition};
 use crate::entry::MergingCursor;
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode, read_exact_at};
 use crate::manifest;
 use crate::memtable::MemtableCursor;
@@ -45,7 +45,7 @@ impl SnapshotTable {
 }
 
 impl SstFile {
-    fn open(&self, fs: &dyn Fs, shared: &Arc<SstShared>) -> Result<SsTable, OpenError> {
+    fn open(&self, fs: &dyn Fs, shared: &Arc<SstShared>) -> Result<SsTable, EngineError> {
         SsTable::open(fs, &self.path, self.table, self.sequence, shared)
     }
 
@@ -68,18 +68,16 @@ impl SstFile {
     /// # Errors
     ///
     /// Fails if the file is missing, unreadable, corrupt, of an unsupported version or of a different size.
-    pub fn check(&self, fs: &dyn Fs, bytes: u64) -> Result<(), OpenError> {
+    pub fn check(&self, fs: &dyn Fs, bytes: u64) -> Result<(), EngineError> {
         let sstable = self.open(fs, &Arc::new(SstShared::new(0, BLOCK_BYTES)))?;
         if sstable.file_bytes() != bytes {
             let what = format!("file size is {} bytes, expected {bytes}", sstable.file_bytes());
-            return Err(EngineError::corrupt(&self.path, 0, what).into());
+            return Err(EngineError::corrupt(&self.path, 0, what));
         }
         let mut verifier = SstVerifier::new(Arc::new(sstable));
         while verifier.step(1 << 20) > 0 {}
         match verifier.corruptions.first() {
-            Some(corruption) => {
-                Err(EngineError::corrupt(&self.path, corruption.offset, &corruption.what).into())
-            }
+            Some(corruption) => Err(EngineError::corrupt(&self.path, corruption.offset, &corruption.what)),
             None => Ok(()),
         }
     }
@@ -108,7 +106,7 @@ pub fn visit(
     from: Token,
     lost: Option<&UnreadableSstRanges>,
     visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
-) -> Result<(), OpenError> {
+) -> Result<(), EngineError> {
     visit_from(fs, files, &SeekPosition::start_of(from), lost, visitor)
 }
 
@@ -119,7 +117,7 @@ pub(crate) fn visit_from(
     from: &SeekPosition,
     lost: Option<&UnreadableSstRanges>,
     visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
-) -> Result<(), OpenError> {
+) -> Result<(), EngineError> {
     visit_with(fs, files, None, from, lost, visitor)
 }
 
@@ -131,7 +129,7 @@ pub(crate) fn visit_with(
     from: &SeekPosition,
     lost: Option<&UnreadableSstRanges>,
     visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
-) -> Result<(), OpenError> {
+) -> Result<(), EngineError> {
     let shared = Arc::new(SstShared::new(0, BLOCK_BYTES));
     let mut sstables = Vec::new();
     for file in files {
@@ -142,8 +140,8 @@ pub(crate) fn visit_with(
                     sstables.push((Arc::new(sstable), file.ranges.within(TokenRange { first, last })));
                 }
             }
-            (Err(OpenError::Engine(_)), Some(lost)) => lost.lock().push((file.path.clone(), TokenRange::ALL)),
-            (Err(error), _) => return Err(error),
+            (Err(error @ EngineError::Version { .. }), _) | (Err(error), None) => return Err(error),
+            (Err(_), Some(lost)) => lost.lock().push((file.path.clone(), TokenRange::ALL)),
         }
     }
     let open = |(sstable, ranges): SstSelection| {

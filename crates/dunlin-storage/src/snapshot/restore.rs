@@ -8,7 +8,7 @@ use super::{DIR, EngineSnapshot, RESTORED, check_name, read_index, snapshot_dir}
 use crate::LogPosition;
 use crate::commit_log::segment;
 use crate::document::{self, DocumentFormat, read_text};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::file_digests;
 use crate::fs::{Fs, create_dirs, if_found, parent, read_file, remove_tree, replace_file};
 use crate::manifest::{self, CATALOG, LOCK, Manifest, TABLES, join_path};
@@ -56,11 +56,11 @@ struct SnapshotRestorePlan {
 ///
 /// Fails if the directory is in use, the snapshot is missing or corrupt, the restore of another snapshot is
 /// unfinished, or I/O fails.
-pub fn restore(fs: &dyn Fs, name: &str, now: Micros) -> Result<EngineSnapshot, OpenError> {
+pub fn restore(fs: &dyn Fs, name: &str, now: Micros) -> Result<EngineSnapshot, EngineError> {
     check_name(name)?;
     let _lock = fs.lock(LOCK).map_err(|e| match e.kind() {
-        io::ErrorKind::WouldBlock => OpenError::Locked(format!("{LOCK} is locked: stop the node first")),
-        _ => EngineError::io(format!("lock {LOCK}"), &e).into(),
+        io::ErrorKind::WouldBlock => EngineError::Locked(format!("{LOCK} is locked: stop the node first")),
+        _ => EngineError::io(format!("lock {LOCK}"), &e),
     })?;
     if let Some(plan) = SnapshotRestorePlan::read(fs)?
         && plan.name != name
@@ -69,8 +69,7 @@ pub fn restore(fs: &dyn Fs, name: &str, now: Micros) -> Result<EngineSnapshot, O
         let pending = plan.name;
         return Err(EngineError::Rejected(format!(
             "the restore of snapshot {pending} was interrupted: run it again to completion first"
-        ))
-        .into());
+        )));
     }
     let snapshot = read_index(fs, name)?
         .ok_or_else(|| EngineError::Rejected(format!("there is no snapshot {name} in {DIR}/")))?;
@@ -108,7 +107,7 @@ pub fn restore_times(fs: &dyn Fs) -> io::Result<(Option<Micros>, Option<Micros>)
 
 /// Continues the snapshot restore recorded in the `restoring` file, if there is one. If this returns `true`,
 /// the caller must start a new commit log and then call [`finish`].
-pub(crate) fn resume(fs: &dyn Fs) -> Result<bool, OpenError> {
+pub(crate) fn resume(fs: &dyn Fs) -> Result<bool, EngineError> {
     let Some(mut plan) = SnapshotRestorePlan::read(fs)? else { return Ok(false) };
     let io = |what: &'static str| move |e: io::Error| EngineError::io(what, &e);
     if plan.phase == SnapshotRestorePhase::SaveCurrent {
@@ -150,7 +149,7 @@ pub(crate) fn finish(fs: &dyn Fs) -> Result<(), EngineError> {
 }
 
 impl SnapshotRestorePlan {
-    fn read(fs: &dyn Fs) -> Result<Option<SnapshotRestorePlan>, OpenError> {
+    fn read(fs: &dyn Fs) -> Result<Option<SnapshotRestorePlan>, EngineError> {
         PLAN_FORMAT.load(fs, PLAN, |mut reader| {
             let bad = reader.error("phase");
             let phase = match reader.u8("phase")? {
@@ -173,20 +172,20 @@ impl SnapshotRestorePlan {
 }
 
 /// Verifies a snapshot's catalog, manifests and SSTables against its index and checksums.
-fn check(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), OpenError> {
+fn check(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), EngineError> {
     let root = snapshot_dir(&snapshot.name);
     let differs = |path: &str| EngineError::corrupt(path, 0, "file does not match the snapshot index");
     let catalog = manifest::read_catalog(fs, &root)?;
     let catalog = catalog.ok_or_else(|| differs(&join_path(&root, CATALOG)))?;
     if !catalog.keys().eq(snapshot.tables.iter().map(|t| &t.table)) {
-        return Err(differs(&join_path(&root, CATALOG)).into());
+        return Err(differs(&join_path(&root, CATALOG)));
     }
     for table in &snapshot.tables {
         let dir = join_path(&root, &table.dir);
         let manifest = manifest::read_manifest(fs, &dir, table.table)?;
         let named = manifest.sstables.iter().map(|(sequence, _)| *sequence);
         if !named.eq(table.sstables.iter().map(|(sequence, _)| *sequence)) {
-            return Err(differs(&manifest::manifest_path(&dir, table.table)).into());
+            return Err(differs(&manifest::manifest_path(&dir, table.table)));
         }
         table.files(&root).into_iter().try_for_each(|(file, bytes)| file.check(fs, bytes))?;
     }
@@ -248,7 +247,7 @@ fn remove_live_files(fs: &dyn Fs) -> io::Result<()> {
     dirs.iter().try_for_each(|dir| fs.sync_dir(dir))
 }
 
-fn install(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), OpenError> {
+fn install(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), EngineError> {
     let root = snapshot_dir(&snapshot.name);
     for table in &snapshot.tables {
         let from = join_path(&root, &table.dir);

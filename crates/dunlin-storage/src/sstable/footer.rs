@@ -4,7 +4,7 @@ use super::statistics::{STATISTICS_BYTES, SstStatistics};
 use crate::LogPosition;
 use crate::checksum::u64_at;
 use crate::document::{DocumentFormat, HEADER_BYTES};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use dunlin_types::TableId;
 
 /// Length of the footer, always the last bytes of the file.
@@ -57,9 +57,9 @@ impl Footer {
     }
 
     /// Verifies and decodes the footer located at `offset` in the file.
-    pub(crate) fn decode(bytes: &[u8], file: &str, offset: u64) -> Result<Footer, OpenError> {
+    pub(crate) fn decode(bytes: &[u8], file: &str, offset: u64) -> Result<Footer, EngineError> {
         let what = "SSTable footer";
-        let corrupt = || OpenError::Engine(EngineError::corrupt(file, offset, what));
+        let corrupt = || EngineError::corrupt(file, offset, what);
         let bytes: &[u8; FOOTER_BYTES] = bytes.try_into().map_err(|_| corrupt())?;
         Footer::fields(FORMAT.verify(bytes, file, offset, what)?, offset).ok_or_else(corrupt)
     }
@@ -125,7 +125,7 @@ mod tests {
             let mut bytes = bytes.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             let error = Footer::decode(&bytes, "f", 1100).expect_err("a flipped bit");
-            assert_eq!(error, EngineError::corrupt("f", 1100, "SSTable footer").into());
+            assert_eq!(error, EngineError::corrupt("f", 1100, "SSTable footer"));
         }
     }
 
@@ -138,7 +138,7 @@ mod tests {
         let rejected = Footer::decode(&bytes, "f", 1100);
         assert_eq!(
             rejected,
-            Err(OpenError::Version { file: "f".to_owned(), version: 5, known: FORMAT.version })
+            Err(EngineError::Version { file: "f".to_owned(), version: 5, known: FORMAT.version })
         );
     }
 }

@@ -41,7 +41,7 @@ pub(crate) use posting_cursor::SstPostingCursor;
 pub(crate) use statistics::SstStatistics;
 
 use crate::cursor::SeekPosition;
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::{Advice, Fs, FsFile, OpenMode, if_found};
 use crate::options::ReadMode;
 use cache::{Pins, ThreadCounter};
@@ -143,7 +143,7 @@ impl SsTable {
         table: TableId,
         sequence: u64,
         shared: &Arc<SstShared>,
-    ) -> Result<SsTable, OpenError> {
+    ) -> Result<SsTable, EngineError> {
         let io = |e: std::io::Error| EngineError::io(format!("open {path}"), &e);
         let file = if_found(fs.open(path, OpenMode::Read)).map_err(io)?;
         let file = file.ok_or_else(|| EngineError::corrupt(path, 0, "SSTable is missing"))?;
@@ -155,7 +155,7 @@ impl SsTable {
         let footer = match file.read_at(footer_at, &mut bytes) {
             Ok(_) => match Footer::decode(&bytes, path, footer_at) {
                 Ok(footer) => Some(footer).filter(|f| f.table == table && f.sequence == sequence),
-                Err(e @ OpenError::Version { .. }) => return Err(e),
+                Err(e @ EngineError::Version { .. }) => return Err(e),
                 Err(_) => None,
             },
             Err(error) => {

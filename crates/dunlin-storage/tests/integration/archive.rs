@@ -6,7 +6,7 @@ use crate::support::{EngineDriver, ModelRows, TABLES, all, tiny};
 use dunlin_storage::archive::{ArchiveChunk, RecordSorter, list_chunks};
 use dunlin_storage::fs::read_file;
 use dunlin_storage::snapshot::{restore, visit};
-use dunlin_storage::{EngineOptions, MaintenanceLane, OpenError, TableOptions};
+use dunlin_storage::{EngineError, EngineOptions, MaintenanceLane, TableOptions};
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::{Durability, Key, KeyRef, Micros, Record, TableId, Token, TokenRange};
 
@@ -17,12 +17,12 @@ fn started(seed: u64, archive_bytes_max: u64) -> EngineDriver {
     driver
 }
 
-fn archive_at(driver: &EngineDriver, second: u64) -> Result<(), OpenError> {
+fn archive_at(driver: &EngineDriver, second: u64) -> Result<(), EngineError> {
     driver.engine().archive(&|| Micros(second * 1_000_000), b"schema")
 }
 
 /// Writes several log segments of data and flushes it, so that no memtable needs those segments.
-fn work(driver: &mut EngineDriver) -> Result<(), OpenError> {
+fn work(driver: &mut EngineDriver) -> Result<(), EngineError> {
     for _ in 0..12 {
         (0..3).try_for_each(|_| driver.write())?;
         driver.engine().commit()?;

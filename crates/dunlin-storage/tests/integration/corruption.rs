@@ -4,7 +4,7 @@
 use crate::crash::workload;
 use crate::support::{EngineDriver, ModelRows, TABLES, key, latest, tiny, try_all};
 use dunlin_storage::fs::{Fs, read_file, replace_file};
-use dunlin_storage::{Engine, EngineError, MaintenanceLane, OpenError};
+use dunlin_storage::{Engine, EngineError, MaintenanceLane};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::{Durability, KeyRef, Micros, RecordValue};
@@ -29,7 +29,7 @@ pub fn directory() -> (MemFs, ModelRows) {
     (driver.fs, rows)
 }
 
-fn open(fs: &MemFs) -> Result<Engine, OpenError> {
+fn open(fs: &MemFs) -> Result<Engine, EngineError> {
     Engine::open(Arc::new(fs.clone()), tiny())
 }
 
@@ -51,15 +51,14 @@ fn check(fs: &MemFs, path: &str, offset: u64, rows: &ModelRows) -> bool {
     };
     let engine = match open(fs) {
         Ok(engine) => engine,
-        Err(OpenError::Engine(e)) => {
-            named(&e);
-            return true;
-        }
-        Err(OpenError::Version { file, .. }) => {
+        Err(EngineError::Version { file, .. }) => {
             assert_eq!(file, path);
             return true;
         }
-        Err(e) => panic!("{path} byte {offset}: {e}"),
+        Err(e) => {
+            named(&e);
+            return true;
+        }
     };
     let mut noticed = false;
     match try_all(&engine) {
@@ -119,7 +118,7 @@ fn missing_files_are_detected() {
         let copy = fs.fork();
         copy.remove(&path).expect("remove");
         match open(&copy) {
-            Err(OpenError::Engine(EngineError::Corrupt { what, .. })) => {
+            Err(EngineError::Corrupt { what, .. }) => {
                 assert!(what.contains("nodetool scrub --data-dir"), "{path}: {what}");
             }
             other => panic!("{path}: {:?}", other.err()),
@@ -173,7 +172,7 @@ fn sync_mark_makes_corruption_of_last_commit_detectable() {
         assert!(driver.fs.flip_bit(log, 512 + 80, 3));
         match open(&driver.fs) {
             Ok(engine) => assert!(!marked && try_all(&engine).expect("scan").is_empty()),
-            Err(OpenError::Engine(EngineError::Corrupt { file, offset, .. })) => {
+            Err(EngineError::Corrupt { file, offset, .. }) => {
                 assert!(marked && file == log && offset == 512);
             }
             Err(e) => panic!("{e}"),

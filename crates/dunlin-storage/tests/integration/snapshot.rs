@@ -4,7 +4,7 @@ use crate::crash::workload;
 use crate::support::{EngineDriver, ModelRows, all, tiny};
 use dunlin_storage::fs::{Fs, create_dirs, read_file, replace_file};
 use dunlin_storage::snapshot::{NAME_BYTES_MAX, RESTORED, restore, restore_times};
-use dunlin_storage::{Engine, EngineError, OpenError, ReadMode};
+use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::{Key, Micros, Record, TableId, Token, TokenRange};
@@ -83,13 +83,13 @@ fn snapshots_are_validated_listed_and_cleared_by_name() {
     assert!(matches!(engine.snapshot("b", Micros(3), &Vec::new), Err(EngineError::Rejected(_))));
     let names = || engine.snapshots().expect("list").into_iter().map(|s| s.name).collect::<Vec<_>>();
     assert_eq!(names(), ["a-1_x.y", "b"]);
-    assert!(matches!(restore(&driver.fs, "b", Micros(9)), Err(OpenError::Locked(_))), "the engine is open");
+    assert!(matches!(restore(&driver.fs, "b", Micros(9)), Err(EngineError::Locked(_))), "the engine is open");
     engine.clear_snapshot("b").expect("clear");
     assert!(matches!(engine.clear_snapshot("b"), Err(EngineError::Rejected(_))));
     assert_eq!(names(), ["a-1_x.y"]);
     assert!(!driver.fs.files().iter().any(|(path, _)| path.starts_with("snapshots/b")));
     driver.stop(None);
-    assert!(matches!(restore(&driver.fs, "b", Micros(9)), Err(OpenError::Engine(EngineError::Rejected(_)))));
+    assert!(matches!(restore(&driver.fs, "b", Micros(9)), Err(EngineError::Rejected(_))));
 }
 
 /// Returns the rows of one table in a snapshot, checking that keys are unique and in order.
@@ -243,7 +243,7 @@ fn snapshot_corruption_is_detected_before_restore_changes_anything() {
         // The live SSTable is the same hard-linked file until the table compacts it.
         let found = restore(&copy, "s", Micros(9));
         assert!(
-            matches!(&found, Err(OpenError::Engine(EngineError::Corrupt { file, .. })) if *file == path),
+            matches!(&found, Err(EngineError::Corrupt { file, .. }) if *file == path),
             "{path}: {found:?}"
         );
         let missing = driver.fs.fork();

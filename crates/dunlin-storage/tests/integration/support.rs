@@ -1,8 +1,8 @@
 //! Reference model of the engine, and a test driver that applies every operation to both.
 
 use dunlin_storage::{
-    CompactionOptions, Engine, EngineError, EngineOptions, LogPosition, MaintenanceLane, OpenError,
-    PurgeRule, ReadMode, TableOptions,
+    CompactionOptions, Engine, EngineError, EngineOptions, LogPosition, MaintenanceLane, PurgeRule, ReadMode,
+    TableOptions,
 };
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
@@ -159,7 +159,7 @@ impl EngineDriver {
     }
 
     /// Opens the engine and creates the tables.
-    pub fn start(&mut self) -> Result<(), OpenError> {
+    pub fn start(&mut self) -> Result<(), EngineError> {
         let engine = Engine::open(Arc::new(self.fs.clone()), self.options.clone())?;
         for table in TABLES {
             engine.create_table(table, TableOptions { compaction: self.strategy, ..table_options(table) })?;

@@ -4,7 +4,7 @@ use crate::support::{
     EngineDriver, EngineTestRng, TABLES, all, key, latest, table_options, tiny, update, value,
 };
 use dunlin_storage::fs::{Fs, OsFs};
-use dunlin_storage::{CompactionOptions, Engine, EngineError, EngineOptions, MaintenanceLane, OpenError};
+use dunlin_storage::{CompactionOptions, Engine, EngineError, EngineOptions, MaintenanceLane};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
 use dunlin_types::record::row::Row;
@@ -78,7 +78,7 @@ fn data_directory_is_locked_by_one_engine() {
     let mut driver = EngineDriver::new(1, tiny());
     driver.start().expect("open");
     let open = || Engine::open(Arc::new(driver.fs.clone()), tiny());
-    assert!(matches!(open(), Err(OpenError::Locked(_))));
+    assert!(matches!(open(), Err(EngineError::Locked(_))));
     driver.engine = None;
     assert!(open().is_ok());
 }

@@ -4,7 +4,7 @@ use super::{append, disk, open, tiny};
 use crate::commit_log::frame::{LogFrame, LogRecordReader};
 use crate::commit_log::scrub::scrub_log;
 use crate::commit_log::segment::{self, SegmentHeader};
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::memory::FsFault;
 use crate::fs::{Fs, MemFs, read_file};
 use crate::{EngineOptions, LogScrub};
@@ -54,7 +54,7 @@ fn intact_log() -> (MemFs, Vec<TestFrame>) {
     (fs, frames)
 }
 
-fn scrub(fs: &MemFs) -> Result<LogScrub, OpenError> {
+fn scrub(fs: &MemFs) -> Result<LogScrub, EngineError> {
     let options = tiny();
     let options = EngineOptions {
         log_segment_bytes: options.segment_bytes,
@@ -80,7 +80,7 @@ fn all_but(frames: &[TestFrame], lost: impl Fn(&TestFrame) -> bool) -> Vec<u64> 
 /// `expected`.
 fn check_salvaged(fs: &MemFs, path: &str, expected: &[u64], what: &str) -> LogScrub {
     match open(fs).err() {
-        Some(OpenError::Engine(EngineError::Corrupt { file, what: message, .. })) => {
+        Some(EngineError::Corrupt { file, what: message, .. }) => {
             assert!(file == path || file == segment::DIR, "{what}: {file}");
             assert!(message.contains("nodetool scrub"), "{what}: {message}");
         }

@@ -6,7 +6,7 @@ mod resource_exhaustion;
 use super::frame::LogRecordRef;
 use super::{CommitLog, LogOptions, segment};
 use crate::LogPosition;
-use crate::error::{EngineError, OpenError};
+use crate::error::EngineError;
 use crate::fs::memory::{CrashRng, FsFault, FsOperationKind};
 use crate::fs::{Fs, MemFs, OsFs, create_dirs};
 use crate::parallel::Threads;
@@ -25,7 +25,7 @@ fn open_with(
     fs: &Arc<dyn Fs>,
     options: LogOptions,
     parallel: Threads,
-) -> Result<(CommitLog, Vec<u64>), OpenError> {
+) -> Result<(CommitLog, Vec<u64>), EngineError> {
     let replayed = Mutex::new(Vec::new());
     let apply = |record: &LogRecordRef<'_>| {
         let number = u64::from_le_bytes(record.record[..8].try_into().expect("8 bytes"));
@@ -39,7 +39,7 @@ fn open_with(
     Ok((log, replayed.into_inner()))
 }
 
-fn open(fs: &MemFs) -> Result<(CommitLog, Vec<u64>), OpenError> {
+fn open(fs: &MemFs) -> Result<(CommitLog, Vec<u64>), EngineError> {
     open_with(&shared(fs), tiny(), Threads::default())
 }
 
@@ -386,7 +386,7 @@ fn parallel_replay_preserves_per_key_order() {
     let Err(error) = CommitLog::open(shared(&fs), tiny(), true, Threads::new(1), &|_, _| true, &fail) else {
         panic!("opening must fail");
     };
-    assert_eq!(error, EngineError::corrupt("x", 604, "").into());
+    assert_eq!(error, EngineError::corrupt("x", 604, ""));
 }
 
 /// Uses the production block size on a real file system.

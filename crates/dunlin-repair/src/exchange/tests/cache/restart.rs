@@ -6,9 +6,7 @@ use crate::merkle::tree::{RecordHasher, slice};
 use crate::merkle::tree_cache::TreeCache;
 use dunlin_storage::fs::{Fs, OpenMode, read_file, replace_file};
 use dunlin_storage::snapshot::{self, RESTORED};
-use dunlin_storage::{
-    Engine, EngineError, EngineOptions, OpenError, ReadMode, TableOptions, scrub_directory,
-};
+use dunlin_storage::{Engine, EngineError, EngineOptions, ReadMode, TableOptions, scrub_directory};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};
 use dunlin_types::record::LwwRecord;
@@ -31,7 +29,7 @@ struct Observed {
 }
 
 impl Observed {
-    fn open(fs: &MemFs) -> Result<Observed, OpenError> {
+    fn open(fs: &MemFs) -> Result<Observed, EngineError> {
         let trees = Arc::new(TreeCache::default());
         let options = EngineOptions { observer: Some(trees.clone()), ..EngineOptions::small() };
         Ok(Observed { engine: Engine::open(Arc::new(fs.clone()), options)?, trees })
