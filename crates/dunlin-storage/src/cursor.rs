@@ -3,7 +3,7 @@
 use crate::LogPosition;
 use crate::error::EngineError;
 use dunlin_types::partition::KeyRange;
-use dunlin_types::{Hlc, Micros, Token, TokenRange};
+use dunlin_types::{Hlc, Micros, Token};
 use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -41,25 +41,19 @@ pub(crate) trait Cursor: Send {
     }
     /// Returns the log position of the last write that changed the current entry.
     fn changed(&self) -> LogPosition;
-    /// Returns the token ranges that a cursor which skips corruption could not read so far, in order.
-    fn lost(&self) -> &[TokenRange] {
-        &[]
-    }
 }
 
 /// Concatenation of the cursors of disjoint SSTables in key order, of which only one is open at a time.
-pub(crate) struct ConcatCursor<I: Iterator, F: FnMut(I::Item)> {
+pub(crate) struct ConcatCursor<I: Iterator> {
     rest: I,
     open: Option<I::Item>,
-    on_end: F,
     /// Prefix of the keys that are read. Each cursor ends at its first key without it.
     prefix: KeyBuffer,
 }
 
-impl<I: Iterator, F: FnMut(I::Item)> ConcatCursor<I, F> {
-    /// Creates a cursor that passes each of `cursors` to `on_end` once it is exhausted, or this one is dropped.
-    pub(crate) fn new(cursors: I, on_end: F) -> Self {
-        ConcatCursor { rest: cursors, open: None, on_end, prefix: KeyBuffer::new() }
+impl<I: Iterator> ConcatCursor<I> {
+    pub(crate) fn new(cursors: I) -> Self {
+        ConcatCursor { rest: cursors, open: None, prefix: KeyBuffer::new() }
     }
 
     /// Ends each of the cursors at its first key that does not start with `prefix`.
@@ -73,15 +67,7 @@ impl<I: Iterator, F: FnMut(I::Item)> ConcatCursor<I, F> {
     }
 }
 
-impl<I: Iterator, F: FnMut(I::Item)> Drop for ConcatCursor<I, F> {
-    fn drop(&mut self) {
-        if let Some(open) = self.open.take() {
-            (self.on_end)(open);
-        }
-    }
-}
-
-impl<I: Iterator<Item: Cursor> + Send, F: FnMut(I::Item) + Send> Cursor for ConcatCursor<I, F> {
+impl<I: Iterator<Item: Cursor> + Send> Cursor for ConcatCursor<I> {
     fn advance(&mut self) -> Result<bool, EngineError> {
         loop {
             if let Some(open) = &mut self.open
@@ -89,9 +75,6 @@ impl<I: Iterator<Item: Cursor> + Send, F: FnMut(I::Item) + Send> Cursor for Conc
                 && (self.prefix.is_empty() || open.key().starts_with(&self.prefix))
             {
                 return Ok(true);
-            }
-            if let Some(exhausted) = self.open.take() {
-                (self.on_end)(exhausted);
             }
             self.open = self.rest.next();
             if self.open.is_none() {

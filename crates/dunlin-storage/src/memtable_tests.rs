@@ -2,7 +2,7 @@
 
 use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
-use crate::memtable::{ChunkPool, Memtable, MemtableCursor, MemtablePostingCursor};
+use crate::memtable::{BatchCursor, ChunkPool, Memtable, MemtableCursor, MemtablePostingScan};
 use crate::terms::TermExtractor;
 use dunlin_types::record::LwwRecord;
 use dunlin_types::record::raw::latest_value;
@@ -157,9 +157,15 @@ fn index_lists_operands_and_removes_the_overwritten_elements_of_small_rows() {
             Arc::new(Memtable::new(&Arc::new(ChunkPool::new(0))).successor(&[Arc::new(ElementIndex)]));
         let is_listed = |element: u64| {
             let (term, from) = (element.to_le_bytes().to_vec(), SeekPosition::start_of(Token(0)));
-            MemtablePostingCursor::new(&memtable, IndexId(1), &(term.clone()..=term), from, Token(9))
-                .advance()
-                .unwrap()
+            BatchCursor::over(MemtablePostingScan::new(
+                &memtable,
+                IndexId(1),
+                &(term.clone()..=term),
+                from,
+                Token(9),
+            ))
+            .advance()
+            .unwrap()
         };
         merge(&memtable, &set_write(1, 0..size, false));
         merge(&memtable, &set_write(2, 600..601, false));

@@ -7,8 +7,9 @@
 mod files;
 mod restore;
 
-pub use files::{SstFile, UnreadableSstRanges, visit};
-pub(crate) use files::{visit_from, visit_with};
+pub use crate::sstable::UnreadableSstRanges;
+pub(crate) use files::visit_with;
+pub use files::{SstFile, visit};
 pub use restore::{HINTS, mark_restored, restore, restore_times};
 pub(crate) use restore::{REPLACED, finish, resume};
 

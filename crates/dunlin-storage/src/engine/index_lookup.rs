@@ -10,7 +10,7 @@ use crate::LogPosition;
 use crate::cursor::{Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
-use crate::memtable::MemtablePostingCursor;
+use crate::memtable::{BatchCursor, MemtablePostingScan};
 use crate::options::ReadMode;
 use crate::sstable::SstPostingCursor;
 use crate::terms::TermExtractor;
@@ -141,7 +141,8 @@ impl IndexLookup<'_> {
         let mut cursors =
             sstable_cursors(&state.sstables, TokenRange { first: from.token, last }, mode, open);
         for memtable in state.memtables().filter(|memtable| !memtable.is_empty()) {
-            cursors.push(Box::new(MemtablePostingCursor::new(memtable, index, terms, from.clone(), last)));
+            let scan = MemtablePostingScan::new(memtable, index, terms, from.clone(), last);
+            cursors.push(Box::new(BatchCursor::over(scan)));
         }
         MergingCursor::new(cursors)
     }

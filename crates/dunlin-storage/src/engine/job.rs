@@ -13,7 +13,7 @@ use crate::compaction::windows::WINDOWS_MAX;
 use crate::compaction::{CompactionPlan, CompactionReason};
 use crate::error::EngineError;
 use crate::manifest::{self, Removals};
-use crate::sstable::SsTable;
+use crate::sstable::{SsTable, UnreadableSstRanges};
 use dunlin_types::schema::{ColumnId, TimeWindow};
 use dunlin_types::{Token, TokenRange, TokenRanges};
 use parking_lot::Mutex;
@@ -56,7 +56,7 @@ pub(crate) struct BackgroundJob {
     pub(crate) cancelled: AtomicBool,
     /// Number of entries that a scrub has recovered. `lost` holds the token ranges it could not read.
     pub(crate) entries: AtomicU64,
-    pub(crate) lost: Mutex<Vec<TokenRange>>,
+    pub(crate) lost: UnreadableSstRanges,
     /// For a scrub: called with `lost` before the outputs are published.
     pub(super) on_loss: Option<LossCallback>,
     /// The parts into which the job is split, until it starts.
@@ -108,7 +108,7 @@ impl BackgroundJob {
             bytes_done: AtomicU64::new(0),
             cancelled: AtomicBool::new(false),
             entries: AtomicU64::new(0),
-            lost: Mutex::default(),
+            lost: Arc::default(),
             on_loss: None,
             parts: Vec::new(),
             results: Mutex::default(),
@@ -195,6 +195,11 @@ impl BackgroundJob {
         self.inputs.iter().any(|s| s.sequence() == sequence)
     }
 
+    /// Returns the token ranges that a scrub could not read.
+    pub(crate) fn lost_ranges(&self) -> TokenRanges {
+        self.lost.lock().iter().map(|(_, range)| *range).collect()
+    }
+
     /// Returns the error that made the job fail, if any.
     pub(crate) fn error(&self) -> Option<EngineError> {
         self.results.lock().error.clone()
@@ -275,8 +280,7 @@ impl BackgroundJob {
             "invariant R7: unreadable ranges are marked before the outputs are published"
         );
         if let Some(on_loss) = &self.on_loss {
-            let lost: TokenRanges = self.lost.lock().iter().copied().collect();
-            on_loss(&lost)?;
+            on_loss(&self.lost_ranges())?;
         }
         Ok(opened)
     }

@@ -102,7 +102,6 @@ impl JobPart {
         while *done < context.step_bytes {
             if !cursor.advance()? {
                 self.count(*done - start);
-                self.job.lost.lock().extend_from_slice(cursor.lost());
                 return Ok(false);
             }
             if is_scrub {
@@ -160,13 +159,11 @@ impl JobPart {
         }
         let cursor =
             |s: &Arc<SsTable>| SstCursor::new(s.clone(), from.clone(), range.last, BlockReadMode::Streamed);
-        if let [single] = &self.plan.inputs[..]
-            && self.job.has_reason(CompactionReason::Scrub)
-        {
-            return Ok(Box::new(SstCursor::salvage(single.clone())));
-        }
         if let [single] = &self.plan.inputs[..] {
-            return Ok(Box::new(cursor(single)));
+            return Ok(Box::new(match self.job.has_reason(CompactionReason::Scrub) {
+                true => cursor(single).skip_corruption(&self.job.lost),
+                false => cursor(single),
+            }));
         }
         let cursors = self.plan.inputs.iter().map(|s| Box::new(cursor(s)) as Box<dyn Cursor>);
         Ok(Box::new(MergingCursor::new(cursors.collect())?))

@@ -116,7 +116,7 @@ impl Engine {
             }
             scrubbed.rewritten = job.inputs.len() as u64;
             scrubbed.entries = job.entries.load(Ordering::Relaxed);
-            scrubbed.lost = job.lost.lock().iter().copied().collect();
+            scrubbed.lost = job.lost_ranges();
         }
         Ok(scrubbed)
     }

@@ -12,7 +12,7 @@ use crate::cursor::{ANY_TIME, ConcatCursor, Cursor, Direction, SeekPosition};
 use crate::entry::MergingCursor;
 use crate::error::EngineError;
 use crate::members::{is_prefix, member_key};
-use crate::memtable::{EntryBatch, EntryPositions, TokenEntries};
+use crate::memtable::{BatchCursor, EntryBatch, EntryPositions, TokenEntries};
 use crate::options::ReadMode;
 use crate::range_filter::{HIDDEN_ENTRIES_MAX, RangeFilter};
 use crate::sstable::{SsTable, SstCursor};
@@ -180,14 +180,14 @@ impl<'a> RowReader<'a> {
                     let cursors = chain
                         .into_iter()
                         .map(move |s| SstCursor::within_token(s, from.clone(), direction, mode));
-                    Box::new(ConcatCursor::new(cursors, drop).within(member_key(prefix, &[ROW])))
+                    Box::new(ConcatCursor::new(cursors).within(member_key(prefix, &[ROW])))
                 };
                 let (single, chained) = match sstables.len() <= UNCHAINED_SSTABLES_MAX {
                     true => (sstables, Vec::new()),
                     false => (&sstables[..0], chains(sstables, direction)),
                 };
                 let cursors = single.iter().map(open).chain(chained.into_iter().map(open_chain));
-                let cursors = cursors.chain([Box::new(batch) as Box<dyn Cursor>]);
+                let cursors = cursors.chain([Box::new(BatchCursor::over(batch)) as Box<dyn Cursor>]);
                 let cursor = MergingCursor::with_direction(cursors, direction)?;
                 self.visit(cursor, |key, row| out.push(&key[prefix.len()..], row))?;
             }

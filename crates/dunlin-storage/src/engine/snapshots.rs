@@ -164,7 +164,7 @@ impl Engine {
             Some((token, key)) => SeekPosition::after(*token, key.as_bytes()),
             None => SeekPosition::start_of(Token(0)),
         };
-        snapshot::visit_from(&*self.fs, &files, &from, None, visitor)
+        snapshot::visit_with(&*self.fs, &files, None, &from, None, visitor)
     }
 
     /// Returns all snapshots, sorted by name.

@@ -219,7 +219,7 @@ pub(super) fn sstable_cursors<'a, C: Cursor + 'a>(
         let level = &level[level.partition_point(|s| s.statistics().last < first)..];
         let level = &level[..level.partition_point(|s| s.statistics().first <= last)];
         if !level.is_empty() {
-            cursors.push(Box::new(ConcatCursor::new(level.iter().map(create), drop)));
+            cursors.push(Box::new(ConcatCursor::new(level.iter().map(create))));
         }
     }
     cursors

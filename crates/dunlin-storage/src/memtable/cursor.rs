@@ -1,4 +1,4 @@
-//! Ordered memtable cursor. It copies entries in batches, so that writers are never blocked for long.
+//! Ordered memtable cursors. They copy entries in batches, so that writers are never blocked for long.
 
 use super::arena::EntryPositions;
 use super::{Memtable, shard_of};
@@ -17,13 +17,15 @@ const TOKEN_ENTRIES: usize = 1024;
 const TOKEN_BYTES: usize = 1 << 20;
 
 /// Cursor over a memtable. With concurrent writes, each entry is seen as it was when its batch was copied.
-pub(crate) struct MemtableCursor {
+pub(crate) type MemtableCursor = BatchCursor<MemtableScan>;
+
+/// Source of all of a memtable's entries between two bounds.
+pub(crate) struct MemtableScan {
     memtable: Arc<Memtable>,
     /// Start of the next batch; `None` if there is none.
     from: Option<SeekPosition>,
     last: Token,
     expected: usize,
-    batch: EntryBatch,
     /// Arguments of the last [`Cursor::skip`], which takes effect with the next batch.
     skipped: Option<(SeekPosition, Hlc)>,
 }
@@ -31,24 +33,23 @@ pub(crate) struct MemtableCursor {
 impl MemtableCursor {
     /// Creates a cursor from `from` to the token `last`. `expected` is a hint for the number of entries that
     /// will be read.
-    pub(crate) fn new(
-        memtable: Arc<Memtable>,
-        from: SeekPosition,
-        last: Token,
-        expected: usize,
-    ) -> MemtableCursor {
+    pub(crate) fn new(memtable: Arc<Memtable>, from: SeekPosition, last: Token, expected: usize) -> Self {
+        BatchCursor::over(MemtableScan::new(memtable, from, last, expected))
+    }
+}
+
+impl MemtableScan {
+    pub(super) fn new(memtable: Arc<Memtable>, from: SeekPosition, last: Token, expected: usize) -> Self {
         let from = Some(from).filter(|from| from.token <= last && !memtable.is_empty());
-        let expected = expected.clamp(1, TOKEN_ENTRIES);
-        MemtableCursor { memtable, from, last, expected, batch: EntryBatch::default(), skipped: None }
+        MemtableScan { memtable, from, last, expected: expected.clamp(1, TOKEN_ENTRIES), skipped: None }
     }
 
     /// Copies the batch that starts at `from`, and returns the start of the next.
-    fn fill(&mut self, from: &SeekPosition) -> Option<SeekPosition> {
-        self.batch.clear();
+    fn copy(&mut self, from: &SeekPosition, batch: &mut EntryBatch) -> Option<SeekPosition> {
         for index in shard_of(from.token)..=shard_of(self.last) {
             let shard = self.memtable.shards[index].read();
             for entries in shard.range(from.token, self.last) {
-                let (token, (count_before, bytes_before)) = (entries.token, self.batch.size());
+                let (token, (count_before, bytes_before)) = (entries.token, batch.size());
                 if count_before >= self.expected.min(BATCH) || bytes_before >= BATCH_BYTES {
                     return Some(SeekPosition::start_of(token));
                 }
@@ -58,11 +59,11 @@ impl MemtableCursor {
                     cursor.skip(&to.key, written_max);
                 }
                 while cursor.step() {
-                    let (count, bytes) = self.batch.size();
+                    let (count, bytes) = batch.size();
                     if count - count_before >= self.expected || bytes - bytes_before > TOKEN_BYTES {
                         return Some(SeekPosition::at(token, cursor.key()));
                     }
-                    self.batch.push(token, cursor.key(), cursor.record(), cursor.positions);
+                    batch.push(token, cursor.key(), cursor.record(), cursor.positions);
                 }
             }
         }
@@ -70,37 +71,13 @@ impl MemtableCursor {
     }
 }
 
-impl Cursor for MemtableCursor {
-    fn advance(&mut self) -> Result<bool, EngineError> {
-        if self.batch.advance()? {
-            return Ok(true);
-        }
-        self.from = self.from.take().and_then(|from| self.fill(&from));
-        self.batch.advance()
+impl BatchSource for MemtableScan {
+    fn fill(&mut self, batch: &mut EntryBatch) {
+        self.from = self.from.take().and_then(|from| self.copy(&from, batch));
     }
 
-    fn skip(&mut self, to: &[u8], written_max: Hlc) {
-        self.skipped = Some((SeekPosition::at(self.token(), to), written_max));
-    }
-
-    fn token(&self) -> Token {
-        self.batch.token()
-    }
-
-    fn key(&self) -> &[u8] {
-        self.batch.key()
-    }
-
-    fn record(&self) -> &[u8] {
-        self.batch.record()
-    }
-
-    fn position(&self) -> LogPosition {
-        self.batch.position()
-    }
-
-    fn changed(&self) -> LogPosition {
-        self.batch.changed()
+    fn skip(&mut self, token: Token, to: &[u8], written_max: Hlc) {
+        self.skipped = Some((SeekPosition::at(token, to), written_max));
     }
 }
 
@@ -113,14 +90,11 @@ struct CopiedMemtableEntry {
     end: usize,
 }
 
-/// Entries that were copied out of a memtable, so that they can be read without its lock, and a cursor over them
-/// in the order in which they were added.
+/// Entries that were copied out of a memtable, so that they can be read without its lock.
 #[derive(Default)]
 pub(crate) struct EntryBatch {
     data: Vec<u8>,
     entries: Vec<CopiedMemtableEntry>,
-    /// Index of the entry after the current one.
-    next: usize,
 }
 
 impl EntryBatch {
@@ -137,23 +111,58 @@ impl EntryBatch {
     fn size(&self) -> (usize, usize) {
         (self.entries.len(), self.data.len())
     }
+}
 
-    pub(super) fn clear(&mut self) {
-        self.data.clear();
-        self.entries.clear();
-        self.next = 0;
-    }
+/// Supplier of the batches of a [`BatchCursor`].
+pub(crate) trait BatchSource: Send {
+    /// Adds the next entries to an empty batch, or nothing at the end.
+    fn fill(&mut self, batch: &mut EntryBatch);
 
-    fn current(&self) -> &CopiedMemtableEntry {
-        &self.entries[self.next - 1]
+    /// Receives a [`Cursor::skip`] within a token, which may apply to later batches.
+    fn skip(&mut self, _token: Token, _to: &[u8], _written_max: Hlc) {}
+}
+
+/// A single batch, which is copied already.
+impl BatchSource for EntryBatch {
+    fn fill(&mut self, batch: &mut EntryBatch) {
+        std::mem::swap(self, batch);
     }
 }
 
-impl Cursor for EntryBatch {
+/// Cursor over one batch after another, each in the order in which its entries were added.
+pub(crate) struct BatchCursor<S> {
+    source: S,
+    batch: EntryBatch,
+    /// Index of the entry after the current one.
+    next: usize,
+}
+
+impl<S> BatchCursor<S> {
+    pub(crate) fn over(source: S) -> BatchCursor<S> {
+        BatchCursor { source, batch: EntryBatch::default(), next: 0 }
+    }
+
+    fn current(&self) -> &CopiedMemtableEntry {
+        &self.batch.entries[self.next - 1]
+    }
+}
+
+impl<S: BatchSource> Cursor for BatchCursor<S> {
     fn advance(&mut self) -> Result<bool, EngineError> {
-        let more = self.next < self.entries.len();
+        if self.next == self.batch.entries.len() {
+            self.batch.data.clear();
+            self.batch.entries.clear();
+            self.next = 0;
+            self.source.fill(&mut self.batch);
+        }
+        let more = self.next < self.batch.entries.len();
         self.next += usize::from(more);
         Ok(more)
+    }
+
+    fn skip(&mut self, to: &[u8], written_max: Hlc) {
+        let token = self.token();
+        self.source.skip(token, to, written_max);
     }
 
     fn token(&self) -> Token {
@@ -162,12 +171,12 @@ impl Cursor for EntryBatch {
 
     fn key(&self) -> &[u8] {
         let entry = self.current();
-        &self.data[entry.from..entry.record]
+        &self.batch.data[entry.from..entry.record]
     }
 
     fn record(&self) -> &[u8] {
         let entry = self.current();
-        &self.data[entry.record..entry.end]
+        &self.batch.data[entry.record..entry.end]
     }
 
     fn position(&self) -> LogPosition {

@@ -10,15 +10,15 @@ mod arena;
 mod code_source;
 mod cursor;
 mod key_index;
-mod posting_cursor;
+mod posting_scan;
 mod postings;
 mod shard;
 mod token_cursor;
 mod token_map;
 
 pub(crate) use arena::{ChunkPool, EntryPositions};
-pub(crate) use cursor::{EntryBatch, MemtableCursor};
-pub(crate) use posting_cursor::MemtablePostingCursor;
+pub(crate) use cursor::{BatchCursor, EntryBatch, MemtableCursor};
+pub(crate) use posting_scan::MemtablePostingScan;
 pub(crate) use token_cursor::TokenEntries;
 
 use super::RwLock;

@@ -10,9 +10,8 @@ use crate::manifest;
 use crate::memtable::MemtableCursor;
 use crate::range_filter::RangeFilter;
 use crate::sstable::verify::SstVerifier;
-use crate::sstable::{BlockReadMode, FOOTER_BYTES, SsTable, SstCursor, SstShared};
+use crate::sstable::{BlockReadMode, FOOTER_BYTES, SsTable, SstCursor, SstShared, UnreadableSstRanges};
 use dunlin_types::{TableId, Token, TokenRange, TokenRanges};
-use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 
@@ -86,9 +85,6 @@ impl SstFile {
 /// An open SSTable, with the token ranges to read from it.
 type SstSelection = (Arc<SsTable>, TokenRanges);
 
-/// Shared list of unreadable data, as (SSTable path, token range).
-pub type UnreadableSstRanges = Arc<Mutex<Vec<(String, TokenRange)>>>;
-
 /// Merges SSTables and calls `visitor` once per key with its merged canonical record, in (token, key) order
 /// starting at `from`. What range tombstones cover is left out.
 ///
@@ -107,21 +103,11 @@ pub fn visit(
     lost: Option<&UnreadableSstRanges>,
     visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
 ) -> Result<(), EngineError> {
-    visit_from(fs, files, &SeekPosition::start_of(from), lost, visitor)
+    visit_with(fs, files, None, &SeekPosition::start_of(from), lost, visitor)
 }
 
-/// Like [`visit`], but may start within a partition. Its range tombstones before `from` are then not applied.
-pub(crate) fn visit_from(
-    fs: &dyn Fs,
-    files: &[SstFile],
-    from: &SeekPosition,
-    lost: Option<&UnreadableSstRanges>,
-    visitor: &mut dyn FnMut(Token, &[u8], &[u8]) -> Result<(), EngineError>,
-) -> Result<(), EngineError> {
-    visit_with(fs, files, None, from, lost, visitor)
-}
-
-/// Like [`visit_from`], but also merges the records of `unwritten`, which must start at `from`.
+/// Like [`visit`], but may start within a partition. Its range tombstones before `from` are then not applied. Also
+/// merges the records of `unwritten`, which must start at `from`.
 pub(crate) fn visit_with(
     fs: &dyn Fs,
     files: &[SstFile],
@@ -148,17 +134,12 @@ pub(crate) fn visit_with(
         ranges.into_iter().map(move |TokenRange { first, last }| {
             let start = if first == from.token { from.clone() } else { SeekPosition::start_of(first) };
             let cursor = SstCursor::new(Arc::clone(&sstable), start, last, BlockReadMode::Streamed);
-            if lost.is_some() { cursor.skip_corruption() } else { cursor }
+            if let Some(lost) = lost { cursor.skip_corruption(lost) } else { cursor }
         })
-    };
-    let report = |cursor: SstCursor| {
-        if let Some(lost) = lost {
-            lost.lock().extend(cursor.lost().iter().map(|range| (cursor.path().to_owned(), *range)));
-        }
     };
     // Only one SSTable of each run has its index, filter and blocks in memory at a time.
     let cursor = |run: Vec<SstSelection>| {
-        Box::new(ConcatCursor::new(run.into_iter().flat_map(open), report)) as Box<dyn Cursor>
+        Box::new(ConcatCursor::new(run.into_iter().flat_map(open))) as Box<dyn Cursor>
     };
     let mut cursors: Vec<Box<dyn Cursor + '_>> = runs(sstables).into_iter().map(cursor).collect();
     if let Some(unwritten) = unwritten {

@@ -9,6 +9,7 @@ use crate::error::EngineError;
 use crate::fs::Advice;
 use crate::options::ReadMode;
 use dunlin_types::{Hlc, Token, TokenRange};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// Size of the reads of a compaction, and of the range that the kernel fetches ahead of a long scan.
@@ -19,6 +20,9 @@ const SCAN_READ_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of blocks that one scan inserts into the cache. More would only evict blocks that other
 /// reads need.
 const CACHE_FILL_BLOCKS_MAX: usize = 64;
+
+/// Shared list of unreadable data, as (SSTable path, token range).
+pub type UnreadableSstRanges = Arc<Mutex<Vec<(String, TokenRange)>>>;
 
 /// Cursor over an SSTable's entries from a start position to a last token. Entries are borrowed from their
 /// block.
@@ -32,8 +36,8 @@ pub(crate) struct SstCursor {
     policy: BlockReadMode,
     /// Number of blocks that the cursor may still insert into the cache.
     cache_budget: usize,
-    /// Token ranges that could not be read; `None` if corruption is an error.
-    lost: Option<Vec<TokenRange>>,
+    /// List of what could not be read; `None` if corruption is an error.
+    lost: Option<UnreadableSstRanges>,
     source: BlockSource,
     number: usize,
     shape: BlockHeader,
@@ -145,24 +149,12 @@ impl SstCursor {
         SstCursor { direction, ..SstCursor::new(table, from, token, BlockReadMode::Single(mode)) }
     }
 
-    /// Creates a cursor over all readable entries. Corrupt blocks are skipped and recorded in
-    /// [`Cursor::lost`].
-    pub(crate) fn salvage(table: Arc<SsTable>) -> SstCursor {
-        let from = SeekPosition::start_of(Token(0));
-        SstCursor::new(table, from, Token(u64::MAX), BlockReadMode::Streamed).skip_corruption()
-    }
-
-    /// Makes a cursor that bypasses the cache skip corrupt blocks and record them in [`Cursor::lost`].
-    pub(crate) fn skip_corruption(mut self) -> SstCursor {
+    /// Makes a cursor that bypasses the cache skip corrupt blocks and record them in `lost`.
+    pub(crate) fn skip_corruption(mut self, lost: &UnreadableSstRanges) -> SstCursor {
         // Disable read-ahead, so that an unreadable sector loses only its own block.
         self.window.ahead = 0;
-        self.lost = Some(Vec::new());
+        self.lost = Some(Arc::clone(lost));
         self
-    }
-
-    /// Returns the path of the SSTable.
-    pub(crate) fn path(&self) -> &str {
-        self.table.path()
     }
 
     /// Moves forward to an entry of a block. Returns `false` if it is not between the cursor's bounds.
@@ -240,17 +232,21 @@ impl SstCursor {
 
     /// Records an unreadable block as lost, or returns `error` if the cursor does not skip corruption.
     fn skip_or_fail(&mut self, number: usize, error: EngineError) -> Result<(), EngineError> {
-        let Some(lost) = &mut self.lost else {
+        if self.lost.is_none() {
             // Rewind, so that a retry fails again instead of silently skipping the block.
             self.continue_at(number);
             return Err(error);
-        };
-        let range = self.table.block_range(number);
-        match lost.last_mut() {
-            Some(before) if before.last.0.saturating_add(1) >= range.first.0 => before.last = range.last,
-            _ => lost.push(range),
         }
+        self.record_loss(self.table.block_range(number));
         Ok(())
+    }
+
+    fn record_loss(&self, range: TokenRange) {
+        let Some(mut lost) = self.lost.as_ref().map(|lost| lost.lock()) else { return };
+        match lost.iter_mut().rfind(|(path, _)| *path == self.table.path) {
+            Some((_, before)) if before.last.0.saturating_add(1) >= range.first.0 => before.last = range.last,
+            _ => lost.push((self.table.path.clone(), range)),
+        }
     }
 
     /// Returns the blocks between the cursor's bounds.
@@ -268,9 +264,9 @@ impl SstCursor {
                 };
                 Ok(first.unwrap_or(0)..last.map_or(0, |last| last + 1))
             }
-            Err(error) => {
-                let Some(lost) = &mut self.lost else { return Err(error) };
-                lost.push(table.tokens());
+            Err(error) if self.lost.is_none() => Err(error),
+            Err(_) => {
+                self.record_loss(table.tokens());
                 Ok(0..0)
             }
         }
@@ -412,9 +408,5 @@ impl Cursor for SstCursor {
 
     fn changed(&self) -> LogPosition {
         self.table.position_of(&self.shape.with_bytes(self.bytes()), self.entry)
-    }
-
-    fn lost(&self) -> &[TokenRange] {
-        self.lost.as_deref().unwrap_or_default()
     }
 }

@@ -10,7 +10,10 @@ use super::part::{SstPart, TRAILER_BYTES, seal_plain};
 use super::partition_filter::PartitionFilter;
 use super::segment::{SegmentSummary, decode_directory, for_each_posting};
 use super::verify::SstVerifier;
-use super::{BlockReadMode, SECONDARY_INDEX, SsTable, SstCursor, SstPostingCursor, SstShared, pack};
+use super::{
+    BlockReadMode, SECONDARY_INDEX, SsTable, SstCursor, SstPostingCursor, SstShared, UnreadableSstRanges,
+    pack,
+};
 use crate::checksum::checksum;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
@@ -191,9 +194,11 @@ fn read(fs: &dyn Fs, data: &[u8]) {
             ));
         }
     }
-    let mut salvage = SstCursor::salvage(table.clone());
+    let (from, lost) = (SeekPosition::start_of(Token(0)), UnreadableSstRanges::default());
+    let mut salvage =
+        SstCursor::new(table.clone(), from, Token(u64::MAX), BlockReadMode::Streamed).skip_corruption(&lost);
     let saved = collect(&mut salvage).expect("a salvage cursor must not fail");
-    let whole = entries == Ok(saved) && salvage.lost().is_empty();
+    let whole = entries == Ok(saved) && lost.lock().is_empty();
     assert!(entries.is_err() || whole, "salvage must not lose entries of a readable SSTable");
     let mut verifier = SstVerifier::new(table.clone());
     while verifier.step(1 << 16) > 0 {}

@@ -33,6 +33,7 @@ pub(crate) mod verify;
 pub(crate) mod writer;
 
 pub(crate) use cache::BlockCache;
+pub use cursor::UnreadableSstRanges;
 pub(crate) use cursor::{BlockReadMode, SstCursor};
 pub(crate) use footer::FOOTER_BYTES;
 pub use index::PartitionSize;

@@ -2,7 +2,9 @@
 //! result.
 
 use super::writer::SstWriter;
-use super::{BlockReadMode, FOOTER_BYTES, SsTable, SstCursor, SstShared, SstStatistics, verify};
+use super::{
+    BlockReadMode, FOOTER_BYTES, SsTable, SstCursor, SstShared, SstStatistics, UnreadableSstRanges, verify,
+};
 use crate::LogPosition;
 use crate::cursor::{Cursor, SeekPosition};
 use crate::error::EngineError;
@@ -66,15 +68,24 @@ fn get(table: &SsTable, token: Token, key: &[u8]) -> Result<Option<Vec<u8>>, Eng
     table.get_with(token, key, ReadMode::Blocking, <[u8]>::to_vec)
 }
 
-fn collect(
-    mut cursor: SstCursor,
-) -> Result<(Vec<((Token, Vec<u8>), Vec<u8>)>, Vec<TokenRange>), EngineError> {
+type Entries = Vec<((Token, Vec<u8>), Vec<u8>)>;
+
+fn collect(mut cursor: SstCursor) -> Result<Entries, EngineError> {
     let mut out = Vec::new();
     while cursor.advance()? {
         out.push(((cursor.token(), cursor.key().to_vec()), cursor.record().to_vec()));
     }
     assert!(!cursor.advance().unwrap(), "an exhausted cursor must stay exhausted");
-    Ok((out, cursor.lost().to_vec()))
+    Ok(out)
+}
+
+/// Returns the readable entries, and the token ranges of the others.
+fn salvage(table: &Arc<SsTable>) -> (Entries, Vec<TokenRange>) {
+    let (from, lost) = (SeekPosition::start_of(Token(0)), UnreadableSstRanges::default());
+    let cursor = SstCursor::new(table.clone(), from, Token(u64::MAX), BlockReadMode::Streamed);
+    let entries = collect(cursor.skip_corruption(&lost)).unwrap();
+    let ranges = lost.lock().iter().map(|(_, range)| *range).collect();
+    (entries, ranges)
 }
 
 fn scan(
@@ -83,7 +94,7 @@ fn scan(
     last: Token,
     use_cache: bool,
 ) -> Result<Vec<((Token, Vec<u8>), Vec<u8>)>, EngineError> {
-    Ok(collect(SstCursor::new(table.clone(), from, last, blocks(use_cache)))?.0)
+    collect(SstCursor::new(table.clone(), from, last, blocks(use_cache)))
 }
 
 fn verified(table: &Arc<SsTable>) -> Vec<verify::FileCorruption> {
@@ -144,7 +155,7 @@ proptest! {
             prop_assert_eq!(scan(&table, from, Token(u64::MAX), keep).unwrap(), expected);
         }
         prop_assert_eq!(verified(&table), []);
-        prop_assert_eq!(collect(SstCursor::salvage(table.clone())).unwrap(), (all, vec![]));
+        prop_assert_eq!(salvage(&table), (all, vec![]));
         let mut statistics = SstStatistics::new();
         rows.iter().for_each(|((token, key), record)| { statistics.add(*token, key, record, position(*token)).unwrap(); });
         prop_assert_eq!(table.statistics(), &statistics);
@@ -186,7 +197,7 @@ proptest! {
         }
         prop_assert_eq!(verified(&table).len(), 1, "byte {} of {}", at, length);
         prop_assert!(table.is_corrupt());
-        let (saved, lost) = collect(SstCursor::salvage(table.clone())).unwrap();
+        let (saved, lost) = salvage(&table);
         // A token that spans blocks is lost only in part.
         let is_lost = |token: Token| lost.iter().any(|range| range.contains(token));
         let expected: Vec<_> = rows.into_iter().filter(|((token, key), _)| !is_lost(*token) || get(&table, *token, key).is_ok()).collect();
