@@ -46,33 +46,13 @@ pub(crate) fn targets(
     LevelTargets { base: LEVEL_MAX + 1 - levels, bytes }
 }
 
-pub(super) fn choose(
-    candidates: &[CompactionCandidate],
-    options: &CompactionOptions,
-) -> Option<CompactionPlan> {
-    // A corrupt SSTable cannot be compacted, so in a deeper level it would block every compaction that
-    // overlaps it.
-    if let Some(corrupt) = candidates.iter().find(|c| c.corrupt && c.level > 0 && !c.busy) {
-        let plan = CompactionPlan::rewrite([corrupt.sequence], 0, CompactionReason::Corrupt);
-        return Some(CompactionPlan { trivial_move: true, ..plan });
-    }
-    let sizes = level_sizes(candidates);
-    let targets = targets(&sizes, options);
-    if let Some(choice) = level0(candidates, targets.base, options) {
-        return Some(choice);
-    }
-    let mut full: Vec<(u64, u8)> = (1..LEVEL_MAX)
-        .map(|level| {
-            // The score is in thousandths of the target size. A level that should be empty comes first.
-            let size = sizes[usize::from(level)];
-            let target = targets.bytes[usize::from(level)];
-            let thousand = size.saturating_mul(1_000);
-            (thousand.checked_div(target).unwrap_or(thousand), level)
-        })
-        .filter(|&(score, _)| score > 1_000)
-        .collect();
-    full.sort_unstable_by_key(|&(score, level)| (std::cmp::Reverse(score), level));
-    full.into_iter().find_map(|(_, level)| cheapest(candidates, level, targets.base, options))
+/// Picker of the compactions of one table.
+pub(super) struct LeveledPicker<'a> {
+    candidates: &'a [CompactionCandidate],
+    options: &'a CompactionOptions,
+    /// Size in bytes, indexed by level.
+    sizes: [u64; LEVEL_MAX as usize + 1],
+    targets: LevelTargets,
 }
 
 /// Level 0 SSTables that are free to be compacted, and the base level SSTables that compacting them would
@@ -85,150 +65,137 @@ struct Level0<'a> {
     small: bool,
 }
 
-impl<'a> Level0<'a> {
+impl<'a> LeveledPicker<'a> {
+    pub(super) fn new(candidates: &'a [CompactionCandidate], options: &'a CompactionOptions) -> Self {
+        let mut sizes = [0; LEVEL_MAX as usize + 1];
+        candidates.iter().for_each(|c| sizes[usize::from(c.level.min(LEVEL_MAX))] += c.bytes);
+        LeveledPicker { candidates, options, sizes, targets: targets(&sizes, options) }
+    }
+
+    pub(super) fn choose(&self) -> Option<CompactionPlan> {
+        // A corrupt SSTable cannot be compacted, so in a deeper level it would block every compaction that
+        // overlaps it.
+        if let Some(corrupt) = self.candidates.iter().find(|c| c.corrupt && c.level > 0 && !c.busy) {
+            let plan = CompactionPlan::rewrite([corrupt.sequence], 0, CompactionReason::Corrupt);
+            return Some(CompactionPlan { trivial_move: true, ..plan });
+        }
+        if let Some(choice) = self.choose_level0() {
+            return Some(choice);
+        }
+        let mut full: Vec<(u64, u8)> = (1..LEVEL_MAX)
+            .map(|level| {
+                // The score is in thousandths of the target size. A level that should be empty comes first.
+                let size = self.sizes[usize::from(level)];
+                let target = self.targets.bytes[usize::from(level)];
+                let thousand = size.saturating_mul(1_000);
+                (thousand.checked_div(target).unwrap_or(thousand), level)
+            })
+            .filter(|&(score, _)| score > 1_000)
+            .collect();
+        full.sort_unstable_by_key(|&(score, level)| (std::cmp::Reverse(score), level));
+        full.into_iter().find_map(|(_, level)| self.cheapest(level))
+    }
+
     /// Gathers the inputs of a level 0 compaction; returns `None` if level 0 has fewer than `min_inputs`
     /// available SSTables.
-    fn collect(
-        candidates: &'a [CompactionCandidate],
-        base: u8,
-        min_inputs: usize,
-        options: &CompactionOptions,
-    ) -> Option<Level0<'a>> {
-        let available: Vec<&CompactionCandidate> =
-            candidates.iter().filter(|c| c.level == 0 && c.is_available()).collect();
-        if available.len() < min_inputs.max(1) {
-            return None;
-        }
+    fn level0(&self, min_inputs: usize) -> Option<Level0<'a>> {
+        let available = Some(self.available(0)).filter(|available| available.len() >= min_inputs)?;
         let bytes: u64 = available.iter().map(|c| c.bytes).sum();
         let (first, last) = token_bounds(available.iter().copied())?;
-        let below = overlap(candidates, base, first, last);
+        let below = self.overlap(self.targets.base, first, last);
         let below_bytes: u64 = below.iter().flatten().map(|c| c.bytes).sum();
-        let small = bytes.saturating_mul(100) < below_bytes.saturating_mul(options.level0_percent);
+        let small = bytes.saturating_mul(100) < below_bytes.saturating_mul(self.options.level0_percent);
         Some(Level0 { available, below, small })
     }
-}
 
-/// Picks a compaction of level 0 into the base level, or within level 0 while it is small compared with the
-/// data it overlaps.
-fn level0(
-    candidates: &[CompactionCandidate],
-    base: u8,
-    options: &CompactionOptions,
-) -> Option<CompactionPlan> {
-    let Level0 { available, below, small } = Level0::collect(candidates, base, options.level0_min, options)?;
-    if small && let Some(choice) = intra_level0(&available, options.level0_min.div_ceil(2), options) {
-        return Some(choice);
+    /// Picks a compaction of level 0 into the base level, or within level 0 while it is small compared with the
+    /// data it overlaps.
+    fn choose_level0(&self) -> Option<CompactionPlan> {
+        let CompactionOptions { level0_min, level0_max, .. } = *self.options;
+        let Level0 { available, below, small } = self.level0(level0_min)?;
+        if small && let Some(choice) = self.intra_level0(&available, level0_min.div_ceil(2)) {
+            return Some(choice);
+        }
+        // Defer only while level 0 is well below its limit: writes must never stall on a compaction that has not
+        // been started.
+        if small && available.len() < (2 * level0_min).min(level0_max / 2) {
+            return None;
+        }
+        Some(plan(&available, &below?, self.targets.base, CompactionReason::Level0))
     }
-    // Defer only while level 0 is well below its limit: writes must never stall on a compaction that has not
-    // been started.
-    if small && available.len() < (2 * options.level0_min).min(options.level0_max / 2) {
-        return None;
-    }
-    plan(&available, below?, base, CompactionReason::Level0)
-}
 
-/// Picks a level 0 compaction for a table that receives no writes. Two SSTables are enough, because every
-/// read checks each of them, but a compaction that would rewrite much more than they hold is avoided.
-pub(super) fn choose_idle(
-    candidates: &[CompactionCandidate],
-    options: &CompactionOptions,
-) -> Option<CompactionPlan> {
-    let base = targets(&level_sizes(candidates), options).base;
-    let Level0 { available, below, small } = Level0::collect(candidates, base, 2, options)?;
-    if small {
-        intra_level0(&available, 2, options)
-    } else {
-        plan(&available, below?, base, CompactionReason::Level0)
-    }
-}
-
-/// Picks the compaction of level 0 into the base level or, if level 0 is empty, of one SSTable of the highest level.
-pub(super) fn choose_overlapping(
-    candidates: &[CompactionCandidate],
-    reason: CompactionReason,
-    options: &CompactionOptions,
-) -> Option<CompactionPlan> {
-    let base = targets(&level_sizes(candidates), options).base;
-    if let Some(Level0 { available, below, .. }) = Level0::collect(candidates, base, 1, options) {
-        return plan(&available, below?, base, reason);
-    }
-    let choice = (1..LEVEL_MAX).find_map(|level| cheapest(candidates, level, base, options))?;
-    Some(CompactionPlan { reason, ..choice })
-}
-
-/// Picks similarly sized level 0 SSTables for a compaction within level 0.
-fn intra_level0(
-    available: &[&CompactionCandidate],
-    min_inputs: usize,
-    options: &CompactionOptions,
-) -> Option<CompactionPlan> {
-    let inputs = tiered::tier(available, min_inputs, options)?;
-    Some(CompactionPlan::rewrite(inputs, 0, CompactionReason::IntraLevel0))
-}
-
-fn level_sizes(candidates: &[CompactionCandidate]) -> [u64; LEVEL_MAX as usize + 1] {
-    let mut sizes = [0; LEVEL_MAX as usize + 1];
-    candidates.iter().for_each(|c| sizes[usize::from(c.level.min(LEVEL_MAX))] += c.bytes);
-    sizes
-}
-
-/// Picks the SSTable of a level with the lowest overlap-to-size ratio, plus the neighbours that add no
-/// further overlap.
-fn cheapest(
-    candidates: &[CompactionCandidate],
-    level: u8,
-    base: u8,
-    options: &CompactionOptions,
-) -> Option<CompactionPlan> {
-    let output = (level + 1).max(base);
-    let here: Vec<&CompactionCandidate> =
-        candidates.iter().filter(|c| c.level == level && c.is_available()).collect();
-    let cost = |c: &&CompactionCandidate| {
-        let below = overlap(candidates, output, c.first, c.last)?;
-        let bytes: u64 = below.iter().map(|b| b.bytes).sum();
-        Some((bytes.saturating_mul(1_000) / c.bytes.max(1), c.sequence))
-    };
-    let (_, chosen) = here.iter().filter_map(|c| Some((cost(c)?, *c))).min_by_key(|(cost, _)| *cost)?;
-    let below = overlap(candidates, output, chosen.first, chosen.last)?;
-    let (first, last) = token_bounds(below.iter().copied().chain([chosen]))?;
-    let mut inputs = vec![chosen];
-    let mut bytes = chosen.bytes;
-    for neighbour in here.iter().filter(|c| c.sequence != chosen.sequence) {
-        let fits = bytes + neighbour.bytes <= options.file_bytes.saturating_mul(4);
-        if fits && first <= neighbour.first && neighbour.last <= last {
-            bytes += neighbour.bytes;
-            inputs.push(neighbour);
+    /// Picks a level 0 compaction for a table that receives no writes. Two SSTables are enough, because every
+    /// read checks each of them, but a compaction that would rewrite much more than they hold is avoided.
+    pub(super) fn choose_idle(&self) -> Option<CompactionPlan> {
+        let Level0 { available, below, small } = self.level0(2)?;
+        match small {
+            true => self.intra_level0(&available, 2),
+            false => Some(plan(&available, &below?, self.targets.base, CompactionReason::Level0)),
         }
     }
-    plan(&inputs, below, output, CompactionReason::LevelFull(level))
-}
 
-/// Plans the compaction of one SSTable into the next level that overlaps it, or a rewrite in its own level if
-/// there is none.
-pub(super) fn push_down(
-    chosen: &CompactionCandidate,
-    candidates: &[CompactionCandidate],
-    reason: CompactionReason,
-) -> Option<CompactionPlan> {
-    for level in chosen.level + 1..=LEVEL_MAX {
-        let below = overlap(candidates, level, chosen.first, chosen.last)?;
-        if !below.is_empty() {
-            return plan(&[chosen], below, level, reason);
+    /// Picks the compaction of level 0 into the base level or, if level 0 is empty, of one SSTable of the highest level.
+    pub(super) fn choose_overlapping(&self, reason: CompactionReason) -> Option<CompactionPlan> {
+        if let Some(Level0 { available, below, .. }) = self.level0(1) {
+            return Some(plan(&available, &below?, self.targets.base, reason));
         }
+        let choice = (1..LEVEL_MAX).find_map(|level| self.cheapest(level))?;
+        Some(CompactionPlan { reason, ..choice })
     }
-    Some(CompactionPlan::rewrite([chosen.sequence], chosen.level, reason))
-}
 
-/// Returns the SSTables of a level that overlap a token range, or `None` if one of them is corrupt or already
-/// being compacted.
-fn overlap(
-    candidates: &[CompactionCandidate],
-    level: u8,
-    first: Token,
-    last: Token,
-) -> Option<Vec<&CompactionCandidate>> {
-    let all = candidates.iter().filter(|c| c.level == level && c.overlaps(first, last));
-    all.map(|c| c.is_available().then_some(c)).collect()
+    /// Picks similarly sized level 0 SSTables for a compaction within level 0.
+    fn intra_level0(&self, available: &[&CompactionCandidate], min_inputs: usize) -> Option<CompactionPlan> {
+        let inputs = tiered::tier(available, min_inputs, self.options)?;
+        Some(CompactionPlan::rewrite(inputs, 0, CompactionReason::IntraLevel0))
+    }
+
+    /// Picks the SSTable of a level with the lowest overlap-to-size ratio, plus the neighbours that add no
+    /// further overlap.
+    fn cheapest(&self, level: u8) -> Option<CompactionPlan> {
+        let output = (level + 1).max(self.targets.base);
+        let here = self.available(level);
+        let cost = |c: &&CompactionCandidate| {
+            let below = self.overlap(output, c.first, c.last)?;
+            let bytes: u64 = below.iter().map(|b| b.bytes).sum();
+            Some((bytes.saturating_mul(1_000) / c.bytes.max(1), c.sequence))
+        };
+        let (_, chosen) = here.iter().filter_map(|c| Some((cost(c)?, *c))).min_by_key(|(cost, _)| *cost)?;
+        let below = self.overlap(output, chosen.first, chosen.last)?;
+        let (first, last) = token_bounds(below.iter().copied().chain([chosen]))?;
+        let mut inputs = vec![chosen];
+        let mut bytes = chosen.bytes;
+        for neighbour in here.iter().filter(|c| c.sequence != chosen.sequence) {
+            let fits = bytes + neighbour.bytes <= self.options.file_bytes.saturating_mul(4);
+            if fits && first <= neighbour.first && neighbour.last <= last {
+                bytes += neighbour.bytes;
+                inputs.push(neighbour);
+            }
+        }
+        Some(plan(&inputs, &below, output, CompactionReason::LevelFull(level)))
+    }
+
+    /// Plans to purge one SSTable by a compaction into the next level that overlaps it, or by a rewrite in its own
+    /// level if there is none.
+    pub(super) fn push_down(&self, chosen: &CompactionCandidate) -> Option<CompactionPlan> {
+        for level in chosen.level + 1..=LEVEL_MAX {
+            let below = self.overlap(level, chosen.first, chosen.last)?;
+            if !below.is_empty() {
+                return Some(plan(&[chosen], &below, level, CompactionReason::Purge));
+            }
+        }
+        Some(CompactionPlan::rewrite([chosen.sequence], chosen.level, CompactionReason::Purge))
+    }
+
+    fn available(&self, level: u8) -> Vec<&'a CompactionCandidate> {
+        self.candidates.iter().filter(|c| c.level == level && c.is_available()).collect()
+    }
+
+    /// Returns the SSTables of a level that overlap a token range, or `None` if one of them is corrupt or already
+    /// being compacted.
+    fn overlap(&self, level: u8, first: Token, last: Token) -> Option<Vec<&'a CompactionCandidate>> {
+        let all = self.candidates.iter().filter(|c| c.level == level && c.overlaps(first, last));
+        all.map(|c| c.is_available().then_some(c)).collect()
+    }
 }
 
 /// Returns the lowest and highest token of the candidates.
@@ -241,14 +208,14 @@ fn token_bounds<'a>(
 
 fn plan(
     from: &[&CompactionCandidate],
-    below: Vec<&CompactionCandidate>,
+    below: &[&CompactionCandidate],
     output_level: u8,
     reason: CompactionReason,
-) -> Option<CompactionPlan> {
+) -> CompactionPlan {
     let mut sorted = from.to_vec();
     sorted.sort_by_key(|c| c.first);
     let disjoint = sorted.windows(2).all(|pair| pair[0].last < pair[1].first);
     let trivial_move = below.is_empty() && disjoint;
-    let inputs = from.iter().chain(&below).map(|c| c.sequence);
-    Some(CompactionPlan { trivial_move, ..CompactionPlan::rewrite(inputs, output_level, reason) })
+    let inputs = from.iter().chain(below).map(|c| c.sequence);
+    CompactionPlan { trivial_move, ..CompactionPlan::rewrite(inputs, output_level, reason) }
 }

@@ -18,6 +18,7 @@ pub(crate) use plan::{CompactionCandidate, CompactionPlan, LEVEL_MAX, SstExpiry}
 use crate::options::CompactionOptions;
 use dunlin_types::TokenRange;
 use dunlin_types::schema::Compaction;
+use leveled::LeveledPicker;
 
 /// Returns the most urgent compaction, or `None` if none is worthwhile.
 pub(crate) fn choose(
@@ -26,7 +27,7 @@ pub(crate) fn choose(
     options: &CompactionOptions,
 ) -> Option<CompactionPlan> {
     match strategy {
-        Compaction::Leveled => leveled::choose(candidates, options),
+        Compaction::Leveled => LeveledPicker::new(candidates, options).choose(),
         Compaction::Tiered => tiered::choose(candidates, options),
         Compaction::TimeWindow(_) => windows::choose(candidates, options),
     }
@@ -40,7 +41,7 @@ pub(crate) fn choose_idle(
     options: &CompactionOptions,
 ) -> Option<CompactionPlan> {
     match strategy {
-        Compaction::Leveled => leveled::choose_idle(candidates, options),
+        Compaction::Leveled => LeveledPicker::new(candidates, options).choose_idle(),
         Compaction::Tiered | Compaction::TimeWindow(_) => None,
     }
 }
@@ -53,7 +54,7 @@ pub(crate) fn choose_overlapping(
 ) -> Option<CompactionPlan> {
     let reason = CompactionReason::StalePostings;
     if strategy == Compaction::Leveled {
-        return leveled::choose_overlapping(candidates, reason, options);
+        return LeveledPicker::new(candidates, options).choose_overlapping(reason);
     }
     let available = candidates.iter().filter(|c| c.is_available());
     let inputs: Vec<_> = available.map(|c| c.sequence).take(options.inputs_max).collect();
@@ -102,7 +103,7 @@ fn choose_purge(
     ranked.sort_by_key(|c| std::cmp::Reverse(share(c)));
     // The data that its tombstones shadow is in the SSTable itself or in deeper levels.
     ranked.into_iter().find_map(|c| match strategy {
-        Compaction::Leveled if c.level > 0 => leveled::push_down(c, candidates, CompactionReason::Purge),
+        Compaction::Leveled if c.level > 0 => LeveledPicker::new(candidates, options).push_down(c),
         // It is purged when it is split.
         Compaction::TimeWindow(_) if c.level > 0 => None,
         _ => Some(CompactionPlan::rewrite([c.sequence], 0, CompactionReason::Purge)),

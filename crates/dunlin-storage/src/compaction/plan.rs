@@ -8,7 +8,7 @@ pub(crate) const LEVEL_MAX: u8 = 6;
 
 /// Compaction picker's summary of an SSTable, or of the future output of a running compaction (marked
 /// `busy`).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct CompactionCandidate {
     pub(crate) sequence: u64,
     pub(crate) level: u8,
@@ -29,9 +29,10 @@ pub(crate) struct CompactionCandidate {
 }
 
 /// State of an SSTable with respect to the purge horizon, in a table with time windows.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum SstExpiry {
     /// Some entry may not be purged yet, or the table has no windows.
+    #[default]
     Live,
     /// All entries are old enough to be purged.
     Expired,

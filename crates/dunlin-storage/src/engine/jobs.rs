@@ -2,7 +2,7 @@
 
 use super::job::{BackgroundJob, BackgroundJobKind};
 use super::job_part::JobPart;
-use crate::compaction::{CompactionCandidate, CompactionReason, SstExpiry};
+use crate::compaction::{CompactionCandidate, CompactionReason};
 use dunlin_types::TableId;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -127,15 +127,10 @@ impl BackgroundJobs {
             candidates.extend(job.token_bounds().map(|(first, last)| CompactionCandidate {
                 sequence: u64::MAX,
                 level: job.output_level,
-                bytes: 0,
                 first,
                 last,
-                entries: 0,
-                purgeable: 0,
-                window: 0,
-                expiry: SstExpiry::Live,
-                corrupt: false,
                 busy: true,
+                ..CompactionCandidate::default()
             }));
         }
     }
