@@ -234,7 +234,7 @@ mod tests {
         let fs = OsFs::new(dir.path()).unwrap();
         replace_file(&fs, NODE, format!("data_format = {FORMAT}\n").as_bytes()).unwrap();
         let open = || Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default());
-        open().unwrap().snapshot("s", Micros(1), &Vec::new).unwrap();
+        open().unwrap().snapshot("s", Micros(1), None, &Vec::new).unwrap();
         let found = scrub(dir.path()).unwrap();
         assert!(found.corruption.is_empty(), "{found:?}");
         assert!(!marked(&fs), "an intact commit log should not set the marker");
@@ -281,7 +281,7 @@ mod tests {
         };
         let engine =
             Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default()).unwrap();
-        engine.snapshot("s", Micros(1), &|| serde_json::to_vec(&of).unwrap()).unwrap();
+        engine.snapshot("s", Micros(1), None, &|| serde_json::to_vec(&of).unwrap()).unwrap();
         drop(engine);
         fs.create_dir("system").unwrap();
         let restore_under = |members| {
@@ -310,7 +310,7 @@ mod tests {
         for (name, host, cluster) in [("own", "h1", "c1"), ("other", "h2", "c1"), ("lost", "h1", "c0")] {
             let cluster_id = Some(cluster.to_owned());
             let of = SnapshotMetadata { host_id: host.to_owned(), cluster_id, ..SnapshotMetadata::default() };
-            engine.snapshot(name, Micros(1), &|| serde_json::to_vec(&of).unwrap()).unwrap();
+            engine.snapshot(name, Micros(1), None, &|| serde_json::to_vec(&of).unwrap()).unwrap();
         }
         drop(engine);
         for (name, whose) in [("other", "of this cluster"), ("lost", "of another cluster")] {

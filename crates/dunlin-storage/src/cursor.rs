@@ -127,6 +127,12 @@ impl SeekPosition {
         position.key.push(0);
         position
     }
+
+    /// Returns the position after an entry, unless there is none or it precedes the token `first`.
+    pub(crate) fn resume(first: Token, after: Option<(Token, &[u8])>) -> SeekPosition {
+        let after = after.filter(|(token, _)| *token >= first);
+        after.map_or(SeekPosition::start_of(first), |(token, key)| SeekPosition::after(token, key))
+    }
 }
 
 /// Order in which the keys of a token are read. In its methods, "first", "last", "start" and "end" refer to that

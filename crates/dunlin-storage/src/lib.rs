@@ -15,20 +15,13 @@
 //! use dunlin_storage::{Engine, EngineOptions, ReadMode, TableOptions};
 //! use dunlin_testkit::fs::MemFs;
 //! use dunlin_types::record::LwwRecord;
-//! use dunlin_types::schema::{Compaction, Compression};
 //! use dunlin_types::{Durability, HostId, KeyRef, Micros, Record, RecordValue, TableId, Token};
 //! use std::sync::Arc;
 //!
 //! let fs = MemFs::new();
 //! let engine = Engine::open(Arc::new(fs.clone()), EngineOptions::small())?;
 //! let table = TableId(1);
-//! let options = TableOptions {
-//!     dir: "tables/shop/users".to_owned(),
-//!     compression: Compression::Lz4,
-//!     compaction: Compaction::Leveled,
-//!     definition: String::new(),
-//!     dropped_columns: Vec::new(),
-//! };
+//! let options = TableOptions { dir: "tables/shop/users".to_owned(), ..TableOptions::default() };
 //! engine.create_table(table, options)?;
 //!
 //! // Write a record and make it durable.

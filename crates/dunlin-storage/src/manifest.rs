@@ -5,7 +5,7 @@
 
 use crate::LogPosition;
 use crate::compaction::LEVEL_MAX;
-use crate::document::{self, DocumentFormat, read_text};
+use crate::document::{DocumentFormat, read_text};
 use crate::error::EngineError;
 use crate::file_digests;
 use crate::fs::{DirEntry, Fs, LockGuard, if_found, install_temporary, write_temporary};
@@ -55,6 +55,12 @@ pub(crate) struct Manifest {
     pub(crate) note: Vec<u8>,
 }
 
+impl Manifest {
+    pub(crate) fn lists(&self, sequence: u64) -> bool {
+        self.sstables.iter().any(|(listed, _)| *listed == sequence)
+    }
+}
+
 /// Summary of the records that have left a table, by which a reader of its changes detects a gap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Removals {
@@ -65,8 +71,6 @@ pub(crate) struct Removals {
 }
 
 impl Removals {
-    pub(crate) const NONE: Removals = Removals { purged: LogPosition(0), losses: 0 };
-
     pub(crate) fn followed_by(self, later: Removals) -> Removals {
         Removals { purged: self.purged.max(later.purged), losses: self.losses.wrapping_add(later.losses) }
     }
@@ -82,7 +86,7 @@ pub(crate) fn lock(fs: &dyn Fs) -> Result<Box<dyn LockGuard>, EngineError> {
     })
 }
 
-fn encode_catalog(catalog: &Catalog) -> Vec<u8> {
+pub(crate) fn encode_catalog(catalog: &Catalog) -> Vec<u8> {
     let mut body = Vec::new();
     put_varint(&mut body, catalog.len() as u64);
     for (table, TableCatalogEntry { options, has_files }) in catalog {
@@ -108,11 +112,6 @@ fn encode_catalog(catalog: &Catalog) -> Vec<u8> {
         body.extend(options.dropped_columns.iter().flat_map(|id| id.to_le_bytes()));
     }
     CATALOG_FORMAT.encode(&body)
-}
-
-/// Writes the catalog of the snapshot in the directory `root`.
-pub(crate) fn write_catalog(fs: &dyn Fs, root: &str, catalog: &Catalog) -> Result<(), EngineError> {
-    document::write(fs, &join_path(root, CATALOG), &encode_catalog(catalog))
 }
 
 /// Replaces the catalog of the data directory. After an error, either the old or the new catalog is in effect.
@@ -248,17 +247,7 @@ pub(crate) fn write_live_manifest(
     write_live(fs, &manifest_path(dir, table), &encode_manifest(table, manifest))
 }
 
-/// Writes the manifest of a table in a snapshot.
-pub(crate) fn write_manifest(
-    fs: &dyn Fs,
-    dir: &str,
-    table: TableId,
-    manifest: &Manifest,
-) -> Result<(), EngineError> {
-    document::write(fs, &manifest_path(dir, table), &encode_manifest(table, manifest))
-}
-
-fn encode_manifest(table: TableId, manifest: &Manifest) -> Vec<u8> {
+pub(crate) fn encode_manifest(table: TableId, manifest: &Manifest) -> Vec<u8> {
     let mut body = table.0.to_le_bytes().to_vec();
     put_varint(&mut body, manifest.next_sequence);
     put_varint(&mut body, manifest.flushed.0);

@@ -165,7 +165,7 @@ impl CompactionOptions {
 }
 
 /// Storage options of one table.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TableOptions {
     /// Directory of the table's SSTables, relative to the data directory: `tables/<keyspace>/<table>`.
     pub dir: String,

@@ -18,7 +18,6 @@ use crate::options::{EngineOptions, TableOptions};
 use crate::quarantine::quarantine;
 use crate::snapshot::{self, RESTORED};
 use crate::sstable::{SsTable, SstShared};
-use dunlin_types::schema::{Compaction, Compression};
 use dunlin_types::{TableId, Token};
 use std::collections::BTreeMap;
 use std::io;
@@ -138,14 +137,7 @@ fn discover(fs: &dyn Fs) -> Result<Catalog, EngineError> {
     let mut catalog = Catalog::new();
     for (dir, file) in manifest::table_files(fs)? {
         let Some(table) = manifest::table_of(&file.name) else { continue };
-        let compaction = Compaction::default();
-        let options = TableOptions {
-            dir,
-            compression: Compression::Lz4,
-            compaction,
-            definition: String::new(),
-            dropped_columns: Vec::new(),
-        };
+        let options = TableOptions { dir, ..TableOptions::default() };
         catalog.insert(table, TableCatalogEntry { options, has_files: true });
     }
     Ok(catalog)

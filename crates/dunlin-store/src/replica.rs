@@ -395,7 +395,7 @@ impl ReplicaStore for StoreHandle {
                 }
                 serde_json::to_vec_pretty(&metadata).expect("snapshot metadata always serialises to JSON")
             };
-            engine.snapshot_tables(&name, created, only.as_deref(), &build_metadata).map(drop)
+            engine.snapshot(&name, created, only.as_deref(), &build_metadata).map(drop)
         }))
     }
 }

@@ -78,7 +78,9 @@ fn every_subcommand_handles_unwritable_output() {
     std::fs::create_dir(&store).unwrap();
     let engine = Engine::open(Arc::new(OsFs::new(&data).unwrap()), EngineOptions::default()).unwrap();
     engine
-        .snapshot("s", Micros(1), &|| br#"{"cluster_id": "c1", "node": "n1", "host_id": "h1"}"#.to_vec())
+        .snapshot("s", Micros(1), None, &|| {
+            br#"{"cluster_id": "c1", "node": "n1", "host_id": "h1"}"#.to_vec()
+        })
         .unwrap();
     drop(engine);
     let (data, store) = (data.to_str().unwrap(), store.to_str().unwrap());

@@ -150,7 +150,7 @@ mod tests {
             "{definition}"
         );
         let day = Duration::from_secs(86_400);
-        engine.snapshot("mine", at, &Vec::new).unwrap();
+        engine.snapshot("mine", at, None, &Vec::new).unwrap();
         all = engine.snapshots().unwrap();
         expire(&engine, &mut all, Micros(at.0 + 86_400_000_000), day, false);
         assert_eq!(all.len(), 4);
@@ -160,7 +160,7 @@ mod tests {
         engine.create_table(TableId(4), dunlin_store::table_options(def)).unwrap();
         engine.merge(KeyRef::new(TableId(4), Token(1), "k"), &record, Durability::Synced).unwrap();
         for n in 0..3 {
-            engine.snapshot(&format!("{PREFIX}{n}"), at, &Vec::new).unwrap();
+            engine.snapshot(&format!("{PREFIX}{n}"), at, None, &Vec::new).unwrap();
         }
         all = engine.snapshots().unwrap();
         expire(&engine, &mut all, at, day, true);

@@ -51,7 +51,7 @@ fn every_subcommand_exits_correctly_with_broken_output_streams() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("node.toml"), format!("data_format = {FORMAT}\n")).unwrap();
     let engine = Engine::open(Arc::new(OsFs::new(dir.path()).unwrap()), EngineOptions::default()).unwrap();
-    engine.snapshot("s", Micros(1), &Vec::new).unwrap();
+    engine.snapshot("s", Micros(1), None, &Vec::new).unwrap();
     drop(engine);
     let stopped = dir.path().to_str().unwrap();
 

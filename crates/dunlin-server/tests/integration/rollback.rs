@@ -35,7 +35,7 @@ fn layout_change_waits_until_the_held_ranges_are_saved() {
 }
 
 fn take_snapshot(node: &Node, created: Micros) {
-    node.store.engine().snapshot("s", created, &Vec::new).expect("a snapshot");
+    node.store.engine().snapshot("s", created, None, &Vec::new).expect("a snapshot");
 }
 
 /// Stops the nodes and restores the snapshot on all disks.

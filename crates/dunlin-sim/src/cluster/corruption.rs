@@ -112,7 +112,7 @@ impl SimCluster {
         let now = Micros(self.world.wall_micros(running.host));
         // Discard the snapshot of an earlier restore fault.
         let _ = running.node.store.engine().clear_snapshot(SNAPSHOT);
-        if let Err(error) = running.node.store.engine().snapshot(SNAPSHOT, now, &Vec::new) {
+        if let Err(error) = running.node.store.engine().snapshot(SNAPSHOT, now, None, &Vec::new) {
             return tracing::info!(machine, %error, "failed to take the snapshot");
         }
         drop(running);

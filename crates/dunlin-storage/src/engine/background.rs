@@ -35,10 +35,10 @@ impl Engine {
     pub fn maintenance(&self, lane: MaintenanceLane) -> Result<MaintenanceStep, EngineError> {
         if lane != MaintenanceLane::Compaction {
             self.remove_abandoned_files();
-        }
-        // Early, because flushes and log housekeeping are skipped while the log is closed.
-        if lane != MaintenanceLane::Compaction && self.log.resume()? {
-            return Ok(MaintenanceStep::WORKED);
+            // Early, because flushes and log housekeeping are skipped while the log is closed.
+            if self.log.resume()? {
+                return Ok(MaintenanceStep::WORKED);
+            }
         }
         if lane != MaintenanceLane::Compaction && self.log.failure().is_none() {
             self.log.write_out_if_large()?;

@@ -63,8 +63,7 @@ impl Engine {
         let resume = loop {
             let previous = reached.clone();
             let after = previous.as_ref().map(|(token, key)| (*token, &key[..]));
-            let from = after
-                .map_or(SeekPosition::start_of(range.first), |(token, key)| SeekPosition::after(token, key));
+            let from = SeekPosition::resume(range.first, after);
             let run = find_run(&source.state(), &from, range.last, (bytes / RUNS_MAX) as u64)?;
             let until = run.as_ref().map(|run| (run.start.token, &run.start.key[..]));
             let mut has_more = false;

@@ -104,9 +104,7 @@ impl IndexLookup<'_> {
         Direction::Ascending
             .skip_while(&mut ranges, |range| self.after.is_some_and(|(token, _)| range.last < token));
         while let Some((first, last)) = ranges.first().zip(ranges.last()) {
-            let after = self.after.filter(|(token, _)| *token >= first.first);
-            let from = after
-                .map_or(SeekPosition::start_of(first.first), |(token, key)| SeekPosition::after(token, key));
+            let from = SeekPosition::resume(first.first, self.after);
             let mut cursor = self.open(state, &from, last.last)?;
             let mut skipped = 0;
             while skipped < SKIPPED_KEYS_MAX {

@@ -197,7 +197,7 @@ impl Engine {
         let edit = VersionEdit { outputs, removed: &file.ranges, note, ..VersionEdit::default() };
         if let Err(error) = table.publish(&context, edit) {
             let is_unlisted = manifest::read_manifest(&*self.fs, dir, table.id)
-                .is_ok_and(|manifest| manifest.sstables.iter().all(|(listed, _)| *listed != sequence));
+                .is_ok_and(|manifest| !manifest.lists(sequence));
             if is_unlisted
                 || table.publish(&context, VersionEdit::default()).is_ok()
                 || self.check_not_dropped(&table).is_err()

@@ -12,7 +12,7 @@ use crate::compaction::purge::PurgeRule;
 use crate::compaction::windows::WINDOWS_MAX;
 use crate::compaction::{CompactionPlan, CompactionReason};
 use crate::error::EngineError;
-use crate::manifest::{self, Removals};
+use crate::manifest::{self, Manifest, Removals};
 use crate::sstable::{SsTable, UnreadableSstRanges};
 use dunlin_types::schema::{ColumnId, TimeWindow};
 use dunlin_types::{Token, TokenRange, TokenRanges};
@@ -213,29 +213,18 @@ impl BackgroundJob {
             debug_assert_eq!(results.parts_left, 0, "a job is published only after all its parts");
             (std::mem::take(&mut results.outputs), results.error.clone())
         };
-        let prepared = match error {
-            Some(error) => Err(error),
-            None => self.prepare(context, &outputs),
-        };
-        let result = match prepared {
-            Ok(opened) => self.publish(context, opened).inspect_err(|_| {
-                // Delete the outputs, unless the manifest lists them despite the error. Then both outputs and
-                // inputs are kept.
-                let manifest = manifest::read_manifest(context.fs, &self.table.dir, self.table.id);
-                let unlisted = |o: &&JobOutputFile| match &manifest {
-                    Ok(manifest) => manifest.sstables.iter().all(|&(sequence, _)| sequence != o.sequence),
-                    Err(_) => false,
-                };
-                outputs.iter().filter(unlisted).for_each(|o| discard(context.fs, &o.path));
-            }),
-            Err(error) => {
-                outputs.iter().for_each(|o| discard(context.fs, &o.path));
-                Err(error)
-            }
-        };
-        if let Err(error) = result {
-            self.results.lock().error.get_or_insert_with(|| error.clone());
-            return Err(error);
+        let prepared = error.map_or_else(|| self.prepare(context, &outputs), Err);
+        let is_prepared = prepared.is_ok();
+        if let Err(error) = prepared.and_then(|opened| self.publish(context, opened)) {
+            // Delete the outputs, unless the manifest may list them despite the error. Then both outputs and
+            // inputs are kept.
+            let listed = match is_prepared {
+                true => manifest::read_manifest(context.fs, &self.table.dir, self.table.id).ok(),
+                false => Some(Manifest::default()),
+            };
+            let is_unlisted = |o: &&JobOutputFile| listed.as_ref().is_some_and(|m| !m.lists(o.sequence));
+            outputs.iter().filter(is_unlisted).for_each(|o| discard(context.fs, &o.path));
+            return Err(self.results.lock().error.insert(error).clone());
         }
         Ok(outputs.iter().map(|o| o.bytes).sum())
     }

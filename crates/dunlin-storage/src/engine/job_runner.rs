@@ -127,33 +127,28 @@ impl Engine {
     /// Runs one step of a queued part of a flush or compaction, then requeues or finishes the part.
     pub(super) fn step_part(&self, mut part: JobPart) -> Result<MaintenanceStep, EngineError> {
         let step = part.step(&self.job_context());
-        match step.and_then(|step| self.check_expired_output(&part).map(|()| step)) {
+        let (bytes, result) = match step.and_then(|step| self.check_expired_output(&part).map(|()| step)) {
             Ok((bytes, false)) => {
                 let mut jobs = self.jobs.lock();
                 // Checked under the lock: `cancel` only collects queued parts, so it has missed this one.
-                if part.job.cancelled.load(Ordering::Relaxed) {
-                    drop(jobs);
-                    self.finish_part(part, Err(EngineError::Interrupted))?;
-                } else {
+                if !part.job.cancelled.load(Ordering::Relaxed) {
                     jobs.put_back(part);
                     self.changed.notify_all();
+                    return Ok(MaintenanceStep { worked: true, bytes });
                 }
-                Ok(MaintenanceStep { worked: true, bytes })
+                (bytes, Err(EngineError::Interrupted))
             }
-            Ok((bytes, true)) => {
-                self.finish_part(part, Ok(()))?;
-                Ok(MaintenanceStep { worked: true, bytes })
+            Ok((bytes, true)) => (bytes, Ok(())),
+            Err(error) => (0, Err(error)),
+        };
+        let table = part.job.table.clone();
+        self.finish_part(part, result.clone())?;
+        match result {
+            // Ignore the error if the table was dropped concurrently: its directory may be gone.
+            Err(error) if error != EngineError::Interrupted && self.check_not_dropped(&table).is_ok() => {
+                Err(error)
             }
-            Err(EngineError::Interrupted) => {
-                self.finish_part(part, Err(EngineError::Interrupted))?;
-                Ok(MaintenanceStep::WORKED)
-            }
-            Err(error) => {
-                let table = part.job.table.clone();
-                self.finish_part(part, Err(error.clone()))?;
-                // Ignore the error if the table was dropped concurrently: its directory may be gone.
-                if self.check_not_dropped(&table).is_err() { Ok(MaintenanceStep::WORKED) } else { Err(error) }
-            }
+            _ => Ok(MaintenanceStep { worked: true, bytes }),
         }
     }
 

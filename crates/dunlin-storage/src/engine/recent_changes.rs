@@ -206,8 +206,8 @@ impl RecentChanges {
 
     /// Ends all waits.
     pub(super) fn wake_all(&self) {
-        let woken = self.0.lock().waiters.take_all();
-        woken.for_each(Waker::wake);
+        let woken = std::mem::take(&mut self.0.lock().waiters.waiting);
+        woken.into_values().for_each(|(_, waker)| waker.wake());
     }
 
     /// Changes the size limit, in bytes.
@@ -243,7 +243,7 @@ impl Future for ChangeWait {
 impl Drop for ChangeWait {
     fn drop(&mut self) {
         if let Some((recent, id)) = &self.0 {
-            recent.0.lock().waiters.remove(*id);
+            recent.0.lock().waiters.waiting.remove(id);
         }
     }
 }
@@ -290,10 +290,6 @@ impl ChangeWaiters {
         true
     }
 
-    fn remove(&mut self, id: ChangeWaiterId) {
-        self.waiting.remove(&id);
-    }
-
     /// Moves the waiters that a change of `token` affects to `woken`.
     fn take(&mut self, token: Token, affects: impl Fn(&WatchScope) -> bool, woken: &mut Vec<Waker>) {
         let mut from = ChangeWaiterId::new(0, Token(0), 0);
@@ -303,10 +299,6 @@ impl ChangeWaiters {
             woken.extend(affected.map(|(_, (_, waker))| waker));
             from.bits = bits + 1;
         }
-    }
-
-    fn take_all(&mut self) -> impl Iterator<Item = Waker> + use<> {
-        std::mem::take(&mut self.waiting).into_values().map(|(_, waker)| waker)
     }
 }
 

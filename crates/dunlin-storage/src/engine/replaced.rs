@@ -41,7 +41,7 @@ impl Engine {
         }
         let edit = VersionEdit {
             removed: &[TokenRange::ALL],
-            removals: Removals { losses: random, ..Removals::NONE },
+            removals: Removals { losses: random, ..Removals::default() },
             ..VersionEdit::default()
         };
         table.publish(&self.job_context(), edit)?;

@@ -144,8 +144,7 @@ impl Engine {
     ) -> Result<LogPosition, EngineError> {
         let state = self.table(table)?.state();
         let after = after.filter(|(token, _)| *token >= range.first);
-        let from =
-            after.map_or(SeekPosition::start_of(range.first), |(token, key)| SeekPosition::after(token, key));
+        let from = SeekPosition::resume(range.first, after);
         let mut resumed = ResumedPartition::new(&state, after, mode);
         let mut filter = RangeFilter::default();
         let mut position = LogPosition::default();

@@ -2,7 +2,6 @@
 
 use super::Engine;
 use super::table::LsmTable;
-use crate::LogPosition;
 use crate::cursor::SeekPosition;
 use crate::document;
 use crate::error::EngineError;
@@ -13,13 +12,13 @@ use dunlin_types::{Micros, Position, TableId, Token, TokenRanges};
 use std::io;
 
 impl Engine {
-    /// Flushes all tables and takes a snapshot named `name`, storing the result of `metadata` with it
-    /// ([`snapshot::METADATA`]). That is called only after the snapshot's content is fixed. The snapshot is durable on
-    /// return; a crash before that leaves no valid snapshot. Paxos tables are left out.
+    /// Flushes all tables, or `only` some, and takes a snapshot of them named `name`, storing the result of `metadata`
+    /// with it ([`snapshot::METADATA`]). That is called only after the snapshot's content is fixed. The snapshot is
+    /// durable on return; a crash before that leaves no valid snapshot. Paxos tables are left out.
     ///
     /// # Errors
     ///
-    /// Fails if the name is invalid or already in use, or I/O fails.
+    /// Fails if a table does not exist, the name is invalid or already in use, or I/O fails.
     ///
     /// # Examples
     ///
@@ -27,7 +26,7 @@ impl Engine {
     /// # use dunlin_types::{Durability, KeyRef, Micros, Token};
     /// # let (engine, table, record) = dunlin_testkit::engine::example();
     /// engine.merge(KeyRef::new(table, Token(42), "alice"), &record, Durability::Synced)?;
-    /// let snapshot = engine.snapshot("before-upgrade", Micros(2), &Vec::new)?;
+    /// let snapshot = engine.snapshot("before-upgrade", Micros(2), None, &Vec::new)?;
     /// assert_eq!(snapshot.tables[0].sstables.len(), 1);
     /// assert_eq!(engine.snapshots()?, vec![snapshot]);
     ///
@@ -36,39 +35,6 @@ impl Engine {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn snapshot(
-        &self,
-        name: &str,
-        now: Micros,
-        metadata: &dyn Fn() -> Vec<u8>,
-    ) -> Result<EngineSnapshot, EngineError> {
-        self.snapshot_tables(name, now, None, metadata)
-    }
-
-    /// Flushes one table and takes a snapshot of it. Returns `None`, without creating a snapshot, if the
-    /// table is a Paxos table. The snapshot is stale if the data directory has the [`snapshot::RESTORED`] marker.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the table does not exist, the name is invalid or already in use, or I/O fails.
-    pub fn snapshot_table(
-        &self,
-        table: TableId,
-        name: &str,
-        now: Micros,
-        metadata: &[u8],
-    ) -> Result<Option<EngineSnapshot>, EngineError> {
-        if !self.table(table)?.is_backed_up() {
-            return Ok(None);
-        }
-        self.snapshot_tables(name, now, Some(&[table]), &|| metadata.to_vec()).map(Some)
-    }
-
-    /// Like [`Engine::snapshot`], but with `only`, of those tables alone.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a table does not exist, the name is invalid or already in use, or I/O fails.
-    pub fn snapshot_tables(
         &self,
         name: &str,
         now: Micros,
@@ -105,6 +71,25 @@ impl Engine {
             *cached = Some(all);
         }
         Ok(taken)
+    }
+
+    /// Flushes one table and takes a snapshot of it. Returns `None`, without creating a snapshot, if the
+    /// table is a Paxos table. The snapshot is stale if the data directory has the [`snapshot::RESTORED`] marker.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table does not exist, the name is invalid or already in use, or I/O fails.
+    pub fn snapshot_table(
+        &self,
+        table: TableId,
+        name: &str,
+        now: Micros,
+        metadata: &[u8],
+    ) -> Result<Option<EngineSnapshot>, EngineError> {
+        if !self.table(table)?.is_backed_up() {
+            return Ok(None);
+        }
+        self.snapshot(name, now, Some(&[table]), &|| metadata.to_vec()).map(Some)
     }
 
     /// Returns the table definition stored in a snapshot.
@@ -160,10 +145,7 @@ impl Engine {
         let entry = entry.ok_or(EngineError::UnknownTable(table))?;
         let select = |(file, _): (SstFile, u64)| SstFile { ranges: ranges.clone(), ..file };
         let files: Vec<_> = entry.files(&snapshot::snapshot_dir(name)).into_iter().map(select).collect();
-        let from = match after {
-            Some((token, key)) => SeekPosition::after(*token, key.as_bytes()),
-            None => SeekPosition::start_of(Token(0)),
-        };
+        let from = SeekPosition::resume(Token(0), after.map(|(token, key)| (*token, key.as_bytes())));
         snapshot::visit_with(&*self.fs, &files, None, &from, None, visitor)
     }
 
@@ -182,9 +164,8 @@ impl Engine {
                 return Ok(cached.clone());
             }
         }
-        let directories = snapshot::list_dirs(&*self.fs)?;
-        let mut found = Vec::with_capacity(directories.len());
-        for (name, _) in directories.into_iter().filter(|(_, is_complete)| *is_complete) {
+        let mut found = Vec::new();
+        for name in snapshot::names(&*self.fs)? {
             found.extend(snapshot::read_index(&*self.fs, &name)?);
         }
         found.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -201,8 +182,7 @@ impl Engine {
         snapshot::check_name(name)?;
         let mut cached = self.snapshots.lock();
         let before = cached.take();
-        let present = snapshot::list_dirs(&*self.fs)?;
-        if !present.iter().any(|(present, _)| present == name) {
+        if !snapshot::names(&*self.fs)?.iter().any(|present| present == name) {
             return Err(EngineError::Rejected(format!("there is no snapshot {name}")));
         }
         snapshot::clear(&*self.fs, name)?;
@@ -242,7 +222,11 @@ impl Engine {
             }
             catalog.insert(id, TableCatalogEntry { options, has_files: true });
         }
-        manifest::write_catalog(&*self.fs, &root, &catalog)?;
+        document::write(
+            &*self.fs,
+            &join_path(&root, manifest::CATALOG),
+            &manifest::encode_catalog(&catalog),
+        )?;
         let metadata = metadata();
         if !metadata.is_empty() {
             document::write(&*self.fs, &join_path(&root, snapshot::METADATA), &metadata)?;
@@ -257,6 +241,7 @@ impl Engine {
     fn link_table(&self, table: &LsmTable, root: &str) -> Result<SnapshotTable, EngineError> {
         let dir = join_path(root, &table.dir);
         create_dirs(&*self.fs, &dir).map_err(|e| EngineError::io(format!("create {dir}"), &e))?;
+        // Its flushed position stays zero, because a restore starts with an empty commit log.
         let mut manifest = Manifest::default();
         let mut sstables = Vec::new();
         {
@@ -273,12 +258,11 @@ impl Engine {
                 sstables.push((sstable.sequence(), sstable.file_bytes()));
             }
         }
-        // A restore starts with an empty commit log, so no position in it has been flushed.
-        manifest.flushed = LogPosition(0);
         manifest.sstables.sort_unstable();
         sstables.sort_unstable();
         // Writing the manifest fsyncs the directory, which also makes the links durable.
-        manifest::write_manifest(&*self.fs, &dir, table.id, &manifest)?;
+        let path = manifest::manifest_path(&dir, table.id);
+        document::write(&*self.fs, &path, &manifest::encode_manifest(table.id, &manifest))?;
         Ok(SnapshotTable { table: table.id, dir: table.dir.clone(), sstables })
     }
 }

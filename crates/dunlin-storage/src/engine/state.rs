@@ -55,7 +55,7 @@ pub(crate) struct WindowCounts {
 impl WindowCounts {
     pub(crate) fn new(window: TimeWindow, sstables: &SstLevels) -> WindowCounts {
         let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
-        for sstable in sstables.level0().iter().filter(|s| !s.is_corrupt()) {
+        for sstable in sstables.intact_level0() {
             *counts.entry(window.index(sstable.statistics().written_max)).or_default() += 1;
         }
         WindowCounts { window, used: counts.len(), fullest: counts.into_values().max().unwrap_or(0) }
@@ -172,6 +172,10 @@ impl SstLevels {
 
     pub(crate) fn level0(&self) -> &[Arc<SsTable>] {
         &self.levels[0]
+    }
+
+    pub(crate) fn intact_level0(&self) -> impl Iterator<Item = &Arc<SsTable>> {
+        self.level0().iter().filter(|s| !s.is_corrupt())
     }
 
     /// Returns the SSTables whose token range contains `token`: level 0 newest first, then at most one per

@@ -116,13 +116,7 @@ impl Engine {
             let state = table.state();
             Backlog {
                 table: table.id,
-                sstables: state
-                    .sstables
-                    .level0()
-                    .iter()
-                    .filter(|s| !s.is_corrupt())
-                    .count()
-                    .min(state.level0_backlog()),
+                sstables: state.sstables.intact_level0().count().min(state.level0_backlog()),
                 sstables_max: self.options.compaction.level0_max,
                 memtables: state.frozen.len(),
                 is_rejecting: self.check_backlog(table).is_err(),

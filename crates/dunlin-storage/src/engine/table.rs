@@ -11,7 +11,7 @@ use crate::commit_log::CommitLog;
 use crate::compaction::purge::PurgeRule;
 use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode};
-use crate::manifest::{self, Manifest, Removals, TableCatalogEntry};
+use crate::manifest::{self, Manifest, TableCatalogEntry};
 use crate::memtable::{ChunkPool, Memtable};
 use crate::observer::{ObserverState, TableObserver};
 use crate::options::{CompactionOptions, TableOptions};
@@ -27,15 +27,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Manifest of a table that has no SSTables yet.
-const FIRST_MANIFEST: Manifest = Manifest {
-    next_sequence: 1,
-    flushed: LogPosition(0),
-    sstables: Vec::new(),
-    fingerprints: BTreeMap::new(),
-    removals: Removals::NONE,
-    note: Vec::new(),
-};
 /// Table id of the commit log records that reserve a position for an ingested SSTable. No table has it.
 pub(super) const INGESTION_MARKER: TableId = TableId(0);
 /// Number of consecutive maintenance calls that find no compaction to run and no new data, after which a
@@ -163,14 +154,14 @@ impl LsmTable {
 
     /// Creates an empty table that has no files yet.
     pub(crate) fn create(id: TableId, options: &TableOptions, chunks: &Arc<ChunkPool>) -> LsmTable {
-        LsmTable::new(id, options, &FIRST_MANIFEST, SstLevels::default(), chunks)
+        LsmTable::new(id, options, &first_manifest(), SstLevels::default(), chunks)
     }
 
     /// Creates the table's directory and initial manifest, durably.
     pub(crate) fn create_files(&self, fs: &dyn Fs) -> Result<(), EngineError> {
         let dir = &self.dir;
         crate::fs::create_dirs(fs, dir).map_err(|e| EngineError::io(format!("create {dir}"), &e))?;
-        manifest::write_live_manifest(fs, dir, self.id, &FIRST_MANIFEST)
+        manifest::write_live_manifest(fs, dir, self.id, &first_manifest())
     }
 
     fn new(
@@ -289,13 +280,9 @@ impl LsmTable {
                 bytes: state.frozen.iter().map(|f| f.memtable.bytes()).sum(),
             });
         }
-        let level0 = state.sstables.level0();
-        if state.level0_backlog() < options.level0_max {
-            return Ok(());
-        }
         // Corrupt SSTables do not count: they need a scrub, and compaction cannot remove them.
-        let intact = || level0.iter().filter(|s| !s.is_corrupt());
-        if intact().count() < options.level0_max {
+        let intact = || state.sstables.intact_level0();
+        if state.level0_backlog() < options.level0_max || intact().count() < options.level0_max {
             return Ok(());
         }
         Err(EngineError::Overloaded { bytes: intact().map(|s| s.file_bytes()).sum() })
@@ -429,7 +416,8 @@ impl LsmTable {
     pub(crate) fn publish(&self, context: &JobContext<'_>, edit: VersionEdit<'_>) -> Result<(), EngineError> {
         let mut flushed = self.flushed.lock();
         edit.debug_assert_valid(&self.state.load(), context.log);
-        let note = edit.new_note().map_or_else(|| self.ingestions.note.lock().to_vec(), <[u8]>::to_vec);
+        let note =
+            if edit.removed.is_empty() { self.ingestions.note.lock().to_vec() } else { edit.note.to_vec() };
         let VersionEdit { outputs, inputs, .. } = edit;
         let is_input = |sequence| inputs.iter().any(|s| s.sequence() == sequence);
         let kept = outputs.iter().map(|(_, s)| s.sequence()).collect::<Vec<_>>();
@@ -570,6 +558,11 @@ impl LsmTable {
             }
         }
     }
+}
+
+/// Returns the manifest of a table that has no SSTables yet.
+fn first_manifest() -> Manifest {
+    Manifest { next_sequence: 1, ..Manifest::default() }
 }
 
 /// Returns a checksum that changes whenever the records in a table's SSTables may have changed.

@@ -28,11 +28,6 @@ pub(crate) struct VersionEdit<'a> {
 }
 
 impl VersionEdit<'_> {
-    /// Returns the table's new note, or `None` if the edit keeps the present one.
-    pub(super) fn new_note(&self) -> Option<&[u8]> {
-        (!self.removed.is_empty()).then_some(self.note)
-    }
-
     /// Checks, in debug builds, that the edit may be applied to `present`.
     pub(super) fn debug_assert_valid(&self, present: &LsmState, log: &CommitLog) {
         let is_input = |sstable: &Arc<SsTable>| self.inputs.iter().any(|input| Arc::ptr_eq(input, sstable));

@@ -133,7 +133,7 @@ fn disabled_archiving_and_restore_cause_gaps() {
     }
     archive_at(&driver, 2).expect("a chunk");
     assert_eq!(gaps(&chunks(&driver)), 1);
-    driver.engine().snapshot("s", Micros(1), &Vec::new).expect("a snapshot");
+    driver.engine().snapshot("s", Micros(1), None, &Vec::new).expect("a snapshot");
     driver.stop(None);
     restore(&driver.fs, "s", Micros(9)).expect("restore");
     driver.start().expect("open");

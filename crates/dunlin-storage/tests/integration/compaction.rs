@@ -471,7 +471,8 @@ fn concurrent_maintenance_and_manual_operations() {
                     0 => expect_benign(engine.compact(None)),
                     1 => expect_benign(engine.delete_range(extra(round), TokenRange::ALL)),
                     _ => {
-                        let taken = engine.snapshot(&format!("s{round}"), Micros(1), &Vec::new).map(drop);
+                        let taken =
+                            engine.snapshot(&format!("s{round}"), Micros(1), None, &Vec::new).map(drop);
                         assert!(matches!(taken, Ok(()) | Err(EngineError::Interrupted)), "{taken:?}");
                     }
                 }

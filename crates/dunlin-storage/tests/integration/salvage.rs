@@ -88,7 +88,7 @@ fn catalog_lost_between_a_restore_and_the_first_startup_is_rebuilt() {
     let (fs, _) = directory();
     let mut driver = EngineDriver::on(fs.clone(), 1, tiny());
     driver.start().expect("open");
-    driver.engine().snapshot("before-loss", Micros(1), &Vec::new).expect("snapshot");
+    driver.engine().snapshot("before-loss", Micros(1), None, &Vec::new).expect("snapshot");
     driver.stop(None);
     restore(&fs, "before-loss", Micros(9)).expect("restore");
     let expected = recover(&fs.fork());

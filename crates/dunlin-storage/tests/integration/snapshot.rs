@@ -16,7 +16,7 @@ fn with_snapshot(seed: u64) -> (EngineDriver, ModelRows, ModelRows) {
     driver.start().expect("open");
     workload(&mut driver).expect("runs");
     (0..10).for_each(|_| driver.write().expect("write"));
-    let taken = driver.engine().snapshot("s", Micros(77), &Vec::new).expect("snapshot");
+    let taken = driver.engine().snapshot("s", Micros(77), None, &Vec::new).expect("snapshot");
     driver.sync_model();
     let then = driver.expected_rows();
     assert_eq!(all(driver.engine()), then, "the snapshot must include all earlier writes");
@@ -71,16 +71,16 @@ fn snapshots_are_validated_listed_and_cleared_by_name() {
     assert_eq!(engine.snapshots(), Ok(Vec::new()));
     for name in ["", ".a", "a/b", "..", "a b", &"x".repeat(NAME_BYTES_MAX + 1)] {
         assert!(
-            matches!(engine.snapshot(name, Micros(1), &Vec::new), Err(EngineError::Rejected(_))),
+            matches!(engine.snapshot(name, Micros(1), None, &Vec::new), Err(EngineError::Rejected(_))),
             "{name:?}"
         );
         assert!(matches!(engine.clear_snapshot(name), Err(EngineError::Rejected(_))), "{name:?}");
     }
-    engine.snapshot("b", Micros(1), &|| b"whose".to_vec()).expect("snapshot");
+    engine.snapshot("b", Micros(1), None, &|| b"whose".to_vec()).expect("snapshot");
     assert_eq!(engine.snapshot_metadata("b"), Ok(Some(b"whose".to_vec())));
-    engine.snapshot("a-1_x.y", Micros(2), &Vec::new).expect("snapshot");
+    engine.snapshot("a-1_x.y", Micros(2), None, &Vec::new).expect("snapshot");
     assert_eq!(engine.snapshot_metadata("a-1_x.y"), Ok(None));
-    assert!(matches!(engine.snapshot("b", Micros(3), &Vec::new), Err(EngineError::Rejected(_))));
+    assert!(matches!(engine.snapshot("b", Micros(3), None, &Vec::new), Err(EngineError::Rejected(_))));
     let names = || engine.snapshots().expect("list").into_iter().map(|s| s.name).collect::<Vec<_>>();
     assert_eq!(names(), ["a-1_x.y", "b"]);
     assert!(matches!(restore(&driver.fs, "b", Micros(9)), Err(EngineError::Locked(_))), "the engine is open");
@@ -154,7 +154,7 @@ fn snapshot_is_atomic() {
             driver.engine().commit().expect("commit");
             driver.sync_model();
             driver.fs.fail_at(driver.fs.operations() + at, fault.map_or(FsFault::Stop, FsFault::Error));
-            let result = driver.engine().snapshot("s", Micros(1), &Vec::new);
+            let result = driver.engine().snapshot("s", Micros(1), None, &Vec::new);
             if driver.fs.statistics().faults == 0 && !driver.fs.is_stopped() {
                 assert!(at > 25, "only {at} operations");
                 break;

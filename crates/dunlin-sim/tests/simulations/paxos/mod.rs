@@ -37,7 +37,7 @@ fn paxos_table_is_created_on_first_use_and_dropped_with_its_table() {
             futures::future::join_all([0, 0, 1, 2].map(|machine| script.execute(machine, INSERT))).await;
         assert_eq!(replies.iter().filter(|reply| reply.contains("ROW\ttrue")).count(), 1, "{replies:?}");
         assert!(script.records(1, first) > 0);
-        assert_eq!(engine.snapshot("all", script.now(), &Vec::new).unwrap().tables.len(), before);
+        assert_eq!(engine.snapshot("all", script.now(), None, &Vec::new).unwrap().tables.len(), before);
 
         script.execute(0, "TRUNCATE ks.t").await;
         script.until("the old state is gone", || !engine.tables().contains(&first)).await;

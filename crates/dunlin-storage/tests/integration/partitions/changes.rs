@@ -156,7 +156,7 @@ fn log_continues_after_the_positions_of_restored_sstables() {
     let fs = MemFs::new();
     let engine = open_run(&fs, 1, None);
     write(&engine, (0..500).map(|number| row(number, 1)));
-    engine.snapshot("s", Micros(1), &Vec::new).expect("snapshot");
+    engine.snapshot("s", Micros(1), None, &Vec::new).expect("snapshot");
     let before = now(&engine);
     drop(engine);
     snapshot::restore(&fs, "s", Micros(9)).expect("restore");

@@ -302,7 +302,7 @@ fn lost_files_restores_and_rollbacks_invalidate_the_checkpoint() {
     ];
     for change in changes {
         let (fs, node) = checkpointed();
-        node.engine.snapshot("before", Micros(1), &Vec::new).unwrap();
+        node.engine.snapshot("before", Micros(1), None, &Vec::new).unwrap();
         write(&node.engine, 9, 2).and_then(|()| node.compute()).unwrap();
         node.engine.checkpoint(TABLE).unwrap();
         drop(node);
