@@ -262,9 +262,7 @@ impl StoreCore {
         if served > 0 {
             self.meters.batch.observe(served as f64);
         }
-        if !self.engine.accepts_writes()
-            && let Some(reason) = self.engine.failure()
-        {
+        if let Some(reason) = self.engine.failure() {
             // These writes are already applied, so they must not be reported as rejected.
             queue.waiters.fail(&match StoreError::from(reason.clone()) {
                 StoreError::Overloaded => StoreError::Unconfirmed(reason.to_string()),

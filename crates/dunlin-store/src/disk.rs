@@ -55,9 +55,7 @@ impl Disk {
 
     /// Checks that a client write can be accepted, given the commit log state and disk usage.
     pub(super) fn check_write(&self, engine: &Engine, write: ClientWrite) -> Result<(), StoreError> {
-        if !engine.accepts_writes()
-            && let Some(reason) = engine.failure()
-        {
+        if let Some(reason) = engine.failure() {
             return Err(reason.into());
         }
         match write == ClientWrite::Value && self.full.load(Ordering::Relaxed) {

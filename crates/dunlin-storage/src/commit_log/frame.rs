@@ -62,11 +62,8 @@ pub(crate) fn seal(frame: &mut [u8], payload: usize, header: &FrameHeader) -> u6
     let payload_bytes = u32::try_from(payload).expect("frame payload must be smaller than 4 GiB");
     frame[8..12].copy_from_slice(&MAGIC.to_le_bytes());
     frame[12..16].copy_from_slice(&payload_bytes.to_le_bytes());
-    frame[16..24].copy_from_slice(&header.segment.to_le_bytes());
-    frame[24..32].copy_from_slice(&header.position.to_le_bytes());
-    frame[32..40].copy_from_slice(&header.previous.to_le_bytes());
-    frame[40..48].copy_from_slice(&header.synced.to_le_bytes());
-    frame[48..56].copy_from_slice(&header.low.to_le_bytes());
+    let fields = [header.segment, header.position, header.previous, header.synced, header.low];
+    frame[16..56].copy_from_slice(fields.map(u64::to_le_bytes).as_flattened());
     frame[56..60].copy_from_slice(&header.records.to_le_bytes());
     frame[60..64].copy_from_slice(&[0; 4]);
     let sum = checksum(0, &frame[8..FRAME_HEADER_BYTES + payload]);

@@ -32,17 +32,17 @@ use crate::fs::{AlignedBuffer, Fs};
 use crate::parallel::Threads;
 use dunlin_types::striped::Padded;
 use dunlin_types::{Durability, TableId, Token};
-use frame::{FRAME_HEADER_BYTES, LogRecordRef, RECORD_OVERHEAD_BYTES_MAX};
+use frame::{LogRecordRef, RECORD_OVERHEAD_BYTES_MAX};
 use group::Group;
 use parking_lot::Mutex;
 use recovery::{LogReplay, LogSegment, RecoveredLog};
 use segment::SegmentHeader;
 use state::{Appender, EmptyFrame, Housekeeping, LogWriter, WRITE_OUT_BYTES};
 use std::collections::{BTreeMap, VecDeque};
+// `tests/interleavings.rs` uses this name to substitute loom's primitives in `group`.
 use std::sync;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-// `tests/interleavings.rs` uses this name to substitute loom's primitives in `group`.
 
 /// Buffer size at which appends are rejected until the buffer has been written out.
 const BUFFER_BYTES_MAX: usize = 128 << 20;
@@ -113,11 +113,7 @@ impl CommitLog {
         let (blocks, chain) = first_blocks(&header, &recovered);
         let end = base + if recovered.tail_records > 0 { blocks.len() as u64 } else { block_bytes };
         let file = segment::create(&*fs, &header, &blocks, recovered.spares.pop())?;
-        let counters = LogStatistics {
-            records_recovered: recovered.records,
-            direct: file.is_direct(),
-            ..Default::default()
-        };
+        let counters = LogStatistics { direct: file.is_direct(), ..Default::default() };
         let mut segments = VecDeque::from(recovered.segments);
         segments.push_back(LogSegment { id, base, end, length: file.length });
         let log = CommitLog {
@@ -260,12 +256,7 @@ impl CommitLog {
 
     pub(crate) fn statistics(&self) -> LogStatistics {
         let counters = *self.counters.lock();
-        let appender = self.appender.lock();
-        LogStatistics {
-            bytes_waiting: (appender.buffer.len() - FRAME_HEADER_BYTES) as u64,
-            append_lock_ns: appender.lock_time.mean_ns(),
-            ..counters
-        }
+        LogStatistics { append_lock_ns: self.appender.lock().lock_time.mean_ns(), ..counters }
     }
 
     /// Closes the log permanently because something it depends on has failed.

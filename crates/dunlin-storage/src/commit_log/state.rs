@@ -136,8 +136,6 @@ pub struct LogStatistics {
     pub segments: u64,
     /// Size of the frames in all segments, in bytes.
     pub bytes: u64,
-    /// Bytes in the log buffer that have not been written to the OS yet.
-    pub bytes_waiting: u64,
     /// Number of preallocated or recycled files ready to become segments.
     pub spares: u64,
     /// Number of fsyncs or synced writes. Each may cover many records.
@@ -146,12 +144,8 @@ pub struct LogStatistics {
     pub frames: u64,
     /// Number of records written since startup. Divided by `frames`, this is the mean batch size.
     pub records: u64,
-    /// Largest number of records in one frame.
-    pub frame_records_max: u64,
     /// Bytes written since startup, including headers, padding and the zero-filling of spare files.
     pub bytes_written: u64,
-    /// Number of records replayed at startup.
-    pub records_recovered: u64,
     /// Number of segments created from spare files.
     pub segments_reused: u64,
     /// Mean time for which an append has held the lock of the log buffer since startup, in nanoseconds, from a

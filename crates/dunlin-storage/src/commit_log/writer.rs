@@ -20,9 +20,9 @@ impl CommitLog {
         LogPosition(self.written.load(Ordering::Acquire))
     }
 
-    /// Returns the reason why the log is closed, if it is.
+    /// Returns the reason why the log is closed, if it is. Takes no lock while it is open.
     pub(crate) fn failure(&self) -> Option<EngineError> {
-        self.appender.lock().closed.clone()
+        if self.is_closed() { self.appender.lock().closed.clone() } else { None }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -217,7 +217,6 @@ impl CommitLog {
         counters.frames += 1;
         counters.records += u64::from(frame.records);
         counters.bytes_written += written;
-        counters.frame_records_max = counters.frame_records_max.max(frame.records.into());
     }
 
     /// Reopens the log if it was closed for lack of disk space or file descriptors and they are available

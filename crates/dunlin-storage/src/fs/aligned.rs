@@ -17,16 +17,6 @@ impl AlignedBuffer {
         AlignedBuffer { memory: Vec::new(), start: 0 }
     }
 
-    /// Returns the length in bytes.
-    pub fn len(&self) -> usize {
-        self.memory.len() - self.start
-    }
-
-    /// Returns whether the buffer is empty.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     /// Returns the allocated size in bytes.
     pub fn capacity(&self) -> usize {
         self.memory.capacity()
@@ -54,15 +44,9 @@ impl AlignedBuffer {
     /// Truncates the buffer or extends it with zeros.
     pub fn resize(&mut self, bytes: usize) {
         let more = bytes.saturating_sub(self.len());
-        let start = self.start;
-        let memory = self.reserve_for_append(more);
+        self.reserve_for_append(more);
         // Growing may have changed the start offset.
-        if more == 0 {
-            memory.truncate(start + bytes);
-        } else {
-            let end = memory.len() + more;
-            memory.resize(end, 0);
-        }
+        self.memory.resize(self.start + bytes, 0);
     }
 
     fn grow(&mut self, more: usize) {

@@ -340,6 +340,15 @@ impl<'a> Block<'a> {
         })
     }
 
+    /// Returns the token and record of entry `i`, and copies its key to `key`. Returns `None` if there is no such entry.
+    #[inline]
+    pub(crate) fn read_entry(&self, i: usize, key: &mut Vec<u8>) -> Option<(Token, &'a [u8])> {
+        let place = self.entry(i)?;
+        self.prefix().clone_into(key);
+        key.extend_from_slice(&self.bytes[place.suffix..place.record]);
+        Some((place.token, &self.bytes[place.record..place.end]))
+    }
+
     /// Returns the encoded log positions of all entries, or `None` if the block is malformed.
     pub(crate) fn positions(&self) -> Option<&'a [u8]> {
         let BlockHeader { count, data, position_bytes, .. } = self.shape;

@@ -61,10 +61,8 @@ impl CodeSource for SsTable {
         let (number, entry) = ((place >> u16::BITS) as usize, (place & u64::from(u16::MAX)) as usize);
         let bytes = self.block(number, MODE)?;
         let block = Block::parse(&bytes).ok_or_else(|| self.corrupt_block(number))?;
-        let Some(entry) = block.entry(entry) else { return Ok(None) };
-        block.prefix().clone_into(key);
-        key.extend_from_slice(&bytes[entry.suffix..entry.record]);
-        bytes[entry.record..entry.end].clone_into(record);
-        Ok(Some(entry.token))
+        let Some((token, stored)) = block.read_entry(entry, key) else { return Ok(None) };
+        stored.clone_into(record);
+        Ok(Some(token))
     }
 }

@@ -290,29 +290,20 @@ impl SsTable {
         }
         let (mut index, mut filter) = (None, None);
         if let Some(footer) = &self.footer {
-            index = self.read_part(footer.index, INDEX, |raw| Index::decode(raw, footer.index.offset))?;
-            filter = self.read_part(footer.filter, FILTER, PartitionFilter::decode)?;
+            index = self.decode_part(footer.index, |raw| Index::decode(raw, footer.index.offset))?;
+            if index.is_none() {
+                self.report_corruption(footer.index.offset, INDEX);
+            }
+            filter = self.decode_part(footer.filter, PartitionFilter::decode)?;
+            if filter.is_none() {
+                self.report_corruption(footer.filter.offset, FILTER);
+            }
         }
         let pins = Arc::new(Pins::new(index.as_ref().map_or(0, Index::blocks)));
         Ok(self.parts.get_or_init(|| IndexAndFilter { index, filter, pins }))
     }
 
-    /// Reads and decodes the index or the filter, which are stored uncompressed. Returns `None` if it is
-    /// corrupt.
-    fn read_part<T>(
-        &self,
-        handle: BlockHandle,
-        what: &'static str,
-        decode: impl FnOnce(&[u8]) -> Option<T>,
-    ) -> Result<Option<T>, EngineError> {
-        let decoded = self.decode_part(handle, decode)?;
-        if decoded.is_none() {
-            self.report_corruption(handle.offset, what);
-        }
-        Ok(decoded)
-    }
-
-    /// Like [`SsTable::read_part`], but does not report corruption.
+    /// Reads and decodes a part that is stored uncompressed, such as the index. Returns `None` if it is corrupt.
     fn decode_part<T>(
         &self,
         handle: BlockHandle,

@@ -86,20 +86,16 @@ pub(super) fn visit_block(
     let malformed = || corrupt_page(0, "a block is malformed");
     buffer.resize(part.raw_bytes(), 0);
     part.unpack(buffer).ok_or_else(malformed)?;
-    let bytes = &buffer[..];
-    let block = Block::check(bytes).ok_or_else(malformed)?;
-    let mut key = block.prefix().to_vec();
+    let block = Block::check(buffer).ok_or_else(malformed)?;
+    let mut key = Vec::new();
     for i in 0..block.count() {
-        let place = block.entry(i).ok_or_else(malformed)?;
-        key.truncate(block.prefix().len());
-        key.extend_from_slice(&bytes[place.suffix..place.record]);
-        let record = &bytes[place.record..place.end];
+        let (token, record) = block.read_entry(i, &mut key).ok_or_else(malformed)?;
         if record.first() == Some(&Record::BUNDLE) {
             return Err(EngineError::Malformed { what: "a block must not contain a bundle", offset: 0 });
         }
         check_key(&key, record)?;
         raw::check(record).map_err(|e| EngineError::Malformed { what: e.what, offset: e.offset })?;
-        visitor(place.token, &key, record)?;
+        visitor(token, &key, record)?;
     }
     Ok(())
 }

@@ -56,15 +56,13 @@ pub(super) fn for_each_posting(
     mut visitor: impl FnMut(&[u8], Posting),
 ) -> Option<()> {
     let block = Block::parse(bytes)?;
-    let mut term = block.prefix().to_vec();
+    let mut term = Vec::new();
     for number in block.seek(TERM_TOKEN, first)..block.count() {
-        let place = block.entry(number)?;
-        term.truncate(block.prefix().len());
-        term.extend_from_slice(&bytes[place.suffix..place.record]);
+        let (_, record) = block.read_entry(number, &mut term)?;
         if last.is_some_and(|last| *last < *term) {
             break;
         }
-        let (postings, []) = bytes[place.record..place.end].as_chunks() else { return None };
+        let (postings, []) = record.as_chunks() else { return None };
         postings.iter().for_each(|posting| visitor(&term, Posting::decode(*posting)));
     }
     Some(())

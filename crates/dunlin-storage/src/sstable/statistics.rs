@@ -10,7 +10,7 @@ use dunlin_types::{Hlc, Micros, Record, Token};
 
 /// Statistics of an SSTable's entries. For an empty set, a minimum time is the highest value and a maximum
 /// time is zero.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SstStatistics {
     pub(crate) entries: u64,
     /// Number of distinct tokens, which is that of partitions unless tokens collide. It stops at its maximum.
@@ -77,30 +77,13 @@ impl SstStatistics {
     /// Creates statistics for an empty SSTable.
     pub(crate) fn new() -> SstStatistics {
         let never = Micros(u64::MAX);
-        let zero = Micros(0);
         SstStatistics {
-            entries: 0,
-            tokens: 0,
-            tombstones: 0,
-            dead_or_expiring: 0,
-            key_bytes: 0,
-            record_bytes: 0,
-            first: Token(0),
-            last: Token(0),
             written_min: never,
-            written_max: zero,
             tombstone_written_min: never,
             expires_min: never,
             dead_at_min: never,
-            dead_at_max: zero,
-            range_tombstones: 0,
-            static_rows: 0,
-            lww_rows: 0,
-            collection_bytes_max: 0,
-            changed_max: LogPosition(0),
-            floor_max: zero,
             row_min: u64::MAX,
-            row_max: 0,
+            ..SstStatistics::default()
         }
     }
 

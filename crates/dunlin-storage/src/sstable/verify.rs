@@ -151,11 +151,11 @@ impl SstVerifier {
         // Continue with the footer that was read at open, which is still valid.
         let Some(footer) = table.footer else { return FOOTER_BYTES as u64 };
         let decode = |raw: &[u8]| Index::decode(raw, footer.index.offset);
-        self.index = table.read_part(footer.index, INDEX, decode).unwrap_or_default();
+        self.index = table.decode_part(footer.index, decode).unwrap_or_default();
         if self.index.is_none() {
             self.add(footer.index.offset, INDEX, Some(all));
         }
-        self.filter = table.read_part(footer.filter, FILTER, PartitionFilter::decode).unwrap_or_default();
+        self.filter = table.decode_part(footer.filter, PartitionFilter::decode).unwrap_or_default();
         if self.filter.is_none() {
             self.add(footer.filter.offset, FILTER, None);
         }
@@ -173,11 +173,9 @@ impl SstVerifier {
             return 0;
         };
         let mut bytes = vec![0; length];
-        let raw = self.table.read_at(offset, &mut bytes).ok().and_then(|()| {
-            let part = SstPart::check(&bytes, self.table.salt(), offset)?;
-            if let Some(plain) = part.plain() { Some(Arc::from(plain)) } else { unpacked(&part) }
-        });
-        if raw.and_then(|raw: Arc<[u8]>| self.check_entries(number, &raw)).is_none() {
+        let read = self.table.read_at(offset, &mut bytes).ok();
+        let raw = read.and_then(|()| unpacked(&SstPart::check(&bytes, self.table.salt(), offset)?));
+        if raw.and_then(|raw| self.check_entries(number, &raw)).is_none() {
             let range = self.table.block_range(number);
             self.add(offset, "SSTable block", Some(range));
         }
@@ -188,24 +186,18 @@ impl SstVerifier {
     fn check_entries(&mut self, number: usize, raw: &[u8]) -> Option<()> {
         let block = Block::check(raw)?;
         let index = self.index.as_ref()?;
+        let mut key = Vec::new();
         for i in 0..block.count() {
-            let place = block.entry(i)?;
-            let key = [block.prefix(), &raw[place.suffix..place.record]].concat();
-            let filtered = self.filter.as_ref().is_some_and(|f| !f.may_contain(place.token, Some(&key)));
+            let (token, record) = block.read_entry(i, &mut key)?;
+            let filtered = self.filter.as_ref().is_some_and(|f| !f.may_contain(token, Some(&key)));
             // The index is ordered, so this also checks the order of entries in different blocks.
-            let is_indexed = index.find(place.token, &key) == Some(number)
-                && (i > 0 || index.first(number) == Some(place.token));
-            let written = self
-                .statistics
-                .add(place.token, &key, &raw[place.record..place.end], self.table.position_of(&block, i))
-                .ok()?;
+            let is_indexed =
+                index.find(token, &key) == Some(number) && (i > 0 || index.first(number) == Some(token));
+            let written = self.statistics.add(token, &key, record, self.table.position_of(&block, i)).ok()?;
             for index in &mut self.secondary {
-                index.add_entry(&key, &raw[place.record..place.end], number, i);
+                index.add_entry(&key, record, number, i);
             }
-            if filtered
-                || !is_indexed
-                || index.written_max(number, place.token).is_some_and(|at| at < written)
-            {
+            if filtered || !is_indexed || index.written_max(number, token).is_some_and(|at| at < written) {
                 return None;
             }
         }

@@ -311,7 +311,6 @@ fn concurrent_commits_share_syncs_and_all_complete() {
     });
     let statistics = log.statistics();
     assert!(statistics.syncs < 1_600 && statistics.records == 1_600, "{statistics:?}");
-    assert!(statistics.frame_records_max > 1 && statistics.bytes_waiting == 0, "{statistics:?}");
     drop(log);
     let (_, mut replayed) = open_with(&fs, options, Threads::new(3)).expect("open");
     replayed.sort_unstable();
@@ -371,10 +370,10 @@ fn parallel_replay_preserves_per_key_order() {
             seen.lock().push((record.key[0], round));
             Ok(())
         };
-        let log = CommitLog::open(shared(&fs), tiny(), true, Threads::new(workers), &|_, _| true, &apply)
+        CommitLog::open(shared(&fs), tiny(), true, Threads::new(workers), &|_, _| true, &apply)
             .expect("open");
-        assert_eq!(log.statistics().records_recovered, 600);
         let seen = seen.into_inner();
+        assert_eq!(seen.len(), 600);
         for key in 0..10 {
             let rounds: Vec<u64> = seen.iter().filter(|(k, _)| *k == key).map(|(_, round)| *round).collect();
             assert_eq!(rounds, (0..60).collect::<Vec<u64>>());
