@@ -207,7 +207,7 @@ fn rebuild_manifest(
         let path = manifest::sstable_path(dir, table, sequence);
         let sstable = SsTable::open(fs, &path, table, sequence, &shared)?;
         match sstable.has_known_range() {
-            true => ranges.push((sstable.statistics().last, sstable.statistics().first, sequence)),
+            true => ranges.push((sstable.statistics.last, sstable.statistics.first, sequence)),
             false => {
                 losses.push(discard(fs, &path, "the SSTable is unfinished or truncated; it was discarded")?)
             }

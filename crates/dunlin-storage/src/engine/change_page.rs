@@ -132,7 +132,7 @@ impl<'a> ChangePageBuilder<'a> {
         let after = scan.as_ref().map(|ChangeScan { after: (token, key), .. }| (*token, key.as_bytes()));
         let after = after.filter(|after| *after >= (start.token, &start.key[..]));
         let from = after.map_or(start, |(token, key)| SeekPosition::after(token, key));
-        let sources = self.state.with_sstables(|sstable| is_new(sstable.statistics().changed_max));
+        let sources = self.state.with_sstables(|sstable| is_new(sstable.statistics.changed_max));
         let has_all_versions = sources.sstables.len() == self.state.sstables.len();
         let mut resumed = ResumedPartition::new(self.state, after, self.mode);
         let mut filter = RangeFilter::default();
@@ -233,7 +233,7 @@ pub(super) fn lookup_with_position(
         state.memtables().find_map(|memtable| memtable.lock(token)?.entries(token)?.changed(key));
     let mut changed = in_memtable.unwrap_or_default();
     for sstable in state.sstables.covering(token) {
-        if sstable.statistics().changed_max > changed && sstable.may_contain(token, Some(key), mode) {
+        if sstable.statistics.changed_max > changed && sstable.may_contain(token, Some(key), mode) {
             changed = changed.max(sstable.changed(token, key, mode)?);
         }
     }

@@ -154,15 +154,15 @@ impl Engine {
         let window = table.strategy().window();
         let delay = window.map(purge_delay).unwrap_or_default();
         let candidate = |(level, sstable): (u8, &Arc<SsTable>)| {
-            let statistics = sstable.statistics();
+            let statistics = &sstable.statistics;
             let range = sstable.tokens();
             let before = rule.as_ref().and_then(|rule| rule.sstable_horizon(range, window.is_some()));
-            let applied = table.applied_horizon(sstable.sequence());
+            let applied = table.applied_horizon(sstable.sequence);
             let is_dead = |horizon: Option<Micros>| horizon.is_some_and(|at| statistics.is_dead_before(at));
             CompactionCandidate {
-                sequence: sstable.sequence(),
+                sequence: sstable.sequence,
                 level,
-                bytes: sstable.file_bytes(),
+                bytes: sstable.file_bytes,
                 first: range.first,
                 last: range.last,
                 entries: statistics.entries,

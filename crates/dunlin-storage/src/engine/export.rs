@@ -134,13 +134,13 @@ fn find_run(
     let rest = TokenRange { first: from.token, last };
     let mut sstables: Vec<_> = state.sstables.iter().filter(|(_, s)| s.tokens().overlaps(rest)).collect();
     // The sort is stable, so the levels above 0 stay in token order.
-    sstables.sort_by_key(|(level, s)| Reverse((*level, if *level == 0 { s.file_bytes() } else { 0 })));
+    sstables.sort_by_key(|(level, s)| Reverse((*level, if *level == 0 { s.file_bytes } else { 0 })));
     for (_, sstable) in sstables {
         let next = sstable.block_after(from)?.filter(|(_, start)| start.token <= last);
         let Some((first, start)) = next else { continue };
         // Invariant R4: the search begins with the token's first key, so that it finds range tombstones too.
         let token_start = SeekPosition::start_of(start.token);
-        let others = state.with_sstables(|other| other.sequence() != sstable.sequence());
+        let others = state.with_sstables(|other| other.sequence != sstable.sequence);
         let mut cursor = MergingCursor::new(cursors(&others, &token_start, last, 1, ReadMode::Background))?;
         let bound = if cursor.advance()? { Some(cursor.token()) } else { last.0.checked_add(1).map(Token) };
         let blocks = first..sstable.blocks_before(bound)?;

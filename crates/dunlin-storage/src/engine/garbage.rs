@@ -76,7 +76,7 @@ impl BackgroundJob {
         if self.has_reason(CompactionReason::GarbageCollection)
             && let [input] = &self.inputs[..]
         {
-            return collect(&self.table.state(), input.sequence(), rule, entry);
+            return collect(&self.table.state(), input.sequence, rule, entry);
         }
         let is_exact = self.has_reason(CompactionReason::Expired);
         if is_purgeable(rule, entry)?
@@ -141,14 +141,14 @@ fn is_needed(
     // The filter is by partition, so it says little about one row of a partition.
     let may_have_key = |s: &SsTable| match split_member(key) {
         None if !is_exact => true,
-        Some((_, suffix)) if is_row(suffix) && !s.statistics().may_have_rows(suffix, suffix) => false,
+        Some((_, suffix)) if is_row(suffix) && !s.statistics.may_have_rows(suffix, suffix) => false,
         _ => s.get_with(token, key, mode, |_| ()) != Ok(None),
     };
     let mut others = state
         .sstables
         .covering(token)
-        .filter(|s| !is_input(s.sequence()) && s.may_contain(token, Some(key), mode));
-    Ok(in_memtables || others.any(|s| Some(s.statistics().written_min) <= covers_until || may_have_key(s)))
+        .filter(|s| !is_input(s.sequence) && s.may_contain(token, Some(key), mode));
+    Ok(in_memtables || others.any(|s| Some(s.statistics.written_min) <= covers_until || may_have_key(s)))
 }
 
 /// Decides whether a garbage collection (a rewrite of the single SSTable `sequence` without its dead data)
@@ -238,9 +238,9 @@ fn merge_other_copies(
     for sstable in state
         .sstables
         .covering(token)
-        .filter(|s| s.sequence() != except && s.may_contain(token, Some(key), ReadMode::Background))
+        .filter(|s| s.sequence != except && s.may_contain(token, Some(key), ReadMode::Background))
     {
-        let add = |record: &[u8]| merged.add(record, sstable.path());
+        let add = |record: &[u8]| merged.add(record, &sstable.path);
         if sstable.get_with(token, key, ReadMode::Background, add)?.transpose()?.is_some() {
             changed = changed.max(sstable.changed(token, key, ReadMode::Background)?);
         }

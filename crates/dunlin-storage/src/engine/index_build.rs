@@ -72,9 +72,9 @@ impl Engine {
             stats.indexed_bytes += if memtable.index_ids().any(|id| id == index) { bytes } else { 0 };
         }
         for (_, sstable) in state.sstables.iter() {
-            stats.data_bytes += sstable.file_bytes();
+            stats.data_bytes += sstable.file_bytes;
             if let Some(stored) = sstable.secondary_index(index) {
-                stats.indexed_bytes += sstable.file_bytes();
+                stats.indexed_bytes += sstable.file_bytes;
                 stats.disk_bytes += stored.file_bytes();
                 stats.entries += stored.postings();
             }
@@ -89,7 +89,7 @@ impl Engine {
         if !state.frozen.is_empty() {
             return;
         }
-        let in_sstables = state.sstables.all().map(|s| s.statistics().entries);
+        let in_sstables = state.sstables.all().map(|s| s.statistics.entries);
         let entries = || in_sstables.fold(state.active.entries(), u64::saturating_add);
         if table.stale_postings.take_trigger(entries) {
             table.freeze(&self.log);
@@ -109,8 +109,8 @@ impl Engine {
         let state = table.state();
         let intact = state.to_reindex().filter(|(_, s)| !s.is_corrupt());
         // An SSTable for which the disk has no room must not hold up the others.
-        if let Some((output_level, sstable)) = intact.min_by_key(|(_, s)| s.file_bytes()) {
-            let inputs = [sstable.sequence()];
+        if let Some((output_level, sstable)) = intact.min_by_key(|(_, s)| s.file_bytes) {
+            let inputs = [sstable.sequence];
             return Some(CompactionPlan::rewrite(inputs, output_level, CompactionReason::Reindex));
         }
         let due = &table.stale_postings.compaction_due;

@@ -192,7 +192,7 @@ impl Engine {
         note: &[u8],
         is_unconfirmed: &mut bool,
     ) -> Result<(), EngineError> {
-        let (table, context, sequence) = (Arc::clone(&file.table), self.job_context(), sstable.sequence());
+        let (table, context, sequence) = (Arc::clone(&file.table), self.job_context(), sstable.sequence);
         let (dir, outputs) = (&table.dir, vec![(level, sstable)]);
         let edit = VersionEdit { outputs, removed: &file.ranges, note, ..VersionEdit::default() };
         if let Err(error) = table.publish(&context, edit) {

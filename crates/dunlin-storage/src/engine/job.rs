@@ -97,7 +97,7 @@ impl BackgroundJob {
             id: 0,
             table: table.clone(),
             kind,
-            bytes_total: inputs.iter().map(|s| s.file_bytes()).sum(),
+            bytes_total: inputs.iter().map(|s| s.file_bytes).sum(),
             inputs,
             output_level: 0,
             trivial_move: false,
@@ -127,7 +127,7 @@ impl BackgroundJob {
     /// Creates a job that compacts or trivially moves the SSTables of a plan, in parts of about `file_bytes`.
     pub(super) fn compaction(table: &Arc<LsmTable>, plan: &CompactionPlan, file_bytes: u64) -> BackgroundJob {
         let state = table.state();
-        let inputs = state.sstables.all().filter(|s| plan.inputs.contains(&s.sequence())).cloned().collect();
+        let inputs = state.sstables.all().filter(|s| plan.inputs.contains(&s.sequence)).cloned().collect();
         let mut job = BackgroundJob::new(table, BackgroundJobKind::Compaction(plan.reason), inputs);
         debug_assert_eq!(job.inputs.len(), plan.inputs.len(), "only running jobs remove SSTables");
         job.output_level = plan.output_level;
@@ -169,7 +169,7 @@ impl BackgroundJob {
             let ranges = VecDeque::from(kept(sstable));
             // An SSTable with nothing to keep needs no part. It stays an input, so it is still removed.
             if !ranges.is_empty() {
-                job.bytes_total += sstable.file_bytes();
+                job.bytes_total += sstable.file_bytes;
                 job.parts.push(JobPartPlan { inputs: vec![sstable.clone()], ranges, level });
             }
         }
@@ -187,12 +187,12 @@ impl BackgroundJob {
 
     /// Returns the lowest and highest token of the inputs, which also bound the outputs.
     pub(crate) fn token_bounds(&self) -> Option<(Token, Token)> {
-        let first = self.inputs.iter().map(|s| s.statistics().first).min()?;
-        Some((first, self.inputs.iter().map(|s| s.statistics().last).max()?))
+        let first = self.inputs.iter().map(|s| s.statistics.first).min()?;
+        Some((first, self.inputs.iter().map(|s| s.statistics.last).max()?))
     }
 
     pub(crate) fn has_input(&self, sequence: u64) -> bool {
-        self.inputs.iter().any(|s| s.sequence() == sequence)
+        self.inputs.iter().any(|s| s.sequence == sequence)
     }
 
     /// Returns the token ranges that a scrub could not read.

@@ -75,7 +75,7 @@ impl BackgroundJobs {
             "two garbage collections could each drop an entry because the other's input has it"
         );
         debug_assert!(
-            !others().any(|other| job.inputs.iter().any(|input| other.has_input(input.sequence()))),
+            !others().any(|other| job.inputs.iter().any(|input| other.has_input(input.sequence))),
             "an SSTable is the input of one job at a time"
         );
         self.last_id += 1;

@@ -29,7 +29,7 @@ impl Engine {
         let interrupts = self.interrupt_count();
         for table in self.select_tables(table)? {
             self.run_exclusive(&table, interrupts, on_progress, || {
-                let all: Vec<_> = table.state().sstables.all().map(|s| s.sequence()).collect();
+                let all: Vec<_> = table.state().sstables.all().map(|s| s.sequence).collect();
                 let level = if table.strategy() == Compaction::Leveled { LEVEL_MAX } else { 0 };
                 // Rewriting a single SSTable gains nothing unless it purges, removes columns or changes indexes.
                 let is_current = table.purge_rule().is_none()

@@ -63,12 +63,12 @@ impl MergedRecord {
         mode: ReadMode,
     ) -> Result<(), EngineError> {
         // An older row may have cells or a tombstone that a single cell does not replace.
-        if sstable.statistics().lww_rows == 0 && self.is_newer_than(sstable.statistics().written_max) {
+        if sstable.statistics.lww_rows == 0 && self.is_newer_than(sstable.statistics.written_max) {
             return Ok(());
         }
         let add = |record: &[u8], block: &Arc<[u8]>| {
             if self.first.is_some() || !is_worth_sharing(record, block) {
-                return self.add(record, sstable.path());
+                return self.add(record, &sstable.path);
             }
             self.first = Some(Bytes::from_owner(Arc::clone(block)).slice_ref(record));
             Ok(())

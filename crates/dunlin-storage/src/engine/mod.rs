@@ -370,7 +370,7 @@ impl Engine {
             let is_live = tables.get(&id).is_some_and(|table| {
                 path == manifest::manifest_path(&table.dir, id)
                     || path == table.checkpoint_path()
-                    || table.state().sstables.all().any(|s| s.path() == path)
+                    || table.state().sstables.all().any(|s| s.path == path)
                     || table.is_replaced.load(Ordering::Relaxed)
             });
             if !is_live {

@@ -33,7 +33,7 @@ impl LsmTable {
         let path = manifest::sstable_path(&self.dir, self.id, sequence);
         let sstable = SsTable::open(context.fs, &path, self.id, sequence, context.shared)?;
         sstable.verify_metadata()?;
-        if sstable.statistics().entries != entries {
+        if sstable.statistics.entries != entries {
             let what = "entry count in the SSTable statistics does not match the entries written";
             return Err(EngineError::corrupt(path, 0, what));
         }

@@ -70,7 +70,7 @@ impl<'a> PartitionHead<'a> {
     }
 
     fn needs(&self, sstable: &SsTable) -> bool {
-        let statistics = sstable.statistics();
+        let statistics = &sstable.statistics;
         statistics.range_tombstones > 0 || (self.statics.is_some() && statistics.static_rows > 0)
     }
 

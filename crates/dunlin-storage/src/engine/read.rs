@@ -63,7 +63,7 @@ impl Engine {
             .memtables()
             .filter_map(|memtable| memtable.lock(token)?.entries(token)?.unmerged_bytes(key));
         let in_sstables =
-            state.sstables.covering(token).map(|sstable| sstable.statistics().collection_bytes_max);
+            state.sstables.covering(token).map(|sstable| sstable.statistics.collection_bytes_max);
         Ok(in_sstables.fold(in_memtables.sum::<usize>() as u64, u64::saturating_add))
     }
 
@@ -75,7 +75,7 @@ impl Engine {
         state
             .sstables
             .covering(token)
-            .map(|sstable| sstable.statistics().floor_max)
+            .map(|sstable| sstable.statistics.floor_max)
             .fold(in_memtables, Ord::max)
     }
 

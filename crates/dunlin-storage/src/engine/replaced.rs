@@ -32,7 +32,7 @@ impl Engine {
         for file in manifest::list(&*self.fs, &table.dir)? {
             let path = format!("{}/{}", table.dir, file.name);
             let is_sstable = path.ends_with(".sst") && manifest::table_of(&file.name) == Some(table.id);
-            if is_sstable && !table.state().sstables.all().any(|listed| listed.path() == path) {
+            if is_sstable && !table.state().sstables.all().any(|listed| listed.path == path) {
                 let what =
                     format!("move the unlisted SSTable {path} to quarantine/ (move it elsewhere yourself)");
                 let moved = quarantine(&*self.fs, &path).and_then(|_| self.fs.remove(&path));

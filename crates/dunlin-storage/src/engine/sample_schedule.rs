@@ -59,7 +59,7 @@ impl Sampler {
                 };
                 self.sampled.insert(table.id, version);
                 if before.get(&table.id) != Some(&version) {
-                    self.queue.extend(state.sstables.all().map(|s| (table.id, s.sequence())));
+                    self.queue.extend(state.sstables.all().map(|s| (table.id, s.sequence)));
                 }
             }
         }

@@ -84,13 +84,13 @@ impl Engine {
 }
 
 fn find(table: &LsmTable, sequence: u64) -> Option<(u8, Arc<SsTable>)> {
-    table.state().sstables.iter().find(|(_, s)| s.sequence() == sequence).map(|(level, s)| (level, s.clone()))
+    table.state().sstables.iter().find(|(_, s)| s.sequence == sequence).map(|(level, s)| (level, s.clone()))
 }
 
 /// Returns whether more of an SSTable in a time window is about to expire, so that purging a part now would be wasted.
 /// A few entries with a much longer TTL do not keep the others.
 fn is_left_to_expire(sstable: &SsTable, rule: &PurgeRule, window: TimeWindow) -> bool {
-    let statistics = sstable.statistics();
+    let statistics = &sstable.statistics;
     let first = statistics.dead_at_min.max(statistics.written_min);
     let last = statistics.dead_at_max.max(statistics.written_max);
     let delay = purge_delay(window);
@@ -126,8 +126,8 @@ fn estimate(
             let mut needed =
                 match filter.apply(entry.key, entry.record)?.map(|record| EntryRef { record, ..entry }) {
                     Some(left) => {
-                        let decision = collect(&state, sstable.sequence(), rule.as_deref(), left)?;
-                        let is_input = |sequence| sequence == sstable.sequence();
+                        let decision = collect(&state, sstable.sequence, rule.as_deref(), left)?;
+                        let is_input = |sequence| sequence == sstable.sequence;
                         remove_dropped(&state, is_input, &state.dropped_columns, left, decision)?
                             .bytes(left)
                             .min(size)

@@ -261,7 +261,7 @@ impl TableContents {
     /// Returns the number and size of the records, without waiting for the disk.
     pub fn record_stats(&self) -> RecordStats {
         let memtables = self.0.memtables().map(|memtable| (memtable.entries(), memtable.bytes()));
-        let sstables = self.0.sstables.all().map(|sstable| sstable.statistics());
+        let sstables = self.0.sstables.all().map(|sstable| &sstable.statistics);
         let sstables = sstables.map(|s| (s.entries, s.key_bytes.saturating_add(s.record_bytes)));
         memtables.chain(sstables).fold(RecordStats::default(), |sum, (records, bytes)| RecordStats {
             records: sum.records.saturating_add(records),

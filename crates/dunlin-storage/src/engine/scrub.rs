@@ -40,7 +40,7 @@ impl Engine {
     ) -> Result<Vec<FileCorruption>, EngineError> {
         let before = self.interrupt_count();
         let state = self.table(table)?.state();
-        let bytes_total = state.sstables.all().map(|s| s.file_bytes()).sum();
+        let bytes_total = state.sstables.all().map(|s| s.file_bytes).sum();
         let mut found = Vec::new();
         let mut bytes_done = 0;
         for sstable in state.sstables.all() {
@@ -48,7 +48,7 @@ impl Engine {
             loop {
                 let step = verifier.step(self.options.step_bytes);
                 bytes_done += step;
-                let progress = EngineProgress { file: sstable.path().to_owned(), bytes_done, bytes_total };
+                let progress = EngineProgress { file: sstable.path.clone(), bytes_done, bytes_total };
                 let aborted = on_progress(progress).is_break();
                 if aborted || self.interrupt_count() != before {
                     return Err(EngineError::Interrupted);
@@ -87,7 +87,7 @@ impl Engine {
         if corrupt.is_empty() {
             return Ok(scrubbed);
         }
-        let is_corrupt = |s: &SsTable| corrupt.iter().any(|found| found.file == s.path());
+        let is_corrupt = |s: &SsTable| corrupt.iter().any(|found| found.file == s.path);
         let job = self.run_exclusive(&table, interrupts, on_progress, || {
             let state = table.state();
             let inputs = state.sstables.iter().filter(|(_, s)| is_corrupt(s));
@@ -100,8 +100,8 @@ impl Engine {
             self.check_space(job.bytes_total)?;
             // Link the originals first: the job deletes its inputs when it finishes.
             for sstable in &job.inputs {
-                let failed = |e| EngineError::io(format!("quarantine {}", sstable.path()), &e);
-                scrubbed.quarantined.push(quarantine(&*self.fs, sstable.path()).map_err(failed)?);
+                let failed = |e| EngineError::io(format!("quarantine {}", sstable.path), &e);
+                scrubbed.quarantined.push(quarantine(&*self.fs, &sstable.path).map_err(failed)?);
             }
             Ok(Some(BackgroundJob {
                 removed: vec![TokenRange::ALL],

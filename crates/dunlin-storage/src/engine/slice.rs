@@ -62,7 +62,7 @@ fn read(
         PartitionHead::new(token, prefix, WantedRows::Slice(slice, tombstone_bytes)).with_statics();
     sstables.iter().try_for_each(|sstable| head.add_sstable(sstable, mode))?;
     if let Some((first, last)) = slice.ranges.first().zip(slice.ranges.last()) {
-        sstables.retain(|sstable| sstable.statistics().may_have_rows(&first.start, &last.end));
+        sstables.retain(|sstable| sstable.statistics.may_have_rows(&first.start, &last.end));
     }
     let mut out = BundleWriter::new(slice.reversed);
     let (mut rows, copied) = state.with_memtable_entries(token, |memtables| {
@@ -85,7 +85,7 @@ fn read(
 /// then opens only the first few, such as the latest windows of a time series.
 fn chains(sstables: &[&Arc<SsTable>], direction: Direction) -> Vec<Vec<Arc<SsTable>>> {
     let bounds = |sstable: &SsTable| {
-        let (min, max) = (sstable.statistics().row_min, sstable.statistics().row_max);
+        let (min, max) = (sstable.statistics.row_min, sstable.statistics.row_max);
         if direction == Direction::Ascending { (min, max) } else { (!max, !min) }
     };
     let mut sorted: Vec<Arc<SsTable>> = sstables.iter().copied().cloned().collect();

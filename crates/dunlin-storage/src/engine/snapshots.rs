@@ -250,12 +250,12 @@ impl Engine {
             manifest.next_sequence = table.next_sequence();
             let state = table.state();
             for (level, sstable) in state.sstables.iter() {
-                let path = manifest::sstable_path(&dir, table.id, sstable.sequence());
-                let link = |e: io::Error| EngineError::io(format!("link {} to {path}", sstable.path()), &e);
-                self.fs.hard_link(sstable.path(), &path).map_err(link)?;
-                manifest.sstables.push((sstable.sequence(), level));
-                manifest.fingerprints.extend(sstable.fingerprint.map(|sum| (sstable.sequence(), sum)));
-                sstables.push((sstable.sequence(), sstable.file_bytes()));
+                let path = manifest::sstable_path(&dir, table.id, sstable.sequence);
+                let link = |e: io::Error| EngineError::io(format!("link {} to {path}", sstable.path), &e);
+                self.fs.hard_link(&sstable.path, &path).map_err(link)?;
+                manifest.sstables.push((sstable.sequence, level));
+                manifest.fingerprints.extend(sstable.fingerprint.map(|sum| (sstable.sequence, sum)));
+                sstables.push((sstable.sequence, sstable.file_bytes));
             }
         }
         manifest.sstables.sort_unstable();

@@ -56,7 +56,7 @@ impl WindowCounts {
     pub(crate) fn new(window: TimeWindow, sstables: &SstLevels) -> WindowCounts {
         let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
         for sstable in sstables.intact_level0() {
-            *counts.entry(window.index(sstable.statistics().written_max)).or_default() += 1;
+            *counts.entry(window.index(sstable.statistics.written_max)).or_default() += 1;
         }
         WindowCounts { window, used: counts.len(), fullest: counts.into_values().max().unwrap_or(0) }
     }
@@ -136,15 +136,15 @@ impl SstLevels {
         }
         let (level0, deeper) = levels.levels.split_at_mut(1);
         for level in deeper {
-            level.sort_by_key(|s| (s.statistics().first, s.sequence()));
+            level.sort_by_key(|s| (s.statistics.first, s.sequence));
             let mut last: Option<Token> = None;
             level.retain(|sstable| {
-                let disjoint = last.is_none_or(|last| last < sstable.statistics().first);
+                let disjoint = last.is_none_or(|last| last < sstable.statistics.first);
                 if disjoint {
-                    last = Some(sstable.statistics().last);
+                    last = Some(sstable.statistics.last);
                 } else {
                     tracing::warn!(
-                        file = sstable.path(),
+                        file = sstable.path,
                         "SSTable overlaps another in its level; treating it as level 0"
                     );
                     level0[0].push(sstable.clone());
@@ -152,7 +152,7 @@ impl SstLevels {
                 disjoint
             });
         }
-        level0[0].sort_by_key(|s| s.sequence());
+        level0[0].sort_by_key(|s| s.sequence);
         levels
     }
 
@@ -182,7 +182,7 @@ impl SstLevels {
     /// deeper level.
     pub(crate) fn covering(&self, token: Token) -> impl Iterator<Item = &Arc<SsTable>> {
         let (level0, deeper) = self.levels.split_at(1);
-        let at = move |level: &'_ [Arc<SsTable>]| level.partition_point(|s| s.statistics().last < token);
+        let at = move |level: &'_ [Arc<SsTable>]| level.partition_point(|s| s.statistics.last < token);
         let holds = move |s: &&Arc<SsTable>| s.tokens().contains(token);
         let deeper = deeper.iter().filter_map(move |level| level.get(at(level)));
         level0[0].iter().rev().chain(deeper).filter(holds)
@@ -220,8 +220,8 @@ pub(super) fn sstable_cursors<'a, C: Cursor + 'a>(
     // Level 0 SSTables may overlap, so each needs its own cursor. Deeper levels need only one each.
     cursors.extend(sstables.level0().iter().filter(|s| s.tokens().overlaps(range)).map(boxed));
     for level in &sstables.levels[1..] {
-        let level = &level[level.partition_point(|s| s.statistics().last < first)..];
-        let level = &level[..level.partition_point(|s| s.statistics().first <= last)];
+        let level = &level[level.partition_point(|s| s.statistics.last < first)..];
+        let level = &level[..level.partition_point(|s| s.statistics.first <= last)];
         if !level.is_empty() {
             cursors.push(Box::new(ConcatCursor::new(level.iter().map(create))));
         }

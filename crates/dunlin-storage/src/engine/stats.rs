@@ -171,7 +171,7 @@ impl Engine {
     /// Fails if the table does not exist.
     pub fn sstables_covering(&self, table: TableId, token: Token) -> Result<Vec<String>, EngineError> {
         let state = self.table(table)?.state();
-        Ok(state.sstables.covering(token).map(|s| s.path().to_owned()).collect())
+        Ok(state.sstables.covering(token).map(|s| s.path.clone()).collect())
     }
 
     /// Returns how many SSTables a read of `token` must search, after token range and Bloom filter checks.
@@ -192,7 +192,7 @@ impl Engine {
     pub fn table_size(&self, table: TableId) -> Result<(u64, u64), EngineError> {
         let state = self.table(table)?.state();
         let memtables = state.memtables().map(|m| (m.token_count(), m.bytes()));
-        let sstables = state.sstables.all().map(|s| s.statistics());
+        let sstables = state.sstables.all().map(|s| &s.statistics);
         let sstables = sstables.map(|s| (u64::from(s.tokens), s.key_bytes.saturating_add(s.record_bytes)));
         Ok(memtables.chain(sstables).fold((0, 0), |sum, part| (sum.0 + part.0, part.1.saturating_add(sum.1))))
     }
@@ -232,7 +232,7 @@ impl Engine {
         let of = |table: &Arc<LsmTable>| -> Vec<(TableId, String)> {
             let state = table.state();
             let corrupt = state.sstables.all().filter(|s| s.is_corrupt());
-            corrupt.map(|s| (table.id, s.path().to_owned())).collect()
+            corrupt.map(|s| (table.id, s.path.clone())).collect()
         };
         self.tables.load().values().flat_map(of).collect()
     }
@@ -253,13 +253,13 @@ fn table_stats(table: &LsmTable, bytes_pending: u64) -> TableStats {
         bytes_compacted: table.bytes_compacted.load(Ordering::Relaxed),
         sstables_corrupt: sstables().filter(|s| s.is_corrupt()).count() as u64,
         sstables_to_reindex: state.to_reindex().count() as u64,
-        sstable_bytes: sstables().map(|s| s.file_bytes()).sum(),
-        sstable_entries: sstables().map(|s| s.statistics().entries).sum(),
-        tombstones: sstables().map(|s| s.statistics().tombstones).sum(),
-        dead_or_expiring: sstables().map(|s| s.statistics().dead_or_expiring).sum(),
+        sstable_bytes: sstables().map(|s| s.file_bytes).sum(),
+        sstable_entries: sstables().map(|s| s.statistics.entries).sum(),
+        tombstones: sstables().map(|s| s.statistics.tombstones).sum(),
+        dead_or_expiring: sstables().map(|s| s.statistics.dead_or_expiring).sum(),
         tombstone_oldest: sstables()
-            .filter(|s| s.statistics().tombstones > 0)
-            .map(|s| s.statistics().tombstone_written_min)
+            .filter(|s| s.statistics.tombstones > 0)
+            .map(|s| s.statistics.tombstone_written_min)
             .min(),
         pinned_bytes: sstables().map(|s| s.pinned_bytes()).sum(),
     }

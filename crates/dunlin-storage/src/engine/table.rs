@@ -144,7 +144,7 @@ impl LsmTable {
             sstables.push((level, Arc::new(SsTable::open(fs, &path, id, sequence, shared)?)));
         }
         let is_replaced = sstables.iter().any(|(_, sstable)| {
-            let both = sstable.fingerprint.zip(manifest.fingerprints.get(&sstable.sequence()));
+            let both = sstable.fingerprint.zip(manifest.fingerprints.get(&sstable.sequence));
             both.is_some_and(|(found, listed)| found != *listed)
         });
         let table = LsmTable::new(id, options, &manifest, SstLevels::new(sstables), chunks);
@@ -267,7 +267,7 @@ impl LsmTable {
     pub(super) fn inherited_position(&self) -> Option<LogPosition> {
         let state = self.state();
         let readable = state.sstables.all().filter(|s| s.has_known_range());
-        let highest = readable.map(|s| s.statistics().changed_max).fold(state.removals.purged, Ord::max);
+        let highest = readable.map(|s| s.statistics.changed_max).fold(state.removals.purged, Ord::max);
         (highest > self.flushed()).then_some(highest)
     }
 
@@ -285,7 +285,7 @@ impl LsmTable {
         if state.level0_backlog() < options.level0_max || intact().count() < options.level0_max {
             return Ok(());
         }
-        Err(EngineError::Overloaded { bytes: intact().map(|s| s.file_bytes()).sum() })
+        Err(EngineError::Overloaded { bytes: intact().map(|s| s.file_bytes).sum() })
     }
 
     /// Marks the table as dropped so that it rejects writes. Returns the size of its memtables in bytes.
@@ -419,17 +419,17 @@ impl LsmTable {
         let note =
             if edit.removed.is_empty() { self.ingestions.note.lock().to_vec() } else { edit.note.to_vec() };
         let VersionEdit { outputs, inputs, .. } = edit;
-        let is_input = |sequence| inputs.iter().any(|s| s.sequence() == sequence);
-        let kept = outputs.iter().map(|(_, s)| s.sequence()).collect::<Vec<_>>();
+        let is_input = |sequence| inputs.iter().any(|s| s.sequence == sequence);
+        let kept = outputs.iter().map(|(_, s)| s.sequence).collect::<Vec<_>>();
         let present = self.state.load();
-        let rest = present.sstables.iter().filter(|(_, s)| !is_input(s.sequence()));
+        let rest = present.sstables.iter().filter(|(_, s)| !is_input(s.sequence));
         let mut sstables: Vec<_> = rest.map(|(level, s)| (level, s.clone())).chain(outputs).collect();
-        sstables.sort_by_key(|(_, s)| s.sequence());
+        sstables.sort_by_key(|(_, s)| s.sequence);
         let manifest = Manifest {
             next_sequence: self.next_sequence.load(Ordering::Relaxed),
             flushed: edit.flushed.map_or(*flushed, |f| f.end.max(*flushed)),
-            sstables: sstables.iter().map(|(level, s)| (s.sequence(), *level)).collect(),
-            fingerprints: sstables.iter().filter_map(|(_, s)| Some((s.sequence(), s.fingerprint?))).collect(),
+            sstables: sstables.iter().map(|(level, s)| (s.sequence, *level)).collect(),
+            fingerprints: sstables.iter().filter_map(|(_, s)| Some((s.sequence, s.fingerprint?))).collect(),
             removals: present.removals.followed_by(edit.removals),
             note,
         };
@@ -475,9 +475,9 @@ impl LsmTable {
             self.checkpoint_due.store(true, Ordering::Relaxed);
         }
         // Delete while holding the lock: a snapshot must find every file that the manifest lists.
-        for input in inputs.iter().filter(|s| !kept.contains(&s.sequence())) {
-            if let Err(error) = context.fs.remove(input.path()) {
-                tracing::warn!(path = input.path(), %error, "failed to remove a compacted SSTable; it will be removed at the next startup");
+        for input in inputs.iter().filter(|s| !kept.contains(&s.sequence)) {
+            if let Err(error) = context.fs.remove(&input.path) {
+                tracing::warn!(path = input.path, %error, "failed to remove a compacted SSTable; it will be removed at the next startup");
             }
         }
         Ok(())
@@ -551,10 +551,10 @@ impl LsmTable {
     ) {
         let has_windows = self.strategy().window().is_some();
         let mut purged = self.purged.lock();
-        purged.retain(|sequence, _| sstables.iter().any(|(_, s)| s.sequence() == *sequence));
-        for (_, sstable) in sstables.iter().filter(|(_, s)| outputs.contains(&s.sequence())) {
+        purged.retain(|sequence, _| sstables.iter().any(|(_, s)| s.sequence == *sequence));
+        for (_, sstable) in sstables.iter().filter(|(_, s)| outputs.contains(&s.sequence)) {
             if let Some(at) = rule.and_then(|rule| rule.sstable_horizon(sstable.tokens(), has_windows)) {
-                purged.insert(sstable.sequence(), at);
+                purged.insert(sstable.sequence, at);
             }
         }
     }
@@ -572,8 +572,7 @@ fn fingerprint<'a>(
     dropped: &[ColumnId],
 ) -> u64 {
     // The sequence numbers of outputs that were never published are used again after a restart.
-    let mut files: Vec<_> =
-        sstables.map(|s| [s.sequence(), s.file_bytes(), s.statistics().entries]).collect();
+    let mut files: Vec<_> = sstables.map(|s| [s.sequence, s.file_bytes, s.statistics.entries]).collect();
     files.sort_unstable();
     let numbers = files.into_iter().flatten().chain(dropped.iter().map(|id| u64::from(*id)));
     let bytes: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();

@@ -40,7 +40,7 @@ impl VersionEdit<'_> {
         for (number, (level, output)) in self.outputs.iter().enumerate() {
             let others = || kept().chain(self.outputs[..number].iter().map(|(level, other)| (*level, other)));
             debug_assert!(
-                others().all(|(_, other)| other.sequence() != output.sequence()),
+                others().all(|(_, other)| other.sequence != output.sequence),
                 "a manifest lists each sequence number once"
             );
             debug_assert!(
@@ -49,7 +49,7 @@ impl VersionEdit<'_> {
                 "the SSTables of level {level} must be disjoint"
             );
             debug_assert!(
-                self.flushed.is_none() || output.statistics().changed_max <= log.durable(),
+                self.flushed.is_none() || output.statistics.changed_max <= log.durable(),
                 "invariant D1: reads of SSTables do not wait, so a flushed write must be durable in the log"
             );
         }

@@ -42,7 +42,7 @@ impl Engine {
                 in_memtables = in_memtables.max(latest_in_memtable(&entries, token, key)?);
             }
         }
-        let sstables = state.sstables.covering(token).filter(|s| s.statistics().written_max >= since);
+        let sstables = state.sstables.covering(token).filter(|s| s.statistics.written_max >= since);
         Ok(WriteTimeLookup { token, since, in_memtables, sstables: sstables.cloned().collect() })
     }
 }
@@ -88,7 +88,7 @@ fn latest_in_sstable(
     if is_prefix(key) {
         return sstable.written_max(token, mode);
     }
-    let written = sstable.get_with(token, key, mode, |record| written_max(record, sstable.path()))?;
+    let written = sstable.get_with(token, key, mode, |record| written_max(record, &sstable.path))?;
     Ok(written.transpose()?.max(deleted_at(token, key, |head| head.add_sstable(sstable, mode))?))
 }
 

@@ -69,8 +69,8 @@ impl SstFile {
     /// Fails if the file is missing, unreadable, corrupt, of an unsupported version or of a different size.
     pub fn check(&self, fs: &dyn Fs, bytes: u64) -> Result<(), EngineError> {
         let sstable = self.open(fs, &Arc::new(SstShared::new(0, BLOCK_BYTES)))?;
-        if sstable.file_bytes() != bytes {
-            let what = format!("file size is {} bytes, expected {bytes}", sstable.file_bytes());
+        if sstable.file_bytes != bytes {
+            let what = format!("file size is {} bytes, expected {bytes}", sstable.file_bytes);
             return Err(EngineError::corrupt(&self.path, 0, what));
         }
         let mut verifier = SstVerifier::new(Arc::new(sstable));
@@ -121,7 +121,7 @@ pub(crate) fn visit_with(
     for file in files {
         match (file.open(fs, &shared), lost) {
             (Ok(sstable), _) => {
-                let (first, last) = (sstable.statistics().first.max(from.token), sstable.statistics().last);
+                let (first, last) = (sstable.statistics.first.max(from.token), sstable.statistics.last);
                 if first <= last {
                     sstables.push((Arc::new(sstable), file.ranges.within(TokenRange { first, last })));
                 }
@@ -158,12 +158,12 @@ pub(crate) fn visit_with(
 
 /// Groups SSTables into sorted runs, each consisting of non-overlapping SSTables in token order.
 fn runs(mut sstables: Vec<SstSelection>) -> Vec<Vec<SstSelection>> {
-    sstables.sort_by_key(|(sstable, _)| sstable.statistics().first);
+    sstables.sort_by_key(|(sstable, _)| sstable.statistics.first);
     let mut runs: Vec<Vec<SstSelection>> = Vec::new();
     for sstable in sstables {
-        let first = sstable.0.statistics().first;
+        let first = sstable.0.statistics.first;
         let ends_before =
-            |run: &&mut Vec<SstSelection>| run.last().is_some_and(|(last, _)| last.statistics().last < first);
+            |run: &&mut Vec<SstSelection>| run.last().is_some_and(|(last, _)| last.statistics.last < first);
         match runs.iter_mut().find(ends_before) {
             Some(run) => run.push(sstable),
             None => runs.push(vec![sstable]),

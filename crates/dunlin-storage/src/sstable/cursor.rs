@@ -251,7 +251,7 @@ impl SstCursor {
 
     /// Returns the blocks between the cursor's bounds.
     pub(super) fn first_blocks(&mut self, table: &SsTable) -> Result<std::ops::Range<usize>, EngineError> {
-        let statistics = table.statistics();
+        let statistics = &table.statistics;
         if self.last < statistics.first || self.from.token > statistics.last {
             return Ok(0..0);
         }
@@ -374,7 +374,7 @@ impl Cursor for SstCursor {
         let token = self.current.token;
         let number = self.number;
         let Ok(index) = self.table.index(ReadMode::Memory) else { return };
-        let is_all_older = self.table.statistics().written_max <= written_max;
+        let is_all_older = self.table.statistics.written_max <= written_max;
         let may_be_newer = |block: &usize| index.written_max(*block, token).is_none_or(|at| at > written_max);
         if !is_all_older && may_be_newer(&number) {
             return;

@@ -109,17 +109,18 @@ struct IndexAndFilter {
 }
 
 pub(crate) struct SsTable {
-    path: String,
+    pub(crate) path: String,
     file: Arc<dyn FsFile>,
     /// Direct I/O handle for single-block reads; `None` if disabled or unsupported.
     direct: Option<Arc<dyn FsFile>>,
-    file_bytes: u64,
-    sequence: u64,
+    pub(crate) file_bytes: u64,
+    pub(crate) sequence: u64,
     /// Footer; `None` if it is corrupt, in which case nothing can be read.
     footer: Option<Footer>,
     /// Checksum of the footer; `None` if that is corrupt.
     pub(crate) fingerprint: Option<u64>,
-    statistics: SstStatistics,
+    /// If the footer is corrupt, they cover all tokens.
+    pub(crate) statistics: SstStatistics,
     id: u64,
     parts: OnceLock<IndexAndFilter>,
     secondary: Vec<StoredIndex>,
@@ -196,23 +197,6 @@ impl SsTable {
         Ok(opened)
     }
 
-    pub(crate) fn path(&self) -> &str {
-        &self.path
-    }
-
-    pub(crate) fn sequence(&self) -> u64 {
-        self.sequence
-    }
-
-    pub(crate) fn file_bytes(&self) -> u64 {
-        self.file_bytes
-    }
-
-    /// Returns the SSTable's statistics. If the footer is corrupt, they cover all tokens.
-    pub(crate) fn statistics(&self) -> &SstStatistics {
-        &self.statistics
-    }
-
     /// Returns the range from the first to the last token; all tokens if the footer is corrupt.
     #[inline]
     pub(crate) fn tokens(&self) -> TokenRange {
@@ -229,7 +213,7 @@ impl SsTable {
 
     /// Returns whether the statistics, and therefore the token range, could be read.
     pub(crate) fn has_known_range(&self) -> bool {
-        *self.statistics() != SstStatistics::unknown()
+        self.statistics != SstStatistics::unknown()
     }
 
     /// Returns whether any block, the index, the filter or the footer has failed verification since the file

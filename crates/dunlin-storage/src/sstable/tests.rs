@@ -103,7 +103,7 @@ fn verified(table: &Arc<SsTable>) -> Vec<verify::FileCorruption> {
     while let bytes @ 1.. = verifier.step(100) {
         read += bytes;
     }
-    assert!(!verifier.corruptions.is_empty() || read == table.file_bytes());
+    assert!(!verifier.corruptions.is_empty() || read == table.file_bytes);
     verifier.corruptions
 }
 
@@ -158,7 +158,7 @@ proptest! {
         prop_assert_eq!(salvage(&table), (all, vec![]));
         let mut statistics = SstStatistics::new();
         rows.iter().for_each(|((token, key), record)| { statistics.add(*token, key, record, position(*token)).unwrap(); });
-        prop_assert_eq!(table.statistics(), &statistics);
+        prop_assert_eq!(table.statistics, statistics);
     }
 
     /// After changing any one byte, every read is correct or fails, verification finds the corruption, and
@@ -262,7 +262,7 @@ fn open_reads_only_the_footer() {
     let fs = write(&many(), Compression::None, 256);
     let before = fs.statistics().bytes_read;
     let table = open(&fs);
-    assert_eq!(table.statistics().entries, 2000);
+    assert_eq!(table.statistics.entries, 2000);
     assert_eq!(fs.statistics().bytes_read - before, FOOTER_BYTES as u64);
 }
 
@@ -351,8 +351,8 @@ fn golden_sstable_of_a_partition() {
     assert!(written == golden("partition.sst", &written), "differs from the golden file");
     let table = open(&fs);
     assert_eq!(verified(&table), []);
-    assert_eq!((table.statistics().range_tombstones, table.statistics().static_rows), (1, 1));
-    assert_eq!((table.statistics().entries, table.statistics().tokens), (22, 1));
+    assert_eq!((table.statistics.range_tombstones, table.statistics.static_rows), (1, 1));
+    assert_eq!((table.statistics.entries, table.statistics.tokens), (22, 1));
     assert_eq!(table.index(ReadMode::Blocking).unwrap().separator(1).len(), 5);
 }
 
