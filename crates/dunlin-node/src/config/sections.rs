@@ -147,7 +147,7 @@ sections! {
         /// Makes block cache misses bypass the operating system's page cache while the SSTables are larger than
         /// the block cache.
         pub direct_reads: bool = false,
-        /// Maximum number of threads that read SSTables from disk; they are started on demand.
+        /// Maximum number of threads that read SSTables from disk; they start on demand, and exit when idle.
         pub read_threads: usize = 64,
         /// Number of compaction threads.
         pub compaction_threads: usize = 1,

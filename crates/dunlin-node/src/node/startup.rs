@@ -18,7 +18,7 @@ use dunlin_replication::hints::HintStore;
 use dunlin_replication::readiness::Readiness;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
-use dunlin_storage::{Engine, OpenError};
+use dunlin_storage::{Engine, EngineError};
 use dunlin_store::{Disk, StoreHandle, StoreMode};
 use dunlin_types::runtime::{SharedRuntime, wait_confirmed};
 use dunlin_types::{HlcClock, Micros, MonoTime};
@@ -261,8 +261,8 @@ fn file_error(config: &Config, action: &'static str) -> impl FnOnce(io::Error) -
     move |source| StartError::StateFile { action, dir: config.node.data_dir.display().to_string(), source }
 }
 
-fn store_error(config: &Config, source: impl Into<OpenError>) -> StartError {
-    StartError::Store { dir: config.node.data_dir.display().to_string(), source: source.into() }
+fn store_error(config: &Config, source: EngineError) -> StartError {
+    StartError::Store { dir: config.node.data_dir.display().to_string(), source }
 }
 
 /// Request ids of recent writes, kept across a clean shutdown so that a retry is not applied twice.
