@@ -1,53 +1,46 @@
-//! Signals that stop a local cluster or a benchmark.
+//! Signals as awaitable events, which stop a command or interrupt its work.
 
+use futures::FutureExt as _;
+use futures::future::select_all;
 use std::io::IsTerminal;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Listener for SIGINT (Ctrl-C), SIGTERM and SIGHUP (closed terminal).
-pub struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    /// SIGHUP listener; `None` if SIGHUP is ignored, as under `nohup`.
-    hangup: Option<Signal>,
-}
+/// SIGINT (Ctrl-C) and SIGTERM.
+pub const STOP_SIGNALS: [SignalKind; 2] = [SignalKind::interrupt(), SignalKind::terminate()];
+
+/// Listener for some signals. Once it exists, they no longer terminate the process; the task awaiting
+/// [`Signals::next`] handles them.
+pub struct Signals(Vec<Signal>);
 
 impl Signals {
-    /// Installs the signal handlers; that of SIGHUP only if `with_hangup`.
+    /// Installs the handlers of these signals, of which there must be at least one.
     ///
     /// # Errors
     ///
     /// Fails if a handler cannot be registered.
-    pub fn new(with_hangup: bool) -> std::io::Result<Signals> {
-        Ok(Signals {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hangup: if !with_hangup || hangups_are_ignored() {
-                None
-            } else {
-                Some(signal(SignalKind::hangup())?)
-            },
-        })
+    pub fn new(kinds: impl IntoIterator<Item = SignalKind>) -> std::io::Result<Signals> {
+        kinds.into_iter().map(signal).collect::<Result<Vec<_>, _>>().map(Signals)
     }
 
-    /// Waits for a signal, returning at once if one arrived since the last call.
-    pub async fn recv(&mut self) {
-        let hangup = async {
-            match &mut self.hangup {
-                Some(hangup) => hangup.recv().await,
-                None => std::future::pending().await,
+    /// Waits for a signal, returning at once if one arrived since the last call. Cancel-safe.
+    pub async fn next(&mut self) {
+        select_all(self.0.iter_mut().map(|listener| Box::pin(listener.recv()))).await;
+    }
+
+    /// Discards the signals that have arrived.
+    pub async fn discard_pending(&mut self) {
+        loop {
+            // Yield so that the signal driver can run and deliver pending signals.
+            tokio::task::yield_now().await;
+            if self.next().now_or_never().is_none() {
+                return;
             }
-        };
-        tokio::select! {
-            biased;
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            _ = hangup => {}
         }
     }
 }
 
-/// Returns whether this process was started with SIGHUP ignored.
-fn hangups_are_ignored() -> bool {
+/// Returns whether this process was started with SIGHUP (closed terminal) ignored, as under `nohup`.
+pub fn hangups_are_ignored() -> bool {
     match std::fs::read_to_string("/proc/self/status") {
         Ok(status) => ignores(&status, 1),
         // `nohup` redirects the output. If this guess is wrong, SIGHUP ends this process, and then the nodes stop.

@@ -12,7 +12,7 @@ mod table;
 pub use args::BenchArgs;
 
 use crate::settings::Settings;
-use crate::signals::Signals;
+use crate::signals::{STOP_SIGNALS, Signals};
 use anyhow::Context;
 use dunlin_check::real::{CheckOptions, CheckRun, ClusterUnderTest};
 use dunlin_terminal::{Format, errln, outln};
@@ -32,11 +32,11 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     if args.check {
         return check(&args).await;
     }
-    let mut stop = Signals::new(false)?;
+    let mut stop = Signals::new(STOP_SIGNALS)?;
     let plan = Arc::new(BenchPlan::new(args)?);
     let measured = tokio::select! {
         biased;
-        () = stop.recv() => None,
+        () = stop.next() => None,
         measured = measure_all(&plan) => Some(measured),
     };
     if measured.is_none() {
@@ -44,7 +44,7 @@ pub async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     }
     let cleaned = tokio::select! {
         biased;
-        () = stop.recv() => Err(anyhow::anyhow!("interrupted")),
+        () = stop.next() => Err(anyhow::anyhow!("interrupted")),
         cleaned = table::clean(&plan) => cleaned,
     };
     if let Err(error) = &cleaned {

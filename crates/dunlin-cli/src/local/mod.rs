@@ -1,7 +1,7 @@
 //! `dunlin local`: runs a cluster of real node processes on loopback addresses.
 //!
-//! [`plan`] assigns names, addresses and files; [`process`] starts and stops one node; [`signals`] detects
-//! shutdown requests; this file waits until the cluster is ready and then supervises it. The nodes never
+//! [`plan`] assigns names, addresses and files; [`process`] starts and stops one node; this
+//! file waits until the cluster is ready and then supervises it. The nodes never
 //! outlive this process: each holds one end of a pipe and drains when it closes.
 
 mod plan;
@@ -9,7 +9,7 @@ mod process;
 
 pub use plan::LocalArgs;
 
-use crate::signals::Signals;
+use crate::signals::{STOP_SIGNALS, Signals, hangups_are_ignored};
 use anyhow::{Context, bail, ensure};
 use comfy_table::{Table, presets};
 use dunlin_admin::client::AdminClient;
@@ -20,6 +20,7 @@ use plan::{LocalClusterPlan, NodePlan};
 use process::NodeProcess;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use tokio::signal::unix::SignalKind;
 
 /// Maximum time to wait for all nodes to join and become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,20 +36,21 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Fails if the directory or ports are unavailable, the cluster does not become ready, or all nodes exit.
 pub async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
-    let mut signals = Signals::new(true)?;
+    let hangup = (!hangups_are_ignored()).then(SignalKind::hangup);
+    let mut signals = Signals::new(STOP_SIGNALS.into_iter().chain(hangup))?;
     let plan = LocalClusterPlan::new(&args)?;
     let _lock = plan.lock()?;
     let mut nodes = Vec::new();
     let result = tokio::select! {
         biased;
-        () = signals.recv() => Ok(()),
+        () = signals.next() => Ok(()),
         result = supervise(&plan, &mut nodes, started) => result,
     };
     let alive = nodes.iter().filter(|node| node.pid().is_some()).count();
     if result.is_ok() && alive > 0 {
         errln!("stopping {alive} node{} (press Ctrl-C again to kill)", if alive == 1 { "" } else { "s" });
     }
-    let clean = process::stop_all(&mut nodes, signals.recv()).await;
+    let clean = process::stop_all(&mut nodes, signals.next()).await;
     result?;
     Ok(if clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -20,6 +20,7 @@ mod watch;
 
 use crate::output::RowFormat;
 use crate::settings::{ConnectArgs, Settings};
+use crate::signals::Signals;
 use anyhow::{Context, ensure};
 use clap::Args;
 use dunlin_client::{CLIENT_PORT, NodeAddress};
@@ -28,13 +29,14 @@ use dunlin_terminal::{StdoutError, errln};
 use failure::ExecutionStatus;
 use response::Style;
 use session::ShellSession;
-use state::{Interrupts, ShellState};
+use state::ShellState;
 use statements::ScriptReader;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
+use tokio::signal::unix::SignalKind;
 
 /// Default request timeout of the shell.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -79,7 +81,7 @@ async fn run_as(mut args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCo
         (None, None) if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() => None,
         (None, None) => Some(ScriptReader::from_stdin()),
     };
-    let mut interrupts = Interrupts::new()?;
+    let mut interrupts = Signals::new([SignalKind::interrupt()])?;
     let connected = ShellSession::connect(&settings, &mut pin!(interrupts.next())).await?;
     let Some(mut session) = connected else { return Ok(ExitCode::from(INTERRUPTED)) };
     if let Some(keyspace) = &args.keyspace {

@@ -39,6 +39,7 @@ pub async fn run(shell: &mut ShellState) -> anyhow::Result<ExitCode> {
     let mut history = HistoryFile::open(&mut editor);
     while !shell.ended {
         let Some(text) = read(&mut editor)? else { break };
+        // Earlier interrupts were meant for the prompt.
         shell.interrupts.discard_pending().await;
         if text.trim().is_empty() {
             if shell.paused_select.is_some() {

@@ -1,24 +1,23 @@
-//! State that the shell keeps between statements, the exchange of one statement with the cluster, and Ctrl-C (SIGINT)
-//! as an awaitable event.
+//! State that the shell keeps between statements, and the exchange of one statement with the cluster.
 
 use super::capture::CaptureFile;
 use super::classify::StatementClass;
 use super::failure::{ExecutionStatus, ShellError, StatementContext, StatementOrigin};
 use super::response::Style;
 use super::session::{ShellSession, StatementFailure, StatementOutcome};
+use crate::signals::Signals;
 use dunlin_client::RETRY_WINDOW;
 use dunlin_cql::syntax::statement::SelectStatement;
 use dunlin_terminal::errln;
-use futures::FutureExt as _;
 use std::pin::pin;
 use std::time::Instant;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// State of a running shell.
 pub struct ShellState {
     pub(super) session: ShellSession,
     pub(super) style: Style,
-    pub(super) interrupts: Interrupts,
+    /// The listener for Ctrl-C.
+    pub(super) interrupts: Signals,
     /// The paused SELECT that MORE continues.
     pub(super) paused_select: Option<PausedSelect>,
     /// The file that receives the output of statements, if CAPTURE is on.
@@ -40,37 +39,6 @@ pub struct PausedSelect {
     pub(super) select: SelectStatement,
     pub(super) page: String,
     pub(super) rows: u64,
-}
-
-/// SIGINT listener. Once it exists, Ctrl-C no longer terminates the process; the task awaiting
-/// [`Interrupts::next`] handles it.
-pub struct Interrupts(Signal);
-
-impl Interrupts {
-    /// Installs the SIGINT handler.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the handler cannot be registered.
-    pub fn new() -> anyhow::Result<Interrupts> {
-        Ok(Interrupts(signal(SignalKind::interrupt())?))
-    }
-
-    /// Waits for the next Ctrl-C, returning at once if one is already pending. Cancel-safe.
-    pub async fn next(&mut self) {
-        self.0.recv().await;
-    }
-
-    /// Discards pending interrupts, which were meant for the prompt.
-    pub async fn discard_pending(&mut self) {
-        loop {
-            // Yield so that the signal driver can run and deliver pending signals.
-            tokio::task::yield_now().await;
-            if self.0.recv().now_or_never().is_none() {
-                return;
-            }
-        }
-    }
 }
 
 impl ShellState {
