@@ -8,15 +8,10 @@ pub use json::{json_cell, members, object};
 pub use table::{expanded, framed};
 
 use clap::ValueEnum;
-use dunlin_client::{ColumnType, SharedText, StatementReply};
+use dunlin_client::{SharedText, StatementReply};
 use dunlin_terminal::{printable, printable_lines};
 use std::fmt::Write as _;
 use std::io::IsTerminal;
-
-/// Formats a reply's rows as JSON lines, using `types` for the columns whose types are known.
-pub fn typed_rows(reply: &StatementReply, types: &[ColumnType]) -> String {
-    reply.columns.as_ref().map_or_else(String::new, |columns| json::lines(columns, &reply.rows, types))
-}
 
 /// Formats rows as TSV with the text protocol's escaping; on a terminal, control characters are escaped too.
 pub fn tsv(rows: &[Vec<Option<SharedText>>]) -> String {
@@ -84,11 +79,10 @@ mod tests {
         };
         assert_eq!(tsv(&reply.rows), "a\tx\\ty\nb\t\\N\n");
         assert_eq!(
-            typed_rows(&reply, &[]),
+            json::lines(reply.columns.as_ref().unwrap(), &reply.rows, &[]),
             "{\"key\":\"a\",\"value\":\"x\\ty\"}\n{\"key\":\"b\",\"value\":null}\n"
         );
         let table = framed(reply.columns.as_ref().unwrap(), &reply.rows, None).unwrap();
         assert!(table.contains("x⇥y") && table.contains("(null)"), "{table}");
-        assert_eq!(typed_rows(&StatementReply::default(), &[]), "");
     }
 }

@@ -3,7 +3,7 @@
 use dunlin_client::{ExactlyOnceStatement, TableName};
 use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::{
-    CreateTable, DescribeStatement, RoleStatement, SchemaStatement, SelectStatement, SessionStatement,
+    CreateTable, DescribeStatement, RoleStatement, SchemaStatement, SessionStatement,
 };
 
 /// The properties of a statement that determine how the shell sends it and prints its result.
@@ -23,17 +23,12 @@ pub struct StatementClass {
     pub setting: Option<&'static str>,
     /// Whether the response is text, such as help or CQL definitions, rather than data rows.
     pub is_text: bool,
-    /// The parsed statement if it is a SELECT, whose results are paged.
-    pub select: Option<SelectStatement>,
-    /// The parsed statement if it is a WATCH, which is repeated with each new token.
-    pub watch: Option<SelectStatement>,
 }
 
 impl StatementClass {
-    /// Classifies a statement with the shell's own parser; one that does not parse is assumed to change
-    /// state.
-    pub fn of(text: &str) -> StatementClass {
-        let Ok(statement) = dunlin_cql::parse(text) else {
+    /// Classifies a statement. `None` is one that the shell cannot parse, which is assumed to change state.
+    pub fn of(statement: Option<Statement>) -> StatementClass {
+        let Some(statement) = statement else {
             return StatementClass { changes: true, ..StatementClass::default() };
         };
         let setting = match statement {
@@ -75,21 +70,14 @@ impl StatementClass {
             }
             _ => None,
         };
-        let (select, watch, exactly_once) = match statement {
-            Statement::Select(select) => (Some(select), None, None),
-            Statement::Watch(watch) => (None, Some(watch), None),
-            other => (None, None, ExactlyOnceStatement::of(other)),
-        };
         StatementClass {
             changes,
-            exactly_once,
+            exactly_once: ExactlyOnceStatement::of(statement),
             conditional_table,
             changes_schema,
             created_table,
             setting,
             is_text,
-            select,
-            watch,
         }
     }
 }
@@ -97,6 +85,10 @@ impl StatementClass {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn class_of(text: &str) -> StatementClass {
+        StatementClass::of(dunlin_cql::parse(text).ok())
+    }
 
     #[test]
     fn writes_are_distinguished_from_reads() {
@@ -116,14 +108,11 @@ mod tests {
             ("LIST ROLES", false),
             ("FROBNICATE", true),
         ] {
-            assert_eq!(StatementClass::of(text).changes, changes, "{text}");
+            assert_eq!(class_of(text).changes, changes, "{text}");
         }
-        assert_eq!(StatementClass::of("CONSISTENCY ONE").setting, Some("CONSISTENCY"));
-        assert_eq!(StatementClass::of("CONSISTENCY").setting, None);
-        assert!(StatementClass::of("HELP").is_text && StatementClass::of("DESCRIBE SCHEMA").is_text);
-        assert!(
-            !StatementClass::of("DESCRIBE TABLES").is_text
-                && !StatementClass::of("SELECT statement FROM t").is_text
-        );
+        assert_eq!(class_of("CONSISTENCY ONE").setting, Some("CONSISTENCY"));
+        assert_eq!(class_of("CONSISTENCY").setting, None);
+        assert!(class_of("HELP").is_text && class_of("DESCRIBE SCHEMA").is_text);
+        assert!(!class_of("DESCRIBE TABLES").is_text && !class_of("SELECT statement FROM t").is_text);
     }
 }

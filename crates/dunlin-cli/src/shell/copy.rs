@@ -1,6 +1,7 @@
 //! The shell's COPY command: selects the input or output, runs the transfer and reports the result.
 
 use super::failure::{ExecutionStatus, ShellError, StatementContext};
+use super::response::described_table;
 use super::session::ShellSession;
 use super::state::ShellState;
 use crate::copy::records::RecordReader;
@@ -8,8 +9,6 @@ use crate::copy::{self, CopyDirection, CopyProgress, CopyStatement, Source};
 use crate::output::RowFormat;
 use anyhow::{Context as _, bail};
 use dunlin_client::{ErrorReply, TableName, TableSchema};
-use dunlin_cql::Statement;
-use dunlin_cql::syntax::statement::{CreateTable, SchemaStatement};
 use dunlin_terminal::{ProgressReporter, StdoutError, errln, explain, outln_or_stop, printable};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
@@ -126,14 +125,8 @@ async fn schema(
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<TableSchema> {
     let described = query_with_retry(session, &format!("DESCRIBE TABLE {table}"), copy_progress).await?;
-    let text = described.rows.first().and_then(|row| row.last()?.as_deref()).unwrap_or_default();
-    let Ok(Statement::Schema {
-        statement: SchemaStatement::CreateTable(CreateTable { table: qualified, .. }),
-        ..
-    }) = dunlin_cql::parse(text)
-    else {
-        bail!("cannot parse the definition of {table} returned by the node");
-    };
+    let qualified = described_table(&described)
+        .with_context(|| format!("cannot parse the definition of {table} returned by the node"))?;
     let listed = query_with_retry(session, &TableSchema::query(&qualified), copy_progress).await?;
     TableSchema::find(&listed, &qualified).with_context(|| format!("table {qualified} does not exist"))
 }

@@ -132,13 +132,11 @@ impl ShellState {
     /// Sends a statement to the cluster.
     async fn send(&mut self, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {
         self.paused_select = None;
-        let mut class = StatementClass::of(ctx.text);
-        if let Some(select) = class.select.take() {
-            return self.select(ctx, select).await;
-        }
-        if let Some(watch) = class.watch.take() {
-            return self.watch(&ctx.at_body(), watch).await;
-        }
+        let mut class = match dunlin_cql::parse(ctx.text) {
+            Ok(Statement::Select(select)) => return self.select(ctx, select, 0).await,
+            Ok(Statement::Watch(watch)) => return self.watch(&ctx.at_body(), watch).await,
+            other => StatementClass::of(other.ok()),
+        };
         let schema = match &class.conditional_table {
             Some(table) => self.schema_for_json(table).await,
             None => Ok(None),
@@ -148,7 +146,7 @@ impl ShellState {
             Err(failure) => return Ok(self.report_failure(failure, &StatementClass::default(), ctx)),
         };
         let started = Instant::now();
-        let reply = match self.exchange_with_retries(ctx.text, &mut class).await {
+        let reply = match self.exchange(ctx.text, &mut class).await {
             Ok(reply) => reply,
             Err(failure) => return Ok(self.report_failure(failure, &class, ctx)),
         };
@@ -156,8 +154,8 @@ impl ShellState {
             self.session.record_setting(name, ctx.text);
         }
         self.names_changed |= class.changes_schema || class.setting == Some("USE");
-        let types = schema.map(|schema| conditional_types(&schema, &reply)).unwrap_or_default();
-        let mut printer = ResponsePrinter::new(self.style, &class, types, 0);
+        let mut printer = ResponsePrinter::new(self.style, &class);
+        printer.types = schema.map(|schema| conditional_types(&schema, &reply)).unwrap_or_default();
         printer.show(&reply)?;
         printer.finish(&reply, false)?;
         self.print_elapsed(ctx.origin, started);
@@ -178,10 +176,8 @@ impl ShellState {
             let message = format!("SOURCE is nested more than {DEPTH_MAX} files deep, at {file}");
             return Ok(ctx.fail(message));
         }
-        let path = match ctx.origin.directory {
-            Some(directory) => directory.join(file),
-            None => Path::new(file).to_owned(),
-        };
+        let directory = ctx.origin.statements.and_then(|script| script.directory.as_deref());
+        let path = directory.unwrap_or(Path::new("")).join(file);
         let statements = match ScriptReader::from_file(&path).await {
             Ok(statements) => statements,
             Err(error) => return Ok(ctx.fail(format!("{error:#}"))),
@@ -197,14 +193,13 @@ impl ShellState {
     }
 
     async fn help(&mut self, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {
-        let class = StatementClass::of(ctx.text);
-        match self.exchange(ctx.text, &class).await {
+        match self.read(ctx.text).await {
             Ok(reply) => {
                 let lines = reply.rows.iter().filter_map(|row| row.first()?.as_deref());
                 self.show_help(lines.chain(HELP_OVERVIEW.lines()))?;
                 Ok(ExecutionStatus::Done)
             }
-            Err(failure) => Ok(self.report_failure(failure, &class, ctx)),
+            Err(failure) => Ok(self.report_failure(failure, &StatementClass::default(), ctx)),
         }
     }
 
@@ -215,7 +210,7 @@ impl ShellState {
             ..StatementReply::default()
         };
         let class = StatementClass { is_text: true, ..StatementClass::default() };
-        Ok(ResponsePrinter::new(self.style, &class, Vec::new(), 0).show(&reply)?)
+        Ok(ResponsePrinter::new(self.style, &class).show(&reply)?)
     }
 }
 

@@ -5,7 +5,6 @@ use crate::output::{self, RowFormat};
 use dunlin_client::ErrorReply;
 use dunlin_terminal::{errln, printable};
 use serde_json::{Map, Value};
-use std::path::Path;
 use unicode_width::UnicodeWidthStr as _;
 
 /// Width in columns of a quoted source line when standard error is not a terminal.
@@ -156,8 +155,6 @@ impl StatementContext<'_> {
 pub struct StatementOrigin<'a> {
     /// Name of the script in error messages: a file name, `-e` or `stdin`. `None` at the prompt.
     pub name: Option<&'a str>,
-    /// Base directory for relative file names; `None` means the shell's working directory.
-    pub directory: Option<&'a Path>,
     /// The script that the statement was read from, which may have more input.
     pub statements: Option<&'a ScriptReader>,
     line: u32,
@@ -167,13 +164,12 @@ pub struct StatementOrigin<'a> {
 impl<'a> StatementOrigin<'a> {
     /// The origin of statements typed at the prompt.
     pub const PROMPT: StatementOrigin<'static> =
-        StatementOrigin { name: None, directory: None, statements: None, line: 1, column: 1 };
+        StatementOrigin { name: None, statements: None, line: 1, column: 1 };
 
     /// Returns the origin of `chunk`, a piece of script text with at most one statement.
     pub fn of(statements: &'a ScriptReader, chunk: &ScriptChunk) -> StatementOrigin<'a> {
         StatementOrigin {
             name: Some(&statements.name),
-            directory: statements.directory.as_deref(),
             statements: Some(statements),
             line: chunk.line,
             column: chunk.column,

@@ -3,7 +3,9 @@
 
 use super::classify::StatementClass;
 use crate::output::{self, RowFormat, json_cell};
-use dunlin_client::{ColumnType, StatementReply, TableSchema};
+use dunlin_client::{ColumnType, StatementReply, TableName, TableSchema};
+use dunlin_cql::Statement;
+use dunlin_cql::syntax::statement::SchemaStatement;
 use dunlin_cql::syntax::term::{Selector, Term};
 use dunlin_terminal::{StdoutError, errln, outln_or_stop, printable, write_or_stop};
 
@@ -17,29 +19,22 @@ pub struct Style {
 }
 
 /// Prints the response to one statement, which may arrive in several pages.
-pub struct ResponsePrinter<'a> {
+pub struct ResponsePrinter {
     style: Style,
-    class: &'a StatementClass,
-    /// Types of the columns, where known; used only for JSON output.
-    types: Vec<ColumnType>,
+    is_text: bool,
+    changes: bool,
     warned: Vec<String>,
-    rows: u64,
+    /// Types of the columns, where known; used only for JSON output.
+    pub types: Vec<ColumnType>,
+    /// Number of rows printed so far.
+    pub rows: u64,
 }
 
-impl<'a> ResponsePrinter<'a> {
-    /// Creates a printer; `rows` is the number of rows already printed for earlier pages of the statement.
-    pub fn new(
-        style: Style,
-        class: &'a StatementClass,
-        types: Vec<ColumnType>,
-        rows: u64,
-    ) -> ResponsePrinter<'a> {
-        ResponsePrinter { style, class, types, warned: Vec::new(), rows }
-    }
-
-    /// Returns the number of rows printed so far.
-    pub fn rows(&self) -> u64 {
-        self.rows
+impl ResponsePrinter {
+    /// Creates the printer for a statement of this class.
+    pub fn new(style: Style, class: &StatementClass) -> ResponsePrinter {
+        let (is_text, changes) = (class.is_text, class.changes);
+        ResponsePrinter { style, is_text, changes, warned: Vec::new(), types: Vec::new(), rows: 0 }
     }
 
     /// Prints one page's rows, warnings and trace; the footer is printed by `finish`.
@@ -50,8 +45,8 @@ impl<'a> ResponsePrinter<'a> {
     pub fn show(&mut self, reply: &StatementReply) -> Result<(), StdoutError> {
         let Some(columns) = &reply.columns else { return Ok(()) };
         let text = match self.style.format {
-            RowFormat::Json => output::typed_rows(reply, &self.types),
-            _ if self.class.is_text => output::text(reply),
+            RowFormat::Json => output::json::lines(columns, &reply.rows, &self.types),
+            _ if self.is_text => output::text(reply),
             RowFormat::Tsv => output::tsv(&reply.rows),
             // Do not print an empty frame for a later page without rows.
             RowFormat::Table if reply.rows.is_empty() && self.rows > 0 => String::new(),
@@ -94,7 +89,7 @@ impl<'a> ResponsePrinter<'a> {
         let mut fields: Vec<_> =
             reply.fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         if reply.columns.is_none() {
-            show_fields(self.style.format, self.class.changes, &fields)?;
+            show_fields(self.style.format, self.changes, &fields)?;
             self.print_diagnostics(reply);
             return Ok(());
         }
@@ -104,7 +99,7 @@ impl<'a> ResponsePrinter<'a> {
         let count = format!("{} row{}", self.rows, if self.rows == 1 { "" } else { "s" });
         let more_hint = format!("{count} so far, there are more: press Enter or type MORE; to continue");
         match self.style.format {
-            RowFormat::Table if self.class.is_text => {}
+            RowFormat::Table if self.is_text => {}
             RowFormat::Table => {
                 let extra: String =
                     fields.iter().map(|(name, value)| format!(", {name}={}", printable(value))).collect();
@@ -155,6 +150,14 @@ fn show_object<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(
         (name, json_cell(&ty, value))
     });
     outln_or_stop!("{}", output::object(typed).trim_end())
+}
+
+/// Returns the qualified name of the table in a reply to `DESCRIBE TABLE`.
+pub fn described_table(reply: &StatementReply) -> Option<TableName> {
+    match dunlin_cql::parse(reply.rows.first()?.last()?.as_deref()?) {
+        Ok(Statement::Schema(SchemaStatement::CreateTable(create))) => Some(create.table),
+        _ => None,
+    }
 }
 
 /// Returns the type of each selected item, or `text` where it is unknown. No items means `*`.

@@ -36,33 +36,29 @@ pub struct ShellState {
 
 /// A SELECT that is paused at the end of a page, waiting for MORE at the prompt.
 pub struct PausedSelect {
+    /// The statement, with the token of its next page.
     pub(super) select: SelectStatement,
-    pub(super) page: String,
     pub(super) rows: u64,
 }
 
 impl ShellState {
-    /// Sends a statement to the cluster and returns its successful reply, or else why there is none (an
+    /// Sends a read-only statement to the cluster and returns its successful reply, or else why there is none (an
     /// error, a lost connection or Ctrl-C).
-    pub(super) async fn exchange(&mut self, text: &str, class: &StatementClass) -> StatementOutcome {
-        self.session.exchange(text, class.changes, &mut pin!(self.interrupts.next())).await
+    pub(super) async fn read(&mut self, text: &str) -> StatementOutcome {
+        self.session.exchange(text, false, &mut pin!(self.interrupts.next())).await
     }
 
-    /// Like [`Self::exchange`], but sends the statement with a request id if `class` has one. If that form is invalid,
+    /// Like [`Self::read`], for any statement. It is sent with a request id if `class` has one. If that form is invalid,
     /// it is removed from `class`, and the statement is sent as it was typed.
-    pub(super) async fn exchange_with_retries(
-        &mut self,
-        text: &str,
-        class: &mut StatementClass,
-    ) -> StatementOutcome {
+    pub(super) async fn exchange(&mut self, text: &str, class: &mut StatementClass) -> StatementOutcome {
+        let mut interrupted = pin!(self.interrupts.next());
         if let Some(once) = &class.exactly_once {
-            let mut interrupted = pin!(self.interrupts.next());
             match self.session.exchange_once(once, &mut interrupted).await {
                 Err(StatementFailure::Rejected(error)) if error.is_invalid() => class.exactly_once = None,
                 outcome => return outcome,
             }
         }
-        self.exchange(text, class).await
+        self.session.exchange(text, class.changes, &mut interrupted).await
     }
 
     pub(super) fn report_failure(

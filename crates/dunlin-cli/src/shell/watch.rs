@@ -43,8 +43,7 @@ impl ShellState {
         ctx: &StatementContext<'_>,
         watch: &mut SelectStatement,
     ) -> anyhow::Result<ExecutionStatus> {
-        let class = StatementClass::default();
-        let mut printer = ResponsePrinter::new(self.style, &class, Vec::new(), 0);
+        let mut printer = ResponsePrinter::new(self.style, &StatementClass::default());
         let (mut columns, mut has_caught_up, mut retries) = (None, false, 0);
         loop {
             let mut poll = watch.clone();
@@ -56,12 +55,11 @@ impl ShellState {
             }
             let text = format!("{};", Statement::Watch(poll));
             let polled = async {
-                let reply = self.exchange(&text, &class).await?;
+                let reply = self.read(&text).await?;
                 if reply.columns != columns {
                     let schema = if watch.json { None } else { self.schema_for_json(&watch.table).await? };
                     let types = schema.map(|schema| watch_types(&schema, &watch.items, &reply));
-                    printer =
-                        ResponsePrinter::new(self.style, &class, types.unwrap_or_default(), printer.rows());
+                    printer.types = types.unwrap_or_default();
                     columns.clone_from(&reply.columns);
                 }
                 Ok(reply)
