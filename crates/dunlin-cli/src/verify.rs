@@ -2,7 +2,7 @@
 
 use crate::copy::mapping::{Mapping, listed};
 use crate::copy::records::RecordReader;
-use crate::copy::values::{ParsedRecord, RecordValues, literal};
+use crate::copy::values::{CellLiteral, ParsedRecord, RecordValues};
 use crate::copy::{CopyProgress, CopyStatement, read_mapping};
 use crate::table_client::TargetArgs;
 use anyhow::{Context, ensure};
@@ -205,7 +205,10 @@ impl ReadPipeline {
         let values = |row: &Vec<Option<SharedText>>| {
             listed(compared_columns(&self.mapping, is_static).zip(row).map(|(column, cell)| {
                 let value = cell.as_deref().map(|text| parse_cell(&column.ty, text)).transpose();
-                value.map_or_else(|_| listed(cell), |value| literal(&column.ty, value).to_string())
+                value.map_or_else(
+                    |_| listed(cell),
+                    |value| CellLiteral { ty: column.ty.clone(), value }.to_string(),
+                )
             }))
         };
         let mut found: Vec<String> = reply.rows.iter().map(values).collect();

@@ -1,9 +1,8 @@
 //! Converts the records of a file to the stored records of a bulk load.
 
-use super::cells::RecordCells;
 use super::mapping::{MappedColumns, Mapping, listed};
 use super::records::FileRecord;
-use super::values::{has_row, row_key, time_to_live};
+use super::values::{CellLiteral, ParsedRecord, RecordValues};
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use dunlin_client::ColumnSchema;
@@ -40,10 +39,8 @@ impl LineEncoder {
             "siblings with contexts cannot be loaded: use COPY in `dunlin shell`"
         );
         let prepare = |key: &[ColumnSchema], group: &MappedColumns| {
-            let names = listed(key.iter().chain(group.columns.iter().map(|(_, column)| column)));
             let markers = listed(std::iter::repeat_n('?', key.len() + group.columns.len()));
-            let insert =
-                format!("INSERT INTO {} ({names}) VALUES ({markers}) USING TTL ?", mapping.schema.name);
+            let insert = format!("{}({markers}) USING TTL ?", mapping.insert_start(key, group));
             RowEncoder::new(keyspace, table, &insert, time).map_err(anyhow::Error::msg)
         };
         let rows = prepare(mapping.schema.primary_key(), &mapping.regulars)?;
@@ -71,42 +68,35 @@ impl LineEncoder {
     }
 
     fn encode(&self, record: &FileRecord) -> anyhow::Result<EncodedLine> {
-        let (mapping, cells) = (&self.mapping, record.cells.as_ref().map_err(|error| anyhow!("{error}"))?);
-        let encode = |encoder: &RowEncoder, key: &[(usize, ColumnSchema)], group: &MappedColumns| {
-            let values = self.bound_values(cells, key, group)?;
+        let cells = record.cells.as_ref().map_err(|error| anyhow!("{error}"))?;
+        let ParsedRecord { statics, row } = ParsedRecord::new(&self.mapping, cells)?;
+        let encode = |encoder: &RowEncoder, key: &[ColumnSchema], values: RecordValues| {
+            let values = bound_values(values, key.len())?;
             let (key, stored) = encoder.encode(&values, record.line).map_err(anyhow::Error::msg)?;
             anyhow::Ok((key, stored.to_bytes()))
         };
-        let (has_row, partition) =
-            (has_row(mapping, cells)?, &mapping.key[..mapping.schema.partition_key().len()]);
-        let statics = self.statics.as_ref().map(|encoder| encode(encoder, partition, &mapping.statics));
-        let row = has_row.then(|| encode(&self.rows, &mapping.key, &mapping.regulars));
+        let schema = &self.mapping.schema;
+        let statics = self.statics.as_ref().zip(statics);
+        let statics = statics.map(|(encoder, values)| encode(encoder, schema.partition_key(), values));
+        let row = row.map(|values| encode(&self.rows, schema.primary_key(), values));
         Ok([statics.transpose()?, row.transpose()?])
     }
+}
 
-    /// Returns the values of a key and a group of columns, and then their TTL.
-    fn bound_values(
-        &self,
-        cells: &RecordCells,
-        key: &[(usize, ColumnSchema)],
-        group: &MappedColumns,
-    ) -> anyhow::Result<Vec<BoundValue>> {
-        let mut values = Vec::with_capacity(key.len() + group.columns.len() + 1);
-        let omitted = row_key(&self.mapping, cells).len()..key.len();
-        for (at, (index, column)) in key.iter().chain(&group.columns).enumerate() {
-            if omitted.contains(&at) {
-                values.push(BoundValue::Unset);
-                continue;
-            }
-            values.push(cells.value(*index, column)?.map_or(BoundValue::Null, BoundValue::Value));
+/// Returns the values of a key of `key_length` columns, those of the other columns, and then their TTL. The columns
+/// that a shorter key omits are unset.
+fn bound_values(record: RecordValues, key_length: usize) -> anyhow::Result<Vec<BoundValue>> {
+    let bound = |cell: CellLiteral| cell.value.map_or(BoundValue::Null, BoundValue::Value);
+    let mut values = Vec::with_capacity(key_length + record.values.len() + 1);
+    values.extend(record.key.into_iter().map(bound));
+    values.resize_with(key_length, || BoundValue::Unset);
+    values.extend(record.values.into_iter().map(bound));
+    values.push(match record.ttl {
+        Some(seconds) => {
+            let seconds = i32::try_from(seconds).map_err(|_| anyhow!("the TTL {seconds} is too long"))?;
+            BoundValue::Value(Bytes::copy_from_slice(&seconds.to_be_bytes()))
         }
-        values.push(match time_to_live(&self.mapping, cells, group)? {
-            Some(seconds) => {
-                let seconds = i32::try_from(seconds).map_err(|_| anyhow!("the TTL {seconds} is too long"))?;
-                BoundValue::Value(Bytes::copy_from_slice(&seconds.to_be_bytes()))
-            }
-            None => BoundValue::Unset,
-        });
-        Ok(values)
-    }
+        None => BoundValue::Unset,
+    });
+    Ok(values)
 }

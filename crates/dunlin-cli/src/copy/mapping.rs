@@ -89,6 +89,12 @@ impl Mapping {
         Ok(mapping)
     }
 
+    /// Returns the start of the INSERT statement of a key and a group of columns, up to its values.
+    pub fn insert_start(&self, key: &[ColumnSchema], group: &MappedColumns) -> String {
+        let names = listed(key.iter().chain(group.columns.iter().map(|(_, column)| column)));
+        format!("INSERT INTO {} ({names}) VALUES ", self.schema.name)
+    }
+
     /// Adds the file's next column.
     fn push(&mut self, field: CopyColumn) -> anyhow::Result<()> {
         let column = self.schema.columns.iter().find(|column| *column.name == *field.column());

@@ -1,12 +1,11 @@
 //! Builds the statements that write records.
 
 use super::cells::RecordCells;
-use super::mapping::{MappedColumns, Mapping, listed};
+use super::mapping::{Mapping, listed};
 use super::values::{CellLiteral, ParsedRecord, RecordValues};
 use anyhow::bail;
 use bytes::Bytes;
-use dunlin_client::{ColumnSchema, ColumnType};
-use dunlin_cql::Literal;
+use dunlin_client::ColumnType;
 use dunlin_types::{ConflictMode, limits};
 use std::fmt::Write as _;
 use std::hash::{BuildHasher, RandomState};
@@ -126,14 +125,12 @@ struct SiblingGroup {
 impl RowBuilder {
     /// Creates a row builder; `keeps_raw` retains each record's bytes for the rejects file.
     pub fn new(mapping: Mapping, keeps_raw: bool) -> RowBuilder {
-        let insert = |key: &[ColumnSchema], group: &MappedColumns| {
-            let names = listed(key.iter().chain(group.columns.iter().map(|(_, column)| column)));
-            format!("INSERT INTO {} ({names}) VALUES ", mapping.schema.name)
-        };
         let key = mapping.schema.primary_key();
         RowBuilder {
-            row_inserts: (0..=key.len()).map(|length| insert(&key[..length], &mapping.regulars)).collect(),
-            static_insert: insert(mapping.schema.partition_key(), &mapping.statics),
+            row_inserts: (0..=key.len())
+                .map(|length| mapping.insert_start(&key[..length], &mapping.regulars))
+                .collect(),
+            static_insert: mapping.insert_start(mapping.schema.partition_key(), &mapping.statics),
             mapping,
             keeps_raw,
             hasher: RandomState::new(),
@@ -212,11 +209,7 @@ impl RowBuilder {
         for (values, group) in [(new_statics, &mapping.statics), (row, &mapping.regulars)] {
             let Some(values) = values else { continue };
             let before = assignments.len();
-            let given = group
-                .columns
-                .iter()
-                .zip(&values.values)
-                .filter(|(_, value)| **value != CellLiteral::Scalar(Literal::Null));
+            let given = group.columns.iter().zip(&values.values).filter(|(_, cell)| cell.value.is_some());
             assignments.extend(given.map(|((_, column), value)| format!("{column} += {value}")));
             if assignments.len() > before {
                 condition = values.condition(mapping);
@@ -274,7 +267,7 @@ impl RowBuilder {
     }
 
     fn hash(&self, key: &[CellLiteral]) -> u64 {
-        self.hasher.hash_one(listed(key))
+        self.hasher.hash_one(Vec::from_iter(key.iter().map(|cell| &cell.value)))
     }
 
     /// Completes the start of an INSERT statement with the values and options.
@@ -306,7 +299,7 @@ mod tests {
     use super::*;
     use crate::copy::format::FileFormat;
     use crate::copy::records::RecordReader;
-    use dunlin_client::TableSchema;
+    use dunlin_client::{ColumnSchema, TableSchema};
     use futures::FutureExt;
 
     fn builder(column_list: &str) -> RowBuilder {

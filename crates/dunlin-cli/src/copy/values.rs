@@ -1,10 +1,10 @@
-//! Converts a record to CQL literals, validating its cells against the column types.
+//! Converts a record to values, validating its cells against the column types.
 
 use super::cells::RecordCells;
 use super::mapping::{MappedColumns, Mapping};
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
-use dunlin_client::{ColumnSchema, ColumnType, SharedText};
+use dunlin_client::{ColumnSchema, ColumnType};
 use dunlin_cql::Literal;
 use dunlin_cql::value::{brackets, value_literal, value_text};
 use dunlin_types::limits::VALUE_BYTES_MAX;
@@ -12,18 +12,20 @@ use std::fmt;
 
 /// A validated cell. [`fmt::Display`] formats it for a statement.
 #[derive(Debug, Clone, PartialEq)]
-pub enum CellLiteral {
-    /// A scalar or null.
-    Scalar(Literal),
-    /// The canonical text of a collection, tuple, vector or user type, and its stored size in bytes.
-    Nested(SharedText, usize),
+pub struct CellLiteral {
+    /// The type of its column.
+    pub ty: ColumnType,
+    /// The stored value; `None` is null.
+    pub value: Option<Bytes>,
 }
 
 impl fmt::Display for CellLiteral {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CellLiteral::Scalar(literal) => literal.fmt(f),
-            CellLiteral::Nested(text, _) => text.fmt(f),
+        let CellLiteral { ty, value } = self;
+        match value {
+            None => Literal::Null.fmt(f),
+            Some(value) if brackets(ty).is_some() => value_text(ty, value).fmt(f),
+            Some(value) => value_literal(ty, value).unwrap_or_else(|| Literal::Blob(value.to_vec())).fmt(f),
         }
     }
 }
@@ -76,15 +78,14 @@ impl RecordValues {
         group: &MappedColumns,
         context: Option<usize>,
     ) -> anyhow::Result<RecordValues> {
-        let literals = |columns: &[(usize, ColumnSchema)]| -> anyhow::Result<Vec<CellLiteral>> {
-            columns
-                .iter()
-                .map(|(index, column)| Ok(literal(&column.ty, cells.value(*index, column)?)))
-                .collect()
+        let literal = |(index, column): &(usize, ColumnSchema)| {
+            cells.value(*index, column).map(|value| CellLiteral { ty: column.ty.clone(), value })
         };
         let ttl = time_to_live(mapping, cells, group)?;
         let context = context.map_or(Ok("".into()), |index| cells.text_or_empty(index))?.into_owned();
-        let parsed = RecordValues { key: literals(key)?, values: literals(&group.columns)?, ttl, context };
+        let key = key.iter().map(literal).collect::<anyhow::Result<_>>()?;
+        let values = group.columns.iter().map(literal).collect::<anyhow::Result<_>>()?;
+        let parsed = RecordValues { key, values, ttl, context };
         let bytes = parsed.bytes();
         ensure!(
             bytes <= VALUE_BYTES_MAX,
@@ -93,15 +94,9 @@ impl RecordValues {
         Ok(parsed)
     }
 
-    /// Returns the total size of the text, blob and nested values.
+    /// Returns the total size of the values, without the key.
     pub fn bytes(&self) -> usize {
-        let bytes = |value: &CellLiteral| match value {
-            CellLiteral::Nested(_, bytes) => *bytes,
-            CellLiteral::Scalar(Literal::Text(text)) => text.len(),
-            CellLiteral::Scalar(Literal::Blob(bytes)) => bytes.len(),
-            _ => 0,
-        };
-        self.values.iter().map(bytes).sum()
+        self.values.iter().flat_map(|cell| &cell.value).map(Bytes::len).sum()
     }
 
     /// Returns the condition of a `WHERE` clause that selects the key.
@@ -117,7 +112,7 @@ impl RecordValues {
 /// # Errors
 ///
 /// Fails if it has the wrong number of cells.
-pub fn has_row(mapping: &Mapping, cells: &RecordCells) -> anyhow::Result<bool> {
+fn has_row(mapping: &Mapping, cells: &RecordCells) -> anyhow::Result<bool> {
     if cells.len() != mapping.fields.len() {
         bail!("the row has {} columns, not {}", cells.len(), mapping.fields.len());
     }
@@ -128,7 +123,7 @@ pub fn has_row(mapping: &Mapping, cells: &RecordCells) -> anyhow::Result<bool> {
 
 /// Returns the key columns of a record's row, without the last clustering columns if those are null. Only a table with
 /// `COMPACT STORAGE` has such rows; for any other, the `INSERT` is rejected.
-pub fn row_key<'m>(mapping: &'m Mapping, cells: &RecordCells) -> &'m [(usize, ColumnSchema)] {
+fn row_key<'m>(mapping: &'m Mapping, cells: &RecordCells) -> &'m [(usize, ColumnSchema)] {
     let optional = mapping.key.iter().skip(mapping.schema.partition_key().len() + 1);
     let omitted = optional.rev().take_while(|(index, _)| cells.is_null(*index)).count();
     &mapping.key[..mapping.key.len() - omitted]
@@ -139,7 +134,7 @@ pub fn row_key<'m>(mapping: &'m Mapping, cells: &RecordCells) -> &'m [(usize, Co
 /// # Errors
 ///
 /// Fails if its cell is not a number.
-pub fn time_to_live(
+fn time_to_live(
     mapping: &Mapping,
     cells: &RecordCells,
     group: &MappedColumns,
@@ -152,16 +147,5 @@ pub fn time_to_live(
         // A value without a TTL must not get the table's default. A null says nothing about the row's TTL.
         "" => Ok(has_value.then_some(0)),
         ttl => ttl.parse().map(Some).map_err(|_| anyhow!("the TTL {ttl:?} is not a number of seconds")),
-    }
-}
-
-/// Returns the literal of a stored value, which is `None` for null.
-pub fn literal(ty: &ColumnType, value: Option<Bytes>) -> CellLiteral {
-    match value {
-        Some(value) if brackets(ty).is_some() => CellLiteral::Nested(value_text(ty, &value), value.len()),
-        Some(value) => {
-            CellLiteral::Scalar(value_literal(ty, &value).unwrap_or_else(|| Literal::Blob(value.to_vec())))
-        }
-        None => CellLiteral::Scalar(Literal::Null),
     }
 }
