@@ -123,46 +123,39 @@ const CSV_OPTIONS: [&str; 6] = ["header", "delimiter", "quote", "escape", "null"
 ///
 /// Fails with what was expected and where, if the syntax or an option is invalid.
 pub fn parse(text: &str) -> Result<CopyStatement, SyntaxError> {
-    CopyParser { text, lexer: Lexer::new(text) }.copy()
+    let mut lexer = Lexer::new(text);
+    let token = lexer.next_token()?;
+    CopyParser { text, lexer, token }.copy()
 }
 
 struct CopyParser<'t> {
     text: &'t str,
     lexer: Lexer<'t>,
+    /// The first token that has not been consumed.
+    token: LexToken<'t>,
 }
 
-impl<'t> CopyParser<'t> {
+impl CopyParser<'_> {
     fn copy(mut self) -> Result<CopyStatement, SyntaxError> {
-        let token = self.lexer.next_token()?;
-        if !is_keyword(&token, "COPY") {
-            return Err(self.expected("COPY", &token));
-        }
+        self.expect("COPY")?;
         let mut table = TableName { keyspace: None, table: self.name("a table")? };
-        let mut token = self.lexer.next_token()?;
-        if token.kind == TokenKind::Symbol(".") {
+        if self.accept(".")? {
             table = TableName { keyspace: Some(table.table), table: self.name("a table")? };
-            token = self.lexer.next_token()?;
         }
-        let mut columns = Vec::new();
-        if token.kind == TokenKind::Symbol("(") {
-            columns = self.columns()?;
-            token = self.lexer.next_token()?;
-        }
-        let direction = match &token {
-            token if is_keyword(token, "FROM") => CopyDirection::From,
-            token if is_keyword(token, "TO") => CopyDirection::To,
-            token => return Err(self.expected("FROM or TO", token)),
+        let columns = if self.accept("(")? { self.columns()? } else { Vec::new() };
+        let (direction, stream) = if self.accept("FROM")? {
+            (CopyDirection::From, "STDIN")
+        } else if self.accept("TO")? {
+            (CopyDirection::To, "STDOUT")
+        } else {
+            return Err(self.expected("FROM or TO"));
         };
-        let token = self.lexer.next_token()?;
-        let file = match (&token.kind, direction) {
-            (TokenKind::Text(name), _) if !name.is_empty() => Some(PathBuf::from(name.as_ref())),
-            (_, CopyDirection::From) if is_keyword(&token, "STDIN") => None,
-            (_, CopyDirection::To) if is_keyword(&token, "STDOUT") => None,
-            (_, CopyDirection::From) => {
-                return Err(self.expected("'file' in single quotes, or STDIN", &token));
-            }
-            (_, CopyDirection::To) => return Err(self.expected("'file' in single quotes, or STDOUT", &token)),
+        let file = match &self.token.kind {
+            TokenKind::Text(name) if !name.is_empty() => Some(PathBuf::from(&**name)),
+            _ if self.is_at(stream) => None,
+            _ => return Err(self.expected(&format!("'file' in single quotes, or {stream}"))),
         };
+        self.advance()?;
         let format = file.as_deref().map(FileFormat::of).unwrap_or_default();
         let mut copy =
             CopyStatement { table, columns, direction, file, header: false, format, rejects: None };
@@ -173,44 +166,34 @@ impl<'t> CopyParser<'t> {
     fn columns(&mut self) -> Result<Vec<CopyColumn>, SyntaxError> {
         let mut columns = Vec::new();
         loop {
-            let name = self.lexer.next_token()?;
-            let mut token = self.lexer.next_token()?;
-            let is_context = is_keyword(&name, "CONTEXT");
-            if (is_context || is_keyword(&name, "TTL")) && token.kind == TokenKind::Symbol("(") {
+            let (is_context, is_ttl) = (self.is_at("CONTEXT"), self.is_at("TTL"));
+            let name = self.name("a column")?;
+            if (is_context || is_ttl) && self.accept("(")? {
                 let column = self.name("a column")?;
                 columns.push(if is_context { CopyColumn::Context(column) } else { CopyColumn::Ttl(column) });
-                self.symbol(")")?;
-                token = self.lexer.next_token()?;
+                self.expect(")")?;
             } else {
-                columns.push(CopyColumn::Column(self.name_in(&name, "a column")?));
+                columns.push(CopyColumn::Column(name));
             }
-            match token.kind {
-                TokenKind::Symbol(",") => {}
-                TokenKind::Symbol(")") => return Ok(columns),
-                _ => return Err(self.expected(", or )", &token)),
+            if !self.accept(",")? {
+                return if self.accept(")")? { Ok(columns) } else { Err(self.expected(", or )")) };
             }
         }
     }
 
     fn options(&mut self, copy: &mut CopyStatement) -> Result<(), SyntaxError> {
         let mut given: Vec<String> = Vec::new();
-        loop {
-            let token = self.lexer.next_token()?;
-            let joint = if given.is_empty() { "WITH" } else { "AND" };
-            match token.kind {
-                TokenKind::End | TokenKind::Symbol(";") => break,
-                _ if is_keyword(&token, joint) => {}
-                _ => return Err(self.expected(joint, &token)),
-            }
-            let name = self.lexer.next_token()?;
-            let TokenKind::Word(keyword) = name.kind else { return Err(self.expected("an option", &name)) };
-            let keyword = keyword.to_ascii_lowercase();
-            self.symbol("=")?;
-            let value = self.lexer.next_token()?;
+        while self.token.kind != TokenKind::End && !self.is_at(";") {
+            self.expect(if given.is_empty() { "WITH" } else { "AND" })?;
+            let TokenKind::Word(keyword) = self.token.kind else { return Err(self.expected("an option")) };
+            let (keyword, start) = (keyword.to_ascii_lowercase(), self.token.start);
+            self.advance()?;
+            self.expect("=")?;
             if given.contains(&keyword) {
-                return Err(self.error_at(&name, format!("{keyword} is given twice")));
+                return Err(SyntaxError::at(self.text, start, format!("{keyword} is given twice")));
             }
-            self.option(copy, &keyword, &name, &value)?;
+            self.option(copy, &keyword, start)?;
+            self.advance()?;
             given.push(keyword);
         }
         if copy.format.dialect.is_from_cqlsh && !given.iter().any(|option| option == "escape") {
@@ -232,124 +215,122 @@ impl<'t> CopyParser<'t> {
         Err(SyntaxError::at(self.text, self.text.len(), message))
     }
 
-    fn option(
-        &self,
-        copy: &mut CopyStatement,
-        keyword: &str,
-        name: &LexToken<'_>,
-        value: &LexToken<'_>,
-    ) -> Result<(), SyntaxError> {
+    /// Applies an option whose name is at the offset `start`, and whose value is the current token.
+    fn option(&self, copy: &mut CopyStatement, keyword: &str, start: usize) -> Result<(), SyntaxError> {
         match keyword {
-            "header" => match &value.kind {
-                TokenKind::Word(keyword) if keyword.eq_ignore_ascii_case("true") => copy.header = true,
-                TokenKind::Word(keyword) if keyword.eq_ignore_ascii_case("false") => copy.header = false,
-                TokenKind::Text(text) if text.eq_ignore_ascii_case("true") => copy.header = true,
-                TokenKind::Text(text) if text.eq_ignore_ascii_case("false") => copy.header = false,
-                _ => return Err(self.expected("header = true or header = false", value)),
-            },
-            "delimiter" => copy.format.dialect.delimiter = self.single_char(keyword, value)?,
+            "header" => {
+                let text = if let TokenKind::Text(text) = &self.token.kind { &**text } else { self.found() };
+                let header = text.to_ascii_lowercase().parse::<bool>();
+                copy.header = header.map_err(|_| self.expected("header = true or header = false"))?;
+            }
+            "delimiter" => copy.format.dialect.delimiter = self.single_char(keyword)?,
             "quote" => {
-                let character = self.single_char(keyword, value)?;
+                let character = self.single_char(keyword)?;
                 if copy.format.dialect.escape == copy.format.dialect.quote {
                     copy.format.dialect.escape = character;
                 }
                 copy.format.dialect.quote = character;
             }
-            "escape" => copy.format.dialect.escape = self.single_char(keyword, value)?,
-            "null" => match &value.kind {
+            "escape" => copy.format.dialect.escape = self.single_char(keyword)?,
+            "null" => match &self.token.kind {
                 TokenKind::Text(text) => copy.format.null = text.to_string(),
-                _ => return Err(self.expected("null = '...' in single quotes", value)),
+                _ => return Err(self.expected("null = '...' in single quotes")),
             },
             "datetimeformat" => {
-                let format = TimestampFormat::new(&self.text_of(keyword, value)?);
-                let expected = || self.expected("a format of strftime, such as '%d/%m/%Y %H:%M:%S%z'", value);
+                let format = TimestampFormat::new(&self.text_of(keyword)?);
+                let expected = || self.expected("a format of strftime, such as '%d/%m/%Y %H:%M:%S%z'");
                 copy.format.timestamps = Some(format.ok_or_else(expected)?);
             }
-            "format" => match self.text_of(keyword, value)?.to_ascii_lowercase().as_str() {
+            "format" => match self.text_of(keyword)?.to_ascii_lowercase().as_str() {
                 "csv" => copy.format.is_json = false,
                 "json" | "jsonl" => copy.format.is_json = true,
-                _ => return Err(self.expected("format = 'csv' or format = 'json'", value)),
+                _ => return Err(self.expected("format = 'csv' or format = 'json'")),
             },
             "encoding" => {
-                let text = self.text_of(keyword, value)?;
+                let text = self.text_of(keyword)?;
                 if !["utf8", "utf-8"].contains(&text.to_ascii_lowercase().as_str()) {
                     let message = format!(
                         "encoding {text} is not supported, only UTF-8: convert the file, as with iconv -f {text} -t utf-8"
                     );
-                    return Err(self.error_at(value, message));
+                    return Err(SyntaxError::at(self.text, self.token.start, message));
                 }
             }
             "rejects" | "source" if copy.direction == CopyDirection::To => {
-                return Err(self.error_at(name, format!("{keyword} is an option of COPY FROM")));
+                return Err(SyntaxError::at(
+                    self.text,
+                    start,
+                    format!("{keyword} is an option of COPY FROM"),
+                ));
             }
-            "rejects" => copy.rejects = Some(PathBuf::from(self.text_of(keyword, value)?)),
-            "source" if self.text_of(keyword, value)? == "cqlsh" => copy.format.dialect.is_from_cqlsh = true,
-            "source" => return Err(self.expected("source = 'cqlsh'", value)),
+            "rejects" => copy.rejects = Some(PathBuf::from(self.text_of(keyword)?)),
+            "source" if self.text_of(keyword)? == "cqlsh" => copy.format.dialect.is_from_cqlsh = true,
+            "source" => return Err(self.expected("source = 'cqlsh'")),
             _ => {
-                let hint =
-                    UNSUPPORTED_OPTIONS.iter().find(|(known, _)| *known == keyword).map(|(_, hint)| *hint);
-                let message = match hint {
-                    Some(hint) => format!("COPY has no option {keyword}: {hint}"),
+                let message = match UNSUPPORTED_OPTIONS.iter().find(|(known, _)| *known == keyword) {
+                    Some((_, hint)) => format!("COPY has no option {keyword}: {hint}"),
                     None => format!("COPY has no option {keyword}; its options are {OPTIONS}"),
                 };
-                return Err(self.error_at(name, message));
+                return Err(SyntaxError::at(self.text, start, message));
             }
         }
         Ok(())
     }
 
-    fn text_of(&self, option: &str, value: &LexToken<'t>) -> Result<String, SyntaxError> {
-        match &value.kind {
+    fn text_of(&self, option: &str) -> Result<String, SyntaxError> {
+        match &self.token.kind {
             TokenKind::Text(text) if !text.is_empty() => Ok(text.to_string()),
-            _ => Err(self.expected(&format!("{option} = '...' in single quotes"), value)),
+            _ => Err(self.expected(&format!("{option} = '...' in single quotes"))),
         }
     }
 
-    fn single_char(&self, option: &str, value: &LexToken<'_>) -> Result<u8, SyntaxError> {
-        let TokenKind::Text(text) = &value.kind else {
-            return Err(self.expected(&format!("{option} = 'x' in single quotes"), value));
+    fn single_char(&self, option: &str) -> Result<u8, SyntaxError> {
+        let TokenKind::Text(text) = &self.token.kind else {
+            return Err(self.expected(&format!("{option} = 'x' in single quotes")));
         };
         let invalid = || format!("{option} must be one ASCII character or '\\t', not {text:?}");
         match text.as_bytes() {
             b"\\t" => Ok(b'\t'),
             [byte] if byte.is_ascii() && *byte != b'\n' && *byte != b'\r' => Ok(*byte),
-            _ => Err(self.error_at(value, invalid())),
+            _ => Err(SyntaxError::at(self.text, self.token.start, invalid())),
         }
-    }
-
-    fn symbol(&mut self, symbol: &'static str) -> Result<(), SyntaxError> {
-        let token = self.lexer.next_token()?;
-        if token.kind == TokenKind::Symbol(symbol) { Ok(()) } else { Err(self.expected(symbol, &token)) }
     }
 
     fn name(&mut self, expected: &str) -> Result<String, SyntaxError> {
-        let token = self.lexer.next_token()?;
-        self.name_in(&token, expected)
-    }
-
-    fn name_in(&self, token: &LexToken<'_>, expected: &str) -> Result<String, SyntaxError> {
-        match &token.kind {
-            TokenKind::Word(keyword) => Ok(keyword.to_ascii_lowercase()),
-            TokenKind::QuotedName(name) if !name.is_empty() => Ok(name.to_string()),
-            _ => Err(self.expected(expected, token)),
-        }
-    }
-
-    fn expected(&self, expected: &str, token: &LexToken<'_>) -> SyntaxError {
-        let found = match self.text.get(token.start..token.end) {
-            Some("") | None => "the end",
-            Some(found) => found,
+        let name = match &self.token.kind {
+            TokenKind::Word(keyword) => keyword.to_ascii_lowercase(),
+            TokenKind::QuotedName(name) if !name.is_empty() => name.to_string(),
+            _ => return Err(self.expected(expected)),
         };
-        self.error_at(token, format!("expected {expected}, found {}", shorten(found)))
+        self.advance().map(|()| name)
     }
 
-    fn error_at(&self, token: &LexToken<'_>, message: String) -> SyntaxError {
-        SyntaxError::at(self.text, token.start, message)
+    fn expect(&mut self, wanted: &str) -> Result<(), SyntaxError> {
+        if self.accept(wanted)? { Ok(()) } else { Err(self.expected(wanted)) }
     }
-}
 
-fn is_keyword(token: &LexToken<'_>, wanted: &str) -> bool {
-    matches!(token.kind, TokenKind::Word(keyword) if keyword.eq_ignore_ascii_case(wanted))
+    /// Consumes the current token if it is this keyword or symbol, and returns whether it was.
+    fn accept(&mut self, wanted: &str) -> Result<bool, SyntaxError> {
+        if self.is_at(wanted) { self.advance().map(|()| true) } else { Ok(false) }
+    }
+
+    fn advance(&mut self) -> Result<(), SyntaxError> {
+        self.token = self.lexer.next_token()?;
+        Ok(())
+    }
+
+    fn is_at(&self, wanted: &str) -> bool {
+        self.found().eq_ignore_ascii_case(wanted)
+    }
+
+    /// Returns the current token as it was written, with any quotes.
+    fn found(&self) -> &str {
+        self.text.get(self.token.start..self.token.end).unwrap_or_default()
+    }
+
+    fn expected(&self, expected: &str) -> SyntaxError {
+        let found = if self.found().is_empty() { "the end" } else { self.found() };
+        SyntaxError::at(self.text, self.token.start, format!("expected {expected}, found {}", shorten(found)))
+    }
 }
 
 #[cfg(test)]
