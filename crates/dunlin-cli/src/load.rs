@@ -153,8 +153,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
         format!("{}.{}", statement.table.keyspace.as_deref().unwrap_or("dunlin"), statement.table.table);
     let loader = BulkLoader::new(&args.node, &table, &directory.space).await?;
 
-    let (mut lines, rejects) =
-        (RecordReader::new(file, &statement.format), copy::start_progress(&statement)?);
+    let (mut lines, rejects) = (RecordReader::new(file, &statement.format), CopyProgress::start(&statement)?);
     let mapping = copy::read_mapping(&statement, &schema_of(&loader.table), &mut lines, &rejects).await;
     let mapping = mapping.with_context(|| name.clone())?;
     let version = (metadata.len(), metadata.modified()?);

@@ -15,6 +15,7 @@ mod load;
 mod local;
 mod oneshot;
 mod output;
+mod progress;
 mod server;
 mod settings;
 mod shell;

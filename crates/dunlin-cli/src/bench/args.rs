@@ -5,7 +5,7 @@ use clap::{Args, ValueEnum};
 use dunlin_check::oracle::TableMode;
 use dunlin_client::NodeAddress;
 use dunlin_cql::syntax::name::TableName;
-use dunlin_terminal::{Format, parse_seconds};
+use dunlin_terminal::{Format, ProgressReporter, parse_seconds};
 use dunlin_types::Consistency;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -100,6 +100,11 @@ impl BenchArgs {
         connect.host.extend(self.nodes.iter().cloned());
         Settings::resolve(&connect, self.consistency, TIMEOUT)
     }
+
+    /// Starts a display of progress, which shows nothing with JSON output.
+    pub fn progress(&self) -> ProgressReporter {
+        ProgressReporter::for_format(self.format)
+    }
 }
 
 #[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,15 +125,8 @@ pub enum Mix {
 
 impl Mix {
     /// Returns the name of the mix as used on the command line and in reports.
-    pub fn name(self) -> &'static str {
-        match self {
-            Mix::Put => "put",
-            Mix::Get => "get",
-            Mix::A => "a",
-            Mix::B => "b",
-            Mix::E => "e",
-            Mix::Context => "context",
-        }
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
     }
 
     /// Returns the fraction of operations that are reads, from 0 to 1.

@@ -1,8 +1,9 @@
 //! The measured workload: concurrent clients, each with its own connection.
 
 use super::args::{Mix, WRITES_PER_READ};
-use super::plan::{BenchPlan, with_progress};
+use super::plan::BenchPlan;
 use super::stats::{MixResult, StatsRecorder};
+use crate::progress::with_progress;
 use anyhow::Context;
 use dunlin_client::{Connection, ErrorReply};
 use futures::FutureExt;
@@ -12,16 +13,6 @@ use rand::{RngExt, SeedableRng};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::task::JoinHandle;
-
-/// The running client tasks, which are aborted on drop.
-struct ClientTasks(Vec<JoinHandle<()>>);
-
-impl Drop for ClientTasks {
-    fn drop(&mut self) {
-        self.0.iter().for_each(JoinHandle::abort);
-    }
-}
 
 /// Runs one workload mix (a ratio of operations) for the configured duration and returns its results.
 ///
@@ -36,7 +27,8 @@ pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResul
     let stats = Arc::new(Mutex::new(StatsRecorder::new(mix, plan.args.timeline.as_deref())?));
     let started = Instant::now();
     let until = started + plan.args.seconds;
-    let mut tasks = ClientTasks(Vec::new());
+    #[allow(clippy::disallowed_types, reason = "the clients run in real time, and stop when it is dropped")]
+    let mut tasks = tokio::task::JoinSet::new();
     for (client, connection) in connections.into_iter().enumerate() {
         let random =
             StdRng::seed_from_u64(plan.args.seed ^ (client as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -49,19 +41,16 @@ pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResul
             // Stagger the clients' first statements evenly over one interval.
             (started + interval.mul_f64(client as f64 / f64::from(plan.args.clients)), interval)
         });
-        tasks.0.push(tokio::spawn(worker.run(schedule)));
+        tasks.spawn(worker.run(schedule));
     }
     let all_finished = async {
         let second = Duration::from_secs(1);
         let mut seconds = tokio::time::interval_at((started + second).into(), second);
-        while let Some(task) = tasks.0.last_mut() {
+        while !tasks.is_empty() {
             tokio::select! {
                 biased;
                 _ = seconds.tick() => stats.lock().end_second()?,
-                ended = task => {
-                    ended?;
-                    tasks.0.pop();
-                }
+                Some(ended) = tasks.join_next() => ended?,
             }
         }
         anyhow::Ok(())
@@ -70,7 +59,7 @@ pub async fn measure(plan: &Arc<BenchPlan>, mix: Mix) -> anyhow::Result<MixResul
         let fraction = started.elapsed().as_secs_f64() / plan.args.seconds.as_secs_f64();
         (format!("measuring {} for {:.0} s", mix.name(), plan.args.seconds.as_secs_f64()), Some(fraction))
     };
-    with_progress(plan.args.format, text, all_finished).await?;
+    with_progress(plan.args.progress(), text, all_finished).await?;
     stats.lock().finish(started.elapsed())
 }
 

@@ -11,13 +11,14 @@ mod table;
 
 pub use args::BenchArgs;
 
+use crate::progress::with_progress;
 use crate::settings::Settings;
 use crate::signals::{STOP_SIGNALS, Signals};
 use anyhow::Context;
 use dunlin_check::real::{CheckOptions, CheckRun, ClusterUnderTest};
 use dunlin_terminal::{Format, errln, outln};
 use dunlin_types::time::{Nanos, SECOND};
-use plan::{BenchPlan, with_progress};
+use plan::BenchPlan;
 use std::process::ExitCode;
 use std::sync::Arc;
 use table::{REPLICAS, nodes_per_data_centre};
@@ -101,7 +102,7 @@ async fn check(args: &BenchArgs) -> anyhow::Result<ExitCode> {
     };
     let run = CheckRun::create(ClusterUnderTest::new(&hosts, connector)?, options).await?;
     let text = || (format!("checking in {}", run.table), None);
-    let report = with_progress(args.format, text, run.run_and_check(args.history.as_deref())).await?;
+    let report = with_progress(args.progress(), text, run.run_and_check(args.history.as_deref())).await?;
     match args.format {
         Format::Text => outln!("{report}")?,
         Format::Json => outln!("{:#}", serde_json::json!(report))?,

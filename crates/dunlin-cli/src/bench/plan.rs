@@ -4,12 +4,10 @@ use super::args::BenchArgs;
 use crate::settings::Settings;
 use dunlin_client::ColumnSchema;
 use dunlin_cql::syntax::name::TableName;
-use dunlin_terminal::{Format, ProgressReporter};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 /// Settings and statement templates of one benchmark run.
 pub struct BenchPlan {
@@ -137,26 +135,4 @@ impl BenchPlan {
 /// Returns the zero-padded suffix of key `n`.
 fn key_suffix(n: u64) -> String {
     format!("{n:013}")
-}
-
-/// Interval between two progress updates.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Runs `work` while showing its progress on standard error. No progress is shown with JSON output.
-pub async fn with_progress<T>(
-    format: Format,
-    mut text: impl FnMut() -> (String, Option<f64>),
-    work: impl Future<Output = T>,
-) -> T {
-    let mut progress = ProgressReporter::for_format(format);
-    tokio::pin!(work);
-    loop {
-        let (text, share) = text();
-        progress.show(&text, share);
-        tokio::select! {
-            biased;
-            done = &mut work => return done,
-            () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
-        }
-    }
 }

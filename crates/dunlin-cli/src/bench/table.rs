@@ -1,7 +1,8 @@
 //! The benchmark's table: either a temporary keyspace that is dropped afterwards, or the user's table, in
 //! which only keys with a unique prefix are changed.
 
-use super::plan::{BenchPlan, with_progress};
+use super::plan::BenchPlan;
+use crate::progress::with_progress;
 use crate::settings::Settings;
 use anyhow::{Context, ensure};
 use dunlin_client::Connection;
@@ -131,7 +132,7 @@ async fn drop_keyspace(plan: &BenchPlan, keyspace: &str) -> anyhow::Result<()> {
     loop {
         let host = hosts.next().expect("the settings have at least one host");
         let dropped = async { anyhow::Ok(connector.connect(host).await?.execute(&statement).await?) };
-        match with_progress(plan.args.format, || (format!("dropping {keyspace}"), None), dropped).await {
+        match with_progress(plan.args.progress(), || (format!("dropping {keyspace}"), None), dropped).await {
             Ok(_) => return Ok(()),
             Err(error) if Instant::now() >= until => return Err(error),
             Err(_) => tokio::time::sleep(Duration::from_millis(500)).await,
@@ -176,7 +177,7 @@ async fn for_each_key(
         let text = format!("{done} of {keys} keys {action} in {}", plan.table);
         (text, Some(done as f64 / keys as f64))
     };
-    with_progress(plan.args.format, text, futures::future::try_join_all(loaders)).await.map(drop)
+    with_progress(plan.args.progress(), text, futures::future::try_join_all(loaders)).await.map(drop)
 }
 
 async fn run_loader(

@@ -63,32 +63,22 @@ impl CsvDialect {
     }
 
     fn write_escaped(&self, out: &mut Vec<u8>, cell: &[u8]) {
-        for part in cell.split_inclusive(|b| *b == self.quote || *b == self.escape) {
-            let (&last, before) = part.split_last().expect("split_inclusive yields no empty parts");
-            out.extend_from_slice(before);
-            if last == self.quote || last == self.escape {
+        for &byte in cell {
+            if byte == self.quote || byte == self.escape {
                 out.push(self.escape);
             }
-            out.push(last);
+            out.push(byte);
         }
     }
 
     /// Removes the escape characters from a cell; `inner` is the cell's content without enclosing quotes.
     pub fn unescape<'c>(&self, inner: &'c [u8]) -> Cow<'c, [u8]> {
-        let Some(first) = inner.iter().position(|b| *b == self.escape) else { return Cow::Borrowed(inner) };
-        let mut out = inner[..first].to_vec();
-        let mut rest = &inner[first..];
-        while let Some((&byte, after)) = rest.split_first() {
-            match after.split_first() {
-                Some((&escaped, after)) if byte == self.escape => {
-                    out.push(escaped);
-                    rest = after;
-                }
-                _ => {
-                    out.push(byte);
-                    rest = after;
-                }
-            }
+        if !inner.contains(&self.escape) {
+            return Cow::Borrowed(inner);
+        }
+        let (mut out, mut bytes) = (Vec::with_capacity(inner.len()), inner.iter().copied());
+        while let Some(byte) = bytes.next() {
+            out.push(if byte == self.escape { bytes.next().unwrap_or(byte) } else { byte });
         }
         Cow::Owned(out)
     }

@@ -7,13 +7,15 @@ use super::records::{FileRecord, RecordReader};
 use super::rows::{PendingRow, RowBuilder};
 use super::sender::RowSender;
 use super::statement::{CopyColumn, CopyStatement};
+use crate::progress::with_progress;
 use anyhow::{Context, bail};
 use dunlin_client::{FailoverConnection, TableSchema};
 use dunlin_terminal::ProgressReporter;
 use futures::future::try_join_all;
 use std::cell::Cell;
+use std::io::IsTerminal as _;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::io::AsyncRead;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -24,19 +26,7 @@ const MEMORY_BYTES: u32 = 12 << 20;
 /// Minimum size charged to the memory budget per row, which also limits the number of buffered rows.
 const ROW_BYTES_MIN: u32 = 1 << 10;
 
-/// The input of a COPY FROM.
-pub struct Source<'s, R> {
-    /// Name of the input in error messages.
-    pub name: &'s str,
-    /// Reader of the input's records.
-    pub records: &'s mut RecordReader<R>,
-    /// Total size of the input in bytes, if known.
-    pub bytes: Option<u64>,
-    /// Whether the rows are typed at a terminal, in which case no progress is drawn over them.
-    pub is_interactive: bool,
-}
-
-/// Loads all rows of `source` into the table. `copy_progress` records how far the load got, even if this
+/// Loads all rows of `records` into the table. `copy_progress` records how far the load got, even if this
 /// future is dropped.
 ///
 /// # Errors
@@ -47,12 +37,11 @@ pub async fn load<R: AsyncRead + Unpin>(
     cluster: FailoverConnection,
     schema: TableSchema,
     copy: &CopyStatement,
-    source: Source<'_, R>,
+    records: &mut RecordReader<R>,
     copy_progress: &CopyProgress,
 ) -> anyhow::Result<()> {
-    let Source { name, records, bytes, is_interactive } = source;
-    let mapping =
-        read_mapping(copy, &schema, records, copy_progress).await.with_context(|| name.to_owned())?;
+    let name = copy.file.as_ref().map_or_else(|| "STDIN".to_owned(), |path| path.display().to_string());
+    let mapping = read_mapping(copy, &schema, records, copy_progress).await.with_context(|| name.clone())?;
     let rows = RowBuilder::new(mapping, copy_progress.keeps_rows());
     let mut queues = Vec::new();
     let mut senders = Vec::new();
@@ -64,14 +53,18 @@ pub async fn load<R: AsyncRead + Unpin>(
     let position = Cell::new(0);
     let work = async {
         let reading = read(records, rows, queues, copy_progress, &position);
-        let reading = async { reading.await.with_context(|| name.to_owned()) };
+        let reading = async { reading.await.with_context(|| name.clone()) };
         futures::try_join!(reading, try_join_all(senders)).map(|_| ())
     };
-    tokio::select! {
-        biased;
-        done = work => done,
-        never = show_progress(copy_progress, &position, bytes, is_interactive) => match never {},
-    }
+    let metadata = copy.file.as_ref().and_then(|path| path.metadata().ok());
+    let bytes = metadata.filter(|file| file.is_file() && file.len() > 0).map(|file| file.len());
+    let started = Instant::now();
+    let text =
+        || (describe_progress(copy_progress, started), bytes.map(|all| position.get() as f64 / all as f64));
+    // No progress is drawn over rows that are typed at a terminal.
+    let is_typed = copy.file.is_none() && std::io::stdin().is_terminal();
+    with_progress(if is_typed { ProgressReporter::silent() } else { ProgressReporter::start() }, text, work)
+        .await
 }
 
 /// Determines the file's column mapping from its header row or from the COPY statement.
@@ -138,27 +131,13 @@ async fn read<R: AsyncRead + Unpin>(
     Ok(())
 }
 
-/// Updates the progress display periodically; never returns.
-async fn show_progress(
-    copy_progress: &CopyProgress,
-    position: &Cell<u64>,
-    bytes: Option<u64>,
-    is_interactive: bool,
-) -> std::convert::Infallible {
-    let mut progress = if is_interactive { ProgressReporter::silent() } else { ProgressReporter::start() };
-    let started = Instant::now();
-    let mut ticks = tokio::time::interval(Duration::from_millis(200));
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        let rows = copy_progress.rows.get();
-        let rate = rows as f64 / started.elapsed().as_secs_f64().max(0.001);
-        let rejected = match copy_progress.rejected() {
-            0 => String::new(),
-            n => format!(", {n} rejected"),
-        };
-        let text = format!("{rows} rows loaded, {rate:.0}/s{rejected}{}", copy_progress.stall_summary());
-        let share = bytes.filter(|all| *all > 0).map(|all| position.get() as f64 / all as f64);
-        progress.show(&text, share);
-    }
+/// Returns the progress line of a load that began at `started`.
+fn describe_progress(copy_progress: &CopyProgress, started: Instant) -> String {
+    let rows = copy_progress.rows.get();
+    let rate = rows as f64 / started.elapsed().as_secs_f64().max(0.001);
+    let rejected = match copy_progress.rejected() {
+        0 => String::new(),
+        n => format!(", {n} rejected"),
+    };
+    format!("{rows} rows loaded, {rate:.0}/s{rejected}{}", copy_progress.stall_summary())
 }

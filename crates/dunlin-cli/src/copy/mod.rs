@@ -29,7 +29,7 @@ mod unload;
 pub mod values;
 
 pub use encoder::{EncodedLine, LineEncoder};
-pub use load::{Source, load, read_mapping};
-pub use progress::{CopyProgress, STALL_TIMEOUT, start_progress};
+pub use load::{load, read_mapping};
+pub use progress::{CopyProgress, STALL_TIMEOUT};
 pub use statement::{CopyDirection, CopyStatement, parse};
 pub use unload::unload;

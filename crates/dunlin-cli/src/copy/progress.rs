@@ -1,7 +1,7 @@
 //! Progress tracking for COPY: row counts, rejected rows and stalled connections.
 
 use super::statement::CopyStatement;
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -40,15 +40,20 @@ struct Rejects {
 }
 
 impl CopyProgress {
-    /// Creates the progress state of a COPY that writes rejected rows to the file at `path`, if given,
-    /// truncating it first.
+    /// Creates the progress state of a COPY, and its rejects file if it has one. Creating that file truncates it, so
+    /// it must not be the input.
     ///
     /// # Errors
     ///
-    /// Fails if the file cannot be created or written.
-    pub fn with_rejects(path: Option<&Path>) -> anyhow::Result<CopyProgress> {
+    /// Fails if it is, or cannot be written.
+    pub fn start(copy: &CopyStatement) -> anyhow::Result<CopyProgress> {
         let copy_progress = CopyProgress::default();
-        if let Some(path) = path {
+        if let Some(path) = &copy.rejects {
+            ensure!(
+                copy.file != copy.rejects && !is_input(path, copy.file.as_deref()),
+                "cannot write rejected rows to {}: it is the input file; choose another file",
+                path.display()
+            );
             let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
             let mut file = BufWriter::new(file);
             file.write_all(b"line,reason,row\n")?;
@@ -71,11 +76,7 @@ impl CopyProgress {
     /// Records that the row starting at `line` is no longer pending, and adds `rows` to the number of rows
     /// loaded.
     pub fn done(&self, line: u64, rows: u64) {
-        self.end_write(line);
         self.rows.set(self.rows.get() + rows);
-    }
-
-    fn end_write(&self, line: u64) {
         if let Entry::Occupied(mut writes) = self.pending.borrow_mut().entry(line) {
             *writes.get_mut() -= 1;
             if *writes.get() == 0 {
@@ -90,7 +91,7 @@ impl CopyProgress {
     ///
     /// Fails if the rejects file cannot be written.
     pub fn reject(&self, line: u64, reason: &str, raw: &Bytes) -> anyhow::Result<()> {
-        self.end_write(line);
+        self.done(line, 0);
         self.lines.set(self.lines.get().max(line));
         let mut rejects = self.rejects.borrow_mut();
         rejects.count += 1;
@@ -122,16 +123,13 @@ impl CopyProgress {
         self.pending.borrow().keys().next().copied().unwrap_or(self.lines.get() + 1)
     }
 
-    /// Records the reason why a connection is stalled, keeping the stall's original start time.
-    pub fn record_stall(&self, connection: usize, reason: String) {
+    /// Records the reason why a connection is stalled, keeping the stall's original start time. Returns how long
+    /// it has lasted.
+    pub fn record_stall(&self, connection: usize, reason: String) -> Duration {
         let mut waits = self.waits.borrow_mut();
         let entry = waits.entry(connection).or_insert_with(|| (Instant::now(), String::new()));
         entry.1 = reason;
-    }
-
-    /// Returns how long a connection has been stalled; zero if it is not.
-    pub fn stalled_for(&self, connection: usize) -> Duration {
-        self.waits.borrow().get(&connection).map_or(Duration::ZERO, |(since, _)| since.elapsed())
+        entry.0.elapsed()
     }
 
     /// Records that a connection is making progress again.
@@ -174,24 +172,6 @@ impl CopyProgress {
         }
         Ok(lines)
     }
-}
-
-/// Creates the progress tracker and the rejects file. Creating that file truncates it, so it must not be the
-/// input.
-///
-/// # Errors
-///
-/// Fails if it is, or cannot be written.
-pub fn start_progress(copy: &CopyStatement) -> anyhow::Result<CopyProgress> {
-    if let Some(rejects) = &copy.rejects
-        && (copy.file == copy.rejects || is_input(rejects, copy.file.as_deref()))
-    {
-        bail!(
-            "cannot write rejected rows to {}: it is the input file; choose another file",
-            rejects.display()
-        );
-    }
-    CopyProgress::with_rejects(copy.rejects.as_deref())
 }
 
 /// Returns whether `path` is the regular file that `input` names, or that standard input is redirected from if

@@ -203,10 +203,10 @@ impl<'t> RowSender<'t> {
         let addr = connection.addr().to_owned();
         let mut response = std::pin::pin!(connection.receive());
         loop {
-            match tokio::time::timeout(Duration::from_secs(1), &mut response).await {
-                Ok(response) => return response,
-                Err(_) => self.copy_progress.record_stall(self.number, format!("no response from {addr}")),
+            if let Ok(response) = tokio::time::timeout(Duration::from_secs(1), &mut response).await {
+                return response;
             }
+            self.copy_progress.record_stall(self.number, format!("no response from {addr}"));
         }
     }
 
@@ -346,8 +346,7 @@ impl<'t> RowSender<'t> {
     /// Backs off after a transient failure; fails once no progress has been made for `STALL_TIMEOUT`.
     async fn back_off(&mut self, failure_to_retry: TransientFailure) -> anyhow::Result<()> {
         let TransientFailure { reason, retry_after } = failure_to_retry;
-        self.copy_progress.record_stall(self.number, reason.clone());
-        if self.copy_progress.stalled_for(self.number) > STALL_TIMEOUT {
+        if self.copy_progress.record_stall(self.number, reason.clone()) > STALL_TIMEOUT {
             bail!("gave up after {} s in which no row could be written: {reason}", STALL_TIMEOUT.as_secs());
         }
         let pause = BACKOFF.delay(self.consecutive_failures);
@@ -374,25 +373,14 @@ impl RowBatch {
 
     /// Queues the batch's statement on the connection and returns its rows; `None` if the batch is empty.
     fn queue(self, connection: &mut Connection) -> Option<Vec<PendingRow>> {
-        let writes = || {
-            self.rows.iter().filter_map(|row| match &row.write {
-                ImportedRow::Single(statement) => Some(statement.as_str()),
-                ImportedRow::Siblings(_) => None,
-            })
-        };
-        match self.rows.len() {
-            0 => return None,
-            1 => writes().for_each(|statement| connection.queue(statement)),
-            _ => {
-                let mut text = String::with_capacity(self.bytes + 4 * BATCH_ROWS);
-                text.push_str("BEGIN UNLOGGED BATCH\n");
-                writes().for_each(|statement| {
-                    text.push_str(statement);
-                    text.push_str(";\n");
-                });
-                text.push_str("APPLY BATCH");
-                connection.queue(&text);
-            }
+        let writes = self.rows.iter().filter_map(|row| match &row.write {
+            ImportedRow::Single(statement) => Some(statement.as_str()),
+            ImportedRow::Siblings(_) => None,
+        });
+        match Vec::from_iter(writes).as_slice() {
+            [] => return None,
+            [statement] => connection.queue(statement),
+            all => connection.queue(&format!("BEGIN UNLOGGED BATCH\n{};\nAPPLY BATCH", all.join(";\n"))),
         }
         Some(self.rows)
     }

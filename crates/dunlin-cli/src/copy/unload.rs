@@ -143,8 +143,7 @@ async fn execute_with_retry(
             ClientError::Connect { .. } | ClientError::Broken { .. } | ClientError::Handshake { .. } => true,
             _ => false,
         };
-        copy_progress.record_stall(0, failed.to_string());
-        if !again || copy_progress.stalled_for(0) > STALL_TIMEOUT {
+        if !again || copy_progress.record_stall(0, failed.to_string()) > STALL_TIMEOUT {
             return Err(failed.into());
         }
         if !matches!(failed, ClientError::Failed(_)) {

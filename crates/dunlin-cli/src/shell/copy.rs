@@ -5,7 +5,7 @@ use super::response::described_table;
 use super::session::ShellSession;
 use super::state::ShellState;
 use crate::copy::records::RecordReader;
-use crate::copy::{self, CopyDirection, CopyProgress, CopyStatement, Source};
+use crate::copy::{self, CopyDirection, CopyProgress, CopyStatement};
 use crate::output::RowFormat;
 use anyhow::{Context as _, bail};
 use dunlin_client::{ErrorReply, TableName, TableSchema};
@@ -19,13 +19,6 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Sleep;
-
-/// Outcome of a COPY.
-enum CopyOutcome {
-    Done,
-    Failed(anyhow::Error),
-    Interrupted,
-}
 
 impl ShellState {
     /// Runs a COPY and reports what happened to its rows, even if it fails or is interrupted.
@@ -43,7 +36,7 @@ impl ShellState {
                 return Ok(ctx.report_error(&ShellError { position, ..ShellError::new(error.message) }));
             }
         };
-        let copy_progress = match copy::start_progress(&copy) {
+        let copy_progress = match CopyProgress::start(&copy) {
             Ok(copy_progress) => copy_progress,
             Err(error) => return Ok(ctx.fail(explain(&error))),
         };
@@ -51,11 +44,10 @@ impl ShellState {
         let work = run(&mut self.session, ctx, &copy, &copy_progress);
         let end = tokio::select! {
             biased;
-            () = self.interrupts.next() => CopyOutcome::Interrupted,
+            () = self.interrupts.next() => None,
             done = work => match done {
-                Ok(()) => CopyOutcome::Done,
                 Err(error) if error.is::<StdoutError>() => return Err(error),
-                Err(error) => CopyOutcome::Failed(error),
+                done => Some(done),
             },
         };
         report(ctx, &copy, &copy_progress, started.elapsed(), end)
@@ -70,7 +62,7 @@ async fn run(
 ) -> anyhow::Result<()> {
     // Open the input first, so that an unreadable file is reported before any request is sent.
     let file = match (&copy.file, copy.direction) {
-        (Some(path), CopyDirection::From) => Some((path, open(path).await?)),
+        (Some(path), CopyDirection::From) => Some(open(path).await?),
         _ => None,
     };
     let schema = schema(session, &copy.table, copy_progress).await?;
@@ -78,19 +70,15 @@ async fn run(
     if copy.direction == CopyDirection::To {
         return copy::unload(cluster, schema, copy, copy_progress).await;
     }
-    if let Some((path, (file, bytes))) = file {
+    if let Some(file) = file {
         let mut records = RecordReader::new(file, &copy.format);
-        let source =
-            Source { name: &path.display().to_string(), records: &mut records, bytes, is_interactive: false };
-        return copy::load(cluster, schema, copy, source, copy_progress).await;
+        return copy::load(cluster, schema, copy, &mut records, copy_progress).await;
     }
-    let name = "STDIN";
     if let Some(statements) = ctx.origin.statements.filter(|statements| statements.is_standard_input()) {
         // The data follows the statement, up to a line `\.`.
-        let (input, read) = statements.take_input().await.context(name)?;
+        let (input, read) = statements.take_input().await.context("STDIN")?;
         let mut records = RecordReader::until_mark(input, read, &copy.format);
-        let source = Source { name, records: &mut records, bytes: None, is_interactive: false };
-        let done = copy::load(cluster, schema, copy, source, copy_progress).await;
+        let done = copy::load(cluster, schema, copy, &mut records, copy_progress).await;
         let lines = records.lines();
         let (input, rest) = records.into_rest();
         statements.restore_input(input, rest, lines);
@@ -99,23 +87,20 @@ async fn run(
     if std::io::stdin().is_terminal() {
         errln!("enter the rows to load; finish with a line containing \\. or with Ctrl-D:");
         let mut records = RecordReader::until_mark(Terminal::default(), bytes::BytesMut::new(), &copy.format);
-        let source = Source { name, records: &mut records, bytes: None, is_interactive: true };
-        return copy::load(cluster, schema, copy, source, copy_progress).await;
+        return copy::load(cluster, schema, copy, &mut records, copy_progress).await;
     }
     let mut records = RecordReader::new(tokio::io::stdin(), &copy.format);
-    let source = Source { name, records: &mut records, bytes: None, is_interactive: false };
-    copy::load(cluster, schema, copy, source, copy_progress).await
+    copy::load(cluster, schema, copy, &mut records, copy_progress).await
 }
 
-async fn open(path: &Path) -> anyhow::Result<(tokio::fs::File, Option<u64>)> {
+async fn open(path: &Path) -> anyhow::Result<tokio::fs::File> {
     let cannot = || format!("cannot read {}", path.display());
     let mut file = tokio::fs::File::open(path).await.with_context(cannot)?;
     file.set_max_buf_size(1 << 20);
-    let found = file.metadata().await.with_context(cannot)?;
-    if found.is_dir() {
+    if file.metadata().await.with_context(cannot)?.is_dir() {
         bail!("{}: it is a directory", cannot());
     }
-    Ok((file, found.is_file().then_some(found.len())))
+    Ok(file)
 }
 
 /// Fetches the table's fully qualified name and its columns.
@@ -146,9 +131,8 @@ async fn query_with_retry(
             }
             Err(error) => error,
         };
-        copy_progress.record_stall(0, explain(&error));
         let is_transient = error.downcast_ref::<ErrorReply>().is_some_and(ErrorReply::is_temporary);
-        if !is_transient || copy_progress.stalled_for(0) > copy::STALL_TIMEOUT {
+        if !is_transient || copy_progress.record_stall(0, explain(&error)) > copy::STALL_TIMEOUT {
             return Err(error);
         }
         progress.show(&format!("COPY{}", copy_progress.stall_summary()), None);
@@ -156,12 +140,13 @@ async fn query_with_retry(
     }
 }
 
+/// Reports how a COPY has ended; `end` is `None` if it was interrupted.
 fn report(
     ctx: &StatementContext<'_>,
     copy: &CopyStatement,
     copy_progress: &CopyProgress,
     took: Duration,
-    end: CopyOutcome,
+    end: Option<anyhow::Result<()>>,
 ) -> anyhow::Result<ExecutionStatus> {
     let rejects = copy_progress.report_rejects();
     let is_saved = rejects.is_ok();
@@ -188,12 +173,12 @@ fn report(
         ),
     };
     match end {
-        CopyOutcome::Done => {}
-        CopyOutcome::Interrupted => {
+        Some(Ok(())) => {}
+        None => {
             errln!("cancelled: {summary}{rest}");
             return Ok(ExecutionStatus::Interrupted);
         }
-        CopyOutcome::Failed(error) => {
+        Some(Err(error)) => {
             let prefix = if copy.file.is_none() || rows > 0 { "COPY: " } else { "" };
             ctx.fail(format!("{prefix}{}", explain(&error)));
             if rows > 0 || rejected > 0 || copy_progress.pending() > 0 {
