@@ -36,10 +36,7 @@ impl ShellState {
                 return Ok(ctx.report_error(&ShellError { position, ..ShellError::new(error.message) }));
             }
         };
-        let copy_progress = match CopyProgress::start(&copy) {
-            Ok(copy_progress) => copy_progress,
-            Err(error) => return Ok(ctx.fail(explain(&error))),
-        };
+        let copy_progress = CopyProgress::start(&copy)?;
         let started = Instant::now();
         let work = run(&mut self.session, ctx, &copy, &copy_progress);
         let end = tokio::select! {

@@ -9,12 +9,13 @@ use super::state::ShellState;
 use super::statements::ScriptReader;
 use crate::output::{RowFormat, verbatim};
 use crate::settings::prompt_password;
+use anyhow::ensure;
 use dunlin_client::StatementReply;
 use dunlin_cql::syntax::splitter;
 use dunlin_cql::syntax::splitter::{ConstructKind, ScriptPosition, ScriptSegment, Unterminated};
 use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_cql::{ClientProtocol, Statement, conflict_mode};
-use dunlin_terminal::{errln, outln_or_stop};
+use dunlin_terminal::{StdoutError, errln, explain, outln_or_stop};
 use dunlin_types::schema::role::Secret;
 use std::io::IsTerminal;
 use std::path::Path;
@@ -53,11 +54,14 @@ impl ShellState {
         let start = line_and_column(piece.start);
         let body_start = line_and_column(piece.body_start);
         let ctx = StatementContext { text: &text, start, body_start, origin, format };
-        match command::parse(piece.body) {
+        let done = match command::parse(piece.body) {
             Ok(None) => self.send_captured(&ctx).await,
             Ok(Some(command)) => self.run_command(command, &ctx.at_body(), piece.body).await,
-            Err(error) => Ok(ctx.fail(error.to_string())),
-        }
+            Err(error) => Err(error),
+        };
+        done.or_else(
+            |error| if error.is::<StdoutError>() { Err(error) } else { Ok(ctx.fail(explain(&error))) },
+        )
     }
 
     async fn run_command(
@@ -80,10 +84,10 @@ impl ShellState {
                 let state = if self.shows_elapsed(ctx.origin) { "ON" } else { "OFF" };
                 show_fields(self.style.format, false, &[("elapsed", state)])?;
             }
-            ShellCommand::Capture(path) => match path.map(CaptureFile::open).transpose() {
-                Ok(capture) => (self.capture, self.paused_select) = (capture, None),
-                Err(error) => return Ok(ctx.fail(format!("{error:#}"))),
-            },
+            ShellCommand::Capture(path) => {
+                self.capture = path.map(CaptureFile::open).transpose()?;
+                self.paused_select = None;
+            }
             ShellCommand::ShowCapture => {
                 let state = self.capture.as_ref().map_or("OFF", |capture| capture.path.as_str());
                 show_fields(self.style.format, false, &[("capture", state)])?;
@@ -114,10 +118,7 @@ impl ShellState {
         password: Option<String>,
         ctx: &StatementContext<'_>,
     ) -> anyhow::Result<ExecutionStatus> {
-        let password = match password.map_or_else(|| prompt_password(&user, "LOGIN user 'password'"), Ok) {
-            Ok(password) => Secret(password),
-            Err(error) => return Ok(ctx.fail(format!("{error:#}"))),
-        };
+        let password = Secret(password.map_or_else(|| prompt_password(&user, "LOGIN user 'password'"), Ok)?);
         let text = format!("{};", Statement::Session(SessionStatement::Login { user, password }));
         self.send(&StatementContext { text: &text, ..*ctx }).await
     }
@@ -172,16 +173,10 @@ impl ShellState {
 
     async fn source(&mut self, file: &str, ctx: &StatementContext<'_>) -> anyhow::Result<ExecutionStatus> {
         self.paused_select = None;
-        if self.depth == DEPTH_MAX {
-            let message = format!("SOURCE is nested more than {DEPTH_MAX} files deep, at {file}");
-            return Ok(ctx.fail(message));
-        }
+        ensure!(self.depth < DEPTH_MAX, "SOURCE is nested more than {DEPTH_MAX} files deep, at {file}");
         let directory = ctx.origin.statements.and_then(|script| script.directory.as_deref());
         let path = directory.unwrap_or(Path::new("")).join(file);
-        let statements = match ScriptReader::from_file(&path).await {
-            Ok(statements) => statements,
-            Err(error) => return Ok(ctx.fail(format!("{error:#}"))),
-        };
+        let statements = ScriptReader::from_file(&path).await?;
         self.depth += 1;
         let done = Box::pin(run_script(self, statements)).await;
         self.depth -= 1;
@@ -256,5 +251,5 @@ pub async fn run_script(
 pub fn print_error(format: RowFormat, error: &anyhow::Error) {
     let origin = &StatementOrigin::PROMPT;
     let ctx = StatementContext { text: "", start: (1, 1), body_start: (1, 1), origin, format };
-    ctx.fail(dunlin_terminal::explain(error));
+    ctx.fail(explain(error));
 }

@@ -33,7 +33,6 @@ use state::ShellState;
 use statements::ScriptReader;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::SignalKind;
@@ -82,8 +81,11 @@ async fn run_as(mut args: ShellArgs, format: RowFormat) -> anyhow::Result<ExitCo
         (None, None) => Some(ScriptReader::from_stdin()),
     };
     let mut interrupts = Signals::new([SignalKind::interrupt()])?;
-    let connected = ShellSession::connect(&settings, &mut pin!(interrupts.next())).await?;
-    let Some(mut session) = connected else { return Ok(ExitCode::from(INTERRUPTED)) };
+    let mut session = tokio::select! {
+        biased;
+        () = interrupts.next() => return Ok(ExitCode::from(INTERRUPTED)),
+        session = ShellSession::connect(&settings) => session?,
+    };
     if let Some(keyspace) = &args.keyspace {
         let statement = format!("USE {};", Quoted(keyspace));
         session.query(&statement).await.with_context(|| format!("cannot use keyspace {keyspace}"))?;

@@ -2,6 +2,7 @@
 
 use super::command::{ends_with_line, expand_shortcut, first_keyword};
 use super::failure::{ExecutionStatus, StatementOrigin};
+use super::session::StatementFailure;
 use super::state::ShellState;
 use dunlin_client::TableSchema;
 use dunlin_cql::syntax::complete;
@@ -15,7 +16,6 @@ use rustyline::{Config, Context, Editor, Helper, Highlighter, Hinter, Validator}
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::process::ExitCode;
 
 const PROMPT: &str = "dunlin> ";
@@ -139,19 +139,13 @@ async fn run_all(shell: &mut ShellState, text: &str) -> anyhow::Result<()> {
 /// Fetches all keyspace, table, column, type and index names for completion; returns `None` if the query fails
 /// or is interrupted.
 async fn names(shell: &mut ShellState) -> Option<CompletionNames> {
-    let mut interrupted = pin!(shell.interrupts.next());
-    let all = async {
-        let tables = shell.session.query("SELECT * FROM system.tables;").await.ok()?;
-        let types = shell.session.query("DESCRIBE TYPES;").await.unwrap_or_default();
-        let indexes =
-            shell.session.query("SELECT index_name FROM system_schema.indexes;").await.unwrap_or_default();
-        Some((tables, types, indexes))
+    let tables = shell.read("SELECT * FROM system.tables;").await.ok()?;
+    let mut optional = async |statement: &str| match shell.read(statement).await {
+        Err(StatementFailure::Cancelled(_)) => None,
+        outcome => Some(outcome.unwrap_or_default()),
     };
-    let (tables, types, indexes) = tokio::select! {
-        biased;
-        () = &mut interrupted => return None,
-        replies = all => replies?,
-    };
+    let types = optional("DESCRIBE TYPES;").await?;
+    let indexes = optional("SELECT index_name FROM system_schema.indexes;").await?;
     let mut names = CompletionNames::default();
     for table in TableSchema::all(&tables) {
         names.keyspaces.extend(table.name.keyspace);

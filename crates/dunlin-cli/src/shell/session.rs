@@ -1,7 +1,8 @@
-//! The shell's session: the client's [`FailoverConnection`], with Ctrl-C handling and messages for the user.
+//! The shell's session: the client's [`FailoverConnection`], with retries and messages for the user.
 
+use super::classify::StatementClass;
 use crate::settings::Settings;
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, ensure};
 use dunlin_client::failover::{FailoverError, FailoverEvent, OnLostReply};
 use dunlin_client::{
     ClientError, ErrorReply, ExactlyOnceStatement, FailoverConnection, PEERS_QUERY, RETRY_WINDOW,
@@ -11,7 +12,6 @@ use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_terminal::{errln, printable};
 use dunlin_types::{ErrorCode, SerialConsistency};
-use futures::FutureExt;
 use std::time::Duration;
 
 /// Maximum total delay before the retries of a statement that is rejected as OVERLOADED.
@@ -24,6 +24,10 @@ pub struct ShellSession {
     timeout: Duration,
     /// Names of the settings whose value is a local consistency level.
     local_levels: Vec<&'static str>,
+    /// Whether an attempt of the last statement has begun and not ended.
+    is_waiting: bool,
+    /// Whether the last statement was sent again after a lost connection.
+    was_resent: bool,
 }
 
 /// The result of sending a statement to the cluster.
@@ -53,30 +57,29 @@ impl StatementFailure {
 
 impl ShellSession {
     /// Connects to the first reachable host and discovers the other nodes' addresses for failover. The
-    /// configured timeout applies to connecting, and later to each statement. Returns `None` if interrupted.
+    /// configured timeout applies to connecting, and later to each statement.
     ///
     /// # Errors
     ///
     /// Fails if no host responds, or the node rejects the query of `system.nodes` as invalid.
-    pub async fn connect(
-        settings: &Settings,
-        interrupted: &mut (impl Future<Output = ()> + Unpin),
-    ) -> anyhow::Result<Option<ShellSession>> {
-        let connection = FailoverConnection::new(settings.connector.clone(), &settings.hosts)?;
-        let mut session = ShellSession { connection, timeout: settings.timeout, local_levels: Vec::new() };
-        match session.exchange(PEERS_QUERY, false, interrupted).await {
+    pub async fn connect(settings: &Settings) -> anyhow::Result<ShellSession> {
+        let mut session = ShellSession {
+            connection: FailoverConnection::new(settings.connector.clone(), &settings.hosts)?,
+            timeout: settings.timeout,
+            local_levels: Vec::new(),
+            is_waiting: false,
+            was_resent: false,
+        };
+        match session.query(PEERS_QUERY).await {
             Ok(peers) => session.connection.add_peers(&peers),
-            // Every node has `system.nodes`; a server that rejects the query as invalid is not one that this
-            // shell can use.
-            Err(StatementFailure::Rejected(failure)) if failure.code == ErrorCode::Invalid.name() => {
-                bail!("{}: {}", session.host(), failure.message);
+            Err(error) => {
+                // Every node has `system.nodes`; a server that rejects the query as invalid is not one that this
+                // shell can use. Any other error reply still shows that this is a usable node.
+                let ErrorReply { code, message, .. } = error.downcast::<ErrorReply>()?;
+                ensure!(code != ErrorCode::Invalid.name(), "{}: {message}", session.host());
             }
-            // Any other error still shows that this is a usable node.
-            Err(StatementFailure::Rejected(_)) => {}
-            Err(StatementFailure::Unsent(message) | StatementFailure::Lost(message)) => bail!(message),
-            Err(StatementFailure::Cancelled(_)) => return Ok(None),
         }
-        Ok(Some(session))
+        Ok(session)
     }
 
     /// Returns the address of the node in use.
@@ -118,95 +121,75 @@ impl ShellSession {
     ///
     /// Fails if no node responds or the node rejects the statement.
     pub async fn query(&mut self, statement: &str) -> anyhow::Result<StatementReply> {
-        self.exchange(statement, false, &mut std::future::pending()).await.map_err(|failure| match failure {
+        self.send(statement, OnLostReply::Resend).await.map_err(|failure| match failure {
             StatementFailure::Rejected(failure) => failure.into(),
             StatementFailure::Unsent(message) | StatementFailure::Lost(message) => anyhow!(message),
-            StatementFailure::Cancelled(_) => unreachable!("the interrupt future never completes"),
+            StatementFailure::Cancelled(_) => unreachable!("only the shell cancels a statement"),
         })
     }
 
     /// Sends a statement and waits for its response, within the session's timeout including any reconnects.
-    /// If the connection is lost, the statement is resent to the next node unless `changes` is set.
-    /// Cancel-safe.
-    pub async fn exchange(
-        &mut self,
-        statement: &str,
-        changes: bool,
-        interrupted: &mut (impl Future<Output = ()> + Unpin),
-    ) -> StatementOutcome {
-        let on_lost_reply = if changes { OnLostReply::Fail } else { OnLostReply::Resend };
-        let on_event = |event: FailoverEvent<'_>| print_event(event, "the read-only statement");
-        self.send(statement, on_lost_reply, on_event, interrupted).await
+    /// If the connection is lost, the statement is resent to the next node unless it changes something. Cancel-safe.
+    ///
+    /// It is sent with a request id if `class` has one. If that form is invalid, it is removed from `class`, and the
+    /// statement is sent as it was typed.
+    pub async fn exchange(&mut self, statement: &str, class: &mut StatementClass) -> StatementOutcome {
+        if let Some(once) = &class.exactly_once {
+            match self.send_exactly_once(once).await {
+                Err(StatementFailure::Rejected(error)) if error.is_invalid() => class.exactly_once = None,
+                outcome => return outcome,
+            }
+        }
+        self.send(statement, if class.changes { OnLostReply::Fail } else { OnLostReply::Resend }).await
     }
 
-    /// Like [`Self::exchange`], but resends the write if the next node is certain to recognise its request id.
-    pub async fn exchange_once(
-        &mut self,
-        once: &ExactlyOnceStatement,
-        interrupted: &mut (impl Future<Output = ()> + Unpin),
-    ) -> StatementOutcome {
+    /// Returns whether the statement of an exchange that was just cancelled may have reached a node.
+    pub fn was_sent(&self) -> bool {
+        self.was_resent || self.is_waiting && self.connection.was_sent()
+    }
+
+    /// Sends a write, and resends it if the next node is certain to recognise its request id.
+    async fn send_exactly_once(&mut self, once: &ExactlyOnceStatement) -> StatementOutcome {
         // The next node may be in another data centre.
         let is_local = once.is_local || !self.local_levels.is_empty();
         let on_lost_reply =
             if is_local { OnLostReply::Fail } else { OnLostReply::ResendWithin(RETRY_WINDOW) };
-        let mut was_resent = false;
-        let on_event = |event: FailoverEvent<'_>| {
-            was_resent |= matches!(event, FailoverEvent::Resending { .. });
-            print_event(event, "with the same request id");
-        };
-        let outcome = self.send(&once.text, on_lost_reply, on_event, interrupted).await;
+        let outcome = self.send(&once.text, on_lost_reply).await;
         // The failure of a retry says nothing about the first attempt.
         outcome.map_err(|failure| match failure {
-            StatementFailure::Rejected(error) if was_resent => {
+            StatementFailure::Rejected(error) if self.was_resent => {
                 StatementFailure::Lost(format!("the retry failed: {}", error.message))
             }
-            StatementFailure::Unsent(message) if was_resent => StatementFailure::Lost(message),
-            StatementFailure::Cancelled(was_sent) => StatementFailure::Cancelled(was_sent || was_resent),
+            StatementFailure::Unsent(message) if self.was_resent => StatementFailure::Lost(message),
             failure => failure,
         })
     }
 
     /// Sends a statement, and again after the delay that the node asks for while it is overloaded.
-    async fn send(
-        &mut self,
-        statement: &str,
-        on_lost_reply: OnLostReply,
-        mut on_event: impl FnMut(FailoverEvent<'_>),
-        interrupted: &mut (impl Future<Output = ()> + Unpin),
-    ) -> StatementOutcome {
+    async fn send(&mut self, statement: &str, on_lost_reply: OnLostReply) -> StatementOutcome {
+        self.was_resent = false;
         let mut waited = Duration::ZERO;
         loop {
-            let outcome = self.send_once(statement, on_lost_reply, &mut on_event, interrupted).await;
+            let outcome = self.attempt(statement, on_lost_reply).await;
             let Err(StatementFailure::Rejected(error)) = &outcome else { return outcome };
             let Some(delay) = overload_delay(error) else { return outcome };
             waited = waited.saturating_add(delay);
             if waited > OVERLOAD_WAIT_MAX.min(self.timeout) {
                 return outcome;
             }
-            tokio::select! {
-                biased;
-                () = &mut *interrupted => return Err(StatementFailure::Cancelled(false)),
-                () = tokio::time::sleep(delay) => {}
-            }
+            tokio::time::sleep(delay).await;
         }
     }
 
-    async fn send_once(
-        &mut self,
-        statement: &str,
-        on_lost_reply: OnLostReply,
-        on_event: impl FnMut(FailoverEvent<'_>),
-        interrupted: &mut (impl Future<Output = ()> + Unpin),
-    ) -> StatementOutcome {
-        // Check before starting, because until then `was_sent` describes the previous statement.
-        if (&mut *interrupted).now_or_never().is_some() {
-            return Err(StatementFailure::Cancelled(false));
-        }
-        let result = tokio::select! {
-            biased;
-            () = interrupted => return Err(StatementFailure::Cancelled(self.connection.was_sent())),
-            result = self.connection.execute(statement, on_lost_reply, on_event) => result,
+    async fn attempt(&mut self, statement: &str, on_lost_reply: OnLostReply) -> StatementOutcome {
+        let is_read = on_lost_reply == OnLostReply::Resend;
+        self.is_waiting = true;
+        let on_event = |event: FailoverEvent<'_>| {
+            self.was_resent |= matches!(event, FailoverEvent::Resending { .. });
+            print_event(event, if is_read { "the read-only statement" } else { "with the same request id" });
         };
+        let result = self.connection.execute(statement, on_lost_reply, on_event).await;
+        self.is_waiting = false;
         let message = match result {
             Ok(reply) => return Ok(reply),
             Err(FailoverError::Rejected(failure)) => return Err(StatementFailure::Rejected(failure)),

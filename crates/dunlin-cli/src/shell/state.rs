@@ -9,7 +9,7 @@ use crate::signals::Signals;
 use dunlin_client::RETRY_WINDOW;
 use dunlin_cql::syntax::statement::SelectStatement;
 use dunlin_terminal::errln;
-use std::pin::pin;
+use futures::FutureExt as _;
 use std::time::Instant;
 
 /// State of a running shell.
@@ -42,23 +42,23 @@ pub struct PausedSelect {
 }
 
 impl ShellState {
-    /// Sends a read-only statement to the cluster and returns its successful reply, or else why there is none (an
-    /// error, a lost connection or Ctrl-C).
-    pub(super) async fn read(&mut self, text: &str) -> StatementOutcome {
-        self.session.exchange(text, false, &mut pin!(self.interrupts.next())).await
+    /// Sends a statement to the cluster and returns its successful reply, or else why there is none (an
+    /// error, a lost connection or Ctrl-C). For `class`, see [`ShellSession::exchange`].
+    pub(super) async fn exchange(&mut self, text: &str, class: &mut StatementClass) -> StatementOutcome {
+        // Check before starting, because until then `was_sent` describes the previous statement.
+        if self.interrupts.next().now_or_never().is_some() {
+            return Err(StatementFailure::Cancelled(false));
+        }
+        tokio::select! {
+            biased;
+            () = self.interrupts.next() => Err(StatementFailure::Cancelled(self.session.was_sent())),
+            outcome = self.session.exchange(text, class) => outcome,
+        }
     }
 
-    /// Like [`Self::read`], for any statement. It is sent with a request id if `class` has one. If that form is invalid,
-    /// it is removed from `class`, and the statement is sent as it was typed.
-    pub(super) async fn exchange(&mut self, text: &str, class: &mut StatementClass) -> StatementOutcome {
-        let mut interrupted = pin!(self.interrupts.next());
-        if let Some(once) = &class.exactly_once {
-            match self.session.exchange_once(once, &mut interrupted).await {
-                Err(StatementFailure::Rejected(error)) if error.is_invalid() => class.exactly_once = None,
-                outcome => return outcome,
-            }
-        }
-        self.session.exchange(text, class.changes, &mut interrupted).await
+    /// Like [`Self::exchange`], for a statement that changes nothing.
+    pub(super) async fn read(&mut self, text: &str) -> StatementOutcome {
+        self.exchange(text, &mut StatementClass::default()).await
     }
 
     pub(super) fn report_failure(
