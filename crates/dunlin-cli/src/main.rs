@@ -25,8 +25,9 @@ mod table_client;
 mod verify;
 mod watch;
 
+use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
-use dunlin_terminal::{DocumentationCommand, Format};
+use dunlin_terminal::{DocumentationCommand, Format, explain};
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
@@ -41,7 +42,7 @@ fn main() -> ExitCode {
     if arguments.first().is_some_and(|name| Path::new(name).ends_with("nodetool")) {
         return dunlin_nodetool::main(arguments);
     }
-    let cli: DunlinCli = match dunlin_terminal::parse(&arguments, |_| None) {
+    let cli: DunlinCli = match dunlin_terminal::parse(&arguments, |error| advice(error, &arguments)) {
         Ok(cli) => cli,
         Err(status) => return status,
     };
@@ -50,17 +51,17 @@ fn main() -> ExitCode {
         DunlinCommand::Server(args) => Ok(server::run(&args)),
         DunlinCommand::CheckConfig(args) => server::check(&args),
         DunlinCommand::Local(args) => block_on(local::run(args)),
-        DunlinCommand::Shell(args) => block_on(shell::run(args)),
+        DunlinCommand::Shell(args) => run_client(shell::run(args)),
         DunlinCommand::Nodetool { arguments } => {
             return dunlin_nodetool::main(std::iter::once("nodetool".into()).chain(arguments).collect());
         }
-        DunlinCommand::Get(args) => block_on(oneshot::get(args)),
-        DunlinCommand::Put(args) => block_on(oneshot::put(args)),
-        DunlinCommand::Delete(args) => block_on(oneshot::delete(args)),
-        DunlinCommand::Scan(args) => block_on(oneshot::scan(args)),
-        DunlinCommand::Watch(args) => block_on(watch::run(args)),
+        DunlinCommand::Get(args) => run_client(oneshot::get(args)),
+        DunlinCommand::Put(args) => run_client(oneshot::put(args)),
+        DunlinCommand::Delete(args) => run_client(oneshot::delete(args)),
+        DunlinCommand::Scan(args) => run_client(oneshot::scan(args)),
+        DunlinCommand::Watch(args) => run_client(watch::run(args)),
         DunlinCommand::Load(args) => block_on(load::run(args)),
-        DunlinCommand::Verify(args) => block_on(verify::run(args)),
+        DunlinCommand::Verify(args) => run_client(verify::run(args)),
         DunlinCommand::Backup(args) => block_on(backup::run(args)),
         #[cfg(feature = "migrate")]
         DunlinCommand::Migrate(args) => block_on(dunlin_migrate::run(args)),
@@ -68,13 +69,30 @@ fn main() -> ExitCode {
         DunlinCommand::Migrate { .. } => Err(anyhow::anyhow!(
             "this binary was built without the migrate subcommand: build it with `--features migrate`"
         )),
-        DunlinCommand::Bench(args) => block_on(bench::run(args)),
+        DunlinCommand::Bench(args) => run_client(bench::run(args)),
         DunlinCommand::Certs(args) => certs::run(args),
         DunlinCommand::Documentation(command) => {
             command.run(DunlinCli::command()).map(|()| ExitCode::SUCCESS)
         }
     };
     dunlin_terminal::finish_as("dunlin", format, done)
+}
+
+/// Returns the message for an unknown subcommand that `nodetool` has, such as `status`.
+fn advice(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
+    let name = arguments.get(1).filter(|_| error.kind() == ErrorKind::InvalidSubcommand)?;
+    dunlin_nodetool::has_subcommand(name)
+        .then(|| format!("{0} is a subcommand of nodetool: run `dunlin nodetool {0}`", name.display()))
+}
+
+/// Runs a subcommand that connects to a client port, and says what to do if nothing listens there.
+fn run_client(future: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+    block_on(future).map_err(|error| match explain(&error) {
+        text if text.contains("Connection refused") => {
+            anyhow::anyhow!("{text}; name a running node with --host, or start a cluster with `dunlin local`")
+        }
+        _ => error,
+    })
 }
 
 fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
@@ -171,5 +189,37 @@ mod tests {
     #[test]
     fn clap_definition_is_valid() {
         DunlinCli::command().debug_assert();
+    }
+
+    #[test]
+    fn only_connection_options_are_listed_under_their_heading() {
+        let connection = <settings::ConnectArgs as clap::Args>::augment_args(clap::Command::new("connect"));
+        let heading = connection.get_arguments().next().and_then(clap::Arg::get_help_heading);
+        assert!(heading.is_some());
+        for subcommand in DunlinCli::command().get_subcommands() {
+            for argument in subcommand.get_arguments().filter(|one| one.get_help_heading() == heading) {
+                let is_known = connection.get_arguments().any(|known| known.get_id() == argument.get_id());
+                assert!(is_known, "{} of {}", argument.get_id(), subcommand.get_name());
+            }
+        }
+    }
+
+    #[test]
+    fn subcommand_of_nodetool_gets_advice() {
+        let advice_on = |line: &str| {
+            let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            advice(&DunlinCli::try_parse_from(&arguments).unwrap_err(), &arguments)
+        };
+        assert!(advice_on("dunlin status").unwrap().ends_with("`dunlin nodetool status`"));
+        for line in ["dunlin frobnicate", "dunlin backup status", "dunlin verify"] {
+            assert_eq!(advice_on(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn refused_connection_gets_advice() {
+        let error = anyhow::anyhow!("cannot connect to 127.0.0.1:9041: Connection refused (os error 111)");
+        let error = run_client(std::future::ready(Err(error))).unwrap_err().to_string();
+        assert!(error.starts_with("cannot connect") && error.ends_with("`dunlin local`"), "{error}");
     }
 }

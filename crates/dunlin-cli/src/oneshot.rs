@@ -219,11 +219,11 @@ pub struct GetArgs {
     /// The key; for a primary key of several columns, their values separated by colons
     #[arg(allow_hyphen_values = true)]
     pub key: String,
-    #[command(flatten)]
-    pub target: TargetArgs,
-    /// text or json
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub format: Format,
+    #[command(flatten)]
+    pub target: TargetArgs,
 }
 
 #[derive(Args, Debug)]
@@ -248,11 +248,11 @@ pub struct PutArgs {
     /// Time to live in seconds; 0 disables expiry, overriding the table's default
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub ttl: Option<Duration>,
-    #[command(flatten)]
-    pub target: TargetArgs,
-    /// text or json
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub format: Format,
+    #[command(flatten)]
+    pub target: TargetArgs,
 }
 
 #[derive(Args, Debug)]
@@ -266,11 +266,11 @@ pub struct DeleteArgs {
     /// Causal context from an earlier read or write; only the versions it covers are deleted
     #[arg(long)]
     pub context: Option<String>,
-    #[command(flatten)]
-    pub target: TargetArgs,
-    /// text or json
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub format: Format,
+    #[command(flatten)]
+    pub target: TargetArgs,
 }
 
 #[derive(Args, Debug)]
@@ -278,8 +278,6 @@ pub struct DeleteArgs {
     after_help = "Example: dunlin scan --table shop.baskets --limit 100\n--timeout applies to each page."
 )]
 pub struct ScanArgs {
-    #[command(flatten)]
-    pub target: TargetArgs,
     /// Read only this partition: its key and any leading clustering values, separated by colons
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     pub partition: Option<String>,
@@ -289,9 +287,11 @@ pub struct ScanArgs {
     /// Stop after this many rows
     #[arg(long)]
     pub limit: Option<u64>,
-    /// text or json (one object per line)
+    /// Output format; JSON has one object per line
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub format: Format,
+    #[command(flatten)]
+    pub target: TargetArgs,
 }
 
 fn parse_seconds(text: &str) -> anyhow::Result<Duration> {

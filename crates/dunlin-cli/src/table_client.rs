@@ -76,7 +76,7 @@ pub struct TargetArgs {
     /// Table, as table or keyspace.table
     #[arg(long, default_value = "dunlin.kv")]
     pub table: TableName,
-    /// ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, ANY [env: DUNLIN_CONSISTENCY] [default: QUORUM]
+    /// Consistency level: ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, ANY [env: DUNLIN_CONSISTENCY] [default: QUORUM]
     #[arg(long, value_name = "LEVEL")]
     pub consistency: Option<Consistency>,
     #[command(flatten)]

@@ -33,7 +33,7 @@ use serde::Serialize;
 use serde_json::Value;
 use session::{Members, NodeSession};
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
 /// Runs `nodetool` with a command line that starts with the program's name, and returns the exit status.
@@ -49,6 +49,11 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         .context("cannot start the async runtime")
         .and_then(|runtime| runtime.block_on(run(&cli)));
     dunlin_terminal::finish_as("nodetool", cli.format, done.map(|()| ExitCode::SUCCESS))
+}
+
+/// Returns whether `nodetool` has a subcommand of this name.
+pub fn has_subcommand(name: &OsStr) -> bool {
+    NodetoolCli::command().find_subcommand(name).is_some()
 }
 
 /// Executes the subcommand and prints its result.

@@ -278,7 +278,7 @@ async fn open(at: &NodeAddress, tls: Option<&ClientTls>, until: Instant) -> anyh
     let hint = || {
         format!(
             "no node responds at {at}: check that it is running and that this is its [admin] address \
-             (--host, --port)"
+             (--host HOST:PORT)"
         )
     };
     let opened = timeout_at(until, http::connect(&at.to_string())).await;

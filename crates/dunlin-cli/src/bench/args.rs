@@ -52,7 +52,7 @@ pub struct BenchArgs {
     /// Statements in flight per connection; with --rate, the maximum
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub pipeline: u32,
-    /// `synced` (acknowledge after fsync) or `buffered`
+    /// Acknowledge writes after fsync (`synced`) or before it (`buffered`)
     #[arg(long, default_value = "synced", value_parser = ["synced", "buffered"])]
     pub durability: String,
     /// Random seed for keys and values
@@ -79,10 +79,10 @@ pub struct BenchArgs {
     /// maximum latency; errors are written as comments
     #[arg(long, value_name = "FILE")]
     pub timeline: Option<PathBuf>,
-    /// text or json
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub format: Format,
-    /// ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, ANY [env: DUNLIN_CONSISTENCY] [default: QUORUM]
+    /// Consistency level: ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, ANY [env: DUNLIN_CONSISTENCY] [default: QUORUM]
     #[arg(long, value_name = "LEVEL")]
     pub consistency: Option<Consistency>,
     #[command(flatten)]

@@ -255,8 +255,9 @@ impl LocalClusterPlan {
 
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Example: dunlin local --nodes 5 --dir /tmp/five\nWithout --base-port node i listens on 127.0.0.i with the standard ports \
-    (client 9041, cql 9042, internode 7000, admin 7199).\nWith it all are on 127.0.0.1: node i (from 0) has client N+10i, internode N+10i+1, admin N+10i+2, cql N+10i+3."
+    after_help = "Example: dunlin local --nodes 5 --dir /tmp/five\nThe nodes listen on 127.0.0.1, 127.0.0.2 and so on, \
+    with the standard ports (client 9041, cql 9042, internode 7000, admin 7199).\nWith --base-port N all are on \
+    127.0.0.1: the first has client N, internode N+1, admin N+2 and cql N+3, and each next one ports that are 10 higher."
 )]
 pub struct LocalArgs {
     /// Number of nodes
