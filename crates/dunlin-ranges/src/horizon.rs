@@ -1,6 +1,6 @@
 //! The values with which a purge horizon is compared and reported (`docs/decisions/purge.md`).
 
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, Clock, ClockEpoch};
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, Clock, ClockEpoch, is_far_ahead};
 use dunlin_types::{Micros, Token, TokenRanges};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ impl PurgeTime {
 
     /// Returns whether `time` can only have been read from a clock that was ahead.
     pub fn is_future(self, time: Micros) -> bool {
-        time.before(CLOCK_ERROR_MAX) > self.now
+        is_far_ahead(time, self.now)
     }
 }
 
@@ -201,13 +201,23 @@ impl DeferredWrite {
         self.deleted_before_epoch(u64::MAX, time)
     }
 
-    /// Returns [`Self::deleted_from`] for the deletions that precede epoch `end`. One that follows a step back may be
-    /// dated as early as that step.
+    /// Returns [`Self::deleted_from`] for the deletions that precede epoch `end`.
     pub(crate) fn deleted_before_epoch(self, end: u64, time: PurgeTime) -> Micros {
+        self.earliest_date(end, time).before(time.margin / 2)
+    }
+
+    /// Returns whether a step back of the clocks may make the write look older than it is.
+    pub(crate) fn may_be_recent(self, time: PurgeTime) -> bool {
+        self.epoch > 0 || self.earliest_date(u64::MAX, time) < self.since
+    }
+
+    /// Returns the earliest date of a deletion before epoch `end`. One that follows a step back may be dated as early as
+    /// that step.
+    fn earliest_date(self, end: u64, time: PurgeTime) -> Micros {
         let steps = time.epoch.starts_after(self.epoch).filter(|(epoch, _)| *epoch < end);
         let is_step_forgotten = time.epoch.number.saturating_sub(self.epoch) > time.epoch.starts.len() as u64;
         let starts = steps.map(|(_, start)| start).chain(is_step_forgotten.then_some(Micros(0)));
-        starts.map(|start| start.max(self.timestamp)).fold(self.since, Micros::min).before(time.margin / 2)
+        starts.map(|start| start.max(self.timestamp)).fold(self.since, Micros::min)
     }
 }
 

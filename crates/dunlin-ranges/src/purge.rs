@@ -28,7 +28,7 @@
 use super::exchanges::RepairTimes;
 use super::files::{RepairRecords, SaveStatus, VnodeEpochs, VnodeRepairRecord};
 use super::horizon::{CopiedRecord, CopyRejection, DeferredWrite, LoweredHorizons, PurgeTime, Purged};
-use dunlin_types::runtime::CLOCK_ERROR_MAX;
+use dunlin_types::runtime::is_far_ahead;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -157,7 +157,7 @@ impl VnodeState {
         let mut is_lowered = false;
         for (epoch, start) in time.epoch.starts_after(self.epochs.current) {
             if self.step_back(PurgeTime { now: start, ..time }, epoch) {
-                self.epochs.is_unrepaired |= start < time.now.before(CLOCK_ERROR_MAX);
+                self.epochs.is_unrepaired |= is_far_ahead(time.now, start);
                 is_lowered = true;
             }
         }

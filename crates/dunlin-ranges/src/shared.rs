@@ -229,8 +229,8 @@ impl Ranges {
             (admission, effects) = states.admit(table, write, time);
             effects
         });
-        let may_be_recent = write.epoch > 0 || write.deleted_from(time) < write.since.before(time.margin / 2);
-        if matches!(admission, WriteAdmission::Obsolete | WriteAdmission::Undone) && may_be_recent {
+        if matches!(admission, WriteAdmission::Obsolete | WriteAdmission::Undone) && write.may_be_recent(time)
+        {
             self.count_decision(table, ReportedDecision::WriteDiscarded);
         }
         admission

@@ -12,7 +12,7 @@ use super::horizon::{
 use super::ownership::{Ownership, UnownedData};
 use super::purge::{ExchangeId, OwnedVnode, PurgeLimits, PurgeState, VnodeRepairStatus};
 use super::trust::{IncompleteRanges, LostMark, Rollback, Trust, UntrustedRanges};
-use dunlin_types::runtime::CLOCK_ERROR_MAX;
+use dunlin_types::runtime::is_far_ahead;
 use dunlin_types::{Hlc, HostId, Micros, TableId, Token, TokenRange, TokenRanges};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -351,7 +351,7 @@ impl RangeStates {
             let before = *at;
             if *at == own {
                 *at = confirmed;
-            } else if at.before(CLOCK_ERROR_MAX) > confirmed {
+            } else if is_far_ahead(*at, confirmed) {
                 *at = Micros(0);
             }
             if *at != before {

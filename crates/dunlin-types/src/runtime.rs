@@ -36,6 +36,12 @@ impl<I: Default + Unpin, T> Future for Tagged<I, T> {
 /// Largest error of a time by which data expires or is deleted. It is a quarter of the default purge margin.
 pub const CLOCK_ERROR_MAX: Duration = Duration::from_secs(60);
 
+/// Returns whether `time` is more than [`CLOCK_ERROR_MAX`] after `other`, so that no correct clock showed it first.
+#[inline]
+pub fn is_far_ahead(time: Micros, other: Micros) -> bool {
+    time.before(CLOCK_ERROR_MAX) > other
+}
+
 /// Largest error of the time by which a Paxos proposer decides whether a lease has ended.
 pub const LEASE_ERROR_MAX: Duration = Duration::from_secs(2);
 

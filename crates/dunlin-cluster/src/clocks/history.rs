@@ -6,7 +6,7 @@
 //! A step forward makes earlier dates look older than they are, so the offsets from before it are kept.
 
 use dunlin_types::Micros;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, ClockEpoch};
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, ClockEpoch, is_far_ahead};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ impl ClockHistory {
 
     /// Returns whether `time` is clearly before a confirmed time of this epoch.
     pub(crate) fn is_step_back(&self, time: Micros) -> bool {
-        time < self.highest.before(CLOCK_ERROR_MAX)
+        is_far_ahead(self.highest, time)
     }
 
     /// Returns the lowest offset of the last `period` of uptime.

@@ -17,6 +17,7 @@ pub(crate) mod votes;
 use crate::message::ClockSample;
 use dunlin_types::runtime::{
     BoxFuture, CLOCK_ERROR_MAX, Clock, ClockEpoch, LEASE_ERROR_MAX, Rng, Runtime, SharedRuntime, TaskHandle,
+    is_far_ahead,
 };
 use dunlin_types::{HostId, Micros, MonoTime};
 use history::ClockHistory;
@@ -348,7 +349,7 @@ impl Clock for ClusterClock {
     fn confirmed(&self, tolerance: Duration) -> Option<Micros> {
         let time = self.read_confirmed(tolerance)?;
         // Invariant T3: a step back begins an epoch before its time is used, however soon it is corrected.
-        if time < Micros(self.shared.highest_us.load(Ordering::Relaxed)).before(CLOCK_ERROR_MAX) {
+        if is_far_ahead(Micros(self.shared.highest_us.load(Ordering::Relaxed)), time) {
             drop(self.history());
         }
         Some(time)

@@ -29,7 +29,7 @@ use crate::load::foreground::ForegroundLoad;
 use crate::message::hints::{Hint, HintOutcome, lowest_timestamp};
 use crate::view::View;
 use dunlin_storage::fs::Fs;
-use dunlin_types::runtime::{CLOCK_ERROR_MAX, SharedRuntime, blocking};
+use dunlin_types::runtime::{CLOCK_ERROR_MAX, SharedRuntime, blocking, is_far_ahead};
 use dunlin_types::{Durability, HostId, KeyAddress, Micros, MonoTime, RecordBytes};
 use parking_lot::Mutex;
 use queue::{DIR, HintQueue};
@@ -153,14 +153,14 @@ impl HintStore {
     /// Returns the [`Hint::epoch`] of a write that is in progress, and began at the wall-clock time `began`.
     pub(crate) fn epoch_of(&self, began: Micros) -> u64 {
         let epoch = self.runtime.wall_epoch();
-        let has_stepped_back = began.before(CLOCK_ERROR_MAX) > self.runtime.wall();
+        let has_stepped_back = is_far_ahead(began, self.runtime.wall());
         epoch.saturating_sub(u64::from(has_stepped_back))
     }
 
     /// Builds the hint of such a write. Returns `None` if the record is invalid, or as [`Self::hint_of_any_age`] does.
     pub(crate) fn hint_of(&self, at: KeyAddress, record: &RecordBytes, began: Micros) -> Option<Hint> {
         // A write with a client's timestamp needs no confirmed time, so `began` may be far too late.
-        if self.runtime.confirmed(CLOCK_ERROR_MAX).is_none_or(|now| began.before(CLOCK_ERROR_MAX) > now) {
+        if self.runtime.confirmed(CLOCK_ERROR_MAX).is_none_or(|now| is_far_ahead(began, now)) {
             return self.hint_of_any_age(at, record, began);
         }
         Some(Hint { created: began, epoch: self.epoch_of(began), at, record: record.decode().ok()? })
