@@ -46,7 +46,8 @@ impl SimOptions {
             (self.faults, self.buggify, self.statements, self.internode_requests) = (0, false, 8192, 16_384);
         }
         let (watchers, request_fault_percent) = (rng.pick(&[1, 1, 2, 3]), rng.pick(&[0, 0, 10, 30]));
-        SimOptions { watchers, focus: Some(SimFocus { request_fault_percent, topology_change }), ..self }
+        let focus = SimFocus { request_fault_percent, withholds_hints: rng.chance(0.3), topology_change };
+        SimOptions { watchers, focus: Some(focus), ..self }
     }
 
     /// Makes the run short and its cluster small, with indexes on the main table or on collections.
@@ -64,7 +65,11 @@ impl SimOptions {
         if rng.chance(0.35) {
             self = SimOptions { clients: 0, ..self.with_collections() };
         }
-        let focus = SimFocus { request_fault_percent: rng.pick(&[0, 10, 30]), topology_change };
+        let focus = SimFocus {
+            request_fault_percent: rng.pick(&[0, 10, 30]),
+            withholds_hints: true,
+            topology_change,
+        };
         SimOptions { focus: Some(focus), ..self.with_indexes() }
     }
 

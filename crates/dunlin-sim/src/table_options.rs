@@ -131,6 +131,9 @@ pub struct SimFocus {
     /// Percentage of the internode requests of polls, index reads and writes that are delayed or rejected, in a run
     /// with faults.
     pub request_fault_percent: u64,
+    /// Whether no hints are delivered while those requests fail, so that replicas differ for seconds. That is always so
+    /// in a run with indexes.
+    pub withholds_hints: bool,
     /// Kind of fault that changes the topology early in the run.
     pub topology_change: Option<&'static str>,
 }

@@ -25,7 +25,7 @@ impl SimCluster {
         // Hints would otherwise repair most rows before an index query, or a read after a poll, finds that their
         // replicas differ.
         let needs_stale_replicas =
-            self.options.indexes.is_some() || self.options.planted == Some(Bug::WatchRepairsNothing);
+            self.options.indexes.is_some() || self.options.focus.is_some_and(|focus| focus.withholds_hints);
         if needs_stale_replicas && percent > 0 && delivers_hints(body) {
             return Some(rejection());
         }

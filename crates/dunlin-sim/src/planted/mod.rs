@@ -138,7 +138,7 @@ fn moving_options(drawn: &SimOptions, bug: Bug) -> Option<SimOptions> {
         Bug::RelayNotAwaited => SimOptions { nodes: 6, replicas: [3, 3], ..moving },
         Bug::RelayAcknowledgesForAll => relaying,
         Bug::RelayHidesFailures => SimOptions {
-            focus: Some(SimFocus { request_fault_percent: 50, topology_change: None }),
+            focus: Some(SimFocus { request_fault_percent: 50, ..SimFocus::default() }),
             ..relaying
         },
         Bug::CenterHintReachesOne => SimOptions {
@@ -341,7 +341,7 @@ fn single_replica(drawn: SimOptions) -> SimOptions {
 /// Adjusts run options so that many writes reach only one replica, and quorum reads come in pairs.
 fn read_repair_options(drawn: SimOptions) -> SimOptions {
     SimOptions {
-        focus: Some(SimFocus { request_fault_percent: 50, topology_change: None }),
+        focus: Some(SimFocus { request_fault_percent: 50, ..SimFocus::default() }),
         mode: TableMode::LastWriteWins,
         nodes: 5,
         joiners: 0,
@@ -366,7 +366,7 @@ fn index_options(drawn: SimOptions, bug: Bug) -> SimOptions {
         ..with_faults(&single_replica(drawn), &[])
     };
     // Rejected writes leave replicas stale.
-    let focus = Some(SimFocus { request_fault_percent: 25, topology_change: None });
+    let focus = Some(SimFocus { request_fault_percent: 25, ..SimFocus::default() });
     let diverging = SimOptions { focus, replicas: [3, 0], ..base.clone() };
     match bug {
         Bug::SilentIndexReplicaUnasked => SimOptions { nodes: 3, ..diverging },
@@ -402,7 +402,7 @@ fn watch_options(drawn: SimOptions, bug: Bug) -> SimOptions {
         // writes are repaired by a read before that poll, and scans read all keys after it. A coordinator still repairs
         // its own replica, so more nodes have none.
         Bug::WatchRepairsNothing => SimOptions {
-            focus: Some(SimFocus { request_fault_percent: 50, topology_change: None }),
+            focus: Some(SimFocus { request_fault_percent: 50, withholds_hints: true, topology_change: None }),
             nodes: 5,
             replicas: [3, 0],
             write_levels: vec![(Consistency::One, 1)],
