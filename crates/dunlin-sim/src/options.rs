@@ -20,7 +20,7 @@ pub(crate) const LONG_GC_GRACE_S: u64 = 864_000;
 /// The `gc_grace_seconds` that the fault `grace` sets for a while. No table is created with it.
 pub(crate) const RAISED_GC_GRACE_S: u64 = LONG_GC_GRACE_S + 1;
 
-/// A `repair.clock_step_hold_s` that outlasts the faults of a run, and ends twice while it heals.
+/// A `repair.clock_step_hold_s` that outlasts the faults of a run, and ends while it heals.
 pub(crate) const CLOCK_STEP_HOLD_S: u64 = 45;
 
 /// Fault kinds under which every replica keeps responding, only more slowly.

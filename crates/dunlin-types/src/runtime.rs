@@ -107,7 +107,7 @@ pub trait Clock: Send + Sync {
     }
 
     /// Returns a time after every start of this node at which its own clock may have been behind; zero if there was
-    /// none. It is known once [`Self::steady`] is.
+    /// none, and the maximum time until that is known.
     fn late_start(&self) -> Micros {
         Micros(0)
     }

@@ -7,11 +7,9 @@
 //! the bare runtime, so write timestamps, expiry and ages all use cluster time.
 //!
 //! Cluster time is a best guess. Whatever cannot be undone uses it only when a majority of the members confirms it
-//! (`votes`), and whatever deletes by age also disregards its recent forward steps (`steady`). Its steps
-//! are recorded in `history`.
+//! (`votes`), and whatever deletes by age also disregards its recent forward steps (`history`).
 
 pub(crate) mod history;
-pub(crate) mod steady;
 pub(crate) mod votes;
 
 use crate::message::ClockSample;
@@ -20,13 +18,12 @@ use dunlin_types::runtime::{
     is_far_ahead,
 };
 use dunlin_types::{HostId, Micros, MonoTime};
-use history::ClockHistory;
+use history::{ClockHistory, offset_of, steady_limit, time_at};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
-use steady::STEP_FOLLOWED_US;
 use tokio::sync::Notify;
 use votes::{ClockReading, ClockVoter, ClockVotes, distance};
 
@@ -68,7 +65,7 @@ struct Readings {
     majority: (AtomicI64, AtomicI64),
     /// Offset of this node's clock when `majority` was computed.
     own: AtomicI64,
-    /// Offset that the steady time follows; `i64::MIN` until it is known, and `i64::MAX` if no step is held.
+    /// Copy of [`ClockHistory::lowest`].
     lowest: AtomicI64,
     late_start_us: AtomicU64,
     /// Signalled when a clock has stepped, so that the other readings may be outdated too.
@@ -136,12 +133,13 @@ impl ClusterClock {
 
     /// Returns the values that are sent to peers.
     pub(crate) fn sample(&self) -> ClockSample {
-        let lowest = Some(self.shared.lowest.load(Ordering::Relaxed));
-        let lowest = lowest.filter(|offset| ![i64::MIN, i64::MAX].contains(offset));
+        // Under one lock, so that the offset is never from before the epoch.
+        let (history, mono) = (self.history(), micros(self.mono()));
+        let lowest = Some(history.lowest(mono)).filter(|offset| ![i64::MIN, i64::MAX].contains(offset));
         ClockSample {
             wall: self.inner.wall(),
-            lowest: lowest.map(|offset| time_at(micros(self.mono()), offset)),
-            epoch: self.epoch(),
+            lowest: lowest.map(|offset| time_at(mono, offset)),
+            epoch: history.epoch,
         }
     }
 
@@ -154,7 +152,7 @@ impl ClusterClock {
         sent: MonoTime,
         received: MonoTime,
     ) {
-        self.change_history(|history| history.adopt(micros(received), sample.epoch));
+        self.change_history(|history| history.adopt(micros(received), sample));
         let took = received.since(sent);
         let Ok(wall) = i64::try_from(sample.wall.0) else { return };
         if took > VOTE_ROUND_TRIP_MAX {
@@ -163,8 +161,8 @@ impl ClusterClock {
         // Assume that the peer read its clock halfway through the round trip.
         let offset = wall.saturating_sub(micros(sent.after(took / 2)));
         let lowest = sample.lowest.map(|time| offset_of(time, micros(received)));
-        let reading =
-            ClockReading { offset, error: (took / 2).as_micros() as i64, own: self.offsets().0, lowest };
+        let error = (took / 2).as_micros() as i64;
+        let reading = ClockReading { offset, error, own: self.offsets().0, lowest, epoch: sample.epoch };
         let mut peers = self.shared.peers.lock();
         peers.votes.readings.insert(host, reading);
         if took <= ROUND_TRIP_MAX
@@ -183,18 +181,12 @@ impl ClusterClock {
         self.update_bounds(&peers);
     }
 
-    /// Sets the offset from the monotonic clock that [`Clock::steady`] follows.
-    pub(crate) fn set_lowest(&self, offset: i64) {
-        self.shared.lowest.store(offset, Ordering::Relaxed);
-    }
-
     /// Returns the history, brought up to the present.
     pub(crate) fn history(&self) -> MutexGuard<'_, ClockHistory> {
         // The time is read under the lock, so that no reading from before a step is recorded after it.
         let mut history = self.shared.history.lock();
         if let Some(time) = self.read_confirmed(CLOCK_ERROR_MAX) {
-            let mono = micros(self.mono());
-            history.observe(mono, time, offset_of(time, mono));
+            history.observe(micros(self.mono()), time);
         }
         self.publish(&history);
         history
@@ -224,6 +216,7 @@ impl ClusterClock {
 
     /// Copies from the locked history what is read without the lock. A reader of the time also sees its epoch.
     fn publish(&self, history: &ClockHistory) {
+        self.shared.lowest.store(history.lowest(micros(self.mono())), Ordering::Relaxed);
         self.shared.epoch_number.store(history.epoch.number, Ordering::Relaxed);
         self.shared.highest_us.store(history.highest.0, Ordering::Release);
     }
@@ -232,14 +225,12 @@ impl ClusterClock {
         self.shared.late_start_us.store(time.0, Ordering::Relaxed);
     }
 
-    /// Returns the lowest offset that any peer has reported.
-    pub(crate) fn lowest_of_peers(&self) -> Option<i64> {
-        self.shared.peers.lock().votes.readings.values().filter_map(|reading| reading.lowest).min()
-    }
-
-    /// Returns the highest offset that has lasted on more than half of the other members.
-    pub(crate) fn lasting_offset(&self) -> Option<i64> {
-        self.shared.peers.lock().votes.lasting_offset()
+    /// Lets the steady time follow a forward step that has lasted on more than half of the other members.
+    pub(crate) fn follow_peers(&self) {
+        self.change_history(|history| {
+            let lasting = self.shared.peers.lock().votes.lasting_offset(history.epoch);
+            history.raise(lasting);
+        });
     }
 
     /// Waits until this node's clock or a peer's has stepped.
@@ -319,15 +310,6 @@ fn corrected(own: i64, agreed: i64) -> i64 {
     if own.abs_diff(agreed) > SKEW_MAX_US { agreed } else { own }
 }
 
-fn time_at(mono: i64, offset: i64) -> Micros {
-    Micros(u64::try_from(mono.saturating_add(offset)).unwrap_or(0))
-}
-
-/// Returns the offset of `time` from the monotonic time `mono`.
-pub(crate) fn offset_of(time: Micros, mono: i64) -> i64 {
-    i64::try_from(time.0).unwrap_or(i64::MAX).saturating_sub(mono)
-}
-
 /// Returns a monotonic time in microseconds.
 pub(crate) fn micros(at: MonoTime) -> i64 {
     i64::try_from(at.0 / 1000).unwrap_or(i64::MAX)
@@ -358,7 +340,7 @@ impl Clock for ClusterClock {
     /// Implements invariant T2: a forward step of the confirmed time deletes nothing until it has lasted.
     fn steady(&self) -> Option<Micros> {
         let lowest = Some(self.shared.lowest.load(Ordering::Relaxed)).filter(|offset| *offset > i64::MIN)?;
-        let latest = time_at(micros(self.mono()), lowest.saturating_add(STEP_FOLLOWED_US));
+        let latest = steady_limit(micros(self.mono()), lowest);
         Some(self.confirmed(CLOCK_ERROR_MAX)?.min(latest))
     }
 
@@ -366,7 +348,7 @@ impl Clock for ClusterClock {
         let (steady, mono) = (self.steady()?, micros(self.mono()));
         let holds_steps = self.shared.lowest.load(Ordering::Relaxed) < i64::MAX;
         let lowest = self.shared.history.lock().lowest_within(mono, lifetime).filter(|_| holds_steps);
-        Some(lowest.map_or(steady, |at| steady.min(time_at(mono, at.saturating_add(STEP_FOLLOWED_US)))))
+        Some(lowest.map_or(steady, |at| steady.min(steady_limit(mono, at))))
     }
 
     /// Implements invariant T3.

@@ -123,7 +123,9 @@ fn offset_has_lasted_if_most_other_members_report_it() {
             let sample = sample(Micros(NOON), Some(Micros(*lowest)));
             clocks.record_sample(host(n), sample, MonoTime(0), MonoTime(0));
         }
-        assert_eq!(clocks.lasting_offset(), expected, "{reports:?} of {peers}");
+        let lasting = |epoch| clocks.shared.peers.lock().votes.lasting_offset(epoch);
+        assert_eq!(lasting(ClockEpoch::default()), expected, "{reports:?} of {peers}");
+        assert_eq!(lasting(ClockEpoch::default().followed_at(Micros(1))), None, "they know of no step back");
     }
 }
 

@@ -4,6 +4,7 @@
 
 use dunlin_types::HostId;
 use dunlin_types::consistency::majority;
+use dunlin_types::runtime::ClockEpoch;
 use std::collections::BTreeMap;
 
 /// A member whose clock counts towards the majority that confirms the time.
@@ -26,8 +27,10 @@ pub(super) struct ClockReading {
     pub(super) error: i64,
     /// This node's own clock at that moment.
     pub(super) own: i64,
-    /// Lower bound of the peer's lowest offset (see `steady`), if it has one.
+    /// Lower bound of the peer's lowest offset (see `history`), if it has one.
     pub(super) lowest: Option<i64>,
+    /// The epoch that the peer knew.
+    pub(super) epoch: ClockEpoch,
 }
 
 impl ClockReading {
@@ -64,13 +67,14 @@ impl ClockVotes {
         spans.get(..needed)?.iter().copied().reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
     }
 
-    /// Returns the highest offset that has lasted on more than half of the other members.
-    pub(super) fn lasting_offset(&self) -> Option<i64> {
+    /// Returns the highest offset that has lasted on more than half of the other members. Only those count that
+    /// know of the same steps back.
+    pub(super) fn lasting_offset(&self, epoch: ClockEpoch) -> Option<i64> {
         let of_peer = |voter: &ClockVoter| match voter {
             ClockVoter::Own => None,
-            ClockVoter::Peer(host) | ClockVoter::Absent(host) => {
-                Some(self.readings.get(host).and_then(|reading| reading.lowest))
-            }
+            ClockVoter::Peer(host) | ClockVoter::Absent(host) => Some(
+                self.readings.get(host).and_then(|reading| reading.lowest.filter(|_| reading.epoch == epoch)),
+            ),
         };
         let mut offsets: Vec<Option<i64>> = self.voters.iter().filter_map(of_peer).collect();
         offsets.sort_unstable();

@@ -1,9 +1,8 @@
-//! The task that maintains the node's steady time and the time of its last late start, and saves them in
-//! `system/time` with the history of the clocks.
+//! The task that keeps the history of the clocks current, and saves it in `system/time` with the time of the node's last
+//! late start.
 
-use crate::clocks::history::ClockHistory;
-use crate::clocks::steady::SteadyTime;
-use crate::clocks::{micros, offset_of};
+use crate::clocks::history::{ClockHistory, offset_of};
+use crate::clocks::micros;
 use crate::membership::parts::MembershipParts;
 use crate::membership::shared::MembershipCore;
 use dunlin_storage::state_file::StateFile;
@@ -19,8 +18,6 @@ const FILE: StateFile<TimeFile> = StateFile::json(TIME_FILE, 1).with_digest();
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two writes of the file. After a restart, the steady time has lost up to this much.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
-/// Time in which the peers follow a step back, and report their lower offsets.
-const STEP_REPORTED_WITHIN: Duration = Duration::from_secs(60);
 /// Step that is saved without waiting for the interval, in microseconds.
 const STEP_SAVED_US: u64 = 10_000_000;
 
@@ -38,16 +35,12 @@ struct StoredTimes {
     generation: u64,
     /// See [`dunlin_types::runtime::Clock::late_start`].
     late_start_us: u64,
-    /// The state for a monotonic clock that is zero when the file is written.
-    steady: SteadyTime,
 }
 
 /// The state from which the task starts.
 #[derive(Clone, Copy)]
 pub(super) struct TimeKeeper {
     stored: Option<StoredTimes>,
-    /// Epoch in the file. The history may adopt a later one from a peer before the task runs.
-    epoch: ClockEpoch,
     /// Monotonic time at which the file was read.
     started: i64,
 }
@@ -61,65 +54,25 @@ impl TimeKeeper {
         });
         let started = micros(parts.runtime.mono());
         let (stored, history) = file.map(|file| (file.times, file.history)).unzip();
-        let history = history.unwrap_or_default();
-        let epoch = history.epoch;
-        parts.clocks.set_history(history.rebased(-started));
-        if parts.settings.clock_step_hold.is_zero() {
-            parts.clocks.set_lowest(i64::MAX);
-        } else if let Some(file) = stored {
-            parts.clocks.set_lowest(file.steady.rebased(-started).lowest());
-        }
-        TimeKeeper { stored, epoch, started }
+        let mut history = history.unwrap_or_default().rebased(-started);
+        history.hold = parts.settings.clock_step_hold;
+        parts.clocks.set_history(history);
+        TimeKeeper { stored, started }
     }
 
-    /// Maintains the steady time from the first confirmed time on, until the future is dropped.
+    /// Maintains the history from the first confirmed time on, until the future is dropped.
     pub(super) async fn run(self, core: Arc<MembershipCore>) {
-        let (runtime, clocks, hold) = (&*core.runtime, &core.clocks, core.settings.clock_step_hold);
+        let (runtime, clocks) = (&*core.runtime, &core.clocks);
         let Some(first) = wait_confirmed(runtime, Duration::MAX).await else { return };
-        let mono = micros(runtime.mono());
-        let late_start = self.late_start(&core, first, mono);
+        let late_start = self.late_start(&core, first, micros(runtime.mono()));
         clocks.set_late_start(late_start);
-        let mut steady = match self.stored {
-            Some(file) => file.steady.rebased(-self.started),
-            // All clocks may be ahead just now.
-            None => SteadyTime::new(
-                mono,
-                offset_of(first, mono).min(clocks.lowest_of_peers().unwrap_or(i64::MAX)),
-            ),
-        };
-        let (mut epoch, mut offset) = (self.epoch, offset_of(first, mono));
         let mut saved: Option<(MonoTime, ClockEpoch, [i64; 2])> = None;
-        let (mut stepped, mut is_first_check): (Option<MonoTime>, bool) = (None, true);
         loop {
+            clocks.follow_peers();
+            let history = clocks.history().clone();
             let now = runtime.mono();
             let mono = micros(now);
-            let history = clocks.history().clone();
-            if let Some(time) = runtime.confirmed(CLOCK_ERROR_MAX) {
-                offset = offset_of(time, mono);
-                // The peers' offsets may still be from before a step back.
-                if stepped.is_none_or(|at| now.since(at) >= hold.min(STEP_REPORTED_WITHIN)) {
-                    steady.raise(clocks.lasting_offset().unwrap_or(i64::MIN));
-                }
-                steady.observe(mono, offset, hold);
-                if epoch.number < history.epoch.number {
-                    // This node may have been down from a step back until the clocks went forward again.
-                    steady.observe(mono, offset.min(clocks.lowest_of_peers().unwrap_or(i64::MAX)), hold);
-                    if !is_first_check {
-                        // They may also have done so between two checks, so that no node has seen the lower offset.
-                        let starts = history.epoch.starts_after(epoch.number);
-                        steady.observe(
-                            mono,
-                            starts.map(|(_, at)| offset_of(at, mono)).fold(offset, i64::min),
-                            hold,
-                        );
-                        stepped = Some(now);
-                    }
-                }
-                (epoch, is_first_check) = (history.epoch, false);
-            }
-            let lowest = if hold.is_zero() { i64::MAX } else { steady.lowest() };
-            clocks.set_lowest(lowest);
-            let offsets = [lowest, offset];
+            let (epoch, offsets) = (history.epoch, [history.lowest(mono), offset_of(history.highest, mono)]);
             let is_due = saved.is_none_or(|(at, saved_epoch, before)| {
                 let has_stepped =
                     before.iter().zip(offsets).any(|(old, new)| old.abs_diff(new) > STEP_SAVED_US);
@@ -127,8 +80,7 @@ impl TimeKeeper {
             });
             if is_due {
                 let (fs, generation) = (core.fs.clone(), core.identity.generation().0);
-                let times =
-                    StoredTimes { generation, late_start_us: late_start.0, steady: steady.rebased(mono) };
+                let times = StoredTimes { generation, late_start_us: late_start.0 };
                 let file = TimeFile { times, history: history.rebased(mono) };
                 // The store reports a failing disk, and the next check tries again.
                 if let Ok(Ok(())) = core.run_blocking(move || Ok(FILE.save(&*fs, &file))).await {

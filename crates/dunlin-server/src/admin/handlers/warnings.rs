@@ -316,7 +316,7 @@ pub(super) fn held_clock_step(node: &Node, lag_s_min: u64) -> Option<String> {
     let lag_s = age_s(node, node.runtime.steady()?);
     (lag_s >= lag_s_min).then(|| {
         format!(
-            "the clocks stepped forward, or most nodes were down: for one or two times repair.clock_step_hold_s, \
+            "the clocks stepped forward, or most nodes were down: for repair.clock_step_hold_s, \
              this node deletes old data {lag_s} s later than usual; if the clocks are right, no action is needed"
         )
     })
