@@ -190,8 +190,8 @@ sections! {
         /// Seconds that a tombstone is kept in addition to the table's `gc_grace_seconds`. Must exceed the
         /// maximum message delay plus the maximum clock error.
         pub purge_margin_s: u64 = 240,
-        /// Seconds of uptime for which nothing is deleted by age on account of a forward step of the cluster's time; 0
-        /// accepts a step at once.
+        /// Seconds of uptime for which nothing is deleted by age on account of a forward step of the cluster's time; at
+        /// least 300. In the simulator, 0 accepts a step at once.
         pub clock_step_hold_s: u64 = 24 * 3600,
         /// Seconds within which all data is read again and compared with its Merkle trees; 0 disables this.
         pub verify_interval_s: u64 = 7 * 24 * 3600,

@@ -51,11 +51,22 @@ impl Config {
     ///
     /// Returns the first invalid value.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        self.errors().into_iter().next().map_or(Ok(()), Err)
+        self.invalid_values().0.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Returns an error for each invalid value.
+    /// Returns an error for each invalid value of an operator's configuration. Unlike [`Config::validate`], it also
+    /// rejects what is safe only in a simulation, where retries follow within seconds.
     pub fn errors(&self) -> Vec<ConfigError> {
+        let mut found = self.invalid_values();
+        let receipt_s = dunlin_cas::RECEIPT_LIFETIME_US / 1_000_000;
+        let message = format!(
+            "must be {receipt_s} or more: a step of the clocks could make a retried increment count twice"
+        );
+        found.require("repair.clock_step_hold_s", self.repair.clock_step_hold_s >= receipt_s, message);
+        found.0
+    }
+
+    fn invalid_values(&self) -> InvalidValues {
         let mut found = InvalidValues::default();
         found.check_text("cluster.name", &self.cluster.name, 256);
         found.check_text("node.name", &self.node.name, 253);
@@ -83,7 +94,7 @@ impl Config {
         check_client_exposure(&self.client, &mut found);
         check_client_tls(&self.client, &mut found);
         check_admin_exposure(&self.admin, &mut found);
-        found.0
+        found
     }
 
     /// Returns warnings about settings that are valid but possibly unintended.
@@ -108,13 +119,6 @@ impl Config {
             notes.push(format!(
                 "limits.statement_size_max is {statement}, so no value can reach the {value} allowed by \
                  limits.value_size_max"
-            ));
-        }
-        let receipt_s = dunlin_cas::RECEIPT_LIFETIME_US / 1_000_000;
-        if self.repair.clock_step_hold_s < receipt_s {
-            notes.push(format!(
-                "repair.clock_step_hold_s is below {receipt_s}: if the clocks step forward, a retried increment or \
-                 conditional statement can be applied twice"
             ));
         }
         if self.log.level.eq_ignore_ascii_case("off") {

@@ -127,9 +127,14 @@ fn plaintext_on_a_public_address_requires_opt_in() {
 }
 
 #[test]
+fn clock_steps_must_be_held_for_as_long_as_a_receipt_lasts() {
+    check_error("[repair]\nclock_step_hold_s = 299\n", "must be 300 or more");
+    parse("[repair]\nclock_step_hold_s = 300\n").unwrap();
+}
+
+#[test]
 fn possibly_unintended_settings_produce_warnings() {
     let notes = |text: &str| parse(text).unwrap().warnings().join("\n");
-    assert!(notes("[repair]\nclock_step_hold_s = 299").contains("can be applied twice"));
     let empty = notes("");
     assert!(empty.contains("a cluster of its own") && empty.contains("dunlin-data"), "{empty}");
     let usual = "[cluster]\nseeds = ['n1:7000']\n[node]\ndata_dir = '/var/lib/dunlin'\n";

@@ -102,7 +102,7 @@ const KEYS: &[(&str, &str, KeyEffect)] = &[
     ("replication.hints_rate", "'7 MiB'", Settings),
     ("repair.interval_s", "7", Settings),
     ("repair.purge_margin_s", "700", Settings),
-    ("repair.clock_step_hold_s", "7", Settings),
+    ("repair.clock_step_hold_s", "700", Settings),
     ("repair.verify_interval_s", "7", Settings),
     ("repair.stream_rate", "'7 MiB'", Settings),
     ("gossip.interval_ms", "300", Settings),
