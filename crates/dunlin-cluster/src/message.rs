@@ -53,6 +53,8 @@ pub struct ClockSample {
     pub lowest: Option<Micros>,
     /// The latest epoch that it knows.
     pub epoch: ClockEpoch,
+    /// Its [`highest_steady`](dunlin_types::runtime::Clock::highest_steady) time.
+    pub highest_steady: Micros,
 }
 
 /// Payload of [`MembershipMessage::History`], the handshake that detects a rollback.

@@ -96,6 +96,12 @@ pub trait Clock: Send + Sync {
         self.steady()
     }
 
+    /// Returns the highest steady time that any member is known to have had; zero if none is. Nothing was purged or
+    /// folded up to a later time.
+    fn highest_steady(&self) -> Micros {
+        Micros(0)
+    }
+
     /// Returns the epoch of the confirmed time.
     fn epoch(&self) -> ClockEpoch {
         ClockEpoch::default()

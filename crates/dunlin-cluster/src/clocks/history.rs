@@ -31,6 +31,8 @@ pub(crate) struct ClockHistory {
     pub(crate) epoch: ClockEpoch,
     /// Highest confirmed time of the epoch; zero if this node has had none.
     pub(crate) highest: Micros,
+    /// Highest steady time of any member, in any epoch.
+    pub(super) highest_steady: Micros,
     /// Offsets from the monotonic clock, each with the monotonic time until which it lasted. Both are ascending.
     offsets: Vec<(i64, i64)>,
     /// An offset that has lasted on most peers. No lower one was recorded since.
@@ -51,6 +53,7 @@ impl ClockHistory {
         }
         self.highest = if is_step_back { time } else { self.highest.max(time) };
         self.record(mono, offset);
+        self.highest_steady = self.highest_steady.max(time.min(steady_limit(mono, self.lowest(mono))));
     }
 
     /// Records the offset that applies from `mono` on. The previous one has lasted until then.
@@ -75,7 +78,12 @@ impl ClockHistory {
     }
 
     /// Takes note of a peer's sample. A step back counts here too, even if it was corrected before this node saw it.
-    pub(crate) fn adopt(&mut self, mono: i64, ClockSample { epoch, lowest, .. }: ClockSample) {
+    pub(crate) fn adopt(
+        &mut self,
+        mono: i64,
+        ClockSample { epoch, lowest, highest_steady, .. }: ClockSample,
+    ) {
+        self.highest_steady = self.highest_steady.max(highest_steady);
         let (known, mut missed) = (self.epoch, None);
         if epoch.number > known.number {
             self.epoch = epoch;
@@ -167,7 +175,8 @@ mod tests {
     }
 
     fn sample(peer: &ClockHistory, mono: i64) -> ClockSample {
-        ClockSample { wall: peer.highest, lowest: Some(time_at(mono, peer.lowest(mono))), epoch: peer.epoch }
+        let lowest = (!peer.hold.is_zero()).then(|| time_at(mono, peer.lowest(mono)));
+        ClockSample { wall: peer.highest, lowest, epoch: peer.epoch, highest_steady: peer.highest_steady }
     }
 
     fn restarted(history: ClockHistory, mono: i64) -> ClockHistory {
@@ -227,6 +236,17 @@ mod tests {
         assert_eq!(told.lowest(DAY), 190 * DAY);
         observe(&mut told, DAY, 101 * DAY);
         assert_eq!(told.lowest(DAY), 100 * DAY, "a step back is followed at once");
+    }
+
+    #[test]
+    fn highest_steady_time_outlasts_a_step_back_and_leaves_out_a_short_step_forward() {
+        let mut peer = running();
+        for (mono, day) in [(1, 900), (2, 50)] {
+            observe(&mut peer, mono * SECOND, day * DAY);
+        }
+        let mut other = ClockHistory::default();
+        other.adopt(0, sample(&peer, 2 * SECOND));
+        assert_eq!(restarted(other, 0).highest_steady.0 / DAY as u64, 90);
     }
 
     #[test]

@@ -140,6 +140,7 @@ impl ClusterClock {
             wall: self.inner.wall(),
             lowest: lowest.map(|offset| time_at(mono, offset)),
             epoch: history.epoch,
+            highest_steady: history.highest_steady,
         }
     }
 
@@ -349,6 +350,10 @@ impl Clock for ClusterClock {
         let holds_steps = self.shared.lowest.load(Ordering::Relaxed) < i64::MAX;
         let lowest = self.shared.history.lock().lowest_within(mono, lifetime).filter(|_| holds_steps);
         Some(lowest.map_or(steady, |at| steady.min(steady_limit(mono, at))))
+    }
+
+    fn highest_steady(&self) -> Micros {
+        self.shared.history.lock().highest_steady
     }
 
     /// Implements invariant T3.

@@ -53,7 +53,7 @@ impl Runtime for ManualClockRuntime {
 }
 
 fn sample(wall: Micros, lowest: Option<Micros>) -> ClockSample {
-    ClockSample { wall, lowest, epoch: ClockEpoch::default() }
+    ClockSample { wall, lowest, epoch: ClockEpoch::default(), highest_steady: Micros(0) }
 }
 
 fn host(n: u64) -> HostId {

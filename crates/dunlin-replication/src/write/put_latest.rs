@@ -8,7 +8,7 @@ use crate::message::IdempotentWrite;
 use crate::quorum::errors::{not_started_error, rejection_error};
 use crate::quorum::target::RequestTarget;
 use crate::replica::local::later_write;
-use dunlin_types::runtime::{MaybeReady, boxed, timeout};
+use dunlin_types::runtime::{MaybeReady, boxed, is_far_ahead, timeout};
 use dunlin_types::{ClusterError, ConflictMode, Consistency, Key, Micros, MonoTime};
 use std::sync::Arc;
 
@@ -104,8 +104,9 @@ impl Coordinator {
         }
         let counts_hints = target.level == Consistency::Any || !target.fallbacks.is_empty();
         if counts_hints && request.table.conflicts == ConflictMode::LastWriteWins && request.adds_element() {
-            // If the clocks were once ahead, a fold may have reached beyond the present.
-            fanout.needs_replicas |= self.core.ranges.highest_purge_floor() > before;
+            // If the clocks were once ahead, a fold may have reached beyond the present, here or on any node.
+            fanout.needs_replicas |= self.core.ranges.highest_purge_floor() > before
+                || is_far_ahead(self.core.runtime.highest_steady(), fanout.write.made);
         }
         fanout
     }

@@ -279,3 +279,23 @@ fn step_back_that_one_node_has_used_holds_the_steady_time_of_all_however_short_i
         assert!((0..3).all(|machine| lag_s(&script, machine) > 29 * 86_400));
     });
 }
+
+#[test]
+fn node_that_purged_nothing_counts_no_hint_for_an_element_after_all_clocks_were_ahead() {
+    const ADD: &str = "UPDATE ks.s USING CONSISTENCY ANY SET s = s + {1} WHERE k = 'a'";
+    let options = SimOptions { repair_interval_s: 0, ..script::options(4) };
+    script::run(options, "'dc1': 3", |script| async move {
+        script.execute(0, "CREATE TABLE ks.s (k text PRIMARY KEY, s set<int>)").await;
+        let owners = script.owners(0);
+        let outsider = (0..4).find(|machine| !owners.contains(machine)).expect("three of four are owners");
+        script.set_filter(|envelope| !matches!(envelope.request, ReplicaRequest::Merge(_)));
+        script.execute(outsider, ADD).await;
+        for micros in [MONTH, 0] {
+            script.set_clocks(&script.machines(), micros);
+            script.sleep(5).await;
+        }
+        script.try_execute(outsider, ADD).await.expect_err("a fold could hide the element");
+        script.set_filter(|_| true);
+        script.execute(outsider, ADD).await;
+    });
+}
