@@ -86,7 +86,7 @@ impl Coordinator {
     ///
     /// # Errors
     ///
-    /// Also fails if the stored row cannot be read at `level`.
+    /// Also fails if the stored row cannot be read at `level`. A folded record needs all replicas, whatever `level` is.
     pub async fn restore_foreign_record(
         &self,
         table: &TableDef,
@@ -101,7 +101,10 @@ impl Coordinator {
         else {
             return self.restore_record(table, key, record, level, timeout).await.map(|()| true);
         };
-        let def = Arc::clone(&self.target(self.core.views.load(), table, &key, level)?.table.def);
+        let target = self.target(self.core.views.load(), table, &key, level)?;
+        // Invariant R12: any replica may be the only one with an element that the folded ranges would hide.
+        let level = if has_floor && target.replicas.hosts.len() > 1 { Consistency::All } else { level };
+        let def = Arc::clone(&target.table.def);
         let read = GetRequest::new(&def, key.clone(), level, timeout);
         let (stored, now) = (self.read_stored_row(&read).await?, self.core.runtime.wall());
         let conflicts_with =

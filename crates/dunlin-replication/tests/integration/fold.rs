@@ -169,6 +169,22 @@ fn restore_from_another_table_fails_if_a_fold_would_hide_an_element() {
 }
 
 #[test]
+fn restore_of_a_folded_row_from_another_table_needs_all_replicas() {
+    let cluster = RequestTestCluster::new(3, 3).with_wide_table(ConflictMode::LastWriteWins);
+    let table = &*cluster.rows;
+    cluster.mark_down(0, &[2]);
+    cluster.sim.run(async {
+        let (coordinator, timeout) = (&cluster.nodes[0].coordinator, Duration::from_secs(5));
+        let key = table.storage_key(&key("p"), &suffix(1)).unwrap();
+        for (record, is_restored) in [(folded_row(table), false), (row(&[(3, 4, true)]), true)] {
+            let restored =
+                coordinator.restore_foreign_record(table, key.clone(), record, Consistency::Quorum, timeout);
+            assert_eq!(restored.await.ok(), is_restored.then_some(true));
+        }
+    });
+}
+
+#[test]
 fn hints_acknowledge_no_element_while_a_fold_may_lie_in_the_future() {
     let cluster = RequestTestCluster::new(4, 3).with_wide_table(ConflictMode::LastWriteWins);
     cluster.mark_down(0, &[1, 2, 3]);
