@@ -188,6 +188,9 @@ impl TombstonePurger {
             let id = table.def.id;
             let lifetime = config.repair.tombstone_life(table.def.gc_grace_s);
             let step_us = (lifetime / STEPS).as_micros() as u64;
+            // Invariant T2: a hint disregards the forward steps of its whole lifetime, so its deletion must too.
+            let steady = runtime.steady_for(lifetime).unwrap_or_default();
+            let settled = settled.min(steady.before(config.repair.purge_margin));
             let owned = view.owned(table);
             let statuses = ranges.read(|states| states.statuses(id, owned));
             for (vnode, status) in owned.iter().zip(&statuses) {

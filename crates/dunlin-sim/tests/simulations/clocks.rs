@@ -299,3 +299,20 @@ fn node_that_purged_nothing_counts_no_hint_for_an_element_after_all_clocks_were_
         script.execute(outsider, ADD).await;
     });
 }
+
+#[test]
+fn horizon_stays_before_the_hints_of_clocks_that_were_behind_for_the_whole_grace_period() {
+    let options = SimOptions { clock_step_hold_s: 10, ..script::options(3) };
+    script::run(options, "'dc1': 3", |script| async move {
+        script.execute(0, "ALTER TABLE ks.t WITH gc_grace_seconds = 86400").await;
+        script.set_clocks(&script.machines(), -MONTH);
+        script.sleep(5).await;
+        let behind = script.now();
+        script.set_clocks(&script.machines(), 0);
+        script.sleep(30).await;
+        for machine in script.machines() {
+            assert_eq!(lag_s(&script, machine), 0);
+            assert!(script.node(machine).ranges.horizon(script.at().table, script.vnode()) < behind);
+        }
+    });
+}
