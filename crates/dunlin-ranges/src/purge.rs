@@ -5,8 +5,9 @@
 //! 1. T is `gc_grace` before the time up to which all messages have arrived ([`VnodeRepairStatus::purge_before`]),
 //! 2. no unfinished Paxos change is older than T (the same function),
 //! 3. the vnode has been repaired with every other owner since T (the same function, and again `allow`),
-//! 4. the replica has lost no data in the vnode (`allow`, `invalidate`), and
-//! 5. a purge horizon of at least T is on disk (`VnodeState::limit`).
+//! 4. the replica has lost no data in the vnode (`allow`, `invalidate`),
+//! 5. a purge horizon of at least T is on disk (`VnodeState::limit`), and
+//! 6. condition 3 has held for the purge margin, so that no earlier copy of a deleted value is in flight (`pass_margin`).
 //!
 //! The *repair time* with a peer guarantees: *for every local tombstone written before that time, the peer has the
 //! tombstone too, or has no data for its key*. A completed exchange establishes that for its start time. Pairwise
@@ -78,6 +79,8 @@ struct VnodeState {
     repair_times: RepairTimes,
     /// Exchanges in progress, each with the repair time that it will establish.
     running: Vec<(ExchangeId, Micros)>,
+    /// Repair time with all other owners, as it was one to two margins ago and when the last margin passed.
+    settled: [Micros; 2],
     /// Time that meets conditions 1 to 4 of the rule.
     allowed: Micros,
     /// Time at which the last exchange ended, or the node started.
@@ -101,6 +104,7 @@ impl VnodeState {
             range,
             repair_times: RepairTimes::default(),
             running: Vec::new(),
+            settled: [Micros(0); 2],
             allowed: Micros(0),
             proved_at: Micros(0),
             stale_before: Micros(0),
@@ -143,6 +147,7 @@ impl VnodeState {
         self.repair_times = RepairTimes::default();
         // A running exchange may have compared the data that was lost, so it must not set a time.
         self.running.clear();
+        self.settled = [Micros(0); 2];
         self.allowed = Micros(0);
         self.mark_copies_stale();
     }
@@ -256,6 +261,19 @@ impl PurgeState {
         has_risen
     }
 
+    /// Settles the repair time that was noted at the last call, a margin ago, and notes the present one.
+    pub(super) fn pass_margin(&mut self, table: TableId, owned: &OwnedVnode) {
+        let repaired_at = self.repaired_at(table, owned.range, &owned.peers).ok();
+        let is_tracked = repaired_at.is_some() || self.get(table, owned.range).is_some();
+        if is_tracked && let Some(vnode) = self.entry(table, owned.range) {
+            vnode.settled = [vnode.settled[1], repaired_at.unwrap_or_default()];
+        }
+    }
+
+    pub(super) fn settled_repair(&self, table: TableId, range: TokenRange) -> Micros {
+        self.get(table, range).map_or(Micros(0), |vnode| vnode.settled[0])
+    }
+
     pub(super) fn start_exchange(
         &mut self,
         table: TableId,
@@ -299,7 +317,8 @@ impl PurgeState {
         };
         // A running exchange may already have read past this key, so it proves nothing for the tombstone.
         let running = vnode.running.iter_mut().map(|(_, since)| since);
-        vnode.repair_times.times_mut().chain(running).for_each(|time| *time = written.min(*time));
+        let times = vnode.repair_times.times_mut().chain(running).chain(&mut vnode.settled);
+        times.for_each(|time| *time = written.min(*time));
         let is_lowered = written < vnode.limit();
         vnode.allowed = vnode.allowed.min(written);
         is_lowered

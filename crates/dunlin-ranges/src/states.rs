@@ -64,7 +64,10 @@ pub enum RangeEvent<'a> {
     Tombstone(Token, Hlc),
     /// Earlier repairs of these ranges prove nothing, because records were removed or their Merkle tree was wrong.
     Invalidated(&'a [TokenRange]),
-    /// The purge limits of these vnodes may rise to their [`VnodeRepairStatus::purge_before`].
+    /// The purge margin has passed since the last such event, for these vnodes that the node owns.
+    MarginPassed(&'a [OwnedVnode]),
+    /// The purge limits of these vnodes may rise to their [`VnodeRepairStatus::purge_before`], or to their
+    /// [`RangeStates::settled_repair`] if that is earlier.
     PurgeAllowed(&'a [(&'a OwnedVnode, Micros)]),
     /// A vnode's data came from a replica with this purge horizon, and so lacks the tombstones before it.
     HorizonInherited(TokenRange, Micros),
@@ -186,6 +189,9 @@ impl RangeStates {
             RangeEvent::ExchangeEnded(range, id, now) => self.purge.end_exchange(table, range, id, now),
             RangeEvent::Tombstone(token, at) => have_limits_changed = self.purge.lower_to(table, token, at),
             RangeEvent::Invalidated(ranges) => have_limits_changed = self.purge.invalidate(table, ranges),
+            RangeEvent::MarginPassed(owned) => {
+                owned.iter().for_each(|vnode| self.purge.pass_margin(table, vnode));
+            }
             RangeEvent::PurgeAllowed(vnodes) => {
                 let untrusted = self.trust.untrusted();
                 for (vnode, before) in vnodes {
@@ -404,6 +410,12 @@ impl RangeStates {
         peers: &BTreeSet<HostId>,
     ) -> Result<Micros, HostId> {
         self.purge.repaired_at(table, range, peers)
+    }
+
+    /// Invariant R14: returns a time before which a vnode's tombstones had reached all other owners a purge margin ago. It
+    /// is zero for at least that long after a start and after [`RangeEvent::Invalidated`].
+    pub fn settled_repair(&self, table: TableId, range: TokenRange) -> Micros {
+        self.purge.settled_repair(table, range)
     }
 
     /// Returns the repair time and purge limit of each vnode in `owned`.

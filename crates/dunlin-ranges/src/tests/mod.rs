@@ -177,6 +177,24 @@ fn purge_limit_rises_and_falls_with_the_repair_time() {
 }
 
 #[test]
+fn repair_time_settles_after_a_whole_margin_and_falls_at_once() {
+    let node = TestNode::new();
+    let settled = || node.ranges.read(|states| states.settled_repair(TABLE, RANGE)).0;
+    let after_margin = |peers: &[u64]| {
+        node.apply(RangeEvent::MarginPassed(&[vnode(RANGE, peers)]));
+        settled()
+    };
+    node.repair(1, 100);
+    assert_eq!([after_margin(&[1]), after_margin(&[1])], [0, 100]);
+    node.ranges.note_tombstone(TABLE, Token(11), Micros(30));
+    node.repair(1, 200);
+    assert_eq!([settled(), after_margin(&[1]), after_margin(&[1])], [30, 30, 200]);
+    // A restore holds purging off in this way, also where there is no other owner.
+    node.apply(RangeEvent::Invalidated(&[RANGE]));
+    assert_eq!([settled(), after_margin(&[]), after_margin(&[])], [0, 0, u64::MAX]);
+}
+
+#[test]
 fn highest_floor_follows_the_vnodes() {
     let node = TestNode::new();
     node.allow(&[], 50);

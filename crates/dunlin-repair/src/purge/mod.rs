@@ -132,6 +132,7 @@ impl TombstonePurger {
         let mut margin = PurgeMargin::new(core.config.repair.purge_margin, started);
         let mut paxos = PaxosPurgeLimits::new(margin.length);
         let mut pruned = Weak::new();
+        let mut margin_began = Micros(0);
         for round in (0..STEPS).cycle() {
             core.runtime.sleep(margin.pause).await;
             // A suspended worker has messages waiting too, so the margin must not run meanwhile.
@@ -152,6 +153,11 @@ impl TombstonePurger {
                     self.node.repairer.drop_unowned().await;
                     pruned = Arc::downgrade(&view);
                 }
+                margin_began = margin_began.min(now);
+                if margin_began <= settled {
+                    self.pass_margin(&view).await;
+                    margin_began = now;
+                }
                 paxos.update(&view, &core.ranges, &core.unfinished, now, settled);
                 self.raise_limits(&*cluster, &view, settled, &paxos).await;
             }
@@ -169,6 +175,15 @@ impl TombstonePurger {
                 let Some(time) = self.node.repairer.reader.time() else { return };
                 ranges.apply(*table, RangeEvent::TimeSeen(TokenRange::ALL, time));
             }
+            runtime.yield_now().await;
+        }
+    }
+
+    /// Settles the repair times that were noted a margin ago.
+    async fn pass_margin(&self, view: &View) {
+        let ReplicationCore { runtime, ranges, .. } = self.node.core();
+        for table in view.tables() {
+            ranges.apply(table.def.id, RangeEvent::MarginPassed(view.owned(table)));
             runtime.yield_now().await;
         }
     }
@@ -195,7 +210,8 @@ impl TombstonePurger {
             let statuses = ranges.read(|states| states.statuses(id, owned));
             for (vnode, status) in owned.iter().zip(&statuses) {
                 let before = status.purge_before(settled, table.def.gc_grace_s, paxos.limit(table, vnode));
-                if before.0 >= (status.limit.0 + step_us).max(1) {
+                let next = Micros((status.limit.0 + step_us).max(1));
+                if before >= next && ranges.read(|states| states.settled_repair(id, vnode.range)) >= next {
                     steps.entry(id).or_default().push((vnode, before));
                 }
             }
@@ -216,13 +232,19 @@ impl TombstonePurger {
             );
             return;
         }
-        for (table, vnodes) in steps {
+        for (table, mut vnodes) in steps {
             runtime.preemption_point("purge_limit_raised");
             // Invariant R8: the repairs may have ended under a newer layout, with owners that `view` lacks.
             if views.peek().fence.newest != view.fence.newest {
                 return;
             }
-            ranges.apply(table, RangeEvent::PurgeAllowed(&vnodes));
+            ranges.update(|states| {
+                // In the same step, because a late tombstone or a restore may lower the settled repair times.
+                for (vnode, before) in &mut vnodes {
+                    *before = states.settled_repair(table, vnode.range).min(*before);
+                }
+                states.apply(table, RangeEvent::PurgeAllowed(&vnodes))
+            });
             vnodes
                 .iter()
                 .for_each(|(vnode, before)| runtime.event("purge_allowed", vnode.range.first.0, before.0));

@@ -111,7 +111,7 @@ impl SimCluster {
             self.world.spawn(self.host(0), "statement", Box::pin(task));
         }
         self.world
-            .sleep((self.options.repair_interval_s + 2 * self.options.purge_margin_s + 1) * SECOND)
+            .sleep((self.options.repair_interval_s + 3 * self.options.purge_margin_s + 1) * SECOND)
             .await;
         (0..self.len()).for_each(|machine| self.set_clock(machine, 0));
         self.world.sleep(RECOVERY).await;

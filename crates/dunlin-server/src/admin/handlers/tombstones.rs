@@ -14,6 +14,11 @@ use std::collections::BTreeMap;
 
 /// Lag of deletions behind the cluster's time, in seconds, from which it is listed as a reason.
 const DELETION_LAG_S_MIN: u64 = 10;
+/// Reason for keeping a tombstone that is old enough and repaired, in a table with a Paxos table.
+const KEPT_BY_PAXOS: &str = "its Paxos table must be repaired, and older proposals finished, first";
+/// The same in any other table.
+const KEPT_BY_MARGIN: &str = "purging waits for the safety margin after a repair, and does not count this node's \
+                              downtime or forward steps of the clocks";
 
 /// Repair progress and tombstone purge state of a table, aggregated over the vnodes that this node owns.
 struct TableRepairState {
@@ -98,8 +103,8 @@ pub(super) fn tombstones(node: &Node, scope: &TableScope) -> Result<TombstoneRep
                     .to_owned(),
             );
         }
-        if def.has_paxos_table && oldest.is_some_and(|at| at >= state.allowed) && kept_by.is_empty() {
-            kept_by.push("its Paxos table must be repaired, and older proposals finished, first".to_owned());
+        if oldest.is_some_and(|at| at >= state.allowed) && kept_by.is_empty() {
+            kept_by.push(if def.has_paxos_table { KEPT_BY_PAXOS } else { KEPT_BY_MARGIN }.to_owned());
         }
         if node.repairer.interval().is_zero() {
             kept_by.push("repair.interval_s is 0: repair runs only through `nodetool repair`".to_owned());
