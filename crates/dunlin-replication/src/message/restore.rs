@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum RestoreRequest {
     /// Describes a table in a snapshot, and in the copies of other nodes' snapshots, which are named `NAME-NODE`.
-    /// The member purges nothing in the table that now has the name until that has been repaired again.
+    /// The member purges nothing in the table that now has the name until a purge margin after its next repair.
     Parts {
         /// Name of the snapshot.
         name: String,

@@ -308,6 +308,33 @@ fn batch_of_a_backup_is_rejected_once_a_deletion_since_its_start_may_be_purged()
 }
 
 #[test]
+fn check_of_a_batch_holds_purging_off_for_the_margin_however_often_the_table_is_repaired() {
+    run(async {
+        let (hub, disks) = (Arc::new(Hub::default()), three_disks());
+        let configure = |i| {
+            let mut config = fast_purge_config(i);
+            config.repair.purge_margin_s = 8;
+            config
+        };
+        let nodes = start_cluster(&hub, &disks, configure).await;
+        fill(&nodes[0], "WITH gc_grace_seconds = 0").await;
+        let table = nodes[0].view().schema.shared_table("dunlin", "t").cloned().expect("the table");
+        let latest =
+            || nodes.iter().map(|node| node.ranges.read(|states| states.latest_horizon(table.id))).max();
+        sleep(Duration::from_secs(20)).await;
+        let (coordinator, store) = (nodes[0].coordinator().clone(), nodes[0].store.clone());
+        let (records, started) = (stored_records(&nodes[0]).await, Some(nodes[0].runtime.wall()));
+        load_records(coordinator, store, &table, Some(table.id), records, started).await.expect("a load");
+        let held = latest();
+        sleep(Duration::from_secs(7)).await;
+        assert_eq!(latest(), held);
+        sleep(Duration::from_secs(20)).await;
+        assert!(latest() > held);
+        stop_all(&nodes).await;
+    });
+}
+
+#[test]
 fn restore_writes_nothing_while_most_owners_do_not_report_their_horizons() {
     run(async {
         let (hub, disks) = (Arc::new(Hub::default()), three_disks());

@@ -30,7 +30,7 @@ use parts::{RestorePart, RestoreParts};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use write::{STEP_TIMEOUT, check_siblings, ingest_or_write, split_group};
+use write::{STEP_TIMEOUT, check_siblings, ingest_or_write, split_group, write_checked};
 
 /// Maximum number of attempts to read a page or to write a batch.
 const ATTEMPTS_MAX: u32 = 20;
@@ -230,7 +230,7 @@ impl TableRestore {
             }
         }
         self.calls.write_batch(into, from, batch, &mut check).await?;
-        // A member may have purged between a check and the next write. Its horizon still shows that.
+        // With a short purge margin, a member may have purged between a check and the next write. Its horizon shows that.
         if let Some(check) = &mut check
             && self.calls.has_purged(check).await?
         {
@@ -468,9 +468,6 @@ impl RestoreCalls {
     ) -> Result<(), String> {
         let (core, mut reason) = (self.coordinator.core(), String::new());
         for _ in 0..ATTEMPTS_MAX {
-            if let Some(check) = check.as_mut() {
-                self.repeat_check(check).await?;
-            }
             let view = core.views.load();
             let Some((current, layout)) = view.table(table.id).zip(view.newest_layout()) else {
                 return Err(replaced_error(&format!("{}.{}", table.keyspace, table.name)));
@@ -479,7 +476,10 @@ impl RestoreCalls {
             let lacks_nodes = !too_few_nodes(&current.keyspace.def.replication, layout).is_empty();
             let levels = [Consistency::All, Consistency::Quorum, Consistency::One];
             for level in levels.into_iter().take(2 + usize::from(lacks_nodes)) {
-                match write_records(&self.coordinator, table, Some(from), records, level).await {
+                if let Some(check) = check.as_mut() {
+                    self.repeat_check(check).await?;
+                }
+                match write_checked(&self.coordinator, table, Some(from), records, level).await {
                     Ok(()) => return Ok(()),
                     Err(RestoreWriteError::Unacknowledged(error)) => reason = error,
                     Err(RestoreWriteError::Incompatible(error)) => return Err(error),
@@ -506,7 +506,7 @@ pub async fn load_records(
     records: Vec<(Key, Record)>,
     started: Option<Micros>,
 ) -> Result<Option<String>, RestoreWriteError> {
-    let (calls, records) = (RestoreCalls { coordinator, store }, Arc::new(records));
+    let (calls, records) = (&RestoreCalls { coordinator, store }, Arc::new(records));
     calls.check_load(table, started, "would come back").await?;
     // A load with a start time has found the table empty, so siblings of earlier loads cannot have accumulated.
     if from.is_none() && started.is_none() && table.conflicts == ConflictMode::Siblings {
@@ -514,10 +514,17 @@ pub async fn load_records(
     }
     let coordinator = &calls.coordinator;
     let write = move |records: Arc<Vec<(Key, Record)>>| async move {
-        write_records(coordinator, table, from, &records, Consistency::All).await
+        let mut left = &records[..];
+        while !left.is_empty() {
+            let (group, rest) = split_group(left);
+            calls.check_load(table, started, "would come back").await?;
+            write_checked(coordinator, table, from, group, Consistency::All).await?;
+            left = rest;
+        }
+        Ok::<(), RestoreWriteError>(())
     };
     let fallback = ingest_or_write(coordinator, table, from, records, write).await?;
-    // A member may have purged between the check and the write. Its horizon still shows that.
+    // With a short purge margin, a member may have purged between a check and the write. Its horizon shows that.
     calls.check_load(table, started, "may be back, or would come back").await.map(|()| fallback)
 }
 

@@ -37,7 +37,7 @@ pub(crate) async fn serve(
     reply.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
-/// Stops purging in a table until its next repair, and returns its latest purge horizon.
+/// Stops purging in a table until a purge margin after its next repair, and returns its latest purge horizon.
 fn hold_back_purging(core: &ReplicationCore, table: &str) -> Option<Micros> {
     let (keyspace, name) = table.split_once('.')?;
     let id = core.views.load().schema.table(keyspace, name)?.id;

@@ -5,7 +5,7 @@ use dunlin_replication::coordinator::{Coordinator, GetRequest, ScanRequest};
 use dunlin_replication::write::large_siblings::SiblingSetSize;
 use dunlin_types::limits::{SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use dunlin_types::record::raw::floor_max;
-use dunlin_types::runtime::blocking;
+use dunlin_types::runtime::{blocking, timeout};
 use dunlin_types::{
     ConflictMode, Consistency, Key, Record, ScannedRecord, TableDef, TableId, Token, TokenRange,
 };
@@ -17,6 +17,11 @@ use std::time::Duration;
 
 /// Timeout for a member's response, and for writing one record.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time from a check of the purge horizons to the end of the write that it permits. The check holds purging off
+/// for the purge margin, which by default is twice as long.
+const CHECKED_WRITE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Reason for a write that was given up after that time.
+const TOO_SLOW: &str = "the owners took more than two minutes";
 /// Maximum number of records that are written concurrently.
 const WRITES_IN_PARALLEL: usize = 256;
 /// Maximum number of stored rows whose siblings are read concurrently.
@@ -77,7 +82,9 @@ pub(super) async fn ingest_or_write<E, F: Future<Output = Result<(), E>>>(
     records: Arc<Vec<(Key, Record)>>,
     write: impl FnOnce(Arc<Vec<(Key, Record)>>) -> F,
 ) -> Result<Option<String>, E> {
-    let fallback = ingest_records(coordinator, table, from, Arc::clone(&records)).await.err();
+    let ingest = ingest_records(coordinator, table, from, Arc::clone(&records));
+    let ingested = timeout(&*coordinator.core().runtime, CHECKED_WRITE_TIMEOUT, ingest).await;
+    let fallback = ingested.unwrap_or_else(|| Err(TOO_SLOW.to_owned())).err();
     let written = if fallback.is_some() { write(Arc::clone(&records)).await } else { Ok(()) };
     // Invariant E1: freeing that many records takes long.
     blocking(&*coordinator.core().runtime, move || drop(records)).await;
@@ -211,6 +218,19 @@ pub(super) fn split_group(records: &[(Key, Record)]) -> (&[(Key, Record)], &[(Ke
         bytes >= GROUP_BYTES
     });
     records.split_at(last.map_or(records.len(), |last| last + 1))
+}
+
+/// Like [`write_records`], but gives up before the last check of the purge horizons ceases to hold purging off.
+pub(super) async fn write_checked(
+    coordinator: &Coordinator,
+    table: &TableDef,
+    from: Option<TableId>,
+    records: &[(Key, Record)],
+    level: Consistency,
+) -> Result<(), RestoreWriteError> {
+    let write = write_records(coordinator, table, from, records, level);
+    let written = timeout(&*coordinator.core().runtime, CHECKED_WRITE_TIMEOUT, write).await;
+    written.unwrap_or_else(|| Err(RestoreWriteError::Unacknowledged(TOO_SLOW.to_owned())))
 }
 
 /// Merges records that were written to the table `from`, or to no table, into their replicas one by one. Idempotent.
