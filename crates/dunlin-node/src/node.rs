@@ -11,7 +11,9 @@ use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::handler::NodeHandler;
 use crate::maintenance::last_backup::LastBackup;
-use crate::maintenance::{Archiver, auto_snapshot, fold_loop, save_trees, save_trees_loop};
+use crate::maintenance::{
+    Archiver, auto_snapshot, fold_loop, save_trees, save_trees_loop, snapshot_metadata,
+};
 use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
 use crate::settings::VERSION;
@@ -184,7 +186,9 @@ impl Node {
             dunlin_cas::recovery::run(self.main().clients.proposer.clone(), self.readiness.clone());
         self.spawn_background("paxos-recovery", recovery);
         self.spawn_background("cleanup", cleanup.run());
-        self.spawn_background("resync", lost::run(self.maintenance(), self.membership.clone()));
+        let (views, config) = (Arc::clone(&self.coordinator().core().views), self.config.clone());
+        let describe = Box::new(move |table| snapshot_metadata::of_table(&views.load(), &config, table));
+        self.spawn_background("resync", lost::run(self.maintenance(), self.membership.clone(), describe));
         self.spawn_background("save-ranges", self.maintenance().save_ranges(self.fs.clone()));
         let reporter = StatusReporter {
             membership: self.membership.clone(),

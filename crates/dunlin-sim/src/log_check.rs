@@ -26,7 +26,7 @@ const EXPLAINED: &[(&str, &[&str])] = &[
     ("this node was paused", &[]),
     ("worker ports are blocked", &[]),
     ("streaming failed; retrying", &[]),
-    ("the resynchronisation deleted old data", &[]),
+    ("the resynchronisation deletes old data", &[]),
     ("key has many or large siblings", &[]),
     ("clock is skewed", CLOCK),
     ("this node is no longer a member", &["leave", "remove", "wipe", "topology"]),

@@ -2,6 +2,7 @@
 //! cluster is lost.
 
 use crate::config::Config;
+use bytes::Bytes;
 use dunlin_admin::{SnapshotMember, SnapshotMetadata, SnapshotRole, SnapshotTableDef};
 use dunlin_cql::schema::describe;
 use dunlin_replication::view::View;
@@ -58,6 +59,15 @@ pub fn metadata_by_member(view: &View, config: &Config) -> Vec<(HostId, Snapshot
         (member.host, SnapshotMetadata { node, host_id, ..metadata.clone() })
     };
     members.into_values().map(of).collect()
+}
+
+/// Returns the encoded metadata for a snapshot of one table on this node.
+pub(crate) fn of_table(view: &View, config: &Config, table: TableId) -> Bytes {
+    let own = metadata_by_member(view, config).into_iter().find(|(host, _)| *host == view.me);
+    let mut metadata = own.map(|(_, metadata)| metadata).unwrap_or_default();
+    metadata.is_partial = true;
+    metadata.tables.retain(|_, def| def.id == table.to_string());
+    serde_json::to_vec(&metadata).expect("snapshot metadata always serialises to JSON").into()
 }
 
 /// Returns the metadata of the automatic snapshot taken before DROP or TRUNCATE: the cluster, and the members

@@ -2,13 +2,16 @@
 
 use super::resync::resync;
 use crate::maintenance::{ClusterState, Maintenance, POLL_INTERVAL};
+use bytes::Bytes;
 use dunlin_ranges::trust::LostMark;
 use dunlin_ranges::{RangeEvent, RangeStates};
 use dunlin_replication::core::ReplicationCore;
+use dunlin_replication::replica::store::{SnapshotRequest, StoreFuture};
 use dunlin_replication::unfinished_registers::paxos_state;
 use dunlin_replication::view::View;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::{MonoTime, Position, TableId, TokenRange, TokenRanges};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -21,10 +24,21 @@ const PAGE_RECORDS: usize = 1024;
 /// Approximate size of such a page.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Resynchronises the lost ranges until the future is dropped.
-pub async fn run(node: Maintenance, cluster: Arc<dyn ClusterState>) {
+/// Resynchronises the lost ranges until the future is dropped. `describe` returns the metadata for a snapshot of one
+/// table.
+pub async fn run(
+    node: Maintenance,
+    cluster: Arc<dyn ClusterState>,
+    describe: Box<dyn Fn(TableId) -> Bytes + Send + Sync>,
+) {
     let ReplicationCore { runtime, views, ranges, .. } = node.core();
-    let mut task = ResyncTask { node: &node, cluster: &*cluster, cleared: BTreeMap::new() };
+    let mut task = ResyncTask {
+        node: &node,
+        cluster: &*cluster,
+        describe,
+        cleared: BTreeMap::new(),
+        snapshots: Arc::default(),
+    };
     loop {
         if ranges.is_everything_lost() {
             // The layouts and the schema were rolled back too.
@@ -48,8 +62,11 @@ pub async fn run(node: Maintenance, cluster: Arc<dyn ClusterState>) {
 struct ResyncTask<'a> {
     node: &'a Maintenance,
     cluster: &'a dyn ClusterState,
+    describe: Box<dyn Fn(TableId) -> Bytes + Send + Sync>,
     /// The marks for which the proposals of Paxos tables have been deleted.
     cleared: BTreeMap<TableId, LostMark>,
+    /// The mark and the [`RangeStates::backdated_rotations`] at the last snapshot of each lost table.
+    snapshots: Arc<Mutex<BTreeMap<TableId, (LostMark, u64)>>>,
 }
 
 impl ResyncTask<'_> {
@@ -59,6 +76,7 @@ impl ResyncTask<'_> {
         let marks = ranges.read(RangeStates::marks);
         let lost_since = self.node.core().runtime.mono();
         self.cleared.retain(|table, mark| marks.get(table) == Some(mark));
+        self.snapshots.lock().retain(|table, _| marks.contains_key(table));
         for (table, mark) in marks {
             if views.load().is_paxos_table(table) && !self.cleared.contains_key(&table) {
                 if !self.delete_proposals(table, &mark).await {
@@ -104,6 +122,33 @@ impl ResyncTask<'_> {
         true
     }
 
+    /// Invariant R2: takes a snapshot of a table before its resynchronisation deletes anything. The last one suffices
+    /// unless more ranges were lost since, or backdated writes may have been forgotten.
+    fn keep_snapshot(&self, table: TableId, mark: &LostMark) -> StoreFuture<()> {
+        let ReplicationCore { runtime, views, ranges, local, .. } = self.node.core();
+        let state = (mark.clone(), ranges.read(RangeStates::backdated_rotations));
+        if self.snapshots.lock().get(&table) == Some(&state) {
+            return Box::pin(std::future::ready(Ok(())));
+        }
+        let created = runtime.wall();
+        let name = format!("resync-{table}-{}", created.0);
+        let metadata = (self.describe)(table);
+        let taken = local.store.snapshot(SnapshotRequest { name: name.clone(), created, metadata });
+        let (snapshots, table_name) = (Arc::clone(&self.snapshots), views.load().name_of_table(table));
+        Box::pin(async move {
+            taken.await?;
+            snapshots.lock().insert(table, state);
+            tracing::warn!(
+                table = table_name,
+                snapshot = name,
+                "the resynchronisation deletes old data that no other replica has, and keeps it in a snapshot; unless \
+                 a write at ONE with an old USING TIMESTAMP is missing, or most clocks were wrong, remove that with \
+                 `nodetool clearsnapshot`"
+            );
+            Ok(())
+        })
+    }
+
     async fn resync_table(&self, table: TableId, mark: &LostMark, lost_since: MonoTime) -> bool {
         let ReplicationCore { runtime, views, ranges, .. } = self.node.core();
         let view = views.load();
@@ -115,7 +160,8 @@ impl ResyncTask<'_> {
         if self.cluster.lacks_resync_source(table, &mark.ranges) {
             return false;
         }
-        let done = resync(&self.node.repairer, table, &mark.ranges, lost_since).await;
+        let keep_snapshot = || self.keep_snapshot(table, mark);
+        let done = resync(&self.node.repairer, table, &mark.ranges, lost_since, &keep_snapshot).await;
         let is_complete = done.is_ok() && !views.load().supersedes(&view);
         runtime.event("resync", table.0, u64::from(is_complete));
         match done {

@@ -11,7 +11,8 @@
 //!
 //! A write with an old client timestamp that is still on its way to the other owners is not deleted. One that arrived
 //! since the loss is remembered, and an earlier one is waited for. So is one that a restart or a full memory has
-//! made the replica forget.
+//! made the replica forget. One that reached no other node cannot be told from a deleted value, so the caller takes a
+//! snapshot before anything is deleted.
 //!
 //! Owners that lost data themselves send their records to such a replica, but are not evidence of what was
 //! deleted.
@@ -32,7 +33,7 @@ use dunlin_ranges::{BackdatedWrite, RangeStates};
 use dunlin_replication::message::ReplicaRejection;
 use dunlin_replication::message::repair::{RepairPurpose, RepairRequest, RepairResponse};
 use dunlin_replication::replica::backdated::write_times;
-use dunlin_replication::replica::store::StoreError;
+use dunlin_replication::replica::store::{StoreError, StoreFuture};
 use dunlin_replication::view::View;
 use dunlin_types::record::row::{Row, RowCell};
 use dunlin_types::record::{LwwRecord, SiblingSet};
@@ -74,16 +75,18 @@ struct DeletionEvidence {
 /// values whose tombstones those owners have already purged. Afterwards the replica is fully usable.
 /// A Paxos table must have no old proposals with changes. `lost_since` is a time at which the ranges were already
 /// marked as lost. A deletion may wait until half the purge margin after it, for backdated writes in flight.
+/// `before_deletion` is awaited before each batch of deletions.
 ///
 /// # Errors
 ///
-/// Fails if an owner is down, an exchange or local write fails, or more backdated writes arrive than can be
-/// remembered. The ranges then still need resynchronisation, and the call may be repeated.
+/// Fails if an owner is down, an exchange, a local write or `before_deletion` fails, or more backdated writes arrive
+/// than can be remembered. The ranges then still need resynchronisation, and the call may be repeated.
 pub async fn resync(
     repairer: &Repairer,
     table: TableId,
     lost: &TokenRanges,
     lost_since: MonoTime,
+    before_deletion: &(dyn Fn() -> StoreFuture<()> + Sync),
 ) -> Result<ResyncOutcome, RepairError> {
     let _permit = repairer.exchanges.acquire().await.expect("the semaphore is never closed");
     let view = repairer.core.views.load();
@@ -133,28 +136,17 @@ pub async fn resync(
     let settled = backdated_settled(repairer, remembered_since).await;
     for (range, evidence) in evidence.into_values() {
         let purged = evidence.purged;
-        result.deleted += DeletionCheck { repairer, table, evidence, settled, rotations, deleted: 0.into() }
-            .run(range)
-            .await?;
+        let deleted = AtomicU64::new(0);
+        let check = DeletionCheck { repairer, table, evidence, settled, rotations, before_deletion, deleted };
+        result.deleted += check.run(range).await?;
         // This replica now lacks what the owners purged, and must report that horizon when another
         // replica resynchronises from it.
         repairer.core().ranges.inherit(table, range, purged);
     }
-    report_deleted(repairer, table, result.deleted);
-    Ok(result)
-}
-
-/// Warns about deleted records, because a backdated write that this replica has forgotten looks like one.
-fn report_deleted(repairer: &Repairer, table: TableId, records: u64) {
-    if records > 0 {
-        repairer.core.runtime.event("resync_deleted", table.0, records);
-        tracing::warn!(
-            %table,
-            records,
-            "the resynchronisation deleted old data that no other replica has; if a write at ONE with an old USING \
-             TIMESTAMP reached only this node before its last start, repeat that write"
-        );
+    if result.deleted > 0 {
+        repairer.core.runtime.event("resync_deleted", table.0, result.deleted);
     }
+    Ok(result)
 }
 
 /// Returns the time from which no backdated write from before `since` is still in flight. That is the present,
@@ -196,6 +188,7 @@ struct DeletionCheck<'a> {
     settled: MonoTime,
     /// [`RangeStates::backdated_rotations`] when `settled` was determined.
     rotations: u64,
+    before_deletion: &'a (dyn Fn() -> StoreFuture<()> + Sync),
     /// Number of records of which all or part was deleted.
     deleted: AtomicU64,
 }
@@ -221,6 +214,7 @@ impl LackingHandler for DeletionCheck<'_> {
                         core.runtime.sleep(core.remaining(self.settled)).await;
                         continue;
                     }
+                    (self.before_deletion)().await?;
                 }
                 let mut merges = Vec::new();
                 for ((token, key), record) in &deletions {

@@ -16,6 +16,7 @@ use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::{
     Envelope, MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse,
 };
+use dunlin_replication::replica::store::{StoreError, StoreFuture};
 use dunlin_ring::LayoutStamp;
 use dunlin_testkit::network::LinkState;
 use dunlin_types::record::LwwRecord;
@@ -151,14 +152,22 @@ fn purged(cluster: &RepairTestCluster, node: usize, before: u64) {
     }
 }
 
-fn try_resync(cluster: &RepairTestCluster, node: usize) -> Result<ResyncOutcome, RepairError> {
+/// Makes one attempt, in which the snapshot before a deletion succeeds or fails.
+fn try_resync_with(
+    cluster: &RepairTestCluster,
+    node: usize,
+    can_snapshot: bool,
+) -> Result<ResyncOutcome, RepairError> {
     let (node, lost) = (&cluster.nodes[node], TokenRanges::from(TokenRange::ALL));
-    cluster.sim.run(dunlin_repair::streaming::resync::resync(
-        &node.repairer,
-        TABLE,
-        &lost,
-        node.core.runtime.mono(),
-    ))
+    let snapshot = || -> StoreFuture<()> {
+        Box::pin(std::future::ready(if can_snapshot { Ok(()) } else { Err(StoreError::Overloaded) }))
+    };
+    let since = node.core.runtime.mono();
+    cluster.sim.run(dunlin_repair::streaming::resync::resync(&node.repairer, TABLE, &lost, since, &snapshot))
+}
+
+fn try_resync(cluster: &RepairTestCluster, node: usize) -> Result<ResyncOutcome, RepairError> {
+    try_resync_with(cluster, node, true)
 }
 
 fn resync(cluster: &RepairTestCluster, node: usize) -> ResyncOutcome {
@@ -686,9 +695,15 @@ fn resync_deletes_nothing_after_it_has_forgotten_backdated_writes() {
         }
     };
     drop(core.runtime.spawn("backdated writes", Box::pin(flood)));
-    let (repairer, lost) = (&cluster.nodes[0].repairer, TokenRange::ALL.into());
-    let attempt = dunlin_repair::streaming::resync::resync(repairer, TABLE, &lost, core.runtime.mono());
-    assert!(cluster.sim.run(attempt).is_err());
+    assert!(try_resync(&cluster, 0).is_err());
+    assert!(cluster.contents(0).values().all(|record| !record.is_tombstone()));
+    assert_eq!(resync(&cluster, 0).deleted, 1);
+}
+
+#[test]
+fn resync_deletes_nothing_without_a_snapshot() {
+    let cluster = cluster_with_old_value();
+    assert!(try_resync_with(&cluster, 0, false).is_err());
     assert!(cluster.contents(0).values().all(|record| !record.is_tombstone()));
     assert_eq!(resync(&cluster, 0).deleted, 1);
 }

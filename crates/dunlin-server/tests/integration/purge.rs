@@ -14,7 +14,7 @@ use dunlin_storage::fs::replace_file;
 use dunlin_storage::snapshot::RESTORED;
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::MemFs;
-use dunlin_types::{TableId, TokenRange};
+use dunlin_types::{Record, TableId, TokenRange, TokenRanges};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -206,6 +206,16 @@ fn restored_replica_does_not_resurrect_deleted_data() {
         until("the resync completes", || nodes[2].ranges.untrusted().is_empty() && is_converged(&nodes, 3))
             .await;
         wait_until_purged(&nodes, table).await;
+        let engine = nodes[2].store.engine();
+        let snapshot = engine.snapshots().expect("a list").remove(0).name;
+        assert!(snapshot.starts_with(&format!("resync-{table}-")), "{snapshot}");
+        let (all, mut kept) = (TokenRanges::from(TokenRange::ALL), 0);
+        let read = engine.visit_snapshot(&snapshot, table, (&all, None), &mut |_, _, record| {
+            kept += usize::from(!Record::decode_slice(record).expect("a record").is_tombstone());
+            Ok(())
+        });
+        read.expect("the snapshot is readable");
+        assert_eq!(kept, KEYS, "what the resynchronisation has deleted is kept aside");
         for node in &nodes {
             let reply = ok(node, "SELECT COUNT(*) FROM dunlin.t USING CONSISTENCY ONE").await;
             assert!(reply.contains("ROW\t0\n"), "{reply}");
