@@ -23,6 +23,7 @@ mod states;
 #[cfg(test)]
 mod tests;
 pub mod trust;
+mod vnode;
 
 pub use backdated::BackdatedWrite;
 pub use files::{

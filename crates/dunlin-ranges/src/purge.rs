@@ -35,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 pub use super::exchanges::{ExchangeId, ExchangeRole};
+pub use super::vnode::{OwnedVnode, VnodeRepairStatus};
 
 /// Maximum number of (table, vnode) pairs tracked. Further vnodes are not tracked, so their tombstones are
 /// not purged.
@@ -42,36 +43,6 @@ const VNODES_MAX: usize = 1 << 20;
 
 /// The ranges of a table in which compaction may purge, each with its purge limit.
 pub type PurgeLimits = Vec<(TokenRange, Micros)>;
-
-/// A vnode that this node owns in at least one active ring layout.
-#[derive(Clone, Debug)]
-pub struct OwnedVnode {
-    /// Token range of the vnode.
-    pub range: TokenRange,
-    /// Other owners of the vnode, in any active ring layout.
-    pub peers: BTreeSet<HostId>,
-}
-
-/// Repair time and purge limit of one vnode.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct VnodeRepairStatus {
-    /// Time before which the vnode's tombstones have reached all other owners (the maximum time if there are none),
-    /// or an owner with which it has not been repaired yet.
-    pub repaired_at: Result<Micros, HostId>,
-    /// The vnode's purge horizon; zero if compaction may purge no tombstones.
-    pub limit: Micros,
-}
-
-impl VnodeRepairStatus {
-    /// Returns the time to which the vnode's purge limit may rise. No message sent before `settled` is still in
-    /// flight, and Paxos allows purging before `paxos_limit`.
-    pub fn purge_before(&self, settled: Micros, gc_grace_s: u32, paxos_limit: Micros) -> Micros {
-        // Within the grace period, a hint may still carry the data that the tombstone deletes.
-        let grace_start = Micros(settled.0.saturating_sub(u64::from(gc_grace_s) * 1_000_000));
-        // Invariants R8 and P8.
-        grace_start.min(self.repaired_at.unwrap_or(Micros(0))).min(paxos_limit)
-    }
-}
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct VnodeState {
