@@ -14,7 +14,6 @@ use crate::view::peer::PeerNode;
 use crate::write::large_siblings::LargeSiblingSets;
 use bytes::Bytes;
 use dunlin_ranges::Ranges;
-use dunlin_ranges::horizon::CopyRejection;
 use dunlin_transport::{Lane, Transport, TransportError};
 use dunlin_types::record::raw::RecordView;
 use dunlin_types::runtime::SharedRuntime;
@@ -222,12 +221,6 @@ impl ReplicationCore {
         let now = self.runtime.mono();
         peer.health.record_call(now, now.since(started), response.is_ok());
         decode_response(response)
-    }
-
-    /// Invariant R14: returns why the record of a repair must be read again before this replica may merge it, if so.
-    pub(crate) fn check_copy(&self, request: &MergeRequest) -> Option<CopyRejection> {
-        let MergeRequest { at, record, made, .. } = request;
-        self.ranges.check_copy(at.table, at.token, record, *made, || self.runtime.wall())
     }
 
     /// Returns the time before which the timestamp of a write that was made at `made` counts as backdated.

@@ -1,9 +1,11 @@
-//! The checks by which a replica admits or rejects a read or a write. They uphold invariant L2 on its side.
+//! The checks by which a replica admits or rejects a read or a write. They uphold invariants L2 and R14 on its side.
 
 use crate::core::ReplicationCore;
-use crate::message::ReplicaRejection;
+use crate::message::{MergeReason, MergeRequest, ReplicaRejection};
+use crate::replica::backdated::note_write;
 use crate::view::View;
 use dunlin_ring::Fence;
+use dunlin_types::record::raw::RecordView;
 use dunlin_types::{HostId, TableId, Token};
 
 /// Checks that a write was not sent under an outdated ring layout, and that this node owns its token.
@@ -22,6 +24,28 @@ pub fn check_write(
         true => Ok(()),
         false => Err(ReplicaRejection::NotOwner(view.fence.newest)),
     }
+}
+
+/// Admits a record from any coordinator, including this node's, and returns its parsed times. Rejects one that may have
+/// been deleted and purged since it was read or built (invariant R14). Only a repair is admitted on a full disk.
+#[inline]
+pub(crate) fn admit_merge(
+    core: &ReplicationCore,
+    request: &MergeRequest,
+) -> Result<RecordView, ReplicaRejection> {
+    let MergeRequest { at, record, made, reason, .. } = request;
+    let now = || core.runtime.wall();
+    let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
+    if *reason == MergeReason::Repair {
+        let rejection = core.ranges.check_copy(at.table, at.token, record, *made, now);
+        return rejection.map_or(Ok(times), |reason| Err(ReplicaRejection::of_copy(reason)));
+    }
+    if core.ranges.is_outdated(at.table, at.token, *made, now) {
+        return Err(ReplicaRejection::outdated_record());
+    }
+    core.local.check_space_for(&times)?;
+    note_write(core, request);
+    Ok(times)
 }
 
 /// Checks that the sender of a read uses ring layouts compatible with this node's, and that this node

@@ -21,7 +21,7 @@ use crate::message::{
 use crate::quorum::errors::outcome_of;
 use crate::quorum::stale_layout::UnknownTables;
 use crate::readiness::Readiness;
-use crate::replica::checks::{check_read, check_write, is_witness};
+use crate::replica::checks::{admit_merge, check_read, check_write, is_witness};
 use crate::replica::ingest::OpenIngestions;
 use crate::replica::local::later_write;
 use crate::replica::store::{DurabilityFuture, StoreError};
@@ -287,24 +287,13 @@ impl Replica {
             check_write(&self.core, &view, sender, table, token)?;
             view.fence.newest
         };
-        if *reason == MergeReason::Repair {
-            if let Some(rejection) = self.core.check_copy(&request) {
-                return Err(ReplicaRejection::of_copy(rejection));
-            }
-        } else if self.core.ranges.is_outdated(table, token, request.made, || self.core.runtime.wall()) {
-            return Err(ReplicaRejection::outdated_record());
-        }
-        let times = record.view().map_err(|_| ReplicaRejection::Malformed)?;
+        let times = admit_merge(&self.core, &request)?;
         // Begun before the merge: afterwards the write would find its own timestamp. The earliest time counts,
         // because a batch may mix the coordinator's timestamp with later ones of the client.
         let superseded_by = match *reason == MergeReason::Write && record.is_last_write_wins() {
             true => local.store.written_since(at.borrowed(), times.written_min),
             false => MaybeReady::ready(Ok(None)),
         };
-        if *reason != MergeReason::Repair {
-            local.check_space_for(&times)?;
-            backdated::note_write(&self.core, &request);
-        }
         let merged = local.merge_request(&request, &times, self.core.floor_needed_before(&request, &times));
         let idempotent = request.idempotent.map(|write| Box::new((write, request.at.key)));
         let pending = PendingMerge { merged, sender, table, token, checked, superseded_by, idempotent };

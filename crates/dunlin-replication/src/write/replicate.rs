@@ -19,8 +19,7 @@ use crate::quorum::responses::is_success;
 use crate::quorum::stale_layout::LayoutRetry;
 use crate::quorum::target::RequestTarget;
 use crate::quorum::tracker::QuorumProgress;
-use crate::replica::backdated::note_write;
-use crate::replica::store::{DurabilityFuture, StoreError};
+use crate::replica::store::DurabilityFuture;
 use crate::view::View;
 use dunlin_types::error::WriteApplied;
 use dunlin_types::runtime::{BoxFuture, boxed};
@@ -208,24 +207,11 @@ impl<'a> WriteFanout<'a> {
         fanout.send(own.map_or(unsent, |own| unsent & !(1 << own)), &self.write, now);
         // Write locally last, so that the remote calls are in flight during the local fsync.
         if let Some(own) = own {
-            fanout.add(own, PendingWrite::Local(durable.unwrap_or_else(|| self.merge_locally())), now);
+            let merge = || PendingWrite::merge(&self.coordinator.core, &self.write);
+            fanout.add(own, durable.map_or_else(merge, PendingWrite::Local), now);
         }
         debug_assert_eq!(fanout.responses.uncalled(), 0, "invariant L2: a write goes to every live replica");
         WriteRound { fanout, superseded_by: None, declined: 0, floor: Micros(0) }
-    }
-
-    /// Merges the record into the local replica, unless a row declines it, or the disk is too full and it is no repair.
-    fn merge_locally(&self) -> DurabilityFuture {
-        let core = &*self.coordinator.core;
-        let merge = || {
-            let view = self.write.record.view()?;
-            if self.write.reason != MergeReason::Repair {
-                core.local.check_space_for(&view)?;
-            }
-            note_write(core, &self.write);
-            Ok(core.local.merge_request(&self.write, &view, core.floor_needed_before(&self.write, &view)))
-        };
-        merge().unwrap_or_else(|error: StoreError| boxed(std::future::ready(Err(error))))
     }
 
     fn hint_source(&self) -> HintSource {

@@ -9,10 +9,9 @@ use crate::coordinator::Coordinator;
 use crate::core::{ReplicationCore, decode_response};
 use crate::hints::HintOrigin;
 use crate::message::hints::{Hint, HintOutcome, HintsPurpose, HintsRequest};
-use crate::message::{
-    MergeReason, MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef,
-};
+use crate::message::{MergeRequest, ReplicaRejection, ReplicaRequest, ReplicaResponse, RequestRef};
 use crate::quorum::calls::{Call, CallResult, ReplicaError};
+use crate::replica::checks::admit_merge;
 use crate::replica::store::DurabilityFuture;
 use crate::view::View;
 use bytes::Bytes;
@@ -40,10 +39,23 @@ pub enum Acknowledgement {
 pub enum PendingWrite {
     /// A write to the local replica.
     Local(DurabilityFuture),
-    /// A repair that the local replica has rejected with [`ReplicaRejection::StaleCopy`].
-    StaleCopy,
+    /// A write that the local replica has not admitted.
+    Rejected(Box<ReplicaRejection>),
     /// A hint for the replica, on its fallback.
     Fallback(BoxFuture<'static, Result<(), ReplicaOutcome>>),
+}
+
+impl PendingWrite {
+    /// Merges a record into the local replica, with the checks that any other replica makes.
+    pub(crate) fn merge(core: &ReplicationCore, request: &MergeRequest) -> PendingWrite {
+        match admit_merge(core, request) {
+            Ok(times) => {
+                let floor_needed_before = core.floor_needed_before(request, &times);
+                PendingWrite::Local(core.local.merge_request(request, &times, floor_needed_before))
+            }
+            Err(rejection) => PendingWrite::Rejected(Box::new(rejection)),
+        }
+    }
 }
 
 impl Future for PendingWrite {
@@ -55,7 +67,7 @@ impl Future for PendingWrite {
             PendingWrite::Local(durable) => (durable.as_mut().poll(context))
                 .map_ok(|()| Acknowledgement::Merged { superseded_by: None })
                 .map_err(|error| ReplicaError::Rejected(error.into())),
-            PendingWrite::StaleCopy => Poll::Ready(Err(ReplicaError::Rejected(ReplicaRejection::StaleCopy))),
+            PendingWrite::Rejected(why) => Poll::Ready(Err(ReplicaError::Rejected((**why).clone()))),
             PendingWrite::Fallback(stored) => stored
                 .as_mut()
                 .poll(context)
@@ -83,12 +95,8 @@ impl Call for MergeRequest {
         true
     }
 
-    /// A client's write is subject to limits and may be applied here already, so `replicate` starts that.
     fn local(&self, core: &Arc<ReplicationCore>) -> Option<PendingWrite> {
-        (self.reason == MergeReason::Repair).then(|| match core.check_copy(self) {
-            Some(_) => PendingWrite::StaleCopy,
-            None => PendingWrite::Local(core.local.merge(self.at.borrowed(), &self.record, self.durability)),
-        })
+        Some(PendingWrite::merge(core, self))
     }
 
     #[inline]

@@ -200,6 +200,31 @@ fn a_merge_that_was_delayed_past_a_purge_is_rejected() {
     assert_eq!(send(fresh), ReplicaResponse::Merged { superseded_by: None });
 }
 
+#[test]
+fn a_coordinator_that_becomes_an_owner_rejects_its_own_write_if_that_was_delayed_past_a_purge() {
+    for is_purged in [false, true] {
+        let join = Join::new();
+        let (cluster, table) = (&join.cluster, &join.cluster.latest);
+        let adopt_layout = |node| cluster.set_layouts(node, &[&cluster.layout, &join.next], 2);
+        // The old owners reject the first round, and the write waits for the new layout.
+        (0..3).for_each(adopt_layout);
+        let write = PutRequest { table: table.clone(), ..cluster.write(&join.key, "v", Consistency::One) };
+        let become_owner = async {
+            cluster.pause(100).await;
+            if is_purged {
+                let purged = RangeEvent::HorizonInherited(TokenRange::ALL, cluster.wall());
+                cluster.nodes.iter().for_each(|node| node.core.ranges.apply(table.id, purged));
+            }
+            adopt_layout(3);
+        };
+        let (written, ()) = cluster.sim.run(futures::future::join(cluster.put(3, write), become_owner));
+        assert_eq!(
+            (written.is_err(), cluster.stored_values(3, &join.key).is_empty()),
+            (is_purged, is_purged)
+        );
+    }
+}
+
 /// Lets `node` purge the tombstones before `limit`, after an exchange that has ended at `ended`.
 fn purge(cluster: &RequestTestCluster, node: usize, table: TableId, limit: Micros, ended: Micros) {
     let (ranges, peer) = (&cluster.nodes[node].core.ranges, host((node + 1) % 3));
