@@ -155,7 +155,7 @@ fn show_object<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(
 /// Returns the qualified name of the table in a reply to `DESCRIBE TABLE`.
 pub fn described_table(reply: &StatementReply) -> Option<TableName> {
     match dunlin_cql::parse(reply.rows.first()?.last()?.as_deref()?) {
-        Ok(Statement::Schema(SchemaStatement::CreateTable(create))) => Some(create.table),
+        Ok(Statement::Schema { statement: SchemaStatement::CreateTable(create), .. }) => Some(create.table),
         _ => None,
     }
 }
