@@ -29,6 +29,8 @@ struct ExpectedValues {
     key: String,
     /// Whether these are the static values of a partition.
     is_static: bool,
+    /// Whether the key is that of a row in a compact table, and lacks its last clustering values.
+    is_short: bool,
     /// The statement that reads the values.
     select: String,
     context: String,
@@ -120,16 +122,21 @@ pub async fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
 
 impl ExpectedValues {
     fn new(mapping: &Mapping, line: u64, record: &RecordValues) -> ExpectedValues {
-        let is_static = record.key.len() < mapping.key.len();
+        let is_static = mapping.schema.is_static_key(record.key.len());
+        // A row with a short key is the first of those that start with its key, and has null in the next column.
+        let omitted = mapping.schema.primary_key().get(record.key.len()).filter(|_| !is_static);
+        let limit = if omitted.is_some() { " LIMIT 1" } else { "" };
         // The partition key is selected too, because DISTINCT requires it and the file may have no values.
-        let selected = listed(compared_columns(mapping, is_static).chain(mapping.schema.partition_key()));
+        let selected =
+            listed(compared_columns(mapping, is_static).chain(mapping.schema.partition_key()).chain(omitted));
         let distinct = if is_static { "DISTINCT " } else { "" };
-        let table = &mapping.schema.name;
+        let (table, condition) = (&mapping.schema.name, record.condition(mapping));
         ExpectedValues {
             line,
             key: listed(&record.key),
             is_static,
-            select: format!("SELECT {distinct}{selected} FROM {table} WHERE {}", record.condition(mapping)),
+            is_short: omitted.is_some(),
+            select: format!("SELECT {distinct}{selected} FROM {table} WHERE {condition}{limit}"),
             context: record.context.clone(),
             values: vec![listed(&record.values)],
         }
@@ -174,10 +181,13 @@ impl ReadPipeline {
     }
 
     async fn compare(&mut self) -> anyhow::Result<()> {
-        let Some(ExpectedValues { line, key, is_static, mut values, .. }) = self.waiting.pop_front() else {
+        let Some(ExpectedValues { line, key, is_static, is_short, mut values, .. }) =
+            self.waiting.pop_front()
+        else {
             return Ok(());
         };
-        let reply = self.connection.receive().await?.with_context(|| format!("cannot read key {key}"))?;
+        let mut reply = self.connection.receive().await?.with_context(|| format!("cannot read key {key}"))?;
+        reply.rows.retain(|row| !is_short || row.last() == Some(&None));
         self.bytes -= values.iter().map(String::len).sum::<usize>();
         values.sort_unstable();
         values.dedup();

@@ -84,6 +84,12 @@ impl TableSchema {
         &self.columns[..self.columns.partition_point(|column| column.kind.is_key())]
     }
 
+    /// Returns whether a key of `length` values is that of a partition's static values. Any other key is that of a
+    /// row: in a table with `COMPACT STORAGE`, even if it lacks the last clustering values.
+    pub fn is_static_key(&self, length: usize) -> bool {
+        length == self.partition_key().len() && length < self.primary_key().len()
+    }
+
     /// Returns the static and regular columns.
     pub fn value_columns(&self) -> &[ColumnSchema] {
         &self.columns[self.primary_key().len()..]

@@ -68,7 +68,7 @@ fn format_change(change: &TableChange, schema: &TableSchema) -> String {
             let columns = schema.value_columns();
             let (statics, regular) =
                 columns.split_at(columns.partition_point(|column| column.kind == ColumnKind::Static));
-            let columns = if key.len() < schema.primary_key().len() { statics } else { regular };
+            let columns = if schema.is_static_key(key.len()) { statics } else { regular };
             let cells = |row: &CqlRow| members(columns, row.cells().map(|(_, cell)| cell)).collect::<Value>();
             line("row", [("key", key_object(key)), ("values", values.iter().map(cells).collect())])
         }

@@ -479,6 +479,28 @@ fn partitions_round_trip_with_nulls_and_static_values() {
     }
 }
 
+/// Uses a real node. A row of a compact table may lack clustering values, as static values do in other tables.
+#[test]
+fn rows_with_short_keys_are_verified_and_watched_as_rows() {
+    let server = served::ServerProcess::plain();
+    let file = server.dir.path().join("t.csv");
+    let (host, file) = (server.host.as_str(), file.to_str().unwrap());
+    std::fs::write(file, "1,1,,short\n1,1,1,long\n1,2,1,long\n").unwrap();
+    let script = format!(
+        "CREATE TABLE t (k int, a int, b int, v text, PRIMARY KEY (k, a, b)) WITH COMPACT STORAGE; \
+         COPY t FROM '{file}'"
+    );
+    scripted::check(&["shell", host, "-e", &script], 0, "3 rows loaded", "");
+    let verify = ["verify", file, "--host", host, "--table", "t"];
+    scripted::check(&verify, 0, "checked: 3, mismatches: 0", "");
+
+    std::fs::write(file, "1,1,,other\n1,2,,long\n").unwrap();
+    scripted::check(&verify, 1, "line 1: 1, 1 is 'short'\nline 2: 1, 2 is missing\n", "");
+
+    let short = r#""key":{"a":1,"k":1},"values":[{"v":"short"}]"#;
+    scripted::check(&["watch", "t", "--host", host, "--until-caught-up"], 0, short, "");
+}
+
 /// Uses a real node. The input is in the form that cqlsh 6.2 exports.
 #[test]
 fn nested_values_are_imported_exported_and_printed() {

@@ -81,8 +81,8 @@ impl<'r> ChangeLine<'r> {
     }
 
     /// Decodes the static cells of a static row, or the regular cells of any other.
-    fn decode_values(&self, columns: &[ColumnSchema]) -> Result<CqlRow, TypeError> {
-        let kind = if self.key.contains(&None) { ColumnKind::Static } else { ColumnKind::Regular };
+    fn decode_values(&self, columns: &[ColumnSchema], is_static: bool) -> Result<CqlRow, TypeError> {
+        let kind = if is_static { ColumnKind::Static } else { ColumnKind::Regular };
         let mut cells = self.values.iter().cloned();
         let mut decoded = Vec::with_capacity(columns.len());
         for column in columns {
@@ -140,7 +140,8 @@ pub(super) fn decode_batch(
             (WatchChange::Reset, _) => TableChange::Reset,
             (WatchChange::Delete, _) => TableChange::Delete { key },
             (WatchChange::Row, siblings) => {
-                let values = siblings.iter().map(|line| line.decode_values(columns));
+                let is_static = schema.is_static_key(key.len());
+                let values = siblings.iter().map(|line| line.decode_values(columns, is_static));
                 TableChange::Row { key, values: values.collect::<Result<_, _>>()? }
             }
             (_, [from, to]) => TableChange::Clear {
