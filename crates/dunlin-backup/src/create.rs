@@ -3,7 +3,7 @@
 use crate::catalog::{self, BackupPart};
 use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::options::AdminOptions;
-use crate::output::{format_count, format_size, format_time};
+use crate::output::{format_size, format_time};
 use crate::probe;
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
@@ -15,6 +15,7 @@ use dunlin_admin::{
 use dunlin_storage::fs::{Fs, OsFs, read_file};
 use dunlin_storage::snapshot;
 use dunlin_terminal::{ProgressReporter, errln, explain, outln};
+use dunlin_types::words::format_count;
 use std::path::{Path, PathBuf};
 
 /// Uploads the node's snapshot called `name`, skipping SSTables that the store already has. If there is no

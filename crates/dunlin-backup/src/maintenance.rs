@@ -3,12 +3,13 @@
 use crate::catalog::{self, Backup, BackupPart};
 use crate::completeness::{self, Assessment, Problem};
 use crate::forward::{self, LATEST, RollForward};
-use crate::output::{format_count, format_size, format_time, show_progress};
+use crate::output::{format_size, format_time, show_progress};
 use crate::sstables::{self, Inventory};
 use crate::store::BackupStore;
 use crate::{archive, probe};
 use anyhow::bail;
 use dunlin_terminal::{ProgressReporter, errln, outln};
+use dunlin_types::words::format_count;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reports each backup, oldest first: recovery point, size, nodes, and the reason if it is incomplete.

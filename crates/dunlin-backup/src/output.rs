@@ -1,12 +1,7 @@
-//! Formatting of counts, sizes and times in messages, and the progress display.
+//! Formatting of sizes and times in messages, and the progress display.
 
 use bytesize::ByteSize;
 use dunlin_terminal::ProgressReporter;
-
-/// Formats a count with a noun, which gets an "s" unless the count is 1.
-pub fn format_count(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
 
 /// Formats a number of bytes in binary units.
 pub fn format_size(bytes: u64) -> String {

@@ -9,7 +9,6 @@ use crate::completeness::{self, Assessment, BackupProblemKind, Problem};
 use crate::forward::RollForward;
 use crate::loader::{RestoreCheckpoint, RestoreRun, RestoreTable, SnapshotTimes};
 use crate::options::RestoreOptions;
-use crate::output::format_count;
 use crate::sort::{LoadPosition, SORT_MEMORY_BYTES, SortSpace};
 use crate::sstables::Inventory;
 use crate::store::BackupStore;
@@ -23,6 +22,7 @@ use dunlin_storage::archive::RecordSorter;
 use dunlin_storage::fs::remove_tree;
 use dunlin_storage::snapshot::SstFile;
 use dunlin_terminal::{errln, outln};
+use dunlin_types::words::format_count;
 use dunlin_types::{TableId, TokenRanges};
 use std::collections::BTreeMap;
 

@@ -10,6 +10,7 @@ use dunlin_backup::{AdminOptions, BulkLoader, LoadPosition};
 use dunlin_client::{ColumnSchema, TableName, TableSchema};
 use dunlin_terminal::{CheckpointFile, errln, outln, printable};
 use dunlin_types::schema::ColumnDef;
+use dunlin_types::words::format_count;
 use dunlin_types::{Micros, TableDef};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -185,7 +186,7 @@ pub async fn run(args: LoadArgs) -> anyhow::Result<ExitCode> {
     );
     std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
     let (keys, rejected) = (loader.keys_sent(), rejects.rejected());
-    let summary = format!("{table}: {keys} key{}", if keys == 1 { "" } else { "s" });
+    let summary = format!("{table}: {}", format_count(keys, "key"));
     if rejected == 0 {
         outln!("{summary}")?;
         return Ok(ExitCode::SUCCESS);

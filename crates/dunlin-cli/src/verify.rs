@@ -1,6 +1,6 @@
 //! `dunlin verify`: reads back every key of a file of COPY, one read per key, and compares the values.
 
-use crate::copy::mapping::{Mapping, listed};
+use crate::copy::mapping::Mapping;
 use crate::copy::records::RecordReader;
 use crate::copy::values::{CellLiteral, ParsedRecord, RecordValues};
 use crate::copy::{CopyProgress, CopyStatement, read_mapping};
@@ -10,6 +10,7 @@ use clap::Args;
 use dunlin_client::{ColumnSchema, Connection, SharedText, StatementReply};
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_terminal::{ProgressReporter, outln, printable};
+use dunlin_types::words::listed;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::process::ExitCode;

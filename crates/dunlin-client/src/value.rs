@@ -12,6 +12,7 @@ use dunlin_cql::value::{
     TypeError, element_type, elements, value_bytes, value_literal_from_text, value_text,
 };
 use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
+use dunlin_types::words::listed;
 use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -344,10 +345,6 @@ impl fmt::Display for ElementText<'_> {
             value => value.fmt(f),
         }
     }
-}
-
-fn listed(items: impl Iterator<Item = impl ToString>) -> String {
-    items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 impl fmt::Display for CqlValue {

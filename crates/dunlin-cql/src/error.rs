@@ -3,6 +3,7 @@
 use crate::syntax::lexer::shorten;
 use crate::syntax::name::Quoted;
 use dunlin_types::schema::{ColumnDef, UserType};
+use dunlin_types::words::listed;
 use dunlin_types::{ErrorCode, TableDef};
 use std::fmt::Display;
 
@@ -66,10 +67,7 @@ pub(crate) fn hint<'n>(wrong: &str, names: impl Iterator<Item = &'n str>) -> Str
         return format!("; did you mean {}?", Quoted(name));
     }
     match names.len() {
-        1..=4 => {
-            let names: Vec<String> = names.iter().map(|name| Quoted(name).to_string()).collect();
-            format!("; available: {}", names.join(", "))
-        }
+        1..=4 => format!("; available: {}", listed(names.into_iter().map(Quoted))),
         _ => String::new(),
     }
 }

@@ -6,6 +6,7 @@ use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::value::{elements, join_elements, validate, value_literal, value_text};
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
+use dunlin_types::words::joined;
 use std::fmt;
 use std::net::Ipv6Addr;
 use std::time::{Duration, Instant};
@@ -219,9 +220,7 @@ impl TablePart {
         let condition = |(column, value): (&ColumnDef, &Bytes)| {
             format!("{} = {}", Quoted(&column.name), exact_term(&column.ty, value))
         };
-        dunlin_terminal::printable(
-            &self.key().iter().zip(key).map(condition).collect::<Vec<_>>().join(" AND "),
-        )
+        dunlin_terminal::printable(&joined(self.key().iter().zip(key).map(condition), " AND "))
     }
 }
 

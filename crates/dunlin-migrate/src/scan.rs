@@ -5,6 +5,7 @@ use crate::part::TimedRow;
 use crate::reader::PartReader;
 use anyhow::Result;
 use dunlin_terminal::ProgressReporter;
+use dunlin_types::words::format_count;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
@@ -118,7 +119,7 @@ pub(crate) async fn concurrently<T>(
 }
 
 pub(crate) fn count_rows(rows: u64) -> String {
-    format!("{rows} {}", if rows == 1 { "row" } else { "rows" })
+    format_count(rows, "row")
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use crate::scylla_schema;
 use anyhow::{Result, anyhow, ensure};
 use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::{Literal, Statement};
+use dunlin_types::words::listed;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,10 +164,6 @@ fn strings(value: &Value) -> impl Iterator<Item = &str> {
 
 fn qualified(row: &Value, name: &str) -> String {
     format!("{}.{}", Quoted(string(&row["keyspace_name"])), Quoted(string(&row[name])))
-}
-
-fn listed(items: impl Iterator<Item = String>) -> String {
-    items.collect::<Vec<_>>().join(", ")
 }
 
 /// Formats the value of an option.

@@ -1,12 +1,13 @@
 //! Converts the records of a file to the stored records of a bulk load.
 
-use super::mapping::{MappedColumns, Mapping, listed};
+use super::mapping::{MappedColumns, Mapping};
 use super::records::FileRecord;
 use super::values::{CellLiteral, ParsedRecord, RecordValues};
 use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use dunlin_client::ColumnSchema;
 use dunlin_query::load::RowEncoder;
+use dunlin_types::words::listed;
 use dunlin_types::{BoundValue, Key, KeyspaceDef, Micros, TableDef};
 use std::num::NonZero;
 

@@ -5,6 +5,7 @@ use super::statement::CopyColumn;
 use anyhow::{Context, anyhow, bail};
 use dunlin_client::{ColumnKind, ColumnSchema, ColumnType, TableSchema};
 use dunlin_types::ConflictMode;
+use dunlin_types::words::listed;
 
 /// The table column that each column of a file holds or refers to. It includes the whole primary key, and
 /// has no duplicates.
@@ -121,11 +122,6 @@ impl Mapping {
         self.fields.push(field);
         Ok(())
     }
-}
-
-/// Formats items as a comma-separated list.
-pub fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
-    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 fn unknown(name: &str, schema: &TableSchema) -> anyhow::Error {

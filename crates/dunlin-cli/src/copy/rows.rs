@@ -1,11 +1,12 @@
 //! Builds the statements that write records.
 
 use super::cells::RecordCells;
-use super::mapping::{Mapping, listed};
+use super::mapping::Mapping;
 use super::values::{CellLiteral, ParsedRecord, RecordValues};
 use anyhow::bail;
 use bytes::Bytes;
 use dunlin_client::ColumnType;
+use dunlin_types::words::listed;
 use dunlin_types::{ConflictMode, limits};
 use std::fmt::Write as _;
 use std::hash::{BuildHasher, RandomState};

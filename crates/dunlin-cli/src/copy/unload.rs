@@ -1,7 +1,7 @@
 //! COPY TO: exports a table page by page into a file that appears only once it is complete.
 
 use super::format::is_gzip;
-use super::mapping::{Mapping, listed};
+use super::mapping::Mapping;
 use super::progress::{CopyProgress, STALL_TIMEOUT};
 use super::statement::{CopyColumn, CopyStatement};
 use anyhow::{Context, bail};
@@ -10,6 +10,7 @@ use dunlin_client::{
 };
 use dunlin_terminal::{AtomicFile, ProgressReporter, write_or_stop};
 use dunlin_types::Backoff;
+use dunlin_types::words::listed;
 use flate2::write::GzEncoder;
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;

@@ -8,6 +8,7 @@ use dunlin_cql::Statement;
 use dunlin_cql::syntax::statement::SchemaStatement;
 use dunlin_cql::syntax::term::{Selector, Term};
 use dunlin_terminal::{StdoutError, errln, outln_or_stop, printable, write_or_stop};
+use dunlin_types::words::format_count;
 
 /// Output options of the shell.
 #[derive(Debug, Clone, Copy)]
@@ -96,7 +97,7 @@ impl ResponsePrinter {
         // Omit the row count, which is printed separately, and the page token when the shell does the paging
         // itself.
         fields.retain(|(name, _)| *name != "rows" && !(*name == "page" && has_more));
-        let count = format!("{} row{}", self.rows, if self.rows == 1 { "" } else { "s" });
+        let count = format_count(self.rows, "row");
         let more_hint = format!("{count} so far, there are more: press Enter or type MORE; to continue");
         match self.style.format {
             RowFormat::Table if self.is_text => {}

@@ -8,21 +8,13 @@ use crate::value::CqlValue;
 use dunlin_cql::Literal;
 use dunlin_cql::text::reply::SharedText;
 use dunlin_cql::value::TypeError;
+use dunlin_types::words::listed;
 use dunlin_types::{Consistency, Durability, SerialConsistency, Token};
 use std::borrow::Cow;
-use std::fmt::{self, Display, Write as _};
+use std::fmt::{self, Display};
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::time::Duration;
 use uuid::Uuid;
-
-/// Formats `items` with `separator` between them.
-pub(super) fn joined(items: impl IntoIterator<Item = impl Display>, separator: &str) -> String {
-    let mut text = String::new();
-    for (index, item) in items.into_iter().enumerate() {
-        let _ = write!(text, "{}{item}", if index == 0 { "" } else { separator });
-    }
-    text
-}
 
 /// Bounds on the first clustering column that a key leaves out: each an operator and a value.
 #[derive(Debug, Clone, Default)]
@@ -54,7 +46,7 @@ pub(super) fn check_key(
         return Ok(());
     }
     let table = schema.name.to_string();
-    let columns = joined(schema.primary_key(), ", ");
+    let columns = listed(schema.primary_key());
     Err(ClientError::KeyLength { table, columns, given: key.len() })
 }
 
@@ -98,7 +90,7 @@ pub(super) fn where_clause(schema: &TableSchema, scope: &RowScope) -> Result<Str
         relations.push(slice_condition(schema, prefix.as_ref().unwrap_or(&CqlKey::default()), bounds)?);
     }
     if let Some(range) = tokens {
-        let token = format!("TOKEN({})", joined(schema.partition_key(), ", "));
+        let token = format!("TOKEN({})", listed(schema.partition_key()));
         relations.push(format!("{token} >= {}", range.start().0));
         relations.push(match range.end().0 {
             // To a node, `<= 0` means the end of the ring.
@@ -189,9 +181,9 @@ pub(super) fn selectors<'c>(
     with_context: bool,
 ) -> String {
     let context = schema.context_column().filter(|_| with_context).map(|column| format!("CONTEXT({column})"));
-    let list = joined(columns.into_iter().map(ColumnSchema::to_string).chain(context), ", ");
+    let list = listed(columns.into_iter().map(ColumnSchema::to_string).chain(context));
     // A read without columns still tells whether the row exists.
-    if list.is_empty() { joined(schema.primary_key(), ", ") } else { list }
+    if list.is_empty() { listed(schema.primary_key()) } else { list }
 }
 
 /// Decodes the cell of [`ColumnSelection::Only`], skipping a null.

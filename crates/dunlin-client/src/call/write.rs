@@ -1,6 +1,6 @@
 //! Writes and deletions within one partition.
 
-use super::clauses::{CallOptions, ClusteringBounds, check_key, joined, row_condition, slice_condition};
+use super::clauses::{CallOptions, ClusteringBounds, check_key, row_condition, slice_condition};
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::retry::{Idempotence, server_timeout};
@@ -12,6 +12,7 @@ use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::Comparison;
 use dunlin_cql::syntax::term::Operator;
 use dunlin_types::schema::{ColumnKind, ColumnType};
+use dunlin_types::words::listed;
 use dunlin_types::{Consistency, Durability};
 use futures::future::BoxFuture;
 use std::future::IntoFuture;
@@ -236,7 +237,7 @@ impl<'a> WriteKeyCall<'a> {
         } else {
             row_condition(schema, &self.key)?
         };
-        let assignments = joined(values.iter().map(|(column, value)| format!("{column} = {value}")), ", ");
+        let assignments = listed(values.iter().map(|(column, value)| format!("{column} = {value}")));
         Ok(format!("UPDATE {}{} SET {assignments} WHERE {row}{if_clause}", self.table, self.using))
     }
 
@@ -251,10 +252,10 @@ impl<'a> WriteKeyCall<'a> {
         let required = if is_static { schema.partition_key() } else { schema.primary_key() };
         check_key(schema, &self.key, required.len()..=schema.primary_key().len())?;
         let cells = schema.primary_key().iter().zip(self.key.iter().map(Some)).chain(cells.iter().copied());
-        let names = joined(cells.clone().map(|(column, _)| column), ", ");
+        let names = listed(cells.clone().map(|(column, _)| column));
         let literals =
             cells.map(|(column, value)| value.map_or(CqlValue::Null, Clone::clone).into_term(&column.ty));
-        let literals = joined(literals.collect::<Result<Vec<_>, _>>()?, ", ");
+        let literals = listed(literals.collect::<Result<Vec<_>, _>>()?);
         Ok(format!("INSERT INTO {} ({names}) VALUES ({literals}){if_clause}{}", self.table, self.using))
     }
 }

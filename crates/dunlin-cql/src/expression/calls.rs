@@ -10,6 +10,7 @@ use crate::error::{PlanError, PlanResult, invalid, nearest};
 use crate::syntax::lexer::shorten;
 use crate::syntax::term::Term;
 use dunlin_types::schema::{ColumnType as Type, Similarity};
+use dunlin_types::words::listed;
 
 /// Types that a parameter accepts.
 enum Parameter {
@@ -215,11 +216,8 @@ impl Typer<'_> {
         let exact = types.iter().find(|ty| **ty == found);
         let Some(ty) = exact.or_else(|| types.iter().find(|ty| !is_number(ty) && is_assignable(&found, ty)))
         else {
-            let names: Vec<_> = types.iter().map(Type::name).collect();
-            return Err(invalid(format!(
-                "{receiver} has type {found}, but must have one of: {}",
-                names.join(", ")
-            )));
+            let names = listed(types.iter().map(Type::name));
+            return Err(invalid(format!("{receiver} has type {found}, but must have one of: {names}")));
         };
         Ok(assign((node, found), ty))
     }

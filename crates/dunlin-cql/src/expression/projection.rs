@@ -15,6 +15,7 @@ use crate::syntax::term::{Selector, Term};
 use crate::syntax::type_name::TypeName;
 use crate::text::reply::ReplyCell;
 use dunlin_types::schema::{ColumnDef, ColumnType};
+use dunlin_types::words::listed;
 use dunlin_types::{BoundValue, ColumnSpec};
 use std::sync::Arc;
 
@@ -90,8 +91,7 @@ impl Typer<'_> {
 
     /// Returns the name that Cassandra gives the result column of a valid term.
     fn heading(&self, term: &Term) -> String {
-        let list =
-            |terms: &[Term]| terms.iter().map(|term| self.heading(term)).collect::<Vec<_>>().join(", ");
+        let list = |terms: &[Term]| listed(terms.iter().map(|term| self.heading(term)));
         match term {
             Term::Column(name) => name.clone(),
             Term::Literal(Literal::Null) => "NULL".to_owned(),
@@ -131,15 +131,13 @@ impl Typer<'_> {
     }
 
     fn entries_heading<'t>(&self, entries: impl Iterator<Item = (String, &'t Term)>) -> String {
-        let entries: Vec<_> = entries.map(|(key, value)| format!("{key}: {}", self.heading(value))).collect();
-        format!("{{{}}}", entries.join(", "))
+        format!("{{{}}}", listed(entries.map(|(key, value)| format!("{key}: {}", self.heading(value)))))
     }
 
     /// Between brackets, functions are named without their keyspace.
     fn key_heading(&self, key: &Term) -> String {
         let Term::Call { name, arguments } = key else { return self.heading(key) };
-        let arguments: Vec<_> = arguments.iter().map(|term| self.key_heading(term)).collect();
-        format!("{name}({})", arguments.join(", "))
+        format!("{name}({})", listed(arguments.iter().map(|term| self.key_heading(term))))
     }
 
     /// Returns a type with the keyspaces of its user-defined types, and with `frozen` wherever an enclosing type

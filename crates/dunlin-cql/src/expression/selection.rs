@@ -16,6 +16,7 @@ use crate::syntax::name::Quoted;
 use crate::syntax::term::Term;
 use dunlin_types::ConflictMode;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType};
+use dunlin_types::words::listed;
 
 impl<'a> Typer<'a> {
     /// Checks the arguments of `token(...)` against the partition key. Returns `None` for any other term.
@@ -40,10 +41,9 @@ impl<'a> Typer<'a> {
     fn key_arguments(&mut self, arguments: &[Term]) -> PlanResult<Vec<ExpressionNode>> {
         let key = self.partition_key();
         if key.len() != arguments.len() {
-            let names: Vec<_> = key.iter().map(|column| Quoted(&column.name).to_string()).collect();
+            let names = listed(key.iter().map(|column| Quoted(&column.name)));
             return Err(invalid(format!(
-                "token() takes one argument for each partition key column: {}",
-                names.join(", ")
+                "token() takes one argument for each partition key column: {names}"
             )));
         }
         (0..key.len())

@@ -9,6 +9,7 @@ use dunlin_types::schema::{
     ColumnDef, ColumnKind, ColumnType, Columns, Compaction, Compression, ConflictMode, FieldDef, IndexDef,
     KeptOption, KeyspaceDef, Replication, Schema, TableDef, UserType,
 };
+use dunlin_types::words::{joined, listed};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -127,16 +128,11 @@ pub fn index_target(table: &TableDef, def: &IndexDef) -> String {
 pub fn stored_table(def: &TableDef) -> String {
     let fresh = Columns::new(declared(def).cloned());
     let layout = (fresh.as_ref() != Ok(&def.columns)).then(|| {
-        let ids: Vec<_> = def.columns().iter().map(|column| column.id.to_string()).collect();
-        format!(
-            "storage_layout = {{'column_ids': '{}', 'last_column_id': {}}}",
-            ids.join(" "),
-            def.columns.last_id()
-        )
+        let ids = joined(def.columns().iter().map(|column| column.id), " ");
+        format!("storage_layout = {{'column_ids': '{ids}', 'last_column_id': {}}}", def.columns.last_id())
     });
     let types = types_of_table(def).into_iter().map(|ty| create_type(ty, None));
-    let statements = [create_table("CREATE TABLE", def, layout)].into_iter().chain(types).chain(indexes(def));
-    statements.collect::<Vec<_>>().join(" ")
+    joined([create_table("CREATE TABLE", def, layout)].into_iter().chain(types).chain(indexes(def)), " ")
 }
 
 /// Returns the `CREATE TABLE` statement for a table in Cassandra's layout, with all of Cassandra's options.
@@ -173,7 +169,7 @@ pub fn cassandra_table(def: &TableDef, internals: bool) -> String {
     format!(
         "CREATE TABLE {name} (\n    {}\n) WITH {};{}",
         column_list(def, def.primary_key().iter().chain(values).chain(&dropped)).join(",\n    "),
-        id.into_iter().chain(options).collect::<Vec<_>>().join("\n    AND "),
+        joined(id.into_iter().chain(options), "\n    AND "),
         alterations.concat()
     )
 }
@@ -191,14 +187,9 @@ pub fn dropped_type(column: &ColumnDef) -> ColumnType {
 }
 
 fn create_table(create: &str, def: &TableDef, layout: Option<String>) -> String {
-    let options: Vec<_> =
-        fixed_options(def).chain([conflicts_option(def), table_options(def)]).chain(layout).collect();
-    format!(
-        "{create} {} ({}) WITH {};",
-        name_of(def),
-        column_list(def, declared(def)).join(", "),
-        options.join(" AND ")
-    )
+    let columns = listed(column_list(def, declared(def)));
+    let options = fixed_options(def).chain([conflicts_option(def), table_options(def)]).chain(layout);
+    format!("{create} {} ({columns}) WITH {};", name_of(def), joined(options, " AND "))
 }
 
 /// Returns the primary key columns, and then the others in the order in which they were declared.
@@ -235,7 +226,7 @@ fn clustering_order(def: &TableDef) -> String {
         ColumnKind::Clustering(order) => Some(format!("{} {}", Quoted(&column.name), order.name())),
         _ => None,
     });
-    format!("({})", columns.collect::<Vec<_>>().join(", "))
+    format!("({})", listed(columns))
 }
 
 /// Formats those of Cassandra's table options that `ALTER TABLE` cannot change.
@@ -269,7 +260,7 @@ fn table_options(def: &TableDef) -> String {
     let own = own.filter(|(name, _)| !def.kept_options.contains_key(*name));
     let own = own.map(|(name, text)| option(name, &KeptOption::Scalar(text)));
     let kept = def.kept_options.iter().map(|(name, value)| option(name, value));
-    own.chain(kept).collect::<Vec<_>>().join(" AND ")
+    joined(own.chain(kept), " AND ")
 }
 
 /// Returns the name and the value of each table option that has an effect, and that `ALTER TABLE` can change.
@@ -296,7 +287,7 @@ fn option(name: &str, value: &KeptOption) -> String {
         KeptOption::Map(entries) => {
             let entries =
                 entries.iter().map(|(key, text)| format!("{}: {}", StringLiteral(key), StringLiteral(text)));
-            format!("{name} = {{{}}}", entries.collect::<Vec<_>>().join(", "))
+            format!("{name} = {{{}}}", listed(entries))
         }
     }
 }
@@ -304,8 +295,7 @@ fn option(name: &str, value: &KeptOption) -> String {
 /// Lists the differences between an existing table and a requested one, each as `OPTION is EXISTING, not
 /// REQUESTED`, and the requested indexes that it lacks.
 pub fn table_differences(existing: &TableDef, requested: &TableDef) -> Vec<String> {
-    let list =
-        |columns: &[ColumnDef]| format!("({})", columns.iter().map(column).collect::<Vec<_>>().join(", "));
+    let list = |columns: &[ColumnDef]| format!("({})", listed(columns.iter().map(column)));
     let of = |def: &TableDef| {
         [
             ("its primary key", list(def.primary_key())),
@@ -492,7 +482,7 @@ fn fields(def: &UserType, separator: &str) -> String {
     let field = |field: &FieldDef| {
         format!("{} {}", Quoted(&field.name), TypeName::of(&field.ty, field.is_multi_cell))
     };
-    def.fields.iter().map(field).collect::<Vec<_>>().join(separator)
+    joined(def.fields.iter().map(field), separator)
 }
 
 /// Depth-first topological sort of the user types of one keyspace.

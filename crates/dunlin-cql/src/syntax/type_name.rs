@@ -5,6 +5,7 @@ mod resolve;
 
 use crate::syntax::name::{Quoted, TableName};
 use dunlin_types::schema::ColumnType;
+use dunlin_types::words::listed;
 use std::fmt;
 
 /// Syntax tree of a type. `Display` prints it in CQL syntax.
@@ -67,9 +68,7 @@ impl fmt::Display for TypeName {
             TypeName::List(element) => write!(f, "list<{element}>"),
             TypeName::Set(element) => write!(f, "set<{element}>"),
             TypeName::Map(key, value) => write!(f, "map<{key}, {value}>"),
-            TypeName::Tuple(fields) => {
-                write!(f, "tuple<{}>", fields.iter().map(TypeName::to_string).collect::<Vec<_>>().join(", "))
-            }
+            TypeName::Tuple(fields) => write!(f, "tuple<{}>", listed(fields)),
             TypeName::Vector(element, dimension) => write!(f, "vector<{element}, {dimension}>"),
             TypeName::User(name) if is_reserved_type_name(&name.table) => {
                 name.keyspace.iter().try_for_each(|keyspace| write!(f, "{}.", Quoted(keyspace)))?;

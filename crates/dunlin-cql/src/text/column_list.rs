@@ -8,13 +8,14 @@ use crate::syntax::lexer::{Lexer, TokenKind};
 use crate::syntax::name::Quoted;
 use dunlin_types::limits::TYPE_DEPTH_MAX;
 use dunlin_types::schema::{ColumnDef, ColumnKind, ColumnType, FieldDef, SortOrder, UserType};
+use dunlin_types::words::listed;
 use std::sync::Arc;
 
 /// Formats the column list of a table.
 pub fn format(columns: &[ColumnDef]) -> String {
-    joined(columns, |column| {
+    listed(columns.iter().map(|column| {
         format!("{} {} {}", Quoted(&column.name), type_text(&column.ty), kind_name(column.kind))
-    })
+    }))
 }
 
 /// Parses the output of [`format()`]. Returns `None` if it is malformed or has an unknown type.
@@ -30,22 +31,17 @@ pub fn parse(list: &str) -> Option<Vec<(String, ColumnType, ColumnKind)>> {
     })
 }
 
-fn joined<T>(items: &[T], text: impl Fn(&T) -> String) -> String {
-    items.iter().map(text).collect::<Vec<_>>().join(", ")
-}
-
 fn type_text(ty: &ColumnType) -> String {
     let parameters = match ty {
-        ColumnType::List(element) | ColumnType::Set(element) => type_text(element),
-        ColumnType::Map(entry) => format!("{}, {}", type_text(&entry.0), type_text(&entry.1)),
-        ColumnType::Tuple(fields) => joined(fields, type_text),
         ColumnType::Vector(vector) => format!("{}, {}", type_text(&vector.element), vector.dimension),
         ColumnType::User(user) => {
-            let fields =
-                joined(&user.fields, |field| format!("{} {}", Quoted(&field.name), type_text(&field.ty)));
+            let fields = listed(
+                user.fields.iter().map(|field| format!("{} {}", Quoted(&field.name), type_text(&field.ty))),
+            );
             return format!("{}.{}{{{fields}}}", Quoted(&user.keyspace), Quoted(&user.name));
         }
-        _ => return ty.to_string(),
+        _ if ty.is_scalar() => return ty.to_string(),
+        _ => listed(ty.children().map(type_text)),
     };
     format!("{}<{parameters}>", ty.name())
 }

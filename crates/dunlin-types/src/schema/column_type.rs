@@ -1,6 +1,7 @@
 //! CQL types of columns, bind markers and results, and the limits on their nesting.
 
 use crate::limits::{TYPE_DEPTH_MAX, TYPE_SIZE_MAX, VECTOR_ELEMENT_SIZE_MAX};
+use crate::words::listed;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -303,10 +304,7 @@ impl fmt::Display for ColumnType {
             ColumnType::Vector(vector) => write!(f, "<{}, {}>", vector.element, vector.dimension),
             ColumnType::List(element) | ColumnType::Set(element) => write!(f, "<{element}>"),
             ColumnType::Map(entry) => write!(f, "<{}, {}>", entry.0, entry.1),
-            ColumnType::Tuple(fields) => {
-                let fields: Vec<_> = fields.iter().map(ColumnType::to_string).collect();
-                write!(f, "<{}>", fields.join(", "))
-            }
+            ColumnType::Tuple(fields) => write!(f, "<{}>", listed(fields.iter())),
             _ => Ok(()),
         }
     }
