@@ -5,6 +5,7 @@ use crate::frame::ProtocolVersion;
 use crate::wire::{put_int, put_short, put_short_bytes, put_short_count, put_string};
 use bytes::Bytes;
 use dunlin_types::ColumnSpec;
+use dunlin_types::schema::CLASS_PACKAGE;
 
 pub use dunlin_types::schema::ColumnType;
 
@@ -115,47 +116,13 @@ impl ColumnSpecs {
 
 /// Id of the types that are identified by the name of Cassandra's Java class.
 const CUSTOM: u16 = 0;
-/// Package of those classes.
-const PACKAGE: &str = "org.apache.cassandra.db.marshal";
-
-/// Returns the id of a type in the latest protocol version, and the simple name of its class.
-fn id_and_class(ty: &ColumnType) -> (u16, &'static str) {
-    match ty {
-        ColumnType::Ascii => (0x01, "AsciiType"),
-        ColumnType::Bigint => (0x02, "LongType"),
-        ColumnType::Blob => (0x03, "BytesType"),
-        ColumnType::Boolean => (0x04, "BooleanType"),
-        ColumnType::Counter => (0x05, "CounterColumnType"),
-        ColumnType::Decimal => (0x06, "DecimalType"),
-        ColumnType::Double => (0x07, "DoubleType"),
-        ColumnType::Float => (0x08, "FloatType"),
-        ColumnType::Int => (0x09, "Int32Type"),
-        ColumnType::Timestamp => (0x0b, "TimestampType"),
-        ColumnType::Uuid => (0x0c, "UUIDType"),
-        ColumnType::Text => (0x0d, "UTF8Type"),
-        ColumnType::Varint => (0x0e, "IntegerType"),
-        ColumnType::Timeuuid => (0x0f, "TimeUUIDType"),
-        ColumnType::Inet => (0x10, "InetAddressType"),
-        ColumnType::Date => (0x11, "SimpleDateType"),
-        ColumnType::Time => (0x12, "TimeType"),
-        ColumnType::Smallint => (0x13, "ShortType"),
-        ColumnType::Tinyint => (0x14, "ByteType"),
-        ColumnType::List(_) => (0x20, "ListType"),
-        ColumnType::Map(_) => (0x21, "MapType"),
-        ColumnType::Set(_) => (0x22, "SetType"),
-        ColumnType::User(_) => (0x30, "UserType"),
-        ColumnType::Tuple(_) => (0x31, "TupleType"),
-        ColumnType::Duration => (0x15, "DurationType"),
-        ColumnType::Vector(_) => (CUSTOM, "VectorType"),
-    }
-}
 
 /// Returns the class of a type with its parameters, as Cassandra prints it and drivers parse it.
 ///
 /// `omits_frozen` tells whether the type was declared without `frozen`. Only the outermost frozen type is marked.
 fn class_name(ty: &ColumnType, omits_frozen: bool, is_within_frozen: bool) -> String {
     let hex = |name: &str| format!("{:x}", Bytes::copy_from_slice(name.as_bytes()));
-    let class = format!("{PACKAGE}.{}", id_and_class(ty).1);
+    let class = format!("{CLASS_PACKAGE}.{}", ty.id_and_class().1);
     let is_frozen = !omits_frozen
         && matches!(ty, ColumnType::List(_) | ColumnType::Set(_) | ColumnType::Map(_) | ColumnType::User(_));
     let freezes = is_within_frozen || is_frozen || matches!(ty, ColumnType::Tuple(_));
@@ -174,7 +141,7 @@ fn class_name(ty: &ColumnType, omits_frozen: bool, is_within_frozen: bool) -> St
         _ if ty.is_scalar() => class,
         _ => format!("{class}({})", ty.children().map(|ty| inner(ty, false)).collect::<Vec<_>>().join(",")),
     };
-    if is_frozen && !is_within_frozen { format!("{PACKAGE}.FrozenType({name})") } else { name }
+    if is_frozen && !is_within_frozen { format!("{CLASS_PACKAGE}.FrozenType({name})") } else { name }
 }
 
 /// Appends a type as an `[option]`.
@@ -186,7 +153,7 @@ fn put_type(out: &mut Vec<u8>, ty: &ColumnType, version: ProtocolVersion) {
         ColumnType::Duration => ProtocolVersion::V5,
         _ => ProtocolVersion::V3,
     };
-    let id = if version < has_id_since { CUSTOM } else { id_and_class(ty).0 };
+    let id = if version < has_id_since { CUSTOM } else { ty.id_and_class().0 };
     put_short(out, id);
     match ty {
         _ if id == CUSTOM => put_string(out, &class_name(ty, false, false)),
@@ -218,7 +185,7 @@ mod tests {
         let encoded = |ty: &ColumnType| {
             let mut out = Vec::new();
             put_type(&mut out, ty, ProtocolVersion::V4);
-            out.escape_ascii().to_string().replace(PACKAGE, "")
+            out.escape_ascii().to_string().replace(CLASS_PACKAGE, "")
         };
         let vector = |element| encoded(&ColumnType::vector(element, 2));
         let fields = vec![FieldDef { name: "a".into(), ty: ColumnType::Int, is_multi_cell: false }];
@@ -240,7 +207,7 @@ mod tests {
         ] {
             let vector = VectorType { element: element.clone(), dimension: 2, omits_frozen };
             let name = class_name(&ColumnType::Vector(Arc::new(vector)), false, false);
-            assert_eq!(name.replace(PACKAGE, ""), expected);
+            assert_eq!(name.replace(CLASS_PACKAGE, ""), expected);
         }
     }
 }

@@ -21,7 +21,9 @@ use std::sync::Arc;
 use table::alter;
 
 pub use column::{COLUMNS_MAX, ColumnDef, ColumnError, ColumnId, ColumnKind, Columns, MARKER, SortOrder};
-pub use column_type::{ColumnType, DATE_EPOCH_DAYS, FieldDef, NestingError, UserType, VectorType};
+pub use column_type::{
+    CLASS_PACKAGE, ColumnType, DATE_EPOCH_DAYS, FieldDef, NestingError, UserType, VectorType,
+};
 pub use index::{INDEXES_MAX, IndexDef, IndexId, IndexKind, IndexTarget, Similarity, TextOptions};
 pub use table::{
     Compaction, Compression, ConflictMode, GC_GRACE_DEFAULT_S, KeptOption, PAXOS_TABLE_SUFFIX, TableDef,

@@ -9,6 +9,8 @@ use std::sync::Arc;
 /// Stored value of the [`ColumnType::Date`] 1970-01-01. Dates are stored as days since the Unix epoch, offset
 /// by 2^31.
 pub const DATE_EPOCH_DAYS: u32 = 1 << 31;
+/// Java package of the classes that implement the types in Cassandra.
+pub const CLASS_PACKAGE: &str = "org.apache.cassandra.db.marshal";
 
 /// The CQL type of a value. Nested values are always frozen; whether a column is frozen is part of its
 /// definition. `Display` prints the type without `frozen`. Schemas store the variant names, which must not
@@ -172,33 +174,44 @@ impl ColumnType {
 
     /// Returns the CQL name of the type, without type parameters.
     pub fn name(&self) -> &'static str {
+        self.identifiers().0
+    }
+
+    /// Returns the id of the type in the latest version of the native protocol, and the simple name of its class in
+    /// [`CLASS_PACKAGE`]. The id is 0 if only the class identifies the type.
+    pub fn id_and_class(&self) -> (u16, &'static str) {
+        let (_, id, class) = self.identifiers();
+        (id, class)
+    }
+
+    fn identifiers(&self) -> (&'static str, u16, &'static str) {
         match self {
-            ColumnType::Text => "text",
-            ColumnType::Blob => "blob",
-            ColumnType::Bigint => "bigint",
-            ColumnType::Double => "double",
-            ColumnType::Boolean => "boolean",
-            ColumnType::Uuid => "uuid",
-            ColumnType::Int => "int",
-            ColumnType::Smallint => "smallint",
-            ColumnType::Tinyint => "tinyint",
-            ColumnType::Float => "float",
-            ColumnType::Timestamp => "timestamp",
-            ColumnType::Date => "date",
-            ColumnType::Time => "time",
-            ColumnType::Inet => "inet",
-            ColumnType::Timeuuid => "timeuuid",
-            ColumnType::Varint => "varint",
-            ColumnType::Decimal => "decimal",
-            ColumnType::Ascii => "ascii",
-            ColumnType::Duration => "duration",
-            ColumnType::Counter => "counter",
-            ColumnType::List(_) => "list",
-            ColumnType::Set(_) => "set",
-            ColumnType::Map(_) => "map",
-            ColumnType::Tuple(_) => "tuple",
-            ColumnType::User(_) => "user type",
-            ColumnType::Vector(_) => "vector",
+            ColumnType::Ascii => ("ascii", 0x01, "AsciiType"),
+            ColumnType::Bigint => ("bigint", 0x02, "LongType"),
+            ColumnType::Blob => ("blob", 0x03, "BytesType"),
+            ColumnType::Boolean => ("boolean", 0x04, "BooleanType"),
+            ColumnType::Counter => ("counter", 0x05, "CounterColumnType"),
+            ColumnType::Decimal => ("decimal", 0x06, "DecimalType"),
+            ColumnType::Double => ("double", 0x07, "DoubleType"),
+            ColumnType::Float => ("float", 0x08, "FloatType"),
+            ColumnType::Int => ("int", 0x09, "Int32Type"),
+            ColumnType::Timestamp => ("timestamp", 0x0b, "TimestampType"),
+            ColumnType::Uuid => ("uuid", 0x0c, "UUIDType"),
+            ColumnType::Text => ("text", 0x0d, "UTF8Type"),
+            ColumnType::Varint => ("varint", 0x0e, "IntegerType"),
+            ColumnType::Timeuuid => ("timeuuid", 0x0f, "TimeUUIDType"),
+            ColumnType::Inet => ("inet", 0x10, "InetAddressType"),
+            ColumnType::Date => ("date", 0x11, "SimpleDateType"),
+            ColumnType::Time => ("time", 0x12, "TimeType"),
+            ColumnType::Smallint => ("smallint", 0x13, "ShortType"),
+            ColumnType::Tinyint => ("tinyint", 0x14, "ByteType"),
+            ColumnType::List(_) => ("list", 0x20, "ListType"),
+            ColumnType::Map(_) => ("map", 0x21, "MapType"),
+            ColumnType::Set(_) => ("set", 0x22, "SetType"),
+            ColumnType::User(_) => ("user type", 0x30, "UserType"),
+            ColumnType::Tuple(_) => ("tuple", 0x31, "TupleType"),
+            ColumnType::Duration => ("duration", 0x15, "DurationType"),
+            ColumnType::Vector(_) => ("vector", 0, "VectorType"),
         }
     }
 

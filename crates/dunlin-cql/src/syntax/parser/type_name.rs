@@ -6,7 +6,7 @@ use crate::syntax::error::ExpectedSyntax;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::name::TableName;
 use crate::syntax::type_name::{TypeName, is_reserved_type_name};
-use dunlin_types::schema::ColumnType;
+use dunlin_types::schema::{CLASS_PACKAGE, ColumnType};
 
 impl StatementParser<'_> {
     pub(super) fn type_name(&mut self) -> ParseResult<TypeName> {
@@ -82,18 +82,6 @@ impl StatementParser<'_> {
 
 /// Returns the scalar type that one of Cassandra's Java classes implements.
 fn type_of_class(class: &str) -> Option<ColumnType> {
-    match class.trim_start_matches("org.apache.cassandra.db.marshal.").strip_suffix("Type")? {
-        "Byte" => Some(ColumnType::Tinyint),
-        "Bytes" => Some(ColumnType::Blob),
-        "InetAddress" => Some(ColumnType::Inet),
-        "Int32" => Some(ColumnType::Int),
-        "Integer" => Some(ColumnType::Varint),
-        "Long" => Some(ColumnType::Bigint),
-        "Short" => Some(ColumnType::Smallint),
-        "SimpleDate" => Some(ColumnType::Date),
-        "UTF8" => Some(ColumnType::Text),
-        // An obsolete form of `timestamp`, with another order.
-        "Date" => None,
-        name => ColumnType::from_name(&name.to_ascii_lowercase()),
-    }
+    let name = class.strip_prefix(CLASS_PACKAGE).and_then(|rest| rest.strip_prefix('.')).unwrap_or(class);
+    ColumnType::SCALARS.into_iter().find(|ty| ty.id_and_class().1 == name)
 }
