@@ -6,6 +6,7 @@ use crate::wire::{
 };
 use bytes::Bytes;
 use dunlin_types::Consistency;
+use dunlin_types::named_enum;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -119,22 +120,24 @@ pub struct ReplicaCounts {
     pub write_type: WriteType,
 }
 
-/// The `writeType` field of an error, by which drivers decide whether to retry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum WriteType {
-    /// A single statement.
-    #[default]
-    Simple,
-    /// A batch that may be applied in part.
-    UnloggedBatch,
-    /// A batch that was logged, and will be applied.
-    Batch,
-    /// A batch that could not be logged. Drivers retry it.
-    BatchLog,
-    /// A conditional statement whose outcome is unknown.
-    Cas,
-    /// A write to counters.
-    Counter,
+named_enum! {
+    /// The `writeType` field of an error, by which drivers decide whether to retry.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum WriteType {
+        /// A single statement.
+        #[default]
+        Simple = "SIMPLE",
+        /// A batch that may be applied in part.
+        UnloggedBatch = "UNLOGGED_BATCH",
+        /// A batch that was logged, and will be applied.
+        Batch = "BATCH",
+        /// A batch that could not be logged. Drivers retry it.
+        BatchLog = "BATCH_LOG",
+        /// A conditional statement whose outcome is unknown.
+        Cas = "CAS",
+        /// A write to counters.
+        Counter = "COUNTER",
+    }
 }
 
 impl NativeErrorKind {
@@ -185,7 +188,7 @@ impl NativeErrorKind {
             }
             NativeErrorKind::WriteTimeout(replies) => {
                 replies.put(out);
-                put_string(out, replies.write_type());
+                put_string(out, replies.write_type.name());
                 if version >= ProtocolVersion::V5 && self.has_contentions() {
                     // The coordinator does not count them.
                     put_short(out, 0);
@@ -193,7 +196,7 @@ impl NativeErrorKind {
             }
             NativeErrorKind::WriteFailure(replies, reasons) => {
                 replies.put_failure(out, reasons, version);
-                put_string(out, replies.write_type());
+                put_string(out, replies.write_type.name());
             }
             // Always report `data_present`; otherwise drivers retry the read.
             NativeErrorKind::ReadTimeout(replies) => {
@@ -236,18 +239,6 @@ impl ReplicaCounts {
         for (address, reason) in reasons {
             put_inet_address(out, *address);
             put_short(out, *reason as u16);
-        }
-    }
-
-    /// Returns the `writeType` field.
-    fn write_type(&self) -> &'static str {
-        match self.write_type {
-            WriteType::Simple => "SIMPLE",
-            WriteType::UnloggedBatch => "UNLOGGED_BATCH",
-            WriteType::Batch => "BATCH",
-            WriteType::BatchLog => "BATCH_LOG",
-            WriteType::Cas => "CAS",
-            WriteType::Counter => "COUNTER",
         }
     }
 }

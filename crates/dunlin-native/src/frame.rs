@@ -2,6 +2,7 @@
 
 use crate::wire::Malformed;
 use bytes::{Buf, Bytes, BytesMut};
+use dunlin_types::named_enum;
 
 /// Size of a frame header in bytes.
 pub const HEADER_BYTES: usize = 9;
@@ -208,32 +209,18 @@ pub fn put(
 /// Upper bound on the decompressed bytes per compressed byte, for both algorithms.
 const RATIO_MAX: usize = 255;
 
-/// A compression algorithm that a client can choose in `STARTUP`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FrameCompression {
-    /// An LZ4 block, preceded by its decompressed length.
-    Lz4,
-    /// A raw Snappy block.
-    Snappy,
+named_enum! {
+    /// A compression algorithm that a client can choose in `STARTUP`, named as there.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum FrameCompression {
+        /// An LZ4 block, preceded by its decompressed length.
+        Lz4 = "lz4",
+        /// A raw Snappy block.
+        Snappy = "snappy",
+    }
 }
 
 impl FrameCompression {
-    /// All supported algorithms.
-    pub const ALL: [FrameCompression; 2] = [FrameCompression::Lz4, FrameCompression::Snappy];
-
-    /// Returns the algorithm's name in `STARTUP` and `SUPPORTED`.
-    pub fn name(self) -> &'static str {
-        match self {
-            FrameCompression::Lz4 => "lz4",
-            FrameCompression::Snappy => "snappy",
-        }
-    }
-
-    /// Returns the algorithm with this name, ignoring case.
-    pub fn from_name(name: &str) -> Option<FrameCompression> {
-        FrameCompression::ALL.into_iter().find(|algorithm| algorithm.name().eq_ignore_ascii_case(name))
-    }
-
     /// Compresses a frame body. Returns `None` if it is too long for the algorithm.
     fn compress(self, body: &[u8]) -> Option<Vec<u8>> {
         match self {

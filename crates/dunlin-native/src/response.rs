@@ -6,6 +6,7 @@ use crate::wire::{
     put_bytes, put_inet, put_int, put_short_bytes, put_short_count, put_string, put_string_list,
 };
 use bytes::Bytes;
+use dunlin_types::named_enum;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -85,15 +86,17 @@ pub struct PreparedResult {
     pub result: Option<Arc<ColumnSpecs>>,
 }
 
-/// Type of a schema change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SchemaChangeType {
-    /// The object was created.
-    Created,
-    /// The object was altered.
-    Updated,
-    /// The object was dropped.
-    Dropped,
+named_enum! {
+    /// Type of a schema change.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum SchemaChangeType {
+        /// The object was created.
+        Created = "CREATED",
+        /// The object was altered.
+        Updated = "UPDATED",
+        /// The object was dropped.
+        Dropped = "DROPPED",
+    }
 }
 
 /// A schema change as reported to drivers, in a result or an event.
@@ -136,17 +139,12 @@ pub enum NativeEvent {
 
 impl SchemaChangeNotice {
     fn put(&self, out: &mut Vec<u8>) {
-        let change_type = match self.change_type {
-            SchemaChangeType::Created => "CREATED",
-            SchemaChangeType::Updated => "UPDATED",
-            SchemaChangeType::Dropped => "DROPPED",
-        };
         let (target, name) = match &self.target {
             SchemaChangeTarget::Keyspace => ("KEYSPACE", None),
             SchemaChangeTarget::Table(name) => ("TABLE", Some(name)),
             SchemaChangeTarget::Type(name) => ("TYPE", Some(name)),
         };
-        put_string(out, change_type);
+        put_string(out, self.change_type.name());
         put_string(out, target);
         put_string(out, &self.keyspace);
         if let Some(name) = name {

@@ -5,6 +5,7 @@
 
 use dunlin_transport::tls::{ExpiryStage, Validity};
 use dunlin_types::Micros;
+use dunlin_types::named_enum;
 use dunlin_types::runtime::SharedRuntime;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -18,25 +19,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum age, in seconds, at which a CA counts as newly created; long enough to set up a cluster.
 const NEW_CA_AGE_MAX_S: i64 = 3600;
 
-/// Purpose of a certificate, which determines who verifies it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CertificateRole {
-    /// The node's internode certificate, verified by other nodes.
-    Node,
-    /// The node's certificate for the client ports, verified by clients.
-    Clients,
-    /// The certificate authority (CA), against which the other certificates are verified.
-    Authority,
-}
-
-impl CertificateRole {
-    /// Returns the role's name for metric labels and log fields.
-    pub fn name(self) -> &'static str {
-        match self {
-            CertificateRole::Node => "node",
-            CertificateRole::Clients => "clients",
-            CertificateRole::Authority => "authority",
-        }
+named_enum! {
+    /// Purpose of a certificate, which determines who verifies it. Its name is for metric labels and log fields.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum CertificateRole {
+        /// The node's internode certificate, verified by other nodes.
+        Node = "node",
+        /// The node's certificate for the client ports, verified by clients.
+        Clients = "clients",
+        /// The certificate authority (CA), against which the other certificates are verified.
+        Authority = "authority",
     }
 }
 

@@ -1,6 +1,6 @@
 //! Consistency levels and write durability modes.
 
-use crate::named::named_enum;
+use crate::named_enum;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 

@@ -1,7 +1,7 @@
 //! Errors returned to clients. Each write error states whether the write may have been applied.
 
 use crate::consistency::Consistency;
-use crate::named::named_enum;
+use crate::named_enum;
 use serde::{Deserialize, Serialize};
 
 named_enum! {

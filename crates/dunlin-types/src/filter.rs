@@ -2,7 +2,7 @@
 //!
 //! All values are in the native protocol's encoding. `dunlin-cql` evaluates the conditions.
 
-use crate::named::named_enum;
+use crate::named_enum;
 use crate::schema::{ColumnId, IndexId, IndexTarget, Similarity, TextOptions};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

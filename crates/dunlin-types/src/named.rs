@@ -1,6 +1,7 @@
 //! Enums whose variants have names in statements, replies or metrics.
 
 /// Declares an enum whose variants are written as `Variant = "name"`, with `ALL`, `name`, `from_name` and `Display`.
+#[macro_export]
 macro_rules! named_enum {
     ($(#[$meta:meta])* pub enum $name:ident { $($(#[$variant_meta:meta])* $variant:ident = $text:literal,)* }) => {
         $(#[$meta])*
@@ -28,5 +29,3 @@ macro_rules! named_enum {
         }
     };
 }
-
-pub(crate) use named_enum;

@@ -208,7 +208,7 @@ impl<'a> WriteKeyCall<'a> {
                     (ColumnType::Map(entry), Operator::Subtract) => ColumnType::set(entry.0.clone()),
                     (ty, _) => ty.clone(),
                 })?;
-                self.update(schema, &[(column, format!("{column} {} {term}", operator.symbol()))], &clause)
+                self.update(schema, &[(column, format!("{column} {operator} {term}"))], &clause)
             }
             KeyChange::Increment(name, amount) => {
                 let column = schema.value_column(name)?;

@@ -109,7 +109,7 @@ impl Typer<'_> {
             Term::Hint(ty, term) => format!("({}){}", self.qualified(ty, false), self.heading(term)),
             Term::Negation(term) => format!("-{}", self.heading(term)),
             Term::Arithmetic(left, operator, right) => {
-                format!("{} {} {}", self.heading(left), operator.symbol(), self.heading(right))
+                format!("{} {operator} {}", self.heading(left), self.heading(right))
             }
             Term::Tuple(terms) => format!("({})", list(terms)),
             Term::List(terms) => format!("[{}]", list(terms)),

@@ -242,12 +242,7 @@ impl<'a> Typer<'a> {
         };
         let right = self.infer(right, &argument_name(1, function), expected)?;
         let result = arithmetic_type(&left.1, operator, &right.1).ok_or_else(|| {
-            invalid(format!(
-                "the operator {} does not apply to the types {} and {}",
-                operator.symbol(),
-                left.1,
-                right.1
-            ))
+            invalid(format!("the operator {operator} does not apply to the types {} and {}", left.1, right.1))
         })?;
         Ok(apply(NativeFunction::Arithmetic(operator), vec![left, right], result))
     }

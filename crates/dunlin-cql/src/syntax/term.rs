@@ -2,6 +2,7 @@
 
 use crate::syntax::literal::Literal;
 use crate::syntax::type_name::TypeName;
+use dunlin_types::named_enum;
 use dunlin_types::schema::ColumnType;
 
 /// Placeholder for a value that is sent separately from the statement: `?` or `:name`.
@@ -13,31 +14,20 @@ pub struct BindMarker {
     pub name: Option<String>,
 }
 
-/// Binary arithmetic operator.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operator {
-    /// `+`.
-    Add,
-    /// `-`.
-    Subtract,
-    /// `*`.
-    Multiply,
-    /// `/`.
-    Divide,
-    /// `%`.
-    Remainder,
-}
-
-impl Operator {
-    /// Returns the operator as written.
-    pub fn symbol(self) -> &'static str {
-        match self {
-            Operator::Add => "+",
-            Operator::Subtract => "-",
-            Operator::Multiply => "*",
-            Operator::Divide => "/",
-            Operator::Remainder => "%",
-        }
+named_enum! {
+    /// Binary arithmetic operator, named as it is written.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Operator {
+        /// `+`.
+        Add = "+",
+        /// `-`.
+        Subtract = "-",
+        /// `*`.
+        Multiply = "*",
+        /// `/`.
+        Divide = "/",
+        /// `%`.
+        Remainder = "%",
     }
 }
 

@@ -229,7 +229,8 @@ impl NativeSession {
         if let Some(name) = option("COMPRESSION").filter(|name| !name.is_empty()) {
             let unsupported =
                 || NativeError::protocol(format!("unsupported compression {name}: use lz4 or snappy"));
-            let algorithm = FrameCompression::from_name(name).ok_or_else(unsupported)?;
+            let algorithm =
+                FrameCompression::from_name(&name.to_ascii_lowercase()).ok_or_else(unsupported)?;
             if algorithm == FrameCompression::Snappy && self.format.version() >= ProtocolVersion::V5 {
                 // Drivers match the start of this message, and then try version 4.
                 return Err(NativeError::protocol(

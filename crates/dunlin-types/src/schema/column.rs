@@ -2,7 +2,7 @@
 
 use super::column_type::{ColumnType, NestingError};
 use crate::limits::TYPE_SIZE_MAX;
-use crate::named::named_enum;
+use crate::named_enum;
 use serde::{Deserialize, Serialize};
 
 /// Id under which the cells of a column are stored. 0 is the row marker. A table never reuses an id, so a

@@ -1,7 +1,7 @@
 //! Definitions of secondary indexes.
 
 use super::column::ColumnId;
-use crate::named::named_enum;
+use crate::named_enum;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;

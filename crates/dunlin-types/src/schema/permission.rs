@@ -1,6 +1,6 @@
 //! Permissions, and the resources on which they are granted. Both have Cassandra's names and hierarchy.
 
-use crate::named::named_enum;
+use crate::named_enum;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

@@ -6,7 +6,7 @@ use super::index::IndexDef;
 use crate::ids::TableId;
 use crate::key::{Key, KeyLengthError};
 use crate::limits::TYPE_SIZE_MAX;
-use crate::named::named_enum;
+use crate::named_enum;
 use crate::partition::key;
 use crate::time::{Hlc, Micros};
 use serde::{Deserialize, Serialize};

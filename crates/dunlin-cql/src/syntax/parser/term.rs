@@ -95,7 +95,7 @@ impl StatementParser<'_> {
             }
             _ => return Ok(None),
         };
-        let operator = operators.iter().copied().find(|operator| operator.symbol() == symbol);
+        let operator = operators.iter().copied().find(|operator| operator.name() == symbol);
         if operator.is_some() {
             self.lexer.seek(self.current.start + symbol.len());
             self.advance()?;

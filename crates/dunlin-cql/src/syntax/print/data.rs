@@ -198,7 +198,7 @@ impl Display for Term {
             Term::Hint(ty, term) => write!(f, "({ty}) {term}"),
             // Without the space, the sign would become part of a number, or start a comment.
             Term::Negation(term) => write!(f, "- {term}"),
-            Term::Arithmetic(left, operator, right) => write!(f, "{left} {} {right}", operator.symbol()),
+            Term::Arithmetic(left, operator, right) => write!(f, "{left} {operator} {right}"),
             Term::Tuple(terms) => match &terms[..] {
                 // Without the quotes, this would be a type hint.
                 [Term::Column(name)] if ColumnType::from_name(name).is_some() => write!(f, "(\"{name}\")"),
