@@ -1,20 +1,16 @@
-//! The selectors, `WHERE` and `USING` clauses of the statements that typed calls send, and the decoding of the
+//! The selectors and `WHERE` clauses of the statements that typed calls send, and the decoding of the
 //! selected cells.
 
 use crate::error::ClientError;
 use crate::row::{CqlKey, CqlRow};
 use crate::schema::{ColumnSchema, TableSchema};
 use crate::value::CqlValue;
-use dunlin_cql::Literal;
 use dunlin_cql::text::reply::SharedText;
 use dunlin_cql::value::TypeError;
+use dunlin_types::Token;
 use dunlin_types::words::listed;
-use dunlin_types::{Consistency, Durability, SerialConsistency, Token};
 use std::borrow::Cow;
-use std::fmt::{self, Display};
 use std::ops::{Bound, RangeBounds, RangeInclusive};
-use std::time::Duration;
-use uuid::Uuid;
 
 /// Bounds on the first clustering column that a key leaves out: each an operator and a value.
 #[derive(Debug, Clone, Default)]
@@ -99,43 +95,6 @@ pub(super) fn where_clause(schema: &TableSchema, scope: &RowScope) -> Result<Str
         });
     }
     Ok(if relations.is_empty() { String::new() } else { format!(" WHERE {}", relations.join(" AND ")) })
-}
-
-/// The options of a call. [`Display`] formats them as a `USING` clause with a leading space, if any is set.
-#[derive(Debug, Clone, Default)]
-pub(super) struct CallOptions {
-    pub consistency: Option<Consistency>,
-    pub serial: Option<SerialConsistency>,
-    pub ttl_s: Option<u64>,
-    pub context: Option<String>,
-    pub after: Option<String>,
-    pub timestamp_us: Option<u64>,
-    pub timeout: Option<Duration>,
-    pub durability: Option<Durability>,
-    pub request: Option<Uuid>,
-    pub page: Option<String>,
-}
-
-impl Display for CallOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let token = |name, token: &Option<String>| Some(format!("{name} {}", Literal::Text(token.clone()?)));
-        let options = [
-            self.consistency.map(|level| format!("CONSISTENCY {level}")),
-            self.serial.map(|level| format!("SERIAL CONSISTENCY {}", level.name())),
-            self.ttl_s.map(|seconds| format!("TTL {seconds}")),
-            token("CONTEXT", &self.context),
-            token("AFTER", &self.after),
-            self.timestamp_us.map(|micros| format!("TIMESTAMP {micros}")),
-            self.timeout.map(|timeout| format!("TIMEOUT {}ms", timeout.as_millis())),
-            self.durability.map(|durability| format!("DURABILITY {}", durability.name())),
-            self.request.map(|id| format!("REQUEST '{id}'")),
-            token("PAGE", &self.page),
-        ];
-        for (index, option) in options.iter().flatten().enumerate() {
-            write!(f, " {} {option}", if index == 0 { "USING" } else { "AND" })?;
-        }
-        Ok(())
-    }
 }
 
 /// The remaining cells of one row of a reply.

@@ -1,6 +1,5 @@
 //! Conditional writes and batches.
 
-use super::clauses::CallOptions;
 use super::write::{WriteCondition, WriteKeyCall};
 use crate::dispatch::CallDeadline;
 use crate::error::ClientError;
@@ -9,7 +8,7 @@ use crate::retry::{Idempotence, server_timeout};
 use crate::row::CqlRow;
 use crate::schema::TableSchema;
 use crate::value::CqlValue;
-use dunlin_cql::syntax::statement::Comparison;
+use dunlin_cql::syntax::statement::{Bindable, Comparison, UsingOptions};
 use dunlin_types::SerialConsistency;
 use futures::future::BoxFuture;
 use std::future::IntoFuture;
@@ -153,7 +152,7 @@ impl<'a> ConditionalCall<'a> {
         let first = &mut self.writes[0].0;
         let is_local = first.using.serial == Some(SerialConsistency::LocalSerial);
         let idempotence = Idempotence::ExactlyOnce { is_local };
-        first.using.request.get_or_insert_with(Uuid::now_v7);
+        first.using.request.get_or_insert_with(|| Bindable::Given(Uuid::now_v7()));
         first.using.timeout = server_timeout(first.timeout, idempotence);
         let (dispatch, table) = (first.dispatch, first.table);
         let batch = (self.writes.len() > 1).then(|| self.take_batch_options());
@@ -169,12 +168,12 @@ impl<'a> ConditionalCall<'a> {
     }
 
     /// Removes the options that apply to a whole batch from all writes, and returns those of the first.
-    fn take_batch_options(&mut self) -> CallOptions {
-        let CallOptions { consistency, serial, timeout, request, .. } = self.writes[0].0.using;
+    fn take_batch_options(&mut self) -> UsingOptions {
+        let UsingOptions { consistency, serial, timeout, request, .. } = self.writes[0].0.using.clone();
         for (WriteKeyCall { using, .. }, _) in &mut self.writes {
             (using.consistency, using.serial, using.timeout, using.request) = (None, None, None, None);
         }
-        CallOptions { consistency, serial, timeout, request, ..CallOptions::default() }
+        UsingOptions { consistency, serial, timeout, request, ..UsingOptions::default() }
     }
 }
 

@@ -1,8 +1,6 @@
 //! Reads by key.
 
-use super::clauses::{
-    CallOptions, ColumnSelection, DecodeCells, decode_row, decode_value, row_condition, selectors,
-};
+use super::clauses::{ColumnSelection, DecodeCells, decode_row, decode_value, row_condition, selectors};
 use crate::dispatch::{CONCURRENCY_MAX, CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::reply::StatementReply;
@@ -12,6 +10,7 @@ use crate::schema::TableSchema;
 use crate::tokens::Context;
 use crate::value::CqlValue;
 use dunlin_cql::syntax::name::TableName;
+use dunlin_cql::syntax::statement::{Bindable, UsingOptions};
 use dunlin_types::Consistency;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
@@ -56,13 +55,13 @@ pub struct GetCall<'a> {
     dispatch: &'a Arc<Dispatch>,
     table: &'a TableName,
     key: CqlKey,
-    using: CallOptions,
+    using: UsingOptions,
     timeout: Option<Duration>,
 }
 
 impl<'a> GetCall<'a> {
     pub(crate) fn new(dispatch: &'a Arc<Dispatch>, table: &'a TableName, key: CqlKey) -> GetCall<'a> {
-        GetCall { dispatch, table, key, using: CallOptions::default(), timeout: None }
+        GetCall { dispatch, table, key, using: UsingOptions::default(), timeout: None }
     }
 
     /// Overrides the client's consistency level for this call. [`Consistency::Serial`] makes the read
@@ -75,7 +74,7 @@ impl<'a> GetCall<'a> {
     /// Requires the read to reflect at least the writes that the causal context `context` covers. Otherwise
     /// it fails with `STALE`.
     pub fn after(mut self, context: impl Into<Context>) -> GetCall<'a> {
-        self.using.after = Some(context.into().as_str().to_owned());
+        self.using.after = Some(Bindable::Given(context.into().to_string()));
         self
     }
 

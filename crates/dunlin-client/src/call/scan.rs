@@ -1,8 +1,8 @@
 //! Paged reads of a table or of a partition, and the stream of their rows.
 
 use super::clauses::{
-    CallOptions, ClusteringBounds, ColumnSelection, DecodeCells, RowScope, decode_cell, decode_row,
-    decode_value, selectors, where_clause,
+    ClusteringBounds, ColumnSelection, DecodeCells, RowScope, decode_cell, decode_row, decode_value,
+    selectors, where_clause,
 };
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
@@ -13,6 +13,7 @@ use crate::schema::{ColumnSchema, TableSchema};
 use crate::tokens::{Context, PageToken};
 use crate::value::CqlValue;
 use dunlin_cql::syntax::name::TableName;
+use dunlin_cql::syntax::statement::{Bindable, UsingOptions};
 use dunlin_types::schema::{ColumnKind, SortOrder};
 use dunlin_types::{Consistency, Token};
 use futures::Stream;
@@ -36,7 +37,9 @@ pub struct ScanCall {
     selection: ColumnSelection,
     contexts: bool,
     limit: Option<u64>,
-    using: CallOptions,
+    using: UsingOptions,
+    /// Token of the first page.
+    page: Option<PageToken>,
     timeout: Option<Duration>,
 }
 
@@ -50,7 +53,8 @@ impl ScanCall {
             selection: ColumnSelection::Only,
             contexts: false,
             limit: None,
-            using: CallOptions::default(),
+            using: UsingOptions::default(),
+            page: None,
             timeout: None,
         }
     }
@@ -90,7 +94,7 @@ impl ScanCall {
 
     /// Resumes an earlier scan of the same table and token range from its [`RowStream::page`] token.
     pub fn page(mut self, token: impl Into<PageToken>) -> ScanCall {
-        self.using.page = Some(token.into().as_str().to_owned());
+        self.page = Some(token.into());
         self
     }
 
@@ -125,7 +129,7 @@ impl ScanCall {
 
     fn stream<T: Unpin + 'static>(mut self, decode: DecodeCells<T>) -> RowStream<T> {
         self.using.timeout = server_timeout(self.timeout, Idempotence::ReadOnly);
-        let page = self.using.page.clone().map(PageToken::new);
+        let page = self.page.take();
         let ended = self.limit == Some(0);
         let scan = Arc::new(self);
         let fetch: FetchPage<T> = Box::new(move |page| Box::pin(scan.clone().fetch(page, decode)));
@@ -174,7 +178,8 @@ impl ScanCall {
         let order = if self.is_reversed { reversed_order(schema) } else { String::new() };
         // The page token tracks how much of the limit remains.
         let limit = self.limit.map(|rows| format!(" LIMIT {rows}")).unwrap_or_default();
-        let using = CallOptions { page: page.map(|page| page.as_str().to_owned()), ..self.using.clone() };
+        let page = page.map(|page| Bindable::Given(page.to_string()));
+        let using = UsingOptions { page, ..self.using.clone() };
         Ok(format!("SELECT {selectors} FROM {}{condition}{order}{limit}{using}", self.table))
     }
 }

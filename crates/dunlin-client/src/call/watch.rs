@@ -1,7 +1,7 @@
 //! A watch: its options, and its polls as a stream that fails over.
 
 use super::changes::{ChangeBatch, decode_batch};
-use super::clauses::{CallOptions, ClusteringBounds, ColumnSelection, RowScope, selectors, where_clause};
+use super::clauses::{ClusteringBounds, ColumnSelection, RowScope, selectors, where_clause};
 use crate::connection::Connection;
 use crate::dispatch::Dispatch;
 use crate::error::ClientError;
@@ -14,7 +14,7 @@ use crate::value::CqlValue;
 use dunlin_cql::Literal;
 use dunlin_cql::limits::{WATCH_WAIT_DEFAULT, WATCH_WAIT_MAX};
 use dunlin_cql::syntax::name::TableName;
-use dunlin_cql::syntax::statement::Since;
+use dunlin_cql::syntax::statement::{Since, UsingOptions};
 use dunlin_types::{Consistency, Token};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _};
@@ -141,7 +141,7 @@ impl WatchCall {
         let condition = where_clause(schema, &self.scope)?;
         let limit = self.page_size.map(|changes| format!(" LIMIT {changes}")).unwrap_or_default();
         let timeout = server_timeout(Some(self.dispatch.timeout), Idempotence::ReadOnly);
-        let using = CallOptions { consistency: self.consistency, timeout, ..CallOptions::default() };
+        let using = UsingOptions { consistency: self.consistency, timeout, ..UsingOptions::default() };
         let since = match &self.since {
             None => String::new(),
             Some(Since::Now) => " AND SINCE NOW".to_owned(),

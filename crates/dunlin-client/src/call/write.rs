@@ -1,6 +1,6 @@
 //! Writes and deletions within one partition.
 
-use super::clauses::{CallOptions, ClusteringBounds, check_key, row_condition, slice_condition};
+use super::clauses::{ClusteringBounds, check_key, row_condition, slice_condition};
 use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::retry::{Idempotence, server_timeout};
@@ -9,7 +9,7 @@ use crate::schema::{ColumnSchema, KEYSPACE, TableSchema};
 use crate::tokens::Context;
 use crate::value::CqlValue;
 use dunlin_cql::syntax::name::TableName;
-use dunlin_cql::syntax::statement::Comparison;
+use dunlin_cql::syntax::statement::{Bindable, Comparison, UsingOptions};
 use dunlin_cql::syntax::term::Operator;
 use dunlin_types::schema::{ColumnKind, ColumnType};
 use dunlin_types::words::listed;
@@ -82,7 +82,7 @@ pub struct WriteKeyCall<'a> {
     pub(super) table: &'a TableName,
     key: CqlKey,
     change: KeyChange,
-    pub(super) using: CallOptions,
+    pub(super) using: UsingOptions,
     pub(super) timeout: Option<Duration>,
 }
 
@@ -93,13 +93,13 @@ impl<'a> WriteKeyCall<'a> {
         key: CqlKey,
         change: KeyChange,
     ) -> WriteKeyCall<'a> {
-        WriteKeyCall { dispatch, table, key, change, using: CallOptions::default(), timeout: None }
+        WriteKeyCall { dispatch, table, key, change, using: UsingOptions::default(), timeout: None }
     }
 
     /// Makes the write supersede exactly the values that the causal context `context` covers. Values written
     /// concurrently remain as siblings.
     pub fn context(mut self, context: impl Into<Context>) -> WriteKeyCall<'a> {
-        self.using.context = Some(context.into().as_str().to_owned());
+        self.using.context = Some(Bindable::Given(context.into().to_string()));
         self
     }
 
@@ -107,13 +107,13 @@ impl<'a> WriteKeyCall<'a> {
     /// table's default. A delete with a TTL is rejected.
     pub fn ttl(mut self, ttl: Duration) -> WriteKeyCall<'a> {
         let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
-        self.using.ttl_s = Some(seconds);
+        self.using.ttl_s = Some(Bindable::Given(seconds.into()));
         self
     }
 
     /// Sets the write timestamp in microseconds since the Unix epoch, for `last_write_wins` tables.
     pub fn timestamp(mut self, micros: u64) -> WriteKeyCall<'a> {
-        self.using.timestamp_us = Some(micros);
+        self.using.timestamp_us = Some(Bindable::Given(micros.into()));
         self
     }
 
@@ -138,7 +138,7 @@ impl<'a> WriteKeyCall<'a> {
     /// Sets the request id by which nodes deduplicate retries of this write, even from another process. By
     /// default the client generates one.
     pub fn request(mut self, id: Uuid) -> WriteKeyCall<'a> {
-        self.using.request = Some(id);
+        self.using.request = Some(Bindable::Given(id));
         self
     }
 
@@ -152,11 +152,11 @@ impl<'a> WriteKeyCall<'a> {
     pub(super) async fn run_until(mut self, deadline: CallDeadline) -> Result<WriteReceipt, ClientError> {
         let dispatch = self.dispatch;
         if matches!(self.change, KeyChange::Increment(..)) {
-            self.using.request.get_or_insert_with(Uuid::now_v7);
+            self.using.request.get_or_insert_with(|| Bindable::Given(Uuid::now_v7()));
         }
         // A repeated range deletion could remove rows that were written since the first attempt.
         if dispatch.idempotent_writes && !matches!(self.change, KeyChange::DeleteRange(_)) {
-            self.using.request.get_or_insert_with(Uuid::new_v4);
+            self.using.request.get_or_insert_with(|| Bindable::Given(Uuid::new_v4()));
         }
         let idempotence = match self.using.request {
             Some(_) => Idempotence::Deduplicated,
