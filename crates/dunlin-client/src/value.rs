@@ -1,9 +1,7 @@
 //! Typed keys and values.
 
 use bytes::Bytes;
-use data_encoding::HEXLOWER;
 use dunlin_cql::Literal;
-use dunlin_cql::syntax::name::Quoted;
 use dunlin_cql::syntax::term::Term;
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_cql::text::reply::SharedText;
@@ -12,7 +10,6 @@ use dunlin_cql::value::{
     TypeError, element_type, elements, value_bytes, value_literal_from_text, value_text,
 };
 use dunlin_types::schema::{ColumnType, DATE_EPOCH_DAYS};
-use dunlin_types::words::listed;
 use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -284,7 +281,7 @@ impl CqlValue {
 
     /// Creates the error for a value that is not what was `expected`.
     pub(crate) fn mismatch(&self, expected: impl fmt::Display) -> TypeError {
-        let found = ElementText(self).to_string();
+        let found = self.term().to_string();
         TypeError(format!("expected {expected}, found {}", dunlin_cql::syntax::lexer::shorten(&found)))
     }
 
@@ -306,24 +303,52 @@ impl CqlValue {
             (ColumnType::Blob, CqlValue::Text(text)) => return Ok(Literal::Blob(text.as_bytes().to_vec())),
             (ColumnType::Text, CqlValue::Text(text)) => return Ok(Literal::Text(text.into())),
             (ColumnType::Blob, CqlValue::Blob(bytes)) => return Ok(Literal::Blob(bytes.into())),
-            (_, CqlValue::Text(text)) => Literal::Text(text.into()),
-            (_, CqlValue::Blob(bytes)) => Literal::Blob(bytes.into()),
-            (_, CqlValue::Bigint(n)) => Literal::Integer(n.into()),
-            (_, CqlValue::Double(x)) => x.into(),
-            (_, CqlValue::Float(x)) => x.into(),
             (_, CqlValue::Number(text)) => value_literal_from_text(&ColumnType::Decimal, &text)?,
-            (_, CqlValue::Boolean(b)) => Literal::Boolean(b),
-            (_, CqlValue::Duration(duration)) => Literal::Duration(duration.to_string()),
-            (_, CqlValue::Uuid(id)) => Literal::Uuid(id),
-            (
-                _,
-                value @ (CqlValue::Timestamp(_) | CqlValue::Date(_) | CqlValue::Time(_) | CqlValue::Inet(_)),
-            ) => Literal::Text(value.to_string()),
             (_, CqlValue::Null) => return Ok(Literal::Null),
-            (_, nested) => return Err(nested.mismatch(value_type)),
+            (_, value) => match value.term() {
+                Term::Literal(literal) => literal,
+                _ => return Err(value.mismatch(value_type)),
+            },
         };
         value_bytes(value_type, literal.clone())?;
         Ok(literal)
+    }
+
+    /// Returns the value as a term, without checking it against any type.
+    fn term(&self) -> Term {
+        let all = |values: &[CqlValue]| -> Vec<Term> { values.iter().map(CqlValue::term).collect() };
+        let stored = |ty, bytes: &[u8]| Literal::Text(value_text(ty, &Bytes::copy_from_slice(bytes)).into());
+        Term::Literal(match self {
+            CqlValue::Text(text) => Literal::Text(text.to_string()),
+            CqlValue::Number(text) => Literal::Number(text.to_string()),
+            CqlValue::Blob(bytes) => Literal::Blob(bytes.to_vec()),
+            CqlValue::Bigint(n) => Literal::Integer((*n).into()),
+            CqlValue::Double(x) => Literal::from(*x),
+            CqlValue::Float(x) => Literal::from(*x),
+            CqlValue::Boolean(b) => Literal::Boolean(*b),
+            CqlValue::Uuid(id) => Literal::Uuid(*id),
+            CqlValue::Timestamp(millis) => stored(&ColumnType::Timestamp, &millis.to_be_bytes()),
+            CqlValue::Date(days) => {
+                stored(&ColumnType::Date, &(days.cast_unsigned() ^ DATE_EPOCH_DAYS).to_be_bytes())
+            }
+            CqlValue::Time(time) => {
+                stored(&ColumnType::Time, &i64::try_from(time.as_nanos()).unwrap_or(i64::MAX).to_be_bytes())
+            }
+            CqlValue::Inet(address) => Literal::Text(address.to_string()),
+            CqlValue::Duration(duration) => Literal::Duration(duration.to_string()),
+            CqlValue::Null => Literal::Null,
+            CqlValue::List(values) => return Term::List(all(values)),
+            CqlValue::Set(values) => return Term::Set(all(values)),
+            CqlValue::Tuple(values) => return Term::Tuple(all(values)),
+            CqlValue::Map(entries) => {
+                return Term::Map(entries.iter().map(|(key, value)| (key.term(), value.term())).collect());
+            }
+            CqlValue::User(fields) => {
+                return Term::Fields(
+                    fields.iter().map(|(name, value)| (name.clone(), value.term())).collect(),
+                );
+            }
+        })
     }
 }
 
@@ -334,55 +359,18 @@ fn decode_elements(ty: &ColumnType, value: &Bytes) -> Option<Vec<CqlValue>> {
     elements(ty, value)?.into_iter().enumerate().map(decode).collect()
 }
 
-/// Formats a value inside another one, with the quotes that its literal needs.
-struct ElementText<'a>(&'a CqlValue);
-
-impl fmt::Display for ElementText<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        use CqlValue::{Date, Inet, Text, Time, Timestamp};
-        match self.0 {
-            Text(_) | Timestamp(_) | Date(_) | Time(_) | Inet(_) => Literal::Text(self.0.to_string()).fmt(f),
-            value => value.fmt(f),
-        }
-    }
-}
-
 impl fmt::Display for CqlValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let stored = |value_type, bytes: &[u8]| value_text(value_type, &Bytes::copy_from_slice(bytes));
         match self {
             CqlValue::Text(text) | CqlValue::Number(text) => text.fmt(f),
-            CqlValue::Blob(bytes) => write!(f, "0x{}", HEXLOWER.encode(bytes)),
             CqlValue::Bigint(n) => n.fmt(f),
-            CqlValue::Double(x) => Literal::from(*x).fmt(f),
-            CqlValue::Float(x) => Literal::from(*x).fmt(f),
             CqlValue::Boolean(b) => b.fmt(f),
-            CqlValue::Uuid(id) => id.fmt(f),
-            CqlValue::Timestamp(millis) => stored(&ColumnType::Timestamp, &millis.to_be_bytes()).fmt(f),
-            CqlValue::Date(days) => {
-                stored(&ColumnType::Date, &(days.cast_unsigned() ^ DATE_EPOCH_DAYS).to_be_bytes()).fmt(f)
-            }
-            CqlValue::Time(time) => {
-                let nanos = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
-                stored(&ColumnType::Time, &nanos.to_be_bytes()).fmt(f)
-            }
-            CqlValue::Inet(address) => address.fmt(f),
-            CqlValue::Duration(duration) => duration.fmt(f),
-            CqlValue::List(values) => write!(f, "[{}]", listed(values.iter().map(ElementText))),
-            CqlValue::Set(values) => write!(f, "{{{}}}", listed(values.iter().map(ElementText))),
-            CqlValue::Tuple(values) => write!(f, "({})", listed(values.iter().map(ElementText))),
-            CqlValue::Map(entries) => {
-                let texts = entries
-                    .iter()
-                    .map(|(key, value)| format!("{}: {}", ElementText(key), ElementText(value)));
-                write!(f, "{{{}}}", listed(texts))
-            }
-            CqlValue::User(fields) => {
-                let texts =
-                    fields.iter().map(|(name, value)| format!("{}: {}", Quoted(name), ElementText(value)));
-                write!(f, "{{{}}}", listed(texts))
-            }
             CqlValue::Null => f.pad("null"),
+            // Times and addresses have quotes only inside other values.
+            _ => match self.term() {
+                Term::Literal(Literal::Text(text)) => f.pad(&text),
+                term => term.fmt(f),
+            },
         }
     }
 }
