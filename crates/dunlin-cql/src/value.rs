@@ -122,6 +122,12 @@ pub fn value_text(value_type: &ColumnType, bytes: &Bytes) -> SharedText {
     text.unwrap_or_else(|| format!("0x{}", HEXLOWER.encode(bytes)).into())
 }
 
+/// Formats a stored value as a CQL literal. Like [`value_text`], it falls back to a blob.
+pub fn literal_text(value_type: &ColumnType, bytes: &Bytes) -> String {
+    value_literal(value_type, bytes)
+        .map_or_else(|| value_text(value_type, bytes).into(), |scalar| scalar.to_string())
+}
+
 /// Appends a value in CQL syntax.
 fn write_literal(ty: &ColumnType, bytes: &[u8], out: &mut String) -> Option<()> {
     let Some([open, close]) = brackets(ty) else {

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use dunlin_cql::syntax::name::Quoted;
-use dunlin_cql::value::{elements, join_elements, validate, value_literal, value_text};
+use dunlin_cql::value::{elements, join_elements, literal_text, validate};
 use dunlin_types::TableDef;
 use dunlin_types::schema::{ColumnDef, ColumnType};
 use dunlin_types::words::joined;
@@ -231,10 +231,10 @@ fn exact_term(ty: &ColumnType, value: &Bytes) -> String {
         ColumnType::Inet => value[..].try_into().is_ok_and(is_mapped),
         _ => ty.is_scalar() && validate(ty, value).is_ok_and(|canonical| canonical != *value),
     };
-    match value_literal(ty, value) {
-        _ if is_ambiguous => format!("blobas{ty}({})", &*value_text(&ColumnType::Blob, value)),
-        Some(literal) => literal.to_string(),
-        None => value_text(ty, value).to_string(),
+    if is_ambiguous {
+        format!("blobas{ty}({})", literal_text(&ColumnType::Blob, value))
+    } else {
+        literal_text(ty, value)
     }
 }
 

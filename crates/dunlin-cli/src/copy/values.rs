@@ -5,8 +5,7 @@ use super::mapping::{MappedColumns, Mapping};
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use dunlin_client::{ColumnSchema, ColumnType};
-use dunlin_cql::Literal;
-use dunlin_cql::value::{brackets, value_literal, value_text};
+use dunlin_cql::value::literal_text;
 use dunlin_types::limits::VALUE_BYTES_MAX;
 use std::fmt;
 
@@ -21,11 +20,9 @@ pub struct CellLiteral {
 
 impl fmt::Display for CellLiteral {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CellLiteral { ty, value } = self;
-        match value {
-            None => Literal::Null.fmt(f),
-            Some(value) if brackets(ty).is_some() => value_text(ty, value).fmt(f),
-            Some(value) => value_literal(ty, value).unwrap_or_else(|| Literal::Blob(value.to_vec())).fmt(f),
+        match &self.value {
+            None => f.write_str("null"),
+            Some(value) => f.write_str(&literal_text(&self.ty, value)),
         }
     }
 }

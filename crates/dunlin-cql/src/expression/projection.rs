@@ -253,9 +253,8 @@ impl Projection {
                         meter.charge(assembly_cost(row, column))?;
                         row.write_time(column).map(ReplyCell::WriteTime)
                     }
-                    RowInput::Ttl(column) => row.ttl_s(column).map(ReplyCell::Seconds),
                     RowInput::Context(column) => row.context(column).map(ReplyCell::text),
-                    RowInput::Value(..) | RowInput::ElementTimes(..) => {
+                    RowInput::Value(..) | RowInput::Ttl(_) | RowInput::ElementTimes(..) => {
                         Some(computed_cell(item, spec, &evaluation, &mut computed_bytes)?)
                     }
                 },

@@ -30,8 +30,6 @@ pub enum ReplyCell {
     Token(Token),
     /// Write timestamp.
     WriteTime(Micros),
-    /// Remaining time to live, in seconds.
-    Seconds(u64),
 }
 
 impl ReplyCell {
@@ -48,7 +46,6 @@ impl ReplyCell {
             ReplyCell::Value(value_type, bytes) => value_text(value_type, bytes),
             ReplyCell::Token(token) => token.0.to_string().into(),
             ReplyCell::WriteTime(at) => return timestamp(*at),
-            ReplyCell::Seconds(seconds) => seconds.to_string().into(),
         })
     }
 
@@ -57,7 +54,7 @@ impl ReplyCell {
         match self {
             ReplyCell::Text(text) => text.as_bytes().len(),
             ReplyCell::Value(_, bytes) => bytes.len(),
-            ReplyCell::Null | ReplyCell::Token(_) | ReplyCell::WriteTime(_) | ReplyCell::Seconds(_) => 1,
+            ReplyCell::Null | ReplyCell::Token(_) | ReplyCell::WriteTime(_) => 1,
         }
     }
 }

@@ -280,9 +280,6 @@ fn into_encoding(cell: ReplyCell) -> Option<Bytes> {
         ReplyCell::Value(_, bytes) => bytes,
         ReplyCell::Token(token) => Bytes::copy_from_slice(&token.signed().to_be_bytes()),
         ReplyCell::WriteTime(at) => Bytes::copy_from_slice(&at.0.to_be_bytes()),
-        ReplyCell::Seconds(seconds) => {
-            Bytes::copy_from_slice(&i32::try_from(seconds).unwrap_or(i32::MAX).to_be_bytes())
-        }
     })
 }
 

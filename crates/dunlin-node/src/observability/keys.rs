@@ -4,10 +4,11 @@ use bytes::Bytes;
 use dunlin_cql::text::cell_text;
 use dunlin_cql::text::cell_text::parse_cell;
 use dunlin_cql::value::key::{clustering_values, encode_clustering, partition_key, partition_values};
-use dunlin_cql::value::{value_literal, value_text};
+use dunlin_cql::value::{literal_text, value_text};
 use dunlin_types::partition::key::{ROW, prefix, split};
 use dunlin_types::partition::{KeyRange, Slice};
 use dunlin_types::schema::ColumnDef;
+use dunlin_types::words::listed;
 use dunlin_types::{Key, TableDef};
 
 /// A partition, or some of its rows, named by an operator.
@@ -67,10 +68,7 @@ pub(crate) fn storage_key_literals(table: &TableDef, key: &Key) -> Option<String
 
 /// Formats the first values of a primary key as one literal or a tuple.
 fn literals(table: &TableDef, values: &[Bytes]) -> String {
-    let literal = |(column, value): (&ColumnDef, &Bytes)| match value_literal(&column.ty, value) {
-        Some(scalar) => scalar.to_string(),
-        None => value_text(&column.ty, value).into(),
-    };
-    let list = table.columns().iter().zip(values).map(literal).collect::<Vec<_>>().join(", ");
+    let list =
+        listed(table.columns().iter().zip(values).map(|(column, value)| literal_text(&column.ty, value)));
     if values.len() == 1 { list } else { format!("({list})") }
 }

@@ -3,10 +3,12 @@
 use crate::services::ClientServices;
 use bytes::Bytes;
 use dunlin_cql::InMemoryQuery;
-use dunlin_native::wire::{inet_bytes, put_bytes, put_int};
+use dunlin_cql::value::join_elements;
+use dunlin_native::wire::inet_bytes;
 use dunlin_replication::message::trace::TraceSession;
 use dunlin_replication::view::View;
 use dunlin_types::TableDef;
+use dunlin_types::schema::ColumnType;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -86,16 +88,11 @@ pub(super) fn inet(ip: IpAddr) -> SystemCell {
 
 /// Encodes a list or set of text values.
 pub(super) fn texts(texts: &[impl AsRef<str>]) -> SystemCell {
-    collection(texts.len(), texts.iter().map(|text| text.as_ref()))
+    let elements = Vec::from_iter(texts.iter().map(|text| Some(text.as_ref())));
+    Some(join_elements(&ColumnType::list(ColumnType::Text), &elements))
 }
 
 pub(super) fn text_map(entries: &[(impl AsRef<str>, impl AsRef<str>)]) -> SystemCell {
-    collection(entries.len(), entries.iter().flat_map(|(key, value)| [key.as_ref(), value.as_ref()]))
-}
-
-fn collection<'a>(length: usize, items: impl Iterator<Item = &'a str>) -> SystemCell {
-    let mut out = Vec::new();
-    put_int(&mut out, i32::try_from(length).expect("the collection size fits in an i32"));
-    items.for_each(|text| put_bytes(&mut out, Some(text.as_bytes())));
-    Some(out.into())
+    let elements = entries.iter().flat_map(|(key, value)| [Some(key.as_ref()), Some(value.as_ref())]);
+    Some(join_elements(&ColumnType::map(ColumnType::Text, ColumnType::Text), &Vec::from_iter(elements)))
 }
