@@ -4,14 +4,12 @@ use crate::error::ClientError;
 use crate::reply::StatementReply;
 use dunlin_cql::Literal;
 use dunlin_cql::syntax::name::{Quoted, TableName};
+use dunlin_cql::system::DEFAULT_KEYSPACE;
 use dunlin_cql::text::column_list;
 use dunlin_types::ConflictMode;
 use dunlin_types::schema::{ColumnKind, ColumnType};
 use std::fmt;
 use std::sync::Arc;
-
-/// Keyspace assumed for unqualified table names.
-pub(crate) const KEYSPACE: &str = "dunlin";
 
 /// A table's columns and conflict mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +67,7 @@ impl TableSchema {
     /// Extracts a table from the reply to [`TableSchema::query`]. Returns `None` if the table does not exist or
     /// has column types that this client does not support.
     pub fn find(reply: &StatementReply, table: &TableName) -> Option<TableSchema> {
-        let keyspace = table.keyspace.as_deref().unwrap_or(KEYSPACE);
+        let keyspace = table.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
         TableSchema::all(reply)
             .find(|found| found.name.keyspace.as_deref() == Some(keyspace) && found.name.table == table.table)
     }

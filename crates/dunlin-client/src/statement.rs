@@ -5,7 +5,7 @@
 //! sending, with the server's own splitter.
 
 use dunlin_cql::limits::WATCH_WAIT_DEFAULT;
-use dunlin_cql::syntax::lexer::{Lexer, TokenKind};
+use dunlin_cql::syntax::lexer::{TokenKind, tokens};
 use dunlin_cql::syntax::splitter::statements;
 use dunlin_cql::syntax::statement::Bindable;
 use dunlin_cql::{Splitter, Statement};
@@ -140,12 +140,6 @@ pub(crate) fn starts_with_keyword(text: &str, keywords: &[&str]) -> bool {
 
 fn is_among(token: &TokenKind<'_>, keywords: &[&str]) -> bool {
     matches!(token, TokenKind::Word(word) if keywords.iter().any(|known| known.eq_ignore_ascii_case(word)))
-}
-
-/// Returns the tokens of a text, up to the first that is invalid.
-fn tokens(text: &str) -> impl Iterator<Item = TokenKind<'_>> {
-    let mut lexer = Lexer::new(text);
-    std::iter::from_fn(move || Some(lexer.next_token().ok()?.kind).filter(|kind| *kind != TokenKind::End))
 }
 
 #[cfg(test)]

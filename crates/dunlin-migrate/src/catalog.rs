@@ -103,10 +103,7 @@ impl SchemaCatalog {
 
     /// Finds a built-in type of the table that has the name of a user type. Cassandra describes both alike.
     fn ambiguous_type(&self, table: &TableDef) -> Option<&str> {
-        fn contains(ty: &ColumnType, wanted: &ColumnType) -> bool {
-            ty == wanted || ty.children().any(|child| contains(child, wanted))
-        }
-        let is_used = |ty| table.columns().iter().any(|column| contains(&column.ty, &ty));
+        let is_used = |ty| table.columns().iter().any(|column| column.ty.walk().any(|inner| *inner == ty));
         let types =
             self.objects.iter().filter(|object| object.kind == "type" && object.keyspace == table.keyspace);
         types.map(|object| object.name.as_str()).find(|name| ColumnType::from_name(name).is_some_and(is_used))

@@ -5,7 +5,7 @@ use crate::tls;
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use dunlin_terminal::errln;
-use dunlin_types::TableDef;
+use dunlin_types::{Backoff, TableDef};
 use scylla::client::execution_profile::ExecutionProfile;
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
@@ -28,8 +28,7 @@ use uuid::Uuid;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for which a request is retried. It must stay below the 2 minutes for which request ids are remembered.
 const RETRY_PERIOD: Duration = Duration::from_secs(60);
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(5) };
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A bound value. The driver's own types cannot represent every value, such as an empty `int` in a set.
@@ -187,7 +186,7 @@ impl DriverSession {
         F: Future<Output = Result<T, ExecutionError>>,
     {
         let started = Instant::now();
-        let mut delay = RETRY_DELAY_MIN;
+        let mut retries = 0;
         let side = self.side;
         loop {
             let error = match request().await {
@@ -211,8 +210,8 @@ impl DriverSession {
                 self.last_warning.set(Some(Instant::now()));
                 errln!("retrying a request to the {side}: {message}");
             }
-            tokio::time::sleep(delay).await;
-            delay = RETRY_DELAY_MAX.min(delay * 2);
+            tokio::time::sleep(BACKOFF.delay(retries)).await;
+            retries += 1;
         }
     }
 }

@@ -4,6 +4,7 @@
 //! so it cannot supersede versions that the client never read.
 
 use data_encoding::BASE64URL_NOPAD;
+use dunlin_cql::limits::TOKEN_TEXT_BYTES_MAX;
 use dunlin_types::codec::ByteReader;
 use dunlin_types::{Context, Dot, Key, TableId};
 
@@ -11,8 +12,6 @@ use dunlin_types::{Context, Dot, Key, TableId};
 const VERSION: u8 = 1;
 /// Length of the authentication tag in bytes.
 const TAG_BYTES: usize = 12;
-/// Maximum accepted length of a token, in bytes of text.
-pub const TOKEN_TEXT_MAX: usize = 256 << 10;
 
 /// Reason for rejecting a context token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -56,7 +55,7 @@ impl ContextTokens {
     ///
     /// Fails if the text is too long or malformed, or if its tag does not match this table, key and cluster.
     pub fn open(&self, table: TableId, key: &Key, text: &str) -> Result<Context, BadToken> {
-        if text.len() > TOKEN_TEXT_MAX {
+        if text.len() > TOKEN_TEXT_BYTES_MAX {
             return Err(BadToken::Corrupt);
         }
         let bytes =

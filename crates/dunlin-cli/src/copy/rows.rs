@@ -6,15 +6,14 @@ use super::values::{CellLiteral, ParsedRecord, RecordValues};
 use anyhow::bail;
 use bytes::Bytes;
 use dunlin_client::ColumnType;
+use dunlin_types::ConflictMode;
+use dunlin_types::limits::{self, SIBLINGS_MAX};
 use dunlin_types::words::listed;
-use dunlin_types::{ConflictMode, limits};
 use std::fmt::Write as _;
 use std::hash::{BuildHasher, RandomState};
 use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
-/// Maximum number of values of one key that are written as siblings.
-const SIBLINGS_MAX: usize = 100;
 /// Bytes of the statement size limit that are reserved for a causal context.
 const CONTEXT_BYTES_MAX: usize = 64 << 10;
 

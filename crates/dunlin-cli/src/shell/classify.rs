@@ -57,13 +57,11 @@ impl StatementClass {
             ),
             _ => false,
         };
-        let writes = match &statement {
-            Statement::Write(write) => std::slice::from_ref(write),
-            Statement::Batch { writes, .. } => writes,
-            _ => &[],
-        };
-        let conditional_table =
-            writes.iter().find(|write| write.condition.is_some()).map(|write| write.table.clone());
+        let conditional_table = statement
+            .writes()
+            .iter()
+            .find(|write| write.condition.is_some())
+            .map(|write| write.table.clone());
         let created_table = match &statement {
             Statement::Schema { statement: SchemaStatement::CreateTable(create), if_needed } => {
                 Some((create.clone(), *if_needed))

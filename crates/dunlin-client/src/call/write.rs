@@ -5,12 +5,13 @@ use crate::dispatch::{CallDeadline, Dispatch};
 use crate::error::ClientError;
 use crate::retry::{Idempotence, server_timeout};
 use crate::row::{CqlKey, CqlRow};
-use crate::schema::{ColumnSchema, KEYSPACE, TableSchema};
+use crate::schema::{ColumnSchema, TableSchema};
 use crate::tokens::Context;
 use crate::value::CqlValue;
 use dunlin_cql::syntax::name::TableName;
 use dunlin_cql::syntax::statement::{Bindable, Comparison, UsingOptions};
 use dunlin_cql::syntax::term::Operator;
+use dunlin_cql::system::DEFAULT_KEYSPACE;
 use dunlin_types::schema::{ColumnKind, ColumnType};
 use dunlin_types::words::listed;
 use dunlin_types::{Consistency, Durability};
@@ -145,7 +146,7 @@ impl<'a> WriteKeyCall<'a> {
     /// Returns the keyspace, table and key values of the write, however they were specified. Two writes can
     /// affect the same row only if the path of one starts with that of the other.
     pub(super) fn path(&self) -> Vec<Vec<u8>> {
-        let names = [self.table.keyspace.as_deref().unwrap_or(KEYSPACE), &self.table.table];
+        let names = [self.table.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE), &self.table.table];
         names.into_iter().map(Vec::from).chain(self.key.iter().map(fingerprint)).collect()
     }
 

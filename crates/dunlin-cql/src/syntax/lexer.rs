@@ -54,12 +54,16 @@ fn symbol_at(text: &str) -> Option<&str> {
     }
 }
 
+/// Returns the tokens of a text, up to its end or the first that is invalid.
+pub fn tokens(text: &str) -> impl Iterator<Item = TokenKind<'_>> {
+    let mut lexer = Lexer::new(text);
+    std::iter::from_fn(move || Some(lexer.next_token().ok()?.kind).filter(|kind| *kind != TokenKind::End))
+}
+
 /// Returns an upper bound for the number of terms in a statement, without building them. It stops at `max`.
 pub fn count_terms(text: &str, max: usize) -> usize {
-    let mut lexer = Lexer::new(text);
-    let tokens = std::iter::from_fn(|| lexer.next_token().ok().filter(|token| token.kind != TokenKind::End));
-    tokens
-        .filter(|token| !matches!(token.kind, TokenKind::Symbol("," | ":" | ")" | "]" | "}")))
+    tokens(text)
+        .filter(|kind| !matches!(kind, TokenKind::Symbol("," | ":" | ")" | "]" | "}")))
         .take(max)
         .count()
 }
