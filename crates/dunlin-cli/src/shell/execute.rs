@@ -12,7 +12,7 @@ use crate::settings::prompt_password;
 use anyhow::ensure;
 use dunlin_client::StatementReply;
 use dunlin_cql::syntax::splitter;
-use dunlin_cql::syntax::splitter::{ConstructKind, ScriptPosition, ScriptSegment, Unterminated};
+use dunlin_cql::syntax::splitter::{ConstructKind, ScriptSegment, Unterminated};
 use dunlin_cql::syntax::statement::SessionStatement;
 use dunlin_cql::{ClientProtocol, Statement, conflict_mode};
 use dunlin_terminal::{StdoutError, errln, explain, outln_or_stop};
@@ -23,10 +23,6 @@ use std::time::Instant;
 
 /// Maximum nesting depth of SOURCE files.
 const DEPTH_MAX: usize = 16;
-
-fn line_and_column(place: ScriptPosition) -> (u32, u32) {
-    (place.line, place.column)
-}
 
 impl ShellState {
     /// Runs a statement and prints its result or error.
@@ -44,15 +40,12 @@ impl ShellState {
         if let Some(open) = piece.unfinished
             && open.part != ConstructKind::Statement
         {
-            let start = line_and_column(open.position);
+            let start = origin.start.locate(open.position);
             let ctx = StatementContext { text: piece.text, start, body_start: start, origin, format };
-            let (line, column) = origin.script_position(open.position.line, open.position.column);
-            let open = Unterminated { position: ScriptPosition { line, column, ..open.position }, ..open };
-            return Ok(ctx.fail(open.to_string()));
+            return Ok(ctx.fail(Unterminated { position: start, ..open }.to_string()));
         }
         let Some(text) = piece.to_send() else { return Ok(ExecutionStatus::Done) };
-        let start = line_and_column(piece.start);
-        let body_start = line_and_column(piece.body_start);
+        let (start, body_start) = (origin.start.locate(piece.start), origin.start.locate(piece.body_start));
         let ctx = StatementContext { text: &text, start, body_start, origin, format };
         let done = match command::parse(piece.body) {
             Ok(None) => self.send_captured(&ctx).await,
@@ -233,7 +226,7 @@ pub async fn run_script(
                 return Ok(ExecutionStatus::Failed);
             }
         };
-        let origin = StatementOrigin::of(&statements, &chunk);
+        let origin = StatementOrigin::of(&statements, chunk.start);
         for piece in splitter::statements(&chunk.text) {
             let status = shell.run(&piece, &origin).await?;
             if status != ExecutionStatus::Done {
@@ -250,6 +243,6 @@ pub async fn run_script(
 /// Prints an error that is not tied to a statement, in the given output format.
 pub fn print_error(format: RowFormat, error: &anyhow::Error) {
     let origin = &StatementOrigin::PROMPT;
-    let ctx = StatementContext { text: "", start: (1, 1), body_start: (1, 1), origin, format };
+    let ctx = StatementContext { text: "", start: origin.start, body_start: origin.start, origin, format };
     ctx.fail(explain(error));
 }

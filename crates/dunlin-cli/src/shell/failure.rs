@@ -1,8 +1,9 @@
 //! Reports statement errors, with the node's error fields and a caret at the error position.
 
-use super::statements::{ScriptChunk, ScriptReader};
+use super::statements::ScriptReader;
 use crate::output::{self, RowFormat};
 use dunlin_client::ErrorReply;
+use dunlin_cql::syntax::splitter::ScriptPosition;
 use dunlin_terminal::{errln, printable};
 use serde_json::{Map, Value};
 use unicode_width::UnicodeWidthStr as _;
@@ -95,10 +96,10 @@ pub enum ExecutionStatus {
 #[derive(Clone, Copy)]
 pub(super) struct StatementContext<'a> {
     pub text: &'a str,
-    /// Line and column at which `text` begins in the piece of script that `origin` describes.
-    pub start: (u32, u32),
+    /// Line and column at which `text` begins in its script.
+    pub start: ScriptPosition,
     /// Like `start`, but after the leading comments. An error without a position is reported here.
-    pub body_start: (u32, u32),
+    pub body_start: ScriptPosition,
     pub origin: &'a StatementOrigin<'a>,
     pub format: RowFormat,
 }
@@ -117,12 +118,9 @@ impl StatementContext<'_> {
     /// Prints an error to standard error. Its position refers to the statement's text.
     pub fn report_error(&self, error: &ShellError) -> ExecutionStatus {
         let StatementContext { text, start, body_start, origin, format } = *self;
-        let (line, column) = match error.position {
-            Some((line, column)) => {
-                let shift = if line <= 1 { start.1 - 1 } else { 0 };
-                origin.script_position(start.0 + line.saturating_sub(1), column + shift)
-            }
-            None => origin.script_position(body_start.0, body_start.1),
+        let ScriptPosition { line, column, .. } = match error.position {
+            Some((line, column)) => start.locate(ScriptPosition { line, column, offset: 0 }),
+            None => body_start,
         };
         if format == RowFormat::Json {
             errln!("{}", error.as_json(origin, line, column));
@@ -157,35 +155,23 @@ pub struct StatementOrigin<'a> {
     pub name: Option<&'a str>,
     /// The script that the statement was read from, which may have more input.
     pub statements: Option<&'a ScriptReader>,
-    line: u32,
-    column: u32,
+    /// Line and column at which the piece of the script with this statement starts.
+    pub start: ScriptPosition,
 }
 
 impl<'a> StatementOrigin<'a> {
     /// The origin of statements typed at the prompt.
     pub const PROMPT: StatementOrigin<'static> =
-        StatementOrigin { name: None, statements: None, line: 1, column: 1 };
+        StatementOrigin { name: None, statements: None, start: ScriptPosition::START };
 
-    /// Returns the origin of `chunk`, a piece of script text with at most one statement.
-    pub fn of(statements: &'a ScriptReader, chunk: &ScriptChunk) -> StatementOrigin<'a> {
-        StatementOrigin {
-            name: Some(&statements.name),
-            statements: Some(statements),
-            line: chunk.line,
-            column: chunk.column,
-        }
+    /// Returns the origin of the piece of a script at `start`, which has at most one statement.
+    pub fn of(statements: &'a ScriptReader, start: ScriptPosition) -> StatementOrigin<'a> {
+        StatementOrigin { name: Some(&statements.name), statements: Some(statements), start }
     }
 
     /// Returns whether the statement was typed at the interactive prompt.
     pub fn is_prompt(&self) -> bool {
         self.name.is_none()
-    }
-
-    /// Converts a line and column within this statement's piece of the script to a position in the whole
-    /// script.
-    pub fn script_position(&self, line: u32, column: u32) -> (u32, u32) {
-        let shift = if line <= 1 { self.column - 1 } else { 0 };
-        (self.line.saturating_add(line.saturating_sub(1)), column.saturating_add(shift))
     }
 }
 

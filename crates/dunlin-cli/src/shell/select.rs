@@ -69,7 +69,8 @@ impl ShellState {
             return Ok(ctx.fail("there is no paused SELECT to continue"));
         };
         let text = format!("{};", paused.select);
-        let ctx = StatementContext { text: &text, start: (1, 1), body_start: (1, 1), ..*ctx };
+        let ctx =
+            StatementContext { text: &text, start: ctx.origin.start, body_start: ctx.origin.start, ..*ctx };
         let status = self.select(&ctx, paused.select.clone(), paused.rows).await?;
         if status != ExecutionStatus::Done {
             errln!("to retry this page, press Enter or type MORE;");

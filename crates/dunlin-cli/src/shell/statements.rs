@@ -4,7 +4,7 @@ use super::command::ends_with_line;
 use anyhow::{Context, bail};
 use bytes::BytesMut;
 use dunlin_cql::Splitter;
-use dunlin_cql::syntax::splitter::ConstructKind;
+use dunlin_cql::syntax::splitter::{ConstructKind, ScriptPosition};
 use dunlin_types::limits;
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -27,8 +27,8 @@ pub struct ScriptReader {
     /// Number of buffered bytes already fed to the splitter.
     seen: usize,
     splitter: Splitter,
-    line: u32,
-    column: u32,
+    /// Line and column at which the next chunk starts.
+    position: ScriptPosition,
     ended: bool,
 }
 
@@ -49,10 +49,8 @@ pub type ScriptInput = Box<dyn AsyncRead + Unpin>;
 pub struct ScriptChunk {
     /// Whitespace, comments, and at most one statement.
     pub text: String,
-    /// Line number at which the chunk starts, counting from 1.
-    pub line: u32,
-    /// Column at which the chunk starts, in characters, counting from 1.
-    pub column: u32,
+    /// Line and column at which the chunk starts.
+    pub start: ScriptPosition,
 }
 
 impl ScriptReader {
@@ -86,8 +84,7 @@ impl ScriptReader {
             source: RefCell::new(RemainingInput { bytes, buffer: BytesMut::new(), lines: 0 }),
             seen: 0,
             splitter: Splitter::new(),
-            line: 1,
-            column: 1,
+            position: ScriptPosition::START,
             ended: false,
         }
     }
@@ -102,8 +99,8 @@ impl ScriptReader {
     pub async fn next(&mut self) -> anyhow::Result<Option<ScriptChunk>> {
         let source = self.source.get_mut();
         if source.lines > 0 {
-            self.line = self.line.saturating_add(u32::try_from(source.lines).unwrap_or(u32::MAX));
-            self.column = 1;
+            let lines = u32::try_from(source.lines).unwrap_or(u32::MAX);
+            (self.position.line, self.position.column) = (self.position.line.saturating_add(lines), 1);
             source.lines = 0;
         }
         loop {
@@ -129,7 +126,7 @@ impl ScriptReader {
                     "{}:{}: the statement starting here is unterminated and longer than {} MiB, which \
                      exceeds the statement size limit",
                     self.name,
-                    self.line,
+                    self.position.line,
                     BYTES_MAX >> 20
                 );
             }
@@ -191,7 +188,7 @@ impl ScriptReader {
             Ok(text) => text.to_owned(),
             Err(error) => {
                 let good = &bytes[..error.valid_up_to()];
-                let line = self.line as usize + good.iter().filter(|b| **b == b'\n').count();
+                let line = self.position.line as usize + good.iter().filter(|b| **b == b'\n').count();
                 let hint = match bytes[..] {
                     [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => " (it looks like UTF-16)",
                     _ => "",
@@ -203,16 +200,9 @@ impl ScriptReader {
                 );
             }
         };
-        let chunk = ScriptChunk { line: self.line, column: self.column, text };
-        let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        match chunk.text.rfind('\n') {
-            Some(at) => {
-                self.line = self.line.saturating_add(count(chunk.text.matches('\n').count()));
-                self.column = 1 + count(chunk.text[at + 1..].chars().count());
-            }
-            None => self.column = self.column.saturating_add(count(chunk.text.chars().count())),
-        }
-        Ok(chunk)
+        let start = self.position;
+        self.position = start.locate(ScriptPosition::end_of(&text));
+        Ok(ScriptChunk { text, start })
     }
 }
 
@@ -226,7 +216,7 @@ mod tests {
             let mut statements = ScriptReader::new("t", Box::new(std::io::Cursor::new(bytes.to_vec())));
             let mut found = Vec::new();
             while let Some(chunk) = statements.next().await? {
-                found.push((chunk.text, chunk.line, chunk.column));
+                found.push((chunk.text, chunk.start.line, chunk.start.column));
             }
             Ok(found)
         })

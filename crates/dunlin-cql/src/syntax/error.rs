@@ -21,8 +21,7 @@ pub struct SyntaxError {
 impl SyntaxError {
     /// Creates an error located at a byte offset of `text`.
     pub fn at(text: &str, offset: usize, message: impl Into<String>) -> SyntaxError {
-        let before = text.get(..offset).unwrap_or(text);
-        let ScriptPosition { line, column, .. } = ScriptPosition::START.after(before, before.len());
+        let ScriptPosition { line, column, .. } = ScriptPosition::end_of(text.get(..offset).unwrap_or(text));
         SyntaxError { code: ErrorCode::Syntax, message: message.into(), line, column }
     }
 

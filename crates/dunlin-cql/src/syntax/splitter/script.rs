@@ -17,7 +17,23 @@ pub struct ScriptPosition {
 
 impl ScriptPosition {
     /// Start of a text. A leading byte order mark does not occupy a column.
-    pub(crate) const START: ScriptPosition = ScriptPosition { offset: 0, line: 1, column: 1 };
+    pub const START: ScriptPosition = ScriptPosition { offset: 0, line: 1, column: 1 };
+
+    /// Returns the position at the end of `text`.
+    pub fn end_of(text: &str) -> ScriptPosition {
+        ScriptPosition::START.after(text, text.len())
+    }
+
+    /// Converts `inner`, a position in a part that starts here, to a position in the whole text.
+    pub fn locate(self, inner: ScriptPosition) -> ScriptPosition {
+        let shift = if inner.line <= 1 { self.column - 1 } else { 0 };
+        let line = self.line.saturating_add(inner.line.saturating_sub(1));
+        ScriptPosition {
+            offset: self.offset + inner.offset,
+            line,
+            column: inner.column.saturating_add(shift),
+        }
+    }
 
     /// Returns the position `bytes` bytes further on; `text` is the whole text.
     pub(crate) fn after(self, text: &str, bytes: usize) -> ScriptPosition {
