@@ -10,7 +10,18 @@ use crate::text::help;
 use dunlin_types::Consistency;
 use dunlin_types::schema::ColumnType;
 
-const COPY_OPTIONS: [&str; 7] = ["delimiter", "encoding", "escape", "header", "quote", "rejects", "source"];
+const COPY_OPTIONS: [&str; 10] = [
+    "datetimeformat",
+    "delimiter",
+    "encoding",
+    "escape",
+    "format",
+    "header",
+    "null",
+    "quote",
+    "rejects",
+    "source",
+];
 const TYPE_CONSTRUCTORS: [&str; 6] = ["frozen", "list", "map", "set", "tuple", "vector"];
 const WITH_OPTIONS: [&str; 10] = [
     "comment",
@@ -253,6 +264,7 @@ mod tests {
         check("COPY kv TO ST", &["STDOUT"]);
         check("COPY kv FROM 'x' W", &["WITH"]);
         check("COPY kv FROM STDIN WITH he", &["header"]);
+        check("COPY kv FROM STDIN WITH d", &["datetimeformat", "delimiter"]);
         check("COPY kv FROM 'x' WITH header = T", &["TRUE"]);
         check("COPY kv FROM 'x' WITH header = true AND r", &["rejects"]);
         check("SOURCE ", &[]);
