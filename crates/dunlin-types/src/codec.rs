@@ -1,5 +1,9 @@
 //! Binary encoding primitives for on-disk formats: little-endian fixed-width integers, LEB128 varints and
 //! length-prefixed byte strings. Decoders never panic and never allocate more than the length of their input.
+//!
+//! They serve records, blocks and log frames. Metadata uses serde and the [`stable`] encoding instead.
+
+pub mod stable;
 
 use bytes::Bytes;
 use std::cell::RefCell;

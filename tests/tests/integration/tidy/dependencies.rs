@@ -41,6 +41,7 @@ const TEST_ONLY: &[&str] =
 /// unrestricted.
 const CONFINED: &[(&str, &[&str])] = &[
     ("bincode", &["dunlin-transport"]),
+    ("postcard", &["dunlin-types"]),
     ("quinn", &["dunlin-transport"]),
     ("quinn-proto", &["dunlin-transport"]),
     ("rustls", &["dunlin-transport"]),
