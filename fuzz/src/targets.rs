@@ -177,7 +177,7 @@ fn hint_seeds() -> Vec<Vec<u8>> {
 }
 
 fn layout_chain(data: &[u8]) {
-    let Ok(chain) = LayoutChain::decode(&Bytes::copy_from_slice(data)) else { return };
+    let Ok(chain) = LayoutChain::decode(data) else { return };
     assert_eq!(LayoutChain::decode(&chain.encode()).as_ref(), Ok(&chain));
     // A node operates on the chains that it decodes, so that must not panic either.
     let mut merged = chain.clone();

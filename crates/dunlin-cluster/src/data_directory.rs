@@ -22,7 +22,7 @@ pub(crate) const LAYOUTS: StateFile<LayoutChain> = StateFile::new(
     "system/layouts",
     1,
     |chain: &LayoutChain| chain.encode().to_vec(),
-    |bytes| Ok(LayoutChain::decode(&bytes.to_vec().into())?),
+    |bytes| Ok(LayoutChain::decode(bytes)?),
 )
 .with_digest();
 

@@ -138,8 +138,8 @@ fn check_ring(fs: &OsFs, metadata: &SnapshotMetadata, name: &str) -> anyhow::Res
             bytes.with_context(|| format!("cannot read {LAYOUTS}, the node's copy of the token ring"))?
         }
     };
-    let encoded = bytes.get(LAYOUTS_OFFSET..).unwrap_or_default().to_vec();
-    let chain = LayoutChain::decode(&encoded.into()).with_context(|| {
+    let encoded = bytes.get(LAYOUTS_OFFSET..).unwrap_or_default();
+    let chain = LayoutChain::decode(encoded).with_context(|| {
         format!("{LAYOUTS} is corrupt: cannot check the snapshot against the node's token ring")
     })?;
     // Use the read layout: an incomplete change can still be aborted, and if it continues, it streams the

@@ -7,11 +7,12 @@ use crate::layout::Layout;
 use crate::placement::Placement;
 use dunlin_types::HostId;
 use dunlin_types::schema::{KeyspaceDef, Replication};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Reason why a range would lose its data.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum LossCause {
     /// The new ring layout gives the range no replica.
     NoOwner,

@@ -1,12 +1,12 @@
 //! Ring layouts: numbered, immutable snapshots of cluster membership and vnode ownership.
 
-use crate::altered::{self, AlteredKeyspaces};
+use crate::altered::AlteredKeyspaces;
 use crate::assignment::assign;
-use crate::member::{Member, read_text, read_u32};
+use crate::member::Member;
 use crate::partitioner::Partitioner;
 use crate::vnode::{BadVnodeCount, Vnode, VnodeCount};
 use crate::walk::Walker;
-use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use dunlin_types::codec::{ByteReader, DecodeError, stable};
 use dunlin_types::schema::{KeyspaceDef, Replication, TableDef};
 use dunlin_types::{ClusterId, HostId, Key, PartitionerKey, Token, TokenRange};
 use std::collections::BTreeMap;
@@ -165,9 +165,7 @@ impl Layout {
     }
 
     fn with_digest(mut self) -> Layout {
-        let mut bytes = Vec::new();
-        self.encode(&mut bytes);
-        self.digest = *blake3::hash(&bytes).as_bytes();
+        self.digest = *blake3::hash(&self.encode()).as_bytes();
         self
     }
 
@@ -179,15 +177,8 @@ impl Layout {
     /// Returns a hexadecimal digest of everything that determines which nodes own which ranges. Addresses,
     /// names and the version are excluded.
     pub fn ownership_digest(&self) -> String {
-        let mut bytes = Vec::new();
-        for member in &self.members {
-            bytes.extend_from_slice(&member.host.0);
-            put_bytes(&mut bytes, member.data_center.as_bytes());
-            put_bytes(&mut bytes, member.rack.as_bytes());
-        }
-        self.owners.iter().for_each(|owner| put_varint(&mut bytes, u64::from(*owner)));
-        altered::encode(&self.altered, &mut bytes);
-        blake3::hash(&bytes).to_hex()[..32].to_owned()
+        let locations: Vec<_> = self.members.iter().map(|m| (m.host, &m.data_center, &m.rack)).collect();
+        blake3::hash(&stable::encode(&(locations, &self.owners, &self.altered))).to_hex()[..32].to_owned()
     }
 
     /// Returns each vnode's owner as an index into `members`.
@@ -276,31 +267,11 @@ impl Layout {
         indexes.iter().map(|&index| self.members[usize::from(index)].host).collect()
     }
 
-    /// Appends the canonical encoding, which is both hashed for the digest and stored on disk.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(FORMAT);
-        out.push(match self.partitioner {
-            Partitioner::SipHash => 0,
-            Partitioner::Murmur3 => 1,
-        });
-        put_varint(out, self.version);
-        out.extend_from_slice(&self.parent);
-        out.extend_from_slice(&self.cluster.0);
-        put_bytes(out, self.cluster_name.as_bytes());
-        out.extend_from_slice(&self.partitioner_key.0);
-        put_varint(out, self.members.len() as u64);
-        for member in &self.members {
-            member.encode(out);
-        }
-        put_varint(out, self.removed.len() as u64);
-        for host in &self.removed {
-            out.extend_from_slice(&host.0);
-        }
-        put_varint(out, u64::from(self.vnodes.get()));
-        for &owner in &self.owners {
-            put_varint(out, u64::from(owner));
-        }
-        altered::encode(&self.altered, out);
+    /// Returns the canonical encoding, which is both hashed for the digest and stored on disk.
+    pub fn encode(&self) -> Vec<u8> {
+        let Layout { version, parent, cluster, cluster_name, partitioner, partitioner_key, .. } = self;
+        let identity = (version, parent, cluster, cluster_name, partitioner, partitioner_key);
+        stable::encode(&(FORMAT, identity, &self.members, &self.removed, &self.owners, &self.altered))
     }
 
     /// Decodes a layout and checks its invariants. Never panics.
@@ -308,39 +279,18 @@ impl Layout {
     /// # Errors
     ///
     /// Fails if the input is truncated or malformed, has an unknown format, or violates a layout invariant.
-    pub fn decode(reader: &mut ByteReader<'_>) -> Result<Layout, LayoutError> {
+    pub fn decode(bytes: &[u8]) -> Result<Layout, LayoutError> {
+        let mut reader = ByteReader::from_slice(bytes);
         if reader.u8("layout: format")? != FORMAT {
             return Err(LayoutError::Inconsistent("unknown format"));
         }
-        let partitioner = match reader.u8("layout: partitioner")? {
-            0 => Partitioner::SipHash,
-            1 => Partitioner::Murmur3,
-            _ => return Err(LayoutError::Inconsistent("unknown partitioner")),
-        };
-        let version = reader.varint("layout: version")?;
-        let parent = reader.array("layout: parent")?;
-        let cluster = ClusterId(reader.array("layout: cluster")?);
-        let cluster_name = read_text(reader, "layout: cluster name")?;
-        let partitioner_key = PartitionerKey(reader.array("layout: partitioner key")?);
-        let mut members = Vec::new();
-        for _ in 0..reader.count(16, "layout: members")? {
-            members.push(Member::decode(reader)?);
-        }
-        let mut removed = Vec::new();
-        for _ in 0..reader.count(16, "layout: removed")? {
-            removed.push(HostId(reader.array("layout: removed")?));
-        }
-        let vnodes = VnodeCount::try_from(read_u32(reader, "layout: vnodes")?)?;
-        let mut owners = Vec::with_capacity(vnodes.get() as usize);
-        for _ in vnodes.iter() {
-            let error = reader.error("layout: owner");
-            let owner = u16::try_from(reader.varint("layout: owner")?).map_err(|_| error.clone())?;
-            if usize::from(owner) >= members.len() {
-                return Err(error.into());
-            }
-            owners.push(owner);
-        }
-        let altered = altered::decode(reader)?;
+        let (version, parent, cluster, cluster_name, partitioner, partitioner_key) =
+            reader.value("layout")?;
+        let (members, removed) = reader.value("layout: members")?;
+        let owners: Vec<u16> = reader.value("layout: owners")?;
+        let altered = reader.value("layout: altered keyspaces")?;
+        reader.finish("layout: end")?;
+        let vnodes = VnodeCount::try_from(u32::try_from(owners.len()).unwrap_or(u32::MAX))?;
         let layout = Layout {
             version,
             parent,
@@ -372,6 +322,9 @@ impl Layout {
         }
         if self.removed.iter().any(|&host| self.contains(host)) {
             return wrong("a removed host is still listed as a member");
+        }
+        if self.owners.iter().any(|&owner| usize::from(owner) >= self.members.len()) {
+            return wrong("the owner of a vnode is not a member");
         }
         Ok(())
     }

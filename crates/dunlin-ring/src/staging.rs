@@ -6,16 +6,16 @@ mod changes;
 use crate::altered::ReplicationOverride;
 use crate::data_loss::{DataLoss, LossCause, data_loss, describe_losses};
 use crate::layout::{Layout, LayoutSpec};
-use crate::member::{Member, MemberConflict, read_text};
+use crate::member::{Member, MemberConflict};
 use changes::{Changes, Ranked};
 use dunlin_types::HostId;
-use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
 use dunlin_types::schema::KeyspaceDef;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 /// Membership change requested for a host, to take effect in a later ring layout.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum StagedChange {
     /// The host joins the cluster or, if already a member, updates its addresses, rack or weight.
     Join(Member),
@@ -165,7 +165,7 @@ impl Ranked for ReplicationOverride {}
 ///
 /// An abort cancels only the changes for a host or keyspace that the aborting node has seen. A concurrent or
 /// repeated request from another node survives it.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Staging {
     hosts: Changes<HostId, StagedChange>,
     keyspaces: Changes<String, ReplicationOverride>,
@@ -432,58 +432,18 @@ impl Staging {
         LayoutSpec { members, removed, altered, replaced, differs }
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        self.hosts.encode(out, |host, change, out| {
-            out.extend_from_slice(&host.0);
-            match change {
-                StagedChange::Join(member) => {
-                    out.push(1);
-                    member.encode(out);
-                }
-                StagedChange::Leave => out.push(2),
-                StagedChange::Remove => out.push(3),
-                StagedChange::ForceRemove => out.push(4),
-                StagedChange::Replace(by) => {
-                    out.push(5);
-                    by.encode(out);
-                }
-            }
-        });
-        self.keyspaces.encode(out, |name, wanted, out| {
-            put_bytes(out, name.as_bytes());
-            wanted.encode(out);
-        });
-        self.accepted.encode(out, AcceptedLoss::encode);
+    /// Returns whether decoded changes are ones that nodes could have staged.
+    pub(crate) fn is_valid(&self) -> bool {
+        let names_its_host = |host: &HostId, change: &StagedChange| match change {
+            StagedChange::Join(member) => member.host == *host,
+            StagedChange::Replace(by) => by.host != *host,
+            _ => true,
+        };
+        self.hosts.all(names_its_host)
+            && self.hosts.is_valid()
+            && self.keyspaces.is_valid()
+            && self.accepted.is_valid()
     }
-
-    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Staging, DecodeError> {
-        let hosts = Changes::decode(reader, |reader| {
-            let host = HostId(reader.array("staging: host")?);
-            Ok((host, read_change(reader, host)?))
-        })?;
-        let keyspaces = Changes::decode(reader, |reader| {
-            Ok((read_text(reader, "staged keyspace: name")?, ReplicationOverride::decode(reader)?))
-        })?;
-        Ok(Staging { hosts, keyspaces, accepted: Changes::decode(reader, AcceptedLoss::decode)? })
-    }
-}
-
-fn read_change(reader: &mut ByteReader<'_>, host: HostId) -> Result<StagedChange, DecodeError> {
-    let error = reader.error("staging: change");
-    let change = match reader.u8("staging: change")? {
-        1 => StagedChange::Join(Member::decode(reader)?),
-        2 => StagedChange::Leave,
-        3 => StagedChange::Remove,
-        4 => StagedChange::ForceRemove,
-        5 => StagedChange::Replace(Member::decode(reader)?),
-        _ => return Err(error),
-    };
-    let is_misnamed = match &change {
-        StagedChange::Join(member) => member.host != host,
-        StagedChange::Replace(by) => by.host == host,
-        _ => false,
-    };
-    if is_misnamed { Err(error) } else { Ok(change) }
 }
 
 /// Returns whether a majority of the members remains after the removals: more than half, or exactly half
@@ -502,7 +462,7 @@ pub(crate) fn leaves_majority(layout: &Layout, removed: &[HostId]) -> bool {
 }
 
 /// Permission (`--accept-data-loss`) for the change staged for a host to lose data of one keyspace, for one cause.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 struct AcceptedLoss {
     host: HostId,
     cause: LossCause,
@@ -515,29 +475,5 @@ impl Ranked for u64 {}
 impl AcceptedLoss {
     fn new(host: HostId, def: &KeyspaceDef, cause: LossCause) -> AcceptedLoss {
         AcceptedLoss { host, cause, keyspace: def.name.clone() }
-    }
-
-    fn encode(&self, keyspace_id: &u64, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.host.0);
-        out.push(match self.cause {
-            LossCause::NoOwner => 0,
-            LossCause::NoSource => 1,
-            LossCause::StaleSource => 2,
-        });
-        put_bytes(out, self.keyspace.as_bytes());
-        put_varint(out, *keyspace_id);
-    }
-
-    fn decode(reader: &mut ByteReader<'_>) -> Result<(AcceptedLoss, u64), DecodeError> {
-        let host = HostId(reader.array("accepted loss: host")?);
-        let error = reader.error("accepted loss: cause");
-        let cause = match reader.u8("accepted loss: cause")? {
-            0 => LossCause::NoOwner,
-            1 => LossCause::NoSource,
-            2 => LossCause::StaleSource,
-            _ => return Err(error),
-        };
-        let keyspace = read_text(reader, "accepted loss: keyspace")?;
-        Ok((AcceptedLoss { host, cause, keyspace }, reader.varint("accepted loss: keyspace id")?))
     }
 }

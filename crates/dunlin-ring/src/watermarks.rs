@@ -47,6 +47,11 @@ impl Watermarks {
         }
     }
 
+    /// Returns whether the steps are in order, and the member's next update cannot overflow the revision.
+    pub(crate) fn is_valid(&self) -> bool {
+        [self.commit, self.sync_ack, self.sync, self.ack].is_sorted() && self.revision < u64::MAX
+    }
+
     /// Returns whether the member has acknowledged the ring layout with this digest.
     pub fn acked(&self, digest: &LayoutDigest) -> bool {
         self.ack_digest == *digest

@@ -5,7 +5,7 @@
 //! Replicated Set" (2012).
 
 use dunlin_types::HostId;
-use dunlin_types::codec::{ByteReader, DecodeError, put_varint};
+use serde::{Deserialize, Serialize};
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
@@ -24,8 +24,8 @@ pub(super) trait Ranked {
 
 /// Observed-remove map from a host or keyspace `K` to its staged changes `C` that have not been overridden or
 /// cancelled.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Changes<K, C> {
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Changes<K: Ord, C> {
     /// Highest Lamport timestamp seen from each node. A change at or below it that is absent from `staged`
     /// was overridden or cancelled.
     observed: BTreeMap<HostId, u64>,
@@ -34,7 +34,7 @@ pub(super) struct Changes<K, C> {
     staged: BTreeMap<K, BTreeMap<ChangeStamp, C>>,
 }
 
-impl<K, C> Default for Changes<K, C> {
+impl<K: Ord, C> Default for Changes<K, C> {
     fn default() -> Self {
         Changes { observed: BTreeMap::new(), staged: BTreeMap::new() }
     }
@@ -107,62 +107,17 @@ impl<K: Ord + Clone, C: Ranked + Ord + Clone> Changes<K, C> {
         changed
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>, put: impl Fn(&K, &C, &mut Vec<u8>)) {
-        put_varint(out, self.observed.len() as u64);
-        for (by, stamp) in &self.observed {
-            out.extend_from_slice(&by.0);
-            put_varint(out, *stamp);
-        }
-        put_varint(out, self.staged.values().map(BTreeMap::len).sum::<usize>() as u64);
-        for (subject, changes) in &self.staged {
-            for ((stamp, by), change) in changes {
-                put_varint(out, *stamp);
-                out.extend_from_slice(&by.0);
-                put(subject, change, out);
-            }
-        }
+    /// Returns whether a decoded map has its invariants, and the next timestamp cannot overflow.
+    pub(super) fn is_valid(&self) -> bool {
+        let is_observed = |stamp: &ChangeStamp| stamp.0 > 0 && has_observed(&self.observed, stamp);
+        self.observed.values().all(|last| (1..u64::MAX).contains(last))
+            && self.staged.values().all(|changes| !changes.is_empty() && changes.keys().all(is_observed))
     }
 
-    /// Decodes the output of `encode`, using `read` for each key and change. Input that `encode` cannot
-    /// produce is rejected.
-    pub(super) fn decode(
-        reader: &mut ByteReader<'_>,
-        read: impl Fn(&mut ByteReader<'_>) -> Result<(K, C), DecodeError>,
-    ) -> Result<Self, DecodeError> {
-        let mut changes = Changes::default();
-        for _ in 0..reader.count(17, "staging: observed stamps")? {
-            let error = reader.error("staging: observed stamps");
-            let by = HostId(reader.array("staging: observed stamps")?);
-            let stamp = reader.varint("staging: observed stamps")?;
-            let is_ordered = changes.observed.last_key_value().is_none_or(|(last, _)| *last < by);
-            if !is_ordered || stamp == 0 || stamp == u64::MAX {
-                return Err(error);
-            }
-            changes.observed.insert(by, stamp);
-        }
-        let mut last: Option<(K, ChangeStamp)> = None;
-        for _ in 0..reader.count(18, "staging: changes")? {
-            let error = reader.error("staging: change");
-            let stamp = read_stamp(reader)?;
-            let (subject, change) = read(reader)?;
-            let at = Some((subject.clone(), stamp));
-            if at <= last || !has_observed(&changes.observed, &stamp) {
-                return Err(error);
-            }
-            last = at;
-            changes.staged.entry(subject).or_default().insert(stamp, change);
-        }
-        Ok(changes)
+    /// Returns whether `holds` is true of every change and its subject, including concurrent changes that lost.
+    pub(super) fn all(&self, holds: impl Fn(&K, &C) -> bool) -> bool {
+        self.staged.iter().all(|(subject, changes)| changes.values().all(|change| holds(subject, change)))
     }
-}
-
-fn read_stamp(reader: &mut ByteReader<'_>) -> Result<ChangeStamp, DecodeError> {
-    let error = reader.error("staging: stamp");
-    let stamp = reader.varint("staging: stamp")?;
-    if stamp == 0 || stamp == u64::MAX {
-        return Err(error);
-    }
-    Ok((stamp, HostId(reader.array("staging: by")?)))
 }
 
 fn has_observed(observed: &BTreeMap<HostId, u64>, (stamp, by): &ChangeStamp) -> bool {

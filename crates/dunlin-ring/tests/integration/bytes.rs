@@ -5,20 +5,15 @@ use bytes::Bytes;
 use dunlin_ring::layout::MEMBERS_MAX;
 use dunlin_ring::{
     Layout, LayoutChain, Member, Partitioner, ReplicationOverride, StagedChange, Vnode, VnodeCount,
+    Watermarks,
 };
-use dunlin_types::codec::{ByteReader, put_varint};
+use dunlin_types::codec::stable;
 use dunlin_types::schema::Replication;
 use dunlin_types::{ClusterId, HostId, PartitionerKey};
 use std::collections::BTreeSet;
 
-fn encoded(layout: &Layout) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    layout.encode(&mut bytes);
-    bytes
-}
-
-fn layout_decodes(bytes: &[u8]) -> bool {
-    Layout::decode(&mut ByteReader::from_slice(bytes)).is_ok()
+fn layout_decodes(layout: &Layout) -> bool {
+    Layout::decode(&layout.encode()).is_ok()
 }
 
 fn changed(layout: &Layout, change: impl FnOnce(&mut Layout)) -> Layout {
@@ -42,10 +37,8 @@ fn layout_round_trips_with_partitioner_and_altered_keyspaces() {
     for layout in [bootstrap(4), with_altered()] {
         for partitioner in [Partitioner::SipHash, Partitioner::Murmur3] {
             let layout = layout.clone().with_partitioner(partitioner);
-            let bytes = encoded(&layout);
-            let mut reader = ByteReader::from_slice(&bytes);
-            let read = Layout::decode(&mut reader).unwrap();
-            assert_eq!(reader.remaining(), 0);
+            let read = Layout::decode(&layout.encode()).unwrap();
+            assert!(Layout::decode(&[layout.encode(), vec![0]].concat()).is_err());
             assert_eq!(
                 (read.digest(), read.partitioner, read.altered),
                 (layout.digest(), partitioner, layout.altered)
@@ -57,11 +50,12 @@ fn layout_round_trips_with_partitioner_and_altered_keyspaces() {
 
 #[test]
 fn duplicate_or_unsorted_names_are_rejected() {
-    let bytes = encoded(&with_altered());
+    let bytes = LayoutChain::bootstrap(with_altered()).encode();
     for name in [b"ks-b", b"dc-b"] {
         let at = bytes.windows(4).position(|window| window == name).unwrap() + 3;
         for (letter, is_read) in [(b'c', true), (b'a', false), (b'A', false)] {
-            assert_eq!(layout_decodes(&[&bytes[..at], &[letter], &bytes[at + 1..]].concat()), is_read);
+            let renamed = [&bytes[..at], &[letter], &bytes[at + 1..]].concat();
+            assert_eq!(LayoutChain::decode(&renamed).is_ok(), is_read);
         }
     }
 }
@@ -69,7 +63,7 @@ fn duplicate_or_unsorted_names_are_rejected() {
 #[test]
 fn inconsistent_layout_is_rejected() {
     let layout = grow(&bootstrap(4), [2]);
-    let reads = |change: fn(&mut Layout)| layout_decodes(&encoded(&changed(&layout, change)));
+    let reads = |change: fn(&mut Layout)| layout_decodes(&changed(&layout, change));
     assert!(reads(|layout| layout.removed = vec![HostId([1; 16]), HostId([2; 16])]));
     assert!(!reads(|layout| layout.removed = vec![HostId([2; 16]), HostId([1; 16])]));
     assert!(!reads(|layout| layout.removed = vec![HostId([1; 16]); 2]));
@@ -87,10 +81,7 @@ fn member_count_is_limited_to_members_max() {
     for (count, is_read) in [(MEMBERS_MAX, true), (MEMBERS_MAX + 1, false)] {
         let members =
             (0..count as u128).map(|n| Member { host: HostId(n.to_be_bytes()), ..member(1) }).collect();
-        assert_eq!(
-            layout_decodes(&encoded(&changed(&bootstrap(4), |layout| layout.members = members))),
-            is_read
-        );
+        assert_eq!(layout_decodes(&changed(&bootstrap(4), |layout| layout.members = members)), is_read);
     }
 }
 
@@ -100,39 +91,40 @@ struct RawChain {
     candidates: Vec<Layout>,
     /// Observed stamps, as (host, timestamp).
     observed: Vec<(u8, u64)>,
-    /// Staged leaves, as (timestamp, host); each host stages its own leave.
+    /// Staged changes, as (timestamp, host); each host stages its own change.
     staged: Vec<(u64, u8)>,
+    /// The change that they stage, if it is not a leave.
+    change: Option<StagedChange>,
+    /// A host that is listed without any staged change.
+    without_change: Option<u8>,
     /// Watermarks, as (host, revision, acknowledged version, synced version).
     watermarks: Vec<(u8, u64, u8, u8)>,
+    /// Base of the watermarks, if it is not that of the chain.
+    other_base: Option<u8>,
     abandoned: Vec<u8>,
 }
 
 impl RawChain {
     fn read(&self) -> Option<LayoutChain> {
-        fn list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&T, &mut Vec<u8>)) {
-            put_varint(out, items.len() as u64);
-            items.iter().for_each(|item| put(item, out));
-        }
-        let mut out = vec![1];
-        bootstrap(4).encode(&mut out);
-        list(&mut out, &self.candidates, Layout::encode);
-        list(&mut out, &self.observed, |(host, stamp), out| {
-            out.extend([*host; 16]);
-            put_varint(out, *stamp);
-        });
-        list(&mut out, &self.staged, |(stamp, host), out| {
-            put_varint(out, *stamp);
-            out.extend([*host; 32].into_iter().chain([2]));
-        });
+        let base = bootstrap(4);
+        let candidates: Vec<_> = self.candidates.iter().map(Layout::encode).collect();
+        let observed: Vec<_> = self.observed.iter().map(|&(host, stamp)| ([host; 16], stamp)).collect();
+        let change = self.change.as_ref().unwrap_or(&StagedChange::Leave);
+        let staged = self.staged.iter().map(|&(stamp, host)| ([host; 16], vec![(stamp, [host; 16], change)]));
+        let staged: Vec<_> = staged.chain(self.without_change.map(|host| ([host; 16], Vec::new()))).collect();
         // No observed stamps and no staged changes for keyspaces, nor for accepted losses.
-        out.extend([0; 4]);
-        list(&mut out, &self.watermarks, |(host, revision, ack, sync), out| {
-            out.extend([*host; 16]);
-            put_varint(out, *revision);
-            out.extend([*ack].into_iter().chain([0; 32]).chain([*sync, 1, 1, 1]));
+        let staging = (observed, staged, [0u8; 4]);
+        let start = Watermarks::at(1, self.other_base.map_or(base.digest(), |digest| [digest; 32]));
+        let watermarks = self.watermarks.iter().map(|&(host, revision, ack, sync)| {
+            (
+                [host; 16],
+                Watermarks { revision, ack: ack.into(), ack_digest: [0; 32], sync: sync.into(), ..start },
+            )
         });
-        list(&mut out, &self.abandoned, |digest, out| out.extend([*digest; 32]));
-        LayoutChain::decode(&out.into()).ok()
+        let watermarks: Vec<_> = watermarks.collect();
+        let abandoned: Vec<_> = self.abandoned.iter().map(|&digest| [digest; 32]).collect();
+        let parts = (1u8, base.encode(), candidates, staging, watermarks, abandoned);
+        LayoutChain::decode(&stable::encode(&parts)).ok()
     }
 }
 
@@ -167,6 +159,21 @@ fn stamps_and_watermarks_must_be_sorted_and_below_the_maximum() {
     assert!(marks(&[(1, 1, 2, 1), (2, 1, 2, 2)]));
     assert!(!marks(&[(1, 1, 2, 1); 2]) && !marks(&[(1, u64::MAX, 2, 1)]) && !marks(&[(1, 1, 2, 3)]));
     assert!(RawChain { abandoned: vec![1, 1], ..RawChain::default() }.read().is_none());
+    assert!(RawChain { without_change: Some(1), ..RawChain::default() }.read().is_none());
+    let foreign = RawChain { watermarks: vec![(1, 1, 2, 1)], other_base: Some(9), ..RawChain::default() };
+    assert!(foreign.read().is_none());
+}
+
+#[test]
+fn host_joins_as_itself_and_is_replaced_by_another() {
+    let reads = |change: fn(Member) -> StagedChange, host: u8| {
+        let change = Some(change(Member { host: HostId([host; 16]), ..member(1) }));
+        RawChain { observed: vec![(1, 5)], staged: vec![(5, 1)], change, ..RawChain::default() }
+            .read()
+            .is_some()
+    };
+    assert!(reads(StagedChange::Join, 1) && !reads(StagedChange::Join, 2));
+    assert!(reads(StagedChange::Replace, 2) && !reads(StagedChange::Replace, 1));
 }
 
 #[test]

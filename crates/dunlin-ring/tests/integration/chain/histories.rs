@@ -99,11 +99,11 @@ proptest! {
         prop_assert_eq!(&decoded, &chain);
         prop_assert_eq!(decoded.write_layouts(), chain.write_layouts());
         for cut in 0..encoded.len() {
-            prop_assert!(LayoutChain::decode(&encoded.slice(..cut)).is_err());
+            prop_assert!(LayoutChain::decode(&encoded[..cut]).is_err());
         }
         let mut corrupt = encoded.to_vec();
         corrupt[flip.index(encoded.len())] ^= 0x11;
-        if let Ok(other) = LayoutChain::decode(&corrupt.into()) {
+        if let Ok(other) = LayoutChain::decode(&corrupt) {
             // A corrupt chain that still decodes must be usable without a panic.
             let mut other = other;
             other.merge(&chain);
