@@ -541,7 +541,7 @@ fn tree_checkpoint_seeds() -> Vec<Vec<u8>> {
     let leaf = [&[7; 16][..], &[16, 0, 0]].concat();
     let first = frame(1, &[&tree[..], &[(2 << 2) | 2], &leaf, &leaf, &[(2 << 2) | 1]].concat());
     let second = frame(1, &[&tree[..], &[3 << 2, (1 << 2) | 3], &leaf, &[5]].concat());
-    let stamp = frame(2, &[0; 32]);
+    let stamp = frame(2, &[0; 4]);
     let file = [&b"DTRE\x01\0\0\0"[..], &first, &stamp, &second, &stamp].concat();
     assert!(fuzzing::checkpoint_file(&file, TableId(1), &TreeCache::new(64)));
     vec![file]

@@ -9,6 +9,8 @@ use crate::error::EngineError;
 use crate::fs::{Fs, FsFile, OpenMode, install_temporary};
 use crate::observer::TableObserver;
 use dunlin_types::TableId;
+use dunlin_types::codec::stable;
+use serde::{Deserialize, Serialize};
 use std::io;
 
 /// Magic number and version.
@@ -27,7 +29,7 @@ const SLACK_BYTES: u64 = 64 << 10;
 pub(crate) const FILE_BYTES_MAX: u64 = 512 << 20;
 
 /// Description of the data for which a checkpoint holds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct CheckpointStamp {
     /// Fingerprint of the table's SSTables and flushed position.
     pub(crate) fingerprint: u64,
@@ -71,7 +73,7 @@ pub(crate) fn parse(file: &[u8], table: TableId, fingerprint: u64) -> Option<Par
             current.push(body);
             continue;
         }
-        let Some(stamp) = decode_stamp(body).filter(|_| kind == STAMP) else { break };
+        let (STAMP, Ok(stamp)) = (kind, stable::decode::<CheckpointStamp>(body, "stamp")) else { break };
         parts.push(std::mem::take(&mut current));
         let offset = (file.len() - rest.len()) as u64;
         let end = CheckpointFileEnd { offset, chain, first_end: *first_end.get_or_insert(offset) };
@@ -91,16 +93,6 @@ fn next_frame<'a>(rest: &mut &'a [u8], chain: &mut u64) -> Option<(u8, &'a [u8])
     *chain = u64_at(frame, 0).filter(|sum| *sum == checksum(*chain, &frame[8..]))?;
     *rest = after;
     Some((frame[8], &frame[FRAME_HEADER_BYTES..]))
-}
-
-fn decode_stamp(body: &[u8]) -> Option<CheckpointStamp> {
-    let position = |at| u64_at(body, at).map(LogPosition);
-    Some(CheckpointStamp {
-        fingerprint: u64_at(body, 0)?,
-        observed: position(8)?,
-        needed: position(16)?,
-        segment: position(24)?,
-    })
 }
 
 /// Writes a checkpoint durably and returns its end. It is appended at `end`; without one, or if the file has
@@ -131,9 +123,7 @@ pub(crate) fn write(
             }
         });
         result.map_err(failed)?;
-        let CheckpointStamp { fingerprint, observed, needed, segment } = stamp()?;
-        let body = [fingerprint, observed.0, needed.0, segment.0].map(u64::to_le_bytes);
-        writer.push(STAMP, body.as_flattened()).map_err(failed)?;
+        writer.push(STAMP, &stable::encode(&stamp()?)).map_err(failed)?;
         writer.write_out().and_then(|()| file.sync()).map_err(failed)?;
         if end.is_none() {
             install_temporary(fs, path).map_err(failed)?;

@@ -4,7 +4,9 @@
 use crate::checksum::{checksum, u32_at, u64_at};
 use crate::error::EngineError;
 use crate::fs::{Fs, if_found, read_file, replace_file};
-use dunlin_types::codec::{ByteReader, DecodeError};
+use dunlin_types::codec::{DecodeError, stable};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 /// Size of the header that precedes the body.
 pub(crate) const HEADER_BYTES: usize = 16;
@@ -16,8 +18,13 @@ pub(crate) struct DocumentFormat {
 }
 
 impl DocumentFormat {
-    /// Returns the file content: the header followed by `body`.
-    pub(crate) fn encode(&self, body: &[u8]) -> Vec<u8> {
+    /// Returns the file content: the header followed by `value` in the stable encoding.
+    pub(crate) fn encode(&self, value: &impl Serialize) -> Vec<u8> {
+        self.with_header(&stable::encode(value))
+    }
+
+    /// Returns the header followed by `body`.
+    pub(crate) fn with_header(&self, body: &[u8]) -> Vec<u8> {
         let checked = [&self.magic[..], &self.version.to_le_bytes(), body].concat();
         [&checksum(0, &checked).to_le_bytes()[..], &checked].concat()
     }
@@ -44,25 +51,25 @@ impl DocumentFormat {
         Ok(&bytes[HEADER_BYTES..])
     }
 
-    /// Verifies a whole file, and returns what `parse` reads from its body.
-    pub(crate) fn decode<T>(
+    /// Verifies a whole file and decodes its body. A malformed body is reported as `what`.
+    pub(crate) fn decode<'a, T: Deserialize<'a>>(
         &self,
         path: &str,
-        bytes: &[u8],
-        parse: impl FnOnce(ByteReader<'_>) -> Result<T, DecodeError>,
+        bytes: &'a [u8],
+        what: &'static str,
     ) -> Result<T, EngineError> {
         let body = self.verify(bytes, path, 0, "bad file checksum or magic number")?;
-        parse(ByteReader::from_slice(body)).map_err(|error| malformed(path, error))
+        stable::decode(body, what).map_err(|error| malformed(path, error))
     }
 
     /// Reads and [decodes](DocumentFormat::decode) a file. Returns `None` if it does not exist.
-    pub(crate) fn load<T>(
+    pub(crate) fn load<T: DeserializeOwned>(
         &self,
         fs: &dyn Fs,
         path: &str,
-        parse: impl FnOnce(ByteReader<'_>) -> Result<T, DecodeError>,
+        what: &'static str,
     ) -> Result<Option<T>, EngineError> {
-        read(fs, path)?.map(|bytes| self.decode(path, &bytes, parse)).transpose()
+        read(fs, path)?.map(|bytes| self.decode(path, &bytes, what)).transpose()
     }
 }
 
@@ -74,12 +81,6 @@ pub(crate) fn write(fs: &dyn Fs, path: &str, bytes: &[u8]) -> Result<(), EngineE
 /// Reads a whole file. Returns `None` if it does not exist.
 pub(crate) fn read(fs: &dyn Fs, path: &str) -> Result<Option<Vec<u8>>, EngineError> {
     if_found(read_file(fs, path)).map_err(|e| EngineError::io(format!("read {path}"), &e))
-}
-
-/// Reads a UTF-8 string that is preceded by its length.
-pub(crate) fn read_text(reader: &mut ByteReader<'_>, what: &'static str) -> Result<String, DecodeError> {
-    let bad = reader.error(what);
-    String::from_utf8(reader.slice(what)?.to_vec()).map_err(|_| bad)
 }
 
 pub(crate) fn malformed(path: &str, e: DecodeError) -> EngineError {

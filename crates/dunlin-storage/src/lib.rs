@@ -101,9 +101,11 @@ pub use terms::TermExtractor;
 // versions.
 use {parking_lot::RwLock, std::sync::atomic};
 
+use serde::{Deserialize, Serialize};
+
 /// Position in the commit log. It increases with every append over the lifetime of a data directory; a write
 /// is durable once [`Engine::durable`] has reached its position. Zero precedes every write.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct LogPosition(pub u64);
 
 impl LogPosition {

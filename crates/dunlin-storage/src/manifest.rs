@@ -5,14 +5,13 @@
 
 use crate::LogPosition;
 use crate::compaction::LEVEL_MAX;
-use crate::document::{DocumentFormat, read_text};
+use crate::document::DocumentFormat;
 use crate::error::EngineError;
 use crate::file_digests;
 use crate::fs::{DirEntry, Fs, LockGuard, if_found, install_temporary, write_temporary};
 use crate::options::TableOptions;
 use dunlin_types::TableId;
-use dunlin_types::codec::{put_bytes, put_varint};
-use dunlin_types::schema::{Compaction, Compression, TimeWindow};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -29,7 +28,7 @@ const MANIFEST_FORMAT: DocumentFormat = DocumentFormat { magic: *b"DMAN", versio
 pub(crate) type Catalog = BTreeMap<TableId, TableCatalogEntry>;
 
 /// Catalog entry of one table.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct TableCatalogEntry {
     pub(crate) options: TableOptions,
     /// Whether the table has a directory and manifest, so that their absence is corruption. A table that was
@@ -38,7 +37,7 @@ pub(crate) struct TableCatalogEntry {
 }
 
 /// Persistent list of a table's live SSTables.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     /// Next unused SSTable sequence number.
     pub(crate) next_sequence: u64,
@@ -59,10 +58,24 @@ impl Manifest {
     pub(crate) fn lists(&self, sequence: u64) -> bool {
         self.sstables.iter().any(|(listed, _)| *listed == sequence)
     }
+
+    /// Returns the name of the first field whose decoded value is impossible.
+    fn invalid_field(&self) -> Option<&'static str> {
+        let Manifest { next_sequence, sstables, removals, .. } = self;
+        // A listed SSTable at or above `next_sequence` would share its file name with a future one.
+        let sequences = sstables.iter().map(|(sequence, _)| sequence).chain([next_sequence]);
+        if !sequences.is_sorted_by(|a, b| a < b) {
+            Some("SSTable sequence")
+        } else if sstables.iter().any(|(_, level)| *level > LEVEL_MAX) {
+            Some("SSTable level")
+        } else {
+            (removals.purged > LogPosition::STORED_MAX).then_some("purged position")
+        }
+    }
 }
 
 /// Summary of the records that have left a table, by which a reader of its changes detects a gap.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Removals {
     /// Highest log position at which a purged record had changed.
     pub(crate) purged: LogPosition,
@@ -87,31 +100,7 @@ pub(crate) fn lock(fs: &dyn Fs) -> Result<Box<dyn LockGuard>, EngineError> {
 }
 
 pub(crate) fn encode_catalog(catalog: &Catalog) -> Vec<u8> {
-    let mut body = Vec::new();
-    put_varint(&mut body, catalog.len() as u64);
-    for (table, TableCatalogEntry { options, has_files }) in catalog {
-        body.extend_from_slice(&table.0.to_le_bytes());
-        body.push(match options.compression {
-            Compression::None => 0,
-            Compression::Lz4 => 1,
-            Compression::Zstd => 2,
-        });
-        body.push(match options.compaction {
-            Compaction::Leveled => 0,
-            Compaction::Tiered => 1,
-            Compaction::TimeWindow(_) => 2,
-        });
-        if let Some(window) = options.compaction.window() {
-            put_varint(&mut body, window.seconds);
-            put_varint(&mut body, window.ticks_per_second);
-        }
-        body.push(u8::from(*has_files));
-        put_bytes(&mut body, options.dir.as_bytes());
-        put_bytes(&mut body, options.definition.as_bytes());
-        put_varint(&mut body, options.dropped_columns.len() as u64);
-        body.extend(options.dropped_columns.iter().flat_map(|id| id.to_le_bytes()));
-    }
-    CATALOG_FORMAT.encode(&body)
+    CATALOG_FORMAT.encode(catalog)
 }
 
 /// Replaces the catalog of the data directory. After an error, either the old or the new catalog is in effect.
@@ -155,41 +144,7 @@ pub(crate) fn join_path(root: &str, path: &str) -> String {
 
 /// Reads the catalog in the directory `root`. Returns `None` if there is none.
 pub(crate) fn read_catalog(fs: &dyn Fs, root: &str) -> Result<Option<Catalog>, EngineError> {
-    CATALOG_FORMAT.load(fs, &join_path(root, CATALOG), |mut reader| {
-        let mut catalog = Catalog::new();
-        // Minimum entry size: an 8-byte id and six one-byte fields.
-        for _ in 0..reader.count(14, "tables")? {
-            let table = TableId(u64::from_le_bytes(reader.array("table id")?));
-            let bad = reader.error("compression");
-            let compression = match reader.u8("compression")? {
-                0 => Compression::None,
-                1 => Compression::Lz4,
-                2 => Compression::Zstd,
-                _ => return Err(bad),
-            };
-            let bad = reader.error("compaction");
-            let compaction = match reader.u8("compaction")? {
-                0 => Compaction::Leveled,
-                1 => Compaction::Tiered,
-                2 => Compaction::TimeWindow(TimeWindow {
-                    seconds: reader.varint("window length")?,
-                    ticks_per_second: reader.varint("timestamp resolution")?,
-                }),
-                _ => return Err(bad),
-            };
-            let has_files = reader.u8("has-files flag")? != 0;
-            let dir = read_text(&mut reader, "directory")?;
-            let definition = read_text(&mut reader, "definition")?;
-            let mut dropped_columns = Vec::new();
-            for _ in 0..reader.count(2, "dropped columns")? {
-                dropped_columns.push(u16::from_le_bytes(reader.array("dropped column")?));
-            }
-            let options = TableOptions { dir, compression, compaction, definition, dropped_columns };
-            catalog.insert(table, TableCatalogEntry { options, has_files });
-        }
-        reader.finish("end of catalog")?;
-        Ok(catalog)
-    })
+    CATALOG_FORMAT.load(fs, &join_path(root, CATALOG), "catalog")
 }
 
 /// Returns the path of a table's manifest.
@@ -248,60 +203,43 @@ pub(crate) fn write_live_manifest(
 }
 
 pub(crate) fn encode_manifest(table: TableId, manifest: &Manifest) -> Vec<u8> {
-    let mut body = table.0.to_le_bytes().to_vec();
-    put_varint(&mut body, manifest.next_sequence);
-    put_varint(&mut body, manifest.flushed.0);
-    put_varint(&mut body, manifest.sstables.len() as u64);
-    for &(sequence, level) in &manifest.sstables {
-        put_varint(&mut body, sequence);
-        body.push(level);
-        body.extend_from_slice(&manifest.fingerprints.get(&sequence).unwrap_or(&0).to_le_bytes());
-    }
-    put_varint(&mut body, manifest.removals.purged.0);
-    put_varint(&mut body, manifest.removals.losses);
-    if !manifest.note.is_empty() {
-        put_bytes(&mut body, &manifest.note);
-    }
-    MANIFEST_FORMAT.encode(&body)
+    MANIFEST_FORMAT.encode(&(table, manifest))
 }
 
 /// Reads the manifest of a table that the catalog lists as having files. A missing manifest is corruption.
 pub(crate) fn read_manifest(fs: &dyn Fs, dir: &str, table: TableId) -> Result<Manifest, EngineError> {
     let path = manifest_path(dir, table);
-    let manifest = MANIFEST_FORMAT.load(fs, &path, |mut reader| {
-        let bad = reader.error("table id");
-        if reader.array("table id")? != table.0.to_le_bytes() {
-            return Err(bad);
+    let corrupt = |what: &str| EngineError::corrupt(&path, 0, what);
+    let (owner, manifest): (TableId, Manifest) =
+        MANIFEST_FORMAT.load(fs, &path, "manifest")?.ok_or_else(|| corrupt("manifest is missing"))?;
+    let invalid = if owner == table { manifest.invalid_field() } else { Some("table id") };
+    invalid.map_or(Ok(manifest), |field| Err(corrupt(field)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::{MemFs, create_dirs, replace_file};
+
+    #[test]
+    fn manifest_with_a_valid_checksum_is_still_validated() {
+        let read = |owner: u64, sstables: &[(u64, u8)], purged: u64| {
+            let (fs, table) = (MemFs::new(), TableId(1));
+            let removals = Removals { purged: LogPosition(purged), losses: 2 };
+            let manifest =
+                Manifest { next_sequence: 5, sstables: sstables.to_vec(), removals, ..Manifest::default() };
+            create_dirs(&fs, "t").unwrap();
+            replace_file(&fs, &manifest_path("t", table), &encode_manifest(TableId(owner), &manifest))
+                .unwrap();
+            read_manifest(&fs, "t", table).map(|found| assert_eq!(found, manifest))
+        };
+        let corrupt = |what: &str| Err(EngineError::corrupt(&manifest_path("t", TableId(1)), 0, what));
+        assert_eq!(read(1, &[(1, 0), (4, LEVEL_MAX)], 1 << 62), Ok(()));
+        assert_eq!(read(2, &[], 0), corrupt("table id"));
+        for sequences in [[2, 1], [1, 1], [1, 5]] {
+            assert_eq!(read(1, &sequences.map(|sequence| (sequence, 0)), 0), corrupt("SSTable sequence"));
         }
-        let next_sequence = reader.varint("next sequence")?;
-        let flushed = LogPosition(reader.varint("flushed position")?);
-        let mut sstables: Vec<(u64, u8)> = Vec::new();
-        let mut fingerprints = BTreeMap::new();
-        for _ in 0..reader.count(10, "SSTables")? {
-            let bad = reader.error("SSTable sequence");
-            let sequence = reader.varint("SSTable sequence")?;
-            // A listed SSTable at or above `next_sequence` would share its file name with a future one.
-            if sequence >= next_sequence || sstables.last().is_some_and(|&(last, _)| last >= sequence) {
-                return Err(bad);
-            }
-            let bad = reader.error("SSTable level");
-            let level = reader.u8("SSTable level")?;
-            if level > LEVEL_MAX {
-                return Err(bad);
-            }
-            sstables.push((sequence, level));
-            let fingerprint = u64::from_le_bytes(reader.array("SSTable fingerprint")?);
-            fingerprints.extend((fingerprint != 0).then_some((sequence, fingerprint)));
-        }
-        let bad = reader.error("purged position");
-        let purged = LogPosition(reader.varint("purged position")?);
-        if purged > LogPosition::STORED_MAX {
-            return Err(bad);
-        }
-        let removals = Removals { purged, losses: reader.varint("losses")? };
-        let note = if reader.remaining() > 0 { reader.slice("note")?.to_vec() } else { Vec::new() };
-        reader.finish("end of manifest")?;
-        Ok(Manifest { next_sequence, flushed, sstables, fingerprints, removals, note })
-    })?;
-    manifest.ok_or_else(|| EngineError::corrupt(&path, 0, "manifest is missing"))
+        assert_eq!(read(1, &[(1, LEVEL_MAX + 1)], 0), corrupt("SSTable level"));
+        assert_eq!(read(1, &[], (1 << 62) + 1), corrupt("purged position"));
+    }
 }

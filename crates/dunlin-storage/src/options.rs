@@ -3,6 +3,7 @@
 use crate::observer::TableObserver;
 use crate::parallel::Threads;
 use dunlin_types::schema::{ColumnId, Compaction, Compression};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// A function that returns the time on a monotonic clock, in nanoseconds.
@@ -165,7 +166,7 @@ impl CompactionOptions {
 }
 
 /// Storage options of one table.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TableOptions {
     /// Directory of the table's SSTables, relative to the data directory: `tables/<keyspace>/<table>`.
     pub dir: String,

@@ -13,12 +13,12 @@ pub use files::{SstFile, visit};
 pub use restore::{HINTS, mark_restored, restore, restore_times};
 pub(crate) use restore::{REPLACED, finish, resume};
 
-use crate::document::{self, DocumentFormat, read_text};
+use crate::document::{self, DocumentFormat};
 use crate::error::EngineError;
 use crate::fs::{Fs, if_found, remove_tree, replace_file};
 use crate::manifest::join_path;
-use dunlin_types::codec::{put_bytes, put_varint};
 use dunlin_types::{Micros, TableId};
+use serde::{Deserialize, Serialize};
 use std::io;
 
 /// Parent directory of all snapshots.
@@ -55,7 +55,7 @@ pub struct EngineSnapshot {
 }
 
 /// A table in a snapshot.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SnapshotTable {
     /// Table id.
     pub table: TableId,
@@ -112,20 +112,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), EngineError> {
 
 /// Writes a snapshot's index, which makes the snapshot valid.
 pub(crate) fn write_index(fs: &dyn Fs, snapshot: &EngineSnapshot) -> Result<(), EngineError> {
-    let mut body = Vec::new();
-    put_varint(&mut body, snapshot.created.0);
-    put_varint(&mut body, snapshot.tables.len() as u64);
-    for table in &snapshot.tables {
-        body.extend_from_slice(&table.table.0.to_le_bytes());
-        put_bytes(&mut body, table.dir.as_bytes());
-        put_varint(&mut body, table.sstables.len() as u64);
-        for &(sequence, bytes) in &table.sstables {
-            put_varint(&mut body, sequence);
-            put_varint(&mut body, bytes);
-        }
-    }
     let path = format!("{}/{INDEX}", snapshot_dir(&snapshot.name));
-    document::write(fs, &path, &FORMAT.encode(&body))
+    document::write(fs, &path, &FORMAT.encode(&(snapshot.created, &snapshot.tables)))
 }
 
 /// Reads a snapshot's index. Returns `None` if the snapshot does not exist.
@@ -141,21 +129,8 @@ pub(crate) fn read_index(fs: &dyn Fs, name: &str) -> Result<Option<EngineSnapsho
 /// Fails if the index is unreadable, corrupt or of an unsupported version.
 pub fn read(fs: &dyn Fs, directory: &str) -> Result<Option<EngineSnapshot>, EngineError> {
     let name = directory.rsplit('/').next().unwrap_or_default();
-    FORMAT.load(fs, &join_path(directory, INDEX), |mut reader| {
-        let created = Micros(reader.varint("time")?);
-        let mut tables = Vec::new();
-        for _ in 0..reader.count(10, "tables")? {
-            let table = TableId(u64::from_le_bytes(reader.array("table id")?));
-            let dir = read_text(&mut reader, "directory")?;
-            let mut sstables = Vec::new();
-            for _ in 0..reader.count(2, "SSTables")? {
-                sstables.push((reader.varint("sequence")?, reader.varint("length")?));
-            }
-            tables.push(SnapshotTable { table, dir, sstables });
-        }
-        reader.finish("end of index")?;
-        Ok(EngineSnapshot { name: name.to_owned(), created, tables })
-    })
+    let index = FORMAT.load(fs, &join_path(directory, INDEX), "snapshot index")?;
+    Ok(index.map(|(created, tables)| EngineSnapshot { name: name.to_owned(), created, tables }))
 }
 
 /// Lists the snapshot directories by name, each with whether it is complete (has an index).

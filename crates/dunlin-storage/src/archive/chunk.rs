@@ -6,7 +6,8 @@ use crate::commit_log::frame::LogRecordRef;
 use crate::document::{DocumentFormat, malformed};
 use crate::error::EngineError;
 use crate::fs::Fs;
-use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use bytes::Bytes;
+use dunlin_types::codec::{ByteReader, DecodeError, put_bytes};
 use dunlin_types::{Micros, TableId, Token};
 use std::io;
 
@@ -14,7 +15,7 @@ use std::io;
 pub const DIR: &str = "archive";
 const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DARC", version: 1 };
 /// Maximum compression ratio of LZ4. Limits the allocation for a corrupt length field.
-const RATIO_MAX: u64 = 255;
+const RATIO_MAX: usize = 255;
 
 /// Archive file with the commit log records written between two points in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,7 +64,7 @@ impl ArchiveChunk {
         let mut reader = Some(ByteReader::from_slice(file));
         std::iter::from_fn(move || {
             match reader.as_mut().filter(|rest| rest.remaining() > 0)?.slice("chunk") {
-                Ok(bytes) => Some(FORMAT.decode(path, bytes, ArchiveChunk::decode)),
+                Ok(bytes) => Some(ArchiveChunk::decode(path, bytes)),
                 Err(error) => {
                     // Without a valid length prefix the next chunk cannot be located, so iteration ends.
                     reader = None;
@@ -73,28 +74,20 @@ impl ArchiveChunk {
         })
     }
 
-    fn decode(mut reader: ByteReader<'_>) -> Result<ArchiveChunk, DecodeError> {
-        let (since, until) = (Micros(reader.varint("time")?), Micros(reader.varint("time")?));
-        let wall = Micros(reader.varint("time")?);
-        let position = LogPosition(reader.varint("position")?);
-        let metadata = reader.slice("description")?.to_vec();
-        let length = reader.varint("length")?;
-        let packed = reader.slice("records")?;
-        let length = length.min(packed.len() as u64 * RATIO_MAX) as usize;
-        let records = lz4_flex::block::decompress(packed, length).map_err(|_| reader.error("records"))?;
-        reader.finish("end of chunk")?;
+    fn decode(path: &str, bytes: &[u8]) -> Result<ArchiveChunk, EngineError> {
+        let (since, until, wall, position, metadata, length, packed): (_, _, _, _, _, usize, &[u8]) =
+            FORMAT.decode(path, bytes, "archive chunk")?;
+        let records = lz4_flex::block::decompress(packed, length.min(packed.len() * RATIO_MAX))
+            .map_err(|_| EngineError::corrupt(path, 0, "records"))?;
         Ok(ArchiveChunk { since, until, wall, metadata, position, records })
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (mut body, mut file) = (Vec::new(), Vec::new());
-        for number in [self.since.0, self.until.0, self.wall.0, self.position.0] {
-            put_varint(&mut body, number);
-        }
-        put_bytes(&mut body, &self.metadata);
-        put_varint(&mut body, self.records.len() as u64);
-        put_bytes(&mut body, &lz4_flex::block::compress(&self.records));
-        put_bytes(&mut file, &FORMAT.encode(&body));
+        let ArchiveChunk { since, until, wall, metadata, position, records } = self;
+        let packed = Bytes::from(lz4_flex::block::compress(records));
+        let chunk = FORMAT.encode(&(since, until, wall, position, metadata, records.len(), packed));
+        let mut file = Vec::new();
+        put_bytes(&mut file, &chunk);
         file
     }
 }

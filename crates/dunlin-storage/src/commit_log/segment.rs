@@ -40,7 +40,7 @@ impl SegmentHeader {
     /// Appends the header block to `out`. Returns its checksum, which starts the frame checksum chain.
     pub(crate) fn encode(&self, out: &mut AlignedBuffer) -> u64 {
         let fields = [self.id, self.base, self.previous_end, self.low, self.block_bytes];
-        let mut block = FORMAT.encode(fields.map(u64::to_le_bytes).as_flattened());
+        let mut block = FORMAT.with_header(fields.map(u64::to_le_bytes).as_flattened());
         debug_assert_eq!(block.len(), HEADER_BYTES, "recovery reads only this much of the block");
         block.resize(self.block_bytes as usize, 0);
         out.extend_from_slice(&block);

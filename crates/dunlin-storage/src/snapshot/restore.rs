@@ -7,14 +7,14 @@
 use super::{DIR, EngineSnapshot, RESTORED, check_name, read_index, snapshot_dir};
 use crate::LogPosition;
 use crate::commit_log::segment;
-use crate::document::{self, DocumentFormat, read_text};
+use crate::document::{self, DocumentFormat};
 use crate::error::EngineError;
 use crate::file_digests;
 use crate::fs::{Fs, create_dirs, if_found, parent, read_file, remove_tree, replace_file};
 use crate::manifest::{self, CATALOG, LOCK, Manifest, TABLES, join_path};
 use crate::prefix_digests;
 use dunlin_types::Micros;
-use dunlin_types::codec::put_bytes;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
 
@@ -27,19 +27,19 @@ pub(crate) const REPLACED: &str = "replaced";
 pub const HINTS: &str = "hints";
 const PLAN_FORMAT: DocumentFormat = DocumentFormat { magic: *b"DRST", version: 1 };
 
-/// Phase of a snapshot restore, with the number by which it is stored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Phase of a snapshot restore.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum SnapshotRestorePhase {
     /// The live files are being hard-linked into `replaced/`.
-    SaveCurrent = 1,
+    SaveCurrent,
     /// The snapshot's files are being installed.
-    Install = 2,
+    Install,
     /// The snapshot is installed, and the engine has yet to start a new commit log.
-    Installed = 3,
+    Installed,
 }
 
 /// Snapshot and phase of a restore in progress, as stored in the `restoring` file.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct SnapshotRestorePlan {
     phase: SnapshotRestorePhase,
     name: String,
@@ -150,24 +150,11 @@ pub(crate) fn finish(fs: &dyn Fs) -> Result<(), EngineError> {
 
 impl SnapshotRestorePlan {
     fn read(fs: &dyn Fs) -> Result<Option<SnapshotRestorePlan>, EngineError> {
-        PLAN_FORMAT.load(fs, PLAN, |mut reader| {
-            let bad = reader.error("phase");
-            let phase = match reader.u8("phase")? {
-                1 => SnapshotRestorePhase::SaveCurrent,
-                2 => SnapshotRestorePhase::Install,
-                3 => SnapshotRestorePhase::Installed,
-                _ => return Err(bad),
-            };
-            let name = read_text(&mut reader, "name")?;
-            reader.finish("end of plan")?;
-            Ok(SnapshotRestorePlan { phase, name })
-        })
+        PLAN_FORMAT.load(fs, PLAN, "restore plan")
     }
 
     fn write(&self, fs: &dyn Fs) -> Result<(), EngineError> {
-        let mut body = vec![self.phase as u8];
-        put_bytes(&mut body, self.name.as_bytes());
-        document::write(fs, PLAN, &PLAN_FORMAT.encode(&body))
+        document::write(fs, PLAN, &PLAN_FORMAT.encode(self))
     }
 }
 

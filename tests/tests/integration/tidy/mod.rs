@@ -208,7 +208,7 @@ const NARROWING_CASTS: &[(&str, usize)] = &[
     ("types", 4),
     ("ring", 0),
     ("gossip", 0),
-    ("storage", 22),
+    ("storage", 21),
     ("transport", 2),
     ("ranges", 0),
     ("replication", 9),
