@@ -1,20 +1,19 @@
 //! SSTable footer: the locations of the index and filter, and the statistics. It is read on open.
 
-use super::statistics::{STATISTICS_BYTES, SstStatistics};
+use super::statistics::SstStatistics;
 use crate::LogPosition;
-use crate::checksum::u64_at;
 use crate::document::{DocumentFormat, HEADER_BYTES};
 use crate::error::EngineError;
 use dunlin_types::TableId;
+use dunlin_types::codec::{ByteReader, stable};
+use serde::{Deserialize, Serialize};
 
-/// Length of the footer, always the last bytes of the file.
-pub(crate) const FOOTER_BYTES: usize = 256;
+/// Length of the footer, always the last bytes of the file. It suffices if every number has its longest encoding.
+pub(crate) const FOOTER_BYTES: usize = 336;
 const FORMAT: DocumentFormat = DocumentFormat { magic: *b"DSST", version: 3 };
-/// Offset of the statistics in the footer's body.
-const STATISTICS_AT: usize = 64;
 
 /// Offset and stored length of a part of an SSTable.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BlockHandle {
     pub(crate) offset: u64,
     pub(crate) bytes: u64,
@@ -26,7 +25,7 @@ impl BlockHandle {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Footer {
     pub(crate) table: TableId,
     pub(crate) sequence: u64,
@@ -45,15 +44,9 @@ pub(crate) struct Footer {
 
 impl Footer {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let Footer { table, sequence, salt, index, filter, directory, statistics, has_one_position } = self;
-        let offset = directory.offset + directory.bytes;
-        let fields =
-            [table.0, *sequence, *salt, index.offset, index.bytes, filter.offset, filter.bytes, offset];
-        let mut body = fields.map(u64::to_le_bytes).concat();
-        statistics.encode(&mut body);
-        body.push(u8::from(*has_one_position));
+        let mut body = stable::encode(self);
         body.resize(FOOTER_BYTES - HEADER_BYTES, 0);
-        FORMAT.encode(&body)
+        FORMAT.with_header(&body)
     }
 
     /// Verifies and decodes the footer located at `offset` in the file.
@@ -67,33 +60,17 @@ impl Footer {
     /// Decodes the footer's body. Returns `None` unless its fields are consistent and the blocks, index, filter and
     /// footer are contiguous.
     fn fields(bytes: &[u8], offset: u64) -> Option<Footer> {
-        let field = |i: usize| u64_at(bytes, i * 8);
-        let handle = |i: usize| Some(BlockHandle { offset: field(i)?, bytes: field(i + 1)? });
-        let (index, filter) = (handle(3)?, handle(5)?);
-        let directory = BlockHandle { offset: filter.end()?, bytes: offset.checked_sub(filter.end()?)? };
-        if index.end()? != filter.offset || field(7)? != offset {
-            return None;
-        }
-        let statistics = SstStatistics::decode(&bytes[STATISTICS_AT..])?;
-        let used = STATISTICS_AT + STATISTICS_BYTES;
-        if statistics.entries == 0
-            || statistics.first > statistics.last
-            || statistics.changed_max > LogPosition::STORED_MAX
-            || bytes[used] > 1
-            || bytes[used + 1..].iter().any(|b| *b != 0)
-        {
-            return None;
-        }
-        Some(Footer {
-            table: TableId(field(0)?),
-            sequence: field(1)?,
-            salt: field(2)?,
-            index,
-            filter,
-            directory,
-            statistics,
-            has_one_position: bytes[used] == 1,
-        })
+        let mut reader = ByteReader::from_slice(bytes);
+        let footer: Footer = reader.value("footer").ok()?;
+        let padding = &bytes[bytes.len() - reader.remaining()..];
+        let Footer { index, filter, directory, statistics, .. } = footer;
+        let is_valid = [index.end()?, filter.end()?, directory.end()?]
+            == [filter.offset, directory.offset, offset]
+            && statistics.entries > 0
+            && statistics.first <= statistics.last
+            && statistics.changed_max <= LogPosition::STORED_MAX
+            && padding.iter().all(|byte| *byte == 0);
+        is_valid.then_some(footer)
     }
 }
 
@@ -127,6 +104,14 @@ mod tests {
             let error = Footer::decode(&bytes, "f", 1100).expect_err("a flipped bit");
             assert_eq!(error, EngineError::corrupt("f", 1100, "SSTable footer"));
         }
+    }
+
+    #[test]
+    fn longest_footer_fits() {
+        // Three numbers and three handles; the statistics, of which the second has 32 bits; the flag.
+        let longest = stable::encode(&([u64::MAX; 10], u32::MAX, [u64::MAX; 20], true));
+        let footer: Footer = stable::decode(&longest, "footer").unwrap();
+        assert_eq!(footer.encode()[HEADER_BYTES..][..longest.len()], longest);
     }
 
     #[test]

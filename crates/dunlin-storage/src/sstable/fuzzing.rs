@@ -16,10 +16,12 @@ use super::{
 };
 use crate::checksum::checksum;
 use crate::cursor::{Cursor, SeekPosition};
+use crate::document::HEADER_BYTES;
 use crate::error::EngineError;
 use crate::fs::{Fs, OpenMode};
 use crate::options::ReadMode;
-use dunlin_types::Token;
+use dunlin_types::codec::ByteReader;
+use dunlin_types::{TableId, Token};
 use std::sync::Arc;
 
 /// Maximum output buffer size for decompressing a fuzzed block, index or filter.
@@ -93,7 +95,7 @@ pub fn part(data: &[u8]) {
 
 /// Fuzzes the footer decoder, with `data` both as is and with a corrected checksum.
 pub fn footer(data: &[u8]) {
-    let offset = data.get(72..80).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
+    let offset = unverified_footer(data).and_then(|footer| footer.directory.end()).unwrap_or_default();
     for bytes in [data.to_vec(), with_valid_checksum(data)] {
         if let Ok(footer) = Footer::decode(&bytes, "f", offset) {
             assert_eq!(footer.encode().len(), FOOTER_BYTES);
@@ -106,6 +108,11 @@ pub fn footer(data: &[u8]) {
 pub fn file(fs: &dyn Fs, data: &[u8]) {
     read(fs, data);
     read(fs, &resealed(data));
+}
+
+/// Returns the fields of the footer at the end of `data`, whatever its checksum.
+fn unverified_footer(data: &[u8]) -> Option<Footer> {
+    ByteReader::from_slice(&data.last_chunk::<FOOTER_BYTES>()?[HEADER_BYTES..]).value("footer").ok()
 }
 
 /// Returns a copy of the footer with a corrected checksum.
@@ -160,13 +167,9 @@ fn resealed(data: &[u8]) -> Vec<u8> {
 fn read(fs: &dyn Fs, data: &[u8]) {
     let file = fs.open("f.sst", OpenMode::Truncate).expect("create an in-memory file");
     file.write_at(0, data).expect("write an in-memory file");
-    let footer_u64 = |at: usize| {
-        let at = data.len().checked_sub(FOOTER_BYTES)? + at;
-        Some(u64::from_le_bytes(data.get(at..at + 8)?.try_into().ok()?))
-    };
-    let (table, sequence) = (footer_u64(16).unwrap_or_default(), footer_u64(24).unwrap_or_default());
+    let (table, sequence) = unverified_footer(data).map_or((TableId(0), 0), |f| (f.table, f.sequence));
     let shared = Arc::new(SstShared::new(1 << 20, 4096));
-    let Ok(table) = SsTable::open(fs, "f.sst", dunlin_types::TableId(table), sequence, &shared) else {
+    let Ok(table) = SsTable::open(fs, "f.sst", table, sequence, &shared) else {
         return;
     };
     let table = Arc::new(table);

@@ -6,19 +6,17 @@
 //! searched by their separator keys. The SSTable's largest partitions are stored with the index.
 
 use super::search::lower_bound;
-use crate::checksum::{u32_at, u64_at};
-use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use dunlin_types::codec::stable;
 use dunlin_types::partition::key;
-use dunlin_types::{Hlc, Micros, Token};
+use dunlin_types::{Hlc, Token};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Number of blocks per index segment if tokens are evenly distributed.
 const SEGMENT_BLOCKS: usize = 32;
-/// Encoded size of an index entry: first token (8 bytes) and stored length (4 bytes).
-const ENTRY_BYTES: usize = 12;
 
 /// Builder that collects the first token and stored length of every block.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct IndexBuilder {
     first: Vec<u64>,
     lengths: Vec<u32>,
@@ -52,21 +50,9 @@ impl IndexBuilder {
         self.separators.add_write(self.first.len(), written);
     }
 
-    /// Encodes the block count, the first tokens, the lengths, the separators, the largest partitions and the gaps.
+    /// Encodes the first tokens, the lengths, the separators, the gaps and the largest partitions.
     pub(crate) fn encode(&self, largest: &[PartitionSize]) -> Vec<u8> {
-        let mut out = Vec::with_capacity(4 + self.first.len() * ENTRY_BYTES);
-        let count = u32::try_from(self.first.len()).expect("an SSTable must have fewer than 2^32 blocks");
-        out.extend_from_slice(&count.to_le_bytes());
-        self.first.iter().for_each(|token| out.extend_from_slice(&token.to_le_bytes()));
-        self.lengths.iter().for_each(|length| out.extend_from_slice(&length.to_le_bytes()));
-        self.separators.encode(&mut out);
-        put_varint(&mut out, largest.len() as u64);
-        largest.iter().for_each(|partition| partition.encode(&mut out));
-        for (block, bytes) in &self.gaps {
-            put_varint(&mut out, *block as u64);
-            put_varint(&mut out, *bytes);
-        }
-        out
+        stable::encode(&(self, largest))
     }
 }
 
@@ -91,28 +77,17 @@ impl Index {
     /// Decodes an index. Returns `None` unless it is well-formed, its blocks are in order, and they end at
     /// `blocks_end`.
     pub(crate) fn decode(bytes: &[u8], blocks_end: u64) -> Option<Index> {
-        let count = u32_at(bytes, 0)? as usize;
-        let mut rest = ByteReader::from_slice(bytes.get(count.checked_mul(ENTRY_BYTES)?.checked_add(4)?..)?);
-        let separators = Separators::read(&mut rest).ok()?;
-        let mut largest = Vec::new();
-        for _ in 0..rest.count(1, "largest partitions").ok()? {
-            largest.push(PartitionSize::read(&mut rest).ok()?);
-        }
-        let mut gaps = BTreeMap::new();
-        while rest.remaining() > 0 {
-            let block = usize::try_from(rest.varint("block").ok()?)
-                .ok()
-                .filter(|block| (1..=count).contains(block))?;
-            gaps.insert(block, rest.varint("gap").ok()?);
-        }
-        let gap = |block| gaps.get(&block).copied().unwrap_or(0);
-        if count == 0 || !separators.key(0).is_empty() {
+        let (IndexBuilder { mut first, lengths, mut separators, gaps }, largest) =
+            stable::decode(bytes, "index").ok()?;
+        let count = first.len();
+        let has_block = |block: &usize| (1..=count).contains(block);
+        if count == 0 || lengths.len() != count || !gaps.keys().all(has_block) || !separators.is_valid() {
             return None;
         }
-        let first = (0..count).map(|i| u64_at(bytes, 4 + i * 8)).collect::<Option<Vec<u64>>>()?;
+        let gap = |block| gaps.get(&block).copied().unwrap_or(0);
         let mut end = 0u64;
-        let ends = (0..count).map(|i| {
-            end = end.checked_add(gap(i))?.checked_add(u64::from(u32_at(bytes, 4 + count * 8 + i * 4)?))?;
+        let ends = lengths.iter().enumerate().map(|(block, length)| {
+            end = end.checked_add(gap(block))?.checked_add(u64::from(*length))?;
             Some(end)
         });
         let ends = ends.collect::<Option<Vec<u64>>>()?;
@@ -121,6 +96,9 @@ impl Index {
         if !sorted || end.checked_add(gap(count)) != Some(blocks_end) {
             return None;
         }
+        first.shrink_to_fit();
+        separators.keys.shrink_to_fit();
+        separators.blocks.shrink_to_fit();
         let (segments, shift) = Index::segment_table(&first);
         Some(Index { first, ends, gaps, segments, shift, separators, largest })
     }
@@ -229,7 +207,7 @@ pub(super) fn separator<'a>(before: &[u8], key: &'a [u8]) -> &'a [u8] {
 
 /// For each block that continues the last token of the block before it: a separator key, and the latest write
 /// time among the block's entries of that token. Empty if no token spans blocks.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Separators {
     keys: Vec<u8>,
     /// End of the separator in `keys` and write time, for each block up to the last that has a separator.
@@ -267,27 +245,10 @@ impl Separators {
         self.keys.len() + size_of_val(&self.blocks[..])
     }
 
-    fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.blocks.len() as u64);
-        for block in 0..self.blocks.len() {
-            put_bytes(out, self.key(block));
-            if let Some(written) = self.written_max(block) {
-                put_varint(out, written.0);
-            }
-        }
-    }
-
-    fn read(reader: &mut ByteReader<'_>) -> Result<Separators, DecodeError> {
-        let mut separators = Separators::default();
-        for block in 0..reader.count(1, "separators")? {
-            if let key @ [_, ..] = reader.slice("separator")? {
-                separators.push(block, key);
-                separators.add_write(block, Micros(reader.varint("write time")?));
-            }
-        }
-        separators.keys.shrink_to_fit();
-        separators.blocks.shrink_to_fit();
-        Ok(separators)
+    /// Returns whether decoded separators divide `keys` among the blocks, and the first block has none.
+    fn is_valid(&self) -> bool {
+        let ends = self.blocks.iter().map(|(end, _)| *end);
+        ends.chain([self.keys.len()]).is_sorted() && self.key(0).is_empty()
     }
 }
 
@@ -295,7 +256,7 @@ impl Separators {
 const LISTED_MAX: usize = 16;
 
 /// Size of a partition in one or more SSTables.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PartitionSize {
     /// Token of the partition.
     pub token: Token,
@@ -339,28 +300,28 @@ impl LargestPartitions {
     }
 }
 
-impl PartitionSize {
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.token.0.to_le_bytes());
-        put_bytes(out, &self.key);
-        put_varint(out, self.records);
-        put_varint(out, self.bytes);
-    }
-
-    pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<PartitionSize, DecodeError> {
-        Ok(PartitionSize {
-            token: Token(u64::from_le_bytes(reader.array("token")?)),
-            key: reader.slice("partition key")?.to_vec(),
-            records: reader.varint("records")?,
-            bytes: reader.varint("bytes")?,
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn inconsistent_index_is_rejected() {
+        let decodes = |change: fn(&mut IndexBuilder)| {
+            let mut builder = IndexBuilder::default();
+            builder.push(Token(1), 2);
+            builder.continue_token(b"k");
+            builder.push(Token(1), 2);
+            change(&mut builder);
+            Index::decode(&builder.encode(&[]), 4).is_some()
+        };
+        assert!(decodes(|_| ()));
+        assert!(!decodes(|builder| builder.first.push(2)));
+        assert!(!decodes(|builder| builder.first[1] = 0));
+        assert!(!decodes(|builder| builder.gaps = [(3, 1)].into()));
+        assert!(!decodes(|builder| builder.separators.keys.clear()));
+        assert!(!decodes(|builder| builder.separators.blocks[0].0 = 1));
+    }
 
     proptest! {
         #[test]

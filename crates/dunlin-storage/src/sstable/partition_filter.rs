@@ -6,7 +6,8 @@
 
 use super::filter::{Filter, FilterHash};
 use crate::members::split_member;
-use dunlin_types::codec::{ByteReader, put_varint};
+use bytes::Bytes;
+use dunlin_types::codec::stable;
 use dunlin_types::partition::key::TOMBSTONES;
 use dunlin_types::{PartitionerKey, Record, Token};
 
@@ -56,22 +57,13 @@ impl PartitionFilter {
 
     /// Encodes the secret, the shared tokens and the Bloom filter.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = self.secret.0.to_vec();
-        put_varint(&mut out, self.shared_tokens.len() as u64);
-        out.extend(self.shared_tokens.iter().flat_map(|token| token.0.to_le_bytes()));
-        out.extend(self.filter.encode());
-        out
+        stable::encode(&(self.secret, &self.shared_tokens, Bytes::from(self.filter.encode())))
     }
 
     /// Decodes a filter. Returns `None` if it is malformed.
     pub(super) fn decode(bytes: &[u8]) -> Option<PartitionFilter> {
-        let mut reader = ByteReader::from_slice(bytes);
-        let secret = PartitionerKey(reader.array("secret").ok()?);
-        let mut shared_tokens = Vec::new();
-        for _ in 0..reader.count(size_of::<Token>(), "shared tokens").ok()? {
-            shared_tokens.push(Token(u64::from_le_bytes(reader.array("token").ok()?)));
-        }
-        let filter = Filter::decode(&bytes[bytes.len() - reader.remaining()..])?;
+        let (secret, shared_tokens, filter): (_, Vec<Token>, &[u8]) = stable::decode(bytes, "filter").ok()?;
+        let filter = Filter::decode(filter)?;
         shared_tokens.is_sorted().then_some(PartitionFilter { secret, shared_tokens, filter })
     }
 }

@@ -12,9 +12,11 @@ use super::cache::Pins;
 use super::filter::{Filter, FilterHash};
 use super::footer::BlockHandle;
 use crate::checksum::checksum;
+use bytes::Bytes;
 use dunlin_types::Token;
-use dunlin_types::codec::{ByteReader, put_bytes, put_varint};
+use dunlin_types::codec::{ByteReader, stable};
 use dunlin_types::schema::IndexId;
+use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
@@ -26,7 +28,7 @@ pub(super) const CODES_TERM: &[u8] = &[];
 pub(super) const SEGMENT_BLOCKS_MAX: usize = 1 << u16::BITS;
 
 /// Location of an entry in the data blocks of a segment.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Posting {
     /// Number of the block, counted from the segment's first.
     pub(super) block: u16,
@@ -69,6 +71,7 @@ pub(super) fn for_each_posting(
 }
 
 /// First term, first posting and location of a term block. The postings of a term may span several blocks.
+#[derive(Serialize, Deserialize)]
 pub(super) struct TermBlock {
     pub(super) term: Box<[u8]>,
     pub(super) posting: Posting,
@@ -94,34 +97,19 @@ pub(super) struct SegmentSummary {
 
 impl SegmentSummary {
     pub(super) fn encode(blocks: &[TermBlock], filter: &Filter) -> Vec<u8> {
-        let mut out = Vec::new();
-        put_varint(&mut out, blocks.len() as u64);
-        for block in blocks {
-            put_bytes(&mut out, &block.term);
-            out.extend_from_slice(&block.posting.encode());
-            put_varint(&mut out, block.handle.bytes);
-        }
-        put_bytes(&mut out, &filter.encode());
-        out
+        stable::encode(&(blocks, Bytes::from(filter.encode())))
     }
 
     /// Returns `None` unless the summary is well-formed, and its blocks are in order and fill `extent` of the file.
-    pub(super) fn decode(bytes: &[u8], mut extent: Range<u64>) -> Option<SegmentSummary> {
-        let mut reader = ByteReader::from_slice(bytes);
-        let mut blocks = Vec::new();
-        for _ in 0..reader.count(6, "term blocks").ok()? {
-            let term = reader.slice("term").ok()?.into();
-            let posting = Posting::decode(reader.array("posting").ok()?);
-            let handle = BlockHandle { offset: extent.start, bytes: reader.varint("length").ok()? };
-            extent.start = handle.end()?;
-            blocks.push(TermBlock { term, posting, handle });
-        }
-        let filter = Filter::decode(reader.slice("filter").ok()?)?;
-        reader.finish("end of summary").ok()?;
+    pub(super) fn decode(bytes: &[u8], extent: Range<u64>) -> Option<SegmentSummary> {
+        let (blocks, filter): (Vec<TermBlock>, &[u8]) = stable::decode(bytes, "summary").ok()?;
+        let filter = Filter::decode(filter)?;
+        let end =
+            blocks.iter().try_fold(extent.start, |at, b| b.handle.end().filter(|_| b.handle.offset == at))?;
         let pins = Arc::new(Pins::new(blocks.len()));
         let bytes = (bytes.len() + size_of_val(&*blocks)) as u64 + pins.bytes();
         let is_sorted = blocks.is_sorted_by(|a, b| a.start() < b.start());
-        (is_sorted && !blocks.is_empty() && extent.start == extent.end).then_some(SegmentSummary {
+        (is_sorted && !blocks.is_empty() && end == extent.end).then_some(SegmentSummary {
             blocks,
             filter,
             pins,
@@ -169,15 +157,9 @@ impl StoredIndex {
 
     /// Appends the index to a directory.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.id.0.to_le_bytes());
-        put_varint(out, self.segments.len() as u64);
-        for IndexSegment { data_blocks, postings, offset, summary, .. } in &self.segments {
-            let first = data_blocks.start as u64;
-            let count = data_blocks.len() as u64;
-            for field in [first, count, *postings, *offset, summary.offset - offset, summary.bytes] {
-                put_varint(out, field);
-            }
-        }
+        let segments: Vec<_> =
+            self.segments.iter().map(|s| (&s.data_blocks, s.postings, s.offset, s.summary)).collect();
+        stable::append(out, &(self.id, segments));
     }
 }
 
@@ -186,26 +168,18 @@ pub(super) fn decode_directory(bytes: &[u8], end: u64) -> Option<Vec<StoredIndex
     let mut reader = ByteReader::from_slice(bytes);
     let mut indexes = Vec::new();
     while reader.remaining() > 0 {
-        let id = IndexId(u64::from_le_bytes(reader.array("index id").ok()?));
+        let (id, listed): (_, Vec<(Range<usize>, u32, u64, BlockHandle)>) = reader.value("index").ok()?;
         let mut segments = Vec::new();
-        let mut next_block = 0;
-        let mut next_offset = 0;
-        for _ in 0..reader.count(6, "segments").ok()? {
-            let mut field = || reader.varint("segment").ok();
-            let first = usize::try_from(field()?).ok().filter(|first| *first >= next_block)?;
-            let count =
-                usize::try_from(field()?).ok().filter(|count| (1..=SEGMENT_BLOCKS_MAX).contains(count))?;
-            let postings = u32::try_from(field()?).ok()?.into();
-            let offset = field().filter(|offset| *offset >= next_offset)?;
-            let summary = BlockHandle { offset: offset.checked_add(field()?)?, bytes: field()? };
-            (next_block, next_offset) = (first.checked_add(count)?, summary.end().filter(|at| *at <= end)?);
-            segments.push(IndexSegment {
-                data_blocks: first..next_block,
-                postings,
-                offset,
-                summary,
-                loaded: OnceLock::new(),
-            });
+        let (mut next_block, mut next_offset) = (0, 0);
+        for (data_blocks, postings, offset, summary) in listed {
+            let is_in_order =
+                next_block <= data_blocks.start && (next_offset..=summary.offset).contains(&offset);
+            if !is_in_order || !(1..=SEGMENT_BLOCKS_MAX).contains(&data_blocks.len()) {
+                return None;
+            }
+            (next_block, next_offset) = (data_blocks.end, summary.end().filter(|at| *at <= end)?);
+            let (postings, loaded) = (postings.into(), OnceLock::new());
+            segments.push(IndexSegment { data_blocks, postings, offset, summary, loaded });
         }
         indexes.push(StoredIndex { id, segments });
     }

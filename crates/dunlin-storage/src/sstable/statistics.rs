@@ -1,16 +1,16 @@
 //! Per-SSTable statistics, used to pick compactions and purges.
 
 use crate::LogPosition;
-use crate::checksum::{u32_at, u64_at};
 use crate::error::EngineError;
 use crate::members::split_member;
 use dunlin_types::partition::key::{ROW, STATICS};
 use dunlin_types::record::raw::{RecordView, floor_max};
 use dunlin_types::{Hlc, Micros, Record, Token};
+use serde::{Deserialize, Serialize};
 
 /// Statistics of an SSTable's entries. For an empty set, a minimum time is the highest value and a maximum
 /// time is zero.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SstStatistics {
     pub(crate) entries: u64,
     /// Number of distinct tokens, which is that of partitions unless tokens collide. It stops at its maximum.
@@ -68,10 +68,6 @@ fn row_order(suffix: &[u8]) -> u64 {
         _ => u64::MAX,
     }
 }
-
-const FIELDS: usize = 21;
-/// Size of the encoded statistics in the footer.
-pub(crate) const STATISTICS_BYTES: usize = 4 + FIELDS * 8;
 
 impl SstStatistics {
     /// Creates statistics for an empty SSTable.
@@ -167,46 +163,5 @@ impl SstStatistics {
     /// Returns whether every entry was written, and is deleted or expired, before `horizon`.
     pub(crate) fn is_dead_before(&self, horizon: Micros) -> bool {
         self.dead_or_expiring == self.entries && self.dead_at_max.max(self.written_max) < horizon
-    }
-
-    /// Returns the fields in the order in which they are stored.
-    fn fields(&mut self) -> [&mut u64; FIELDS] {
-        [
-            &mut self.entries,
-            &mut self.tombstones,
-            &mut self.dead_or_expiring,
-            &mut self.key_bytes,
-            &mut self.record_bytes,
-            &mut self.first.0,
-            &mut self.last.0,
-            &mut self.written_min.0,
-            &mut self.written_max.0,
-            &mut self.tombstone_written_min.0,
-            &mut self.expires_min.0,
-            &mut self.dead_at_min.0,
-            &mut self.dead_at_max.0,
-            &mut self.range_tombstones,
-            &mut self.static_rows,
-            &mut self.lww_rows,
-            &mut self.collection_bytes_max,
-            &mut self.changed_max.0,
-            &mut self.floor_max.0,
-            &mut self.row_min,
-            &mut self.row_max,
-        ]
-    }
-
-    /// Encodes the number of tokens followed by the other fields.
-    pub(crate) fn encode(mut self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.tokens.to_le_bytes());
-        self.fields().iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Option<SstStatistics> {
-        let mut statistics = SstStatistics { tokens: u32_at(bytes, 0)?, ..SstStatistics::new() };
-        for (number, field) in statistics.fields().into_iter().enumerate() {
-            *field = u64_at(bytes, 4 + number * 8)?;
-        }
-        Some(statistics)
     }
 }

@@ -109,7 +109,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn formats(dir: &Path) -> BTreeSet<String> {
     let format = |(path, bytes): (PathBuf, Vec<u8>)| {
         let mark = match path.extension().or(path.file_name())?.to_str()? {
-            "sst" => bytes.last_chunk::<256>()?.get(8..16),
+            "sst" => bytes.last_chunk::<336>()?.get(8..16),
             "log" | "manifest" | "catalog" | "index" => bytes.get(8..16),
             "hints" => bytes.get(..8),
             "schema" | "layouts" | "requests" => bytes.split(|byte| *byte == b'\n').next(),
