@@ -16,7 +16,8 @@ use dunlin_native::frame::{self, FrameFormat, NativeFrameError};
 use dunlin_native::request::DecodedRequest;
 use dunlin_native::segment::{SegmentEncoder, SegmentFormat};
 use dunlin_repair::merkle::tree_cache::TreeCache;
-use dunlin_replication::hints::segment::{HEADER_BYTES, header, put_hint, read_hints};
+use dunlin_replication::framing::put_frame;
+use dunlin_replication::hints::segment::{HEADER_BYTES, header, read_hints};
 use dunlin_replication::message::hints::Hint;
 use dunlin_replication::message::relay::RelayRequest;
 use dunlin_replication::message::scan::{
@@ -171,7 +172,7 @@ fn hint_seeds() -> Vec<Vec<u8>> {
     let mut segment = header(HostId([1; 16])).to_vec();
     let at = KeyAddress { table: TableId(3), token: Token(9), key: Key::new("key").expect("a short key") };
     for record in records() {
-        put_hint(&mut segment, &Hint { created: Micros(5), epoch: 0, at: at.clone(), record });
+        put_frame(&mut segment, &Hint { created: Micros(5), epoch: 0, at: at.clone(), record });
     }
     vec![segment.clone(), segment[HEADER_BYTES + 8..].to_vec()]
 }

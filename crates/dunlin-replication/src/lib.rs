@@ -31,6 +31,7 @@ pub mod batch;
 pub mod config;
 pub mod coordinator;
 pub mod core;
+pub mod framing;
 pub mod hints;
 pub mod load;
 pub mod message;

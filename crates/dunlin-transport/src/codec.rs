@@ -1,8 +1,8 @@
 //! Serialisation of internode messages: one version byte followed by bincode (standard configuration:
 //! variable-length integers, little-endian).
 //!
-//! This is the only module that uses bincode. The batch log stores this encoding on disk. Byte slices inside
-//! messages should be `Bytes` or marked `serde_bytes`; otherwise they are encoded element by element.
+//! This is the only module that uses bincode, which is never stored. Byte slices inside messages should be `Bytes`
+//! or marked `serde_bytes`; otherwise they are encoded element by element.
 
 use bytes::{Bytes, BytesMut};
 use dunlin_types::codec::with_shared_input;

@@ -272,11 +272,9 @@ const REQUEST_IDS: StateFile<Vec<u8>> =
 /// Loads the ids that deduplicate retried writes, as saved at the last shutdown. Call it only if that
 /// shutdown was clean.
 fn load_request_ids(fs: &dyn Fs, coordinator: &Coordinator) {
-    match REQUEST_IDS.load(fs) {
-        Ok(saved) => coordinator.requests.decode(&saved.unwrap_or_default()),
-        Err(error) => {
-            tracing::warn!(%error, "failed to load saved request ids: writes retried now may be applied twice")
-        }
+    let decode = |saved: Vec<u8>| coordinator.requests.decode(&saved).map_err(io::Error::other);
+    if let Err(error) = REQUEST_IDS.load(fs).and_then(|saved| saved.map_or(Ok(()), decode)) {
+        tracing::warn!(%error, "failed to load saved request ids: writes retried now may be applied twice");
     }
 }
 

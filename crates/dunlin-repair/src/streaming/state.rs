@@ -5,7 +5,7 @@ use dunlin_replication::core::ReplicationCore;
 use dunlin_replication::message::stream::PulledTokens;
 use dunlin_replication::view::View;
 use dunlin_ring::LayoutStamp;
-use dunlin_transport::codec;
+use dunlin_types::codec::stable;
 use dunlin_types::{HostId, MonoTime, TableId, TokenBucket, TokenRange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -91,7 +91,7 @@ impl StreamState {
     ) -> Bytes {
         let mut tokens = self.pulled(core, layout, table);
         tokens.add(added, TokenRange::ALL);
-        codec::encode(&(layout, tokens))
+        stable::encode(&(layout, tokens)).into()
     }
 
     /// Pauses for a page that was sent or received, according to client load and the configured rate.
@@ -127,7 +127,7 @@ async fn keep_rate(core: &ReplicationCore, bucket: &mut TokenBucket, bytes: usiz
 
 /// Returns the tokens that an earlier run of this node had ingested for the layout.
 fn read_note(core: &ReplicationCore, layout: LayoutStamp, table: TableId) -> PulledTokens {
-    match codec::decode::<(LayoutStamp, PulledTokens)>(&core.local.store.ingest_note(table)) {
+    match stable::decode::<(LayoutStamp, PulledTokens)>(&core.local.store.ingest_note(table), "note") {
         Ok((noted, tokens)) if noted == layout => {
             core.runtime.event("stream_resumed", table.0, 0);
             tokens

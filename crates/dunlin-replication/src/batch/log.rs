@@ -5,6 +5,7 @@
 
 use crate::config::RETRY_AFTER_MS;
 use crate::core::ReplicationCore;
+use crate::framing::{put_frame, take_frame};
 use crate::message::hints::{BatchId, BatchLogRequest, FoldScope, LoggedBatch};
 use crate::message::{ReplicaRejection, ReplicaResponse};
 use crate::replica::floor::AddedElements;
@@ -12,8 +13,6 @@ use crate::replica::store::ClientWrite;
 use bytes::Bytes;
 use dunlin_storage::fs::{self, Fs, FsFile, OpenMode};
 use dunlin_storage::prefix_digests::{self, PrefixDigest};
-use dunlin_transport::codec;
-use dunlin_types::codec::{ByteReader, put_bytes};
 use dunlin_types::runtime::{SharedRuntime, blocking};
 use dunlin_types::{Actor, Backoff, MonoTime, TableId, Token};
 use parking_lot::Mutex;
@@ -357,11 +356,7 @@ impl BatchFile {
 }
 
 fn encode(mut out: Vec<u8>, batches: &[Arc<LoggedBatch>]) -> Vec<u8> {
-    for batch in batches {
-        let body = codec::encode(&**batch);
-        put_bytes(&mut out, &body);
-        out.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
-    }
+    batches.iter().for_each(|batch| put_frame(&mut out, &**batch));
     out
 }
 
@@ -371,22 +366,16 @@ fn read_batches(fs: &dyn Fs) -> io::Result<Vec<LoggedBatch>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         bytes => bytes?,
     };
-    let Some(content) = bytes.strip_prefix(MAGIC) else {
+    if !bytes.starts_with(MAGIC) {
         tracing::warn!(path = PATH, "the batch log has an invalid header; its batches will not be replayed");
         return Ok(Vec::new());
-    };
-    let mut reader = ByteReader::from_slice(content);
-    let mut ignored_bytes = 0;
-    let next = || {
-        ignored_bytes = reader.remaining();
-        let (body, sum): (Bytes, _) = (reader.bytes("batch").ok()?, reader.array("checksum").ok()?);
-        (crc32fast::hash(&body).to_le_bytes() == sum).then(|| codec::decode(&body).ok())?
-    };
-    let batches = std::iter::from_fn(next).collect();
-    if ignored_bytes > 0 {
+    }
+    let mut frames = Bytes::from(bytes).slice(MAGIC.len()..);
+    let batches = std::iter::from_fn(|| take_frame(&mut frames)).collect();
+    if !frames.is_empty() {
         tracing::warn!(
             path = PATH,
-            ignored_bytes,
+            ignored_bytes = frames.len(),
             "the batch log has a torn or corrupt batch; it and any later batches will not be replayed"
         );
     }

@@ -1,6 +1,6 @@
 //! Write buffer for hints: one hint per key, with later records merged into it.
 
-use super::segment;
+use crate::framing::put_frame;
 use crate::message::hints::Hint;
 use dunlin_types::{KeyAddress, Micros, Record};
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ impl PendingHints {
     /// Encodes the hints in segment format.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(usize::try_from(self.bytes).unwrap_or(0));
-        self.hints.values().for_each(|hint| segment::put_hint(&mut bytes, hint));
+        self.hints.values().for_each(|hint| put_frame(&mut bytes, hint));
         bytes
     }
 }
@@ -78,6 +78,7 @@ pub(super) fn weight(hint: &Hint) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::hints::segment;
     use dunlin_types::record::LwwRecord;
     use dunlin_types::{HostId, Key, RecordValue, TableId, Token};
 

@@ -1,19 +1,16 @@
-//! Hint segment file format (`docs/formats.md`): a header followed by records, each with a length and
-//! checksum. Segments are append-only and are deleted as a whole.
+//! Hint segment file format (`docs/formats.md`): a header followed by a [frame](crate::framing) for each hint.
+//! Segments are append-only and are deleted as a whole.
 
+use crate::framing::take_frame;
 use crate::message::hints::Hint;
 use bytes::{Buf, Bytes};
-use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
-use dunlin_types::{HostId, Key, KeyAddress, Micros, Record, TableId, Token};
+use dunlin_types::HostId;
 
 /// Magic bytes at the start of every segment; the last two are the format version.
 pub const MAGIC: &[u8; 8] = b"DNLHNT01";
 
 /// Length of the segment header: magic, target host id, and a checksum of both.
 pub const HEADER_BYTES: usize = 28;
-
-/// Size of the length and checksum that precede each record.
-const FRAME_BYTES: usize = 8;
 
 /// Returns the header of a segment for `target`.
 pub fn header(target: HostId) -> [u8; HEADER_BYTES] {
@@ -25,24 +22,6 @@ pub fn header(target: HostId) -> [u8; HEADER_BYTES] {
     bytes
 }
 
-/// Encodes a hint, with its length and checksum, and appends it to `out`.
-pub fn put_hint(out: &mut Vec<u8>, Hint { created, epoch, at, record }: &Hint) {
-    let start = out.len();
-    // The length and checksum are filled in afterwards, so that the body needs no buffer of its own.
-    out.extend_from_slice(&[0; FRAME_BYTES]);
-    put_varint(out, created.0);
-    put_varint(out, *epoch);
-    out.extend_from_slice(&at.table.0.to_le_bytes());
-    out.extend_from_slice(&at.token.0.to_le_bytes());
-    put_bytes(out, at.key.as_bytes());
-    record.encode(out);
-    let body = &out[start + FRAME_BYTES..];
-    let length = u32::try_from(body.len()).expect("value size limits keep a hint record below 4 GiB");
-    let sum = crc32fast::hash(body);
-    out[start..start + 4].copy_from_slice(&length.to_le_bytes());
-    out[start + 4..start + 8].copy_from_slice(&sum.to_le_bytes());
-}
-
 /// Returns the hints in a whole segment, up to the first that is torn or corrupt. Returns none unless the segment
 /// starts with a valid header for `target`.
 pub fn read_hints(mut segment: Bytes, target: HostId) -> Vec<Hint> {
@@ -50,36 +29,15 @@ pub fn read_hints(mut segment: Bytes, target: HostId) -> Vec<Hint> {
         return Vec::new();
     }
     segment.advance(HEADER_BYTES);
-    std::iter::from_fn(|| take_hint(&mut segment)).collect()
-}
-
-/// Removes the first record from `records`, and returns its hint if it is complete and valid.
-fn take_hint(records: &mut Bytes) -> Option<Hint> {
-    let length = records.try_get_u32_le().ok()? as usize;
-    let sum = records.try_get_u32_le().ok()?;
-    if crc32fast::hash(records.get(..length)?) != sum {
-        return None;
-    }
-    decode(&records.split_to(length)).ok()
-}
-
-fn decode(body: &Bytes) -> Result<Hint, DecodeError> {
-    let mut reader = ByteReader::new(body);
-    let created = Micros(reader.varint("hint time")?);
-    let epoch = reader.varint("hint epoch")?;
-    let table = TableId(u64::from_le_bytes(reader.array("hint table")?));
-    let token = Token(u64::from_le_bytes(reader.array("hint token")?));
-    let bad = reader.error("hint key");
-    let key = Key::new(reader.bytes("hint key")?).map_err(|_| bad)?;
-    let record = Record::decode(&body.slice(body.len() - reader.remaining()..))?;
-    Ok(Hint { created, epoch, at: KeyAddress { table, token, key }, record })
+    std::iter::from_fn(|| take_frame(&mut segment)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_types::RecordValue;
+    use crate::framing::put_frame;
     use dunlin_types::record::LwwRecord;
+    use dunlin_types::{Key, KeyAddress, Micros, Record, RecordValue, TableId, Token};
     use proptest::prelude::*;
 
     fn record(data: Vec<u8>) -> Record {
@@ -95,7 +53,7 @@ mod tests {
     fn segment(values: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = header(HostId([1; 16])).to_vec();
         for (i, value) in values.iter().enumerate() {
-            put_hint(&mut bytes, &hint(i as u64, value.clone()));
+            put_frame(&mut bytes, &hint(i as u64, value.clone()));
         }
         bytes
     }
@@ -103,14 +61,14 @@ mod tests {
     #[test]
     fn encoding_matches_golden_bytes() {
         let mut bytes = header(HostId([1; 16])).to_vec();
-        put_hint(&mut bytes, &hint(300, b"v".to_vec()));
+        put_frame(&mut bytes, &hint(300, b"v".to_vec()));
         let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(hex, GOLDEN);
     }
 
     const GOLDEN: &str = concat!(
-        "444e4c484e54303101010101010101010101010101010101598295122b0000004d554b17ac0200030000000000000009000000000000",
-        "00016b02070707070707070707070707070707070105020176",
+        "444e4c484e5430310101010101010101010101010101010159829512",
+        "1e0000002cf32636ac02000309016b1602070707070707070707070707070707070105020176",
     );
 
     proptest! {

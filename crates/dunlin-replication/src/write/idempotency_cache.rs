@@ -3,8 +3,10 @@
 
 use super::{Mutex, MutexGuard};
 use crate::message::{IdempotentWrite, RequestId, WriteMark};
+use dunlin_types::codec::{DecodeError, stable};
 use dunlin_types::striped::Padded;
-use dunlin_types::{Actor, Dot, Generation, Hlc, HostId, Key, Micros, TableId};
+use dunlin_types::{Hlc, Key, TableId};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Bounded FIFO cache of the request ids of writes stored on this node, whether coordinated here or received
@@ -21,11 +23,6 @@ pub struct IdempotencyCache {
 /// Minimum capacity of a stripe of a cache that has several. With this many ids in each, all stripes remember
 /// about equally far back.
 pub(crate) const STRIPE_IDS_MIN: usize = 4096;
-
-/// Size of one serialized entry: request id, key hash, and the dot's host, generation and counter. A
-/// timestamp entry instead has a zero host, the superseding timestamp (or zero) and its own timestamp.
-pub(crate) const ENTRY_BYTES: usize = 64;
-const NO_HOST: HostId = HostId([0; 16]);
 
 /// Hash of a table id and key. Keys can be long and the cache holds many, so only the hash is stored.
 type TableKeyHash = [u8; 16];
@@ -44,7 +41,7 @@ struct IdempotencyEntries {
     order: VecDeque<RequestId>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct IdempotencyEntry {
     key_hash: TableKeyHash,
     mark: WriteMark,
@@ -123,7 +120,7 @@ impl IdempotencyCache {
         stripe.insert(write.id, IdempotencyEntry { key_hash, mark: write.mark, superseded_by }, self.max);
     }
 
-    /// Serializes the cache, each stripe oldest first, in entries of [`ENTRY_BYTES`].
+    /// Serializes the cache, each stripe oldest first.
     ///
     /// The result must not be restored after a crash: a write that was not fsynced is lost, yet a version
     /// vector in which its incarnation is closed still covers it.
@@ -133,33 +130,17 @@ impl IdempotencyCache {
             let inner = stripe.lock();
             entries.extend(inner.order.iter().filter_map(|id| Some((*id, *inner.by_id.get(id)?))));
         }
-        let mut bytes = Vec::with_capacity(entries.len() * ENTRY_BYTES);
-        for (id, IdempotencyEntry { key_hash, mark, superseded_by }) in &entries {
-            let (host, generation, number) = match mark {
-                WriteMark::Dot(dot) => (dot.actor.host, dot.actor.generation, dot.counter),
-                WriteMark::Time(at) => (NO_HOST, Generation(superseded_by.unwrap_or_default().0), at.0),
-            };
-            bytes.extend_from_slice(id);
-            bytes.extend_from_slice(key_hash);
-            bytes.extend_from_slice(&host.0);
-            bytes.extend_from_slice(&generation.0.to_le_bytes());
-            bytes.extend_from_slice(&number.to_le_bytes());
-        }
-        bytes
+        stable::encode(&entries)
     }
 
-    /// Loads the output of [`IdempotencyCache::encode`]. A trailing partial entry is ignored.
-    pub fn decode(&self, bytes: &[u8]) {
-        for entry in bytes.chunks_exact(ENTRY_BYTES) {
-            let half = |at: usize| entry[at..at + 16].try_into().expect("16 bytes");
-            let number = |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("8 bytes"));
-            let actor = Actor { host: HostId(half(32)), generation: Generation(number(48)) };
-            let (mark, superseded_by) = match actor.host == NO_HOST {
-                true => (WriteMark::Time(Micros(number(56))), Some(Micros(number(48))).filter(|by| by.0 > 0)),
-                false => (WriteMark::Dot(Dot { actor, counter: number(56) }), None),
-            };
-            let entry = IdempotencyEntry { key_hash: half(16), mark, superseded_by };
-            self.stripe(half(0)).insert(half(0), entry, self.max);
-        }
+    /// Loads the output of [`IdempotencyCache::encode`].
+    ///
+    /// # Errors
+    ///
+    /// Fails without loading anything if the bytes are malformed.
+    pub fn decode(&self, bytes: &[u8]) -> Result<(), DecodeError> {
+        let entries: Vec<(RequestId, IdempotencyEntry)> = stable::decode(bytes, "request ids")?;
+        entries.into_iter().for_each(|(id, entry)| self.stripe(id).insert(id, entry, self.max));
+        Ok(())
     }
 }

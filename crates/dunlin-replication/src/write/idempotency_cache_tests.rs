@@ -1,7 +1,8 @@
 //! Tests of the idempotency cache.
 
-use super::idempotency_cache::{ENTRY_BYTES, IdempotencyCache, STRIPE_IDS_MIN};
+use super::idempotency_cache::{IdempotencyCache, STRIPE_IDS_MIN};
 use crate::message::{IdempotentWrite, WriteMark};
+use dunlin_types::codec::ByteReader;
 use dunlin_types::{Actor, Dot, Generation, HostId, Key, Micros, TableId};
 
 #[test]
@@ -29,7 +30,7 @@ fn striped_cache_remembers_recent_ids_however_they_are_numbered() {
                 &key,
             );
         }
-        assert_eq!(cache.encode().len(), max as usize * ENTRY_BYTES);
+        assert_eq!(ByteReader::from_slice(&cache.encode()).varint("entries"), Ok(max as u64));
         assert!((max + max / 10..2 * max).all(|n| cache.get(id_of(n), TableId(1), &key).is_some()));
     }
 }
@@ -44,10 +45,10 @@ fn encoded_cache_is_restored() {
         before.record(IdempotentWrite { id: [id; 16], mark }, TableId(1), &key);
     }
     let after = IdempotencyCache::new(9);
-    after.decode(&before.encode());
+    after.decode(&before.encode()).unwrap();
     let cached = |id: u8| after.get([id; 16], TableId(1), &key).map(|write| write.mark);
     assert_eq!([cached(0), cached(1), cached(2)], [Some(marks[0]), Some(marks[1]), Some(marks[2])]);
-    after.decode(&[1; ENTRY_BYTES - 1]);
+    assert!(after.decode(&[1; 30]).is_err());
     assert_eq!(after.encode(), before.encode());
 }
 
@@ -62,7 +63,7 @@ fn superseded_write_counts_once_it_passes_the_first_conflicting_timestamp() {
             Some(Micros(held)),
         );
         let restarted = IdempotencyCache::new(9);
-        restarted.decode(&cache.encode());
+        restarted.decode(&cache.encode()).unwrap();
         (restarted.get(id, TableId(1), &key).is_some(), restarted.superseded_by(id, TableId(1), &key))
     };
     assert_eq!(attempt(10, 50), (false, Some(Micros(50))));

@@ -6,7 +6,7 @@ use super::paxos_state::{PaxosRecord, RawChanges};
 use super::raw::{RecordView, latest_value, put_single_cell_record};
 use super::row::RawRow;
 use super::value::{Origin, RawValue};
-use crate::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use crate::codec::{DecodeError, stable};
 use crate::key::Key;
 use crate::paxos::{ChangeSet, PaxosScope, Proposal, ReceiptId};
 use crate::schema::MARKER;
@@ -114,36 +114,18 @@ impl Receipt {
     /// Fails if the record is malformed or not a receipt.
     pub fn decode(id: ReceiptId, record: &[u8]) -> Result<Option<Receipt>, DecodeError> {
         let value = latest_value(record)?.ok_or(DecodeError { what: "receipt", offset: 0 })?;
-        let Some(mut reader) = receipt_cell(value)?.map(ByteReader::from_slice) else { return Ok(None) };
-        let expires = value.expires.ok_or(reader.error("receipt expiry"))?;
-        let written = Micros(value.written.0.saturating_sub(reader.varint("receipt time")?));
-        let fingerprint = reader.array("fingerprint")?;
-        let outcome = match reader.u8("outcome")? {
-            0 => ReceiptOutcome::Applied,
-            1 => ReceiptOutcome::NotApplied(None),
-            2 => ReceiptOutcome::NotApplied(Some(reader.bytes("result")?)),
-            3 => ReceiptOutcome::Failed(reader.bytes("error")?),
-            _ => return Err(reader.error("outcome")),
-        };
-        reader.finish("end of receipt").map(|()| Some(Receipt { id, written, expires, fingerprint, outcome }))
+        let Some(cell) = receipt_cell(value)? else { return Ok(None) };
+        let expires = value.expires.ok_or(DecodeError { what: "receipt expiry", offset: 0 })?;
+        let (earlier_by, fingerprint, outcome) = stable::decode(cell, "receipt")?;
+        let written = Micros(value.written.0.saturating_sub(earlier_by));
+        Ok(Some(Receipt { id, written, expires, fingerprint, outcome }))
     }
 
     /// Replaces the contents of `out` with the receipt's record. `payload` is a scratch buffer.
     fn encode(&self, out: &mut Vec<u8>, payload: &mut Vec<u8>) {
         let stored_at = self.written.max(self.id.issued().unwrap_or_default());
-        let (tag, contents) = match &self.outcome {
-            ReceiptOutcome::Applied => (0, None),
-            ReceiptOutcome::NotApplied(None) => (1, None),
-            ReceiptOutcome::NotApplied(Some(result)) => (2, Some(result)),
-            ReceiptOutcome::Failed(error) => (3, Some(error)),
-        };
         payload.clear();
-        put_varint(payload, stored_at.0 - self.written.0);
-        payload.extend_from_slice(&self.fingerprint);
-        payload.push(tag);
-        if let Some(contents) = contents {
-            put_bytes(payload, contents);
-        }
+        stable::append(payload, &(stored_at.0 - self.written.0, self.fingerprint, &self.outcome));
         out.clear();
         let expires = Some(self.expires);
         let cell = RawValue { origin: Origin::Client, written: stored_at, expires, data: Some(payload) };
