@@ -3,6 +3,7 @@
 
 use crate::key::VALUE_BYTES_MAX;
 use bytes::Bytes;
+use dunlin_types::codec::{ByteReader, stable};
 use dunlin_types::{HostId, MonoTime};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,27 +66,18 @@ impl ReachabilityTracker {
 
 fn encode<'a>(unreachable: impl Iterator<Item = &'a UnreachablePeer>) -> Bytes {
     let mut bytes = Vec::new();
-    for UnreachablePeer { host, down, since } in unreachable {
-        bytes.extend_from_slice(&host.0);
-        bytes.push(u8::from(*down));
-        bytes.extend_from_slice(&since.to_be_bytes());
-    }
+    unreachable
+        .for_each(|peer| stable::append(&mut bytes, &(peer.host, peer.down, peer.since.to_be_bytes())));
     Bytes::from(bytes)
 }
 
-/// Decodes a node's gossiped list of unreachable peers, ignoring a trailing partial entry. Never panics.
+/// Decodes a node's gossiped list of unreachable peers, up to the first malformed entry. Never panics.
 pub(crate) fn decode(value: &[u8]) -> Vec<UnreachablePeer> {
-    let (entries, _) = value.as_chunks::<ENTRY_BYTES>();
-    let entry = |bytes: &[u8; ENTRY_BYTES]| {
-        let (host, rest) = bytes.split_first_chunk::<16>()?;
-        let (down, since) = rest.split_first()?;
-        Some(UnreachablePeer {
-            host: HostId(*host),
-            down: *down != 0,
-            since: u32::from_be_bytes(since.try_into().ok()?),
-        })
-    };
-    entries.iter().filter_map(entry).collect()
+    let mut reader = ByteReader::from_slice(value);
+    let entries = std::iter::from_fn(|| reader.value("unreachable peer").ok());
+    entries
+        .map(|(host, down, since)| UnreachablePeer { host, down, since: u32::from_be_bytes(since) })
+        .collect()
 }
 
 #[cfg(test)]

@@ -4,10 +4,9 @@
 //! tag has been verified. The table's id is in the contents instead, so that TRUNCATE is a reset and not an error.
 
 use crate::progress::WatchProgress;
-use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use dunlin_ring::Layout;
-use dunlin_transport::codec;
+use dunlin_types::codec::stable;
 use dunlin_types::watch::WatchScope;
 use dunlin_types::{ClusterError, ErrorCode, TableDef};
 
@@ -23,12 +22,12 @@ impl WatchTokens {
     /// Derives the secret, which is the same on all nodes and unknown to clients.
     pub fn new(layout: &Layout, table: &TableDef, scope: &WatchScope) -> WatchTokens {
         let material = (layout.partitioner_key, layout.cluster.0, &table.keyspace, &table.name, scope);
-        WatchTokens { secret: blake3::derive_key("dunlin watch token v1", &codec::encode(&material)) }
+        WatchTokens { secret: blake3::derive_key("dunlin watch token v1", &stable::encode(&material)) }
     }
 
     /// Returns the token for `progress`. Without progress, the next page begins with a reset.
     pub fn seal(&self, progress: Option<&WatchProgress>) -> String {
-        self.sign(&codec::encode(&progress))
+        self.sign(&stable::encode(&progress))
     }
 
     fn sign(&self, contents: &[u8]) -> String {
@@ -38,12 +37,12 @@ impl WatchTokens {
 
     /// Returns what was sealed in a token. Fails with INVALID if the token is not one of this scope.
     pub fn open(&self, text: &str) -> Result<Option<WatchProgress>, Box<ClusterError>> {
-        let bytes = Bytes::from(BASE64URL_NOPAD.decode(text.as_bytes()).unwrap_or_default());
+        let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).unwrap_or_default();
         let parts = bytes.split_last_chunk::<{ blake3::OUT_LEN }>();
         // `blake3::Hash` compares in constant time.
         match parts.filter(|(body, tag)| blake3::keyed_hash(&self.secret, body) == **tag) {
             Some(([VERSION, contents @ ..], _)) => {
-                Ok(codec::decode(&bytes.slice_ref(contents)).unwrap_or(None))
+                Ok(stable::decode(contents, "resume token").unwrap_or(None))
             }
             Some(_) => Ok(None),
             None => Err(Box::new(ClusterError::new(
@@ -71,7 +70,7 @@ pub fn fuzz_watch_token(data: &[u8]) {
 /// Returns valid inputs of [`fuzz_watch_token`].
 #[cfg(feature = "testing")]
 pub fn watch_token_seeds() -> Vec<Vec<u8>> {
-    vec![codec::encode(&Some(sample_progress())).to_vec()]
+    vec![stable::encode(&Some(sample_progress()))]
 }
 
 #[cfg(any(test, feature = "testing"))]

@@ -3,14 +3,15 @@
 use crate::error::QueryError;
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
-use dunlin_types::codec::{ByteReader, DecodeError, put_bytes, put_varint};
+use dunlin_types::codec::stable;
 use dunlin_types::{ErrorCode, Key, TableId, Token};
+use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
 const CHECK_BYTES: usize = 4;
 
 /// The point up to which a statement has been read.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct ReadPosition {
     /// Token of the last partition; zero unless the statement scans.
     pub token: Token,
@@ -21,7 +22,7 @@ pub(super) struct ReadPosition {
 }
 
 /// Contents of a page token.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct PageCursor {
     pub position: ReadPosition,
     /// Number of rows remaining under the statement's `LIMIT`.
@@ -38,14 +39,7 @@ pub(super) fn invalid_page_token() -> QueryError {
 impl PageCursor {
     /// Encodes the position as a page token bound to `table`.
     pub fn seal(&self, table: TableId) -> String {
-        let mut bytes = vec![VERSION];
-        put_varint(&mut bytes, self.left.map_or(0, |left| left.saturating_add(1)));
-        bytes.extend_from_slice(&self.position.token.0.to_le_bytes());
-        put_bytes(&mut bytes, self.position.key.as_bytes());
-        if let Some((cut, rows)) = &self.position.within {
-            put_bytes(&mut bytes, cut);
-            put_varint(&mut bytes, *rows);
-        }
+        let mut bytes = stable::encode(&(VERSION, self));
         let sum = checksum(table, &bytes);
         bytes.extend_from_slice(&sum);
         BASE64URL_NOPAD.encode(&bytes)
@@ -59,22 +53,7 @@ impl PageCursor {
             return None;
         }
         // No token is issued once the `LIMIT` is reached, so such a token is invalid.
-        PageCursor::decode(&Bytes::from(bytes)).ok().filter(|page| page.left != Some(0))
-    }
-
-    fn decode(bytes: &Bytes) -> Result<PageCursor, DecodeError> {
-        let mut reader = ByteReader::new(bytes);
-        reader.u8("version")?;
-        let left = reader.varint("limit")?;
-        let token = Token(u64::from_le_bytes(reader.array("token")?));
-        let bad = reader.error("key");
-        let key = Key::new(reader.bytes("key")?).map_err(|_| bad)?;
-        let within = match reader.remaining() {
-            0 => None,
-            _ => Some((reader.bytes("cut")?, reader.varint("rows")?)),
-        };
-        reader.finish("page")?;
-        Ok(PageCursor { position: ReadPosition { token, key, within }, left: left.checked_sub(1) })
+        stable::decode::<PageCursor>(&bytes[1..], "page token").ok().filter(|page| page.left != Some(0))
     }
 }
 
@@ -110,7 +89,7 @@ mod tests {
             left: Option<u64>,
             within: Option<(Vec<u8>, u64)>,
         ) {
-            let left = left.map(|n| n.clamp(1, u64::MAX - 1));
+            let left = left.map(|n| n.max(1));
             let within = within.map(|(cut, rows)| (cut.into(), rows));
             let position = ReadPosition { token: Token(token), key: Key::new(key).unwrap(), within };
             let page = PageCursor { position, left };
