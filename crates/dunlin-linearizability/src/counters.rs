@@ -21,7 +21,7 @@ pub(crate) fn check(operations: &[CounterOperation], assumptions: CheckAssumptio
     }
     for read in &counter.reads {
         let violation =
-            |problem| Violation { rule: Rule::WrongTotal, message: format!("{read:?} {problem}") };
+            |problem| Violation { rule: Rule::WRONG_TOTAL, message: format!("{read:?} {problem}") };
         counter.check_read(read).map_err(violation)?;
     }
     counter.check_linearizable()
@@ -93,7 +93,7 @@ impl CounterCheck {
                 operations.push(CounterOperation { outcome, ..write });
             }
         }
-        linearize(&operations, Rule::WrongTotal)
+        linearize(&operations, Rule::WRONG_TOTAL)
     }
 }
 

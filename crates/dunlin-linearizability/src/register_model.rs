@@ -103,7 +103,7 @@ impl RegisterStep<'_> {
     fn expiry(&self) -> Option<(Nanos, Nanos)> {
         let ttl = self.operation.ttl?;
         // Expiry times are whole seconds.
-        let error = if self.checks(Rule::LeaseDuration) {
+        let error = if self.checks(Rule::LEASE_DURATION) {
             self.clocks_apart.saturating_add(SECOND)
         } else {
             Nanos::MAX
@@ -161,18 +161,18 @@ impl SequentialOperation for RegisterStep<'_> {
         let (operation, mut state) = (self.operation, before.clone());
         self.expire_rows(&mut state);
         let is_late = self.result.is_none() && operation.abandoned.is_some_and(|at| at < before.invoked);
-        if (is_late && self.checks(Rule::AppliedLate))
+        if (is_late && self.checks(Rule::APPLIED_LATE))
             || self.completed() < state.expired
             || state.satisfies(&operation.conditions) == self.condition_failed()
             || self.shown().iter().any(|(row, value)| state.value(*row) != *value)
         {
             return None;
         }
-        if !self.checks(Rule::LeaseRevived) {
+        if !self.checks(Rule::LEASE_REVIVED) {
             state.rows.clone_from(&before.rows);
         }
         if let Some(&(_, RegisterResponse::Applied(Some(written)))) = self.result {
-            if written <= state.written && self.checks(Rule::FencingTokenOrder) {
+            if written <= state.written && self.checks(Rule::FENCING_TOKEN_ORDER) {
                 return None;
             }
             state.written = written;

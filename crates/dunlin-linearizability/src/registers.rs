@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 /// Rules that the model has beyond those of a plain register.
 const REFINEMENTS: [Rule; 4] =
-    [Rule::FencingTokenOrder, Rule::AppliedLate, Rule::LeaseDuration, Rule::LeaseRevived];
+    [Rule::FENCING_TOKEN_ORDER, Rule::APPLIED_LATE, Rule::LEASE_DURATION, Rule::LEASE_REVIVED];
 
 pub(crate) fn check(operations: &[&RegisterOperation], clocks_apart: Nanos) -> Result<(), Violation> {
     let mut steps = Vec::new();
@@ -24,13 +24,13 @@ pub(crate) fn check(operations: &[&RegisterOperation], clocks_apart: Nanos) -> R
     }
     check_rejected_values(operations, &steps)?;
     remove_unobserved(&mut steps);
-    let Err(mut violation) = linearize(&steps, Rule::NotLinearizable) else { return Ok(()) };
+    let Err(mut violation) = linearize(&steps, Rule::NOT_LINEARIZABLE) else { return Ok(()) };
     let passes_without = |rule: &Rule| {
         let relaxed: Vec<_> =
             steps.iter().map(|step| RegisterStep { ignored: Some(*rule), ..*step }).collect();
         linearize(&relaxed, *rule).is_ok()
     };
-    if violation.rule == Rule::NotLinearizable {
+    if violation.rule == Rule::NOT_LINEARIZABLE {
         violation.rule = REFINEMENTS.into_iter().find(passes_without).unwrap_or(violation.rule);
     }
     Err(violation)
@@ -42,9 +42,10 @@ fn first_result(operation: &RegisterOperation) -> Result<Option<&(Nanos, Registe
     let mut results = operation.responses.iter().filter(|(_, response)| !is_error(response));
     let first = results.next();
     match first.is_some_and(|(_, first)| results.any(|(_, later)| later != first)) {
-        true => {
-            Err(Violation { rule: Rule::DecidedTwice, message: format!("the results differ: {operation:?}") })
-        }
+        true => Err(Violation {
+            rule: Rule::DECIDED_TWICE,
+            message: format!("the results differ: {operation:?}"),
+        }),
         false => Ok(first),
     }
 }
@@ -60,7 +61,7 @@ fn check_rejected_values(
         steps.iter().flat_map(RegisterStep::shown).find(|row| row.1.is_some() && !written.contains(row));
     match unwritten.and_then(|row| operations.iter().find(|operation| operation.writes.contains(row))) {
         Some(writer) => {
-            Err(Violation { rule: Rule::RejectedValueSeen, message: format!("{writer:?} took effect") })
+            Err(Violation { rule: Rule::REJECTED_VALUE_SEEN, message: format!("{writer:?} took effect") })
         }
         None => Ok(()),
     }

@@ -77,7 +77,7 @@ pub(crate) fn linearize<T: SequentialOperation>(operations: &[T], rule: Rule) ->
     let is_linearizable = porcupine_rs::check_operations(&history);
     if steps.load(Relaxed) > STEPS_MAX {
         let message = format!("no result for {} operations after {STEPS_MAX} steps", operations.len());
-        return Err(Violation { rule: Rule::SearchBudgetExceeded, message });
+        return Err(Violation { rule: Rule::SEARCH_BUDGET_EXCEEDED, message });
     }
     if is_linearizable {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Record of the file operations that a node's workers waited for, for [`Rule::DiskWaitOnWorker`].
+//! Record of the file operations that a node's workers waited for, for [`Rule::DISK_WAIT_ON_WORKER`].
 
 use dunlin_check::oracle::{Rule, Violation};
 use dunlin_testkit::fs::{FsOperation, FsOperationKind};
@@ -31,7 +31,7 @@ impl DiskWaits {
     /// Returns a violation for each distinct wait.
     pub fn violations(&self) -> Vec<Violation> {
         let violation =
-            |message: &String| Violation { rule: Rule::DiskWaitOnWorker, message: message.clone() };
+            |message: &String| Violation { rule: Rule::DISK_WAIT_ON_WORKER, message: message.clone() };
         self.first.values().map(violation).collect()
     }
 }

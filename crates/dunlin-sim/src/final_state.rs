@@ -32,8 +32,8 @@ impl ConvergedTable {
     /// Returns a violation if that takes longer than [`HEAL_WITHIN`].
     pub async fn wait_for(cluster: &Arc<SimCluster>, table: &str) -> Result<ConvergedTable, Violation> {
         let records = cluster.wait_until_converged(HEAL_WITHIN, (KEYSPACE, table)).await.map_err(|why| {
-            let hints_only = cluster.options.hints_only && why.rule == Rule::Divergence;
-            let rule = if hints_only { Rule::HintUnaccounted } else { why.rule };
+            let hints_only = cluster.options.hints_only && why.rule == Rule::DIVERGENCE;
+            let rule = if hints_only { Rule::HINT_UNACCOUNTED } else { why.rule };
             Violation { rule, message: format!("table {table}: {}", why.message) }
         })?;
         let nodes = cluster.running_all();
@@ -115,7 +115,7 @@ async fn check_recreated(
     let lost = keys.iter().find(|key| converged.values(key, "v").is_empty());
     let Some(key) = lost.filter(|_| cluster.disks_lost() == 0) else { return Ok(()) };
     let message = format!("the write of {key:?} to the dropped and recreated table {table} was lost");
-    Err(Violation { rule: Rule::AcknowledgedWriteLost, message })
+    Err(Violation { rule: Rule::ACKNOWLEDGED_WRITE_LOST, message })
 }
 
 /// Checks that every batch is present completely or not at all.
@@ -138,7 +138,7 @@ async fn check_deleted_rows(cluster: &Arc<SimCluster>, workload: &Workload) -> R
         workload.deleted_rows().into_iter().find(|row| !table.values(&row.stored_key(), "old").is_empty());
     let Some(row) = restored.filter(|_| quorum_writes_survive(cluster)) else { return Ok(()) };
     let message = format!("{row:?} of table {REINSERTED_TABLE} has a cell from before its deletion");
-    Err(Violation { rule: Rule::CellRestored, message })
+    Err(Violation { rule: Rule::CELL_RESTORED, message })
 }
 
 fn quorum_writes_survive(cluster: &SimCluster) -> bool {

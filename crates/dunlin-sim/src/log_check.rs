@@ -157,7 +157,7 @@ impl WarningCollector {
             .iter()
             .filter(|(message, logged)| !explained(message, logged))
             .map(|(message, WarningOccurrences { at, host, times, .. })| Violation {
-                rule: Rule::UnexpectedWarning,
+                rule: Rule::UNEXPECTED_WARNING,
                 message: format!(
                     "n{} logged unexpected message {message:?} at {:.6} s, {times} times in total",
                     host.0,

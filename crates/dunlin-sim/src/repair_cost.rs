@@ -47,7 +47,7 @@ pub async fn check(cluster: &Arc<SimCluster>, table: &ConvergedTable) -> Result<
             .merge(KeyRef::new(id, token, &key), &changed_record, Durability::Synced)
             .await;
         merged.map_err(|error| Violation {
-            rule: Rule::NotHealed,
+            rule: Rule::NOT_HEALED,
             message: format!("failed to write directly to a replica: {error}"),
         })?;
         // Scheduled repair makes the same exchange, but the wait for it is a sixth of a run.
@@ -64,7 +64,7 @@ pub async fn check(cluster: &Arc<SimCluster>, table: &ConvergedTable) -> Result<
     let Some((what, _, moved)) = wasted else { return Ok(()) };
     let message =
         format!("{what} transferred {moved} records in one direction although only {key:?} differed");
-    Err(Violation { rule: Rule::RepairWaste, message })
+    Err(Violation { rule: Rule::REPAIR_WASTE, message })
 }
 
 /// Repairs a node's replica of a table, like `nodetool repair`.

@@ -192,7 +192,7 @@ pub(crate) fn run_in(world: &Arc<SimWorld>, plan: &SimPlan) -> SimReport {
     let ScenarioFindings { mut violations, end, healed_in, .. } = std::mem::take(&mut *findings.lock());
     if stopped != SimStopReason::Done {
         violations.push(Violation {
-            rule: Rule::NotHealed,
+            rule: Rule::NOT_HEALED,
             message: format!("the run did not finish: {stopped:?}"),
         });
     }
@@ -269,7 +269,7 @@ fn check_conditions(report: &SimReport, workload: &Workload, main: CheckAssumpti
     let mut violations = check_serial(&history, CheckAssumptions { clocks_apart, ..main });
     // Invariant P6: a purged partition starts at the present if the cluster time has gone back.
     if main.clocks_apart == Nanos::MAX && workload.options.purges_tombstones() {
-        violations.retain(|violation| violation.rule != Rule::FencingTokenOrder);
+        violations.retain(|violation| violation.rule != Rule::FENCING_TOKEN_ORDER);
     }
     violations
 }
@@ -281,12 +281,12 @@ fn check_event_counts(report: &SimReport) -> Vec<Violation> {
     let mut violations = Vec::new();
     if bootstraps > 1 {
         let message = format!("{bootstraps} clusters were bootstrapped instead of one");
-        violations.push(Violation { rule: Rule::NodeHealth, message });
+        violations.push(Violation { rule: Rule::NODE_HEALTH, message });
     }
     // Updates are ordered within a partition (invariant V11).
     if reordered > 0 {
         let message = format!("{reordered} updates were applied after one of their key that began later");
-        violations.push(Violation { rule: Rule::UpdatesReordered, message });
+        violations.push(Violation { rule: Rule::UPDATES_REORDERED, message });
     }
     violations
 }
@@ -326,7 +326,7 @@ impl Scenario {
         operator()
             .create_schema(FORM_WITHIN)
             .await
-            .map_err(|message| Violation { rule: Rule::NotFormed, message })?;
+            .map_err(|message| Violation { rule: Rule::NOT_FORMED, message })?;
         let has_rows_ahead = cluster.options.is_born_ahead && operator().write_rows_ahead().await;
         if cluster.options.is_born_ahead {
             cluster.correct_clocks_after_purging(KEYSPACE).await;
@@ -507,7 +507,7 @@ impl Scenario {
         // Wait until the last node has started, so that the health check includes it.
         self.cluster.world.sleep(u64::from(self.cluster.options.nodes) * 100 * MILLISECOND).await;
         let formed = self.cluster.wait_until_healthy(FORM_WITHIN).await;
-        formed.map(drop).map_err(|why| Violation { rule: Rule::NotFormed, message: why.message })
+        formed.map(drop).map_err(|why| Violation { rule: Rule::NOT_FORMED, message: why.message })
     }
 
     /// Waits for the replicas to converge without client reads, then records the final state and checks that

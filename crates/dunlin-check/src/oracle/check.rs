@@ -210,7 +210,7 @@ impl<'a> Sweep<'a> {
                 (None, Some(number)) => numbers.push(number),
                 (problem, _) => {
                     let reason = problem.unwrap_or_default();
-                    self.report(violations, Rule::UnwrittenValue, read, &format!("{value:?} {reason}"));
+                    self.report(violations, Rule::UNWRITTEN_VALUE, read, &format!("{value:?} {reason}"));
                     return None;
                 }
             }
@@ -226,17 +226,17 @@ impl<'a> Sweep<'a> {
         violations: &mut Vec<Violation>,
     ) {
         if self.terms.mode == TableMode::LastWriteWins && shown.len() > 1 {
-            self.report(violations, Rule::SeveralWinners, read, "several values in a last-write-wins table");
+            self.report(violations, Rule::SEVERAL_WINNERS, read, "several values in a last-write-wins table");
         }
         if let Some(x) = shown.iter().find(|x| self.pasts.had_expired(**x, read.invoked)) {
             let detail = format!("{} had expired", self.describe_write(*x));
-            self.report(violations, Rule::ExpiredValueRead, read, &detail);
+            self.report(violations, Rule::EXPIRED_VALUE_READ, read, &detail);
         }
         for x in shown.iter().filter(|x| !self.pasts.writes[**x].may_be_double) {
             if let Some(y) = shown.iter().find(|y| self.pasts.must[**y].contains(*x)) {
                 let detail =
                     format!("{} had superseded {}", self.describe_write(*y), self.describe_write(*x));
-                self.report(violations, Rule::FalseSiblings, read, &detail);
+                self.report(violations, Rule::FALSE_SIBLINGS, read, &detail);
             }
         }
         // A read includes the writes it returned or filtered out, those they may have superseded, and those that
@@ -260,7 +260,7 @@ impl<'a> Sweep<'a> {
                 "{} is missing, although an earlier quorum read returned it",
                 self.describe_write(missed)
             );
-            self.report(violations, Rule::MonotonicReads, read, &detail);
+            self.report(violations, Rule::MONOTONIC_READS, read, &detail);
         }
         self.check_resurrection(read, shown, &[written, seen], violations);
         for id in read.after.iter().flat_map(|seen| &seen.shown) {
@@ -270,7 +270,7 @@ impl<'a> Sweep<'a> {
                     "{} is missing, although the read's AFTER context requires it",
                     self.describe_write(missed)
                 );
-                self.report(violations, Rule::SessionGuarantee, read, &detail);
+                self.report(violations, Rule::SESSION_GUARANTEE, read, &detail);
             }
         }
     }
@@ -293,12 +293,12 @@ impl<'a> Sweep<'a> {
     fn rule_for_missing_write(&self, read: &HistoryRead, shown: &[usize], missed: usize) -> Rule {
         let is_concurrent = |x: &usize| !self.pasts.may[missed].contains(*x);
         match (is_last(read), self.terms.mode) {
-            _ if read.filter.is_some() && shown.is_empty() => Rule::FilteredRowMissed,
-            _ if read.filter.is_some() => Rule::FilteredRowStale,
-            (false, _) => Rule::QuorumVisibility,
-            (true, TableMode::LastWriteWins) if !shown.is_empty() => Rule::WrongWinner,
-            (true, TableMode::Siblings) if shown.iter().any(is_concurrent) => Rule::FalseSupersession,
-            (true, _) => Rule::AcknowledgedWriteLost,
+            _ if read.filter.is_some() && shown.is_empty() => Rule::FILTERED_ROW_MISSED,
+            _ if read.filter.is_some() => Rule::FILTERED_ROW_STALE,
+            (false, _) => Rule::QUORUM_VISIBILITY,
+            (true, TableMode::LastWriteWins) if !shown.is_empty() => Rule::WRONG_WINNER,
+            (true, TableMode::Siblings) if shown.iter().any(is_concurrent) => Rule::FALSE_SUPERSESSION,
+            (true, _) => Rule::ACKNOWLEDGED_WRITE_LOST,
         }
     }
 
@@ -320,7 +320,7 @@ impl<'a> Sweep<'a> {
         single.for_each(|number| alive.insert(*number));
         if let Some(number) = dead.first_common(&alive) {
             let detail = format!("{} reappeared after being superseded", self.describe_write(number));
-            self.report(out, Rule::Resurrection, read, &detail);
+            self.report(out, Rule::RESURRECTION, read, &detail);
         }
     }
 

@@ -14,6 +14,8 @@ mod check;
 mod history;
 mod past;
 mod rule;
+#[cfg(any(test, feature = "testing"))]
+mod simulator_rules;
 
 pub use assumptions::{CheckAssumptions, ReplicationFactors};
 #[cfg(any(test, feature = "testing"))]

@@ -124,8 +124,8 @@ fn rule_1_a_lost_write() {
     let a = builder.put(One, empty_context(), acked);
     let b = builder.put(Quorum, empty_context(), acked);
     assert_eq!(builder.siblings(Some(&[a, b])), []);
-    assert_eq!(builder.siblings(Some(&[b])), [Rule::FalseSupersession]);
-    assert_eq!(builder.siblings(Some(&[])), [Rule::AcknowledgedWriteLost]);
+    assert_eq!(builder.siblings(Some(&[b])), [Rule::FALSE_SUPERSESSION]);
+    assert_eq!(builder.siblings(Some(&[])), [Rule::ACKNOWLEDGED_WRITE_LOST]);
     assert_eq!(builder.siblings(None), [], "without a final state no write counts as lost");
 }
 
@@ -134,7 +134,7 @@ fn only_a_retried_upsert_may_supersede_later_writes() {
     let mut builder = HistoryBuilder::default();
     let upsert = builder.put(Quorum, Basis::Upsert, acked);
     builder.put(Quorum, empty_context(), acked);
-    assert_eq!(builder.siblings(Some(&[upsert])), [Rule::FalseSupersession]);
+    assert_eq!(builder.siblings(Some(&[upsert])), [Rule::FALSE_SUPERSESSION]);
     builder.history.writes[upsert].may_be_double = true;
     assert_eq!(builder.siblings(Some(&[upsert])), []);
 }
@@ -145,9 +145,9 @@ fn upsert_must_supersede_writes_whose_replicas_intersect() {
         let mut builder = HistoryBuilder::default();
         let a = builder.put(first, empty_context(), acked);
         let b = builder.put(second, Basis::Upsert, acked);
-        assert_eq!(builder.siblings(Some(&[a, b])).contains(&Rule::FalseSiblings), must, "{first} {second}");
+        assert_eq!(builder.siblings(Some(&[a, b])).contains(&Rule::FALSE_SIBLINGS), must, "{first} {second}");
         builder.history.writes[b].is_delete = true;
-        assert_eq!(builder.siblings(Some(&[a])).contains(&Rule::Resurrection), must, "{first} {second}");
+        assert_eq!(builder.siblings(Some(&[a])).contains(&Rule::RESURRECTION), must, "{first} {second}");
     }
 }
 
@@ -174,7 +174,7 @@ fn rule_1_superseded_write_is_not_lost() {
     let a = builder.put(Quorum, Basis::Upsert, acked);
     let b = builder.put(Quorum, Basis::Upsert, acked);
     assert_eq!(builder.siblings(Some(&[b])), []);
-    assert_eq!(builder.siblings(Some(&[a])), [Rule::AcknowledgedWriteLost, Rule::Resurrection]);
+    assert_eq!(builder.siblings(Some(&[a])), [Rule::ACKNOWLEDGED_WRITE_LOST, Rule::RESURRECTION]);
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn rule_1_older_context_does_not_supersede_newer_writes() {
     let b = builder.put(Quorum, Basis::Context(seen.clone()), acked);
     let c = builder.put(Quorum, Basis::Context(seen), acked);
     assert_eq!(builder.siblings(Some(&[b, c])), []);
-    assert_eq!(builder.siblings(Some(&[c])), [Rule::FalseSupersession]);
+    assert_eq!(builder.siblings(Some(&[c])), [Rule::FALSE_SUPERSESSION]);
 }
 
 #[test]
@@ -205,10 +205,14 @@ fn rule_1_write_acknowledged_only_by_a_lost_disk_may_be_lost() {
         builder.put(level, empty_context(), acked);
         let terms = CheckAssumptions { disks_lost: 1, ..TERMS };
         let lost = builder.check_terms(terms, Some(&FinalValues::new()));
-        assert_eq!(lost == [Rule::AcknowledgedWriteLost], kept, "{level}");
+        assert_eq!(lost == [Rule::ACKNOWLEDGED_WRITE_LOST], kept, "{level}");
         builder.read(Quorum, &[]);
         let missed = builder.check_terms(terms, None);
-        assert_eq!(missed == [Rule::QuorumVisibility], kept, "{level}: the other replica still serves reads");
+        assert_eq!(
+            missed == [Rule::QUORUM_VISIBILITY],
+            kept,
+            "{level}: the other replica still serves reads"
+        );
     }
 }
 
@@ -217,12 +221,12 @@ fn rule_2_value_without_a_valid_write_is_reported() {
     let mut builder = HistoryBuilder::default();
     let a = builder.put(Quorum, empty_context(), rejected);
     builder.read(One, &[a]);
-    assert_eq!(builder.siblings(None), [Rule::UnwrittenValue]);
+    assert_eq!(builder.siblings(None), [Rule::UNWRITTEN_VALUE]);
 
     let mut builder = HistoryBuilder::default();
     builder.read(One, &[0]);
     builder.put(Quorum, empty_context(), acked);
-    assert_eq!(builder.siblings(None), [Rule::UnwrittenValue], "read before it was written");
+    assert_eq!(builder.siblings(None), [Rule::UNWRITTEN_VALUE], "read before it was written");
 
     let mut builder = HistoryBuilder::default();
     builder.put(Quorum, empty_context(), acked);
@@ -237,7 +241,7 @@ fn rule_2_value_without_a_valid_write_is_reported() {
         is_scan: false,
         filter: None,
     });
-    assert_eq!(builder.siblings(None), [Rule::UnwrittenValue], "value of another key");
+    assert_eq!(builder.siblings(None), [Rule::UNWRITTEN_VALUE], "value of another key");
 
     let mut builder = HistoryBuilder::default();
     builder.history.reads.push(HistoryRead {
@@ -251,7 +255,7 @@ fn rule_2_value_without_a_valid_write_is_reported() {
         is_scan: false,
         filter: None,
     });
-    assert_eq!(builder.siblings(None), [Rule::UnwrittenValue]);
+    assert_eq!(builder.siblings(None), [Rule::UNWRITTEN_VALUE]);
 }
 
 #[test]
@@ -261,7 +265,7 @@ fn rule_4_false_siblings() {
     let seen = builder.read(One, &[a]);
     let b = builder.put(One, Basis::Context(seen), acked);
     builder.read(One, &[a, b]);
-    assert_eq!(builder.siblings(None), [Rule::FalseSiblings]);
+    assert_eq!(builder.siblings(None), [Rule::FALSE_SIBLINGS]);
 }
 
 #[test]
@@ -271,7 +275,7 @@ fn rule_4_write_applied_twice_may_reappear() {
     let seen = builder.read(Quorum, &[a]);
     let b = builder.put(Quorum, Basis::Context(seen), acked);
     builder.read(Quorum, &[a, b]);
-    assert_eq!(builder.siblings(None), [Rule::FalseSiblings, Rule::Resurrection]);
+    assert_eq!(builder.siblings(None), [Rule::FALSE_SIBLINGS, Rule::RESURRECTION]);
     builder.history.writes[a].may_be_double = true;
     assert_eq!(builder.siblings(None), []);
 }
@@ -288,7 +292,7 @@ fn rule_5_quorum_visibility() {
         let mut builder = HistoryBuilder::default();
         builder.put(write, empty_context(), acked);
         builder.read(read, &[]);
-        let expected: &[Rule] = if visible { &[Rule::QuorumVisibility] } else { &[] };
+        let expected: &[Rule] = if visible { &[Rule::QUORUM_VISIBILITY] } else { &[] };
         assert_eq!(builder.siblings(None), expected, "{write} then {read}");
     }
 }
@@ -318,7 +322,7 @@ fn rule_5_sloppy_quorum_is_checked_only_in_the_final_state() {
     builder.read(Quorum, &[]);
     let sloppy = CheckAssumptions { sloppy: true, ..TERMS };
     assert_eq!(builder.check_terms(sloppy, None), []);
-    assert_eq!(builder.check_terms(sloppy, Some(&FinalValues::new())), [Rule::AcknowledgedWriteLost]);
+    assert_eq!(builder.check_terms(sloppy, Some(&FinalValues::new())), [Rule::ACKNOWLEDGED_WRITE_LOST]);
 }
 
 #[test]
@@ -330,7 +334,7 @@ fn rule_6_monotonic_reads() {
     assert_eq!(builder.siblings(None), [], "a read at ONE does not constrain later reads");
     builder.read(Quorum, &[a]);
     builder.read(Quorum, &[]);
-    assert_eq!(builder.siblings(None), [Rule::MonotonicReads]);
+    assert_eq!(builder.siblings(None), [Rule::MONOTONIC_READS]);
 }
 
 #[test]
@@ -343,7 +347,7 @@ fn rule_6_applies_to_reads_at_one_of_a_single_replica_unless_it_can_move() {
         builder.read(Quorum, &[]);
         assert_eq!(
             builder.check_terms(single, None),
-            Vec::from_iter(applies.then_some(Rule::MonotonicReads))
+            Vec::from_iter(applies.then_some(Rule::MONOTONIC_READS))
         );
     }
 }
@@ -354,7 +358,7 @@ fn rule_7_session_guarantee() {
     let a = builder.put(One, empty_context(), acked);
     builder.read(One, &[]);
     builder.history.reads[0].after = Some(ObservedContext { shown: vec![a], at: 20 });
-    assert_eq!(builder.siblings(None), [Rule::SessionGuarantee]);
+    assert_eq!(builder.siblings(None), [Rule::SESSION_GUARANTEE]);
 }
 
 #[test]
@@ -367,8 +371,8 @@ fn rule_8_resurrection() {
     builder.read(One, &[a]);
     assert_eq!(builder.siblings(Some(&[])), [], "a read at ONE may be stale");
     builder.read(Quorum, &[a]);
-    assert_eq!(builder.siblings(Some(&[])), [Rule::Resurrection]);
-    assert_eq!(builder.siblings(Some(&[a])), [Rule::Resurrection, Rule::Resurrection]);
+    assert_eq!(builder.siblings(Some(&[])), [Rule::RESURRECTION]);
+    assert_eq!(builder.siblings(Some(&[a])), [Rule::RESURRECTION, Rule::RESURRECTION]);
 }
 
 #[test]
@@ -393,16 +397,16 @@ fn rule_8_an_expired_value() {
         "an expired value is absent, and so is the value it superseded"
     );
     builder.read(Quorum, &[b]);
-    assert_eq!(builder.siblings(None), [Rule::ExpiredValueRead]);
+    assert_eq!(builder.siblings(None), [Rule::EXPIRED_VALUE_READ]);
     builder.history.reads.pop();
     builder.read(Quorum, &[a]);
-    assert_eq!(builder.siblings(None), [Rule::Resurrection]);
+    assert_eq!(builder.siblings(None), [Rule::RESURRECTION]);
 
     let (mut builder, _, _) = expiring();
     builder.now = 50 * 1_000_000;
     builder.read(Quorum, &[]);
     // The superseded value was read earlier, and nothing in the result explains its absence.
-    let rules = [Rule::QuorumVisibility, Rule::MonotonicReads];
+    let rules = [Rule::QUORUM_VISIBILITY, Rule::MONOTONIC_READS];
     assert_eq!(builder.siblings(None), rules, "absent before its TTL expired");
     assert_eq!(builder.check_terms(CheckAssumptions { clocks_apart: u64::MAX, ..TERMS }, None), []);
 }
@@ -415,8 +419,8 @@ fn rule_13_the_largest_timestamp_wins() {
     let c = builder.put(Quorum, Basis::Timestamp(7), acked);
     let lww = |end: &[WriteId]| builder.check(TableMode::LastWriteWins, Some(end));
     assert_eq!(lww(&[b]), []);
-    assert_eq!(lww(&[c]), [Rule::WrongWinner, Rule::Resurrection]);
-    assert!(lww(&[a, b]).contains(&Rule::SeveralWinners));
+    assert_eq!(lww(&[c]), [Rule::WRONG_WINNER, Rule::RESURRECTION]);
+    assert!(lww(&[a, b]).contains(&Rule::SEVERAL_WINNERS));
 }
 
 #[test]
@@ -433,13 +437,13 @@ fn rule_13_server_timestamp_supersedes_earlier_acknowledged_writes() {
     };
     let (strong, a, b) = builder(Quorum, Quorum);
     assert_eq!(check(&strong, TERMS, &[b]), []);
-    assert_eq!(check(&strong, TERMS, &[a]), [Rule::WrongWinner, Rule::Resurrection]);
+    assert_eq!(check(&strong, TERMS, &[a]), [Rule::WRONG_WINNER, Rule::RESURRECTION]);
     assert_eq!(check(&strong, CheckAssumptions { in_real_time: false, ..TERMS }, &[a]), []);
     let (weak, a, _) = builder(One, Quorum);
     assert_eq!(check(&weak, TERMS, &[a]), [], "no replica need have seen both");
     let (mut one, a, b) = builder(One, All);
     one.read(Quorum, &[a]);
-    assert!(check(&one, TERMS, &[b]).contains(&Rule::Resurrection));
+    assert!(check(&one, TERMS, &[b]).contains(&Rule::RESURRECTION));
 }
 
 #[test]
@@ -454,9 +458,9 @@ fn filtered_read_omits_only_values_that_do_not_match() {
     };
     assert_eq!(check(0, &[], WriteOutcome::Acknowledged), []);
     assert_eq!(check(0, &[], |_| WriteOutcome::Unknown), []);
-    assert_eq!(check(0, &[], |_| WriteOutcome::NotApplied), [Rule::FilteredRowMissed]);
-    assert_eq!(check(1, &[], WriteOutcome::Acknowledged), [Rule::FilteredRowMissed]);
-    assert!(check(0, &[0], WriteOutcome::Acknowledged).contains(&Rule::FilteredRowStale));
+    assert_eq!(check(0, &[], |_| WriteOutcome::NotApplied), [Rule::FILTERED_ROW_MISSED]);
+    assert_eq!(check(1, &[], WriteOutcome::Acknowledged), [Rule::FILTERED_ROW_MISSED]);
+    assert!(check(0, &[0], WriteOutcome::Acknowledged).contains(&Rule::FILTERED_ROW_STALE));
 }
 
 #[test]

@@ -89,7 +89,7 @@ impl CheckRun {
     pub fn report_failures(&self, record: &RunRecord, report: &mut CheckReport) {
         report.failures = self.failures.lock().clone();
         let mut unhealed =
-            |message| report.violations.push(Violation { rule: Rule::NotHealed, message }.to_string());
+            |message| report.violations.push(Violation { rule: Rule::NOT_HEALED, message }.to_string());
         if let (None, Some(reason)) = (&record.end, record.notes.last()) {
             let seconds = self.options.recovery_timeout / SECOND;
             unhealed(format!("not every key could be read at ALL within {seconds} s: {}", reason.text));

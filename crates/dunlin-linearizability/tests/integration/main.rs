@@ -79,15 +79,15 @@ fn local(at: u64, action: CounterAction) -> CounterOperation {
 fn one_of_two_concurrent_inserts_is_applied() {
     let with = |second| register(&[set(1, Absent, 2, second), set(1, Absent, 1, APPLIED)]);
     assert_eq!(with(NotApplied(vec![(0, Some(1))])), None);
-    assert_eq!(with(NotApplied(vec![(0, None)])), Some(Rule::NotLinearizable));
-    assert_eq!(with(APPLIED), Some(Rule::NotLinearizable));
+    assert_eq!(with(NotApplied(vec![(0, None)])), Some(Rule::NOT_LINEARIZABLE));
+    assert_eq!(with(APPLIED), Some(Rule::NOT_LINEARIZABLE));
 }
 
 #[test]
 fn only_a_concurrent_read_may_miss_a_write() {
     let read_at =
         |at| register(&[set(1, Absent, 1, APPLIED), set(2, Equals(1), 2, APPLIED), read(at, Some(1))]);
-    assert_eq!([read_at(2), read_at(3)], [None, Some(Rule::NotLinearizable)]);
+    assert_eq!([read_at(2), read_at(3)], [None, Some(Rule::NOT_LINEARIZABLE)]);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn batch_is_atomic() {
     let batch = RegisterOperation { writes: both.to_vec(), ..set(1, Absent, 1, Unknown) };
     let showing = |rows: [RegisterRow; 2]| register(&[batch.clone(), operation(2, Read(rows.to_vec()))]);
     assert_eq!([showing(both), showing([(0, None), (1, None)])], [None, None]);
-    assert_eq!(showing([(0, Some(1)), (1, None)]), Some(Rule::NotLinearizable));
+    assert_eq!(showing([(0, Some(1)), (1, None)]), Some(Rule::NOT_LINEARIZABLE));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn unknown_outcome_takes_effect_only_until_it_is_abandoned() {
         ])
     };
     assert_eq!([until(None), until(Some(4 * SECOND))], [None, None]);
-    assert_eq!(until(Some(2 * SECOND)), Some(Rule::AppliedLate));
+    assert_eq!(until(Some(2 * SECOND)), Some(Rule::APPLIED_LATE));
 }
 
 #[test]
@@ -125,7 +125,10 @@ fn unknown_outcome_may_be_observed_without_its_value() {
 #[test]
 fn rejected_statement_has_no_effect() {
     for response in [Rejected, NotApplied(Vec::new())] {
-        assert_eq!(register(&[set(1, Absent, 1, response), read(2, Some(1))]), Some(Rule::RejectedValueSeen));
+        assert_eq!(
+            register(&[set(1, Absent, 1, response), read(2, Some(1))]),
+            Some(Rule::REJECTED_VALUE_SEEN)
+        );
     }
 }
 
@@ -137,8 +140,8 @@ fn retry_gets_the_first_result() {
         register(&[insert, read(3, Some(1))])
     };
     assert_eq!([retried(Unknown, Rejected), retried(Applied(Some(7)), Applied(Some(7)))], [None, None]);
-    assert_eq!(retried(Applied(Some(7)), Applied(Some(8))), Some(Rule::DecidedTwice));
-    assert_eq!(retried(APPLIED, NotApplied(vec![(0, Some(1))])), Some(Rule::DecidedTwice));
+    assert_eq!(retried(Applied(Some(7)), Applied(Some(8))), Some(Rule::DECIDED_TWICE));
+    assert_eq!(retried(APPLIED, NotApplied(vec![(0, Some(1))])), Some(Rule::DECIDED_TWICE));
 }
 
 #[test]
@@ -146,7 +149,7 @@ fn fencing_tokens_increase() {
     let next = |token| {
         register(&[lease(1, Absent, 1, Applied(Some(7))), lease(20, Absent, 2, Applied(Some(token)))])
     };
-    assert_eq!([next(8), next(7)], [None, Some(Rule::FencingTokenOrder)]);
+    assert_eq!([next(8), next(7)], [None, Some(Rule::FENCING_TOKEN_ORDER)]);
 }
 
 #[test]
@@ -155,10 +158,10 @@ fn lease_lasts_for_its_ttl_and_stays_expired() {
     assert_eq!(then(&[read(10, Some(1)), read(11, None)]), None);
     assert_eq!(then(&[lease(8, Equals(1), 1, APPLIED), read(15, Some(1))]), None);
     assert_eq!(then(&[lease(11, Equals(1), 1, NotApplied(Vec::new()))]), None);
-    assert_eq!(then(&[lease(5, Absent, 2, APPLIED)]), Some(Rule::LeaseDuration));
-    assert_eq!(then(&[lease(4, Absent, 2, Unknown), read(5, Some(2))]), Some(Rule::LeaseDuration));
-    assert_eq!(then(&[read(15, Some(1))]), Some(Rule::LeaseDuration));
-    assert_eq!(then(&[read(10, None), read(11, Some(1))]), Some(Rule::LeaseRevived));
+    assert_eq!(then(&[lease(5, Absent, 2, APPLIED)]), Some(Rule::LEASE_DURATION));
+    assert_eq!(then(&[lease(4, Absent, 2, Unknown), read(5, Some(2))]), Some(Rule::LEASE_DURATION));
+    assert_eq!(then(&[read(15, Some(1))]), Some(Rule::LEASE_DURATION));
+    assert_eq!(then(&[read(10, None), read(11, Some(1))]), Some(Rule::LEASE_REVIVED));
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn exceeding_the_budget_is_a_violation() {
     let mut operations = vec![total(1, 0); 30];
     operations.extend([total(1, 1), total(1, 2)].repeat(200));
     operations.extend([count(1, Increment(0)), count(1, Increment(1))]);
-    assert_eq!(counter(&operations), Some(Rule::SearchBudgetExceeded));
+    assert_eq!(counter(&operations), Some(Rule::SEARCH_BUDGET_EXCEEDED));
 }
 
 #[test]
@@ -204,9 +207,9 @@ fn increment_counts_as_its_outcome_says() {
 fn local_increment_is_required_by_overlapping_repeated_and_final_reads() {
     let then = |later: &[CounterOperation]| counter(&[&[local(1, Increment(0))], later].concat());
     assert_eq!(then(&[total(2, 0), total(3, 1)]), None);
-    assert_eq!(then(&[total(2, 1), total(3, 0)]), Some(Rule::WrongTotal));
-    assert_eq!(then(&[local(2, CounterAction::Read(0))]), Some(Rule::WrongTotal));
-    assert_eq!(then(&[count(2, FinalRead(0))]), Some(Rule::WrongTotal));
+    assert_eq!(then(&[total(2, 1), total(3, 0)]), Some(Rule::WRONG_TOTAL));
+    assert_eq!(then(&[local(2, CounterAction::Read(0))]), Some(Rule::WRONG_TOTAL));
+    assert_eq!(then(&[count(2, FinalRead(0))]), Some(Rule::WRONG_TOTAL));
 }
 
 #[test]
@@ -222,5 +225,5 @@ fn deletion_is_ordered_with_the_increments_of_every_shard() {
 #[test]
 fn concurrent_quorum_reads_agree_on_the_order_of_increments() {
     let with = |n| counter(&[count(1, Increment(0)), count(1, Increment(1)), total(1, 1), total(1, n)]);
-    assert_eq!([with(3), with(2)], [None, Some(Rule::WrongTotal)]);
+    assert_eq!([with(3), with(2)], [None, Some(Rule::WRONG_TOTAL)]);
 }

@@ -43,13 +43,13 @@ pub fn supervise(
         let (before, steps) = (std::mem::replace(&mut polls, world.polls()), world.steps_in_progress());
         stalled = if polls == before && !steps.is_empty() { stalled + 1 } else { 0 };
         if stalled == STALLED_CHECKS_MAX {
-            return failed(Rule::Deadlock, format!("a step does not end: {}", steps.join("; ")));
+            return failed(Rule::DEADLOCK, format!("a step does not end: {}", steps.join("; ")));
         }
     }
     handle.join().unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let message = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        failed(Rule::Panic, format!("panic: {}", message.unwrap_or_default()))
+        failed(Rule::PANIC, format!("panic: {}", message.unwrap_or_default()))
     })
 }
 

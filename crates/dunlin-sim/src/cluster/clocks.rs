@@ -133,7 +133,7 @@ impl SimCluster {
                         (&node.config.node.name, &table.def.name, ahead_us / 1_000_000);
                     let message =
                         format!("{name} may purge what expires in {table} within the next {ahead_s} s");
-                    self.report_violation(Rule::DeletedByWrongClock, message);
+                    self.report_violation(Rule::DELETED_BY_WRONG_CLOCK, message);
                 }
             }
         }

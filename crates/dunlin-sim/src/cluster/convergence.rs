@@ -125,7 +125,7 @@ impl SimCluster {
             if !left.is_empty() && self.world.is_running(host, process) {
                 let message =
                     format!("n{} has stopped, but these tasks are still running: {left:?}", number + 1);
-                return Err(Violation { rule: Rule::TaskLeaked, message });
+                return Err(Violation { rule: Rule::TASK_LEAKED, message });
             }
             if self.world.is_running(host, process) {
                 inspect::check_drained(&node)?;
@@ -181,26 +181,26 @@ impl SimCluster {
         for number in self.active_machines() {
             let name = number + 1;
             let Some(running) = self.running(number) else {
-                return not_converged(Rule::NotHealed, format!("n{name} is not running"));
+                return not_converged(Rule::NOT_HEALED, format!("n{name} is not running"));
             };
             if let Some(why) = running.node.readiness.summary() {
                 // The node learned of the abort only after the one restart that was meant to retry its join.
                 if self.options.has_fault("abort") && why.contains("nodetool abort") {
                     self.crash_for(number, false, SECOND / 2);
                 }
-                return not_converged(Rule::NotHealed, format!("n{name} is not ready: {why}"));
+                return not_converged(Rule::NOT_HEALED, format!("n{name} is not ready: {why}"));
             }
             if *self.machine(number).needs_scrub.lock() {
-                return not_converged(Rule::NotHealed, format!("n{name} has not been scrubbed yet"));
+                return not_converged(Rule::NOT_HEALED, format!("n{name} has not been scrubbed yet"));
             }
             if !running.node.ranges.untrusted().is_empty() {
                 return not_converged(
-                    Rule::NotHealed,
+                    Rule::NOT_HEALED,
                     format!("n{name} has not recovered its lost ranges yet"),
                 );
             }
             if let Some(reason) = running.node.store.engine().failure() {
-                return not_converged(Rule::NotHealed, format!("n{name} does not accept writes: {reason}"));
+                return not_converged(Rule::NOT_HEALED, format!("n{name} does not accept writes: {reason}"));
             }
             nodes.push(running);
         }
@@ -211,14 +211,14 @@ impl SimCluster {
                 all_hosts.iter().filter(|host| !view.is_alive(**host)).map(ToString::to_string).collect();
             if !missing.is_empty() {
                 return not_converged(
-                    Rule::NotHealed,
+                    Rule::NOT_HEALED,
                     format!("{name} does not see these nodes as up: {}", missing.join(", ")),
                 );
             }
             let versions: Vec<u64> = view.layouts.iter().map(|layout| layout.version).collect();
             let [layout] = &view.layouts[..] else {
                 return not_converged(
-                    Rule::NotHealed,
+                    Rule::NOT_HEALED,
                     format!(
                         "{name} should have exactly one active ring layout, but has versions {versions:?}"
                     ),
@@ -227,7 +227,7 @@ impl SimCluster {
             let members: BTreeSet<NodeId> = layout.members.iter().map(|member| member.host).collect();
             if view.schema != nodes[0].node.view().schema {
                 return not_converged(
-                    Rule::NotHealed,
+                    Rule::NOT_HEALED,
                     format!("the schema of {name} differs from that of the first node"),
                 );
             }
@@ -235,7 +235,7 @@ impl SimCluster {
                 let message = format!(
                     "ring layout {versions:?} of {name} has members {members:?}, expected {all_hosts:?}"
                 );
-                return not_converged(Rule::NotHealed, message);
+                return not_converged(Rule::NOT_HEALED, message);
             }
         }
         Ok(nodes)
@@ -252,7 +252,7 @@ fn account_for_hints(running: &RunningNode) -> Result<(), Violation> {
         if !(stats.added..=stats.added + stats.dropped.failed).contains(&accounted) {
             let name = &running.node.config.node.name;
             let message = format!("the hint counters of {name} do not add up: {stats:?}");
-            return Err(Violation { rule: Rule::HintUnaccounted, message });
+            return Err(Violation { rule: Rule::HINT_UNACCOUNTED, message });
         }
     }
     Ok(())
@@ -264,7 +264,7 @@ fn hints_are_empty(nodes: &[RunningNode]) -> Result<(), NotConverged> {
         if hints > 0 {
             let name = &running.node.config.node.name;
             return not_converged(
-                Rule::NotHealed,
+                Rule::NOT_HEALED,
                 format!("{name} still has {hints} hints or logged batches"),
             );
         }
@@ -282,17 +282,17 @@ async fn equal_records(
     let mut records = ConvergedRecords::new();
     let view = nodes[0].node.view();
     let Some(def) = view.schema.table(keyspace, table) else {
-        return not_converged(Rule::NotHealed, "the workload table is missing from the schema".to_owned());
+        return not_converged(Rule::NOT_HEALED, "the workload table is missing from the schema".to_owned());
     };
     let id: TableId = def.id;
     let (Some(table_view), Some(layout)) = (view.table(id), view.read_layout()) else {
         return not_converged(
-            Rule::NotHealed,
+            Rule::NOT_HEALED,
             "the node knows no replica placement for the workload table".to_owned(),
         );
     };
     let keys = stored_keys(nodes.iter().map(|running| &*running.node).collect(), id).await;
-    let keys = keys.or_else(|error| not_converged(Rule::NotHealed, format!("a scan failed: {error}")))?;
+    let keys = keys.or_else(|error| not_converged(Rule::NOT_HEALED, format!("a scan failed: {error}")))?;
     for key in &keys {
         let token = layout.token(def, key);
         // Tombstones were purged by the shorter period, even if the statement that restores it has failed.
@@ -304,7 +304,7 @@ async fn equal_records(
         for host in &replicas.hosts {
             let Some(running) = nodes.iter().find(|running| running.node.host() == *host) else {
                 return not_converged(
-                    Rule::NotHealed,
+                    Rule::NOT_HEALED,
                     format!("replica {host} of {key:?} is not a cluster member"),
                 );
             };
@@ -312,7 +312,7 @@ async fn equal_records(
             let record = match running.node.store.get(KeyRef::new(id, token, &key)).await {
                 Ok(record) => record,
                 Err(error) => {
-                    return not_converged(Rule::NotHealed, format!("{name} cannot read {key:?}: {error}"));
+                    return not_converged(Rule::NOT_HEALED, format!("{name} cannot read {key:?}: {error}"));
                 }
             };
             let record = record.map(|record| without_dropped(record, def));
@@ -334,7 +334,7 @@ async fn equal_records(
                     let (theirs, ours) = (show(theirs.as_ref()), show(record.as_ref()));
                     let message =
                         format!("replicas of {key:?} differ: {other} has {theirs}; {name} has {ours}");
-                    return not_converged(Rule::Divergence, message);
+                    return not_converged(Rule::DIVERGENCE, message);
                 }
                 None => first = Some((name, record, bytes)),
             }

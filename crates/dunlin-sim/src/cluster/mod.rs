@@ -292,7 +292,7 @@ impl SimCluster {
     }
 
     fn report_unhealthy_node(&self, message: String) {
-        self.report_violation(Rule::NodeHealth, message);
+        self.report_violation(Rule::NODE_HEALTH, message);
     }
 
     fn report_violation(&self, rule: Rule, message: String) {

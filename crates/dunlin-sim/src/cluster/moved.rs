@@ -73,7 +73,7 @@ impl SimCluster {
         for machine in 0..self.len() {
             let Some(node) = self.running(machine).map(|running| running.node) else { continue };
             let violation = |detail: String| Violation {
-                rule: Rule::OwnerMissingData,
+                rule: Rule::OWNER_MISSING_DATA,
                 message: format!("n{} has received {}.{}, but {detail}", machine + 1, def.keyspace, def.name),
             };
             let stored = stored_keys(vec![&*node], def.id).await;

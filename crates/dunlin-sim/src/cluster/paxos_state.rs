@@ -30,7 +30,7 @@ impl SimCluster {
             healthy.map_err(|why| Violation { rule: why.rule, message: why.message })?;
             let Some(message) = self.find_paxos_record(has_changes) else { return Ok(()) };
             if self.world.now() > deadline {
-                return Err(Violation { rule: Rule::PaxosUnfinished, message });
+                return Err(Violation { rule: Rule::PAXOS_UNFINISHED, message });
             }
             self.world.sleep(SECOND / 4).await;
         }
@@ -45,7 +45,7 @@ impl SimCluster {
         let deadline = self.world.now() + PURGED_WITHIN;
         while let Some(message) = self.find_paxos_record(|_| true) {
             if self.world.now() > deadline {
-                return Err(Violation { rule: Rule::PaxosStateLeft, message });
+                return Err(Violation { rule: Rule::PAXOS_STATE_LEFT, message });
             }
             self.world.sleep(COMPACTION_INTERVAL).await;
             (0..self.len()).for_each(|machine| self.compact(machine, None));

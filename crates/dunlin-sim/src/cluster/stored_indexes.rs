@@ -36,13 +36,13 @@ impl SimCluster {
         let deadline = self.world.now() + within;
         while let Some(message) = find(&|engine, table| find_unfinished(engine, table, created)) {
             if self.world.now() > deadline {
-                return Err(Violation { rule: Rule::IndexNotBuilt, message });
+                return Err(Violation { rule: Rule::INDEX_NOT_BUILT, message });
             }
             self.world.sleep(SECOND / 10).await;
         }
         let garbage =
             find(&|engine, table| self.find_garbage(engine, table).unwrap_or_else(|e| Some(e.to_string())));
-        garbage.map_or(Ok(()), |message| Err(Violation { rule: Rule::IndexGarbage, message }))
+        garbage.map_or(Ok(()), |message| Err(Violation { rule: Rule::INDEX_GARBAGE, message }))
     }
 
     fn find_garbage(&self, engine: &Engine, table: &TableDef) -> Result<Option<String>, EngineError> {

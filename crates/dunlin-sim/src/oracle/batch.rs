@@ -35,10 +35,10 @@ impl AtomicBatch {
             guarantees.sees_acknowledged && matches!(self.outcome, WriteOutcome::Acknowledged(_));
         let is_torn = present != self.rows && (is_required || guarantees.is_isolated);
         let rule = match present {
-            0 if is_required => Rule::AcknowledgedWriteLost,
-            1.. if self.outcome == WriteOutcome::NotApplied => Rule::UnwrittenValue,
-            1.. if is_torn && self.is_logged => Rule::LoggedBatchIncomplete,
-            1.. if is_torn => Rule::BatchTorn,
+            0 if is_required => Rule::ACKNOWLEDGED_WRITE_LOST,
+            1.. if self.outcome == WriteOutcome::NotApplied => Rule::UNWRITTEN_VALUE,
+            1.. if is_torn && self.is_logged => Rule::LOGGED_BATCH_INCOMPLETE,
+            1.. if is_torn => Rule::BATCH_TORN,
             _ => return Ok(()),
         };
         Err(Violation { rule, message: format!("{present} rows exist of {self:?}") })

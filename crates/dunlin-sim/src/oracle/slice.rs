@@ -10,7 +10,7 @@ use dunlin_check::oracle::{KeyId, Rule, Violation};
 ///
 /// # Errors
 ///
-/// Returns a [`Rule::SliceOrder`] violation if a row is out of order, repeated, not selected, or beyond the
+/// Returns a [`Rule::SLICE_ORDER`] violation if a row is out of order, repeated, not selected, or beyond the
 /// limit.
 pub fn rows_read<'a>(
     selected: &'a [KeyId],
@@ -18,7 +18,7 @@ pub fn rows_read<'a>(
     limit: Option<usize>,
 ) -> Result<&'a [KeyId], Violation> {
     let violation = |problem: &str| Violation {
-        rule: Rule::SliceOrder,
+        rule: Rule::SLICE_ORDER,
         message: format!(
             "a slice of rows {selected:?} with limit {limit:?} returned {returned:?}: {problem}"
         ),

@@ -35,7 +35,7 @@ pub fn check_watchers(
     };
     let mut combined = history.clone();
     combined.reads.extend(watchers.iter().flat_map(|watcher| &watcher.delivered).cloned());
-    let mut violations = violations_as(Rule::WatchWentBack, &combined);
+    let mut violations = violations_as(Rule::WATCH_WENT_BACK, &combined);
     violations.extend(watchers.iter().filter_map(|watcher| find_returned_value(history, watcher, terms)));
     if !violations.is_empty() {
         return violations;
@@ -50,7 +50,7 @@ pub fn check_watchers(
         read.values.retain(|value| !origin(history, value).is_some_and(may_have_expired));
         combined.reads.push(HistoryRead { is_scan: true, ..read });
     }
-    violations_as(Rule::ChangeMissed, &combined)
+    violations_as(Rule::CHANGE_MISSED, &combined)
 }
 
 /// Finds a value that was delivered again after a state without it. The rules for reads miss that if the deletion was
@@ -71,7 +71,7 @@ fn find_returned_value(
         for value in read.values.iter().filter(|value| origin(history, value).is_some_and(is_stable)) {
             if *known.entry(value).or_default() {
                 let message = format!("{value} was delivered again after a state without it: {read:?}");
-                return Some(Violation { rule: Rule::WatchWentBack, message });
+                return Some(Violation { rule: Rule::WATCH_WENT_BACK, message });
             }
         }
     }

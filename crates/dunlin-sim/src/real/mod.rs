@@ -48,7 +48,7 @@ pub async fn run_and_check(
     let totals = SerialSummary::of(&run.serial);
     if totals != SerialSummary::default() && (totals.applied == 0 || totals.increments == 0) {
         let message = "no conditional statement was applied, or no counter was incremented".to_owned();
-        report.violations.push(Violation { rule: Rule::NotHealed, message }.to_string());
+        report.violations.push(Violation { rule: Rule::NOT_HEALED, message }.to_string());
     }
     let saved = history.map_or(Ok(()), |file| write_file(file, |out| run.save(out)));
     check.clean_up_if_passed(&mut report).await;

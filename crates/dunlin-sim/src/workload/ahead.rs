@@ -81,11 +81,11 @@ impl SimClient {
         }
         let total = format!("SELECT n FROM {KEYSPACE}.ahead_n WHERE k = 0 {USING};");
         for (text, expected, rule) in [
-            (take_lease(LEASES[0], 200), "false", Rule::LeaseDuration),
-            (delete(LEASES[1], " IF EXISTS"), "true", Rule::LeaseDuration),
-            (take_lease(LEASES[1], 200), "true", Rule::LeaseRevived),
-            (take_lease(LEASES[1], 300), "false", Rule::LeaseDuration),
-            (total, "3", Rule::WrongTotal),
+            (take_lease(LEASES[0], 200), "false", Rule::LEASE_DURATION),
+            (delete(LEASES[1], " IF EXISTS"), "true", Rule::LEASE_DURATION),
+            (take_lease(LEASES[1], 200), "true", Rule::LEASE_REVIVED),
+            (take_lease(LEASES[1], 300), "false", Rule::LEASE_DURATION),
+            (total, "3", Rule::WRONG_TOTAL),
         ] {
             let Ok(found) = self.query(&text).await else { return Ok(false) };
             if found != [expected] {
@@ -118,7 +118,7 @@ impl SimClient {
         if found == kept {
             return Ok(());
         }
-        let rule = if found.is_subset(&kept) { Rule::AcknowledgedWriteLost } else { Rule::Resurrection };
+        let rule = if found.is_subset(&kept) { Rule::ACKNOWLEDGED_WRITE_LOST } else { Rule::RESURRECTION };
         Err(Violation {
             rule,
             message: format!("{KEYSPACE}.ahead has the values {found:?} instead of {kept:?}"),

@@ -99,15 +99,15 @@ impl SimClient {
             values.retain(|value| name == COLUMNS[0] || !value.is_empty());
             let known = cells.get(&(row, name)).zip(id.filter(|_| id == self.agreed_id(name)));
             let rule = match known {
-                _ if values.iter().any(|value| **value != format!("{name}{row}")) => Rule::UnwrittenValue,
-                Some((write, id)) if write.column < id && !values.is_empty() => Rule::DroppedValueRead,
+                _ if values.iter().any(|value| **value != format!("{name}{row}")) => Rule::UNWRITTEN_VALUE,
+                Some((write, id)) if write.column < id && !values.is_empty() => Rule::DROPPED_VALUE_READ,
                 Some((write, id))
                     if write.column == id
                         && write.is_acknowledged
                         && sees_acknowledged
                         && values.is_empty() =>
                 {
-                    Rule::CellLost
+                    Rule::CELL_LOST
                 }
                 _ => return None,
             };

@@ -125,7 +125,7 @@ impl QuorumClient {
                 let found = self.execute(&format!("{statement} {USING};")).await?;
                 if found != [expected.as_str()] {
                     let message = format!("{statement} returned {found:?} instead of {expected}");
-                    return Err(Violation { rule: Rule::QuorumVisibility, message });
+                    return Err(Violation { rule: Rule::QUORUM_VISIBILITY, message });
                 }
             }
         }
@@ -152,7 +152,7 @@ impl QuorumClient {
         {
             if cluster.world.now() > deadline {
                 let message = format!("the change to replication factor {factor} did not complete");
-                return Err(Violation { rule: Rule::NotHealed, message });
+                return Err(Violation { rule: Rule::NOT_HEALED, message });
             }
             self.use_keys(1).await?;
             cluster.world.sleep(100 * MILLISECOND).await;
@@ -289,7 +289,7 @@ impl QuorumClient {
         match self.wait_until(COMPLETE_WITHIN, are_up).await {
             true => Ok(()),
             false => {
-                Err(Violation { rule: Rule::NotHealed, message: "a moved node is not ready".to_owned() })
+                Err(Violation { rule: Rule::NOT_HEALED, message: "a moved node is not ready".to_owned() })
             }
         }
     }
@@ -357,7 +357,7 @@ impl QuorumClient {
             if total & acknowledged != acknowledged || total & !counts.sent != 0 {
                 let message =
                     format!("after a move, the total is {total:#x}; {acknowledged:#x} was acknowledged");
-                return Err(Violation { rule: Rule::WrongTotal, message });
+                return Err(Violation { rule: Rule::WRONG_TOTAL, message });
             }
         }
         Ok(())

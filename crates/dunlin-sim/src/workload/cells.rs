@@ -69,10 +69,10 @@ impl SimClient {
             let shown: Vec<_> = rows.iter().filter_map(|sibling| sibling[at].to_text()).collect();
             let is_foreign = shown.iter().any(|value| **value != statement::cell_value(row, cell));
             let rule = match outcome {
-                _ if is_foreign => Rule::UnwrittenValue,
-                WriteOutcome::NotApplied if !shown.is_empty() => Rule::UnwrittenValue,
+                _ if is_foreign => Rule::UNWRITTEN_VALUE,
+                WriteOutcome::NotApplied if !shown.is_empty() => Rule::UNWRITTEN_VALUE,
                 WriteOutcome::Acknowledged(_) if shown.is_empty() && self.cluster.disks_lost() == 0 => {
-                    Rule::CellLost
+                    Rule::CELL_LOST
                 }
                 _ => return None,
             };

@@ -146,7 +146,7 @@ impl SimClient {
                  may",
                 replies.len()
             );
-            self.violations.push(Violation { rule: Rule::SeveralTables, message });
+            self.violations.push(Violation { rule: Rule::SEVERAL_TABLES, message });
         }
         if let Some(running) = self.node() {
             self.execute(running, &format!("DROP TABLE IF EXISTS {KEYSPACE}.race{number};")).await;

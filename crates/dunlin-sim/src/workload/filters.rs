@@ -78,7 +78,7 @@ impl SimClient {
         }
         let message =
             format!("after healing, {filter:?} and count(*) returned {found:?} instead of {expected:?}");
-        Err(Violation { rule: Rule::FilterMismatch, message })
+        Err(Violation { rule: Rule::FILTER_MISMATCH, message })
     }
 
     async fn final_scan(
@@ -101,7 +101,7 @@ impl SimClient {
             }
         }
         let message = format!("after healing, {} keeps failing", element_text::select(None, filter, counts));
-        Err(Violation { rule: Rule::NotHealed, message })
+        Err(Violation { rule: Rule::NOT_HEALED, message })
     }
 
     /// Fetches all pages of a query and records the result; `None` if the query failed.
@@ -121,7 +121,7 @@ impl SimClient {
             return Ok(None);
         };
         let result = element_text::result(cells, counts).ok_or_else(|| Violation {
-            rule: Rule::UnwrittenValue,
+            rule: Rule::UNWRITTEN_VALUE,
             message: format!("{text} returned {cells:?}"),
         })?;
         let event = match (counts, filter.is_empty(), cells.is_empty()) {

@@ -70,10 +70,10 @@ impl SimClient {
         let violation =
             |rule| Err(Violation { rule, message: format!("a query{clauses} returned {rows:?}") });
         if !rows.iter().all(|row| satisfies(row, &filter)) {
-            return violation(Rule::FilterMismatch);
+            return violation(Rule::FILTER_MISMATCH);
         }
         if !self.is_ordered(&rows) || filter.limit.is_some_and(|limit| count > limit) {
-            return violation(Rule::SliceOrder);
+            return violation(Rule::SLICE_ORDER);
         }
         self.record_returned(&read, &filter, &rows);
         // Clients do not know the order of the partitions, and hence which of them lie beyond the limit.
@@ -158,7 +158,7 @@ impl SimClient {
                     let message = format!(
                         "after healing, a query{clauses} at {level} returned {found:?} of {matching:?}"
                     );
-                    return Err(Violation { rule: Rule::FilterMismatch, message });
+                    return Err(Violation { rule: Rule::FILTER_MISMATCH, message });
                 }
             }
         }
@@ -185,7 +185,7 @@ impl SimClient {
             self.cluster.world.sleep(SECOND / 10).await;
         }
         Err(Violation {
-            rule: Rule::NotHealed,
+            rule: Rule::NOT_HEALED,
             message: format!("after healing, a query{clauses} keeps failing"),
         })
     }

@@ -96,7 +96,7 @@ impl<'a> MovedTable<'a> {
         let (received, _) = self.watch_until_caught_up(token).await?;
         if let Some((k, c, _)) = rows.iter().find(|(_, _, value)| !received.contains(value)) {
             let message = format!("a watcher of moved.t has caught up without the loaded row ({k}, {c})");
-            return Err(Violation { rule: Rule::ChangeMissed, message });
+            return Err(Violation { rule: Rule::CHANGE_MISSED, message });
         }
 
         self.write("UPDATE", "SET v = 'later' WHERE k = 1 AND c = 0").await?;
@@ -109,7 +109,7 @@ impl<'a> MovedTable<'a> {
         // A repeated update may have left equal siblings.
         if found.is_empty() || found.iter().any(|row| row[0] != "later") {
             let message = format!("after the load was sent again, {select} returned {found:?}");
-            return Err(Violation { rule: Rule::AcknowledgedWriteLost, message });
+            return Err(Violation { rule: Rule::ACKNOWLEDGED_WRITE_LOST, message });
         }
         Ok(())
     }
@@ -239,5 +239,5 @@ impl<'a> MovedTable<'a> {
 }
 
 pub(super) fn not_healed(message: &str) -> Violation {
-    Violation { rule: Rule::NotHealed, message: message.to_owned() }
+    Violation { rule: Rule::NOT_HEALED, message: message.to_owned() }
 }

@@ -87,7 +87,7 @@ impl SimClient {
                 let message = format!(
                     "the purge floor of moved.t at {first:?} has fallen to {floor:?} with {change:?}"
                 );
-                return Err(Violation { rule: Rule::OwnerMissingData, message });
+                return Err(Violation { rule: Rule::OWNER_MISSING_DATA, message });
             }
             let compared = cluster.compare_owners(&def, &after, Some(&before), &expected).await?;
             if !compared.is_empty() {
@@ -198,6 +198,6 @@ impl SimClient {
             return Ok(());
         }
         let message = format!("{select} on the new owner n{} returned only {found:?}", machine + 1);
-        Err(Violation { rule: Rule::FilteredRowMissed, message })
+        Err(Violation { rule: Rule::FILTERED_ROW_MISSED, message })
     }
 }

@@ -72,7 +72,7 @@ impl SimClient {
         if shown != rows {
             let message =
                 format!("pipelining {statements:?} on one connection returned {shown:?} instead of {rows:?}");
-            return Some(Violation { rule: Rule::PipelineOrder, message });
+            return Some(Violation { rule: Rule::PIPELINE_ORDER, message });
         }
         if expected[0].is_some() {
             return None;
@@ -86,7 +86,7 @@ impl SimClient {
         let shown = rows_of(self.execute(running, &select).await?)?;
         self.cluster.world.trace_event("deleted cell read", &[]);
         shown.iter().any(|[a, _]| a.is_some()).then(|| Violation {
-            rule: Rule::CellRestored,
+            rule: Rule::CELL_RESTORED,
             message: format!("after {statements:?}, {update:?} resurrected the deleted cell: {shown:?}"),
         })
     }

@@ -19,7 +19,7 @@ impl SimClient {
     /// Executes a statement that must succeed, and returns the first cell of each row.
     pub(super) async fn query_on(&self, machine: u32, text: &str) -> Result<Vec<String>, Violation> {
         let failed =
-            |why: &str| Violation { rule: Rule::FailedWithQuorumUp, message: format!("{text}: {why}") };
+            |why: &str| Violation { rule: Rule::FAILED_WITH_QUORUM_UP, message: format!("{text}: {why}") };
         let running = self.cluster.running(machine).ok_or_else(|| failed("no node is ready"))?;
         let reply = self.execute(running, text).await.ok_or_else(|| failed("no response"))?;
         let lines = String::from_utf8_lossy(&reply.to_bytes()).into_owned();
@@ -56,7 +56,7 @@ impl SimClient {
                 }
                 Some(reply) if reply.code().is_none() => return Ok(Vec::new()),
                 _ if self.now() > deadline => {
-                    return Err(Violation { rule: Rule::NotHealed, message: format!("{text}: {reply:?}") });
+                    return Err(Violation { rule: Rule::NOT_HEALED, message: format!("{text}: {reply:?}") });
                 }
                 _ => self.cluster.world.sleep(200 * MILLISECOND).await,
             }

@@ -131,7 +131,7 @@ impl SimClient {
                     "restarted node n{name} returned {row:?} from the dropped table {table} at level \
                      {level}"
                 );
-                violations.push(Violation { rule: Rule::DroppedValueRead, message });
+                violations.push(Violation { rule: Rule::DROPPED_VALUE_READ, message });
                 break;
             }
         }

@@ -107,7 +107,7 @@ impl SimClient {
                 self.count_failure(reply.as_ref());
                 self.workload.with_history(|history| history.reads_failed += 1);
             }
-            Err(message) => self.violations.push(Violation { rule: Rule::NodeHealth, message }),
+            Err(message) => self.violations.push(Violation { rule: Rule::NODE_HEALTH, message }),
         }
     }
 
@@ -150,7 +150,7 @@ impl SimClient {
                 }
             }
             Ok(None) => self.count_failure(reply.as_ref()),
-            Err(message) => self.violations.push(Violation { rule: Rule::NodeHealth, message }),
+            Err(message) => self.violations.push(Violation { rule: Rule::NODE_HEALTH, message }),
         }
     }
 }

@@ -93,7 +93,7 @@ impl SimClient {
             )?;
             if runs.next().is_some() {
                 let message = format!("a scan returned non-adjacent rows of partition k{partition}");
-                return Err(Violation { rule: Rule::SliceOrder, message });
+                return Err(Violation { rule: Rule::SLICE_ORDER, message });
             }
         }
         Ok(())
@@ -138,7 +138,7 @@ impl SimClient {
         };
         let parse = |cells: &Vec<ReplyCell>| {
             ReturnedRow::parse(cells).ok_or_else(|| Violation {
-                rule: Rule::UnwrittenValue,
+                rule: Rule::UNWRITTEN_VALUE,
                 message: format!("{text} returned the row {cells:?}, which no client wrote"),
             })
         };
@@ -172,7 +172,7 @@ impl SimClient {
                 "a slice of {} has a misplaced static row: {returned:?}",
                 selection.relations(&self.workload.options)
             );
-            return Err(Violation { rule: Rule::SliceOrder, message });
+            return Err(Violation { rule: Rule::SLICE_ORDER, message });
         }
         if order == SortOrder::Descending {
             selection.rows.reverse();

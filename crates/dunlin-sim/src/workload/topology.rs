@@ -56,7 +56,7 @@ impl SimClient {
         rows.retain(|(keyspace, _)| !accepted.iter().any(|name| name == keyspace));
         match rows.iter().find(|row| !is_on_a_replica(&nodes, row)) {
             Some((keyspace, key)) => Err(Violation {
-                rule: Rule::AcknowledgedWriteLost,
+                rule: Rule::ACKNOWLEDGED_WRITE_LOST,
                 message: format!(
                     "no replica stores {key:?} of keyspace {keyspace}, although the operator did not accept \
                      data loss for it"
@@ -78,7 +78,7 @@ impl SimClient {
         for text in statements {
             let outcome = self.outcome_of(&text).await;
             if outcome != Some(Ok(())) {
-                return Err(Violation { rule: Rule::NotHealed, message: format!("{text}: {outcome:?}") });
+                return Err(Violation { rule: Rule::NOT_HEALED, message: format!("{text}: {outcome:?}") });
             }
         }
         Ok(())
@@ -135,7 +135,7 @@ impl SimClient {
         match self.outcome_of(&alter).await {
             Some(Ok(())) if is_mistyped => {
                 return Err(Violation {
-                    rule: Rule::NodeHealth,
+                    rule: Rule::NODE_HEALTH,
                     message: format!("{alter} was not rejected"),
                 });
             }

@@ -73,8 +73,8 @@ impl SimClient {
         let found = self.query_numbers(&format!("SELECT c FROM emptied.t {USING};")).await?;
         let rule = match (found.is_subset(allowed), found.is_superset(required)) {
             (true, true) => return Ok(()),
-            (false, _) => Rule::Resurrection,
-            (true, false) => Rule::AcknowledgedWriteLost,
+            (false, _) => Rule::RESURRECTION,
+            (true, false) => Rule::ACKNOWLEDGED_WRITE_LOST,
         };
         Err(violation(
             rule,
@@ -139,7 +139,7 @@ impl SimClient {
         self.settle().await?;
         self.undo(late, id)
             .await
-            .map_err(|why| violation(Rule::NotHealed, format!("the undo failed: {why}")))?;
+            .map_err(|why| violation(Rule::NOT_HEALED, format!("the undo failed: {why}")))?;
         self.expect_rows(&rows, &rows).await
     }
 

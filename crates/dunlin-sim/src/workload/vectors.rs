@@ -80,7 +80,7 @@ impl SimClient {
         self.cluster.world.trace_event("indexed table: vector search checked", &[]);
         let message = format!("{text} returned {found:?} of {rows:?}");
         (!is_possible(&found, rows, target, limit))
-            .then_some(Violation { rule: Rule::FilterMismatch, message })
+            .then_some(Violation { rule: Rule::FILTER_MISMATCH, message })
     }
 }
 

@@ -24,5 +24,5 @@ fn preemption_point_under_a_lock_is_reported() {
         world.run(SECOND, || false);
         SimReport::default()
     });
-    assert_eq!(Vec::from_iter(report.violations.iter().map(|v| v.rule)), [Rule::Deadlock]);
+    assert_eq!(Vec::from_iter(report.violations.iter().map(|v| v.rule)), [Rule::DEADLOCK]);
 }

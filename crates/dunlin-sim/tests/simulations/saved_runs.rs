@@ -26,9 +26,9 @@ fn violated_rules(text: &str) -> Vec<Rule> {
 fn missing_acknowledged_write_is_reported() {
     assert_eq!(violated_rules(VALID), []);
     let unread = VALID.replace(r#""values":["w0"]"#, r#""values":[]"#);
-    assert_eq!(violated_rules(&unread), [Rule::QuorumVisibility]);
+    assert_eq!(violated_rules(&unread), [Rule::QUORUM_VISIBILITY]);
     let lost = VALID.replace(r#"[7,["w1"]]"#, "[7,[]]");
-    assert_eq!(violated_rules(&lost), [Rule::AcknowledgedWriteLost, Rule::MonotonicReads]);
+    assert_eq!(violated_rules(&lost), [Rule::ACKNOWLEDGED_WRITE_LOST, Rule::MONOTONIC_READS]);
 }
 
 #[test]

@@ -17,14 +17,14 @@ fn violated_rules(injected: &[&str], healed: Option<Nanos>) -> Vec<Rule> {
 
 #[test]
 fn warnings_are_collected_in_every_run() {
-    assert_eq!(violated_rules(&[], None), [Rule::UnexpectedWarning]);
-    assert_eq!(violated_rules(&[], None), [Rule::UnexpectedWarning]);
+    assert_eq!(violated_rules(&[], None), [Rule::UNEXPECTED_WARNING]);
+    assert_eq!(violated_rules(&[], None), [Rule::UNEXPECTED_WARNING]);
 }
 
 #[test]
 fn warning_is_a_violation_unless_a_fault_explains_it() {
     assert_eq!(violated_rules(&["full-disk"], None), []);
-    assert_eq!(violated_rules(&["split"], None), [Rule::UnexpectedWarning]);
+    assert_eq!(violated_rules(&["split"], None), [Rule::UNEXPECTED_WARNING]);
     let warnings = WarningCollector::default();
     warnings.collect(|| tracing::error!("something new"));
     assert_eq!(warnings.violations(|_| true, None).len(), 1);

@@ -72,7 +72,7 @@ impl CheckedHandler {
             if !matches!(ReplicaResponse::decode(&response), Ok(ReplicaResponse::Rejected(_))) {
                 let name = &running.node.config.node.name;
                 cluster.report_violation(
-                    Rule::ServedRetired,
+                    Rule::SERVED_RETIRED,
                     format!("{name} served a request routed with retired ring layout {version}"),
                 );
             }

@@ -34,7 +34,7 @@ impl SimCluster {
                 Some(other) if other.digest() != complete.digest() => {
                     let message =
                         format!("two different ring layouts of version {} took effect", complete.version);
-                    self.report_violation(Rule::LayoutsForked, message);
+                    self.report_violation(Rule::LAYOUTS_FORKED, message);
                 }
                 Some(_) => {}
             }
@@ -141,7 +141,7 @@ impl SimCluster {
                 "ring layout {version} took effect, but new owner {name} lacks data that {lacked} of \
                  {owners} former owners stored for {key:?}"
             );
-            self.report_violation(Rule::OwnerMissingData, message);
+            self.report_violation(Rule::OWNER_MISSING_DATA, message);
         }
     }
 }

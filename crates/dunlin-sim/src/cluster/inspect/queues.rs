@@ -18,7 +18,7 @@ impl SimCluster {
         if count > max {
             let name = &node.config.node.name;
             self.report_violation(
-                Rule::Unbounded,
+                Rule::UNBOUNDED,
                 format!("{name} has {count} {what}, which exceeds the limit of {max}"),
             );
         }
@@ -41,5 +41,5 @@ pub(in crate::cluster) fn check_drained(node: &Node) -> Result<(), Violation> {
     ];
     let Some((what, count)) = counts.into_iter().find(|(_, count)| *count > 0) else { return Ok(()) };
     let message = format!("{} has stopped but still counts {count} {what}", node.config.node.name);
-    Err(Violation { rule: Rule::Unbounded, message })
+    Err(Violation { rule: Rule::UNBOUNDED, message })
 }

@@ -43,7 +43,7 @@ impl SimCluster {
                             let message = format!(
                                 "{other} and {name} have one label for different records in {tokens:?} of {table}"
                             );
-                            self.report_violation(Rule::TreeStale, message);
+                            self.report_violation(Rule::TREE_STALE, message);
                         }
                     }
                 }
@@ -90,7 +90,7 @@ pub(in crate::cluster) fn check_trees(node: &Node) -> Result<usize, Violation> {
                     let (name, table) = (&node.config.node.name, view.name_of_table(id));
                     let message =
                         format!("{name} has the leaf {cached:?} for {tokens:?} of {table}, not {read:?}");
-                    return Err(Violation { rule: Rule::TreeStale, message });
+                    return Err(Violation { rule: Rule::TREE_STALE, message });
                 }
                 checked += 1;
             }

@@ -35,17 +35,17 @@ impl ElementReadCheck<'_> {
     fn check_returned(&self, returned: &ElementRow) -> Result<(), Violation> {
         let (read, row) = (self.read, returned.row);
         if !read.rows.contains(&row) || !returned.matches(&read.filter) {
-            return self.fail(Rule::FilterMismatch, &format!("row {row} does not match"));
+            return self.fail(Rule::FILTER_MISMATCH, &format!("row {row} does not match"));
         }
         for (at, value) in returned.elements.iter().enumerate() {
             let element = self.of_row(row).find(|element| element.value() == *value);
             let rule = match element {
-                None => Rule::UnwrittenValue,
-                Some(_) if returned.elements[..at].contains(value) => Rule::ElementRepeated,
-                Some(element) if element.is_expired(read) => Rule::ExpiredValueRead,
+                None => Rule::UNWRITTEN_VALUE,
+                Some(_) if returned.elements[..at].contains(value) => Rule::ELEMENT_REPEATED,
+                Some(element) if element.is_expired(read) => Rule::EXPIRED_VALUE_READ,
                 Some(element) if !element.is_removed(read) => continue,
-                Some(_) if read.filter.is_empty() => Rule::ElementResurrected,
-                Some(_) => Rule::FilteredRowStale,
+                Some(_) if read.filter.is_empty() => Rule::ELEMENT_RESURRECTED,
+                Some(_) => Rule::FILTERED_ROW_STALE,
             };
             return self.fail(rule, &format!("row {row} has {value:?}, which is {element:?}"));
         }
@@ -57,16 +57,16 @@ impl ElementReadCheck<'_> {
         let (is_filtered, has_siblings) =
             (!self.read.filter.is_empty(), self.terms.mode == TableMode::Siblings);
         match siblings {
-            [_, _, ..] if !has_siblings => self.fail(Rule::SliceOrder, &format!("row {row} is repeated")),
+            [_, _, ..] if !has_siblings => self.fail(Rule::SLICE_ORDER, &format!("row {row} is repeated")),
             [] if is_filtered && self.must_match(row) => {
-                self.fail(Rule::FilteredRowMissed, &format!("row {row} is missing"))
+                self.fail(Rule::FILTERED_ROW_MISSED, &format!("row {row} is missing"))
             }
             // An element may be in a sibling that does not match.
             _ if is_filtered && (has_siblings || siblings.is_empty()) => Ok(()),
             _ => {
                 let is_returned = |value| siblings.iter().any(|sibling| sibling.elements.contains(&value));
                 let lost = self.required(row).find(|element| !is_returned(element.value()));
-                let rule = if is_filtered { Rule::FilteredRowStale } else { Rule::ElementLost };
+                let rule = if is_filtered { Rule::FILTERED_ROW_STALE } else { Rule::ELEMENT_LOST };
                 lost.map_or(Ok(()), |element| self.fail(rule, &format!("row {row} lacks {element:?}")))
             }
         }
@@ -77,7 +77,7 @@ impl ElementReadCheck<'_> {
         let most = self.read.rows.clone().filter(|row| self.may_match(*row)).count();
         match (least..=most).contains(&count) {
             true => Ok(()),
-            false => self.fail(Rule::WrongCount, &format!("the count must be from {least} to {most}")),
+            false => self.fail(Rule::WRONG_COUNT, &format!("the count must be from {least} to {most}")),
         }
     }
 

@@ -146,8 +146,8 @@ impl SimClient {
         let rule = match attempt.reply.as_ref().and_then(CqlReply::code) {
             // A node whose clock is behind is right to reject a client's timestamp.
             _ if attempt.is_timestamp_ahead() && self.workload.options.skews_clocks() => return Ok(attempt),
-            Some(ErrorCode::Syntax | ErrorCode::Invalid) => Rule::NodeHealth,
-            _ if self.workload.options.faults == 0 => Rule::FailedWithoutFault,
+            Some(ErrorCode::Syntax | ErrorCode::Invalid) => Rule::NODE_HEALTH,
+            _ if self.workload.options.faults == 0 => Rule::FAILED_WITHOUT_FAULT,
             _ => return Ok(attempt),
         };
         Err(Violation { rule, message: format!("{text} failed: {:?}", attempt.reply) })
@@ -156,7 +156,7 @@ impl SimClient {
     /// Pauses before a final read is retried, or fails if it has been tried for too long `since` the first time.
     pub(super) async fn pause_final_read(&self, since: Nanos, what: String) -> Result<(), Violation> {
         if self.now() > since + FINAL_READ_WITHIN {
-            return Err(Violation { rule: Rule::NotHealed, message: format!("{what} cannot be read") });
+            return Err(Violation { rule: Rule::NOT_HEALED, message: format!("{what} cannot be read") });
         }
         self.cluster.world.sleep(SECOND).await;
         Ok(())

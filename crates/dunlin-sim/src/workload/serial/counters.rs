@@ -92,7 +92,7 @@ impl SimClient {
         let select = format!("SELECT n FROM {KEYSPACE}.{COUNTERS_TABLE} WHERE {}", relations(table, counter));
         let attempt = self.attempt(route, None, |using| format!("{select} {};", using.text())).await?.pop();
         let Some(reply) = attempt.and_then(|attempt| attempt.reply) else { return Ok(false) };
-        let invalid = |message| Violation { rule: Rule::NodeHealth, message };
+        let invalid = |message| Violation { rule: Rule::NODE_HEALTH, message };
         let Some((values, _)) = read_result(&reply, false).map_err(invalid)? else { return Ok(false) };
         let total = if values.is_empty() { Ok(0) } else { values.join(" ").parse() };
         let action = action(total.map_err(|_| invalid(format!("{select} returned {values:?}")))?);

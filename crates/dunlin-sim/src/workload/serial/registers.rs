@@ -145,7 +145,7 @@ impl SimClient {
         let parse = |reply| register_text::response(table, &operation, reply);
         let response = reply.map_or(Some(RegisterResponse::Unknown), parse).ok_or_else(|| {
             let message = format!("{operation:?} returned an invalid result: {reply:?}");
-            Violation { rule: Rule::NodeHealth, message }
+            Violation { rule: Rule::NODE_HEALTH, message }
         })?;
         self.cluster.world.trace_event(event_of(&operation, &response), &[]);
         log.note_seen(&operation, &response);

@@ -36,7 +36,7 @@ impl SimWatcher {
                 mirror.get(key),
                 table.get(key)
             );
-            return Err(self.violation(Rule::MirrorDiffers, &detail));
+            return Err(self.violation(Rule::MIRROR_DIFFERS, &detail));
         }
         self.count(match self.mirror.resets {
             0 | 1 => "watcher's mirror equals the table, after at most one reset",
@@ -58,8 +58,8 @@ impl SimWatcher {
         }
         Err(match last {
             Some(page) => self
-                .violation(Rule::WatchWaste, &format!("the table is idle, but the last page was {page:?}")),
-            None => self.violation(Rule::NotHealed, "every poll failed"),
+                .violation(Rule::WATCH_WASTE, &format!("the table is idle, but the last page was {page:?}")),
+            None => self.violation(Rule::NOT_HEALED, "every poll failed"),
         })
     }
 
@@ -70,7 +70,8 @@ impl SimWatcher {
             let text = format!("SELECT {} {};", self.scope.query, UsingClause::plain(level, 5000).text());
             match self.client.execute_paged(running, &text, Some(1000)).await.map(|reply| reply.body) {
                 Some(Body::Rows { rows, .. }) => {
-                    let malformed = || self.violation(Rule::NodeHealth, &format!("SELECT returned {rows:?}"));
+                    let malformed =
+                        || self.violation(Rule::NODE_HEALTH, &format!("SELECT returned {rows:?}"));
                     return self.scope.columns.parse_selected(&rows).ok_or_else(malformed);
                 }
                 // A data centre may have fewer nodes than replicas.
@@ -79,7 +80,7 @@ impl SimWatcher {
             }
             self.client.cluster.world.sleep(SECOND / 10).await;
         }
-        Err(self.violation(Rule::NotHealed, "the table cannot be read"))
+        Err(self.violation(Rule::NOT_HEALED, "the table cannot be read"))
     }
 
     /// Removes unknown rows, and values with a TTL because expiry is not delivered. Sorts the siblings.

@@ -150,7 +150,7 @@ impl SimWatcher {
             }
         };
         page.map(Some)
-            .ok_or_else(|| self.violation(Rule::NodeHealth, &format!("LIMIT {limit} returned {reply:?}")))
+            .ok_or_else(|| self.violation(Rule::NODE_HEALTH, &format!("LIMIT {limit} returned {reply:?}")))
     }
 
     /// Applies a page to the mirror, and records copies of `poll` for the rows of the main table.
@@ -162,7 +162,7 @@ impl SimWatcher {
                 MirrorChange::Reset if self.mirror.token.is_none() => "watcher received the initial reset",
                 MirrorChange::Reset if self.may_be_reset() => "watcher received a later reset",
                 MirrorChange::Reset => {
-                    return Err(self.violation(Rule::WatchWaste, "reset, although nothing was lost"));
+                    return Err(self.violation(Rule::WATCH_WASTE, "reset, although nothing was lost"));
                 }
                 MirrorChange::Clear(..) => "watcher received a range deletion",
                 MirrorChange::Row(_, siblings) if siblings.is_empty() => "watcher received a deletion",
@@ -171,7 +171,7 @@ impl SimWatcher {
             });
             if let (MirrorChange::Row(key, _), Some(contains)) = (change, &self.scope.contains) {
                 let outside =
-                    || self.violation(Rule::MirrorDiffers, &format!("{key:?} is outside the scope"));
+                    || self.violation(Rule::MIRROR_DIFFERS, &format!("{key:?} is outside the scope"));
                 let id = row_id(key).filter(|id| contains(*id)).ok_or_else(outside)?;
                 self.history.delivered.extend(self.read_mirror(id, poll));
             }

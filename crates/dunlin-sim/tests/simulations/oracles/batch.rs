@@ -1,6 +1,5 @@
 //! Verdicts on the atomicity of batches.
 
-use Rule::{AcknowledgedWriteLost, BatchTorn, LoggedBatchIncomplete, UnwrittenValue};
 use WriteOutcome::{Acknowledged, NotApplied, Unknown};
 use dunlin_check::oracle::{Rule, WriteOutcome};
 use dunlin_sim::oracle::{AtomicBatch, BatchGuarantees};
@@ -8,12 +7,18 @@ use dunlin_sim::oracle::{AtomicBatch, BatchGuarantees};
 #[test]
 fn verdicts_for_none_some_and_all_of_the_rows() {
     for (outcome, is_logged, sees_acknowledged, is_isolated, expected) in [
-        (Acknowledged(1), false, true, false, [Some(AcknowledgedWriteLost), Some(BatchTorn), None]),
-        (Acknowledged(1), false, false, true, [None, Some(BatchTorn), None]),
+        (
+            Acknowledged(1),
+            false,
+            true,
+            false,
+            [Some(Rule::ACKNOWLEDGED_WRITE_LOST), Some(Rule::BATCH_TORN), None],
+        ),
+        (Acknowledged(1), false, false, true, [None, Some(Rule::BATCH_TORN), None]),
         (Acknowledged(1), false, false, false, [None; 3]),
         (Unknown, false, true, false, [None; 3]),
-        (Unknown, true, true, true, [None, Some(LoggedBatchIncomplete), None]),
-        (NotApplied, true, false, false, [None, Some(UnwrittenValue), Some(UnwrittenValue)]),
+        (Unknown, true, true, true, [None, Some(Rule::LOGGED_BATCH_INCOMPLETE), None]),
+        (NotApplied, true, false, false, [None, Some(Rule::UNWRITTEN_VALUE), Some(Rule::UNWRITTEN_VALUE)]),
     ] {
         let batch = AtomicBatch { number: 0, rows: 2, is_logged, outcome };
         let guarantees = BatchGuarantees { sees_acknowledged, is_isolated };

@@ -1,7 +1,6 @@
 //! Hand-written histories of one row: each rule, and each exception to it.
 
 use ElementEffect::{Assign, DeleteColumn, DeleteRow, Put, Remove, RemoveIfRead};
-use Rule::{ElementLost, ElementResurrected, FilteredRowMissed, FilteredRowStale, WrongCount};
 use dunlin_check::oracle::{Rule, TableMode, WriteId, WriteOutcome};
 use dunlin_sim::oracle::*;
 
@@ -19,8 +18,8 @@ const Y: ElementAddress = ElementAddress { column: 'm', path: 1 };
 
 /// Verdicts on a result without and with an element.
 type Verdicts = [Option<Rule>; 2];
-const PRESENT: Verdicts = [Some(ElementLost), None];
-const ABSENT: Verdicts = [None, Some(ElementResurrected)];
+const PRESENT: Verdicts = [Some(Rule::ELEMENT_LOST), None];
+const ABSENT: Verdicts = [None, Some(Rule::ELEMENT_RESURRECTED)];
 const EITHER: Verdicts = [None, None];
 
 /// Returns a write that is acknowledged 5 ns after it began.
@@ -82,7 +81,10 @@ fn unknown_and_slow_writes_may_take_effect_at_any_time_or_never() {
     }
     let outcome = WriteOutcome::NotApplied;
     assert_eq!(first_element(LATEST, &[put, ElementWrite { outcome, ..write(30, DeleteRow) }]), PRESENT);
-    assert_eq!(first_element(LATEST, &[ElementWrite { outcome, ..put }]), [None, Some(Rule::UnwrittenValue)]);
+    assert_eq!(
+        first_element(LATEST, &[ElementWrite { outcome, ..put }]),
+        [None, Some(Rule::UNWRITTEN_VALUE)]
+    );
 }
 
 #[test]
@@ -104,7 +106,7 @@ fn sloppy_writes_are_required_only_after_convergence() {
     let (terms, writes) = (ElementAssumptions { sloppy: true, ..LATEST }, [write(20, Put(X))]);
     assert_eq!(first_element(terms, &writes), EITHER);
     let last = ElementRead { is_converged: true, ..query(&[], rows(&[])) };
-    assert_eq!(verdict(terms, &writes, last), Some(ElementLost));
+    assert_eq!(verdict(terms, &writes, last), Some(Rule::ELEMENT_LOST));
 }
 
 #[test]
@@ -133,7 +135,10 @@ fn elements_expire_within_the_clock_skew() {
         let put = ElementWrite { ttl: Some(ttl), ..write(20, Put(X)) };
         first_element(ElementAssumptions { clocks_apart, ..LATEST }, &[put])
     };
-    assert_eq!([70, 80, 95].map(|ttl| with(ttl, 0)), [[None, Some(Rule::ExpiredValueRead)], EITHER, PRESENT]);
+    assert_eq!(
+        [70, 80, 95].map(|ttl| with(ttl, 0)),
+        [[None, Some(Rule::EXPIRED_VALUE_READ)], EITHER, PRESENT]
+    );
     assert_eq!([70, 95].map(|ttl| with(ttl, u64::MAX)), [EITHER; 2]);
 }
 
@@ -141,17 +146,17 @@ fn elements_expire_within_the_clock_skew() {
 fn a_retried_element_is_in_each_sibling_at_most_once() {
     let writes = [ElementWrite { is_retried: true, ..write(20, Put(X)) }];
     assert_eq!(first_element(LATEST, &writes), PRESENT);
-    assert_eq!(verdict(SIBLINGS, &writes, query(&[], rows(&[&[0, 0]]))), Some(Rule::ElementRepeated));
+    assert_eq!(verdict(SIBLINGS, &writes, query(&[], rows(&[&[0, 0]]))), Some(Rule::ELEMENT_REPEATED));
     assert_eq!(verdict(SIBLINGS, &writes, query(&[], rows(&[&[0], &[0]]))), None);
-    assert_eq!(verdict(LATEST, &writes, query(&[], rows(&[&[0], &[0]]))), Some(Rule::SliceOrder));
+    assert_eq!(verdict(LATEST, &writes, query(&[], rows(&[&[0], &[0]]))), Some(Rule::SLICE_ORDER));
 }
 
 #[test]
 fn a_filter_reads_the_rows_that_it_omits() {
     let [concurrent, ordered] = [22, 30].map(|at| [write(20, Put(X)), write(at, Put(Y))]);
     let missed = || query(&[0, 1], rows(&[]));
-    assert_eq!(verdict(LATEST, &concurrent, missed()), Some(FilteredRowMissed));
-    assert_eq!(verdict(SIBLINGS, &ordered, missed()), Some(FilteredRowMissed));
+    assert_eq!(verdict(LATEST, &concurrent, missed()), Some(Rule::FILTERED_ROW_MISSED));
+    assert_eq!(verdict(SIBLINGS, &ordered, missed()), Some(Rule::FILTERED_ROW_MISSED));
     assert_eq!(verdict(SIBLINGS, &concurrent, missed()), None);
     assert_eq!(verdict(LATEST, &ordered[..1], missed()), None);
 }
@@ -160,18 +165,19 @@ fn a_filter_reads_the_rows_that_it_omits() {
 fn filtered_rows_are_current_and_match() {
     let [added, removed] = [Put(Y), Remove(X)].map(|change| [write(20, Put(X)), write(30, change)]);
     let old = |wanted| query(&[wanted], rows(&[&[0]]));
-    assert_eq!(verdict(LATEST, &removed, old(0)), Some(FilteredRowStale));
-    assert_eq!(verdict(LATEST, &added, old(0)), Some(FilteredRowStale));
+    assert_eq!(verdict(LATEST, &removed, old(0)), Some(Rule::FILTERED_ROW_STALE));
+    assert_eq!(verdict(LATEST, &added, old(0)), Some(Rule::FILTERED_ROW_STALE));
     assert_eq!(verdict(SIBLINGS, &added, old(0)), None);
-    assert_eq!(verdict(LATEST, &added, old(1)), Some(Rule::FilterMismatch));
+    assert_eq!(verdict(LATEST, &added, old(1)), Some(Rule::FILTER_MISMATCH));
 }
 
 #[test]
 fn a_count_is_between_the_certain_and_the_possible_rows() {
     let counts = |terms, deleted, wanted: &[WriteId]| {
         let writes = [write(20, Put(X)), write(deleted, DeleteRow)];
-        let is_valid =
-            |n: &usize| verdict(terms, &writes, query(wanted, ElementResult::Count(*n))) != Some(WrongCount);
+        let is_valid = |n: &usize| {
+            verdict(terms, &writes, query(wanted, ElementResult::Count(*n))) != Some(Rule::WRONG_COUNT)
+        };
         (0..3).filter(is_valid).collect::<Vec<_>>()
     };
     assert_eq!(counts(LATEST, 10, &[]), [1]);

@@ -20,8 +20,8 @@ fn only_a_reached_limit_ends_the_read_early() {
 
 #[test]
 fn misplaced_repeated_and_excess_rows_are_violations() {
-    assert_eq!(read(&[(4, "a"), (5, "b")], None), Err(Rule::SliceOrder));
-    assert_eq!(read(&[(6, "a")], None), Err(Rule::SliceOrder));
-    assert_eq!(read(&[(5, "a"), (5, "b"), (5, "a")], None), Err(Rule::SliceOrder));
-    assert_eq!(read(&[(5, "a"), (4, "b")], Some(1)), Err(Rule::SliceOrder));
+    assert_eq!(read(&[(4, "a"), (5, "b")], None), Err(Rule::SLICE_ORDER));
+    assert_eq!(read(&[(6, "a")], None), Err(Rule::SLICE_ORDER));
+    assert_eq!(read(&[(5, "a"), (5, "b"), (5, "a")], None), Err(Rule::SLICE_ORDER));
+    assert_eq!(read(&[(5, "a"), (4, "b")], Some(1)), Err(Rule::SLICE_ORDER));
 }

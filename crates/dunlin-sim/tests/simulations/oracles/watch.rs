@@ -59,7 +59,7 @@ fn a_watcher_may_skip_versions_but_neither_go_back_nor_stay_behind() {
         check_watchers(&history, &[watcher], TERMS, None).first().map(|violation| violation.rule)
     };
     assert_eq!(rules(&[&[1], &[1], &[]], &[]), None);
-    assert_eq!(rules(&[&[2], &[1]], &[1]), Some(Rule::WatchWentBack));
-    assert_eq!(rules(&[&[1], &[], &[1]], &[1]), Some(Rule::WatchWentBack));
-    assert_eq!(rules(&[], &[0]), Some(Rule::ChangeMissed));
+    assert_eq!(rules(&[&[2], &[1]], &[1]), Some(Rule::WATCH_WENT_BACK));
+    assert_eq!(rules(&[&[1], &[], &[1]], &[1]), Some(Rule::WATCH_WENT_BACK));
+    assert_eq!(rules(&[], &[0]), Some(Rule::CHANGE_MISSED));
 }
