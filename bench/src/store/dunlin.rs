@@ -80,7 +80,7 @@ impl Dunlin {
             definition: String::new(),
             dropped_columns: Vec::new(),
         };
-        engine.create_table(TABLE, table)?;
+        engine.create_tables([(TABLE, table)])?;
         // Start from the wall clock, so that version counters of an earlier process are never reused.
         let clock = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
         let workers = Workers::start(&engine)?;

@@ -108,12 +108,6 @@ impl NodeHandler {
         self.in_flight.lock().count
     }
 
-    /// Returns the number of additional requests that the handler can accept now.
-    pub fn available_permits(&self) -> usize {
-        let in_flight = self.in_flight.lock();
-        in_flight.quota.capacity().saturating_sub(in_flight.count)
-    }
-
     fn try_admit(&self) -> Option<Permit<'_>> {
         let RequestsInFlight { count, quota } = &mut *self.in_flight.lock();
         quota.has_room(*count).then(|| {
@@ -285,6 +279,15 @@ impl Dispatcher {
 /// own streaming as if clients were active.
 fn is_client_load(lane: Lane, request: &ReplicaRequest) -> bool {
     lane == Lane::Request && !matches!(request, ReplicaRequest::Ping)
+}
+
+#[cfg(feature = "testing")]
+impl NodeHandler {
+    /// Returns the number of additional requests that the handler can accept now.
+    pub fn available_permits(&self) -> usize {
+        let in_flight = self.in_flight.lock();
+        in_flight.quota.capacity().saturating_sub(in_flight.count)
+    }
 }
 
 #[cfg(test)]

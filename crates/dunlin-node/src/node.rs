@@ -21,7 +21,6 @@ use crate::worker_ports;
 use dunlin_cluster::Membership;
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::Identity;
-use dunlin_frontend::text::TextSession;
 use dunlin_query::admission::AdmissionStats;
 use dunlin_ranges::{RangeEvent, RangeFile, RangeStates, Ranges};
 use dunlin_repair::Repairer;
@@ -263,11 +262,6 @@ impl Node {
         &self.main().coordinator
     }
 
-    /// Creates a client session on the main worker.
-    pub fn session(&self) -> TextSession {
-        self.main().session()
-    }
-
     /// Spawns a background task that is aborted when the node stops.
     pub fn spawn_background(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.lock().push(self.runtime.spawn(name, Box::pin(work)));
@@ -365,6 +359,14 @@ impl Node {
     /// Returns the time since the node started.
     pub fn uptime(&self) -> Duration {
         self.runtime.mono().since(self.started)
+    }
+}
+
+#[cfg(feature = "testing")]
+impl Node {
+    /// Creates a client session on the main worker.
+    pub fn session(&self) -> dunlin_frontend::text::TextSession {
+        self.main().session()
     }
 }
 

@@ -1,5 +1,8 @@
 //! Translates the configuration into the settings of the node's components.
 
+#[cfg(feature = "testing")]
+mod small;
+
 use crate::config::{AuditSection, ClientSection, Config, ConfigError};
 use dunlin_cluster::{JoinMode, MembershipSettings};
 use dunlin_query::ClientSettings;
@@ -11,7 +14,7 @@ use dunlin_replication::hints::HintConfig;
 use dunlin_ring::Member;
 use dunlin_storage::EngineOptions;
 use dunlin_storage::parallel::Threads;
-use dunlin_store::{StoreMode, ThreadOptions};
+use dunlin_store::ThreadOptions;
 use dunlin_types::HostId;
 use std::io;
 use std::net::SocketAddr;
@@ -22,20 +25,21 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Lower bound of the adaptive statement concurrency limit, however high the latency.
 const STATEMENTS_MIN: usize = 64;
-/// Factor by which the simulator's block cache is smaller than the configured one.
-const INLINE_CACHE_DIVISOR: u64 = 256;
 
-/// Returns the storage engine's options. The simulator's store (`StoreMode::Inline`) gets small sizes, so
-/// that simulation reaches every size limit.
+/// Execution mode of the store's blocking work.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StoreMode {
+    /// Dedicated threads, with group commit.
+    Threads,
+    /// The runtime's blocking calls, on virtual time and with small sizes, for simulation.
+    #[cfg(feature = "testing")]
+    Inline,
+}
+
+/// Returns the storage engine's options.
 pub fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
     let archive_bytes_max = if config.storage.archive { config.storage.archive_size_max.0 } else { 0 };
     match mode {
-        StoreMode::Inline => {
-            let small = EngineOptions::small();
-            let block_cache_bytes =
-                small.block_cache_bytes.min(config.storage.block_cache_size.0 / INLINE_CACHE_DIVISOR);
-            EngineOptions { archive_bytes_max, block_cache_bytes, slice_tombstone_bytes: 64, ..small }
-        }
         StoreMode::Threads => EngineOptions {
             log_segment_bytes: config.storage.log_segment_size.0,
             log_bytes_max: config.storage.log_size_max.0,
@@ -48,6 +52,8 @@ pub fn engine(config: &Config, mode: StoreMode) -> EngineOptions {
             stopwatch: Some(crate::runtime::stopwatch),
             ..EngineOptions::default()
         },
+        #[cfg(feature = "testing")]
+        StoreMode::Inline => EngineOptions { archive_bytes_max, ..small::engine(config) },
     }
 }
 
@@ -73,18 +79,13 @@ pub fn hints(config: &Config) -> HintConfig {
     }
 }
 
-/// Returns the replication settings. The simulator's are small, like those of its [`engine`].
+/// Returns the replication settings.
 pub fn replication(config: &Config, mode: StoreMode) -> ReplicationConfig {
-    let mut defaults = ReplicationConfig::default();
-    if mode == StoreMode::Inline {
-        // Periods of two seconds, and chunks of two rows.
-        defaults.tombstone_period_bits = 21;
-        defaults.repair.chunk_bits = 1;
-        defaults.repair.page_records = 16;
-        defaults.repair.stream_page_bytes = 4 << 10;
-        defaults.scan_page_bytes = 1024;
-        defaults.fold_elements_min = 1;
-    }
+    let defaults = match mode {
+        StoreMode::Threads => ReplicationConfig::default(),
+        #[cfg(feature = "testing")]
+        StoreMode::Inline => small::replication(),
+    };
     ReplicationConfig {
         speculative_after: Duration::from_millis(config.replication.speculative_after_ms),
         repair: RepairConfig {

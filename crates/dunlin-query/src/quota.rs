@@ -36,11 +36,6 @@ impl Quota {
         Quota { share: self.share, borrowed: 0, pool: Arc::clone(&self.pool) }
     }
 
-    /// Returns the number of places that this worker could use now, if no other borrowed any more.
-    pub fn capacity(&self) -> usize {
-        self.share + self.borrowed + self.pool.load(Ordering::Relaxed)
-    }
-
     /// Returns whether a worker that uses `used` places may use one more, borrowing it if necessary.
     pub fn has_room(&mut self, used: usize) -> bool {
         if used >= self.share + self.borrowed {
@@ -68,5 +63,13 @@ impl Quota {
             self.pool.fetch_add(self.borrowed - kept, Ordering::Relaxed);
             self.borrowed = kept;
         }
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Quota {
+    /// Returns the number of places that this worker could use now, if no other borrowed any more.
+    pub fn capacity(&self) -> usize {
+        self.share + self.borrowed + self.pool.load(Ordering::Relaxed)
     }
 }

@@ -78,6 +78,7 @@ impl Default for EngineOptions {
     }
 }
 
+#[cfg(any(test, feature = "testing"))]
 impl EngineOptions {
     /// Returns options for tests and simulation, with small sizes that cause frequent flushes, compactions
     /// and segment switches.
@@ -91,7 +92,15 @@ impl EngineOptions {
             memtables_bytes_max: 4 << 20,
             block_bytes: 1024,
             block_cache_bytes: 1 << 20,
-            compaction: CompactionOptions::small(),
+            compaction: CompactionOptions {
+                level0_min: 4,
+                level_base_bytes: 128 << 10,
+                level_factor: 4,
+                file_bytes: 48 << 10,
+                small_bytes: 16 << 10,
+                margin_bytes: 16 << 10,
+                ..CompactionOptions::default()
+            },
             step_bytes: 32 << 10,
             ..EngineOptions::default()
         }
@@ -146,21 +155,6 @@ impl Default for CompactionOptions {
             purge_percent: 20,
             frozen_max: 6,
             margin_bytes: 64 << 20,
-        }
-    }
-}
-
-impl CompactionOptions {
-    /// Returns small sizes for tests and simulation; see [`EngineOptions::small`].
-    pub fn small() -> CompactionOptions {
-        CompactionOptions {
-            level0_min: 4,
-            level_base_bytes: 128 << 10,
-            level_factor: 4,
-            file_bytes: 48 << 10,
-            small_bytes: 16 << 10,
-            margin_bytes: 16 << 10,
-            ..CompactionOptions::default()
         }
     }
 }

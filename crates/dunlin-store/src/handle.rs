@@ -28,11 +28,6 @@ pub(super) trait StoreDriver: Send + Sync {
     /// Tells the driver's threads to end, without waiting for them.
     fn stop(&self) {}
 
-    /// Returns whether all work runs on the caller's runtime, as in a simulation.
-    fn is_inline(&self) -> bool {
-        false
-    }
-
     /// Waits, after [`StoreDriver::stop`], until no work is running and none can start. Fails if a thread has
     /// panicked.
     fn join(self: Arc<Self>) -> StoreFuture<()>;
@@ -71,8 +66,6 @@ impl Drop for StoreBackground {
 pub struct StoreHandle {
     pub(crate) core: Arc<StoreCore>,
     pub(crate) queue: Arc<CommitQueue>,
-    /// Result of [`StoreDriver::is_inline`], which saves each update in production a call of the runtime.
-    pub(crate) is_inline: bool,
     background: Arc<StoreBackground>,
 }
 
@@ -99,12 +92,7 @@ impl StoreHandle {
             runtime.spawn("store-commit", Box::pin(request_commits(runtime.clone(), Arc::clone(&queue)))),
         ];
         background.tasks.lock().extend(tasks);
-        Arc::new(StoreHandle {
-            core: Arc::clone(core),
-            queue,
-            is_inline: background.driver.is_inline(),
-            background,
-        })
+        Arc::new(StoreHandle { core: Arc::clone(core), queue, background })
     }
 
     /// Returns a handle on this store for another worker, which has this runtime. The store itself serves the

@@ -6,6 +6,7 @@ use super::commit_queue::CommitQueue;
 use super::disk::Disk;
 use super::handle::{StoreDriver, StoreHandle};
 use super::jobs::{EngineJob, JobQueue};
+use super::read_pool::{ReadWork, ThreadSource};
 use dunlin_ranges::Ranges;
 use dunlin_replication::replica::store::StoreFuture;
 use dunlin_storage::{Engine, MaintenanceLane};
@@ -133,11 +134,15 @@ impl InlineDriver {
     }
 }
 
-impl StoreDriver for InlineDriver {
-    fn is_inline(&self) -> bool {
-        true
+/// Runs reads as the runtime's blocking work, which takes virtual time in the simulator.
+impl ThreadSource for SharedRuntime {
+    fn execute(&self, work: ReadWork) {
+        // The work runs although its future is dropped.
+        drop(self.run_blocking(work));
     }
+}
 
+impl StoreDriver for InlineDriver {
     fn add_queue(&self) -> Arc<CommitQueue> {
         let committer = Arc::clone(&self.commit);
         self.core.add_queue(move || committer.notify_one())

@@ -1,6 +1,7 @@
 //! Bounded queue of jobs that wait for the disk and therefore run off the workers (invariant E2).
 
 use super::Mutex;
+#[cfg(any(test, feature = "testing"))]
 use super::atomic::{AtomicUsize, Ordering};
 use super::notifier::ThreadNotifier;
 use dunlin_replication::replica::store::StoreError;
@@ -22,6 +23,7 @@ type QueuedJob = (EngineJob, oneshot::Sender<Result<(), StoreError>>);
 pub(super) struct JobQueue {
     queue: Mutex<VecDeque<QueuedJob>>,
     /// Number of calls of [`JobQueue::run_next_in_turn`] whose job has not finished.
+    #[cfg(any(test, feature = "testing"))]
     turns: AtomicUsize,
     /// Notified when a job is added.
     pub(super) notifier: ThreadNotifier,
@@ -50,6 +52,16 @@ impl JobQueue {
         true
     }
 
+    /// Fails the queued jobs without running them.
+    pub(super) fn reject_all(&self) {
+        for (_, sender) in self.queue.lock().drain(..) {
+            let _ = sender.send(Err(StoreError::Stopping));
+        }
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl JobQueue {
     /// Like [`JobQueue::run_next`], for a queue without a thread of its own. If another caller is running a
     /// job, leaves the next one to it and returns.
     pub(super) fn run_next_in_turn(&self, engine: &Engine) {
@@ -57,13 +69,6 @@ impl JobQueue {
         while is_my_turn {
             self.run_next(engine);
             is_my_turn = self.turns.fetch_sub(1, Ordering::AcqRel) > 1;
-        }
-    }
-
-    /// Fails the queued jobs without running them.
-    pub(super) fn reject_all(&self) {
-        for (_, sender) in self.queue.lock().drain(..) {
-            let _ = sender.send(Err(StoreError::Stopping));
         }
     }
 }

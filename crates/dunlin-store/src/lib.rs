@@ -13,6 +13,7 @@ mod disk;
 mod filter;
 mod handle;
 mod index_step;
+#[cfg(any(test, feature = "testing"))]
 mod inline;
 mod jobs;
 #[cfg(test)]
@@ -57,15 +58,6 @@ pub use large::LargeRecords;
 pub use read_pool::{ReadPool, ReadPoolStats, ReadPriority};
 pub use snapshot_ranges::snapshot_ranges;
 pub use threaded::ThreadOptions;
-
-/// Execution mode of the store's blocking work.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum StoreMode {
-    /// Dedicated threads, with group commit.
-    Threads,
-    /// The runtime's blocking calls, on virtual time and with small buffers, for simulation.
-    Inline,
-}
 
 /// Returns the directory of a table's files, relative to the data directory.
 pub fn table_directory(keyspace: &str, table: &str) -> String {

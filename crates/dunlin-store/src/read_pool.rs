@@ -65,14 +65,6 @@ pub(super) trait ThreadSource: Send + Sync {
     fn yield_now(&self) {}
 }
 
-/// Runs reads as the runtime's blocking work, which takes virtual time in the simulator.
-impl ThreadSource for SharedRuntime {
-    fn execute(&self, work: ReadWork) {
-        // The work runs although its future is dropped.
-        drop(self.run_blocking(work));
-    }
-}
-
 /// Pool of threads for engine reads that may wait for the disk. Cheap to clone.
 #[derive(Clone)]
 pub struct ReadPool(Arc<Pool>);

@@ -400,9 +400,9 @@ impl ReplicaStore for StoreHandle {
     }
 }
 
-/// Lets the simulator pretend that the record of an update is not in memory.
+/// Lets the simulator pretend that the record of an update is not in memory. Costs production nothing.
 fn simulate_miss(store: &StoreHandle) -> Result<(), StoreError> {
-    let misses = store.is_inline && store.core.runtime.buggify("store_update_misses");
+    let misses = cfg!(feature = "testing") && store.core.runtime.buggify("store_update_misses");
     if misses { Err(StoreError::NotInMemory) } else { Ok(()) }
 }
 

@@ -64,15 +64,6 @@ impl TextSession {
         self.ended
     }
 
-    /// Executes one statement; a trailing `;` is allowed. Not cancel-safe: a write may still be applied after
-    /// the future is dropped.
-    pub async fn execute(&mut self, text: &str) -> CqlReply {
-        match self.prepare(text).await {
-            Ok(prepared) => self.run(prepared).await,
-            Err(error) => error_reply(error),
-        }
-    }
-
     /// Returns an overload error if admission control would reject the statement, so that it need not be
     /// parsed. Inspects only its first keyword.
     pub fn shed(&self, text: &str) -> Option<QueryError> {
@@ -290,4 +281,16 @@ fn parse_and_plan(
             error.into()
         }
     })
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl TextSession {
+    /// Executes one statement; a trailing `;` is allowed. Not cancel-safe: a write may still be applied after
+    /// the future is dropped.
+    pub async fn execute(&mut self, text: &str) -> CqlReply {
+        match self.prepare(text).await {
+            Ok(prepared) => self.run(prepared).await,
+            Err(error) => error_reply(error),
+        }
+    }
 }

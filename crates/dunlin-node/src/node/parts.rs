@@ -2,11 +2,11 @@
 
 use crate::certificates::Certificates;
 use crate::config::{Config, ConfigError};
+use crate::settings::StoreMode;
 use dunlin_cluster::identity::IdentityError;
 use dunlin_cluster::{JoinMode, MembershipError, NameResolver};
 use dunlin_storage::EngineError;
 use dunlin_storage::fs::Fs;
-use dunlin_store::StoreMode;
 use dunlin_transport::Transport;
 use dunlin_transport::routing::WorkerRoutes;
 use dunlin_types::runtime::SharedRuntime;

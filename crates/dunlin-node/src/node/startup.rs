@@ -3,7 +3,7 @@
 use super::parts::{NodeParts, StartError, WorkerParts};
 use crate::config::Config;
 use crate::maintenance::snapshot_metadata::purge_horizons;
-use crate::settings;
+use crate::settings::{self, StoreMode};
 use crate::tables::{self, EngineTables};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
@@ -19,7 +19,7 @@ use dunlin_replication::readiness::Readiness;
 use dunlin_storage::fs::{Fs, create_dirs};
 use dunlin_storage::state_file::StateFile;
 use dunlin_storage::{Engine, EngineError};
-use dunlin_store::{Disk, StoreHandle, StoreMode};
+use dunlin_store::{Disk, StoreHandle};
 use dunlin_types::runtime::{SharedRuntime, wait_confirmed};
 use dunlin_types::{HlcClock, Micros, MonoTime};
 use std::io;
@@ -107,6 +107,7 @@ impl LocalData {
                 StoreHandle::start_threaded(engine, ranges.clone(), disk, runtime, settings::threads(config))
                     .map_err(StartError::Threads)?
             }
+            #[cfg(feature = "testing")]
             StoreMode::Inline => StoreHandle::start_inline(engine, ranges.clone(), disk, runtime),
         };
         let hints = HintStore::open(fs.clone(), runtime.clone(), settings::hints(config))

@@ -7,7 +7,6 @@ use crate::observability::metrics::RequestMetrics;
 use crate::settings;
 use dunlin_cluster::Membership;
 use dunlin_cql::operation::SchemaChange;
-use dunlin_frontend::text::TextSession;
 use dunlin_query::quota::Quota;
 use dunlin_query::{ClientBackend, ClientServices, TableAccess};
 use dunlin_repair::{Repairer, Responder};
@@ -103,10 +102,13 @@ impl Worker {
         }
         workers
     }
+}
 
+#[cfg(feature = "testing")]
+impl Worker {
     /// Creates a client session on this worker.
-    pub fn session(&self) -> TextSession {
-        TextSession::new(self.clients.clone())
+    pub fn session(&self) -> dunlin_frontend::text::TextSession {
+        dunlin_frontend::text::TextSession::new(self.clients.clone())
     }
 }
 

@@ -31,7 +31,6 @@ use dunlin_node::runtime::run_worker;
 use dunlin_node::{Node, NodeParts, settings};
 use dunlin_query::{ClientServices, FileSecret};
 use dunlin_storage::fs::OsFs;
-use dunlin_store::StoreMode;
 use futures::future::join_all;
 use signals::{ShutdownSignal, SighupHandler};
 use std::net::SocketAddr;
@@ -173,7 +172,7 @@ impl Server {
             certificates: Arc::new(certificates),
             workers: workers.parts(),
             fs: Arc::new(fs),
-            store_mode: StoreMode::Threads,
+            store_mode: settings::StoreMode::Threads,
             names: Arc::new(resolve::SystemResolver),
             entry,
         })?;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dunlin_cluster::message::MembershipMessage;
 use dunlin_node::WorkerParts;
 use dunlin_node::runtime::TokioRuntime;
-use dunlin_store::StoreMode;
+use dunlin_node::settings::StoreMode;
 use dunlin_testkit::executor::{MachineId, SimRuntime, SimWorld};
 use dunlin_testkit::network::{LinkState, Network, NetworkConditions, SimTransport};
 use dunlin_transport::{Handler, Incoming, Lane};

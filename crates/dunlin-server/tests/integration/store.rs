@@ -2,11 +2,12 @@
 #![allow(clippy::unwrap_used, reason = "test code may unwrap")]
 
 use dunlin_node::runtime::TokioRuntime;
+use dunlin_node::settings::StoreMode;
 use dunlin_ranges::purge::{ExchangeId, ExchangeRole};
 use dunlin_ranges::{RangeEvent, Ranges};
 use dunlin_replication::replica::store::{ReplicaStore, StoreError, TokenRecords};
 use dunlin_storage::{Engine, EngineOptions};
-use dunlin_store::{Disk, StoreHandle, StoreMode, ThreadOptions, table_options};
+use dunlin_store::{Disk, StoreHandle, ThreadOptions, table_options};
 use dunlin_testcluster::{FaultyStore, conformance};
 use dunlin_testkit::engine::EngineExt;
 use dunlin_testkit::fs::{FsFault, MemFs};

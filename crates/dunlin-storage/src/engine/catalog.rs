@@ -11,17 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Engine {
-    /// Creates a table, durably. If the id already exists, the table keeps its data and directory and takes
-    /// the new options. The id of a dropped table must not be reused.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the catalog cannot be written.
-    pub fn create_table(&self, id: TableId, options: TableOptions) -> Result<(), EngineError> {
-        self.create_tables([(id, options)])
-    }
-
-    /// Creates or alters several tables with one catalog write; see [`Engine::create_table`].
+    /// Creates tables, durably and with one catalog write. If an id already exists, the table keeps its data and
+    /// directory and takes the new options. The id of a dropped table must not be reused.
     ///
     /// # Errors
     ///
@@ -138,5 +129,17 @@ impl Engine {
         })?;
         *catalog = changed;
         Ok(())
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Engine {
+    /// Calls [`Engine::create_tables`] for one table.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog cannot be written.
+    pub fn create_table(&self, id: TableId, options: TableOptions) -> Result<(), EngineError> {
+        self.create_tables([(id, options)])
     }
 }

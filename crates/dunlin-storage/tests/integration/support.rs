@@ -83,7 +83,7 @@ pub fn tiny() -> EngineOptions {
             file_bytes: 4 << 10,
             small_bytes: 2 << 10,
             margin_bytes: 0,
-            ..CompactionOptions::small()
+            ..EngineOptions::small().compaction
         },
         ..EngineOptions::small()
     }
