@@ -17,4 +17,4 @@ pub mod settings;
 pub mod tables;
 pub mod worker_ports;
 
-pub use node::{Node, NodeParts, StartError, Worker, WorkerParts, load_bytes};
+pub use node::{Node, NodeParts, Worker, WorkerParts, load_bytes};

@@ -4,7 +4,7 @@ mod parts;
 mod startup;
 mod worker;
 
-pub use parts::{NodeParts, StartError, WorkerParts};
+pub use parts::{NodeParts, WorkerParts};
 pub use worker::Worker;
 
 use crate::certificates::Certificates;
@@ -18,6 +18,7 @@ use crate::observability::metrics::Metrics;
 use crate::observability::siblings;
 use crate::settings::VERSION;
 use crate::worker_ports;
+use anyhow::Context as _;
 use dunlin_cluster::Membership;
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::Identity;
@@ -103,10 +104,11 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, the data directory or its contents cannot be used, or the
-    /// store's threads cannot be started.
-    pub fn start(mut parts: NodeParts) -> Result<Arc<Node>, StartError> {
-        let clocks = ClusterClock::new(parts.workers.first().ok_or(StartError::NoWorker)?.runtime.clone());
+    /// Fails, with a message for the operator, if the configuration is invalid, the data directory or its contents
+    /// cannot be used, or the store's threads cannot be started.
+    pub fn start(mut parts: NodeParts) -> anyhow::Result<Arc<Node>> {
+        let main = parts.workers.first().context("a node needs at least one worker")?;
+        let clocks = ClusterClock::new(main.runtime.clone());
         for worker in &mut parts.workers {
             worker.runtime = clocks.for_worker(worker.runtime.clone());
         }

@@ -1,16 +1,13 @@
-//! The dependencies that a node starts from, and the errors that prevent a start.
+//! The dependencies that a node starts from.
 
 use crate::certificates::Certificates;
-use crate::config::{Config, ConfigError};
+use crate::config::Config;
 use crate::settings::StoreMode;
-use dunlin_cluster::identity::IdentityError;
-use dunlin_cluster::{JoinMode, MembershipError, NameResolver};
-use dunlin_storage::EngineError;
+use dunlin_cluster::{JoinMode, NameResolver};
 use dunlin_storage::fs::Fs;
 use dunlin_transport::Transport;
 use dunlin_transport::routing::WorkerRoutes;
 use dunlin_types::runtime::SharedRuntime;
-use std::io;
 use std::sync::Arc;
 
 /// Dependencies needed to start a node. The node's own addresses in the configuration must be IP literals;
@@ -54,46 +51,4 @@ pub struct WorkerParts {
     /// Transport for communicating with other nodes. The main worker's has the node's internode address, and
     /// each other one a port of its own on the same IP address.
     pub transport: Arc<dyn Transport>,
-}
-
-/// Error that prevents a node from starting.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StartError {
-    /// The configuration is invalid.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// [`NodeParts::workers`] is empty.
-    #[error("a node needs at least one worker")]
-    NoWorker,
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The storage engine cannot be opened.
-    #[error("cannot open the store in {dir}: {source}")]
-    Store {
-        /// The data directory.
-        dir: String,
-        /// Underlying engine error.
-        source: EngineError,
-    },
-    /// A file with the node's own state cannot be read, written or checked against its digest.
-    #[error("cannot start the node: failed to {action} in data directory {dir}: {source}")]
-    StateFile {
-        /// Operation that failed, with the files and their purpose.
-        action: &'static str,
-        /// The data directory.
-        dir: String,
-        /// Underlying I/O error.
-        source: io::Error,
-    },
-    /// The stored token ring or schema cannot be loaded.
-    #[error(transparent)]
-    Membership(#[from] MembershipError),
-    /// The hint store cannot be opened.
-    #[error("cannot open the hint store: {0}")]
-    Hints(io::Error),
-    /// The store's threads cannot be started.
-    #[error("cannot start the store's threads: {0}")]
-    Threads(io::Error),
 }

@@ -1,10 +1,11 @@
 //! The phases of a node's start, in order: the data directory, membership, replication.
 
-use super::parts::{NodeParts, StartError, WorkerParts};
+use super::parts::{NodeParts, WorkerParts};
 use crate::config::Config;
 use crate::maintenance::snapshot_metadata::purge_horizons;
 use crate::settings::{self, StoreMode};
 use crate::tables::{self, EngineTables};
+use anyhow::{Result, anyhow};
 use dunlin_cluster::clocks::ClusterClock;
 use dunlin_cluster::identity::{self, Identity};
 use dunlin_cluster::{ClusterFiles, Membership, MembershipParts, RunLog, TIME_FILE, find_replaced_files};
@@ -53,10 +54,7 @@ pub(super) struct LocalData {
 impl LocalData {
     /// Locks the data directory, replays the commit log and starts the store. Also returns what membership
     /// takes over: the node's start history, the ring and the schema. `now` dates the restores that it finds.
-    pub(super) fn open(
-        parts: &NodeParts,
-        now: Micros,
-    ) -> Result<(LocalData, RunLog, ClusterFiles), StartError> {
+    pub(super) fn open(parts: &NodeParts, now: Micros) -> Result<(LocalData, RunLog, ClusterFiles)> {
         let NodeParts { config, fs, .. } = parts;
         let runtime = &parts.workers[0].runtime;
         let dir = &config.node.data_dir;
@@ -105,13 +103,13 @@ impl LocalData {
         let store = match parts.store_mode {
             StoreMode::Threads => {
                 StoreHandle::start_threaded(engine, ranges.clone(), disk, runtime, settings::threads(config))
-                    .map_err(StartError::Threads)?
+                    .map_err(|error| anyhow!("cannot start the store's threads: {error}"))?
             }
             #[cfg(feature = "testing")]
             StoreMode::Inline => StoreHandle::start_inline(engine, ranges.clone(), disk, runtime),
         };
         let hints = HintStore::open(fs.clone(), runtime.clone(), settings::hints(config))
-            .map_err(StartError::Hints)?;
+            .map_err(|error| anyhow!("cannot open the hint store: {error}"))?;
         Ok((
             LocalData { readiness, identity, started, ranges, store, hints, replaced_files, trees },
             runs,
@@ -128,7 +126,7 @@ impl LocalData {
         clocks: Arc<ClusterClock>,
         runs: RunLog,
         files: ClusterFiles,
-    ) -> Result<Arc<Membership>, StartError> {
+    ) -> Result<Arc<Membership>> {
         let NodeParts { config, fs, certificates, names, entry, .. } = parts;
         let WorkerParts { runtime, transport } = &parts.workers[0];
         let LocalData { readiness, identity, ranges, store, .. } = self;
@@ -218,12 +216,7 @@ impl LocalData {
 }
 
 /// Invariant R15: records the tables whose files were replaced by another copy as lost, and then accepts those files.
-fn lose_replaced_tables(
-    parts: &NodeParts,
-    engine: &Engine,
-    ranges: &Ranges,
-    now: Micros,
-) -> Result<(), StartError> {
+fn lose_replaced_tables(parts: &NodeParts, engine: &Engine, ranges: &Ranges, now: Micros) -> Result<()> {
     let NodeParts { config, fs, .. } = parts;
     let runtime = &parts.workers[0].runtime;
     for table in engine.replaced_tables() {
@@ -258,12 +251,13 @@ pub(super) async fn correct_restore_times(
     }
 }
 
-fn file_error(config: &Config, action: &'static str) -> impl FnOnce(io::Error) -> StartError {
-    move |source| StartError::StateFile { action, dir: config.node.data_dir.display().to_string(), source }
+fn file_error(config: &Config, action: &'static str) -> impl FnOnce(io::Error) -> anyhow::Error {
+    let dir = config.node.data_dir.display();
+    move |error| anyhow!("cannot start the node: failed to {action} in data directory {dir}: {error}")
 }
 
-fn store_error(config: &Config, source: EngineError) -> StartError {
-    StartError::Store { dir: config.node.data_dir.display().to_string(), source }
+fn store_error(config: &Config, error: EngineError) -> anyhow::Error {
+    anyhow!("cannot open the store in {}: {error}", config.node.data_dir.display())
 }
 
 /// Request ids of recent writes, kept across a clean shutdown so that a retry is not applied twice.

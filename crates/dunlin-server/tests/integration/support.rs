@@ -94,12 +94,7 @@ pub fn start_to_bootstrap(hub: &Arc<Hub>, config: Config, i: u16, names: Arc<dyn
 /// # Errors
 ///
 /// Returns the node's startup error.
-pub fn try_start(
-    hub: &Arc<Hub>,
-    fs: &MemFs,
-    config: Config,
-    i: u16,
-) -> Result<Arc<Node>, dunlin_node::StartError> {
+pub fn try_start(hub: &Arc<Hub>, fs: &MemFs, config: Config, i: u16) -> anyhow::Result<Arc<Node>> {
     start_node(hub, Arc::new(fs.clone()), config, i, default_join_mode(i), Arc::new(NoNameResolver))
 }
 
@@ -144,7 +139,7 @@ fn start_node(
     i: u16,
     join_mode: JoinMode,
     names: Arc<dyn NameResolver>,
-) -> Result<Arc<Node>, dunlin_node::StartError> {
+) -> anyhow::Result<Arc<Node>> {
     let node = Node::start(NodeParts {
         workers: hub.add_machine(&config.node.name, address(i), 1),
         config,
