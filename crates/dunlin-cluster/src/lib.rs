@@ -29,7 +29,7 @@ pub use data_directory::{ClusterFiles, find_replaced_files, load_chain};
 pub use discovery::seeds::NameResolver;
 pub use error::{MembershipError, MetadataError};
 pub use layout::store::OperateError;
-pub use layout::streaming::{RangeStreamer, StreamProgress, SyncProgress};
+pub use layout::streaming::{RangeStreamer, StreamProgress};
 pub use layout::topology::Topology;
 pub use membership::Membership;
 pub use membership::gossip::Gossiper;

@@ -4,7 +4,9 @@ use anyhow::{Context, bail};
 use dunlin_admin::SnapshotMetadata;
 use dunlin_ring::LayoutChain;
 use dunlin_storage::fs::{Fs, LockGuard, OsFs, read_file};
-use dunlin_storage::{DirectoryScrub, EngineOptions, format, scrub_directory, snapshot};
+use dunlin_storage::{
+    DirectoryScrub, EngineOptions, FileLoss, LostRegion, format, scrub_directory, snapshot,
+};
 use dunlin_types::Micros;
 use serde::Serialize;
 use std::io::ErrorKind;
@@ -44,15 +46,6 @@ pub struct OfflineScrub {
     corruption: Vec<LostRegion>,
     set_aside: Vec<String>,
     next: String,
-}
-
-/// A missing file, or a corrupt region of one.
-#[derive(Debug, Serialize)]
-struct LostRegion {
-    file: String,
-    offset: u64,
-    length_bytes: Option<u64>,
-    what: String,
 }
 
 /// Restores a stopped node's data directory from a snapshot.
@@ -158,10 +151,13 @@ pub fn scrub(dir: &Path) -> anyhow::Result<OfflineScrub> {
     let DirectoryScrub { files, log } =
         scrub_directory(&fs, &EngineOptions::default()).with_context(|| format!("in {}", dir.display()))?;
     let set_aside = files.iter().filter_map(|f| f.quarantined.clone()).chain(log.quarantined).collect();
-    let in_tables = files.into_iter().map(|f| (f.file, 0, None, f.what.to_owned()));
-    let in_log = log.corruption.into_iter().map(|d| (d.file, d.offset, d.bytes, d.what));
-    let region = |(file, offset, length_bytes, what)| LostRegion { file, offset, length_bytes, what };
-    let corruption: Vec<_> = in_tables.chain(in_log).map(region).collect();
+    let whole = |FileLoss { file, what, .. }| LostRegion {
+        file,
+        offset: 0,
+        length_bytes: None,
+        what: what.to_owned(),
+    };
+    let corruption: Vec<_> = files.into_iter().map(whole).chain(log.corruption).collect();
     let next = match corruption.is_empty() {
         true => "no files are missing and the commit log is intact, so nothing was changed; to check the \
              contents of SSTables, start the node and run `nodetool scrub`"

@@ -77,7 +77,7 @@ mod sstable;
 pub mod state_file;
 mod terms;
 
-pub use commit_log::scrub::{LogCorruption, LogScrub};
+pub use commit_log::scrub::{LogScrub, LostRegion};
 pub use commit_log::{LogHistory, LogStatistics};
 pub use compaction::CompactionReason;
 pub use compaction::purge::PurgeRule;

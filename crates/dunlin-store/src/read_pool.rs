@@ -3,6 +3,7 @@
 //! The pool decides which reads run and in which order. A [`ThreadSource`] provides the threads, so the
 //! simulator runs the same code as production.
 
+use dunlin_admin::ReadQueueStats;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineError, ReadMode};
 use dunlin_types::runtime::SharedRuntime;
@@ -36,21 +37,6 @@ pub enum ReadPriority {
     /// A read for repair, streaming, a table scan or maintenance. It does not fill the block cache, and such
     /// reads together use at most a quarter of the threads.
     Background,
-}
-
-/// State and counters of the reads of one priority.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ReadPoolStats {
-    /// Number of reads that are running.
-    pub active: usize,
-    /// Number of reads that wait for a thread.
-    pub pending: usize,
-    /// Number of reads that have run.
-    pub completed: u64,
-    /// Number of reads that were rejected because the queue was full.
-    pub rejected: u64,
-    /// Number of queued reads that were dropped because their caller had stopped waiting.
-    pub dropped: u64,
 }
 
 /// Work that occupies one of the pool's threads: a read, and then the queued ones.
@@ -115,7 +101,7 @@ impl Drop for UndeliveredResult {
 struct Queue {
     /// Reads that wait for a thread.
     waiting: VecDeque<Read>,
-    stats: ReadPoolStats,
+    stats: ReadQueueStats,
 }
 
 /// A read, which is given the pool, or `None` if the queue is full. Returns whether it ran.
@@ -236,7 +222,7 @@ impl ReadPool {
         let starts = queues.may_start(priority, pool.threads_max);
         let queue = queues.of(priority);
         if starts {
-            queue.stats.active += 1;
+            queue.stats.running += 1;
             pool.unlock(queues);
             pool.start(priority, read);
         } else if queue.waiting.len() < QUEUED_MAX {
@@ -250,27 +236,31 @@ impl ReadPool {
     }
 
     /// Returns the state and counters of the reads of one priority.
-    pub fn stats(&self, priority: ReadPriority) -> ReadPoolStats {
+    pub fn stats(&self, priority: ReadPriority) -> ReadQueueStats {
+        let task = match priority {
+            ReadPriority::Client => "client-reads",
+            ReadPriority::Background => "background-reads",
+        };
         let mut queues = self.0.queues.lock();
         let queue = queues.of(priority);
-        ReadPoolStats { pending: queue.waiting.len(), ..queue.stats }
+        ReadQueueStats { task: task.to_owned(), pending: queue.waiting.len(), ..queue.stats }
     }
 }
 
 impl Pool {
-    /// Gives a thread to a read that counts as active.
+    /// Gives a thread to a read that counts as running.
     fn start(self: &Arc<Self>, priority: ReadPriority, read: Read) {
         let pool = Arc::clone(self);
         self.thread_source.execute(Box::new(move || pool.work(priority, read)));
     }
 
-    /// Runs a read that counts as active, and then queued reads until none may start.
+    /// Runs a read that counts as running, and then queued reads until none may start.
     fn work(self: &Arc<Self>, mut priority: ReadPriority, read: Read) {
         let mut ran = read(Some(self));
         loop {
             let mut queues = self.queues.lock();
             let stats = &mut queues.of(priority).stats;
-            stats.active -= 1;
+            stats.running -= 1;
             stats.completed += u64::from(ran);
             stats.dropped += u64::from(!ran);
             let next = queues.start_next(priority, self.threads_max);
@@ -290,8 +280,8 @@ impl Pool {
                 "a read is queued only while it may not start"
             );
         }
-        debug_assert!(queues.client.stats.active + queues.background.stats.active <= self.threads_max);
-        self.client_reads.store(queues.client.stats.active + queues.client.waiting.len(), Ordering::Relaxed);
+        debug_assert!(queues.client.stats.running + queues.background.stats.running <= self.threads_max);
+        self.client_reads.store(queues.client.stats.running + queues.client.waiting.len(), Ordering::Relaxed);
     }
 }
 
@@ -304,18 +294,18 @@ impl ReadQueues {
     }
 
     fn may_start(&self, priority: ReadPriority, threads_max: usize) -> bool {
-        let background = self.background.stats.active;
-        self.client.stats.active + background < threads_max
+        let background = self.background.stats.running;
+        self.client.stats.running + background < threads_max
             && self.undelivered_bytes < UNDELIVERED_BYTES_MAX
             && (priority == ReadPriority::Client || background < threads_max.div_ceil(4))
     }
 
-    /// Takes the read that a thread should run after one of priority `last`, and counts it as active. Clients
+    /// Takes the read that a thread should run after one of priority `last`, and counts it as running. Clients
     /// come first, except that they cannot take the last thread from background reads: repair must go on under
     /// any load. A single thread alternates.
     fn start_next(&mut self, last: ReadPriority, threads_max: usize) -> Option<(ReadPriority, Read)> {
-        let are_clients_served = self.client.stats.active > 0 || last == ReadPriority::Client;
-        let order = match self.background.stats.active == 0 && are_clients_served {
+        let are_clients_served = self.client.stats.running > 0 || last == ReadPriority::Client;
+        let order = match self.background.stats.running == 0 && are_clients_served {
             true => [ReadPriority::Background, ReadPriority::Client],
             false => [ReadPriority::Client, ReadPriority::Background],
         };
@@ -325,7 +315,7 @@ impl ReadQueues {
             }
             let queue = self.of(priority);
             let read = queue.waiting.pop_front()?;
-            queue.stats.active += 1;
+            queue.stats.running += 1;
             Some((priority, read))
         })
     }

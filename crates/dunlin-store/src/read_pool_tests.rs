@@ -1,6 +1,7 @@
 //! Tests of the read pool's order and limits, on a runtime whose threads run only when the test says so.
 
-use super::read_pool::{ReadPool, ReadPoolStats, ReadPriority, UNDELIVERED_BYTES_MAX};
+use super::read_pool::{ReadPool, ReadPriority, UNDELIVERED_BYTES_MAX};
+use dunlin_admin::ReadQueueStats;
 use dunlin_replication::replica::store::StoreError;
 use dunlin_storage::{Engine, EngineOptions, ReadMode};
 use dunlin_testkit::fs::MemFs;
@@ -98,7 +99,7 @@ impl PoolTest {
 fn background_reads_get_a_quarter_of_the_threads_and_wait_for_clients() {
     let test = PoolTest::new(8);
     let mut reads = test.submit("ABCabcdefgh");
-    let state = |priority| (test.pool.stats(priority).active, test.pool.stats(priority).pending);
+    let state = |priority| (test.pool.stats(priority).running, test.pool.stats(priority).pending);
     assert_eq!((state(ReadPriority::Background), state(ReadPriority::Client)), ((2, 1), (6, 2)));
     assert_eq!(test.runtime.threads.lock().len(), 8);
     assert_eq!(test.pool.worker_mode(), ReadMode::Memory, "a busy pool turns the page cache probe off");
@@ -129,7 +130,8 @@ fn abandoned_reads_are_dropped_unread() {
     drop(test.submit("bc"));
     let _last = test.submit("d");
     assert_eq!(test.run_thread(), "ad");
-    let stats = ReadPoolStats { completed: 2, dropped: 2, ..ReadPoolStats::default() };
+    let stats =
+        ReadQueueStats { task: "client-reads".into(), completed: 2, dropped: 2, ..Default::default() };
     assert_eq!(test.pool.stats(ReadPriority::Client), stats);
 }
 

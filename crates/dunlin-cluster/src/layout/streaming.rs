@@ -86,17 +86,6 @@ impl FromStr for StreamProgress {
     }
 }
 
-/// Progress of the streaming of the ranges that this node gains in a topology change.
-#[derive(Clone, Debug)]
-pub struct SyncProgress {
-    /// Version of the new ring layout for which data is being streamed.
-    pub version: u64,
-    /// Time at which streaming started.
-    pub started: MonoTime,
-    /// Detailed transfer progress, or `None` before the first range.
-    pub transfer: Option<TransferProgress>,
-}
-
 /// Streams the token ranges that this node gains in a topology change, then records that it has finished so
 /// that the change can complete.
 pub struct RangeStreamer {
@@ -105,7 +94,7 @@ pub struct RangeStreamer {
     /// Performs the range transfers. Set after construction, because the repairer itself depends on the
     /// membership service.
     pub(crate) repairer: OnceLock<Arc<Repairer>>,
-    progress: Mutex<Option<SyncProgress>>,
+    progress: Mutex<Option<(MonoTime, TransferProgress)>>,
 }
 
 impl RangeStreamer {
@@ -118,8 +107,8 @@ impl RangeStreamer {
         })
     }
 
-    /// Returns this node's streaming progress, or `None` if it is not streaming.
-    pub fn sync_progress(&self) -> Option<SyncProgress> {
+    /// Returns the time at which streaming to this node started, and its progress; `None` if it is not streaming.
+    pub fn sync_progress(&self) -> Option<(MonoTime, TransferProgress)> {
         self.progress.lock().clone()
     }
 
@@ -139,7 +128,7 @@ impl RangeStreamer {
             let started = self.core.runtime.mono();
             let last_announced = Mutex::new((started, StreamProgress::default()));
             let progress = |p: &TransferProgress| {
-                *self.progress.lock() = Some(SyncProgress { version, started, transfer: Some(p.clone()) });
+                *self.progress.lock() = Some((started, p.clone()));
                 let now = self.core.runtime.mono();
                 let (at, last) = *last_announced.lock();
                 if last.is_outdated(p, now.since(at)) {
@@ -249,8 +238,8 @@ impl RangeStreamer {
         }
         *self.progress.lock() = None;
         let Some(layout) = wanted else { return };
-        let started = self.core.runtime.mono();
-        *self.progress.lock() = Some(SyncProgress { version: layout.version, started, transfer: None });
+        let nothing_yet = TransferProgress { version: layout.version, ..TransferProgress::default() };
+        *self.progress.lock() = Some((self.core.runtime.mono(), nothing_yet));
         let digest = layout.digest();
         let task = self.core.runtime.spawn("transfer", Box::pin(Arc::clone(self).sync(layout)));
         state.syncing = Some((digest, task));

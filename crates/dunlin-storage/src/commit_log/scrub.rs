@@ -19,16 +19,15 @@ use std::io;
 /// Quarantine directory for corrupt segments.
 const QUARANTINE_DIR: &str = "commitlog/quarantine";
 
-/// Unreadable region of the commit log.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct LogCorruption {
+/// A missing file, or an unreadable region of one.
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
+pub struct LostRegion {
     /// Path of the file before the scrub, relative to the data directory.
     pub file: String,
     /// Byte offset at which the region starts.
     pub offset: u64,
     /// Length of the region in bytes; `None` if a whole file is missing.
-    pub bytes: Option<u64>,
+    pub length_bytes: Option<u64>,
     /// Description of the problem.
     pub what: String,
 }
@@ -42,7 +41,7 @@ pub struct LogScrub {
     /// Number of readable records, which are kept if the log is rewritten.
     pub records: u64,
     /// Regions that were dropped. If empty, the log is intact and was not modified.
-    pub corruption: Vec<LogCorruption>,
+    pub corruption: Vec<LostRegion>,
     /// Paths of the quarantined corrupt segments.
     pub quarantined: Vec<String>,
     /// Whether synced writes that are in no SSTable may be lost. If so, the node must take a new identity in
@@ -117,7 +116,7 @@ impl LogScrubber<'_> {
     fn report_corruption(&mut self, file: String, offset: u64, bytes: Option<u64>, what: &str, end: u64) {
         tracing::warn!(%file, offset, what, "corruption found in the commit log");
         self.lost_to = self.lost_to.max(end);
-        self.report.corruption.push(LogCorruption { file, offset, bytes, what: what.to_owned() });
+        self.report.corruption.push(LostRegion { file, offset, length_bytes: bytes, what: what.to_owned() });
     }
 
     /// Reports missing segments, which may have had any log position.

@@ -274,10 +274,9 @@ fn store(node: &Node, out: &mut SampleWriter<'_>) {
         out.gauge("index_built_ratio", "Share of a table's data that an index covers", built);
         out.gauge("index_disk_bytes", "Size of an index in the SSTables", index.disk_bytes);
     }
-    for (name, priority) in stats::READ_PRIORITIES {
-        let pool = node.store.reads().stats(priority);
-        let mut out = out.with("priority", name);
-        out.gauge("read_pool_active", "Reads running on the read pool", pool.active);
+    for pool in stats::read_pool(node) {
+        let mut out = out.with("priority", pool.task.trim_end_matches("-reads"));
+        out.gauge("read_pool_active", "Reads running on the read pool", pool.running);
         out.gauge("read_pool_pending", "Reads waiting for a thread of the read pool", pool.pending);
         out.counter("read_pool_completed", "Reads that ran on the read pool", pool.completed);
         let help = "Reads rejected because the read pool's queue was full";

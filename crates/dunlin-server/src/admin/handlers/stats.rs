@@ -10,7 +10,7 @@ use dunlin_node::observability::keys::partition_text;
 use dunlin_node::runtime::TokioRuntime;
 use dunlin_node::{Node, Worker};
 use dunlin_storage::{CompactionReason, EngineStats, FinishedCompaction, PartitionSize, ReadMode};
-use dunlin_store::{ReadPool, ReadPoolStats, ReadPriority};
+use dunlin_store::ReadPriority;
 use dunlin_transport::quic::{PeerStats, QuicTransport, TransportStats};
 use dunlin_types::{TableDef, TableId};
 use std::net::SocketAddr;
@@ -90,7 +90,7 @@ pub(super) fn tasks(node: &Node, runtimes: &[Arc<TokioRuntime>]) -> ThreadPoolSt
     let admission = node.admission();
     ThreadPoolStats {
         tasks: TokioRuntime::tasks_of_all(runtimes),
-        read_pool: read_pool(node.store.reads()),
+        read_pool: read_pool(node),
         workers: workers(node, runtimes),
         queues: QueueLengths {
             writes_waiting_for_sync: node.store.waiting(),
@@ -265,23 +265,9 @@ pub(super) fn indexes(node: &Node) -> Vec<IndexStatus> {
     all.collect()
 }
 
-pub(super) const READ_PRIORITIES: [(&str, ReadPriority); 2] =
-    [("client", ReadPriority::Client), ("background", ReadPriority::Background)];
-
 /// Returns one row for each priority.
-fn read_pool(pool: &ReadPool) -> Vec<ReadQueueStats> {
-    let row = |(name, priority): (&str, ReadPriority)| {
-        let ReadPoolStats { active, pending, completed, rejected, dropped } = pool.stats(priority);
-        ReadQueueStats {
-            task: format!("{name}-reads"),
-            running: active,
-            pending,
-            completed,
-            rejected,
-            dropped,
-        }
-    };
-    READ_PRIORITIES.into_iter().map(row).collect()
+pub(super) fn read_pool(node: &Node) -> Vec<ReadQueueStats> {
+    [ReadPriority::Client, ReadPriority::Background].map(|priority| node.store.reads().stats(priority)).into()
 }
 
 /// Returns the load of each worker. Without its runtime, a worker's busy time is zero.

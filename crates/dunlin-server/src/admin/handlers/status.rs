@@ -245,19 +245,16 @@ pub(super) fn layout(node: &Node) -> LayoutResponse {
         let Watermarks { ack, sync, sync_ack, commit, .. } = chain.watermarks(host);
         NodeWatermarks { node: view.name_of(host), ack, sync, sync_ack, commit }
     });
-    let copying = node.membership.streamer().sync_progress().map(|p| {
-        let transfer = p.transfer.unwrap_or_default();
-        LocalStreaming {
-            version: p.version,
-            ranges: transfer.ranges,
-            ranges_copied: transfer.ranges_copied,
-            ranges_done: transfer.ranges_done,
-            records_received: transfer.outcome.records_received,
-            bytes: transfer.outcome.bytes,
-            seconds: node.runtime.mono().since(p.started).as_secs_f64(),
-            waiting_for: transfer.waiting_for.iter().map(|host| view.name_of(*host)).collect(),
-            last_error: transfer.last_error,
-        }
+    let copying = node.membership.streamer().sync_progress().map(|(started, transfer)| LocalStreaming {
+        version: transfer.version,
+        ranges: transfer.ranges,
+        ranges_copied: transfer.ranges_copied,
+        ranges_done: transfer.ranges_done,
+        records_received: transfer.outcome.records_received,
+        bytes: transfer.outcome.bytes,
+        seconds: node.runtime.mono().since(started).as_secs_f64(),
+        waiting_for: transfer.waiting_for.iter().map(|host| view.name_of(*host)).collect(),
+        last_error: transfer.last_error,
     });
     LayoutResponse {
         layouts: layouts.collect(),

@@ -130,7 +130,7 @@ fn flipped_bit_loses_only_one_frame() {
             let report = check_salvaged(&copy, &frame.path, &expected, &what);
             let [corruption] = &report.corruption[..] else { panic!("{what}: {report:?}") };
             assert_eq!((&corruption.file, corruption.offset), (&frame.path, frame.from), "{what}");
-            assert_eq!(corruption.bytes, Some(frame.to - frame.from), "{what}");
+            assert_eq!(corruption.length_bytes, Some(frame.to - frame.from), "{what}");
             assert_eq!(report.quarantined.len(), 1, "{what}");
             assert!(
                 copy.files().iter().any(|(path, _)| path == &report.quarantined[0]),
