@@ -46,11 +46,6 @@ impl BudgetReservation {
         BudgetReservation { budget: Arc::clone(budget), bytes: 0 }
     }
 
-    /// Returns the number of reserved bytes.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// Grows or shrinks to `bytes`. Returns false, and changes nothing, if the budget has too little left.
     pub fn resize(&mut self, bytes: usize) -> bool {
         if bytes < self.bytes {

@@ -69,14 +69,6 @@ named_enum! {
 }
 
 impl SerialConsistency {
-    /// Returns the consistency level of the same name.
-    pub fn level(self) -> Consistency {
-        match self {
-            SerialConsistency::Serial => Consistency::Serial,
-            SerialConsistency::LocalSerial => Consistency::LocalSerial,
-        }
-    }
-
     /// Returns the level that needs the same majority: `QUORUM` or `LOCAL_QUORUM`.
     pub fn quorum(self) -> Consistency {
         match self {
