@@ -1,17 +1,21 @@
-//! Horizontal bar charts in SVG.
+//! Horizontal bar charts in SVG. They need no colour: each bar is labelled, and each series has its own pattern.
 
 use std::fmt::Write;
 
-/// A palette that colour-blind readers can distinguish (Okabe and Ito).
-const COLOURS: [&str; 4] = ["#0072b2", "#56b4e9", "#d55e00", "#e69f00"];
+/// The fill of each series: dark, striped, light and dotted.
+const FILLS: [&str; 4] = ["#005a8e", "url(#stripes)", "#bfe1f5", "url(#dots)"];
+const PATTERNS: &str = r##"<defs>
+<pattern id="stripes" width="6" height="6" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><rect width="3" height="6" fill="#d55e00"/></pattern>
+<pattern id="dots" width="5" height="5" patternUnits="userSpaceOnUse"><circle cx="2.5" cy="2.5" r="1.2" fill="#d55e00"/></pattern>
+</defs>"##;
 const WIDTH: usize = 760;
-/// Left edge of the bars.
-const LEFT: usize = 190;
-const LONGEST_BAR: f64 = 490.0;
-const BAR_HEIGHT: usize = 18;
-const GROUP_GAP: usize = 14;
-/// Height of the title and the legend.
-const TOP: usize = 72;
+const MARGIN: usize = 16;
+/// Mean width of a character in a wide font.
+const CHARACTER_WIDTH: usize = 7;
+/// Width of the value next to a bar.
+const VALUE_WIDTH: usize = 70;
+const BAR_HEIGHT: usize = 17;
+const GROUP_GAP: usize = 12;
 
 /// A chart with groups of bars. Texts must not need XML escaping.
 pub struct BarChart<'a> {
@@ -19,46 +23,84 @@ pub struct BarChart<'a> {
     pub title: &'a str,
     /// Names of the bars in each group; four at most.
     pub series: &'a [&'a str],
-    /// The label of each group, and one value per series.
+    /// The label of each group, and one value per series. A value that is NaN has no bar.
     pub groups: Vec<(String, Vec<f64>)>,
     /// Formats the value that is printed next to a bar.
     pub format: fn(f64) -> String,
+    /// Whether each group has its own scale, for groups of very different magnitudes.
+    pub scales_each_group: bool,
 }
 
 impl BarChart<'_> {
     /// Renders the chart on a white background, so that it is also readable on dark pages.
     pub(crate) fn to_svg(&self) -> Result<String, std::fmt::Error> {
-        let group_height = self.series.len() * BAR_HEIGHT + GROUP_GAP;
-        let height = TOP + self.groups.len() * group_height;
-        let max =
-            self.groups.iter().flat_map(|(_, values)| values).copied().fold(f64::MIN_POSITIVE, f64::max);
-        let mut svg = String::new();
-        let size = format!(r#"width="{WIDTH}" height="{height}""#);
-        write!(svg, r#"<svg xmlns="http://www.w3.org/2000/svg" {size} viewBox="0 0 {WIDTH} {height}" "#)?;
-        writeln!(svg, r##"role="img" font-family="sans-serif" font-size="13" fill="#222">"##)?;
-        writeln!(svg, r#"<title>{}</title><rect {size} fill="white"/>"#, self.title)?;
-        writeln!(svg, r#"<text x="16" y="26" font-size="16" font-weight="bold">{}</text>"#, self.title)?;
-        let mut x = LEFT;
-        for (name, colour) in self.series.iter().zip(COLOURS) {
-            write!(svg, r#"<rect x="{x}" y="43" width="12" height="12" fill="{colour}"/>"#)?;
-            writeln!(svg, r#"<text x="{}" y="54">{name}</text>"#, x + 18)?;
-            x += 44 + 7 * name.len();
+        let title = self.title;
+        let mut body =
+            format!(r#"<text x="{MARGIN}" y="26" font-size="16" font-weight="bold">{title}</text>"#) + "\n";
+        let mut y = 42;
+        if self.scales_each_group {
+            writeln!(body, r#"<text x="{MARGIN}" y="45">Each group of bars has its own scale.</text>"#)?;
+            y += 18;
         }
-        for (index, (label, values)) in self.groups.iter().enumerate() {
-            let top = TOP + index * group_height;
-            let middle = top + values.len() * BAR_HEIGHT / 2 + 4;
-            writeln!(svg, r#"<text x="{}" y="{middle}" text-anchor="end">{label}</text>"#, LEFT - 10)?;
-            for (row, (value, colour)) in values.iter().zip(COLOURS).enumerate() {
-                let (y, length) = (top + row * BAR_HEIGHT, (value / max * LONGEST_BAR).max(1.0));
-                let bar = format!(r#"x="{LEFT}" y="{y}" width="{length:.1}" height="{}""#, BAR_HEIGHT - 2);
-                let (x, text) = (LEFT as f64 + length + 6.0, (self.format)(*value));
-                writeln!(
-                    svg,
-                    r#"<rect {bar} fill="{colour}"/><text x="{x:.1}" y="{}">{text}</text>"#,
-                    y + 13
-                )?;
+        let left = 2 * MARGIN + text_width(self.groups.iter().map(|(label, _)| label.as_str()));
+        let longest =
+            WIDTH.saturating_sub(left + VALUE_WIDTH + text_width(self.series.iter().copied()) + MARGIN);
+        let overall = largest(self.groups.iter().flat_map(|(_, values)| values));
+        for (label, values) in &self.groups {
+            let max = if self.scales_each_group { largest(values.iter()) } else { overall };
+            let bars = values.iter().zip(self.series).zip(FILLS);
+            let bars: Vec<_> = bars.filter(|((value, _), _)| !value.is_nan()).collect();
+            if bars.is_empty() {
+                continue;
             }
+            let middle = y + bars.len() * BAR_HEIGHT / 2 + 3;
+            writeln!(body, r#"<text x="{}" y="{middle}" text-anchor="end">{label}</text>"#, left - 10)?;
+            for ((value, name), fill) in bars {
+                let length = (value / max * longest as f64).max(1.0);
+                let bar = format!(r#"x="{left}" y="{y}" width="{length:.1}" height="{}""#, BAR_HEIGHT - 3);
+                let (x, text) = (left as f64 + length + 6.0, (self.format)(*value));
+                write!(body, r##"<rect {bar} fill="{fill}" stroke="#222"/>"##)?;
+                write!(body, r#"<text x="{x:.1}" y="{}">"#, y + 12)?;
+                writeln!(body, r#"<tspan font-weight="bold">{text}</tspan> {name}</text>"#)?;
+                y += BAR_HEIGHT;
+            }
+            y += GROUP_GAP;
         }
-        Ok(svg + "</svg>\n")
+        let size = format!(r#"width="{WIDTH}" height="{y}""#);
+        let mut svg = format!(r#"<svg xmlns="http://www.w3.org/2000/svg" {size} viewBox="0 0 {WIDTH} {y}" "#);
+        writeln!(svg, r##"role="img" font-family="sans-serif" font-size="13" fill="#222">"##)?;
+        writeln!(svg, r#"<title>{title}</title><rect {size} fill="white"/>"#)?;
+        writeln!(svg, "{PATTERNS}\n{body}</svg>")?;
+        Ok(svg)
+    }
+}
+
+/// Estimates the width of the longest text.
+fn text_width<'a>(texts: impl Iterator<Item = &'a str>) -> usize {
+    texts.map(|text| text.chars().count() * CHARACTER_WIDTH).max().unwrap_or(0)
+}
+
+fn largest<'a>(values: impl Iterator<Item = &'a f64>) -> f64 {
+    values.copied().fold(f64::MIN_POSITIVE, f64::max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn measured_bars_are_labelled_and_scaled() {
+        let groups = vec![("put".to_owned(), vec![8.0, 2.0]), ("get".to_owned(), vec![f64::NAN, 4.0])];
+        let format = |value: f64| value.to_string();
+        let mut chart = BarChart { title: "", series: &["A", "B"], groups, format, scales_each_group: false };
+        let lengths = |svg: &str| -> Vec<f64> {
+            let bars = svg.lines().filter(|line| line.starts_with("<rect x="));
+            bars.map(|bar| bar.split('"').nth(5).unwrap().parse().unwrap()).collect()
+        };
+        let svg = chart.to_svg().unwrap();
+        assert!(svg.contains(">8</tspan> A<") && svg.contains(">4</tspan> B<"), "{svg}");
+        assert_eq!(lengths(&svg), [614.0, 153.5, 307.0]);
+        chart.scales_each_group = true;
+        assert_eq!(lengths(&chart.to_svg().unwrap()), [614.0, 153.5, 614.0]);
     }
 }

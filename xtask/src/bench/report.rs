@@ -159,6 +159,7 @@ fn throughput_chart(results: &ReportResults) -> BarChart<'static> {
         series: &["put", "get"],
         groups: CONCURRENCY.map(|concurrency| (label(concurrency), rates(concurrency))).into(),
         format: thousands,
+        scales_each_group: false,
     }
 }
 
@@ -174,6 +175,7 @@ fn latency_chart(results: &ReportResults) -> BarChart<'static> {
         series: &["put p50", "get p50", "put p99", "get p99"],
         groups: unpipelined.map(|concurrency| (label(concurrency), latencies(concurrency))).collect(),
         format: |milliseconds| format!("{milliseconds:.2}"),
+        scales_each_group: false,
     }
 }
 
@@ -181,7 +183,7 @@ fn latency_chart(results: &ReportResults) -> BarChart<'static> {
 pub(super) fn replace_report(page: &str, name: &str, report: &str) -> Result<String> {
     let (begin, end) = (format!("<!-- bench {name} -->"), format!("<!-- /bench {name} -->"));
     let parts = page.split_once(&begin).and_then(|(before, rest)| Some((before, rest.split_once(&end)?.1)));
-    let (before, after) = parts.with_context(|| format!("benchmarks.md needs {begin} and {end}"))?;
+    let (before, after) = parts.with_context(|| format!("the page needs {begin} and {end}"))?;
     Ok(format!("{before}{begin}\n\n{report}\n{end}{after}"))
 }
 

@@ -61,7 +61,7 @@ impl ComparisonReport<'_> {
         let chart = |(name, title, groups)| {
             (
                 format!("pictures/cassandra-{name}.svg"),
-                BarChart { title, series: self.names(), groups, format: figure },
+                BarChart { title, series: self.names(), groups, format: figure, scales_each_group: false },
             )
         };
         charts.into_iter().filter(|(_, _, groups)| !groups.is_empty()).map(chart).collect()
