@@ -19,10 +19,13 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 /// Number of times that a batch is repeated, a second apart, while the cluster is overloaded.
 const RETRIES_MAX: u32 = 30;
+/// The start of an open loop that is not measured, since the first requests on new connections would set the p99.
+const LEAD_IN: Duration = Duration::from_secs(1);
 
 #[derive(Parser)]
 struct Args {
@@ -69,6 +72,10 @@ struct Args {
     /// Use scattered values for this long, instead of each value once.
     #[arg(long)]
     seconds: Option<u64>,
+    /// Schedule this many requests per second, regardless of the responses (open loop), and measure each latency from
+    /// the scheduled time. A request waits while CLIENTS others are in flight.
+    #[arg(long, requires = "seconds")]
+    rate: Option<NonZeroU64>,
     /// Number of statements in each unlogged batch.
     #[arg(long, conflicts_with = "seconds")]
     batch: Option<u64>,
@@ -122,6 +129,10 @@ struct StatementLoad {
     session: Session,
     statement: PreparedStatement,
     started: Instant,
+    /// The end of the lead-in.
+    measured_from: Instant,
+    /// In an open loop, one permit for each execution that is due.
+    due: Semaphore,
     /// Number of executions that have been started.
     executions: AtomicU64,
     /// Number of failures that have been ignored.
@@ -142,20 +153,28 @@ async fn main() -> Result<()> {
     statement.set_consistency(if args.one { Consistency::One } else { Consistency::Quorum });
     // Only the timeouts of the server are to end a long scan.
     statement.set_request_timeout(Some(Duration::from_secs(3600)));
+    let started = Instant::now();
     let load = Arc::new(StatementLoad {
+        measured_from: if args.rate.is_some() { started + LEAD_IN } else { started },
         args,
         session,
         statement,
-        started: Instant::now(),
+        started,
+        due: Semaphore::new(0),
         executions: 0.into(),
         errors: 0.into(),
     });
+    if let Some(rate) = load.args.rate {
+        // The timers of tokio have a resolution of a millisecond, which would be added to every latency.
+        let load = Arc::clone(&load);
+        std::thread::spawn(move || load.pace(rate));
+    }
     let mut clients: JoinSet<_> = (0..load.args.clients).map(|_| Arc::clone(&load).client()).collect();
     let mut latencies = Vec::new();
     while let Some(ended) = clients.join_next().await {
         latencies.extend(ended??);
     }
-    let seconds = load.started.elapsed().as_secs_f64();
+    let seconds = load.measured_from.elapsed().as_secs_f64();
     let rate = latencies.len() as f64 / seconds;
     latencies.sort_unstable();
     ensure!(!latencies.is_empty(), "no request has succeeded");
@@ -173,14 +192,43 @@ async fn main() -> Result<()> {
 }
 
 impl StatementLoad {
+    /// Returns the time at which an execution of an open loop is due.
+    fn scheduled(&self, number: u64, rate: NonZeroU64) -> Instant {
+        self.started + Duration::from_secs_f64(number as f64 / rate.get() as f64)
+    }
+
+    /// Returns whether the load ends before an execution that would be sent at `time`.
+    fn ends_before(&self, number: u64, time: Instant) -> bool {
+        match self.args.seconds {
+            Some(seconds) => time >= self.measured_from + Duration::from_secs(seconds),
+            None => number >= self.args.values,
+        }
+    }
+
+    /// Releases each execution of an open loop when it is due, and finally all clients, so that they end.
+    fn pace(&self, rate: NonZeroU64) {
+        for number in 0.. {
+            let time = self.scheduled(number, rate);
+            if self.ends_before(number, time) {
+                break;
+            }
+            std::thread::sleep(time.saturating_duration_since(Instant::now()));
+            self.due.add_permits(1);
+        }
+        self.due.add_permits(self.args.clients);
+    }
+
     /// Sends requests one after another, and returns their latencies.
     async fn client(self: Arc<Self>) -> Result<Vec<Duration>> {
-        let Args { values, seconds, batch, .. } = self.args;
+        let Args { values, seconds, batch, rate, .. } = self.args;
         let mut latencies = Vec::new();
         loop {
-            let (number, sent) =
-                (self.executions.fetch_add(batch.unwrap_or(1), Ordering::Relaxed), Instant::now());
-            if seconds.map_or(number >= values, |seconds| self.started.elapsed().as_secs() >= seconds) {
+            if rate.is_some() {
+                self.due.acquire().await?.forget();
+            }
+            let number = self.executions.fetch_add(batch.unwrap_or(1), Ordering::Relaxed);
+            let sent = rate.map_or_else(Instant::now, |rate| self.scheduled(number, rate));
+            if self.ends_before(number, sent) {
                 return Ok(latencies);
             }
             // The process id keeps one run from reading only what the previous one has cached.
@@ -199,7 +247,9 @@ impl StatementLoad {
                 (None, None) => self.execute(number).await?,
                 (None, Some(batch)) => self.execute_batch(number..values.min(number + batch)).await?,
             }
-            latencies.push(sent.elapsed());
+            if sent >= self.measured_from {
+                latencies.push(sent.elapsed());
+            }
         }
     }
 
